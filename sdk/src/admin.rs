@@ -460,7 +460,7 @@ impl Admin {
     }
 
     /// Asks one address after the other until one gives an answer that is its own to give.
-    async fn ask<T, F, Fut>(&self, question: F) -> Result<T>
+    pub(crate) async fn ask<T, F, Fut>(&self, question: F) -> Result<T>
     where
         F: Fn(transport::AdminClient) -> Fut,
         Fut: Future<Output = Result<transport::Response<T>, transport::Status>>,

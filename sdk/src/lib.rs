@@ -48,6 +48,7 @@ mod endpoints;
 mod environment;
 mod error;
 mod holdings;
+mod members;
 pub mod metrics;
 mod operations;
 pub mod retry;
@@ -71,6 +72,7 @@ pub use crate::{
     endpoints::IntoSeeds,
     error::{Error, LostReason, Result},
     holdings::{Declared, Holding},
+    members::{Seat, Seats},
     operations::{
         acl::{Acl, Permissions},
         call::Call,

@@ -10,7 +10,7 @@ use tonic::transport::Server;
 use tracing::{Instrument, info, warn};
 
 use crate::{
-    config::{self, Config, Tls, limits},
+    config::{self, Address, Config, Tls, limits},
     ensemble::{
         DiskOptions, Ensemble, EnsembleConfig, EnsembleDisk, EnsembleError, Faults, Readiness, SNAPSHOT_LOG_BYTES_MIN,
     },
@@ -42,9 +42,17 @@ pub struct BuildOptions {
     snapshot_log_bytes_min: Option<u64>,
     tls: Tls,
     audit: config::Audit,
+    join: Vec<Address>,
 }
 
 impl BuildOptions {
+    /// Sets peer addresses of members of an ensemble that exists. The member asks there who the others are, so that it can join them
+    /// although the list of its [`Config`] is old, or empty.
+    pub fn join(mut self, addresses: impl IntoIterator<Item = Address>) -> Self {
+        self.join = addresses.into_iter().collect();
+        self
+    }
+
     /// Sets what is written down of who did what. Default: see [`Audit`](crate::Audit).
     pub fn audit(mut self, audit: config::Audit) -> Self {
         self.audit = audit;
@@ -114,6 +122,9 @@ pub enum SidecarError {
     /// What is on the disk is not what was written there, or not what the other members have.
     #[error("{0}")]
     Damaged(String),
+    /// The member was removed from the ensemble.
+    #[error("{0}")]
+    Removed(String),
     /// The certificates of the member cannot be used.
     #[error("{0}")]
     Tls(String),
@@ -134,6 +145,9 @@ impl From<KeysError> for SidecarError {
 impl From<&EnsembleError> for SidecarError {
     fn from(error: &EnsembleError) -> Self {
         let sentence = error.sentence();
+        if matches!(error, EnsembleError::Removed { .. }) {
+            return Self::Removed(sentence);
+        }
         if error.is_damage() { Self::Damaged(sentence) } else { Self::Ensemble(sentence) }
     }
 }
@@ -169,6 +183,8 @@ pub(crate) struct Hooks {
     pub(crate) zookeeper_request_bytes_max: Option<usize>,
     pub(crate) tls: Tls,
     pub(crate) audit: config::Audit,
+    /// Where members of an ensemble that exists may be.
+    pub(crate) join: Vec<Address>,
 }
 
 impl Sidecar {
@@ -191,12 +207,12 @@ impl Sidecar {
     /// # Cancel safety
     /// Not cancel safe, as [`Sidecar::build`].
     pub async fn build_with(config: Config, options: BuildOptions) -> Result<Running, SidecarError> {
-        let BuildOptions { zookeeper_request_bytes_max, snapshot_log_bytes_min, tls, audit } = options;
+        let BuildOptions { zookeeper_request_bytes_max, snapshot_log_bytes_min, tls, audit, join } = options;
         let doors = Doors::bind(&config, &tls).await?;
         doors
             .build(
                 config,
-                Hooks { zookeeper_request_bytes_max, snapshot_log_bytes_min, tls, audit, ..Hooks::default() },
+                Hooks { zookeeper_request_bytes_max, snapshot_log_bytes_min, tls, audit, join, ..Hooks::default() },
             )
             .await
     }
@@ -334,8 +350,13 @@ impl Doors {
         replica.audit(audit.clone());
         let storage_metrics = self.metrics.storage.clone();
         let on_flush: FlushObserver = Arc::new(move |flush| storage_metrics.flushed(flush));
-        let disk_options =
-            DiskOptions { unsynced: hooks.unsynced, from_backup: config.from_backup.clone(), on_flush: Some(on_flush) };
+        let disk_options = DiskOptions {
+            unsynced: hooks.unsynced,
+            from_backup: config.from_backup.clone(),
+            // With two, neither goes on without the other's disk.
+            begins_again: config.ensemble.len() > 2 || !hooks.join.is_empty(),
+            on_flush: Some(on_flush),
+        };
         let disk = EnsembleDisk::open(&config.data_dir, config.id, disk_options).await?;
         let mut ensemble_config = ensemble_config(&config, &addresses, &hooks, self.metrics.ensemble.clone());
         ensemble_config.security = security.as_ref().map(|security| security.between_peers());
@@ -539,6 +560,8 @@ fn ensemble_config(config: &Config, addresses: &Addresses, hooks: &Hooks, metric
     EnsembleConfig {
         member: config.id,
         peers: config.ensemble.iter().map(|(id, address)| (id, address.to_string())).collect(),
+        join: hooks.join.iter().map(ToString::to_string).collect(),
+        peer_address: config.peer_addr.to_string(),
         zookeeper_address: zookeeper_address(config, addresses),
         election_timeout_ms: u64::try_from(config.election_timeout.as_millis()).unwrap_or(u64::MAX),
         limits: Limits::DEFAULT,

@@ -126,7 +126,7 @@ async fn a_stranger_gets_nothing_by_any_request() {
 }
 
 /// Of each call that concerns the ensemble, whether whoever may open a session may make it.
-const CALLS: [(&str, bool); 13] = [
+const CALLS: [(&str, bool); 15] = [
     ("Status", true),
     ("ListSessions", false),
     ("ExpireSession", false),
@@ -134,6 +134,8 @@ const CALLS: [(&str, bool); 13] = [
     ("Backup", false),
     ("TransferLeadership", false),
     ("FinishUpgrade", false),
+    ("GetMembers", false),
+    ("ChangeMembers", false),
     // By an invitation alone.
     ("Enroll", false),
     ("GetAccess", false),
@@ -166,6 +168,8 @@ async fn a_stranger_may_ask_for_the_status_and_make_no_other_call() {
             "Snapshot" => admin.snapshot().await.map(drop),
             "Backup" => admin.backup().await.map(drop),
             "TransferLeadership" => admin.transfer(1).await,
+            "GetMembers" => admin.members().await.map(drop),
+            "ChangeMembers" => admin.change_members([(1, "a:1".into())], 0).await.map(drop),
             "FinishUpgrade" => admin.finish_upgrade().await.map(drop),
             "Enroll" => admin.enroll(Vec::new(), Vec::new()).await.map(drop),
             "GetAccess" => admin.access().await.map(drop),

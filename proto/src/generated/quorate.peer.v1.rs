@@ -325,6 +325,9 @@ pub struct Greeting {
     /// Only in an answer to `Greet`: the disk that asked was a member's, and is none any more.
     #[prost(bool, tag = "19")]
     pub removed: bool,
+    /// Where this member listens for the others, if it is to be added; empty if it listens everywhere.
+    #[prost(string, tag = "20")]
+    pub peer_address: ::prost::alloc::string::String,
 }
 /// How a member is, as it says itself, for operators who ask another one.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

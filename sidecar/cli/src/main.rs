@@ -22,6 +22,7 @@ mod ensemble;
 mod exit;
 mod import;
 mod lock;
+mod member;
 mod nodes;
 mod output;
 mod recover;
@@ -78,6 +79,8 @@ enum Command {
     Access(access::Access),
     #[command(subcommand)]
     Upgrade(upgrade::Upgrade),
+    #[command(subcommand)]
+    Member(member::Member),
     #[command(subcommand)]
     Snapshot(Box<snapshot::Snapshot>),
     Recover(recover::Recover),
@@ -172,6 +175,7 @@ impl Command {
             Self::Session(session) => on_this_thread(session.format(), session.run()),
             Self::Access(access) => on_this_thread(access.format(), access.run()),
             Self::Upgrade(upgrade) => on_this_thread(upgrade.format(), upgrade.run()),
+            Self::Member(member) => on_this_thread(member.format(), member.run()),
             Self::Snapshot(snapshot) => on_this_thread(snapshot.format(), snapshot.run()),
             Self::Recover(recover) => on_this_thread(recover.output, recover.run()),
             Self::Tls(tls) => on_this_thread(tls.format(), tls.run()),

@@ -53,7 +53,7 @@ impl Serve {
         let wrong = |error: &dyn std::fmt::Display| Failure::new(Exit::Usage, error);
         let resolved = config::resolve(self.settings, self.config.as_deref(), self.zoo_cfg.as_deref());
         let resolved = resolved.map_err(|error| wrong(&error))?;
-        let options = BuildOptions::default().tls(resolved.tls).audit(resolved.audit);
+        let options = BuildOptions::default().tls(resolved.tls).audit(resolved.audit).join(resolved.join);
         Sidecar::check(&resolved.member, &options).await.map_err(|error| not_started(&error))?;
         Ok(resolved.notes.into_iter().chain(resolved.warnings.iter().map(ToString::to_string)).collect())
     }
@@ -82,7 +82,8 @@ impl Serve {
         let options = BuildOptions::default()
             .zookeeper_request_bytes_max(resolved.zookeeper_request_bytes_max)
             .tls(resolved.tls)
-            .audit(resolved.audit);
+            .audit(resolved.audit)
+            .join(resolved.join);
         let outcome = serve(voice, config, options, by_tls, resolved.leave_within).await;
         telemetry.shutdown(outcome.is_ok()).await;
         outcome.or_else(|failure| voice.end(failure))
@@ -150,7 +151,11 @@ async fn serve(
     select! {
         biased;
         () = stop.told() => {}
-        error = running.failed() => return Err(must_not_go_on(&error)),
+        error = running.failed() => match error {
+            // Clients go on to others, as when it is told to end.
+            SidecarError::Removed(reason) => say_aside(voice, reason).await,
+            error => return Err(must_not_go_on(&error)),
+        },
         () = say_how_it_is(&running, voice, by_tls) => {}
         () = systemd::keep_alive(|| running.is_live()) => {}
     }

@@ -154,8 +154,14 @@ impl Config {
 
     /// The same for a member with these certificates.
     pub fn check_with(&self, tls: &Tls) -> Result<Vec<CheckWarning>, CheckError> {
+        self.check_joining(tls, false)
+    }
+
+    /// The same for one that may join an ensemble that exists: the list of voters need not name it then.
+    pub fn check_joining(&self, tls: &Tls, joins: bool) -> Result<Vec<CheckWarning>, CheckError> {
         self.check_ranges()?;
-        let mut warnings = self.check_voters()?;
+        let mut warnings =
+            if joins && self.ensemble.get(self.id).is_none() { Vec::new() } else { self.check_voters()? };
         warnings.extend(self.check_doors(tls)?);
         warnings.extend(self.check_timing());
         Ok(warnings)

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, time::Duration};
 use openraft::{Config, SnapshotPolicy};
 use quorate_tree::{Limits, MemberId};
 
-use super::{EnsembleError, membership::list};
-use crate::{net::PeerSecurity, telemetry::metrics::EnsembleMetrics};
+use super::EnsembleError;
+use crate::{config::Address, net::PeerSecurity, telemetry::metrics::EnsembleMetrics};
 
 /// The shortest election timeout: below it, one slow flush looks like a dead leader.
 pub(crate) const ELECTION_TIMEOUT_MS_MIN: u64 = 50;
@@ -16,8 +16,12 @@ pub(crate) const ELECTION_TIMEOUT_MS_MIN: u64 = 50;
 pub(crate) struct EnsembleConfig {
     /// This member.
     pub(crate) member: MemberId,
-    /// The peer address of every configured member, this one included.
+    /// The members that found the ensemble, and the peer address of each. Once it exists, these are only places to look for them.
     pub(crate) peers: BTreeMap<MemberId, String>,
+    /// Addresses of members of an ensemble that exists, whichever they are: to find out who its members are.
+    pub(crate) join: Vec<String>,
+    /// Where this member listens for the others.
+    pub(crate) peer_address: String,
     /// Where clients of ZooKeeper connect to this member, if they may.
     pub(crate) zookeeper_address: Option<String>,
     /// A silent leader is replaced within this time.
@@ -45,8 +49,9 @@ impl EnsembleConfig {
         if self.member.0 == 0 || self.peers.keys().any(|member| member.0 == 0 || member.0 == 255) {
             return Err(EnsembleError::MemberId);
         }
-        if !self.peers.contains_key(&self.member) {
-            return Err(EnsembleError::NotListed { member: self.member, list: self.list() });
+        let is_address = |address: &&String| address.parse::<Address>().is_ok();
+        if let Some((member, address)) = self.peers.iter().find(|(_, address)| !is_address(address)) {
+            return Err(EnsembleError::PeerAddress { member: *member, address: address.clone() });
         }
         if self.election_timeout_ms < ELECTION_TIMEOUT_MS_MIN {
             return Err(EnsembleError::ElectionTimeout { ms_min: ELECTION_TIMEOUT_MS_MIN });
@@ -56,16 +61,6 @@ impl EnsembleConfig {
 
     pub(crate) fn timing(&self) -> Timing {
         Timing { election: Duration::from_millis(self.election_timeout_ms) }
-    }
-
-    /// The members and the limits as a text that is equal on members that agree.
-    pub(crate) fn list(&self) -> String {
-        list::text(&self.peers)
-    }
-
-    /// Hash of what members must agree on, for a quick comparison.
-    pub(crate) fn list_hash(&self) -> u64 {
-        list_hash(&self.list(), self.limits)
     }
 
     /// The Raft crate's settings.
@@ -81,9 +76,6 @@ impl EnsembleConfig {
             // Which is also how long the answer to a heartbeat may take. They are sent when `HeartbeatTimer` says.
             heartbeat_interval: election_ms / 10,
             enable_pre_vote: Some(true),
-            // A leader without a majority may still reach a member that the majority needs, and would keep it from voting for
-            // another. Three members have no such case, and a leader that was silent for a moment goes on there.
-            quorum_loss_probe_interval: (self.peers.len() > 3).then_some(2 * (election_ms / 2)),
             // Allowed once this disk may vote.
             enable_elect: false,
             // A restarted leader has lost what it knew to be committed, so it must be elected again.
@@ -101,7 +93,7 @@ impl EnsembleConfig {
     }
 }
 
-/// The same of the list of any member, if it has these limits.
+/// Hash of what members must agree on, for a quick comparison: their list as a text, and their limits.
 pub(super) fn list_hash(list: &str, limits: Limits) -> u64 {
     // All of them, by name: a new one must come in here.
     let Limits {
@@ -130,6 +122,11 @@ pub(super) fn list_hash(list: &str, limits: Limits) -> u64 {
 }
 
 impl Timing {
+    #[cfg(test)]
+    pub(crate) fn of(election: Duration) -> Self {
+        Self { election }
+    }
+
     /// How long a majority's answer keeps the leader's lease.
     pub(crate) fn lease(self) -> Duration {
         self.election / 2

@@ -21,10 +21,9 @@ pub(crate) enum EnsembleError {
     #[error("the address of member {member}, {address}, is not host:port")]
     PeerAddress { member: MemberId, address: String },
     #[error(
-        "the ensemble's list is {list}, but the data of member {member} is that of {list_of_data}: correct the list, or \
-         give this member the data directory that belongs to it (the members of an ensemble cannot be changed yet)"
+        "member {member} was removed from the ensemble; `quorate member add {member}=HOST:PORT` adds it again, as a new disk"
     )]
-    OtherList { member: MemberId, list: String, list_of_data: String },
+    Removed { member: MemberId },
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     #[error(transparent)]
@@ -68,7 +67,7 @@ impl EnsembleError {
             | Self::NotListed { .. }
             | Self::ElectionTimeout { .. }
             | Self::PeerAddress { .. }
-            | Self::OtherList { .. }
+            | Self::Removed { .. }
             | Self::Log(_)
             | Self::Snapshot(_)
             | Self::SnapshotUnread(_)

@@ -9,11 +9,12 @@
 //! - [`backup`]: what operators do with snapshot files, without a member;
 //! - [`health`]: how members are, for readiness, liveness and `quorate status`;
 //! - [`raft`]: the log, the replica and the peers as the Raft crate sees them;
+//! - [`members`]: what operators want of the members;
 //! - [`start`]: how all of it is put together.
 //!
 //! Knows no session promise and no watch. Its tasks are in `docs/tasks.md`.
 
-use std::sync::Arc;
+use std::{path::PathBuf, sync::Arc};
 
 use parking_lot::Mutex;
 use quorate_tree::{Author, LEVEL_MAX, MemberId, Op, SessionId};
@@ -33,6 +34,7 @@ mod error;
 mod forward;
 mod health;
 mod leader;
+mod members;
 mod membership;
 #[cfg(test)]
 mod micro;
@@ -49,7 +51,7 @@ use leader::{
     leadership::Contact,
     transfer::{LeadershipTransfer, TransferError},
 };
-use peers::link::Links;
+use peers::links::Links;
 use raft::state_machine::Raft;
 use snapshots::store::{SnapshotRequest, SnapshotStore, StoredSnapshot, Unwritten};
 
@@ -60,6 +62,7 @@ pub(crate) use health::{
     liveness::Part,
     status::{NotReady, Readiness, Status},
 };
+pub(crate) use members::{MembersError, Seats};
 pub(crate) use membership::disk::{DiskOptions, EnsembleDisk};
 pub(crate) use peers::faults::Faults;
 pub(crate) use snapshots::{compaction::SNAPSHOT_LOG_BYTES_MIN, store::SnapshotCopy};
@@ -200,6 +203,11 @@ impl Ensemble {
         self.parts.view.status()
     }
 
+    /// Where data is kept that this member could not use any more.
+    pub(crate) fn kept_aside(&self) -> Option<PathBuf> {
+        self.parts.dir.lock().as_ref()?.kept_aside()
+    }
+
     /// The disk of this member. A test may make it pass for nearly full.
     pub(crate) fn disk_space(&self) -> &DiskSpace {
         self.parts.view.free_space.disk()
@@ -259,18 +267,25 @@ impl Ensemble {
     /// # Cancel safety
     /// Cancel safe: the level is raised all the same once that was proposed.
     pub(crate) async fn finish_upgrade(&self) -> Result<u32, UpgradeError> {
-        let mut level = LEVEL_MAX;
-        for (member, link) in &*self.parts.links {
-            let theirs = link.greet(None).await;
-            let theirs = theirs.map_err(|error| UpgradeError::Silent { member: *member, reason: error.to_string() })?;
-            if theirs.level_max < LEVEL_MAX {
+        let known = self.parts.view.identity.known().now();
+        self.raise_level(LEVEL_MAX, known.members.keys().copied().collect()).await?;
+        Ok(LEVEL_MAX)
+    }
+
+    /// The same up to a level that these members know, who must answer.
+    async fn raise_level(&self, level: u32, members: Vec<MemberId>) -> Result<(), UpgradeError> {
+        let me = self.parts.view.identity.member();
+        for member in members.into_iter().filter(|member| *member != me) {
+            let silent = |reason: String| UpgradeError::Silent { member, reason };
+            let link = self.parts.links.get(member).ok_or_else(|| silent("it is not known where it is".into()))?;
+            let theirs = link.greet(None).await.map_err(|error| silent(error.to_string()))?;
+            if theirs.level_max < level {
                 let version = theirs.report.map(|report| report.version).unwrap_or_default();
-                return Err(UpgradeError::Older { member: *member, version });
+                return Err(UpgradeError::Older { member, version });
             }
-            level = level.min(theirs.level_max);
         }
         self.ask(Op::RaiseLevel { level }).await?;
-        Ok(level)
+        Ok(())
     }
 
     /// Ends all tasks, having flushed the log, and waits for them.

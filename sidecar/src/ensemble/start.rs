@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use quorate_tree::{Lane, MemberId};
 use tokio::sync::{mpsc, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tracing::Instrument;
+use tracing::{Instrument, info};
 
 use super::{
     Ensemble, EnsembleError, Failure, Parts,
@@ -41,19 +41,15 @@ use super::{
     membership::{
         bootstrap::Bootstrap,
         disk::EnsembleDisk,
+        finder::MemberFinder,
         keeper::MembershipKeeper,
         list,
         registered_disks::RegisteredDisks,
+        removal::Removal,
         stale_disk::{self, StaleDiskCheck},
     },
     peers::{
-        caller_proof::ask_when_wanted,
-        faults::Faults,
-        identity::MemberIdentity,
-        link::{Links, PeerLink},
-        listener,
-        service::PeerService,
-        socket::PeerSockets,
+        faults::Faults, identity::MemberIdentity, links::Links, listener, service::PeerService, socket::PeerSockets,
     },
     raft::{
         append_memory::AppendMemory,
@@ -85,7 +81,8 @@ pub(super) async fn start(
     let hangup = CancellationToken::new();
     let sockets = PeerSockets::new(hangup.clone(), faults, config.timing(), config.security.clone());
     let found = Found::on(disk, &config, &replica).await?;
-    let links = links(&config, &found, &sockets)?;
+    let (identity, disks) = (found.identity.clone(), found.disks.clone());
+    let links = Links::new(identity, disks, sockets.clone(), config.timing(), config.peers.clone());
     let (member, ends) = Member::begin(config, found, replica, links).await?;
 
     // Before anybody is spoken with.
@@ -94,6 +91,7 @@ pub(super) async fn start(
     member.keep_time(ends.contact.clone());
     member.forward(ends.contact.clone());
     member.lead(ends.leader_queue);
+    member.find_members(sockets.clone());
     member.serve_peers(door, sockets, ends.contact);
     member.keep_membership();
     member.write_snapshots(ends.snapshot_requests);
@@ -156,15 +154,24 @@ struct Ends {
 impl Found {
     /// Fills the replica with it.
     async fn on(disk: EnsembleDisk, config: &EnsembleConfig, replica: &Arc<Replica>) -> Result<Self, EnsembleError> {
-        let identity = Arc::new(MemberIdentity::new(config, disk.credentials()));
+        let accepted = list::parse(&disk.dir.identity().list);
+        let identity = Arc::new(MemberIdentity::new(config, disk.credentials(), accepted));
         let EnsembleDisk { dir, log, snapshots, space } = disk;
-        if let Err(refused) = check_joined_with(config, &dir.identity().list) {
+        if !identity.joined() && !config.peers.contains_key(&config.member) && config.join.is_empty() {
             log.close().await;
-            return Err(refused);
+            return Err(EnsembleError::NotListed { member: config.member, list: list::text(&config.peers) });
         }
-        let disks = Arc::new(RegisteredDisks::new(config.peers.keys().copied().collect()));
+        let disks = Arc::new(RegisteredDisks::new(identity.known().clone()));
         let snapshots = Arc::new(SnapshotStore::new(snapshots, config.limits));
-        let foreseen = load(&snapshots, &log, replica, &disks).await?;
+        let foreseen = load(&snapshots, &log, replica, &identity, &disks).await?;
+        let known = identity.known().now();
+        if identity.joined() && !list::is_still(&known.members, &config.peers) && !config.peers.is_empty() {
+            let (settings, members) = (list::text(&config.peers), &known.text);
+            info!(
+                settings,
+                members, "the settings name other members than the ensemble has: they are only places to look for them"
+            );
+        }
         if disks.registered(config.member) == Some(identity.disk_id()) {
             // It may have acknowledged writes before it applied its registration, and stopped in between.
             identity.let_vote();
@@ -366,6 +373,7 @@ impl Member {
             raft: self.raft.clone(),
             identity: self.found.identity.clone(),
             links: self.links.clone(),
+            disks: self.found.disks.clone(),
             view: self.view.clone(),
             leadership: self.leadership.clone(),
             contact,
@@ -380,8 +388,18 @@ impl Member {
             stop: self.stop.clone(),
         };
         self.spawn("peer door", listener::serve(door, sockets, service).boxed());
-        let asking = ask_when_wanted(self.links.clone(), self.timing.retry(), self.stop.clone());
-        self.spawn("caller proof", asking.boxed());
+        self.spawn("caller proof", self.links.clone().prove_callers(self.stop.clone()).boxed());
+    }
+
+    fn find_members(&self, sockets: PeerSockets) {
+        let finder = MemberFinder {
+            identity: self.found.identity.clone(),
+            sockets,
+            join: self.config.join.clone(),
+            contact: self.contact.clone(),
+            timing: self.timing,
+        };
+        self.spawn("member finder", finder.run(self.stop.clone()).boxed());
     }
 
     fn keep_membership(&self) {
@@ -401,9 +419,19 @@ impl Member {
             links: self.links.clone(),
             leader: self.leader.clone(),
             leadership: self.leadership.clone(),
+            hand_over: self.hand_over(),
             timing: self.timing,
         };
         self.spawn("membership", keeper.run(self.stop.clone()).boxed());
+        self.spawn("links", self.links.clone().follow(self.stop.clone()).boxed());
+        let removal = Removal {
+            member: self.config.member,
+            removed: self.found.identity.removed(),
+            contact: self.contact.clone(),
+            dir: self.found.dir.clone(),
+            timing: self.timing,
+        };
+        self.spawn("removal", removal.end_member(self.failure.clone(), self.stop.clone()).boxed());
     }
 
     fn write_snapshots(&self, requests: mpsc::Receiver<SnapshotRequest>) {
@@ -540,13 +568,7 @@ async fn start_raft(
     let raft_config = config.raft().validate()?;
     let disks = hooks.disks.clone();
     let machine = StateMachine::new(replica.clone(), hooks);
-    let log = store.log().clone();
     let raft = Raft::new(config.member.0.into(), Arc::new(raft_config), network, store, machine).await?;
-    if let Err(refused) = check_list(config, &raft).await {
-        drop(raft.shutdown().await);
-        log.close().await;
-        return Err(refused);
-    }
     // As the log has it, applied or not: the first writes after a start wait for nothing else.
     raft.with_raft_state(move |state| disks.set_voters(state.membership_state.effective().membership())).await?;
     Ok(raft)
@@ -558,6 +580,7 @@ async fn load(
     snapshot_store: &Arc<SnapshotStore>,
     log: &Log,
     replica: &Arc<Replica>,
+    identity: &MemberIdentity,
     disks: &RegisteredDisks,
 ) -> Result<BTreeMap<MemberId, Lane>, EnsembleError> {
     let loading = {
@@ -573,49 +596,13 @@ async fn load(
     let mut behind = 0;
     if let Some(snapshot) = snapshot_store.current() {
         store::align_log(log, &snapshot).await?;
+        if let Some(roster) = replica.read(|tree| tree.roster().cloned()) {
+            identity.known().agreed(&roster);
+        }
         replica.read(|tree| disks.refresh(tree));
         behind = snapshot.index() + 1;
     }
     let mut log = LogStore::new(log.clone());
     let entries = log.entries_stream(behind..).await;
     disks.foresee(entries).await.map_err(EnsembleError::Log)
-}
-
-/// Refuses any list but the one this disk was accepted with: a majority of a longer one is another majority.
-fn check_joined_with(config: &EnsembleConfig, joined_with: &str) -> Result<(), EnsembleError> {
-    let is_same = || list::parse(joined_with).is_some_and(|list| list::is_still(&list, &config.peers));
-    if joined_with.is_empty() || is_same() { Ok(()) } else { Err(other_list(config, joined_with)) }
-}
-
-fn other_list(config: &EnsembleConfig, list_of_data: &str) -> EnsembleError {
-    EnsembleError::OtherList { member: config.member, list: config.list(), list_of_data: list_of_data.to_owned() }
-}
-
-/// Refuses a list that does not have every member of the log, for a disk that has a log and was not accepted yet. The
-/// log may have fewer members: one whose disk is being replaced.
-async fn check_list(config: &EnsembleConfig, raft: &Raft) -> Result<(), EnsembleError> {
-    let known = raft.with_raft_state(|state| {
-        let members = state.membership_state.effective().nodes().map(|(id, node)| (*id, node.addr.clone()));
-        members.collect::<BTreeMap<u64, String>>()
-    });
-    let known = known.await?;
-    let is_configured = |(id, address): (&u64, &String)| {
-        let configured = u8::try_from(*id).ok().and_then(|id| config.peers.get(&MemberId(id)));
-        configured.is_some_and(|configured| list::may_be(configured, address))
-    };
-    if known.iter().all(is_configured) {
-        return Ok(());
-    }
-    let known: Vec<String> = known.iter().map(|(id, address)| format!("{id}={address}")).collect();
-    Err(other_list(config, &known.join(",")))
-}
-
-fn links(config: &EnsembleConfig, found: &Found, sockets: &PeerSockets) -> Result<Links, EnsembleError> {
-    let others = config.peers.iter().filter(|(member, _)| **member != config.member);
-    let links = others.map(|(member, address)| {
-        let (identity, disks) = (found.identity.clone(), found.disks.clone());
-        let link = PeerLink::new(*member, address, identity, disks, sockets, config.timing())?;
-        Ok((*member, Arc::new(link)))
-    });
-    Ok(Arc::new(links.collect::<Result<_, EnsembleError>>()?))
 }

@@ -81,7 +81,13 @@ impl Member {
             format!("the {name} door is full: it holds {connections} connections, and has turned away {turned_away}")
         });
         let ends = self.security.iter().filter_map(|security| security.warning());
-        down.chain(full).chain(crowded).chain(ends).collect()
+        let kept = self.ensemble.kept_aside().map(|kept| {
+            let kept = kept.display();
+            format!(
+                "this member began again with an empty disk; what it could not use is in {kept} until you delete it"
+            )
+        });
+        down.chain(full).chain(crowded).chain(ends).chain(kept).collect()
     }
 
     /// What stands in the way of serving clients, in words.

@@ -249,9 +249,10 @@ impl PeerSecurity {
         self.certificates.current()
     }
 
-    /// What shakes hands with one member.
+    /// What shakes hands with one member; 0 is any that the others find there.
     pub(crate) fn connector(&self, id: u8, host: &str) -> quorate_tls::Connector {
-        quorate_tls::Connector::new(self.certificates.clone(), &[PEERS]).to_member(id, host)
+        let anybody = quorate_tls::Connector::new(self.certificates.clone(), &[PEERS]);
+        if id == 0 { anybody } else { anybody.to_member(id, host) }
     }
 }
 

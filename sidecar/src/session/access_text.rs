@@ -28,11 +28,20 @@ pub(crate) enum Right {
     Leader,
     Upgrade,
     Access,
+    Members,
 }
 
 impl Right {
-    const ALL: [Self; 7] =
-        [Self::Sessions, Self::Expire, Self::Snapshot, Self::Backup, Self::Leader, Self::Upgrade, Self::Access];
+    const ALL: [Self; 8] = [
+        Self::Sessions,
+        Self::Expire,
+        Self::Snapshot,
+        Self::Backup,
+        Self::Leader,
+        Self::Upgrade,
+        Self::Access,
+        Self::Members,
+    ];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -43,6 +52,7 @@ impl Right {
             Self::Leader => "leader",
             Self::Upgrade => "upgrade",
             Self::Access => "access",
+            Self::Members => "members",
         }
     }
 

@@ -18,12 +18,14 @@ use rustix::fs::FlockOperation;
 use super::{
     Log, LogOptions, OpenError, SnapshotError, Snapshots, durable,
     identity::{Identity, IdentityError},
+    set_aside::{self, REPLACES_LOST, SET_ASIDE, SETTING_ASIDE},
 };
 
 const LOCK: &str = "lock";
 pub(super) const IDENTITY: &str = "identity";
 pub(super) const DIVERGED: &str = "diverged";
 pub(super) const OLD_COPY: &str = "old-copy";
+pub(super) const REMOVED: &str = "removed";
 pub(super) const BACKUP: &str = "backup";
 pub(super) const LOG: &str = "log";
 pub(super) const SNAPSHOTS: &str = "snapshots";
@@ -105,6 +107,12 @@ pub(crate) enum DataDirError {
         dir.display()
     )]
     OldCopy { dir: PathBuf, reason: String },
+    #[error(
+        "the member of data directory {} was removed from the ensemble; move it away and start with an empty one, and \
+         `quorate member add` takes the member in again",
+        dir.display()
+    )]
+    Removed { dir: PathBuf },
     #[error("data directory {} is half made: `{command}` is at work there, or was cut short; run it again", dir.display())]
     Unfinished { dir: PathBuf, command: String },
     #[error("{} is no data directory of a member", dir.display())]
@@ -124,7 +132,11 @@ impl DataDirError {
     /// Whether something that was written is not there any more as it was.
     pub(crate) fn is_damage(&self) -> bool {
         match self {
-            Self::IdentityLost { .. } | Self::LogLost { .. } | Self::Diverged { .. } | Self::OldCopy { .. } => true,
+            Self::IdentityLost { .. }
+            | Self::LogLost { .. }
+            | Self::Diverged { .. }
+            | Self::OldCopy { .. }
+            | Self::Removed { .. } => true,
             Self::Identity { source, .. } => *source == IdentityError::Damaged,
             _ => false,
         }
@@ -145,6 +157,7 @@ impl DataDir {
         // Before the lock, because taking it writes; and again under it, because only then nobody else does.
         examine(path, from_backup)?;
         let lock = DirLock::take(path)?;
+        set_aside::finish(path, sync)?;
         let mut identity = examine(path, from_backup)?.unwrap_or_else(|| {
             // The random disk id tells a wiped disk from the one it was.
             let disk_id = rand::random_range(1..=u64::MAX);
@@ -229,6 +242,8 @@ impl DataDir {
         }
         write_identity(&self.path, &joined, self.sync)?;
         *identity = joined;
+        // It means nothing any more, and is left where it cannot be removed.
+        _ = fs::remove_file(self.path.join(REPLACES_LOST));
         Ok(())
     }
 
@@ -240,6 +255,21 @@ impl DataDir {
         write_identity(&self.path, &counted, self.sync)?;
         *identity = counted;
         Ok(identity.incarnation)
+    }
+
+    /// Why the disk before this one could not be used any more, as long as this one has not joined in its place.
+    pub(crate) fn replaces_lost(&self) -> Option<String> {
+        read_text(&self.path.join(REPLACES_LOST)).ok().flatten().filter(|_| !self.identity.lock().joined)
+    }
+
+    /// Whether what an earlier disk held is still kept beside this one, and where.
+    pub(crate) fn kept_aside(&self) -> Option<PathBuf> {
+        Some(self.path.join(SET_ASIDE)).filter(|kept| kept.exists())
+    }
+
+    /// Refuses every later open: the member was removed. Blocks on the disk.
+    pub(crate) fn mark_removed(&self) -> Result<(), DataDirError> {
+        self.write(REMOVED, "by an operator")
     }
 
     /// Refuses every later open: this copy was found to differ from the others. Blocks on the disk.
@@ -340,6 +370,13 @@ fn refuse_marked(path: &Path, from_backup: Option<&str>) -> Result<(), DataDirEr
     if let Some(command) = read_text(&path.join(UNFINISHED))? {
         return Err(DataDirError::Unfinished { dir, command });
     }
+    if path.join(SETTING_ASIDE).exists() {
+        // Whatever it was found to be: it is about to be empty.
+        return Ok(());
+    }
+    if path.join(REMOVED).exists() {
+        return Err(DataDirError::Removed { dir });
+    }
     if let Some(reason) = read_text(&path.join(DIVERGED))? {
         return Err(DataDirError::Diverged { dir, reason });
     }
@@ -387,6 +424,9 @@ fn refuse_content(dir: &Path) -> Result<(), DataDirError> {
         return Err(match name.as_str() {
             LOCK if is_own_lock(&dir.join(LOCK)) => continue,
             name if OF_THE_FILE_SYSTEM.contains(&name) || Path::new(name) == unfinished => continue,
+            SET_ASIDE | SETTING_ASIDE | REPLACES_LOST => continue,
+            // Of a start that was cut short while it set them aside.
+            LOG | SNAPSHOTS if dir.join(SETTING_ASIDE).exists() => continue,
             LOG | SNAPSHOTS => DataDirError::IdentityLost { dir, name },
             name if is_half_copied(name) => DataDirError::HalfCopied { dir, name: name.to_owned() },
             name if durable::is_hidden(name.as_ref()) => continue,

@@ -6,7 +6,9 @@
 //! DIR/diverged                present when this copy was found to differ from the others
 //! DIR/old-copy                present when its member was found to have done more than this copy tells
 //! DIR/backup                  the last backup that it went on from, as the operator calls it
+//! DIR/removed                 present when its member was removed from the ensemble
 //! DIR/unfinished              present while a command makes the directory; see `new_dir`
+//! DIR/set-aside/ ...          what could not be used any more; see `set_aside`
 //! DIR/log/00000001.log ...    segments of the log; see `log`
 //! DIR/snapshots/T-I.snap ...  the last snapshots; see `snapshots`
 //! ```
@@ -24,6 +26,7 @@ mod log;
 #[cfg(test)]
 mod micro;
 mod new_dir;
+mod set_aside;
 mod snapshots;
 mod space;
 mod stopped_dir;
@@ -32,6 +35,7 @@ pub(crate) use data_dir::{DataDir, DataDirError};
 pub(crate) use identity::Identity;
 pub(crate) use log::{EntryId, FlushObserver, FlushReport, Log, LogEntry, LogOptions, OpenError};
 pub(crate) use new_dir::NewDir;
+pub(crate) use set_aside::set_aside;
 pub(crate) use snapshots::{CHUNK_BYTES_MAX, SnapshotError, SnapshotReader, SnapshotWriter, Snapshots};
 pub(crate) use space::{DiskSpace, NoRoom, Space};
 pub(crate) use stopped_dir::StoppedDir;

@@ -29,9 +29,20 @@ pub(crate) struct Layer {
     #[arg(long, env = "QUORATE_DATA_DIR", value_parser = path(), value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
 
-    /// Peer addresses of the first voters; the same list on every member
+    /// Peer addresses of the members that found the ensemble; the same list on each
     #[arg(long, env = "QUORATE_ENSEMBLE", value_parser = typed::<Voters>(), value_name = "1=HOST:PORT,2=...")]
     pub(crate) ensemble: Option<Voters>,
+
+    /// Peer addresses of members of an ensemble that exists: this member asks there who the others are. A new one waits until
+    /// `quorate member add` takes it in
+    #[arg(
+        long,
+        env = "QUORATE_JOIN",
+        value_delimiter = ',',
+        value_parser = typed::<Address>(),
+        value_name = "HOST:PORT,..."
+    )]
+    pub(crate) join: Option<Vec<Address>>,
 
     /// Address for clients: gRPC, with health and reflection [default: 127.0.0.1:7101]
     #[arg(
@@ -351,6 +362,7 @@ impl Layer {
             id: self.id.or(below.id),
             data_dir: self.data_dir.or(below.data_dir),
             ensemble: self.ensemble.or(below.ensemble),
+            join: self.join.or(below.join),
             client_addr: self.client_addr.or(below.client_addr),
             peer_addr: self.peer_addr.or(below.peer_addr),
             admin_addr: self.admin_addr.or(below.admin_addr),

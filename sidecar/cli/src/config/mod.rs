@@ -5,7 +5,7 @@
 
 use std::{path::Path, time::Duration};
 
-use quorate_sidecar::{Audit, CheckError, CheckWarning, Config, Tls};
+use quorate_sidecar::{Address, Audit, CheckError, CheckWarning, Config, Tls, Voters};
 use quorate_tree::MemberId;
 
 use crate::telemetry::{self, LogFormat};
@@ -29,6 +29,8 @@ pub(crate) struct Resolved {
     pub(crate) member: Config,
     pub(crate) tls: Tls,
     pub(crate) audit: Audit,
+    /// Where members of an ensemble that exists may be.
+    pub(crate) join: Vec<Address>,
     /// How long a member that ends serves clients that know no other one, if a setting says it.
     pub(crate) leave_within: Option<Duration>,
     /// The longest request of a client of ZooKeeper, if a zoo.cfg says it.
@@ -88,6 +90,7 @@ pub(crate) fn resolve(
         (notes, zookeeper_request_bytes_max) = (zoo.notes, zoo.request_bytes_max);
     }
     let leave_within_ms = layer.leave_within_ms;
+    let join = layer.join.clone().unwrap_or_default();
     let (mut member, telemetry, tls, audit) = settle(layer.clone())?;
     if zoo_cfg.is_some() {
         // Several members of one machine come with their files, and ZooKeeper has no such doors: open where named.
@@ -95,9 +98,9 @@ pub(crate) fn resolve(
         member.admin_addr = layer.admin_addr;
         notes.insert(0, format!("member {} of {}, data in {}", member.id, member.ensemble, member.data_dir.display()));
     }
-    let warnings = member.check_with(&tls)?;
+    let warnings = member.check_joining(&tls, !join.is_empty())?;
     let leave_within = leave_within_ms.map(Duration::from_millis);
-    Ok(Resolved { member, tls, audit, leave_within, zookeeper_request_bytes_max, telemetry, warnings, notes })
+    Ok(Resolved { member, tls, audit, join, leave_within, zookeeper_request_bytes_max, telemetry, warnings, notes })
 }
 
 /// Puts the defaults below everything.
@@ -107,6 +110,7 @@ fn settle(layer: Layer) -> Result<(Config, telemetry::Options, Tls, Audit), Conf
         id,
         data_dir,
         ensemble,
+        join,
         client_addr,
         peer_addr,
         admin_addr,
@@ -150,6 +154,7 @@ fn settle(layer: Layer) -> Result<(Config, telemetry::Options, Tls, Audit), Conf
     let data_dir =
         data_dir.ok_or_else(|| missing("the data directory", "data-dir DIR", "QUORATE_DATA_DIR", "data_dir"))?;
     let ensemble = ensemble
+        .or_else(|| join.map(|_| Voters::default()))
         .ok_or_else(|| missing("the list of voters", "ensemble 1=HOST:PORT,2=...", "QUORATE_ENSEMBLE", "[ensemble]"))?;
     let default = Config::new(MemberId(id), data_dir, ensemble);
     let member = Config {

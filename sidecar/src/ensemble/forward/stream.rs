@@ -29,7 +29,7 @@ use crate::{
             leadership::{Contact, Leadership},
             queue::{LeaderGone, LeaderHandle, Sender},
         },
-        peers::link::Links,
+        peers::links::Links,
     },
     replica::Replica,
     storage::EntryId,
@@ -180,7 +180,7 @@ impl Forwarder {
             let answers = answers.map_err(|LeaderGone| "stopped".to_owned())?;
             return Ok(ToLeader { frames, answers: Box::pin(ReceiverStream::new(answers).map(Ok)) });
         }
-        let link = self.links.get(&leader).ok_or_else(|| format!("member {leader} is not configured here"))?;
+        let link = self.links.get(leader).ok_or_else(|| format!("it is not known where member {leader} is"))?;
         let disk_id = link.disk_id().await.map_err(|error| error.to_string())?;
         let answers = link.exchange(peer::StreamKind::Forward, disk_id, ReceiverStream::new(queue)).await;
         Ok(ToLeader { frames, answers: Box::pin(answers.map_err(|error| error.to_string())?) })

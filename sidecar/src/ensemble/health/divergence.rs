@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
 use crate::{
-    ensemble::{EnsembleError, Failure, config::Timing, peers::link::Links},
+    ensemble::{EnsembleError, Failure, config::Timing, peers::links::Links},
     storage::DataDir,
 };
 
@@ -213,8 +213,8 @@ impl DigestExchange {
                 () = self.marks.found.notified() => return self.end().await,
                 () = self.marks.reached.notified() => {
                     if let Some((zxid, digest)) = self.marks.newest_own() {
-                        let everybody = self.links.keys().map(|member| (*member, zxid, digest));
-                        self.compare(everybody.collect()).await;
+                        let everybody = self.links.all().keys().map(|member| (*member, zxid, digest)).collect();
+                        self.compare(everybody).await;
                     }
                 }
                 () = self.marks.doubted.notified() => self.compare(self.marks.doubtful()).await,
@@ -228,7 +228,7 @@ impl DigestExchange {
     /// Tells members what this one has at marks, and hears what they have there.
     async fn compare(&self, marks: Vec<(MemberId, Zxid, u64)>) {
         let asked = marks.into_iter().map(|(member, zxid, digest)| async move {
-            let link = self.links.get(&member)?;
+            let link = self.links.get(member)?;
             let disk_id = link.disk_id().await.ok()?;
             let mark = peer::DigestMark { zxid: zxid.0, digest, known: true };
             let mut request = link.request(mark, disk_id);

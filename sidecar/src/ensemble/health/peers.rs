@@ -6,7 +6,6 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use futures_util::future::join_all;
 use parking_lot::Mutex;
 use quorate_proto::peer::Greeting;
 use quorate_tree::MemberId;
@@ -17,7 +16,7 @@ use tracing::{info, warn};
 use super::status::{Said, StatusView};
 use crate::{
     clock::sleep_with_others,
-    ensemble::peers::link::{Links, PeerLink},
+    ensemble::peers::{link::PeerLink, links::Links},
     telemetry::metrics::EnsembleMetrics,
 };
 
@@ -68,6 +67,12 @@ impl PeerHealth {
         self.metrics.peer_is_up(peer, true);
     }
 
+    /// It is no member any more. What was measured cannot be taken back, and must not look like a member that is down.
+    fn forget(&self, peer: MemberId) {
+        self.peers.lock().remove(&peer);
+        self.metrics.peer_is_up(peer, true);
+    }
+
     fn is_down(&self, peer: MemberId, trouble: &str) {
         let mut peers = self.peers.lock();
         let said = peers.remove(&peer).and_then(|before| before.said);
@@ -77,14 +82,23 @@ impl PeerHealth {
     }
 }
 
-/// Asks every peer again and again, until stopped.
-pub(crate) async fn watch_over(links: Links, view: Arc<StatusView>, stop: CancellationToken) {
-    let all = join_all(links.values().map(|link| watch_peer(link, &view)));
-    stop.run_until_cancelled(all).await;
+/// Has a peer forgotten when nobody asks it any more.
+struct Forgotten<'a>(&'a StatusView, MemberId);
+
+impl Drop for Forgotten<'_> {
+    fn drop(&mut self) {
+        self.0.peers.forget(self.1);
+    }
 }
 
-async fn watch_peer(link: &PeerLink, view: &StatusView) {
+/// Asks every peer again and again, until stopped.
+pub(crate) async fn watch_over(links: Links, view: Arc<StatusView>, stop: CancellationToken) {
+    stop.run_until_cancelled(links.for_each(|link| watch_peer(link, view.clone()))).await;
+}
+
+async fn watch_peer(link: Arc<PeerLink>, view: Arc<StatusView>) {
     let (peer, health) = (link.peer(), &view.peers);
+    let _forgotten = Forgotten(&view, peer);
     let (mut heard, mut unanswered, mut told) = (Instant::now(), 0, false);
     loop {
         match link.greet(None).await {

@@ -219,10 +219,13 @@ impl StatusView {
             let replication = metrics.replication.as_ref()?;
             replication.get(&id).and_then(|matched| matched.as_ref()).map(|matched| matched.index)
         };
-        let mut disks_low = Vec::new();
+        let (mut disks_low, known) = (Vec::new(), self.identity.known().now());
         let members = metrics.membership_config.nodes().filter_map(|(id, node)| {
             let member = MemberId(u8::try_from(*id).ok()?);
-            let peer_address = found_at(&node.addr, self.identity.peers().get(&member)).to_owned();
+            let listed = known.members.get(&member);
+            let peer_address =
+                if known.is_agreed() { listed.unwrap_or(&node.addr) } else { found_at(&node.addr, listed) };
+            let peer_address = peer_address.to_owned();
             let (voter, matched_index) = (is_voter(id), matched(*id));
             let (up, trouble, said) = if member == self.identity.member() {
                 (Some(true), None, Some(self.said(metrics.state)))

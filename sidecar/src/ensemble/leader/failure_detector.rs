@@ -17,7 +17,7 @@ use tracing::{debug, info};
 
 use crate::ensemble::{
     config::Timing,
-    peers::{identity::MemberIdentity, link::Links},
+    peers::{identity::MemberIdentity, links::Links},
     raft::{state_machine::Raft, types::Vote},
 };
 
@@ -60,7 +60,7 @@ impl FailureDetector {
     }
 
     async fn is_gone(&self, leader: MemberId) -> bool {
-        match self.links.get(&leader) {
+        match self.links.get(leader) {
             Some(link) => link.refuses_connections().await,
             None => false,
         }

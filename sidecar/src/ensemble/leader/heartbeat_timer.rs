@@ -3,7 +3,7 @@
 //! The crate has one clock for both, which wakes its core eighty times a second. It runs only while this member knows no leader
 //! or does not hear from it.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use openraft::async_runtime::watch::WatchReceiver;
 use quorate_tree::MemberId;
@@ -56,21 +56,26 @@ impl HeartbeatTimer {
     /// Returns when the core has ended.
     async fn lead(&self, term: u64) {
         self.raft.runtime_config().tick(false);
+        let began = Instant::now();
         let mut due = interval(self.timing.heartbeat_every());
         due.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             due.tick().await;
-            let is_alone = {
+            let (is_alone, voters) = {
                 let metrics = self.raft.metrics();
                 let metrics = metrics.borrow_watched();
                 let voters = metrics.membership_config.membership().get_joint_config();
                 self.followers.confirm(term, self.member, voters);
-                metrics.membership_config.membership().nodes().count() == 1
+                let count = voters.iter().map(BTreeSet::len).max().unwrap_or_default();
+                (metrics.membership_config.membership().nodes().count() == 1, count)
             };
-            if let Some(state) = self.followers.leader_state() {
-                Contact::told(&self.contact, &state, self.timing);
+            let state = self.followers.leader_state();
+            if let Some(state) = &state {
+                Contact::told(&self.contact, state, self.timing);
             }
-            if !is_alone && self.raft.trigger().heartbeat().await.is_err() {
+            let silent = state.map_or(began.elapsed(), |state| Duration::from_millis(state.silent_ms.into()));
+            let makes_way = voters > 3 && makes_way(silent, self.timing);
+            if !is_alone && !makes_way && self.raft.trigger().heartbeat().await.is_err() {
                 return;
             }
         }
@@ -93,5 +98,27 @@ impl HeartbeatTimer {
                 () = sleep_until(overdue_at.unwrap_or_else(Instant::now)), if !is_overdue => {}
             }
         }
+    }
+}
+
+/// Whether a leader that no majority has answered for so long keeps still for a while. It may still reach a member that the majority
+/// needs, and would keep it from voting for another. Three members have no such case, and a leader that was silent for a moment goes on
+/// there.
+fn makes_way(silent: Duration, timing: Timing) -> bool {
+    let lost_for = silent.saturating_sub(timing.lease());
+    !lost_for.is_zero() && (lost_for.as_nanos() / timing.contact_lost().as_nanos()).is_multiple_of(2)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_without_a_majority_keeps_still_every_other_time() {
+        let timing = Timing::of(Duration::from_millis(600));
+        let still = |silent_ms| makes_way(Duration::from_millis(silent_ms), timing);
+
+        let told: Vec<bool> = [0, 299, 301, 899, 901, 1499, 1501].map(still).into();
+        assert_eq!(told, [false, false, true, true, false, false, true]);
     }
 }

@@ -11,7 +11,7 @@ use super::{heartbeat_quorum::HeartbeatQuorum, leadership::Leadership, queue::Le
 use crate::ensemble::{config::Timing, peers::identity::MemberIdentity, raft::state_machine::Raft};
 
 /// What is needed to hand over.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct LeadershipTransfer {
     pub(crate) raft: Raft,
     pub(crate) identity: Arc<MemberIdentity>,

@@ -5,7 +5,10 @@
 //! waits for the leader to find it.
 //!
 //! One member alone may have all there is: the first one of an ensemble that begins with a backup. So whoever has joined is not
-//! forgotten when it is away, and one that is starting is waited for.
+//! forgotten when it is away, and one that is starting is waited for. An ensemble may also have grown beyond the list: where somebody of
+//! the list is silent, its members get the time to call.
+//!
+//! A disk that stands for a lost one, and one whose member is to be added, found nothing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,7 +29,8 @@ use crate::{
         leader::leadership::Leadership,
         peers::{
             identity::MemberIdentity,
-            link::{LinkError, Links},
+            link::{LinkError, PeerLink},
+            links::Links,
         },
         raft::state_machine::Raft,
     },
@@ -36,6 +40,12 @@ use crate::{
 /// So long after its own start a member waits for one that has taken a connection and has not said who it is: it may read what it has
 /// stored, and fall over meanwhile. Proxies take connections for members that are down, too.
 const STARTING_MAX: Duration = Duration::from_secs(30);
+
+/// Within this time every member that runs has called every other one.
+const ALL_CALL_WITHIN: Duration = Duration::from_millis(2_500);
+
+/// So long somebody who has joined is remembered by its call.
+const CALLS_COUNT_FOR: Duration = Duration::from_secs(10);
 
 /// Finds out whether this member may vote.
 pub(crate) struct Bootstrap {
@@ -85,7 +95,7 @@ impl Bootstrap {
             let (mut known, began) = (MayHaveAll::default(), Instant::now());
             while !self.identity.joined() {
                 if self.ask_everybody(&mut known, began).await == Others::HaveJoined
-                    && self.identity.peers().len() == 2
+                    && self.identity.known().now().members.len() == 2
                     && !told
                 {
                     // Whoever has a vote cannot be replaced without a majority, and there is none without this disk.
@@ -111,16 +121,18 @@ impl Bootstrap {
     }
 
     async fn ask_everybody(&self, known: &mut MayHaveAll, began: Instant) -> Others {
-        let leader = self.leadership.borrow().leader;
-        let answers = join_all(self.links.values().map(|link| link.greet(leader))).await;
+        let (leader, links) = (self.leadership.borrow().leader, self.links.all());
+        let answers = join_all(links.values().map(|link| link.greet(leader))).await;
         let (mut present, mut silent) = (vec![self.identity.member()], Vec::new());
-        for (member, answer) in self.links.keys().zip(answers) {
+        for ((member, link), answer) in links.iter().zip(answers) {
             match answer {
                 Ok(greeting) => {
-                    known.answered(*member, greeting.joined && !planted("let-an-empty-disk-vote"));
+                    // What stands for a lost disk was a member's too.
+                    let has_joined = greeting.joined || greeting.awaits_members;
+                    known.answered(*member, has_joined && !planted("let-an-empty-disk-vote"));
                     present.push(*member);
                 }
-                Err(LinkError::Unreachable { .. }) => silent.push(*member),
+                Err(LinkError::Unreachable { .. }) => silent.push(link),
                 Err(LinkError::Refused { .. } | LinkError::Unregistered { .. }) => {}
             }
         }
@@ -128,13 +140,21 @@ impl Bootstrap {
             debug!(members = ?known.joined, "somebody has joined already: wait for the leader");
             return Others::HaveJoined;
         }
-        if present.len() < self.identity.majority() {
+        let members = &self.identity.known().now().members;
+        if !self.identity.may_found() || present.len() <= members.len() / 2 {
+            return Others::MayBeAway;
+        }
+        if self.identity.was_called_by_joined(CALLS_COUNT_FOR) {
+            debug!("somebody who is not in the list has joined already");
+            return Others::MayBeAway;
+        }
+        if !silent.is_empty() && began.elapsed() < ALL_CALL_WITHIN {
             return Others::MayBeAway;
         }
         if began.elapsed() < STARTING_MAX {
-            let takes_connections = join_all(silent.iter().map(|member| self.links[member].takes_connections())).await;
-            let starting = silent.into_iter().zip(takes_connections).filter(|(_, takes_them)| *takes_them);
-            known.starting.extend(starting.map(|(member, _)| member));
+            let takes_connections = join_all(silent.iter().map(|link| link.takes_connections())).await;
+            let starting = silent.iter().zip(takes_connections).filter(|(_, takes_them)| *takes_them);
+            known.starting.extend(starting.map(|(link, _)| PeerLink::peer(link)));
             if !known.starting.is_empty() {
                 return Others::MayBeAway;
             }
@@ -148,8 +168,9 @@ impl Bootstrap {
 
     /// Writes the first entry: the configured voters. Whoever else writes it writes the same.
     async fn found(&self) {
+        let members = &self.identity.known().now().members;
         let voters: BTreeMap<u64, BasicNode> =
-            self.identity.peers().iter().map(|(member, address)| (member.0.into(), BasicNode::new(address))).collect();
+            members.iter().map(|(member, address)| (member.0.into(), BasicNode::new(address))).collect();
         match self.raft.initialize(voters).await {
             Ok(()) => info!(member = %self.identity.member(), "found the ensemble"),
             // It has a log, or voted for somebody: the ensemble is being founded already.

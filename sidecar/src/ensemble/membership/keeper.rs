@@ -1,9 +1,5 @@
-//! Keeps the members what they should be, while this member leads: every configured member is a voter with the disk
-//! that is registered for it.
-//!
-//! A disk that is unknown for its id is registered. One that differs from the registered one has lost what its member
-//! acknowledged: the member is removed from the voters first, then the disk is registered, then the member is added as a
-//! learner and becomes a voter again when it has caught up.
+//! Keeps the members what they should be, while this member leads: whoever is [known](super::known) as a member has a vote, with the
+//! disk that is registered for it. [`next_step`](super::next_step) says what comes next.
 //!
 //! It also keeps `/zookeeper/config` true.
 
@@ -21,17 +17,16 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use super::{
+    config_lines::member_lines,
     list::{self, Addresses},
+    next_step::{Disk, Present, Step, View},
     registered_disks::RegisteredDisks,
 };
 use crate::{
     ensemble::{
         config::Timing,
-        leader::{leadership::Leadership, queue::LeaderHandle},
-        peers::{
-            identity::MemberIdentity,
-            link::{Links, PeerLink},
-        },
+        leader::{leadership::Leadership, queue::LeaderHandle, transfer::LeadershipTransfer},
+        peers::{identity::MemberIdentity, links::Links},
         raft::{state_machine::Raft, types::Membership},
     },
     replica::Replica,
@@ -52,6 +47,7 @@ pub(crate) struct MembershipKeeper {
     pub(crate) links: Links,
     pub(crate) leader: LeaderHandle,
     pub(crate) leadership: watch::Receiver<Leadership>,
+    pub(crate) hand_over: LeadershipTransfer,
     pub(crate) timing: Timing,
 }
 
@@ -79,15 +75,16 @@ impl MembershipKeeper {
 
     /// As long as this member leads in `term`.
     async fn keep(&self, term: u64, stop: &CancellationToken) {
-        let mut leadership = self.leadership.clone();
+        let (mut leadership, mut known) = (self.leadership.clone(), self.identity.known().subscribe());
         let ended = leadership.wait_for(|leadership| !leadership.leads || leadership.term != term);
         let mut proposed = HashSet::new();
         let keep = async {
             loop {
-                self.compare(term, &mut proposed).await;
+                while self.compare(term, &mut proposed).await {}
                 self.publish(term).await;
                 let pause = if self.is_settled() { SETTLED_PAUSE } else { self.timing.reconcile_every() };
-                tokio::time::sleep(pause).await;
+                // An operator who has changed the members waits for this.
+                _ = tokio::time::timeout(pause, known.changed()).await;
             }
         };
         tokio::select! {
@@ -98,14 +95,19 @@ impl MembershipKeeper {
         }
     }
 
-    /// Whether every member answers, and votes with the disk that is registered for it.
+    /// Whether every member answers, and votes with the disk that is registered for it, and nobody else does.
     fn is_settled(&self) -> bool {
-        let membership = self.membership();
-        let votes = |member: MemberId| membership.voter_ids().any(|voter| voter == u64::from(member.0));
-        let is_as_registered = |(member, link): (&MemberId, &Arc<PeerLink>)| {
-            link.known().is_some_and(|known| self.disks.registered(*member) == Some(known.disk_id)) && votes(*member)
+        let (membership, known, links) = (self.membership(), self.identity.known().now(), self.links.all());
+        let is_as_registered = |member: &MemberId| {
+            *member == self.identity.member()
+                || links
+                    .get(member)
+                    .and_then(|link| link.known())
+                    .is_some_and(|greeting| self.disks.registered(*member) == Some(greeting.disk_id))
         };
-        membership.get_joint_config().len() == 1 && self.links.iter().all(is_as_registered)
+        let wanted: BTreeSet<u64> = known.members.keys().map(|member| member.0.into()).collect();
+        let is_one_set = matches!(&membership.get_joint_config()[..], [voters] if *voters == wanted);
+        is_one_set && known.others.is_empty() && known.members.keys().all(is_as_registered)
     }
 
     /// Lets clients of ZooKeeper see who the members are, if what they see differs.
@@ -116,50 +118,111 @@ impl MembershipKeeper {
         }
         let published = self.replica.read(|tree| tree.published_config());
         let own = (self.identity.member(), self.identity.zookeeper_address().to_owned());
-        let theirs = self.links.iter().filter_map(|(member, link)| Some((*member, link.known()?.zookeeper_address)));
+        let links = self.links.all();
+        let theirs = links.iter().filter_map(|(member, link)| Some((*member, link.known()?.zookeeper_address)));
         let told: BTreeMap<MemberId, String> = theirs.chain([own]).collect();
-        let servers = member_lines(&self.peers(), &told, &published);
+        let servers = member_lines(&self.shown(), &told, &published);
         if servers != published {
             // What is not taken is found to differ again.
             self.leader.propose_own(term, vec![Op::PublishConfig { servers }]).await;
         }
     }
 
-    /// The members as they are found by others: what this one calls itself may say nothing of where it is.
-    fn peers(&self) -> Addresses {
-        let (me, mut peers) = (self.identity.member(), self.identity.peers().clone());
-        let own = peers.get_mut(&me).filter(|own| list::is_nowhere(own));
-        let theirs = || self.links.values().find_map(|link| list::parse(&link.known()?.list)?.remove(&me));
+    /// The members as they are found by others: what this one calls itself may say nothing of where it is. Those that an operator has
+    /// added are shown when they vote.
+    fn shown(&self) -> Addresses {
+        let (me, known) = (self.identity.member(), self.identity.known().now());
+        let mut shown = known.members.clone();
+        if known.is_agreed() {
+            let membership = self.membership();
+            shown.retain(|member, _| membership.voter_ids().any(|voter| voter == u64::from(member.0)));
+        }
+        let own = shown.get_mut(&me).filter(|own| list::is_nowhere(own));
+        let theirs = || self.links.all().values().find_map(|link| list::parse(&link.known()?.list)?.remove(&me));
         if let Some(own) = own
             && let Some(found) = theirs()
         {
             *own = found;
         }
-        peers
+        shown
     }
 
-    pub(crate) async fn compare(&self, term: u64, proposed: &mut HashSet<(MemberId, u64)>) {
-        let membership = self.membership();
-        if membership.get_joint_config().len() > 1 {
-            // Somebody began a change and could not end it.
-            self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), "the end of a change").await;
-            return;
-        }
-        let mut unregistered = Vec::new();
-        for (member, disk_id) in self.present().await {
-            match self.disks.registered(member) {
-                Some(registered) if registered == disk_id => self.seat(member).await,
-                Some(_) if self.membership().get_node(&member.0.into()).is_some() => self.unseat(member).await,
-                Some(_) | None => unregistered.push((member, disk_id)),
+    /// Takes the next step. Says whether there may be another one at once.
+    pub(crate) async fn compare(&self, term: u64, proposed: &mut HashSet<(MemberId, u64)>) -> bool {
+        let present = self.present().await;
+        let step = self.view(present).next_step();
+        match step {
+            None => false,
+            Some(Step::Register(disks)) => {
+                self.register(term, disks, proposed).await;
+                // They count when that is applied.
+                false
+            }
+            Some(Step::EndChange) => {
+                self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), "the end of a change").await
+            }
+            Some(Step::TakeOut(member)) => {
+                warn!(member, "has another disk than it had: it loses its vote until it has caught up");
+                let change = if self.membership().voter_ids().any(|voter| voter == member) {
+                    ChangeMembers::RemoveVoters(BTreeSet::from([member]))
+                } else {
+                    ChangeMembers::RemoveNodes(BTreeSet::from([member]))
+                };
+                self.change(change, "the removal of a member whose disk is another").await
+            }
+            Some(Step::Feed(member)) => {
+                let known = self.identity.known().now();
+                let address = u8::try_from(member).ok().and_then(|member| known.members.get(&MemberId(member)));
+                let Some(address) = address else { return false };
+                info!(member, "add as a learner");
+                let learner = BTreeMap::from([(member, BasicNode::new(address))]);
+                self.change(ChangeMembers::AddNodes(learner), "a learner").await
+            }
+            Some(Step::LetVote(voters)) => {
+                info!(?voters, "these members vote from now on");
+                self.change(ChangeMembers::ReplaceAllVoters(voters), "the voters").await
+            }
+            Some(Step::HandOver(to)) => {
+                info!(to, "this member is to go: another one goes on as the leader");
+                let to = u8::try_from(to).ok().map(MemberId);
+                if let Err(error) = self.hand_over.run(to).await {
+                    warn!(%error, "cannot hand over before this member goes");
+                }
+                false
+            }
+            Some(Step::Forget(member)) => {
+                let change = ChangeMembers::RemoveNodes(BTreeSet::from([member]));
+                self.change(change, "the removal of a member without a vote").await
             }
         }
-        self.register(term, unregistered, proposed).await;
+    }
+
+    fn view(&self, present: Vec<(MemberId, u64)>) -> View {
+        let (membership, known) = (self.membership(), self.identity.known().now());
+        let present = present.into_iter().map(|(member, disk_id)| {
+            let disk = match self.disks.registered(member) {
+                Some(registered) if registered == disk_id => Disk::Registered,
+                Some(_) => Disk::Another,
+                None => Disk::New,
+            };
+            let id = member.0.into();
+            (id, Present { disk_id, disk, has_caught_up: self.has_caught_up(id) })
+        });
+        View {
+            leader: self.identity.member().0.into(),
+            wanted: known.members.keys().map(|member| member.0.into()).collect(),
+            is_agreed: known.is_agreed(),
+            voters: membership.get_joint_config().clone(),
+            learners: membership.learner_ids().collect(),
+            present: present.collect(),
+        }
     }
 
     /// The members that answer, with their disks.
     async fn present(&self) -> Vec<(MemberId, u64)> {
         let leader = Some(self.identity.member());
-        let asked = self.links.iter().map(|(member, link)| async move {
+        let links = self.links.all();
+        let asked = links.iter().map(|(member, link)| async move {
             // Asked anew only if calls to it failed since: a disk does not change under a connection.
             let known = link.known();
             let greeting = match known {
@@ -173,12 +236,13 @@ impl MembershipKeeper {
         present
     }
 
-    /// All in one log entry: once somebody has joined, nobody founds the ensemble any more, so a majority must be able to
-    /// vote by then. It is, as it has that entry.
-    async fn register(&self, term: u64, mut disks: Vec<(MemberId, u64)>, proposed: &mut HashSet<(MemberId, u64)>) {
+    /// All in one log entry.
+    async fn register(&self, term: u64, disks: Vec<(u64, u64)>, proposed: &mut HashSet<(MemberId, u64)>) {
         // What has come to pass can come again: a disk that was replaced may be put back.
         proposed.retain(|(member, disk_id)| self.disks.registered(*member) != Some(*disk_id));
-        disks.retain(|disk| !proposed.contains(disk));
+        let disks =
+            disks.into_iter().filter_map(|(member, disk_id)| Some((MemberId(u8::try_from(member).ok()?), disk_id)));
+        let disks: Vec<_> = disks.filter(|disk| !proposed.contains(disk)).collect();
         if disks.is_empty() {
             return;
         }
@@ -195,36 +259,6 @@ impl MembershipKeeper {
         }
     }
 
-    /// A member that lost its disk has no vote until it has caught up.
-    async fn unseat(&self, member: MemberId) {
-        let id = u64::from(member.0);
-        warn!(%member, "has another disk than it had: it loses its vote until it has caught up");
-        let change = if self.membership().voter_ids().any(|voter| voter == id) {
-            ChangeMembers::RemoveVoters(BTreeSet::from([id]))
-        } else {
-            ChangeMembers::RemoveNodes(BTreeSet::from([id]))
-        };
-        self.change(change, "the removal of a member whose disk is another").await;
-    }
-
-    /// A member whose disk is registered becomes a learner, and a voter when it has caught up.
-    async fn seat(&self, member: MemberId) {
-        let id = u64::from(member.0);
-        let membership = self.membership();
-        if membership.voter_ids().any(|voter| voter == id) {
-            return;
-        }
-        if membership.get_node(&id).is_none() {
-            let Some(address) = self.identity.peers().get(&member) else { return };
-            info!(%member, "add as a learner");
-            let learner = BTreeMap::from([(id, BasicNode::new(address))]);
-            self.change(ChangeMembers::AddNodes(learner), "a learner").await;
-        } else if self.has_caught_up(id) {
-            info!(%member, "has caught up: it has a vote again");
-            self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id])), "a voter").await;
-        }
-    }
-
     fn has_caught_up(&self, id: u64) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -236,80 +270,13 @@ impl MembershipKeeper {
         self.raft.metrics().borrow_watched().membership_config.membership().clone()
     }
 
-    async fn change(&self, change: Change, what: &'static str) {
+    /// Says whether it was made.
+    async fn change(&self, change: Change, what: &'static str) -> bool {
         // Removed voters are removed altogether: as learners they would still be fed.
-        if let Err(error) = self.raft.change_membership(change, false).await {
+        let changed = self.raft.change_membership(change, false).await;
+        if let Err(error) = &changed {
             debug!(%error, what, "the membership was not changed, and will be tried again");
         }
-    }
-}
-
-/// The lines of `/zookeeper/config`, one a member: where its peers find it, and where clients do. The second port is
-/// nobody's: ZooKeeper's own clients refuse a line that has not two different ones. What a member that does not answer `told` is taken from what is
-/// `published`. Nothing for a member alone.
-fn member_lines(peers: &BTreeMap<MemberId, String>, told: &BTreeMap<MemberId, String>, published: &str) -> String {
-    if peers.len() == 1 {
-        return String::new();
-    }
-    let line = |(member, peer): (&MemberId, &String)| {
-        let port = peer.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or_default();
-        let server = format!("server.{member}={peer}:{}:participant", beside(port));
-        let known = published.lines().find_map(|line| line.strip_prefix(&server)?.strip_prefix(';'));
-        let clients = told.get(member).map(String::as_str).or(known).unwrap_or_default();
-        if clients.is_empty() { server } else { format!("{server};{clients}") }
-    };
-    peers.iter().map(line).collect::<Vec<_>>().join("\n")
-}
-
-/// Another port than this one.
-fn beside(port: u16) -> u16 {
-    port.checked_add(1).unwrap_or(port - 1)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_line_has_two_different_ports() {
-        let line = |port: u16| {
-            let peers = BTreeMap::from([(MemberId(1), format!("host:{port}")), (MemberId(2), "other:1".to_owned())]);
-            member_lines(&peers, &BTreeMap::new(), "").lines().next().map(str::to_owned)
-        };
-
-        assert_eq!(line(2888).unwrap(), "server.1=host:2888:2889:participant");
-        assert_eq!(line(65535).unwrap(), "server.1=host:65535:65534:participant");
-    }
-
-    #[test]
-    fn lines_keep_what_a_silent_member_told_before() {
-        let peers = BTreeMap::from([1, 2, 3].map(|id| (MemberId(id), format!("host{id}:720{id}"))));
-        let told = |addresses: &[(u8, &str)]| {
-            addresses.iter().map(|(member, address)| (MemberId(*member), (*address).to_owned())).collect()
-        };
-
-        let first = member_lines(&peers, &told(&[(1, "zk1:2181"), (2, "")]), "");
-        assert_eq!(
-            first,
-            "server.1=host1:7201:7202:participant;zk1:2181\n\
-             server.2=host2:7202:7203:participant\n\
-             server.3=host3:7203:7204:participant"
-        );
-        let then = member_lines(&peers, &told(&[(2, "zk2:2181"), (3, "[::1]:2181")]), &first);
-        assert_eq!(
-            then,
-            "server.1=host1:7201:7202:participant;zk1:2181\n\
-             server.2=host2:7202:7203:participant;zk2:2181\n\
-             server.3=host3:7203:7204:participant;[::1]:2181"
-        );
-        assert_eq!(member_lines(&peers, &told(&[]), &then), then);
-        assert_eq!(member_lines(&peers, &told(&[(1, "")]), &then), then.replace(";zk1:2181", ""));
-    }
-
-    #[test]
-    fn a_member_alone_has_no_lines() {
-        let peers = BTreeMap::from([(MemberId(1), "a:1".to_owned())]);
-
-        assert_eq!(member_lines(&peers, &BTreeMap::from([(MemberId(1), "a:2181".to_owned())]), ""), "");
+        changed.is_ok()
     }
 }

@@ -8,7 +8,10 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    sync::atomic::{AtomicUsize, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
 };
 
 use futures_core::Stream;
@@ -18,6 +21,7 @@ use parking_lot::RwLock;
 use quorate_tree::{Lane, MemberId, Op, Tree};
 use tokio::sync::Notify;
 
+use super::known::KnownMembers;
 use crate::ensemble::raft::{
     command_codec::decode_batch,
     types::{BatchBytes, Entry, Membership},
@@ -26,7 +30,7 @@ use crate::ensemble::raft::{
 /// The registered disks.
 #[derive(Debug)]
 pub(crate) struct RegisteredDisks {
-    members: Vec<MemberId>,
+    known: Arc<KnownMembers>,
     table: RwLock<Table>,
     /// Members that have a vote.
     voters: AtomicUsize,
@@ -37,21 +41,23 @@ pub(crate) struct RegisteredDisks {
 #[derive(Debug, Default)]
 struct Table {
     registered: BTreeMap<MemberId, u64>,
+    /// An operator has changed the members: that was agreed on, so writes were taken before.
+    has_roster: bool,
+    /// How many there are.
+    members: usize,
     writes_open: bool,
 }
 
 impl RegisteredDisks {
-    /// For the configured members.
-    pub(crate) fn new(members: Vec<MemberId>) -> Self {
-        Self { members, table: RwLock::default(), voters: AtomicUsize::new(0), changed: Notify::new() }
+    /// For these members.
+    pub(crate) fn new(known: Arc<KnownMembers>) -> Self {
+        Self { known, table: RwLock::default(), voters: AtomicUsize::new(0), changed: Notify::new() }
     }
 
     /// Takes over what the tree says after it changed.
     pub(crate) fn refresh(&self, tree: &Tree) {
-        let registered: BTreeMap<MemberId, u64> =
-            self.members.iter().filter_map(|member| Some((*member, tree.disk_of(*member)?))).collect();
         // Both at once: who sees that writes are taken sees also whom it may not feed any more.
-        *self.table.write() = self.table_of(registered);
+        *self.table.write() = self.table_of(tree.disks().collect(), tree.roster().is_some());
         self.changed.notify_one();
     }
 
@@ -79,13 +85,11 @@ impl RegisteredDisks {
                 if newest.incarnation != next.incarnation || newest.seq < next.seq {
                     *newest = next;
                 }
-                if let Op::RegisterMember { member, disk_id, .. } = command.op
-                    && self.members.contains(&member)
-                {
+                if let Op::RegisterMember { member, disk_id, .. } = command.op {
                     let mut table = self.table.write();
                     let mut registered = std::mem::take(&mut table.registered);
                     registered.insert(member, disk_id);
-                    *table = self.table_of(registered);
+                    *table = self.table_of(registered, table.has_roster);
                 }
             }
             // It may be a long log.
@@ -94,9 +98,11 @@ impl RegisteredDisks {
         Ok(lanes)
     }
 
-    fn table_of(&self, registered: BTreeMap<MemberId, u64>) -> Table {
-        let writes_open = registered.len() > self.members.len() / 2;
-        Table { registered, writes_open }
+    fn table_of(&self, registered: BTreeMap<MemberId, u64>, has_roster: bool) -> Table {
+        let known = self.known.now();
+        let count = known.members.keys().filter(|member| registered.contains_key(member)).count();
+        let members = known.members.len();
+        Table { registered, has_roster, members, writes_open: has_roster || count > members / 2 }
     }
 
     /// So many members have a vote from now on.
@@ -108,7 +114,8 @@ impl RegisteredDisks {
     /// Whether client writes may be taken: a majority of disks is registered, and has votes. An ensemble that begins with a backup
     /// has one voter, which would acknowledge writes that are on no other disk.
     pub(crate) fn writes_open(&self) -> bool {
-        self.table.read().writes_open && self.voters.load(Ordering::Relaxed) > self.members.len() / 2
+        let table = self.table.read();
+        table.has_roster || table.writes_open && self.voters.load(Ordering::Relaxed) > table.members / 2
     }
 
     pub(crate) fn registered(&self, member: MemberId) -> Option<u64> {
@@ -133,13 +140,15 @@ impl RegisteredDisks {
 
 #[cfg(test)]
 mod tests {
+    use quorate_tree::Limits;
+
     use super::*;
 
     fn table(registered: &[(u8, u64)]) -> RegisteredDisks {
-        let disks = RegisteredDisks::new(vec![MemberId(1), MemberId(2), MemberId(3)]);
+        let members = [1, 2, 3].map(|id| (MemberId(id), format!("host{id}:1"))).into();
+        let disks = RegisteredDisks::new(KnownMembers::new(MemberId(1), members, Limits::DEFAULT).into());
         let registered: BTreeMap<_, _> = registered.iter().map(|(member, disk)| (MemberId(*member), *disk)).collect();
-        let writes_open = registered.len() > 1;
-        *disks.table.write() = Table { registered, writes_open };
+        *disks.table.write() = disks.table_of(registered, false);
         disks
     }
 

@@ -10,12 +10,12 @@
 //! Members of earlier versions have no keys: whoever calls in the name of one is believed. Whoever reads the traffic, or
 //! answers at a member's address, learns the keys.
 //!
-//! Task: [`ask_when_wanted`], with one question to each peer at a time. Callers wait for two of them at most.
+//! Task: [`Links::prove_callers`](super::links::Links::prove_callers), with one question to each peer at a time. Callers wait for two
+//! of them at most.
 
 use std::{fmt, time::Duration};
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use parking_lot::Mutex;
 use quorate_tree::MemberId;
 use sha2::{Digest, Sha256};
@@ -23,10 +23,7 @@ use tokio::{
     sync::{Notify, watch},
     time::{Instant, sleep},
 };
-use tokio_util::sync::CancellationToken;
 use tracing::warn;
-
-use super::link::Links;
 
 /// How often the operator is told of callers that are refused.
 const TOLD_EVERY: Duration = Duration::from_secs(60);
@@ -151,7 +148,7 @@ impl CallerProof {
 
     /// Asks the peer whenever a caller is in doubt, and not at once again, however many of them there are. `ask` has the
     /// answer [learned](Self::learn).
-    async fn ask_when_wanted<Asked>(&self, spacing: Duration, ask: impl Fn() -> Asked)
+    pub(crate) async fn ask_when_wanted<Asked>(&self, spacing: Duration, ask: impl Fn() -> Asked)
     where
         Asked: Future<Output = Result<(), String>>,
     {
@@ -170,12 +167,6 @@ impl CallerProof {
             sleep(spacing).await;
         }
     }
-}
-
-/// Asks the peers in whose names unknown callers speak, until stopped.
-pub(crate) async fn ask_when_wanted(links: Links, spacing: Duration, stop: CancellationToken) {
-    let all = links.values().map(|link| link.proof().ask_when_wanted(spacing, || link.ask_for_key()));
-    stop.run_until_cancelled(join_all(all)).await;
 }
 
 impl Expected {
@@ -202,6 +193,8 @@ fn hash(key: &[u8]) -> Bytes {
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
+
+    use futures_util::future::join_all;
 
     use super::*;
 

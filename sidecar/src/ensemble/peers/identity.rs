@@ -12,7 +12,7 @@ use std::{
 use parking_lot::Mutex;
 use prost::Message;
 use quorate_proto::peer::Greeting;
-use quorate_tree::{LEVEL_MAX, Limits, MemberId};
+use quorate_tree::{LEVEL_MAX, Limits, MemberId, Zxid};
 use tokio::sync::watch;
 use tonic::{
     Status,
@@ -25,7 +25,12 @@ use crate::{
     clock::{Clock, Moment},
     ensemble::{
         config::{self, EnsembleConfig},
-        membership::{disk::Credentials, list, stale_disk::StaleDiskCheck},
+        membership::{
+            disk::Credentials,
+            known::{Known, KnownMembers},
+            list::{self, Addresses},
+            stale_disk::StaleDiskCheck,
+        },
         raft::command_codec,
     },
 };
@@ -52,13 +57,21 @@ pub(crate) struct MemberIdentity {
     member: MemberId,
     disk_id: u64,
     incarnation: AtomicU64,
-    list: String,
-    list_hash: u64,
     limits: Limits,
-    peers: BTreeMap<MemberId, String>,
+    known: Arc<KnownMembers>,
     zookeeper_address: String,
+    /// Where it listens for the others, as far as that says anything.
+    peer_address: String,
     joined: AtomicBool,
     ensemble_id: AtomicU64,
+    /// Whether this disk may found an ensemble with others: it stands for no other one, and the list names its member.
+    may_found: bool,
+    /// Members that would like to be added, with where they say that they are, and when they last called.
+    knocking: Mutex<BTreeMap<MemberId, (String, Moment)>>,
+    /// When a member that has joined called last, whoever that was.
+    joined_called: Mutex<Option<Moment>>,
+    /// Since when members say that this one was removed.
+    removed: watch::Sender<Option<Moment>>,
     /// Of the rules that the ensemble follows.
     level: AtomicU32,
     may_vote: watch::Sender<bool>,
@@ -80,6 +93,9 @@ struct Refused {
 /// Whoever was refused and has not called again for this long has given up. Members call several times a second.
 const GIVEN_UP_AFTER: Duration = Duration::from_secs(60);
 
+/// Anybody may say that it would like to be a member.
+const KNOCKING_MAX: usize = 16;
+
 /// Who refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Side {
@@ -88,18 +104,25 @@ enum Side {
 }
 
 impl MemberIdentity {
-    pub(crate) fn new(config: &EnsembleConfig, credentials: Credentials) -> Self {
+    /// `accepted` is the list with which the disk joined, if it did.
+    pub(crate) fn new(config: &EnsembleConfig, credentials: Credentials, accepted: Option<Addresses>) -> Self {
+        // What stood for nowhere may have been put right since.
+        let accepted = accepted.filter(|accepted| !list::is_still(accepted, &config.peers));
+        let members = accepted.unwrap_or_else(|| config.peers.clone());
         Self {
             member: config.member,
             disk_id: credentials.disk_id,
             incarnation: AtomicU64::new(credentials.incarnation),
-            list: config.list(),
-            list_hash: config.list_hash(),
             limits: config.limits,
-            peers: config.peers.clone(),
+            known: Arc::new(KnownMembers::new(config.member, members, config.limits)),
             zookeeper_address: config.zookeeper_address.clone().unwrap_or_default(),
+            peer_address: Some(&config.peer_address).filter(|own| !list::is_nowhere(own)).cloned().unwrap_or_default(),
             joined: AtomicBool::new(credentials.joined),
             ensemble_id: AtomicU64::new(credentials.ensemble_id),
+            may_found: !credentials.replaces_lost && config.peers.contains_key(&config.member),
+            knocking: Mutex::default(),
+            joined_called: Mutex::default(),
+            removed: watch::Sender::default(),
             level: AtomicU32::new(0),
             may_vote: watch::Sender::new(credentials.joined),
             stale_disk: OnceLock::new(),
@@ -132,24 +155,46 @@ impl MemberIdentity {
         self.ensemble_id.load(Ordering::Relaxed)
     }
 
-    /// The configured members with their addresses.
-    pub(crate) fn peers(&self) -> &BTreeMap<MemberId, String> {
-        &self.peers
+    /// Who the members are, and where.
+    pub(crate) fn known(&self) -> &Arc<KnownMembers> {
+        &self.known
+    }
+
+    /// Whether this disk may found an ensemble with others.
+    pub(crate) fn may_found(&self) -> bool {
+        self.may_found
+    }
+
+    /// Whether a member that has joined called within this time. Anybody can say that it is one: nothing more rests on it than that
+    /// no ensemble is founded for a while.
+    pub(crate) fn was_called_by_joined(&self, within: Duration) -> bool {
+        self.joined_called.lock().is_some_and(|at| Clock::now().since(at) < within)
+    }
+
+    /// Members that would like to be added, and where they say that they are.
+    pub(crate) fn knocking(&self) -> BTreeMap<MemberId, String> {
+        let mut knocking = self.knocking.lock();
+        knocking.retain(|_, (_, at)| Clock::now().since(*at) < GIVEN_UP_AFTER);
+        knocking.iter().map(|(member, (address, _))| (*member, address.clone())).collect()
+    }
+
+    fn knocks(&self, greeting: &Greeting) {
+        let member = u8::try_from(greeting.member_id).ok().filter(|id| (1..=254).contains(id)).map(MemberId);
+        let Some(member) = member.filter(|_| greeting.awaits_members) else { return };
+        let mut knocking = self.knocking.lock();
+        if knocking.len() < KNOCKING_MAX || knocking.contains_key(&member) {
+            knocking.insert(member, (cut(&greeting.peer_address).to_owned(), Clock::now()));
+        }
+    }
+
+    /// Since when members say that this one was removed.
+    pub(crate) fn removed(&self) -> watch::Receiver<Option<Moment>> {
+        self.removed.subscribe()
     }
 
     /// Where clients of ZooKeeper connect to this member; empty if they cannot.
     pub(crate) fn zookeeper_address(&self) -> &str {
         &self.zookeeper_address
-    }
-
-    /// The configured members as a text that is equal on members that agree.
-    pub(crate) fn list(&self) -> &str {
-        &self.list
-    }
-
-    /// How many members make a majority of those configured.
-    pub(crate) fn majority(&self) -> usize {
-        self.peers.len() / 2 + 1
     }
 
     /// The disk was accepted into an ensemble; the identity file says so already.
@@ -188,13 +233,17 @@ impl MemberIdentity {
 
     /// What this member says of itself, and of the disk it says it to.
     pub(crate) fn greeting(&self, leader: Option<MemberId>, to_disk_id: u64) -> Greeting {
+        let known = self.known.now();
         Greeting {
             format: FORMAT,
             member_id: self.member.0.into(),
             disk_id: self.disk_id,
             ensemble_id: self.ensemble_id(),
-            list_hash: self.list_hash,
-            list: self.list.clone(),
+            list_hash: known.hash,
+            list: known.text.clone(),
+            list_version: known.version.0,
+            awaits_members: !self.joined() && !self.may_found,
+            peer_address: self.peer_address.clone(),
             incarnation: self.incarnation(),
             joined: self.joined(),
             leader: leader.map_or(0, |leader| leader.0.into()),
@@ -226,6 +275,9 @@ impl MemberIdentity {
     /// Finds out whether this member speaks with a peer that called, and tells the operator when that changes.
     pub(crate) fn note(&self, greeting: &Greeting) -> Result<MemberId, PeerRefusal> {
         check_size(greeting)?;
+        if greeting.joined && greeting.format == FORMAT {
+            *self.joined_called.lock() = Some(Clock::now());
+        }
         let accepted = self.accept(greeting).and_then(|peer| {
             if let (Some(check), Some(said)) = (self.stale_disk.get(), &greeting.past) {
                 let checked = check.doubt(said, self.disk_id, self.joined());
@@ -235,6 +287,8 @@ impl MemberIdentity {
         });
         match &accepted {
             Ok(peer) => self.reconciled(*peer, Side::Us, greeting.disk_id),
+            // Nothing is wrong with that.
+            Err(PeerRefusal::NotListed { .. }) if greeting.awaits_members => self.knocks(greeting),
             Err(refusal) => {
                 if let Ok(peer) = u8::try_from(greeting.member_id) {
                     self.refused(MemberId(peer), Side::Us, greeting.disk_id, refusal);
@@ -247,6 +301,23 @@ impl MemberIdentity {
     /// Finds out whether this member speaks with a peer that answered its own call, and whether its disk is what the peer
     /// knows it to be.
     pub(crate) fn hear(&self, answer: &Greeting) -> Result<MemberId, PeerRefusal> {
+        let (ours, theirs) = (self.ensemble_id(), answer.ensemble_id);
+        if answer.joined && (ours == 0 || ours == theirs) {
+            self.known.heard(&answer.list, Zxid(answer.list_version), self.joined());
+            // One that is behind may not know yet that this one was added again.
+            let is_up_to_date = answer.list_version >= self.known.now().version.0;
+            self.removed.send_if_modified(|removed| match (answer.removed && self.joined(), *removed) {
+                (true, None) if is_up_to_date => {
+                    *removed = Some(Clock::now());
+                    true
+                }
+                (false, Some(_)) if is_up_to_date => removed.take().is_some(),
+                _ => false,
+            });
+            if answer.removed && is_up_to_date {
+                return Err(PeerRefusal::Removed { me: self.member });
+            }
+        }
         let peer = self.accept(answer)?;
         if let (Some(check), Some(known)) = (self.stale_disk.get(), &answer.past) {
             let checked = check.check(known, self.disk_id, self.joined());
@@ -262,15 +333,17 @@ impl MemberIdentity {
             let (peer, theirs) = (greeting.member_id, greeting.format);
             return Err(PeerRefusal::OtherFormat { me, ours: FORMAT, peer, theirs });
         }
-        let peer = u8::try_from(greeting.member_id).map(MemberId).ok().filter(|peer| self.peers.contains_key(peer));
+        let known = self.known.now();
+        let peer = u8::try_from(greeting.member_id).map(MemberId).ok();
+        let peer = peer.filter(|peer| *peer == me || known.address(*peer).is_some());
         let Some(peer) = peer else {
-            return Err(PeerRefusal::NotListed { me, peer: greeting.member_id, list: self.list.clone() });
+            return Err(PeerRefusal::NotListed { me, peer: greeting.member_id, list: known.text.clone() });
         };
         if peer == me && greeting.disk_id != self.disk_id {
             return Err(PeerRefusal::SameId { id: me });
         }
-        if greeting.list_hash != self.list_hash && !self.means_the_same(peer, greeting) {
-            let (ours, theirs) = (self.list.clone(), cut(&greeting.list).to_owned());
+        if greeting.list_hash != known.hash && !self.may_differ(peer, greeting, &known) {
+            let (ours, theirs) = (known.text.clone(), cut(&greeting.list).to_owned());
             return Err(PeerRefusal::OtherList { me, ours, peer, theirs });
         }
         let (ours, theirs) = (self.ensemble_id(), greeting.ensemble_id);
@@ -287,11 +360,26 @@ impl MemberIdentity {
         Ok(peer)
     }
 
-    /// Whether a peer whose list has another text means the same members by it, and has the same limits.
-    fn means_the_same(&self, peer: MemberId, greeting: &Greeting) -> bool {
-        greeting.list_hash == config::list_hash(&greeting.list, self.limits)
-            && list::parse(&greeting.list)
-                .is_some_and(|theirs| list::agree((self.member, &self.peers), (peer, &theirs)))
+    /// Whether this member speaks with one whose list has another text. Their limits must be the same. Those that would found an
+    /// ensemble together must mean the same members. Of those that have joined one may be behind the other, and only what an empty
+    /// disk says of itself must fit: it may have been started for another ensemble.
+    fn may_differ(&self, peer: MemberId, greeting: &Greeting, known: &Known) -> bool {
+        if greeting.list_hash != config::list_hash(&greeting.list, self.limits) {
+            return false;
+        }
+        let (ours, theirs) = (&known.members, list::parse(&greeting.list).unwrap_or_default());
+        match (self.joined(), greeting.joined) {
+            (true, true) => true,
+            (false, false) if self.may_found && !greeting.awaits_members => {
+                list::agree((self.member, ours), (peer, &theirs))
+            }
+            (false, false) => true,
+            (joined, _) => {
+                let empty = if joined { peer } else { self.member };
+                let said = ours.get(&empty).zip(theirs.get(&empty));
+                said.is_none_or(|(ours, theirs)| list::may_be(ours, theirs))
+            }
+        }
     }
 
     /// A peer said why it does not speak with this member, or this member found out by itself.
@@ -375,10 +463,13 @@ mod tests {
             reap_period: Duration::from_secs(60),
             snapshot_log_bytes_min: 1,
             metrics: Metrics::new(MemberId(member)).ensemble,
+            join: Vec::new(),
+            peer_address: "0.0.0.0:1".into(),
             security: None,
         };
         let disk_id = 1000 + u64::from(member);
-        MemberIdentity::new(&config, Credentials { disk_id, incarnation: 1, joined: false, ensemble_id })
+        let credentials = Credentials { disk_id, incarnation: 1, joined: false, ensemble_id, replaces_lost: false };
+        MemberIdentity::new(&config, credentials, None)
     }
 
     const LIST: [(u8, &str); 3] = [(1, "a:1"), (2, "b:2"), (3, "c:3")];
@@ -416,7 +507,7 @@ mod tests {
         let fewer = [(2, "b:2"), (3, "c:3")];
         let (me, peer) = (MemberId(1), MemberId(2));
 
-        let (list, theirs) = (ours.list().to_owned(), "1=a:1,2=b:99,3=c:3".to_owned());
+        let (list, theirs) = (ours.known().now().text.clone(), "1=a:1,2=b:99,3=c:3".to_owned());
         let differs = PeerRefusal::OtherList { me, ours: list, peer, theirs };
         assert_eq!(refusal(&ours, &identity(2, &other_list, 7), 1001), Some(differs));
         let unknown = PeerRefusal::NotListed { me: MemberId(3), peer: 1, list: "2=b:2,3=c:3".to_owned() };

@@ -4,7 +4,7 @@
 //! greetings), `bulk` for snapshots. Each is made when it is first used, and again whenever it broke or led to somebody
 //! else. The log, heartbeats, and what goes to the leader are streams with a connection each ([`stream`]).
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use futures_util::Stream;
 use parking_lot::Mutex;
@@ -23,14 +23,11 @@ use super::{
     socket::{PeerConnector, PeerIo, PeerSockets},
     stream::{self, Inquiry, MESSAGE_BYTES_MAX, PeerStream},
 };
-use crate::ensemble::{EnsembleError, config::Timing, membership::registered_disks::RegisteredDisks};
+use crate::ensemble::{config::Timing, membership::registered_disks::RegisteredDisks};
 
 /// HTTP/2 windows: wide enough that a snapshot never waits for them on a fast network.
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
-
-/// The links to all peers.
-pub(crate) type Links = Arc<BTreeMap<MemberId, Arc<PeerLink>>>;
 
 /// The connections to one peer.
 #[derive(Debug)]
@@ -66,6 +63,18 @@ pub(crate) enum LinkError {
     Unregistered { peer: MemberId },
 }
 
+/// Asks who is at the other end, whichever member that may be.
+pub(crate) async fn greet_anybody(
+    connector: PeerConnector,
+    greeting: Greeting,
+    timing: Timing,
+) -> Result<Greeting, Status> {
+    let channel = Endpoint::from_static("http://member").connect_with_connector_lazy(connector);
+    let mut client = PeerClient::new(channel).max_decoding_message_size(GREETING_BYTES_MAX);
+    let asked = tokio::time::timeout(timing.call_timeout(), client.greet(greeting)).await;
+    Ok(asked.unwrap_or_else(|_elapsed| Err(Status::deadline_exceeded("no greeting in time")))?.into_inner())
+}
+
 impl Calls {
     /// Neither is made before it is used.
     fn new(endpoint: &Endpoint, connector: &PeerConnector) -> Self {
@@ -82,22 +91,27 @@ impl Calls {
 impl PeerLink {
     pub(crate) fn new(
         peer: MemberId,
-        address: &str,
+        addresses: &[String],
         identity: Arc<MemberIdentity>,
         disks: Arc<RegisteredDisks>,
         sockets: &PeerSockets,
         timing: Timing,
-    ) -> Result<Self, EnsembleError> {
-        let endpoint = Endpoint::from_shared(format!("http://{address}"))
-            .map_err(|_error| EnsembleError::PeerAddress { member: peer, address: address.to_owned() })?
+    ) -> Self {
+        // The connector knows where it is.
+        let endpoint = Endpoint::from_static("http://member")
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .http2_keep_alive_interval(timing.ping())
             .keep_alive_timeout(timing.ping_timeout());
-        let connector = sockets.connector(peer, address);
+        let connector = sockets.connector(peer, addresses);
         let calls = Mutex::new(Calls::new(&endpoint, &connector));
         let (greeting, proof) = (Mutex::default(), CallerProof::new(peer));
-        Ok(Self { peer, identity, disks, timing, endpoint, connector, calls, greeting, proof })
+        Self { peer, identity, disks, timing, endpoint, connector, calls, greeting, proof }
+    }
+
+    /// The peer is at one of these addresses from now on. Connections that work stay.
+    pub(crate) fn look_at(&self, addresses: &[String]) {
+        self.connector.look_at(addresses);
     }
 
     pub(crate) fn peer(&self) -> MemberId {
@@ -143,6 +157,7 @@ impl PeerLink {
         if let Err(refusal) = named {
             *self.greeting.lock() = None;
             self.identity.refused_by(self.peer, &refusal);
+            self.connector.look_elsewhere();
             // The address may lead to the peer by now, but a connection that works is not made anew by itself.
             let anew = Calls::new(&self.endpoint, &self.connector);
             *self.calls.lock() = anew;
@@ -274,6 +289,7 @@ impl PeerLink {
             self.identity.refused_by(self.peer, &refusal);
             return LinkError::Refused(refusal);
         }
+        self.connector.look_elsewhere();
         LinkError::Unreachable { peer: self.peer, status }
     }
 }

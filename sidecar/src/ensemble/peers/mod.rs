@@ -5,6 +5,7 @@ pub(super) mod distance;
 pub(super) mod faults;
 pub(super) mod identity;
 pub(super) mod link;
+pub(super) mod links;
 pub(super) mod listener;
 pub(super) mod refusal;
 pub(super) mod service;

@@ -31,6 +31,8 @@ pub(crate) enum PeerRefusal {
          `quorate upgrade finish`: start it with the version of the others"
     )]
     OlderRules { me: MemberId, peer: MemberId, level: u32 },
+    #[error("member {me} was removed from the ensemble")]
+    Removed { me: MemberId },
     #[error("member {me} has another disk than member {peer} believes")]
     OtherDisk { me: MemberId, peer: MemberId },
     #[error("member {me} cannot go on with its data directory: {doubt}")]

@@ -17,9 +17,8 @@ use tonic::{Extensions, Request, Response, Status, Streaming, metadata::Metadata
 use tracing::{debug, info, warn};
 
 use super::{
-    caller_proof::CallerProof,
     identity::{self, MemberIdentity},
-    link::Links,
+    links::Links,
     socket::{self, PeerAtSocket, PeerIo},
     stream::Caller,
 };
@@ -34,8 +33,9 @@ use crate::{
             queue::{LeaderGone, LeaderHandle, Sender},
             vote_promise::VotePromise,
         },
+        membership::registered_disks::RegisteredDisks,
         raft::{
-            append_memory::AppendMemory,
+            append_memory::{AppendMemory, Arrival},
             batched_replies::BatchedReplies,
             codec,
             network::{append_from_proto, append_reply},
@@ -56,6 +56,7 @@ pub(crate) struct PeerService {
     pub(crate) raft: Raft,
     pub(crate) identity: Arc<MemberIdentity>,
     pub(crate) links: Links,
+    pub(crate) disks: Arc<RegisteredDisks>,
     pub(crate) view: Arc<StatusView>,
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) contact: watch::Sender<Contact>,
@@ -94,7 +95,7 @@ impl PeerService {
         greeting: &peer::Greeting,
         socket: Option<&PeerAtSocket>,
     ) -> Result<(), Status> {
-        let link = self.links.get(&peer);
+        let link = self.links.get(peer);
         let link = link.ok_or_else(|| Status::unauthenticated("a member does not call itself"))?;
         if let Some(socket) = socket {
             self.check_certificate(Some(peer), socket)?;
@@ -112,7 +113,8 @@ impl PeerService {
     /// Refuses a caller by TLS whose certificate is not that of the member in whose name it speaks.
     fn check_certificate(&self, peer: Option<MemberId>, socket: &PeerAtSocket) -> Result<(), Status> {
         let Some(certificate) = socket.certificate() else { return Ok(()) };
-        let place = peer.and_then(|peer| Some((peer, self.identity.peers().get(&peer)?)));
+        let known = self.identity.known().now();
+        let place = peer.and_then(|peer| Some((peer, known.address(peer)?)));
         let (peer, address) = place.ok_or_else(|| Status::unauthenticated("only members are answered here"))?;
         let host = socket::host_of(address);
         if certificate.is_of_member(peer.0, host, socket.own_certificate()) {
@@ -120,6 +122,12 @@ impl PeerService {
         }
         let names = certificate.names();
         Err(Status::unauthenticated(format!("the certificate for {names} is not that of member {peer} at {host}")))
+    }
+
+    /// Whether a disk was a member's, and that member is none any more, nor has a say in what was agreed before.
+    fn was_removed(&self, member: MemberId, disk_id: u64) -> bool {
+        let known = self.identity.known().now();
+        known.is_agreed() && known.address(member).is_none() && self.disks.registered(member) == Some(disk_id)
     }
 
     /// A disk that has not been accepted has no vote: it may have been another member's, or have lost what it promised.
@@ -164,15 +172,28 @@ impl PeerService {
             },
             () = at_socket.over() => return Ok(()),
         }
+        let mut known = self.identity.known().subscribe();
+        tokio::select! {
+            // Its member was removed. The sender lives as long as this one.
+            _ = known.wait_for(|known| known.address(peer).is_none()) => Ok(()),
+            ended = self.serve_kind(caller, peer, greeting.incarnation, arrival) => ended,
+        }
+    }
+
+    async fn serve_kind(
+        &self,
+        caller: Caller<PeerIo<Connection>>,
+        peer: MemberId,
+        incarnation: u64,
+        arrival: Arrival,
+    ) -> io::Result<()> {
         match caller.kind() {
             StreamKind::Append => {
                 let Some(replaced) = self.append_memory.succeed(peer, arrival) else { return Ok(()) };
                 replaced.run_until_cancelled(self.append(caller)).await.unwrap_or(Ok(()))
             }
             StreamKind::Heartbeat => self.heartbeats(caller).await,
-            StreamKind::Forward => {
-                self.forward(Sender { member: peer, incarnation: greeting.incarnation }, caller).await
-            }
+            StreamKind::Forward => self.forward(Sender { member: peer, incarnation }, caller).await,
             StreamKind::Unspecified => {
                 caller.refuse(&Status::unimplemented("a stream of a kind that this version does not know")).await
             }
@@ -330,14 +351,16 @@ impl Peer for PeerService {
         let _ = self.identity.note(theirs);
         let leader = self.leadership.borrow().leader;
         let report = Some(self.view.report());
-        let proof = asker.and_then(|asker| self.links.get(&asker)).map(|link| link.proof());
-        if let (Some(proof), Some(socket)) = (proof, socket)
-            && proof.is_known(&theirs.call_key)
+        let link = asker.and_then(|asker| self.links.get(asker));
+        if let (Some(link), Some(socket)) = (&link, socket)
+            && link.proof().is_known(&theirs.call_key)
         {
             socket.has_proved_itself();
         }
-        let call_key_hash = proof.map(CallerProof::own_key_hash).unwrap_or_default();
-        Ok(Response::new(peer::Greeting { report, call_key_hash, ..self.identity.greeting(leader, theirs.disk_id) }))
+        let call_key_hash = link.map(|link| link.proof().own_key_hash()).unwrap_or_default();
+        let removed = asker.is_some_and(|asker| self.was_removed(asker, theirs.disk_id));
+        let own = self.identity.greeting(leader, theirs.disk_id);
+        Ok(Response::new(peer::Greeting { report, call_key_hash, removed, ..own }))
     }
 
     async fn vote(&self, request: Request<peer::VoteRequest>) -> Result<Response<peer::VoteReply>, Status> {

@@ -5,6 +5,7 @@
 //! ever; hanging up ends it on both sides, as soon as nothing moves.
 
 use std::{
+    collections::VecDeque,
     future::Future,
     io,
     net::SocketAddr,
@@ -20,6 +21,7 @@ use std::{
 use futures_core::Stream as _;
 use futures_util::future::select_ok;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use quorate_tls::{Certificate, Loaded, Problem, Stream, TlsError};
 use quorate_tree::MemberId;
 use socket2::{SockRef, TcpKeepalive};
@@ -112,8 +114,14 @@ struct FaultGate {
 pub(crate) struct PeerConnector {
     sockets: PeerSockets,
     peer: MemberId,
+    /// Where it may be; the first one is tried until it fails.
+    places: Arc<Mutex<VecDeque<Place>>>,
+}
+
+/// An address, and what shakes hands there.
+#[derive(Clone, Debug)]
+struct Place {
     address: Arc<str>,
-    host: Arc<str>,
     secure: Option<Arc<quorate_tls::Connector>>,
 }
 
@@ -127,10 +135,11 @@ impl PeerSockets {
         Self { hangup, faults, connect_timeout: timing.connect_timeout(), silence_max: timing.silence_max(), security }
     }
 
-    pub(crate) fn connector(&self, peer: MemberId, address: &str) -> PeerConnector {
-        let host = host_of(address);
-        let secure = self.security.as_ref().map(|security| Arc::new(security.connector(peer.0, host)));
-        PeerConnector { sockets: self.clone(), peer, address: address.into(), host: host.into(), secure }
+    /// To a peer that is at one of these addresses, the likeliest first.
+    pub(crate) fn connector(&self, peer: MemberId, addresses: &[String]) -> PeerConnector {
+        let connector = PeerConnector { sockets: self.clone(), peer, places: Arc::default() };
+        connector.look_at(addresses);
+        connector
     }
 
     /// Puts an accepted socket to use.
@@ -334,11 +343,38 @@ impl Service<Uri> for PeerConnector {
 }
 
 impl PeerConnector {
+    /// It is at one of these addresses, the likeliest first.
+    pub(crate) fn look_at(&self, addresses: &[String]) {
+        let place = |address: &String| {
+            let security = self.sockets.security.as_ref();
+            let secure = security.map(|security| Arc::new(security.connector(self.peer.0, host_of(address))));
+            Place { address: address.as_str().into(), secure }
+        };
+        let mut places = self.places.lock();
+        let is_known = |address: &String| places.iter().any(|place| *place.address == **address);
+        if places.len() != addresses.len() || !addresses.iter().all(is_known) {
+            *places = addresses.iter().map(place).collect();
+        }
+    }
+
+    /// It was not found at the address that was tried last.
+    pub(crate) fn look_elsewhere(&self) {
+        let mut places = self.places.lock();
+        if places.len() > 1 {
+            places.rotate_left(1);
+        }
+    }
+
+    fn place(&self) -> Place {
+        self.places.lock().front().cloned().expect("there is an address")
+    }
+
     /// Whether connections are refused by the system at the peer's address, wherever its name leads. Silence, and what
     /// the network between says, is no refusal.
     pub(crate) async fn is_refused(&self) -> bool {
         let ask = async {
-            let Ok(addresses) = lookup_host(&*self.address).await else { return false };
+            let address = self.place().address;
+            let Ok(addresses) = lookup_host(&*address).await else { return false };
             let mut refused = false;
             for address in addresses {
                 match self.dial(address).await {
@@ -353,7 +389,7 @@ impl PeerConnector {
 
     /// Whether a connection comes about, whatever becomes of it.
     pub(crate) async fn is_taken(&self) -> bool {
-        let dial = async { self.dial_any(lookup_host(&*self.address).await?).await };
+        let dial = async { self.dial_any(lookup_host(&*self.place().address).await?).await };
         tokio::time::timeout(self.sockets.connect_timeout, dial).await.is_ok_and(|dialled| dialled.is_ok())
     }
 
@@ -375,22 +411,23 @@ impl PeerConnector {
     }
 
     async fn open(&self) -> io::Result<Stream> {
-        let socket = self.reach().await?;
-        let Some(secure) = &self.secure else { return Ok(socket.into()) };
-        let error = match secure.connect(socket, &self.host).await {
+        let Place { address, secure } = self.place();
+        let socket = self.reach(&address).await?;
+        let Some(secure) = secure else { return Ok(socket.into()) };
+        let error = match secure.connect(socket, host_of(&address)).await {
             Ok(stream) => return Ok(stream),
             Err(error) => error,
         };
-        let problem = TlsError::with_server(&error, &self.address, secure.certificates().current().certificate());
+        let problem = TlsError::with_server(&error, &address, secure.certificates().current().certificate());
         let speaks_plain = self.sockets.security.as_ref().is_some_and(|security| security.speaks_plain);
         if speaks_plain && problem.problem == Problem::PlainThere {
-            return Ok(self.reach().await?.into());
+            return Ok(self.reach(&address).await?.into());
         }
         Err(io::Error::new(error.kind(), problem))
     }
 
-    async fn reach(&self) -> io::Result<TcpStream> {
-        let socket = self.dial_any(lookup_host(&*self.address).await?).await?;
+    async fn reach(&self, address: &str) -> io::Result<TcpStream> {
+        let socket = self.dial_any(lookup_host(address).await?).await?;
         socket.set_nodelay(true)?;
         Ok(socket)
     }
@@ -433,7 +470,7 @@ mod tests {
         let hangup = CancellationToken::new();
         let sockets =
             PeerSockets { hangup, faults: None, connect_timeout: within, silence_max: within, security: None };
-        let connector = sockets.connector(MemberId(2), "not looked up");
+        let connector = sockets.connector(MemberId(2), &["not looked up".to_owned()]);
 
         let dialled = connector.dial_any([silent, answering].into_iter());
 

@@ -52,10 +52,6 @@ impl LogStore {
         Self { log, applied: None, stored: watch::Sender::new(None) }
     }
 
-    pub(crate) fn log(&self) -> &Log {
-        &self.log
-    }
-
     /// The last entry that is on disk, of those written since the log was opened.
     pub(crate) fn stored(&self) -> watch::Receiver<Option<EntryId>> {
         self.stored.subscribe()

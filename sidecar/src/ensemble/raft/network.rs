@@ -34,7 +34,8 @@ use crate::{
         leader::{heartbeat_quorum::HeartbeatQuorum, vote_promise::VotePromise},
         peers::{
             identity::cut,
-            link::{LinkError, Links, PeerLink},
+            link::{LinkError, PeerLink},
+            links::Links,
         },
         snapshots::{
             sender::SnapshotSender,
@@ -60,7 +61,7 @@ pub(crate) struct Network {
 /// What the Raft crate speaks to one peer with.
 #[derive(Debug)]
 pub(crate) struct PeerNetwork {
-    /// `None` if the log names a member that is not configured here.
+    /// `None` if the log names a member that cannot be.
     link: Option<Arc<PeerLink>>,
     snapshot_store: Arc<SnapshotStore>,
     snapshots: SnapshotSender,
@@ -87,9 +88,9 @@ impl Network {
         Self { links, snapshot_store, snapshot_requests, followers, promise, retry, metrics }
     }
 
-    fn client(&self, target: u64, heartbeats: Option<HeartbeatLine>) -> PeerNetwork {
+    fn client(&self, target: u64, node: &BasicNode, heartbeats: Option<HeartbeatLine>) -> PeerNetwork {
         let member = u8::try_from(target).ok().map(MemberId);
-        let link = member.and_then(|member| self.links.get(&member)).cloned();
+        let link = member.and_then(|member| self.links.to(member, &node.addr));
         let (snapshot_store, followers, metrics) =
             (self.snapshot_store.clone(), self.followers.clone(), self.metrics.clone());
         let snapshots = SnapshotSender::new(snapshot_store.clone(), self.snapshot_requests.clone());
@@ -101,25 +102,23 @@ impl Network {
 impl RaftNetworkFactory<Types> for Network {
     type Network = PeerNetwork;
 
-    async fn new_client(&mut self, target: u64, _node: &BasicNode) -> PeerNetwork {
-        self.client(target, None)
+    async fn new_client(&mut self, target: u64, node: &BasicNode) -> PeerNetwork {
+        self.client(target, node, None)
     }
 
-    async fn new_heartbeat_client(&mut self, target: u64, _node: &BasicNode) -> PeerNetwork {
-        self.client(target, Some(HeartbeatLine::default()))
+    async fn new_heartbeat_client(&mut self, target: u64, node: &BasicNode) -> PeerNetwork {
+        self.client(target, node, Some(HeartbeatLine::default()))
     }
 
-    async fn new_snapshot_client(&mut self, target: u64, _node: &BasicNode) -> PeerNetwork {
-        self.client(target, None)
+    async fn new_snapshot_client(&mut self, target: u64, node: &BasicNode) -> PeerNetwork {
+        self.client(target, node, None)
     }
 }
 
 impl PeerNetwork {
     fn link(&self) -> RpcResult<&Arc<PeerLink>> {
         self.link.as_ref().ok_or_else(|| {
-            RPCError::Unreachable(Unreachable::new(&AnyError::error(
-                "the log names a member that is not configured here",
-            )))
+            RPCError::Unreachable(Unreachable::new(&AnyError::error("the log names a member that cannot be")))
         })
     }
 

@@ -78,6 +78,7 @@ impl StateMachine {
         hooks.identity.set_level(replica.read(quorate_tree::Tree::level));
         let loaded = hooks.snapshot_store.current().map(|snapshot| snapshot.meta).unwrap_or_default();
         hooks.disks.set_voters(loaded.last_membership.membership());
+        hooks.identity.known().raft_has(loaded.last_membership.membership());
         Self { replica, hooks, applied: loaded.last_log_id, membership: loaded.last_membership }
     }
 
@@ -125,6 +126,9 @@ impl StateMachine {
                 self.registered().await?;
             }
         }
+        if commands.iter().any(|command| matches!(command.op, Op::ChangeMembers { .. })) {
+            self.members_changed();
+        }
         Ok(())
     }
 
@@ -135,6 +139,16 @@ impl StateMachine {
                 lane.seq = lane.seq.max(tree.next_in_lane(lane.member, lane.incarnation).unwrap_or(0));
             }
         });
+    }
+
+    /// Operators may have changed who should have a vote.
+    fn members_changed(&self) {
+        let ApplyHooks { disks, identity, .. } = &self.hooks;
+        if let Some(roster) = self.replica.read(|tree| tree.roster().cloned()) {
+            identity.known().agreed(&roster);
+        }
+        identity.known().raft_has(self.membership.membership());
+        self.replica.read(|tree| disks.refresh(tree));
     }
 
     /// The member table has changed. If this member's own disk is in it now, it has joined.
@@ -149,7 +163,7 @@ impl StateMachine {
         let Some(ensemble_id) = ensemble_id.filter(|_| own && !identity.joined()) else { return Ok(()) };
         let Some(dir) = dir.upgrade() else { return Ok(()) };
         // On disk before it is told: a vote that was given counts.
-        let list = identity.list().to_owned();
+        let list = identity.known().now().text.clone();
         let recorded = tokio::task::spawn_blocking(move || dir.set_joined(ensemble_id, &list)).await;
         recorded.map_err(io::Error::other)?.map_err(io::Error::other)?;
         identity.set_joined(ensemble_id);
@@ -192,6 +206,7 @@ impl RaftStateMachine<Types> for StateMachine {
                 EntryPayload::Blank => self.apply_commands(index, &Batch::default()).await?,
                 EntryPayload::Membership(membership) => {
                     self.hooks.disks.set_voters(&membership);
+                    self.hooks.identity.known().raft_has(&membership);
                     self.membership = TypedMembership::new(Some(entry.log_id), membership);
                     self.apply_commands(index, &Batch::default()).await?;
                 }
@@ -250,6 +265,7 @@ impl RaftStateMachine<Types> for StateMachine {
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         self.hooks.disks.set_voters(self.membership.membership());
+        self.members_changed();
         let identity = &self.hooks.identity;
         let (member, incarnation) = (identity.member(), identity.incarnation());
         let next = self.replica.read(|tree| match tree.newest_lane(member) {

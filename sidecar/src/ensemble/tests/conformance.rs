@@ -125,18 +125,20 @@ impl StoreBuilder<Types, LogStore, SuiteMachine, Guard> for Builder {
             reap_period: Duration::from_secs(60),
             snapshot_log_bytes_min: SNAPSHOT_LOG_BYTES_MIN,
             metrics: crate::telemetry::metrics::Metrics::new(MemberId(1)).ensemble,
+            join: Vec::new(),
+            peer_address: "127.0.0.1:7201".into(),
             security: None,
         };
         let disk = EnsembleDisk::open(place.path(), MEMBER, DiskOptions { unsynced: true, ..DiskOptions::default() })
             .await
             .unwrap();
-        let identity = Arc::new(MemberIdentity::new(&config, disk.credentials()));
+        let identity = Arc::new(MemberIdentity::new(&config, disk.credentials(), None));
         let dir = Arc::new(disk.dir);
         let snapshot_store = Arc::new(SnapshotStore::new(disk.snapshots, Limits::DEFAULT));
         let replica = Arc::new(replica(MEMBER));
         let hooks = ApplyHooks {
             lane: Arc::new(OpenLane::new(MEMBER, 1)),
-            disks: Arc::new(RegisteredDisks::new(vec![MEMBER])),
+            disks: Arc::new(RegisteredDisks::new(identity.known().clone())),
             session_changes: LeaderHandle::new().0.session_changes().clone(),
             identity,
             dir: Arc::downgrade(&dir),

@@ -139,7 +139,7 @@ async fn disks_are_registered_also_if_the_leaders_task_learns_of_its_reign_last(
     let (told, leadership) = watch::channel(Leadership::default());
     let (leader, queue) = LeaderHandle::new();
     // No disk is registered in this table, whatever is applied.
-    let disks = Arc::new(RegisteredDisks::new(vec![MemberId(1)]));
+    let disks = Arc::new(RegisteredDisks::new(parts.view.identity.known().clone()));
     let task = LeaderTask {
         member: MemberId(1),
         raft: parts.raft.clone(),
@@ -159,7 +159,8 @@ async fn disks_are_registered_also_if_the_leaders_task_learns_of_its_reign_last(
         replica: replica.clone(),
         identity: parts.view.identity.clone(),
         disks,
-        links: Arc::default(),
+        links: parts.links.clone(),
+        hand_over: parts.hand_over.clone(),
         leader,
         leadership: parts.view.leadership.clone(),
         timing: parts.hand_over.timing,

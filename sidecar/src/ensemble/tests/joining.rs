@@ -123,13 +123,13 @@ async fn disk_that_was_replaced_and_is_put_back_gets_its_vote_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_whose_lists_differ_refuse_each_other_and_say_so() {
+async fn a_disk_that_was_started_for_another_ensemble_is_refused_and_told() {
     let mut cluster = Cluster::new(3);
     cluster.start(1).await;
     cluster.start(2).await;
     cluster.ready().await;
     let mut other_list = cluster.peers.clone();
-    other_list.insert(MemberId(1), "127.0.0.1:1".into());
+    other_list.insert(MemberId(3), "elsewhere:1".into());
 
     cluster.try_start(3, other_list).await.unwrap();
 
@@ -145,24 +145,26 @@ async fn members_whose_lists_differ_refuse_each_other_and_say_so() {
     cluster.stop().await;
 }
 
+/// An empty disk and one with data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn list_that_is_not_that_of_the_data_is_refused_at_start() {
-    let mut cluster = Cluster::started(3).await;
-    cluster.kill(3).await;
+async fn once_there_is_an_ensemble_lists_are_only_places_to_look() {
+    let mut cluster = Cluster::new(3);
+    cluster.start(1).await;
+    cluster.start(2).await;
+    cluster.ready().await;
     let mut other_list = cluster.peers.clone();
     other_list.insert(MemberId(1), "127.0.0.1:1".into());
-
     let mut longer = cluster.peers.clone();
     longer.insert(MemberId(4), "127.0.0.1:1".into());
     let mut shorter = cluster.peers.clone();
     shorter.remove(&MemberId(1));
 
     for list in [other_list, longer, shorter] {
-        let refused = cluster.try_start(3, list).await.unwrap_err();
-        assert!(matches!(refused, EnsembleError::OtherList { .. }), "{refused}");
+        cluster.try_start(3, list).await.unwrap();
+        cluster.ready().await;
+        assert_eq!(cluster.member(3).status().members.len(), 3);
+        cluster.kill(3).await;
     }
-    cluster.start(3).await;
-    cluster.ready().await;
     cluster.stop().await;
 }
 

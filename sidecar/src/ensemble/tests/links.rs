@@ -37,8 +37,9 @@ async fn member_is_found_once_its_address_leads_to_it_and_no_longer_to_another()
     let parts = &cluster.member(1).ensemble.parts;
     let timing = parts.hand_over.timing;
     let sockets = PeerSockets::new(CancellationToken::new(), None, timing, None);
-    let disks = Arc::new(RegisteredDisks::new(cluster.peers.keys().copied().collect()));
-    let link = PeerLink::new(MemberId(3), &address, parts.view.identity.clone(), disks, &sockets, timing).unwrap();
+    let identity = parts.view.identity.clone();
+    let disks = Arc::new(RegisteredDisks::new(identity.known().clone()));
+    let link = PeerLink::new(MemberId(3), &[address], identity, disks, &sockets, timing);
     // A machine that is slow may answer too late.
     let greeted = async |expected: fn(&Result<u32, LinkError>) -> bool| {
         while !expected(&link.greet(None).await.map(|greeting| greeting.member_id)) {}

@@ -45,6 +45,7 @@ mod joining;
 mod lanes;
 mod links;
 mod measure;
+mod members;
 mod old_copies;
 mod peer_health;
 mod sessions;
@@ -82,6 +83,8 @@ struct Cluster {
     disks_low: bool,
     from_backup: Option<String>,
     election_timeout_ms: u64,
+    join: Vec<String>,
+    begins_again: bool,
 }
 
 /// What outlives a member.
@@ -116,6 +119,8 @@ impl Cluster {
             disks_low: false,
             from_backup: None,
             election_timeout_ms: 600,
+            join: Vec::new(),
+            begins_again: false,
         }
     }
 
@@ -154,12 +159,19 @@ impl Cluster {
             reap_period: Duration::from_millis(100),
             snapshot_log_bytes_min: self.snapshot_log_bytes_min,
             metrics: Metrics::new(id).ensemble,
+            join: self.join.clone(),
+            peer_address: self.peers[&id].clone(),
             security: None,
         };
         let replica = Arc::new(replica(id));
         let bounds = Bounds { connections_max: 100, connections_per_address_max: 0 };
         let door = Door::bind("peer", &address, bounds, Metrics::new(id).doors.of("peer")).await.unwrap().with_proof();
-        let options = DiskOptions { unsynced: !self.synced, from_backup: self.from_backup.clone(), on_flush: None };
+        let options = DiskOptions {
+            unsynced: !self.synced,
+            from_backup: self.from_backup.clone(),
+            begins_again: self.begins_again,
+            on_flush: None,
+        };
         let disk = EnsembleDisk::open(place.data_dir.path(), id, options).await.unwrap();
         if self.disks_low {
             disk.space.set_nearly_full(true).unwrap();
@@ -304,8 +316,8 @@ impl Cluster {
 
 impl Running {
     /// What it calls a peer with.
-    fn link(&self, peer: u8) -> &PeerLink {
-        &self.ensemble.parts.links[&MemberId(peer)]
+    fn link(&self, peer: u8) -> Arc<PeerLink> {
+        self.ensemble.parts.links.get(MemberId(peer)).unwrap()
     }
 
     fn status(&self) -> Status {

@@ -6,7 +6,7 @@ use quorate_proto::v1::{self as proto, admin_server::Admin};
 use quorate_tree::{EPHEMERALS_AT_ONCE, Identity, MemberId, Op, Reply, SessionId};
 use tonic::{Request, Response, Status};
 
-use super::{access_rules, backup, identify};
+use super::{access_rules, backup, identify, members};
 use crate::{
     front::{Access, Member},
     net::Caller,
@@ -155,6 +155,24 @@ impl Admin for AdminService {
         let finished = self.member.ensemble().finish_upgrade().await;
         let level = finished.map_err(|error| Status::failed_precondition(error.to_string()))?;
         Ok(Response::new(proto::FinishUpgradeReply { level, level_before }))
+    }
+
+    async fn get_members(
+        &self,
+        request: Request<proto::GetMembersRequest>,
+    ) -> Result<Response<proto::GetMembersReply>, Status> {
+        self.check(&request, Right::Members, "get_members")?;
+        Ok(Response::new(members::show(&self.member)))
+    }
+
+    async fn change_members(
+        &self,
+        request: Request<proto::ChangeMembersRequest>,
+    ) -> Result<Response<proto::ChangeMembersReply>, Status> {
+        let who = self.check(&request, Right::Members, "change_members")?;
+        let (reply, members) = members::change(&self.member, request.into_inner()).await?;
+        self.access.ruled(&who, "change_members", members);
+        Ok(Response::new(reply))
     }
 
     async fn get_access(

@@ -12,6 +12,7 @@ mod access_rules;
 mod admin;
 mod backup;
 mod convert;
+mod members;
 mod session;
 
 pub(crate) use admin::AdminService;

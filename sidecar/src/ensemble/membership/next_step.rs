@@ -1,0 +1,303 @@
+//! What the leader does next so that those vote who should: one step that is safe now, or none.
+//!
+//! Each step keeps a majority that answers, and no disk that is not registered has a vote. Who is to go keeps its vote until others
+//! can take its place, and whoever is silent keeps it until an operator takes it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What the leader sees. Members are told by their ids.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct View {
+    pub(crate) leader: u64,
+    /// Who should have a vote.
+    pub(crate) wanted: BTreeSet<u64>,
+    /// Whether an operator said so. The list of the beginning is filled up one after the other, for nobody is served before.
+    pub(crate) is_agreed: bool,
+    /// Who has a vote: two sets while that changes.
+    pub(crate) voters: Vec<BTreeSet<u64>>,
+    /// Who is sent the log and has none.
+    pub(crate) learners: BTreeSet<u64>,
+    /// Who answers.
+    pub(crate) present: BTreeMap<u64, Present>,
+}
+
+/// A member that answers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Present {
+    pub(crate) disk_id: u64,
+    /// Whether that disk is the one that is registered for it.
+    pub(crate) disk: Disk,
+    /// It has almost all of the log.
+    pub(crate) has_caught_up: bool,
+}
+
+/// What is known of a disk that a member has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Disk {
+    Registered,
+    /// None is registered for the member.
+    New,
+    /// Another one is: what its member acknowledged is not on this one.
+    Another,
+}
+
+/// One change.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Somebody began a change of the voters and could not end it.
+    EndChange,
+    /// Its disk was replaced: it takes no part until the new one is registered.
+    TakeOut(u64),
+    /// From now on these disks count for their members. All at once: once somebody has joined nobody founds the ensemble any more, so
+    /// a majority must be able to vote by then.
+    Register(Vec<(u64, u64)>),
+    /// It is sent the log.
+    Feed(u64),
+    /// These have votes, and nobody else.
+    LetVote(BTreeSet<u64>),
+    /// This leader is to go: another one goes on.
+    HandOver(u64),
+    /// It has no vote, and should not get one.
+    Forget(u64),
+}
+
+impl View {
+    /// The next step; none if all is as it should be, or as near to that as those who answer allow.
+    pub(crate) fn next_step(&self) -> Option<Step> {
+        let [voters] = &self.voters[..] else { return Some(Step::EndChange) };
+        let takes_part = |member: &u64| voters.contains(member) || self.learners.contains(member);
+        let replaced = |(member, present): (&u64, &Present)| present.disk == Disk::Another && takes_part(member);
+        if let Some((member, _)) = self.present.iter().find(|seen| replaced(*seen)) {
+            return Some(Step::TakeOut(*member));
+        }
+        let wanted = || self.present.iter().filter(|(member, _)| self.wanted.contains(member));
+        let unregistered = wanted().filter(|(_, present)| present.disk != Disk::Registered);
+        let unregistered: Vec<_> = unregistered.map(|(member, present)| (*member, present.disk_id)).collect();
+        if !unregistered.is_empty() {
+            return Some(Step::Register(unregistered));
+        }
+        if let Some((member, _)) = wanted().find(|(member, _)| !takes_part(member)) {
+            return Some(Step::Feed(*member));
+        }
+        self.next_vote(voters).or_else(|| {
+            let is_superfluous = |member: &&u64| !self.wanted.contains(member);
+            self.learners.iter().find(is_superfluous).map(|member| Step::Forget(*member))
+        })
+    }
+
+    fn next_vote(&self, voters: &BTreeSet<u64>) -> Option<Step> {
+        let can_begin = |member: &&u64| {
+            self.wanted.contains(member) && self.present.get(member).is_some_and(|present| present.has_caught_up)
+        };
+        let beginning: BTreeSet<u64> = self.learners.iter().filter(can_begin).copied().collect();
+        let staying: BTreeSet<u64> = voters.intersection(&self.wanted).copied().collect();
+        let next: BTreeSet<u64> = staying.union(&beginning).copied().collect();
+        let is_smaller = next.len() < voters.len().min(self.wanted.len());
+        if next == *voters || is_smaller || !self.has_majority(&next) {
+            return None;
+        }
+        if !next.contains(&self.leader)
+            && let Some(successor) = staying.iter().find(|member| self.present.contains_key(member))
+        {
+            return Some(Step::HandOver(*successor));
+        }
+        let next: BTreeSet<u64> = next.into_iter().chain([self.leader]).collect();
+        // With two, the loss of either one stops all writes.
+        let is_pair_on_the_way = self.is_agreed && next.len() == 2 && voters.len() == 1 && self.wanted.len() > 2;
+        (next != *voters && !is_pair_on_the_way).then_some(Step::LetVote(next))
+    }
+
+    fn has_majority(&self, voters: &BTreeSet<u64>) -> bool {
+        voters.iter().filter(|member| self.present.contains_key(member)).count() > voters.len() / 2
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{prelude::*, sample::Index};
+
+    use super::*;
+
+    /// An ensemble as simple as it can be said: members with disks, and what the leader's steps make of them.
+    #[derive(Clone, Debug)]
+    struct Model {
+        leader: u64,
+        wanted: BTreeSet<u64>,
+        voters: BTreeSet<u64>,
+        learners: BTreeSet<u64>,
+        registered: BTreeMap<u64, u64>,
+        /// Of those that run.
+        disks: BTreeMap<u64, u64>,
+        down: BTreeSet<u64>,
+        next_disk: u64,
+    }
+
+    #[derive(Clone, Debug)]
+    enum Event {
+        Die(Index),
+        Return,
+        Wipe(Index),
+        Want(BTreeSet<u64>),
+    }
+
+    impl Model {
+        fn new(members: u64) -> Self {
+            let all: BTreeSet<u64> = (1..=members).collect();
+            let disks: BTreeMap<u64, u64> = (1..=9).map(|member| (member, member * 100)).collect();
+            let mut registered = disks.clone();
+            registered.retain(|member, _| all.contains(member));
+            let (learners, down) = (BTreeSet::new(), BTreeSet::new());
+            Self { leader: 1, wanted: all.clone(), voters: all, learners, registered, disks, down, next_disk: 1000 }
+        }
+
+        fn answers(&self, member: u64) -> bool {
+            !self.down.contains(&member)
+        }
+
+        fn holds_votes(&self, member: u64) -> bool {
+            self.answers(member) && self.registered.get(&member) == self.disks.get(&member)
+        }
+
+        /// Whether a majority of some voters has what it has acknowledged.
+        fn is_whole(&self, voters: &BTreeSet<u64>) -> bool {
+            voters.iter().filter(|member| self.holds_votes(**member)).count() > voters.len() / 2
+        }
+
+        fn view(&self) -> View {
+            let present = self.disks.iter().filter(|(member, _)| self.answers(**member)).map(|(member, disk_id)| {
+                let disk = match self.registered.get(member) {
+                    Some(registered) if registered == disk_id => Disk::Registered,
+                    Some(_) => Disk::Another,
+                    None => Disk::New,
+                };
+                (*member, Present { disk_id: *disk_id, disk, has_caught_up: true })
+            });
+            View {
+                leader: self.leader,
+                wanted: self.wanted.clone(),
+                is_agreed: true,
+                voters: vec![self.voters.clone()],
+                learners: self.learners.clone(),
+                present: present.collect(),
+            }
+        }
+
+        fn take(&mut self, step: Step) {
+            let before = self.voters.clone();
+            match step {
+                Step::EndChange => panic!("nobody begins one"),
+                Step::TakeOut(member) | Step::Forget(member) => {
+                    self.learners.remove(&member);
+                    self.voters.remove(&member);
+                }
+                Step::Register(disks) => self.registered.extend(disks),
+                Step::Feed(member) => drop(self.learners.insert(member)),
+                Step::LetVote(next) => {
+                    for member in next.difference(&before) {
+                        assert!(self.holds_votes(*member), "{member} gets a vote, and its disk does not count");
+                    }
+                    self.learners.retain(|member| !next.contains(member));
+                    self.voters = next;
+                }
+                Step::HandOver(to) => {
+                    assert!(self.voters.contains(&to) && self.holds_votes(to), "{to} cannot lead");
+                    self.leader = to;
+                }
+            }
+            assert!(self.voters.contains(&self.leader), "a leader has removed itself");
+            // What is agreed next needs a majority of both.
+            assert!(self.is_whole(&before) && self.is_whole(&self.voters), "no majority is left: {self:?}");
+        }
+
+        fn happen(&mut self, event: Event) {
+            let takes_part = |member: &u64| self.voters.contains(member) || self.learners.contains(member);
+            let others: Vec<u64> = self.disks.keys().copied().filter(|member| *member != self.leader).collect();
+            let mut after = self.clone();
+            match event {
+                Event::Die(who) => drop(after.down.insert(*who.get(&others))),
+                Event::Return => after.down.clear(),
+                Event::Wipe(who) => {
+                    after.next_disk += 1;
+                    after.disks.insert(*who.get(&others), after.next_disk);
+                }
+                Event::Want(wanted) => after.wanted = wanted,
+            }
+            // Without a majority there is no leader to take steps.
+            if after.is_whole(&after.voters) && takes_part(&after.leader) {
+                *self = after;
+            }
+        }
+    }
+
+    fn event() -> impl Strategy<Value = Event> {
+        prop_oneof![
+            any::<Index>().prop_map(Event::Die),
+            Just(Event::Return),
+            any::<Index>().prop_map(Event::Wipe),
+            prop::collection::btree_set(1..=9_u64, 1..=7).prop_map(Event::Want),
+        ]
+    }
+
+    proptest! {
+        #[test]
+        fn whatever_dies_or_is_wiped_a_majority_is_left_and_it_comes_to_rest_at_the_roster(
+            members in 1..=7_u64,
+            events in prop::collection::vec((event(), 0..4_usize), 0..20),
+        ) {
+            let mut model = Model::new(members);
+            for (event, steps) in events {
+                model.happen(event);
+                for _ in 0..steps {
+                    let Some(step) = model.view().next_step() else { break };
+                    model.take(step);
+                }
+            }
+            model.down.clear();
+            for _ in 0..100 {
+                let Some(step) = model.view().next_step() else { break };
+                model.take(step);
+            }
+            prop_assert_eq!(model.view().next_step(), None, "it goes on for ever");
+            prop_assert_eq!((&model.voters, model.learners.len()), (&model.wanted, 0));
+        }
+    }
+
+    fn three_of(voters: &[u64], wanted: &[u64], silent: &[u64]) -> View {
+        let mut model = Model::new(3);
+        model.voters = voters.iter().copied().collect();
+        model.wanted = wanted.iter().copied().collect();
+        model.down = silent.iter().copied().collect();
+        for member in wanted {
+            model.registered.insert(*member, model.disks[member]);
+            if !model.voters.contains(member) && !silent.contains(member) {
+                model.learners.insert(*member);
+            }
+        }
+        model.view()
+    }
+
+    #[test]
+    fn the_dead_are_replaced_in_one_change_when_those_who_come_are_ready() {
+        let all = |members: &[u64]| Some(Step::LetVote(members.iter().copied().collect()));
+
+        assert_eq!(three_of(&[1, 2, 3], &[1, 2, 4], &[3]).next_step(), all(&[1, 2, 4]));
+        assert_eq!(three_of(&[1, 2, 3], &[1, 2, 4], &[3, 4]).next_step(), None, "4 has not come yet");
+        assert_eq!(three_of(&[1, 2, 3, 4, 5], &[1, 2, 3, 6, 7], &[4, 5]).next_step(), all(&[1, 2, 3, 6, 7]));
+    }
+
+    #[test]
+    fn a_member_alone_goes_on_alone_until_two_others_are_ready() {
+        assert_eq!(three_of(&[1], &[1, 2, 3], &[3]).next_step(), None);
+        let all = BTreeSet::from([1, 2, 3]);
+        assert_eq!(three_of(&[1], &[1, 2, 3], &[]).next_step(), Some(Step::LetVote(all)));
+        let list = View { is_agreed: false, ..three_of(&[1], &[1, 2, 3], &[3]) };
+        assert_eq!(list.next_step(), Some(Step::LetVote([1, 2].into())));
+    }
+
+    #[test]
+    fn a_leader_that_is_to_go_hands_over_first() {
+        assert_eq!(three_of(&[1, 2, 3], &[2, 3], &[]).next_step(), Some(Step::HandOver(2)));
+        assert_eq!(three_of(&[1], &[2], &[]).next_step(), Some(Step::LetVote([1, 2].into())));
+        assert_eq!(three_of(&[1, 2], &[2], &[]).next_step(), Some(Step::HandOver(2)));
+    }
+}

@@ -1,0 +1,243 @@
+//! Members that operators add, remove, replace and move.
+
+use super::*;
+use crate::ensemble::MembersError;
+
+impl Cluster {
+    /// A further machine, which runs nothing yet.
+    fn machine(&mut self, member: u8) -> String {
+        let address = format!("127.0.0.1:{}", free_port());
+        self.peers.insert(MemberId(member), address.clone());
+        self.places.insert(member, Place { data_dir: tempfile::tempdir().unwrap(), running: None });
+        address
+    }
+
+    /// Starts one that knows nothing but the address of another.
+    async fn join(&mut self, member: u8, by: u8) {
+        self.join = vec![self.peers[&MemberId(by)].clone()];
+        self.try_start(member, BTreeMap::new()).await.unwrap();
+        self.join.clear();
+    }
+
+    /// Has these as members, and nobody else.
+    async fn want(&self, by: u8, members: &[u8]) {
+        let members = members.iter().map(|id| (MemberId(*id), self.peers[&MemberId(*id)].clone())).collect();
+        let ensemble = &self.member(by).ensemble;
+        let version = ensemble.seats().version;
+        timeout(PATIENCE, ensemble.change_members(members, version)).await.unwrap().unwrap();
+    }
+
+    /// Waits until those that `by` knows as wanted have votes, and nobody else.
+    async fn settled(&self, by: u8, members: &[u8]) {
+        self.eventually("the members that are wanted", || {
+            let seats = self.member(by).ensemble.seats().seats;
+            let voters: Vec<u8> = seats.iter().filter(|seat| seat.voter).map(|seat| seat.member.0).collect();
+            (voters == members && seats.iter().all(|seat| seat.waits_for.is_none())).then_some(())
+        })
+        .await;
+    }
+
+    async fn gone(&mut self, member: u8) {
+        let failed = timeout(PATIENCE, self.member(member).ensemble.failed()).await.unwrap();
+        assert!(matches!(*failed, EnsembleError::Removed { .. }), "{failed}");
+        self.kill(member).await;
+    }
+}
+
+async fn write(cluster: &Cluster, by: u8, session: SessionId, names: &mut Vec<String>) {
+    let name = format!("n{}", names.len());
+    cluster.member(by).write(session, create(&format!("/{name}"))).await;
+    names.push(name);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_grows_to_three_and_every_member_is_replaced_without_loss() {
+    let mut cluster = Cluster::started(1).await;
+    let (mut session, mut names) = (cluster.member(1).open_session(40_000).await, Vec::new());
+    write(&cluster, 1, session, &mut names).await;
+
+    // Nobody has started there: writes go on.
+    for member in [2, 3] {
+        cluster.machine(member);
+    }
+    cluster.want(1, &[1, 2, 3]).await;
+    for _ in 0..20 {
+        write(&cluster, 1, session, &mut names).await;
+    }
+    cluster.join(2, 1).await;
+    write(&cluster, 1, session, &mut names).await;
+    cluster.join(3, 1).await;
+    cluster.settled(1, &[1, 2, 3]).await;
+    cluster.ready().await;
+
+    // The first one goes last, and is the leader or not.
+    for (old, new) in [(2, 4), (3, 5), (1, 6)] {
+        cluster.machine(new);
+        let left: Vec<u8> = cluster.running().map(|(member, _)| member).filter(|member| *member != old).collect();
+        cluster.join(new, left[0]).await;
+        let mut wanted = left.clone();
+        wanted.push(new);
+        write(&cluster, old, session, &mut names).await;
+        cluster.want(old, &wanted).await;
+        cluster.settled(new, &wanted).await;
+        cluster.gone(old).await;
+        cluster.ready().await;
+        assert!(cluster.member(new).has_session(session), "sessions outlive the member to which they were attached");
+        session = cluster.member(new).open_session(40_000).await;
+    }
+
+    let found = cluster.agreed("/").await;
+    for name in names {
+        assert!(found.contains(&name), "{name} is gone");
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_dead_of_five_are_replaced_in_one_change() {
+    let mut cluster = Cluster::started(5).await;
+    let leader = cluster.leader().await;
+    let dead = [cluster.followers(leader)[0], cluster.followers(leader)[1]];
+    for member in dead {
+        cluster.kill(member).await;
+    }
+    let mut wanted: Vec<u8> = cluster.running().map(|(member, _)| member).collect();
+    for new in [6, 7] {
+        cluster.machine(new);
+        wanted.push(new);
+    }
+
+    cluster.want(leader, &wanted).await;
+    for new in [6, 7] {
+        cluster.join(new, leader).await;
+    }
+
+    cluster.settled(leader, &wanted).await;
+    cluster.ready().await;
+    // Two more may die.
+    cluster.kill(leader).await;
+    let other = cluster.successor(leader).await;
+    cluster.kill(cluster.followers(other)[0]).await;
+    cluster.leader().await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_was_removed_ends_and_comes_back_as_a_new_disk() {
+    let mut cluster = Cluster::started(3).await;
+    cluster.begins_again = true;
+    let leader = cluster.leader().await;
+    let others = cluster.followers(leader);
+    let disk = |cluster: &Cluster, member| cluster.member(member).ensemble.parts.view.identity.disk_id();
+    let before = disk(&cluster, leader);
+
+    // The leader itself, asked by itself.
+    cluster.want(leader, &others).await;
+    cluster.settled(others[0], &others).await;
+    cluster.gone(leader).await;
+
+    // It was off when it was added again, and knows only where it was.
+    cluster.start(leader).await;
+    cluster
+        .eventually("a member that would like to be added", || {
+            let seats = cluster.member(others[0]).ensemble.seats().seats;
+            seats.iter().any(|seat| seat.member.0 == leader && !seat.wanted).then_some(())
+        })
+        .await;
+    assert_ne!(disk(&cluster, leader), before);
+    cluster.want(others[0], &[1, 2, 3]).await;
+    cluster.settled(others[0], &[1, 2, 3]).await;
+    cluster.ready().await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_is_found_at_its_new_address() {
+    let mut cluster = Cluster::started(3).await;
+    let leader = cluster.leader().await;
+    let moved = cluster.followers(leader)[0];
+    cluster.kill(moved).await;
+    let address = format!("127.0.0.1:{}", free_port());
+    cluster.peers.insert(MemberId(moved), address.clone());
+
+    cluster.want(leader, &[1, 2, 3]).await;
+    cluster.start(moved).await;
+
+    cluster.ready().await;
+    let places = |member: u8| cluster.member(member).ensemble.seats().seats;
+    for member in 1..=3 {
+        cluster
+            .eventually("the new address", || places(member).iter().any(|seat| seat.address == address).then_some(()))
+            .await;
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn changes_that_cannot_be_and_those_that_come_too_late_are_refused() {
+    let cluster = Cluster::started(3).await;
+    let change = async |members: &[(u8, &str)], version| {
+        let members = members.iter().map(|(id, address)| (MemberId(*id), (*address).to_owned())).collect();
+        cluster.member(1).ensemble.change_members(members, version).await.map(drop)
+    };
+    let zero = quorate_tree::Zxid(0);
+
+    assert!(matches!(change(&[], zero).await, Err(MembersError::Impossible)));
+    assert!(matches!(change(&[(1, "a:1"), (2, "a:1")], zero).await, Err(MembersError::Impossible)));
+    cluster.want(1, &[1, 2, 3]).await;
+    assert!(matches!(change(&[(1, "a:1")], zero).await, Err(MembersError::Outdated)));
+    cluster.stop().await;
+}
+
+fn damage_log(cluster: &Cluster, member: u8) {
+    let log = cluster.places[&member].data_dir.path().join("log");
+    for entry in std::fs::read_dir(log).unwrap() {
+        let path = entry.unwrap().path();
+        if path.extension().is_some_and(|ending| ending == "log") {
+            std::fs::write(path, "nothing of that kind").unwrap();
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_whose_disk_is_damaged_comes_back_by_itself() {
+    let mut cluster = Cluster::started(3).await;
+    cluster.begins_again = true;
+    let leader = cluster.leader().await;
+    let session = cluster.member(leader).open_session(40_000).await;
+    cluster.member(leader).write(session, create("/precious")).await;
+    cluster.agreed("/").await;
+    let damaged = cluster.followers(leader)[0];
+    cluster.kill(damaged).await;
+    damage_log(&cluster, damaged);
+
+    cluster.start(damaged).await;
+
+    cluster.ready().await;
+    assert!(cluster.agreed("/").await.contains(&"precious".to_owned()));
+    assert!(cluster.places[&damaged].data_dir.path().join("set-aside").join("identity").exists());
+    cluster.stop().await;
+}
+
+/// What was set aside may be all there is.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn disks_that_are_all_damaged_found_no_new_ensemble() {
+    let mut cluster = Cluster::started(3).await;
+    cluster.begins_again = true;
+    for member in 1..=3 {
+        cluster.kill(member).await;
+        damage_log(&cluster, member);
+    }
+
+    for member in 1..=3 {
+        cluster.start(member).await;
+    }
+
+    // Longer than founding takes.
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    for member in 1..=3 {
+        assert!(!cluster.member(member).ensemble.readiness().borrow().is_ready(), "{member}");
+        assert_eq!(cluster.member(member).status().term, 0, "{member} takes part in elections");
+    }
+    cluster.stop().await;
+}

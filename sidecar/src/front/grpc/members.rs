@@ -1,0 +1,56 @@
+//! Who the members are, and should be.
+
+use std::collections::BTreeMap;
+
+use quorate_proto::v1 as proto;
+use quorate_tree::{MemberId, Zxid};
+use tonic::Status;
+
+use crate::{
+    config::Address,
+    ensemble::{MembersError, Seats},
+    front::Member,
+};
+
+pub(super) fn show(member: &Member) -> proto::GetMembersReply {
+    let Seats { version, seats } = member.ensemble().seats();
+    let seats = seats.into_iter().map(|seat| proto::Seat {
+        id: seat.member.0.into(),
+        peer_address: seat.address,
+        wanted: seat.wanted,
+        voter: seat.voter,
+        waits_for: seat.waits_for.unwrap_or_default(),
+    });
+    proto::GetMembersReply { seats: seats.collect(), version: version.0 }
+}
+
+/// Gives the members as a text, too.
+pub(super) async fn change(
+    member: &Member,
+    request: proto::ChangeMembersRequest,
+) -> Result<(proto::ChangeMembersReply, String), Status> {
+    let mut members = BTreeMap::new();
+    for proto::MemberPlace { id, peer_address } in request.members {
+        let wrong = |error: &dyn std::fmt::Display| Status::invalid_argument(format!("member {id}: {error}"));
+        let address: Address = peer_address.parse().map_err(|error| wrong(&error))?;
+        if address.is_unspecified() || address.port() == 0 {
+            return Err(wrong(&format_args!("{address} does not say where the others find it")));
+        }
+        let member = u8::try_from(id).map(MemberId).map_err(|_| wrong(&"ids go from 1 to 254"))?;
+        if members.insert(member, address.to_string()).is_some() {
+            return Err(wrong(&"it is named twice"));
+        }
+    }
+    let text: Vec<String> = members.iter().map(|(member, address)| format!("{member}={address}")).collect();
+    let changed = member.ensemble().change_members(members, Zxid(request.version)).await;
+    let version = changed.map_err(|error| {
+        let sentence = error.to_string();
+        match error {
+            MembersError::Impossible => Status::invalid_argument(sentence),
+            MembersError::Outdated => Status::aborted(sentence),
+            MembersError::Unfinished | MembersError::Upgrade(_) => Status::failed_precondition(sentence),
+            MembersError::Stopped(_) => Status::unavailable(sentence),
+        }
+    })?;
+    Ok((proto::ChangeMembersReply { version: version.0 }, text.join(",")))
+}

@@ -1,0 +1,138 @@
+//! What cannot be used any more makes room for an empty disk, and is kept beside it.
+//!
+//! ```text
+//! DIR/set-aside/        what the directory held; the one before is deleted
+//! DIR/setting-aside     present while that is moved there, with the reason
+//! DIR/replaces-lost     the reason, until the new disk has joined
+//! ```
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use super::{
+    DataDirError,
+    data_dir::{self, BACKUP, DIVERGED, DirLock, IDENTITY, LOG, OLD_COPY, REMOVED, SNAPSHOTS},
+    durable,
+};
+
+pub(super) const SET_ASIDE: &str = "set-aside";
+pub(super) const SETTING_ASIDE: &str = "setting-aside";
+pub(super) const REPLACES_LOST: &str = "replaces-lost";
+/// What makes a member of a directory.
+const PARTS: [&str; 7] = [IDENTITY, DIVERGED, OLD_COPY, REMOVED, BACKUP, LOG, SNAPSHOTS];
+
+/// Moves what a member's directory holds out of the way, so that the next start begins with an empty disk. That one founds no
+/// ensemble: what was lost may be all there is. Gives where it is kept. Blocks on the disk.
+pub(crate) fn set_aside(dir: &Path, reason: &str, sync: bool) -> Result<PathBuf, DataDirError> {
+    let _lock = DirLock::take(dir)?;
+    let kept = dir.join(SET_ASIDE);
+    let failed = |source| DataDirError::Io { action: "setting aside what is in", path: dir.to_owned(), source };
+    let begin = || {
+        remove(&kept)?;
+        durable::replace(&dir.join(SETTING_ASIDE), reason.as_bytes(), sync)
+    };
+    // What is there already was moved by a start that was cut short.
+    if data_dir::read_text(&dir.join(SETTING_ASIDE))?.is_none() {
+        begin().map_err(failed)?;
+    }
+    go_on(dir, sync).map_err(failed)?;
+    Ok(kept)
+}
+
+/// Ends what a start had begun when it was cut short.
+pub(super) fn finish(dir: &Path, sync: bool) -> Result<(), DataDirError> {
+    if !dir.join(SETTING_ASIDE).exists() {
+        return Ok(());
+    }
+    go_on(dir, sync).map_err(|source| DataDirError::Io {
+        action: "setting aside what is in",
+        path: dir.to_owned(),
+        source,
+    })
+}
+
+fn go_on(dir: &Path, sync: bool) -> io::Result<()> {
+    let kept = dir.join(SET_ASIDE);
+    durable::make_private_dir(&kept, sync)?;
+    for part in PARTS {
+        if dir.join(part).exists() {
+            fs::rename(dir.join(part), kept.join(part))?;
+        }
+    }
+    if sync {
+        durable::sync_dir(&kept)?;
+    }
+    fs::rename(dir.join(SETTING_ASIDE), dir.join(REPLACES_LOST))?;
+    if sync { durable::sync_dir(dir) } else { Ok(()) }
+}
+
+fn remove(dir: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(dir) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_tree::MemberId;
+
+    use super::*;
+    use crate::storage::DataDir;
+
+    fn open(dir: &Path) -> Result<DataDir, DataDirError> {
+        DataDir::open(dir, MemberId(1), false, None)
+    }
+
+    #[test]
+    fn a_disk_that_takes_the_place_of_a_lost_one_says_so_until_it_has_joined() {
+        let dir = tempfile::tempdir().unwrap();
+        let before = open(dir.path()).unwrap().identity();
+        open(dir.path()).unwrap().mark_diverged("it differs").unwrap();
+
+        let kept = set_aside(dir.path(), "it differs", false).unwrap();
+        assert!(kept.join(IDENTITY).exists() && kept.join(DIVERGED).exists());
+
+        let data = open(dir.path()).unwrap();
+        assert_ne!(data.identity().disk_id, before.disk_id);
+        assert_eq!(data.replaces_lost().as_deref(), Some("it differs"));
+        data.set_joined(7, "1=a:1").unwrap();
+        assert_eq!(data.replaces_lost(), None);
+    }
+
+    #[test]
+    fn a_start_that_is_cut_short_anywhere_is_ended_by_the_next_and_loses_nothing() {
+        for moved in 0..=2 {
+            let dir = tempfile::tempdir().unwrap();
+            drop(open(dir.path()).unwrap());
+            fs::create_dir(dir.path().join(LOG)).unwrap();
+            fs::write(dir.path().join(LOG).join("precious"), "x").unwrap();
+            fs::write(dir.path().join(SETTING_ASIDE), "damaged").unwrap();
+            fs::create_dir(dir.path().join(SET_ASIDE)).unwrap();
+            for part in [IDENTITY, LOG].iter().take(moved) {
+                fs::rename(dir.path().join(part), dir.path().join(SET_ASIDE).join(part)).unwrap();
+            }
+
+            let data = open(dir.path()).unwrap();
+
+            assert_eq!(data.replaces_lost().as_deref(), Some("damaged"));
+            assert!(dir.path().join(SET_ASIDE).join(LOG).join("precious").exists());
+        }
+    }
+
+    #[test]
+    fn only_the_last_is_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut disks = Vec::new();
+        for reason in ["one", "two"] {
+            disks.push(open(dir.path()).unwrap().identity().disk_id);
+            set_aside(dir.path(), reason, false).unwrap();
+        }
+
+        let kept = data_dir::read_identity(&dir.path().join(SET_ASIDE)).unwrap().unwrap();
+
+        assert_eq!(kept.disk_id, disks[1]);
+    }
+}
