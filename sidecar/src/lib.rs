@@ -27,7 +27,7 @@ pub use sidecar::{Addresses, BuildOptions, Running, Sidecar, SidecarError};
 /// What the command line shares with this crate. It may change in any version.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::config::limits;
+    pub use crate::config::{limits, server_line};
 
     /// Backups, and ensembles that begin with one.
     pub mod backup {

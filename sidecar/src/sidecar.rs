@@ -38,6 +38,7 @@ pub struct Sidecar;
 #[derive(Clone, Debug, Default)]
 #[must_use]
 pub struct BuildOptions {
+    reconfig: bool,
     zookeeper_request_bytes_max: Option<usize>,
     snapshot_log_bytes_min: Option<u64>,
     tls: Tls,
@@ -68,6 +69,12 @@ impl BuildOptions {
     /// Sets the longest request that ZooKeeper clients may send, in bytes, as `jute.maxbuffer` does. Default: 1 MiB.
     pub fn zookeeper_request_bytes_max(mut self, bytes: impl Into<Option<usize>>) -> Self {
         self.zookeeper_request_bytes_max = bytes.into();
+        self
+    }
+
+    /// Sets whether ZooKeeper clients may change the members with `reconfig`. Default: no.
+    pub fn reconfig(mut self, enabled: bool) -> Self {
+        self.reconfig = enabled;
         self
     }
 
@@ -181,6 +188,8 @@ pub(crate) struct Hooks {
     pub(crate) snapshot_log_bytes_min: Option<u64>,
     /// The longest request of a client of ZooKeeper, instead of ZooKeeper's own.
     pub(crate) zookeeper_request_bytes_max: Option<usize>,
+    /// Whether clients of ZooKeeper may change the members.
+    pub(crate) reconfig: bool,
     pub(crate) tls: Tls,
     pub(crate) audit: config::Audit,
     /// Where members of an ensemble that exists may be.
@@ -207,12 +216,20 @@ impl Sidecar {
     /// # Cancel safety
     /// Not cancel safe, as [`Sidecar::build`].
     pub async fn build_with(config: Config, options: BuildOptions) -> Result<Running, SidecarError> {
-        let BuildOptions { zookeeper_request_bytes_max, snapshot_log_bytes_min, tls, audit, join } = options;
+        let BuildOptions { reconfig, zookeeper_request_bytes_max, snapshot_log_bytes_min, tls, audit, join } = options;
         let doors = Doors::bind(&config, &tls).await?;
         doors
             .build(
                 config,
-                Hooks { zookeeper_request_bytes_max, snapshot_log_bytes_min, tls, audit, join, ..Hooks::default() },
+                Hooks {
+                    reconfig,
+                    zookeeper_request_bytes_max,
+                    snapshot_log_bytes_min,
+                    tls,
+                    audit,
+                    join,
+                    ..Hooks::default()
+                },
             )
             .await
     }
@@ -418,6 +435,7 @@ impl Doors {
                 data_dir: config.data_dir.clone(),
                 tick_ms: millis(config.tick),
                 request_bytes_max,
+                reconfig: hooks.reconfig,
             };
             let (metrics, of_door) = (self.metrics.clone(), door.metrics().clone());
             let service =

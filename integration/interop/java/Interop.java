@@ -24,6 +24,7 @@ import org.apache.zookeeper.data.Stat;
  *
  * Interop check CONNECT   runs Curator's recipes; says "passed NAME" for each, and "all passed"
  * Interop serve CONNECT   does what it is told, a line each, and answers a line each
+ * Interop reconfig CONNECT   the same for changes of the members, which two clients follow: one of them has a chroot
  */
 public class Interop {
     static final long PATIENCE_S = 60;
@@ -406,9 +407,46 @@ public class Interop {
         return discovery;
     }
 
+    // --- reconfig
+
+    static void reconfig(String connect) throws Exception {
+        List<CuratorFramework> clients = new ArrayList<>();
+        for (String chroot : List.of("", "/app")) {
+            CuratorFramework client = CuratorFrameworkFactory.builder().connectString(connect + chroot)
+                .sessionTimeoutMs(40_000).retryPolicy(new RetryForever(100))
+                .authorization("digest", "root:root".getBytes()).build();
+            client.start();
+            clients.add(client);
+        }
+        CuratorFramework operator = clients.get(0), app = clients.get(1);
+        operator.create().forPath("/app");
+        app.create().withMode(CreateMode.EPHEMERAL).forPath("/mine");
+        System.out.println("ready");
+        BufferedReader told = new BufferedReader(new InputStreamReader(System.in));
+        for (String line; !(line = told.readLine()).equals("end"); ) {
+            String[] words = line.split(" ");
+            if (words[0].equals("track")) {
+                for (CuratorFramework client : clients) {
+                    eventually("client " + clients.indexOf(client) + " knows " + words[1] + " members", () ->
+                        client.getZookeeperClient().getCurrentConnectionString().split(",").length == Integer.parseInt(words[1]));
+                }
+                System.out.println("tracked " + app.getZookeeperClient().getCurrentConnectionString());
+            } else {
+                byte[] config = words[0].equals("join")
+                    ? operator.reconfig().joining(words[1].split(",")).forEnsemble()
+                    : operator.reconfig().leaving(words[1]).forEnsemble();
+                System.out.println("changed " + new String(config).replace('\n', ' '));
+            }
+        }
+        long owner = app.checkExists().forPath("/mine").getEphemeralOwner();
+        require(owner == app.getZookeeperClient().getZooKeeper().getSessionId(), "it has another session");
+        System.out.println("ended");
+    }
+
     public static void main(String[] arguments) throws Exception {
         try {
             if (arguments[0].equals("check")) check(arguments[1]);
+            else if (arguments[0].equals("reconfig")) reconfig(arguments[1]);
             else serve(arguments[1]);
             System.exit(0);
         } catch (Throwable error) {

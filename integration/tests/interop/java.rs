@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// A command of our Java program, compiled once. `None` where Curator is missing.
-fn curator() -> Result<Option<impl Fn(&[&str]) -> Command>> {
+pub(crate) fn curator() -> Result<Option<impl Fn(&[&str]) -> Command>> {
     static CLASSES: OnceLock<TempDir> = OnceLock::new();
     let Some(peer) = peers::find(peers::CURATOR)? else { return Ok(None) };
     let classes = CLASSES.get_or_init(|| {
@@ -54,7 +54,7 @@ async fn serving(cluster: &Cluster, command: impl Fn(&[&str]) -> Command) -> Res
     Ok(java)
 }
 
-async fn ask(java: &mut Program, line: &str, answer: &str) -> Result<String> {
+pub(crate) async fn ask(java: &mut Program, line: &str, answer: &str) -> Result<String> {
     java.tell(line).await?;
     java.says(answer).await
 }

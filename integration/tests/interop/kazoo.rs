@@ -18,7 +18,7 @@ use crate::{
     program::{Program, source},
 };
 
-fn python(peer: &Path, script: &str, arguments: &[&str]) -> Command {
+pub(crate) fn python(peer: &Path, script: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(peer.join("bin/python"));
     command.arg("-u").arg(source(script)).args(arguments);
     command

@@ -5,6 +5,7 @@
 mod java;
 mod kazoo;
 mod program;
+mod reconfig;
 mod rust_client;
 mod spring;
 mod tls;

@@ -81,6 +81,7 @@ impl Serve {
         let by_tls = resolved.tls.is_on();
         let options = BuildOptions::default()
             .zookeeper_request_bytes_max(resolved.zookeeper_request_bytes_max)
+            .reconfig(resolved.reconfig)
             .tls(resolved.tls)
             .audit(resolved.audit)
             .join(resolved.join);

@@ -10,6 +10,7 @@ mod audit;
 mod check;
 mod four_letter_words;
 pub mod limits;
+pub mod server_line;
 mod super_digest;
 mod tls;
 mod voters;

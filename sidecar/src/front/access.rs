@@ -80,6 +80,11 @@ impl Access {
         if is_allowed { Ok(()) } else { Err(refusal(identities, right, mode)) }
     }
 
+    /// The access list of a node has kept somebody from `op`.
+    pub(crate) fn refused(&self, (shown, proved): &Who, op: &'static str) {
+        self.audit.operated(&proved.identities, shown.address, op, false);
+    }
+
     /// The rules of access or a token have changed.
     pub(crate) fn ruled(&self, identities: &[Identity], op: &'static str, about: String) {
         self.audit.ruled(identities, op, about);

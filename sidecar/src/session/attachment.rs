@@ -157,6 +157,16 @@ impl Attachment {
         &self.granted
     }
 
+    /// What the client has shown and proved so far.
+    pub(crate) fn who(&self) -> (Shown, Proved) {
+        (self.shown.clone(), self.proved.clone())
+    }
+
+    /// Whether it was opened without a majority.
+    pub(crate) fn only_reads(&self) -> bool {
+        self.here_alone
+    }
+
     /// Cancelled when the connection is to be ended, for its client to find another member.
     pub(crate) fn sent_away(&self) -> CancellationToken {
         self.sent_away.clone()

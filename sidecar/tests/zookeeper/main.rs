@@ -7,6 +7,7 @@ mod hostile;
 mod multi;
 mod operations;
 mod read_only;
+mod reconfig;
 mod rules_of_access;
 mod sessions;
 mod watches;

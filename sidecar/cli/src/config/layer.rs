@@ -94,6 +94,19 @@ pub(crate) struct Layer {
     )]
     pub(crate) four_letter_words: Option<FourLetterWords>,
 
+    /// Let ZooKeeper clients that may write /zookeeper/config change the members
+    #[arg(
+        long,
+        env = "QUORATE_RECONFIG",
+        value_name = "BOOL",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true",
+        value_parser = bare(BoolishValueParser::new()),
+        help_heading = "Network"
+    )]
+    pub(crate) reconfig: Option<bool>,
+
     /// Speak plain text with other machines too
     #[arg(
         long,
@@ -381,6 +394,7 @@ impl Layer {
             otlp_endpoint: self.otlp_endpoint.or(below.otlp_endpoint),
             zookeeper_addr: self.zookeeper_addr.or(below.zookeeper_addr),
             four_letter_words: self.four_letter_words.or(below.four_letter_words),
+            reconfig: self.reconfig.or(below.reconfig),
             super_digest: self.super_digest.or(below.super_digest),
             audit: self.audit.or(below.audit),
             audit_file: self.audit_file.or(below.audit_file),

@@ -31,6 +31,8 @@ pub(crate) struct Resolved {
     pub(crate) audit: Audit,
     /// Where members of an ensemble that exists may be.
     pub(crate) join: Vec<Address>,
+    /// Whether clients of ZooKeeper may change the members.
+    pub(crate) reconfig: bool,
     /// How long a member that ends serves clients that know no other one, if a setting says it.
     pub(crate) leave_within: Option<Duration>,
     /// The longest request of a client of ZooKeeper, if a zoo.cfg says it.
@@ -89,6 +91,7 @@ pub(crate) fn resolve(
         layer = layer.over(zoo.layer);
         (notes, zookeeper_request_bytes_max) = (zoo.notes, zoo.request_bytes_max);
     }
+    let reconfig = layer.reconfig.unwrap_or_default();
     let leave_within_ms = layer.leave_within_ms;
     let join = layer.join.clone().unwrap_or_default();
     let (mut member, telemetry, tls, audit) = settle(layer.clone())?;
@@ -100,7 +103,18 @@ pub(crate) fn resolve(
     }
     let warnings = member.check_joining(&tls, !join.is_empty())?;
     let leave_within = leave_within_ms.map(Duration::from_millis);
-    Ok(Resolved { member, tls, audit, join, leave_within, zookeeper_request_bytes_max, telemetry, warnings, notes })
+    Ok(Resolved {
+        member,
+        tls,
+        audit,
+        join,
+        reconfig,
+        leave_within,
+        zookeeper_request_bytes_max,
+        telemetry,
+        warnings,
+        notes,
+    })
 }
 
 /// Puts the defaults below everything.
@@ -130,6 +144,7 @@ fn settle(layer: Layer) -> Result<(Config, telemetry::Options, Tls, Audit), Conf
         otlp_endpoint,
         zookeeper_addr,
         four_letter_words,
+        reconfig: _,
         super_digest,
         audit,
         audit_file,

@@ -180,7 +180,7 @@ impl MemberIdentity {
 
     fn knocks(&self, greeting: &Greeting) {
         let member = u8::try_from(greeting.member_id).ok().filter(|id| (1..=254).contains(id)).map(MemberId);
-        let Some(member) = member.filter(|_| greeting.awaits_members) else { return };
+        let Some(member) = member.filter(|_| !greeting.joined) else { return };
         let mut knocking = self.knocking.lock();
         if knocking.len() < KNOCKING_MAX || knocking.contains_key(&member) {
             knocking.insert(member, (cut(&greeting.peer_address).to_owned(), Clock::now()));
@@ -290,6 +290,10 @@ impl MemberIdentity {
             // Nothing is wrong with that.
             Err(PeerRefusal::NotListed { .. }) if greeting.awaits_members => self.knocks(greeting),
             Err(refusal) => {
+                // The zoo.cfg of a new server lists it beside the members.
+                if matches!(refusal, PeerRefusal::NotListed { .. }) {
+                    self.knocks(greeting);
+                }
                 if let Ok(peer) = u8::try_from(greeting.member_id) {
                     self.refused(MemberId(peer), Side::Us, greeting.disk_id, refusal);
                 }

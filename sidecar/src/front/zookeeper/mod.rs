@@ -25,6 +25,7 @@ mod four_letter_words;
 mod frame_stream;
 mod handshake;
 mod receive_memory;
+mod reconfig;
 mod registry;
 mod reply;
 mod request;
@@ -63,6 +64,8 @@ pub(crate) struct Settings {
     pub(crate) tick_ms: u32,
     /// Of one request; a longer one is refused.
     pub(crate) request_bytes_max: usize,
+    /// Whether clients may change the members.
+    pub(crate) reconfig: bool,
 }
 
 impl ZookeeperService {

@@ -10,7 +10,7 @@ use quorate_wire::{
     create_flags,
 };
 
-use super::tag::Tag;
+use super::{reconfig::Wish, tag::Tag};
 use crate::{
     replica::{Answer, Read, Rearm, WatchKind},
     session::{Request, RequestKind},
@@ -46,6 +46,8 @@ pub(super) struct Asked {
     pub(super) bytes: usize,
     pub(super) aside: Option<Aside>,
     pub(super) then: Then,
+    /// Takes the place of `request` where clients may change the members.
+    pub(super) reconfig: Option<Box<Wish>>,
 }
 
 /// What becomes of the requests behind one.
@@ -73,10 +75,20 @@ pub(super) fn of_frame(frame: &Bytes, session: SessionId) -> Asked {
         OpCode::CloseSession => Then::Ignore,
         _ => Then::Continue,
     };
+    let reconfig = match &request {
+        wire::Request::Reconfig(reconfig) => Some(Box::new(Wish::new(xid, reconfig))),
+        _ => None,
+    };
     match convert(request, session) {
-        Ok((kind, aside)) => {
-            Asked { request: request_of(Tag::of(xid, op), kind), op: Some(op), bytes: frame.len(), aside, then }
-        }
+        Ok((kind, aside)) => Asked {
+            request: request_of(Tag::of(xid, op), kind),
+            op: Some(op),
+            bytes: frame.len(),
+            aside,
+            then,
+            reconfig,
+        },
+        Err(error) if reconfig.is_some() => Asked { reconfig, bytes: frame.len(), ..refusal(xid, Some(op), error) },
         Err(error) => refusal(xid, Some(op), error),
     }
 }
@@ -94,16 +106,16 @@ pub(super) fn too_long(header: &Bytes) -> Asked {
 pub(super) fn unreadable() -> Asked {
     let tag = Tag { xid: 0, op: None, refusal: None };
     let request = request_of(tag, RequestKind::Answered(Answer::Done));
-    Asked { request, op: None, bytes: 0, aside: None, then: Then::Ignore }
+    Asked { request, op: None, bytes: 0, aside: None, then: Then::Ignore, reconfig: None }
 }
 
 fn refusal(xid: i32, op: Option<OpCode>, error: ErrorCode) -> Asked {
     let request = request_of(Tag::refused(xid, op, error), RequestKind::Answered(Answer::Done));
     // Nothing of the frame is kept.
-    Asked { request, op, bytes: 0, aside: None, then: Then::Continue }
+    Asked { request, op, bytes: 0, aside: None, then: Then::Continue, reconfig: None }
 }
 
-fn request_of(tag: Tag, kind: RequestKind) -> Request {
+pub(super) fn request_of(tag: Tag, kind: RequestKind) -> Request {
     Request { tag: tag.pack(), write: None, traceparent: String::new(), kind }
 }
 

@@ -6,6 +6,7 @@ use std::{
 };
 
 use bytes::BytesMut;
+use futures_util::future::BoxFuture;
 use quorate_wire::{ErrorCode, OpCode, ReplyHeader, XID_PING, frame};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
@@ -15,6 +16,7 @@ use super::{
     frame_stream::{Broken, FrameStream, Incoming, LENGTH_BYTES},
     handshake::Attached,
     receive_memory::Held,
+    reconfig::Wish,
     registry::Entry,
     reply::{self, After},
     request::{self, Aside, Asked, Then},
@@ -31,6 +33,9 @@ const BATCH: usize = 256;
 
 /// Requests of one client that are not yet answered; beyond that its socket is not read.
 const INFLIGHT_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// Requests that are held back behind a `reconfig`; beyond that the socket is not read.
+const HELD_BACK_MAX: usize = 1024;
 
 /// Answers are sent once there are so many bytes of them: a client that does not read takes no more memory than this
 /// and one answer, besides what waits in its session's queue.
@@ -89,9 +94,26 @@ pub(super) struct Serving<'a> {
     held: Held,
     /// What the last request has to say of those behind it.
     then: Then,
+    reconfiguring: Option<Box<Reconfiguring<'a>>>,
     outbox: BytesMut,
     /// Ends it.
     stop: CancellationToken,
+}
+
+/// A `reconfig` that is not over, and the requests behind it. All of them count as asked.
+struct Reconfiguring<'a> {
+    answer: BoxFuture<'a, Request>,
+    held_back: Vec<(Request, Option<Box<Wish>>)>,
+}
+
+/// The answer to the `reconfig`, which begins when all before it are answered; never without one.
+///
+/// Cancel safe.
+async fn reconfigured(reconfiguring: Option<&mut Reconfiguring<'_>>, unanswered: usize) -> Request {
+    match reconfiguring {
+        Some(Reconfiguring { answer, held_back }) if unanswered == 1 + held_back.len() => answer.await,
+        _ => std::future::pending().await,
+    }
 }
 
 /// A request that waits for its answer.
@@ -118,6 +140,7 @@ impl<'a> Serving<'a> {
             asked_bytes: 0,
             held: service.received.of_connection(),
             then: Then::Continue,
+            reconfiguring: None,
             outbox: BytesMut::new(),
             stop,
         }
@@ -165,6 +188,10 @@ impl<'a> Serving<'a> {
                         self.stream.fill_now()?;
                     }
                 }
+                answer = reconfigured(self.reconfiguring.as_deref_mut(), self.asked.len()) => {
+                    // Rare, and not small.
+                    Box::pin(self.go_on_after(answer)).await;
+                }
                 () = std::future::ready(()), if taken => {}
                 filled = self.stream.fill(), if receives => filled?,
             }
@@ -172,7 +199,42 @@ impl<'a> Serving<'a> {
     }
 
     fn has_room(&self) -> bool {
-        self.then == Then::Continue && self.asked_bytes < INFLIGHT_BYTES_MAX && self.attachment.has_room()
+        self.may_ask() && self.attachment.has_room()
+    }
+
+    fn may_ask(&self) -> bool {
+        self.then == Then::Continue
+            && self.asked_bytes < INFLIGHT_BYTES_MAX
+            && self.reconfiguring.as_ref().is_none_or(|reconfiguring| reconfiguring.held_back.len() < HELD_BACK_MAX)
+    }
+
+    /// Hands on the answer to a `reconfig`, and what was held back up to the next one.
+    async fn go_on_after(&mut self, answer: Request) {
+        let held_back = self.reconfiguring.take().map(|over| over.held_back).unwrap_or_default();
+        let mut requests = vec![answer];
+        for (request, reconfig) in held_back {
+            if requests.len() == BATCH {
+                self.attachment.submit(std::mem::take(&mut requests)).await;
+            }
+            self.line_up(request, reconfig, &mut requests);
+        }
+        self.attachment.submit(requests).await;
+    }
+
+    /// Adds a request to those that are handed on now, unless it is a `reconfig` or has to wait for one.
+    fn line_up(&mut self, request: Request, reconfig: Option<Box<Wish>>, now: &mut Vec<Request>) {
+        match (&mut self.reconfiguring, reconfig) {
+            (Some(reconfiguring), reconfig) if !matches!(request.kind, RequestKind::Heartbeat) => {
+                reconfiguring.held_back.push((request, reconfig));
+                self.attachment.heard();
+            }
+            (None, Some(wish)) if self.service.settings.reconfig => {
+                let answer = wish.carry_out(self.service, &self.attachment);
+                self.reconfiguring = Some(Box::new(Reconfiguring { answer, held_back: Vec::new() }));
+                self.attachment.heard();
+            }
+            _ => now.push(request),
+        }
     }
 
     /// Whether there is memory for more. Without any, a client waits for its answers, or is let go if it has none to
@@ -186,24 +248,21 @@ impl<'a> Serving<'a> {
 
     /// Hands on what has been read, up to a batch; whether there was anything.
     async fn take(&mut self) -> Result<bool, End> {
-        let requests = self.next_batch();
-        if requests.is_empty() {
-            return Ok(false);
-        }
+        let Some(requests) = self.next_batch() else { return Ok(false) };
         self.attachment.submit(requests).await;
         Ok(true)
     }
 
-    fn next_batch(&mut self) -> Vec<Request> {
+    fn next_batch(&mut self) -> Option<Vec<Request>> {
         let mut requests = Vec::new();
-        let mut received_bytes = 0;
+        let (mut received, mut received_bytes) = (0, 0);
         let mut kinds = self.service.metrics.zookeeper.requests();
         let now = Instant::now();
-        while self.then == Then::Continue
-            && requests.len() < BATCH
-            && self.asked_bytes < INFLIGHT_BYTES_MAX
-            && let Some(Asked { request, op, bytes, aside, then }) = self.next_asked()
+        while self.may_ask()
+            && received < BATCH
+            && let Some(Asked { request, op, bytes, aside, then, reconfig }) = self.next_asked()
         {
+            received += 1;
             received_bytes += bytes as u64 + LENGTH_BYTES;
             if !matches!(request.kind, RequestKind::Heartbeat) {
                 self.asked.push_back(Pending { since: now, bytes });
@@ -212,14 +271,15 @@ impl<'a> Serving<'a> {
             kinds.add(op);
             self.asides.extend(aside);
             self.then = then;
-            requests.push(request);
+            self.line_up(request, reconfig, &mut requests);
         }
-        if !requests.is_empty() {
-            self.stats.received(requests.len() as u64, received_bytes);
-            self.stats.outstanding(self.asked.len());
-            kinds.record();
+        if received == 0 {
+            return None;
         }
-        requests
+        self.stats.received(received as u64, received_bytes);
+        self.stats.outstanding(self.asked.len());
+        kinds.record();
+        Some(requests)
     }
 
     fn next_asked(&mut self) -> Option<Asked> {

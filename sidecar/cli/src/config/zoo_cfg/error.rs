@@ -7,7 +7,9 @@ use std::{
 
 use quorate_sidecar::{Address, NotADigest};
 
-use super::{properties::BadEscape, server_line::NotAServerLine};
+use quorate_sidecar::internal::server_line::NotAServerLine;
+
+use super::properties::BadEscape;
 
 /// What is wrong, and where.
 #[derive(Debug, thiserror::Error)]

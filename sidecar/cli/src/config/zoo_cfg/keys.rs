@@ -35,7 +35,7 @@ impl Reason {
             Self::Disk => "every write is synced, and the log and the snapshots are purged, without being told",
             Self::Bounds => "the bounds are Quorate's own (docs/limits.md)",
             Self::AlwaysOn => "this is always on",
-            Self::Members => "clients do not change the members: reconfig is refused",
+            Self::Members => "reconfig is always checked",
             Self::Admin => {
                 "the door for operators and Prometheus is another one: quorate.admin_addr or --admin-addr opens it"
             }
@@ -60,7 +60,7 @@ impl Reason {
 }
 
 /// Keys that are used, for finding what a misspelt one meant.
-pub(super) const USED: [&str; 29] = [
+pub(super) const USED: [&str; 30] = [
     "tickTime",
     "dataDir",
     "dataLogDir",
@@ -78,6 +78,7 @@ pub(super) const USED: [&str; 29] = [
     "quorumListenOnAllIPs",
     "znode.container.checkIntervalMs",
     "dynamicConfigFile",
+    "reconfigEnabled",
     "jute.maxbuffer",
     "secureClientPort",
     "secureClientPortAddress",
@@ -178,7 +179,7 @@ const IGNORED: [(Reason, &[&str]); 15] = [
         Reason::AlwaysOn,
         &["extendedTypesEnabled", "enforceQuota", "DigestAuthenticationProvider.enabled", "readonlymode.enabled"],
     ),
-    (Reason::Members, &["reconfigEnabled", "skipReconfig*"]),
+    (Reason::Members, &["skipReconfig*"]),
     (Reason::Admin, &["admin.*", "metricsProvider.*"]),
     (
         Reason::Tls,

@@ -11,7 +11,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use quorate_sidecar::{Address, Audited, FourLetterWord, FourLetterWords, SuperDigest, Voters, internal::limits};
+use quorate_sidecar::{
+    Address, Audited, FourLetterWord, FourLetterWords, SuperDigest, Voters,
+    internal::{
+        limits,
+        server_line::{self, ServerLine},
+    },
+};
 use quorate_tree::{Limits, MemberId};
 use serde::Deserialize;
 
@@ -20,14 +26,12 @@ use super::{Layer, file, text};
 mod error;
 mod keys;
 mod properties;
-mod server_line;
 mod tls;
 
 use error::Problem;
 pub(crate) use error::ZooCfgError;
 use keys::Reason;
 use properties::Property;
-use server_line::ServerLine;
 
 /// ZooKeeper's, where the file does not say it.
 const TICK_MS: u64 = 3_000;
@@ -88,6 +92,8 @@ pub(super) fn read(path: &Path, above: &Layer) -> Result<ZooCfg, ZooCfgError> {
         sessions_per_second,
         sessions_burst,
         four_letter_words: file.four_letter_words(&mut notes),
+        // No value of it keeps a member from starting.
+        reconfig: file.left.remove("reconfigEnabled").map(|key| key.value.eq_ignore_ascii_case("true")),
         super_digest: file.super_digest()?,
         tls_cert: tls.key_store.clone(),
         tls_key: tls.key_store,

@@ -1,31 +1,31 @@
 //! The value of a `server.N` key: where a server is found, what it is, and where its clients come.
 
-use quorate_sidecar::Address;
+use super::Address;
 
 /// `host:peerPort:electionPort[:role][;[clientHost:]clientPort]`, several addresses separated by `|`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct ServerLine {
+pub struct ServerLine {
     /// The first address with the first port: the other servers come there.
-    pub(super) peer: Address,
+    pub peer: Address,
     /// Whether it only learns.
-    pub(super) observer: bool,
+    pub observer: bool,
     /// Where its clients come, if the line says so.
-    pub(super) client: Option<Client>,
+    pub client: Option<Client>,
     /// Addresses besides the first.
-    pub(super) further_addresses: usize,
+    pub further_addresses: usize,
 }
 
 /// The part behind the semicolon.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Client {
+pub struct Client {
     /// `None`: on all addresses.
-    pub(super) host: Option<String>,
-    pub(super) port: u16,
+    pub host: Option<String>,
+    pub port: u16,
 }
 
 /// Text that is no server line.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum NotAServerLine {
+pub enum NotAServerLine {
     #[error(
         "`{part}` is not HOST:PEERPORT:ELECTIONPORT, with `:participant` or `:observer` behind it if need be (an IPv6 \
          address stands in brackets)"
@@ -42,7 +42,7 @@ pub(super) enum NotAServerLine {
 }
 
 /// Reads the value.
-pub(super) fn parse(value: &str) -> Result<ServerLine, NotAServerLine> {
+pub fn parse(value: &str) -> Result<ServerLine, NotAServerLine> {
     let (servers, client) = match value.split_once(';') {
         Some((servers, client)) => (servers, Some(parse_client(client.trim())?)),
         None => (value, None),
@@ -58,7 +58,7 @@ pub(super) fn parse(value: &str) -> Result<ServerLine, NotAServerLine> {
 
 /// The key that was meant by one that is no server line's, if its value or itself looks as if it were: without it, each
 /// server would found an ensemble of its own.
-pub(super) fn meant(key: &str, value: &str) -> Option<String> {
+pub fn meant(key: &str, value: &str) -> Option<String> {
     let letters = key.trim_end_matches(|c: char| c.is_ascii_digit());
     let number = &key[letters.len()..];
     let word = letters.trim_end_matches(|c: char| !c.is_alphanumeric()).to_ascii_lowercase();

@@ -1,0 +1,142 @@
+//! What a `reconfig` asks for, and the text of `/zookeeper/config` that it refers to.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_tree::{MemberId, Zxid};
+use quorate_wire::Reconfig;
+
+use crate::config::server_line;
+
+/// Of all lists of one request. It also bounds what the log repeats of them.
+const TEXT_BYTES_MAX: usize = 16 * 1024;
+
+/// Members, and where the others find them.
+pub(super) type Members = BTreeMap<MemberId, String>;
+
+/// One `server.N=...`.
+#[derive(Debug)]
+struct Server {
+    peer: String,
+    /// All behind the `=`.
+    text: String,
+}
+
+/// A change of the members.
+#[derive(Debug)]
+pub(super) struct Change {
+    named: BTreeMap<MemberId, Server>,
+    /// `None`: all that are not named.
+    leaving: Option<BTreeSet<i64>>,
+}
+
+impl Change {
+    /// The error is for the log.
+    pub(super) fn parse(Reconfig { joining, leaving, new_members, .. }: &Reconfig<'_>) -> Result<Self, String> {
+        let lists = [joining, leaving, new_members].map(|list| list.as_deref().unwrap_or_default().trim());
+        if lists.iter().map(|list| list.len()).sum::<usize>() > TEXT_BYTES_MAX {
+            return Err(format!("its lists have more than {TEXT_BYTES_MAX} bytes"));
+        }
+        match lists {
+            ["", "", ""] => Err("it names no server".into()),
+            [joining, leaving, ""] => {
+                let ids = entries(leaving).map(|id| id.parse().map_err(|_| format!("`{id}` is no id")));
+                Ok(Self { named: servers(joining)?, leaving: Some(ids.collect::<Result<_, _>>()?) })
+            }
+            [_, _, all] => Ok(Self { named: servers(all)?, leaving: None }),
+        }
+    }
+
+    /// The members after it. As in ZooKeeper, one that leaves and joins stays, and an unknown one may leave.
+    pub(super) fn applied_to(&self, mut members: Members) -> Members {
+        members.retain(|member, _| self.leaving.as_ref().is_some_and(|leaving| !leaving.contains(&member.0.into())));
+        members.extend(self.named.iter().map(|(member, server)| (*member, server.peer.clone())));
+        members
+    }
+
+    /// The text for `members`, before the leader has written it.
+    pub(super) fn preview(&self, published: &Published, members: &Members, version: Zxid) -> String {
+        let line = |(member, peer): (&MemberId, &String)| {
+            let unchanged = published.servers.get(member).filter(|server| server.peer == *peer);
+            Some(format!("server.{member}={}\n", unchanged.or(self.named.get(member))?.text))
+        };
+        members.iter().filter_map(line).chain([format!("version={:x}", version.0)]).collect()
+    }
+}
+
+/// What `/zookeeper/config` says.
+#[derive(Debug)]
+pub(super) struct Published {
+    servers: BTreeMap<MemberId, Server>,
+    /// 0 while the node is empty.
+    pub(super) version: i64,
+}
+
+impl Published {
+    pub(super) fn parse(data: &[u8]) -> Self {
+        let text = String::from_utf8_lossy(data);
+        let version = text.lines().find_map(|line| i64::from_str_radix(line.strip_prefix("version=")?, 16).ok());
+        Self { servers: text.lines().filter_map(|line| server(line).ok()).collect(), version: version.unwrap_or(0) }
+    }
+
+    pub(super) fn peer(&self, member: MemberId) -> Option<&String> {
+        self.servers.get(&member).map(|server| &server.peer)
+    }
+
+    /// Whether it is the text for these members. That of a member alone is empty.
+    pub(super) fn shows(&self, members: &Members) -> bool {
+        match members.len() {
+            1 => self.servers.is_empty(),
+            _ => self.servers.iter().map(|(member, server)| (member, &server.peer)).eq(members),
+        }
+    }
+}
+
+fn entries(list: &str) -> impl Iterator<Item = &str> {
+    list.split([',', '\n']).map(str::trim).filter(|entry| !entry.is_empty())
+}
+
+fn servers(list: &str) -> Result<BTreeMap<MemberId, Server>, String> {
+    let mut servers = BTreeMap::new();
+    // People edit the text of the node, and send it back whole.
+    for entry in entries(list).filter(|entry| !entry.starts_with("version=")) {
+        let (member, server) = server(entry)?;
+        if servers.insert(member, server).is_some() {
+            return Err(format!("server {member} is named twice"));
+        }
+    }
+    Ok(servers)
+}
+
+fn server(entry: &str) -> Result<(MemberId, Server), String> {
+    let refused = || format!("`{entry}` is not server.ID=HOST:PORT:PORT, with an id from 1 to 254");
+    let (key, text) = entry.split_once('=').ok_or_else(refused)?;
+    let id = key.strip_prefix("server.").unwrap_or(key).trim().parse().map_err(|_| refused())?;
+    let line = server_line::parse(text).map_err(|error| format!("server {id}: {error}"))?;
+    if line.observer {
+        return Err(format!("server {id} is an observer, and only those that vote are listed"));
+    }
+    if line.further_addresses > 0 {
+        return Err(format!("server {id} has several addresses"));
+    }
+    Ok((MemberId(id), Server { peer: line.peer.to_string(), text: text.trim().into() }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn after(joining: &str, leaving: &str, all: &str) -> String {
+        let [joining, leaving, new_members] = [joining, leaving, all].map(|list| Some(list.into()));
+        let change = Change::parse(&Reconfig { joining, leaving, new_members, current_config_id: -1 }).unwrap();
+        let members = change.applied_to([(MemberId(1), "a:1".into()), (MemberId(2), "b:1".into())].into());
+        members.iter().map(|(member, peer)| format!("{member}={peer}")).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn lists_are_read_as_zookeeper_reads_them() {
+        assert_eq!(after("server.3=c:1:2;2181, 4=[::1]:1:2:participant", "", ""), "1=a:1 2=b:1 3=c:1 4=[::1]:1");
+        assert_eq!(after("", "2, 999", ""), "1=a:1");
+        assert_eq!(after("2=moved:1:2", "2", ""), "1=a:1 2=moved:1");
+        assert_eq!(after("ignored", "2", "server.2=b:1:2\r\nserver.3=c:1:2\nversion=1f"), "2=b:1 3=c:1");
+    }
+}

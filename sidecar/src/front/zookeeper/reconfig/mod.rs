@@ -1,0 +1,197 @@
+//! `reconfig`: a client of ZooKeeper changes the members.
+//!
+//! It is no write of the session, so the connection keeps it in order: it begins when all requests before it are answered, and
+//! those behind it are held back until it is over. Only pings pass, for a new member may take longer to catch up than a session
+//! may be silent. It has no task: if the connection ends, a change that was proposed goes on, and nobody waits for it.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{FutureExt as _, future::BoxFuture};
+use quorate_tree::{Identity, Permissions, Roster, Stat, Zxid, allows};
+use quorate_wire::{ErrorCode, OpCode, Reconfig};
+use tracing::warn;
+
+use super::{ZookeeperService, request::request_of, tag::Tag};
+use crate::{
+    config::Address,
+    ensemble::{MembersError, Seats},
+    front::access::Who,
+    replica::Answer,
+    session::{Attachment, Request, RequestKind, Right},
+};
+
+mod change;
+
+use change::{Change, Members, Published};
+
+const CONFIG: &str = "/zookeeper/config";
+/// In the audit log, as for the other door.
+const AUDITED_AS: &str = "change_members";
+/// The client waits no longer than this. The change goes on.
+const DONE_WITHIN: Duration = Duration::from_secs(60);
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+/// A request as it was read. What is wrong with it is told only to those who may change the members.
+pub(super) struct Wish {
+    xid: i32,
+    change: Result<Change, String>,
+    /// The version that it was made for.
+    from: Option<i64>,
+}
+
+/// What the client is told, and the reason, for which the protocol has no room.
+struct Failed(ErrorCode, String);
+
+impl From<MembersError> for Failed {
+    fn from(error: MembersError) -> Self {
+        let code = match error {
+            MembersError::Impossible => ErrorCode::BAD_ARGUMENTS,
+            MembersError::Outdated => ErrorCode::RECONFIG_IN_PROGRESS,
+            MembersError::Unfinished | MembersError::Upgrade(_) => ErrorCode::NEW_CONFIG_NO_QUORUM,
+            MembersError::Stopped(_) => ErrorCode::OPERATION_TIMEOUT,
+        };
+        Self(code, error.to_string())
+    }
+}
+
+impl Wish {
+    pub(super) fn new(xid: i32, request: &Reconfig<'_>) -> Self {
+        Self { xid, change: Change::parse(request), from: Some(request.current_config_id).filter(|from| *from != -1) }
+    }
+
+    /// Does nothing until it is polled. Gives the answer, as a request for the session's queue.
+    pub(super) fn carry_out<'a>(self, service: &'a ZookeeperService, by: &Attachment) -> BoxFuture<'a, Request> {
+        let (xid, who, only_reads) = (self.xid, by.who(), by.only_reads());
+        let answer = async move {
+            if only_reads {
+                return Err(ErrorCode::NOT_READ_ONLY);
+            }
+            if !is_allowed(service, &who) {
+                return Err(ErrorCode::NO_AUTH);
+            }
+            let late = || Failed(ErrorCode::OPERATION_TIMEOUT, "it is not done yet: see `quorate member list`".into());
+            let changed = tokio::time::timeout(DONE_WITHIN, self.change_members(service, &who.1.identities)).await;
+            changed.unwrap_or_else(|_| Err(late())).map_err(|Failed(code, reason)| {
+                warn!(code = code.0, reason, "a reconfig is answered with an error");
+                code
+            })
+        };
+        Box::pin(answer.map(move |answer| match answer {
+            Ok(answer) => request_of(Tag::of(xid, OpCode::Reconfig), RequestKind::Answered(answer)),
+            Err(code) => {
+                request_of(Tag::refused(xid, Some(OpCode::Reconfig), code), RequestKind::Answered(Answer::Done))
+            }
+        }))
+    }
+
+    async fn change_members(self, service: &ZookeeperService, who: &[Identity]) -> Result<Answer, Failed> {
+        let change = self.change.map_err(|reason| Failed(ErrorCode::BAD_ARGUMENTS, reason))?;
+        let seats = newest_seats(service).await?;
+        let (data, stat) = config(service);
+        let published = Published::parse(&data);
+        // A member that has removed itself has answered with the version of the seats.
+        let is_current = |from| from == published.version || from != 0 && from == seats.version.0 as i64;
+        if !self.from.is_none_or(is_current) {
+            return Err(Failed(ErrorCode::BAD_VERSION, format!("the version is {:x} by now", published.version)));
+        }
+        let members = change.applied_to(wanted(&seats, &published));
+        check(service, &seats, &members)?;
+
+        let version = service.member.ensemble().change_members(members.clone(), seats.version).await?;
+        let text: Vec<String> = members.iter().map(|(member, address)| format!("{member}={address}")).collect();
+        service.access.ruled(who, AUDITED_AS, text.join(","));
+        if members.contains_key(&service.member.replica().member()) {
+            return done(service, &members, version).await;
+        }
+        // This member is sent nothing once it has lost its vote, so it would wait for ever.
+        let text = change.preview(&published, &members, version);
+        Ok(Answer::Get {
+            stat: Stat { mzxid: version, data_length: text.len() as u32, ..stat },
+            data: Some(text.into()),
+        })
+    }
+}
+
+/// The node's list must allow it, as in ZooKeeper, and whatever guards changes of members at the other door.
+fn is_allowed(service: &ZookeeperService, who: &Who) -> bool {
+    let list = service.member.replica().read(|tree| tree.acl(CONFIG, &[Identity::superuser()]));
+    if !list.is_ok_and(|(list, _)| allows(&list, Permissions::WRITE, &who.1.identities)) {
+        service.access.refused(who, AUDITED_AS);
+        return false;
+    }
+    service.access.check(who, Right::Members, AUDITED_AS).is_ok()
+}
+
+fn config(service: &ZookeeperService) -> (Bytes, Stat) {
+    let node = service.member.replica().read(|tree| tree.get(CONFIG, &[Identity::superuser()]));
+    let (data, stat) = node.expect("it cannot be deleted");
+    (data.unwrap_or_default(), stat)
+}
+
+/// With every change that any member has answered.
+async fn newest_seats(service: &ZookeeperService) -> Result<Seats, MembersError> {
+    service.member.ensemble().catch_up().await?;
+    let applied = service.member.replica().read(|tree| tree.roster().map(|roster| roster.zxid)).unwrap_or_default();
+    loop {
+        let seats = service.member.ensemble().seats();
+        if seats.version >= applied {
+            return Ok(seats);
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Who should vote now. A zoo.cfg may call its own server 0.0.0.0: the node says where the others find it.
+fn wanted(seats: &Seats, published: &Published) -> Members {
+    let wanted = seats.seats.iter().filter(|seat| seat.wanted).map(|seat| {
+        let found = published.peer(seat.member).filter(|_| !is_somewhere(&seat.address));
+        (seat.member, found.unwrap_or(&seat.address).clone())
+    });
+    wanted.collect()
+}
+
+fn is_somewhere(address: &str) -> bool {
+    address.parse::<Address>().is_ok_and(|address| !address.is_unspecified() && address.port() != 0)
+}
+
+/// Refuses what the leader could not finish now: these clients cannot be told what they wait for.
+fn check(service: &ZookeeperService, Seats { seats, .. }: &Seats, members: &Members) -> Result<(), Failed> {
+    if !Roster::is_possible(members) {
+        return Err(MembersError::Impossible.into());
+    }
+    if let Some(address) = members.values().find(|address| !is_somewhere(address)) {
+        return Err(Failed(ErrorCode::BAD_ARGUMENTS, format!("{address} does not say where the others find a member")));
+    }
+    // A change that does not get on can be taken back.
+    let mut unfinished = seats.iter().filter(|seat| seat.wanted != seat.voter);
+    if let Some(seat) = unfinished.find(|seat| seat.wanted == members.contains_key(&seat.member)) {
+        let reason = format!("member {}: {}", seat.member, seat.waits_for.as_deref().unwrap_or_default());
+        return Err(Failed(ErrorCode::RECONFIG_IN_PROGRESS, reason));
+    }
+    if let Some(member) = members.keys().find(|member| seats.iter().all(|seat| seat.member != **member)) {
+        let reason = format!("member {member} has not called: start it first, with --join");
+        return Err(Failed(ErrorCode::NEW_CONFIG_NO_QUORUM, reason));
+    }
+    let status = service.member.ensemble().status();
+    let down = status.members.iter().filter(|member| member.up == Some(false) && members.contains_key(&member.id));
+    if 2 * down.count() >= members.len() {
+        return Err(Failed(ErrorCode::NEW_CONFIG_NO_QUORUM, "no majority of those members answers".into()));
+    }
+    Ok(())
+}
+
+/// The node, once `members` vote and it says so.
+async fn done(service: &ZookeeperService, members: &Members, version: Zxid) -> Result<Answer, Failed> {
+    loop {
+        let (seats, (data, stat)) = (service.member.ensemble().seats(), config(service));
+        let voters = seats.seats.iter().filter(|seat| seat.voter).map(|seat| &seat.member);
+        if voters.eq(members.keys()) && Published::parse(&data).shows(members) {
+            return Ok(Answer::Get { data: Some(data), stat });
+        }
+        if seats.version > version {
+            return Err(Failed(ErrorCode::BAD_VERSION, "another change has taken its place".into()));
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}

@@ -1,0 +1,234 @@
+//! Clients change the members.
+
+use std::fs;
+
+use quorate::Admin;
+use quorate_sidecar::{Address, Audit, Audited, BuildOptions, Config, Running, Sidecar, Voters, testing::free_port};
+use quorate_tree::MemberId;
+use quorate_wire::{ConnectRequest, ErrorCode, EventType, Reconfig, Request, Response, SetAcl, XID_PING};
+use tempfile::TempDir;
+use tokio::time::timeout;
+
+use crate::client::{Client, Heard, PATIENCE, auth, create, eventually, get_data, new_session, open_acl};
+
+const CONFIG: &str = "/zookeeper/config";
+
+struct Member {
+    id: u8,
+    running: Running,
+    dir: TempDir,
+}
+
+impl Member {
+    /// An ensemble of one.
+    async fn first() -> Self {
+        let first = Self::start(1, None).await;
+        first.ready().await;
+        first
+    }
+
+    /// One that waits to be added.
+    async fn joiner(&self, id: u8) -> Self {
+        let joiner = Self::start(id, Some(Address::loopback(self.running.addresses().peer.port()))).await;
+        eventually("it has called", async || self.is_wanted(id).await.is_some()).await;
+        joiner
+    }
+
+    async fn start(id: u8, join: Option<Address>) -> Self {
+        let (dir, peer) = (TempDir::new().unwrap(), Address::loopback(free_port()));
+        let voters: Voters = join.is_none().then(|| (MemberId(id), peer.clone())).into_iter().collect();
+        let config = Config {
+            peer_addr: peer,
+            client_addr: Some(Address::loopback(0)),
+            zookeeper_addr: Some(Address::loopback(0)),
+            admin_addr: None,
+            // Of root:root.
+            super_digest: "root:qiTlqPLK7XM2ht3HMn02qRpkKIE=".parse().ok(),
+            ..Config::new(MemberId(id), dir.path().join("data"), voters)
+        };
+        let mut audit = Audit::default();
+        (audit.what, audit.file) = (Some(Audited::Access), Some(dir.path().join("audit")));
+        let options = BuildOptions::default().reconfig(true).audit(audit).join(join);
+        Self { id, running: Sidecar::build_with(config, options).await.unwrap(), dir }
+    }
+
+    async fn ready(&self) {
+        timeout(PATIENCE, self.running.ready()).await.expect("it serves");
+    }
+
+    fn admin(&self) -> Admin {
+        Admin::new(self.running.addresses().client.unwrap().to_string()).unwrap()
+    }
+
+    async fn is_wanted(&self, id: u8) -> Option<bool> {
+        let seats = self.admin().members().await.unwrap().seats;
+        seats.iter().find(|seat| seat.id == u32::from(id)).map(|seat| seat.wanted)
+    }
+
+    fn door(&self) -> String {
+        self.running.addresses().zookeeper.unwrap().to_string()
+    }
+
+    fn line(&self) -> String {
+        format!("server.{}={}:1;{}", self.id, self.running.addresses().peer, self.door())
+    }
+
+    async fn root(&self) -> Client {
+        let mut client = Client::open(&self.door()).await;
+        client.ask(auth("digest", "root:root")).await.unwrap();
+        client
+    }
+}
+
+fn reconfig<'a>(joining: &'a str, leaving: &'a str, from: i64) -> Request<'a> {
+    let [joining, leaving] = [joining, leaving].map(|list| (!list.is_empty()).then(|| list.into()));
+    Request::Reconfig(Reconfig { joining, leaving, new_members: None, current_config_id: from })
+}
+
+/// The ids and the version in the text of the node.
+#[track_caller]
+fn listed(answer: Result<Response, ErrorCode>) -> (Vec<u8>, i64) {
+    let Ok(Response::Data { data: Some(data), .. }) = answer else { panic!("{answer:?}") };
+    let text = std::str::from_utf8(&data).unwrap();
+    let ids = text.lines().filter_map(|line| line.strip_prefix("server.")?.split_once('=')?.0.parse().ok());
+    (ids.collect(), text.split_once("version=").map_or(0, |(_, hex)| i64::from_str_radix(hex, 16).unwrap()))
+}
+
+#[tokio::test]
+async fn each_request_sees_the_changes_before_it_and_none_behind_it() {
+    let first = Member::first().await;
+    let (second, third) = tokio::join!(first.joiner(2), first.joiner(3));
+    let (mut client, two, three) = (first.root().await, second.line(), third.line());
+
+    let (add_two, add_three) = (reconfig(&two, "", 0), reconfig(&three, "", -1));
+    client.send_all(&[get_data(CONFIG, true), add_two, get_data(CONFIG, false), add_three]).await;
+    // More than are held back.
+    client.send_all(&vec![get_data(CONFIG, false); 1500]).await;
+
+    assert_eq!(listed(client.reply().await), (vec![], 0));
+    let with_two = listed(client.reply().await);
+    assert_eq!(with_two.0, [1, 2]);
+    assert_eq!(client.told(), [(EventType::NodeDataChanged, CONFIG.into())]);
+    assert_eq!(listed(client.reply().await).0, [1, 2]);
+    for _ in 0..=1500 {
+        assert_eq!(listed(client.reply().await).0, [1, 2, 3]);
+    }
+    assert_eq!(client.ask(reconfig("", "3", with_two.1)).await, Err(ErrorCode::BAD_VERSION));
+
+    // A member that removes itself answers too, with a version that the next change can be made for.
+    let (left, version) = listed(client.ask(reconfig("", "1", -1)).await);
+    assert_eq!(left, [2, 3]);
+    eventually("it has gone", async || second.is_wanted(1).await.is_none() && second.is_wanted(2).await.is_some())
+        .await;
+    second.ready().await;
+    let alone = Reconfig { joining: None, leaving: None, new_members: Some(two.into()), current_config_id: version };
+    assert_eq!(listed(second.root().await.ask(Request::Reconfig(alone)).await), (vec![], 0));
+}
+
+#[tokio::test]
+async fn a_change_that_does_not_get_on_lets_only_pings_pass_and_can_be_taken_back() {
+    let first = Member::first().await;
+    let _second = first.joiner(2).await;
+    let (mut waits, mut other) = (first.root().await, first.root().await);
+    let wrong_port = format!("2=127.0.0.1:{}:1", free_port());
+
+    waits.send_all(&[reconfig(&wrong_port, "", -1), create("/behind", "", 0)]).await;
+    eventually("it is wanted", async || first.is_wanted(2).await == Some(true)).await;
+
+    waits.send(&Request::Ping).await;
+    assert!(matches!(waits.hear().await, Some(Heard::Reply { xid: XID_PING, .. })));
+    assert_eq!(other.ask(reconfig("", "9", -1)).await, Err(ErrorCode::RECONFIG_IN_PROGRESS));
+    assert_eq!(other.stat("/behind").await, Err(ErrorCode::NO_NODE));
+    other.ask(reconfig("", "2", -1)).await.unwrap();
+    assert_eq!(waits.reply().await, Err(ErrorCode::BAD_VERSION));
+    waits.reply().await.unwrap();
+}
+
+#[tokio::test]
+async fn what_cannot_be_is_refused_and_changes_nothing() {
+    let first = Member::first().await;
+    let mut client = first.root().await;
+    let too_many: String = (2..=8).map(|id| format!("{id}=127.0.0.1:{id}:1,")).collect();
+
+    for joining in [
+        "",
+        "2",
+        "2=",
+        "2=127.0.0.1:2",
+        "2=127.0.0.1:2:2",
+        "2=127.0.0.1:2:3;x",
+        "2=[::1:2:3",
+        "2=0.0.0.0:2:3",
+        "2=127.0.0.1:2:3:observer",
+        "2=127.0.0.1:2:3|[::1]:2:3",
+        "2=127.0.0.1:2:3,2=127.0.0.1:4:5",
+        "0=127.0.0.1:2:3",
+        "255=127.0.0.1:2:3",
+        "258=127.0.0.1:2:3",
+        "group.1=1:2",
+        &first.line().replace("server.1", "2"),
+        &too_many,
+        &"é".repeat(100_000),
+    ] {
+        assert_eq!(client.ask(reconfig(joining, "", -1)).await, Err(ErrorCode::BAD_ARGUMENTS), "{joining:.80}");
+    }
+    for leaving in ["1", "one"] {
+        assert_eq!(client.ask(reconfig("", leaving, -1)).await, Err(ErrorCode::BAD_ARGUMENTS), "{leaving}");
+    }
+    let not_started = format!("2=127.0.0.1:{}:1", free_port());
+    assert_eq!(client.ask(reconfig(&not_started, "", -1)).await, Err(ErrorCode::NEW_CONFIG_NO_QUORUM));
+    assert_eq!(first.admin().members().await.unwrap().version, 0);
+}
+
+#[tokio::test]
+async fn a_member_that_is_down_is_not_left_with_the_deciding_vote() {
+    let first = Member::first().await;
+    let (second, third) = tokio::join!(first.joiner(2), first.joiner(3));
+    let mut client = first.root().await;
+    client.ask(reconfig(&[second.line(), third.line()].join(","), "", -1)).await.unwrap();
+
+    third.running.shutdown_with_all().await;
+    let is_missed =
+        async || first.admin().status().await.unwrap().members.iter().any(|m| m.id == 3 && m.up == Some(false));
+    eventually("it is missed", is_missed).await;
+    assert_eq!(client.ask(reconfig("", "2", -1)).await, Err(ErrorCode::NEW_CONFIG_NO_QUORUM));
+    assert_eq!(listed(client.ask(reconfig("", "3", -1)).await).0, [1, 2]);
+
+    second.running.shutdown_with_all().await;
+    let reader = ConnectRequest { read_only: Some(true), ..new_session() };
+    eventually("one that only reads is told so", async || {
+        let Some(mut reader) = Client::connect(&first.door(), &reader).await else { return false };
+        reader.ask(reconfig("", "2", -1)).await == Err(ErrorCode::NOT_READ_ONLY)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_list_of_the_node_and_the_rules_must_both_allow_it() {
+    let first = Member::first().await;
+    let (mut anybody, admin) = (Client::open(&first.door()).await, first.admin());
+    let list = |acl| Request::SetAcl(SetAcl { path: CONFIG.into(), acl, version: -1 });
+    let rules = |rights| format!("mode = \"on\"\n[here]\nwho = [\"local\"]\nacl = [\"/\"]\nensemble = [{rights}]\n");
+
+    assert_eq!(anybody.ask(reconfig("nonsense", "", 7)).await, Err(ErrorCode::NO_AUTH));
+    first.root().await.ask(list(open_acl())).await.unwrap();
+    anybody.ask(reconfig("", "9", -1)).await.unwrap();
+    admin.set_access(&rules("'access'"), None).await.unwrap();
+    assert_eq!(anybody.ask(reconfig("", "9", -1)).await, Err(ErrorCode::NO_AUTH));
+    admin.set_access(&rules("'access', 'members'"), None).await.unwrap();
+    anybody.ask(reconfig("", "9", -1)).await.unwrap();
+
+    // It is judged after the write before it.
+    let mut only_read = open_acl();
+    only_read[0].permissions = 1;
+    anybody.send_all(&[list(only_read), reconfig("", "9", -1)]).await;
+    anybody.reply().await.unwrap();
+    assert_eq!(anybody.reply().await, Err(ErrorCode::NO_AUTH));
+
+    eventually("the audit log has refusals and changes", async || {
+        let log = fs::read_to_string(first.dir.path().join("audit")).unwrap();
+        let has = |part| log.lines().any(|line| line.contains("change_members") && line.contains(part));
+        has("no_auth") && has("1=127.0.0.1:")
+    })
+    .await;
+}
