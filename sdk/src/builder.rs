@@ -41,6 +41,7 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(15);
 #[must_use = "nothing happens before it is connected or built"]
 pub struct ClientBuilder {
     seeds: Vec<String>,
+    fallback: Vec<String>,
     session_timeout: Duration,
     connect_timeout: Duration,
     request_timeout: Duration,
@@ -67,6 +68,7 @@ impl ClientBuilder {
     pub(crate) fn new(seeds: impl IntoSeeds) -> Self {
         Self {
             seeds: seeds.into_seeds(),
+            fallback: Vec::new(),
             session_timeout: Duration::from_secs(10),
             connect_timeout: Duration::from_secs(3),
             request_timeout: Duration::from_secs(30),
@@ -88,6 +90,30 @@ impl ClientBuilder {
             tls: None,
             authorization: None,
         }
+    }
+
+    /// Sets the members to use while none of those given to [`Client::builder`] serves, because they are dead, hang, are
+    /// not ready or shut down. Default: none.
+    ///
+    /// From there the client asks the preferred ones about once a second, and goes back when one of them serves. The session
+    /// moves with its ephemeral nodes, locks and watches. [`Client::states`] shows the way back as a short suspension with
+    /// [`ChangeReason::Returning`](crate::ChangeReason::Returning).
+    ///
+    /// ```no_run
+    /// # async fn example() -> quorate::Result<()> {
+    /// use quorate::Client;
+    ///
+    /// let client = Client::builder("http://127.0.0.1:7101") // the sidecar on this machine
+    ///     .fallback("https://q1:7101,https://q2:7101,https://q3:7101")
+    ///     .connect()
+    ///     .await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// Access lists and rules that go by the client's address or certificate must allow it on both ways.
+    pub fn fallback(mut self, seeds: impl IntoSeeds) -> Self {
+        self.fallback = seeds.into_seeds();
+        self
     }
 
     /// Sets how long the ensemble keeps the session without a sign of life from the client. Default: 10 s. The ensemble
@@ -234,7 +260,7 @@ impl ClientBuilder {
     /// Starts the client without waiting for a member. Can be called outside a runtime.
     pub fn build(self) -> Result<Client> {
         let config = |message: &str| Error::Config { message: message.into() };
-        let endpoints = Endpoints::parse(&self.seeds)?;
+        let endpoints = Endpoints::parse(&self.seeds)?.with_fallback(&self.fallback)?;
         if self.session_timeout < Duration::from_millis(10) || self.session_timeout.as_millis() > u32::MAX.into() {
             return Err(config("the session timeout must lie between 10 ms and 49 days"));
         }

@@ -75,6 +75,7 @@ impl Client {
     /// | Variable | Says | Default |
     /// |---|---|---|
     /// | `QUORATE_ENDPOINT` | the members, as for [`Client::builder`] | `http://127.0.0.1:7101`, the member on this machine |
+    /// | `QUORATE_FALLBACK` | [`ClientBuilder::fallback`] | none |
     /// | `QUORATE_NAMESPACE` | [`ClientBuilder::namespace`] | none |
     /// | `QUORATE_CLIENT_NAME` | [`ClientBuilder::client_name`] | the program's name and process id |
     /// | `QUORATE_AUTH` | `USER:PASSWORD`, for [`ClientBuilder::auth`] with `digest` | no identity |

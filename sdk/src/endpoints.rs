@@ -166,6 +166,8 @@ impl std::fmt::Display for Seed {
 #[derive(Debug, Clone)]
 pub(crate) struct Endpoints {
     seeds: Vec<Seed>,
+    /// So many of them, from the first on, are preferred to the rest. 0 without a fallback.
+    preferred: usize,
 }
 
 impl Endpoints {
@@ -173,11 +175,33 @@ impl Endpoints {
         if seeds.is_empty() {
             return Err(Error::Config { message: "no endpoint was given".into() });
         }
-        Ok(Self { seeds: seeds.iter().map(|seed| Seed::parse(seed)).collect::<Result<_>>()? })
+        Ok(Self { seeds: seeds.iter().map(|seed| Seed::parse(seed)).collect::<Result<_>>()?, preferred: 0 })
+    }
+
+    /// With further ones, for when these do not serve.
+    pub(crate) fn with_fallback(mut self, fallback: &[String]) -> Result<Self> {
+        let preferred = self.seeds.len();
+        for seed in fallback {
+            let seed = Seed::parse(seed)?;
+            if !self.seeds.contains(&seed) {
+                self.seeds.push(seed);
+                self.preferred = preferred;
+            }
+        }
+        Ok(self)
+    }
+
+    pub(crate) fn has_fallback(&self) -> bool {
+        self.preferred > 0
+    }
+
+    /// None is where there is no fallback.
+    pub(crate) fn is_preferred(&self, seed: &Seed) -> bool {
+        self.seeds[..self.preferred].contains(seed)
     }
 
     pub(crate) fn one(seed: Seed) -> Self {
-        Self { seeds: vec![seed] }
+        Self { seeds: vec![seed], preferred: 0 }
     }
 
     /// What shakes hands with those that want TLS, if any does.
@@ -192,10 +216,12 @@ impl Endpoints {
         &self.seeds
     }
 
-    /// In random order, so that clients spread over members.
+    /// In random order, so that clients spread over members; the preferred ones first.
     pub(crate) fn shuffled(&self) -> Vec<Seed> {
         let mut seeds = self.seeds.clone();
-        fastrand::shuffle(&mut seeds);
+        let (preferred, rest) = seeds.split_at_mut(self.preferred);
+        fastrand::shuffle(preferred);
+        fastrand::shuffle(rest);
         seeds
     }
 }

@@ -15,6 +15,9 @@ pub(crate) fn builder() -> ClientBuilder {
 fn set_up(variable: impl Fn(&str) -> Option<String>) -> ClientBuilder {
     let set = |name| variable(name).map(|value| content(&value).to_owned()).filter(|value| !value.is_empty());
     let mut builder = ClientBuilder::new(set("QUORATE_ENDPOINT").unwrap_or_else(|| NEAREST.into()));
+    if let Some(fallback) = set("QUORATE_FALLBACK") {
+        builder = builder.fallback(fallback);
+    }
     if let Some(namespace) = set("QUORATE_NAMESPACE") {
         builder = builder.namespace(namespace);
     }
@@ -54,11 +57,13 @@ mod tests {
     #[test]
     fn variables_are_read_as_files_bring_them() {
         let builder = ClientBuilder::new(["http://a:7101", "http://b:7101"]).namespace("shop").client_name("orders");
+        let builder = builder.fallback(["c:7101", "d:7101"]);
 
         let variables = [
             ("QUORATE_ENDPOINT", "\"http://a:7101,http://b:7101\"\r"),
             ("QUORATE_NAMESPACE", "'shop' "),
             ("QUORATE_CLIENT_NAME", "orders"),
+            ("QUORATE_FALLBACK", "c:7101, d:7101"),
         ];
 
         assert_eq!(shown(&variables), format!("{builder:?}"));

@@ -4,6 +4,7 @@ mod cancel;
 mod company;
 mod election;
 mod exclusion;
+mod fallback;
 mod fence;
 mod lock;
 mod loss;

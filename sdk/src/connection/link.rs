@@ -17,6 +17,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 use super::{
     core::Core,
+    near::{self, Probe},
     outbox::{Entry, Settled, Shut, Waiter},
     session::SessionView,
     state::{ChangeReason, SessionState},
@@ -26,6 +27,7 @@ use super::{
 use crate::{
     authorization::Authorization,
     clock::BootInstant,
+    endpoints::Seed,
     error::{LostReason, Result},
     operations::{op, stat::SessionId},
     retry::Delays,
@@ -36,6 +38,13 @@ const COMPLAINT_PERIOD: Duration = Duration::from_secs(10);
 
 /// Each leaves the lease a little shorter than the whole.
 const HEARTBEATS_PER_TIMEOUT: u32 = 5;
+
+/// A member that leaves takes a client that comes back for one that knows no other, and waits for it. So a client with a
+/// fallback looks only elsewhere for this long, which is less than the member waits for it to come back.
+const STAYS_AWAY_FOR: Duration = Duration::from_secs(1);
+
+/// A preferred member that says it serves and does not keep the session is tried ever more rarely, down to this.
+const RETURN_AFTER_MAX: Duration = Duration::from_secs(60);
 
 /// Who the client says it is, again on every stream.
 #[derive(Clone)]
@@ -77,6 +86,8 @@ pub(crate) fn start(core: &Arc<Core>, options: LinkOptions) {
         ensemble_id: 0,
         heard: Heard::default(),
         avoided: None,
+        sent_away_at: None,
+        return_after: near::ASKED_EVERY,
         died_young: false,
         delays,
         complained_at: None,
@@ -119,6 +130,10 @@ struct Link {
     heard: Heard,
     /// The member that was left last: tried after the others.
     avoided: Option<SocketAddr>,
+    /// When a member has sent a client with a fallback away, for as long as that counts.
+    sent_away_at: Option<Instant>,
+    /// So long the session stays with the fallback at least.
+    return_after: Duration,
     /// Whether the last stream proved nothing: then the next attempt waits.
     died_young: bool,
     delays: Delays,
@@ -146,6 +161,8 @@ struct Attached {
 struct Stream {
     incoming: Incoming,
     address: SocketAddr,
+    /// Whether other members are preferred to this one.
+    is_fallback: bool,
     /// The last time a heartbeat was due.
     heartbeat_at: BootInstant,
     /// When the last promise was asked for that was given.
@@ -195,7 +212,14 @@ impl Link {
         self.core.outbox.end_stream();
         let Some(attached) = &self.attached else { return };
         let session = attached.view.id();
-        tracing::warn!(%session, reason = message, "session suspended");
+        if reason == ChangeReason::Returning {
+            tracing::info!(%session, reason = message, "session moves");
+        } else {
+            tracing::warn!(%session, reason = message, "session suspended");
+        }
+        if reason == ChangeReason::MemberLeft && self.core.endpoints.has_fallback() {
+            self.sent_away_at = Some(Instant::now());
+        }
         let since = self.core.clock.now();
         self.core.states.push(SessionState::Suspended { session, since }, reason);
     }
@@ -243,34 +267,10 @@ impl Link {
             self.pause().await?;
         }
         loop {
-            let mut last = None;
-            for seed in self.core.endpoints.shuffled() {
-                let resolve = tokio::time::timeout(self.options.connect_timeout, seed.resolve());
-                let addresses = match self.attend(resolve).await? {
-                    Ok(Ok(addresses)) => addresses,
-                    Ok(Err(error)) => {
-                        self.failed(&seed.to_string(), Failure::Unreachable(error.to_string()));
-                        continue;
-                    }
-                    Err(_) => {
-                        let late = Failure::Unreachable("the name was not resolved in time".into());
-                        self.failed(&seed.to_string(), late);
-                        continue;
-                    }
-                };
-                for address in addresses {
-                    if Some(address) == self.avoided {
-                        last = Some((seed.clone(), address));
-                    } else if let Some(stream) = self.try_member(&seed, address).await? {
-                        return Ok(stream);
-                    }
-                }
-            }
-            if let Some((seed, address)) = last
-                && let Some(stream) = self.try_member(&seed, address).await?
-            {
+            if let Some(stream) = self.try_all().await? {
                 return Ok(stream);
             }
+            self.sent_away_at.take_if(|at| at.elapsed() >= STAYS_AWAY_FOR);
             // One stray member is no reason to give up a session that others may still take up.
             let heard = std::mem::take(&mut self.heard);
             if heard.others && !(heard.ours && self.attached.is_some()) {
@@ -278,6 +278,70 @@ impl Link {
             }
             self.pause().await?;
         }
+    }
+
+    /// One round: a preferred member that says it serves, the others, the preferred ones whatever they say, and last the
+    /// one that was left.
+    async fn try_all(&mut self) -> Result<Option<Stream>, Ended> {
+        let core = self.core.clone();
+        let mut tried = None;
+        if core.endpoints.has_fallback()
+            && let Some((seed, address)) = self.attend(self.probe().find(&core.endpoints, self.avoided)).await?
+        {
+            tried = Some(address);
+            if let Some(stream) = self.try_member(&seed, address).await? {
+                return Ok(Some(stream));
+            }
+        }
+        let mut seeds = core.endpoints.shuffled();
+        seeds.sort_by_key(|seed| core.endpoints.is_preferred(seed));
+        let mut last = None;
+        for seed in seeds {
+            for address in self.resolve(&seed).await? {
+                if Some(address) == self.avoided {
+                    last = Some((seed.clone(), address));
+                } else if Some(address) != tried
+                    && let Some(stream) = self.try_if_promising(&seed, address).await?
+                {
+                    return Ok(Some(stream));
+                }
+            }
+        }
+        match last {
+            Some((seed, address)) => self.try_if_promising(&seed, address).await,
+            None => Ok(None),
+        }
+    }
+
+    /// None where the name cannot be resolved.
+    async fn resolve(&mut self, seed: &Seed) -> Result<Vec<SocketAddr>, Ended> {
+        let resolve = tokio::time::timeout(self.options.connect_timeout, seed.resolve());
+        let reason = match self.attend(resolve).await? {
+            Ok(Ok(addresses)) => return Ok(addresses),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "the name was not resolved in time".into(),
+        };
+        self.failed(&seed.to_string(), Failure::Unreachable(reason));
+        Ok(Vec::new())
+    }
+
+    /// With a fallback, passes over a member that leaves, under whichever address, and a preferred one that would use up
+    /// the session's time by hanging.
+    async fn try_if_promising(&mut self, seed: &Seed, address: SocketAddr) -> Result<Option<Stream>, Ended> {
+        let must_be_ready = self.sent_away_at.is_some();
+        if self.attached.is_some() && (must_be_ready || self.core.endpoints.is_preferred(seed)) {
+            let is_ready = self.attend(self.probe().is_ready(seed, address)).await?;
+            if is_ready.is_none_or(|is_ready| must_be_ready && !is_ready) {
+                self.heard.ours |= is_ready.is_some();
+                self.failed(&address.to_string(), Failure::Unreachable("it does not say that it serves".into()));
+                return Ok(None);
+            }
+        }
+        self.try_member(seed, address).await
+    }
+
+    fn probe(&self) -> Probe<'_> {
+        Probe::new(&self.options, self.timeout())
     }
 
     async fn pause(&mut self) -> Result<(), Ended> {
@@ -325,11 +389,7 @@ impl Link {
     }
 
     /// One attempt at one address. `None` if it failed and others are worth trying.
-    async fn try_member(
-        &mut self,
-        seed: &crate::endpoints::Seed,
-        address: SocketAddr,
-    ) -> Result<Option<Stream>, Ended> {
+    async fn try_member(&mut self, seed: &Seed, address: SocketAddr) -> Result<Option<Stream>, Ended> {
         let within = (self.timeout() / 3).max(Duration::from_millis(500));
         let connect_within = self.options.connect_timeout.min(within);
         let mut is_there = false;
@@ -344,13 +404,16 @@ impl Link {
             self.attach(&connection).await
         };
         let buried = self.unburied.is_some();
-        let attempt = tokio::time::timeout(within + connect_within, attempt);
+        let is_preferred = self.core.endpoints.is_preferred(seed);
+        // Time must be left to go back to the fallback.
+        let attempt = tokio::time::timeout(if is_preferred { within } else { within + connect_within }, attempt);
         let failure = match self.attend(attempt).await? {
             Ok(Ok((incoming, asked_at, attached, rest))) => {
                 if buried {
                     self.unburied = None;
                 }
-                let stream = Stream { incoming, address, heartbeat_at: asked_at, proven_at: asked_at };
+                let is_fallback = self.core.endpoints.has_fallback() && !is_preferred;
+                let stream = Stream { incoming, address, is_fallback, heartbeat_at: asked_at, proven_at: asked_at };
                 return self.attached(stream, attached, rest).map(Some);
             }
             Ok(Err(failure)) => failure,
@@ -484,7 +547,7 @@ impl Link {
         self.core.outbox.open(&attached, setup).map_err(Ended::Lost)?;
         *self.core.trouble.write() = None;
         self.died_young = true;
-        self.avoided = None;
+        (self.avoided, self.sent_away_at, self.heard) = (None, None, Heard::default());
         self.core.states.push(SessionState::Connected { session }, reason);
         let mut stream = stream;
         match self.take(&mut stream, rest) {
@@ -497,6 +560,9 @@ impl Link {
     async fn serve(&mut self, mut stream: Stream) -> Ended {
         let timeout = self.timeout();
         let mut tick = ticks(self.timeout());
+        let (core, options, after) = (self.core.clone(), self.options.clone(), self.return_after);
+        let probe = Probe::new(&options, timeout);
+        let mut way_back = std::pin::pin!(probe.serves_again(&core.endpoints, after));
         loop {
             let ended = tokio::select! {
                 biased;
@@ -507,6 +573,11 @@ impl Link {
                     Err(failure) => Some(broken(&failure.to_string())),
                 },
                 _ = tick.tick() => self.tick(&mut stream, timeout),
+                () = &mut way_back, if stream.is_fallback && !core.shutdown.is_cancelled() => {
+                    self.return_after = (2 * after).min(RETURN_AFTER_MAX);
+                    self.died_young = false;
+                    return Ended::Broken(ChangeReason::Returning, "a preferred member serves again".into());
+                }
             };
             match ended {
                 None => {}
@@ -627,6 +698,9 @@ impl Link {
         if self.died_young {
             self.died_young = false;
             self.delays.reset();
+        }
+        if !stream.is_fallback {
+            self.return_after = near::ASKED_EVERY;
         }
         stream.proven_at = stream.proven_at.max(asked_at);
         if self.view().prove(asked_at) { None } else { Some(Ended::Lost(LostReason::LocalDeadline)) }

@@ -87,6 +87,8 @@ pub enum ChangeReason {
     Reopening,
     /// The client was closed.
     Closed,
+    /// The client leaves a member of its [fallback](crate::ClientBuilder::fallback), because one that it prefers serves again.
+    Returning,
 }
 
 #[derive(Debug)]

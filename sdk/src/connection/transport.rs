@@ -204,6 +204,13 @@ impl Connection {
         Ok(Self { channel, refusal, header })
     }
 
+    /// Whether the member says that it takes sessions. One that is leaving does not.
+    pub(crate) async fn is_ready(&self) -> Result<bool, Failure> {
+        let mut admin = AdminClient::new(InterceptedService::new(self.channel.clone(), self.header.clone()));
+        let status = admin.status(v1::StatusRequest::default()).await.map_err(|status| self.failure(status))?;
+        Ok(status.into_inner().ready)
+    }
+
     /// What a status means that came from here, or was made here because the connection broke.
     pub(crate) fn failure(&self, status: Status) -> Failure {
         self.refusal.get().map_or_else(|| status.into(), |refusal| Failure::Tls(refusal.clone()))

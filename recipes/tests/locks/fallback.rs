@@ -1,0 +1,128 @@
+//! A client that prefers member 1 takes what it holds to the others, and back.
+
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use quorate::{Admin, ChangeReason, Client, DataEvent, Error};
+use quorate_recipes::Mutex;
+use quorate_sidecar::testing::TestEnsemble;
+use tokio::time::timeout;
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Members that would wait for ever for a client that knows no other.
+async fn ensemble(members: u8) -> TestEnsemble {
+    let builder = TestEnsemble::builder().members(members).tick(Duration::from_secs(1));
+    builder.leave_within(Duration::from_secs(3600)).start().await.unwrap()
+}
+
+/// The fallback names the near member too, under another name.
+async fn connect(ensemble: &TestEnsemble) -> Client {
+    let near = Client::builder(ensemble.endpoint(1).replace("127.0.0.1", "localhost"));
+    near.fallback(ensemble.endpoints()).session_timeout(Duration::from_secs(20)).await.unwrap()
+}
+
+async fn connect_apart(ensemble: &TestEnsemble) -> Client {
+    let builder = Client::builder(ensemble.endpoint(1)).fallback(&ensemble.endpoints()[1..]);
+    builder.session_timeout(Duration::from_secs(15)).await.unwrap()
+}
+
+async fn served_by(members: &[u32], client: &Client, ensemble: &TestEnsemble) {
+    let (admin, id) = (Admin::new(ensemble.endpoint(2)).unwrap(), client.session().unwrap().id());
+    let served = async {
+        while !admin.sessions().await.unwrap().iter().any(|found| found.id == id && members.contains(&found.member)) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(PATIENCE, served).await.unwrap_or_else(|_| panic!("it is not served by one of {members:?}"));
+}
+
+async fn there_and_back(client: Client, mut ensemble: TestEnsemble, fault: impl AsyncFnOnce(&mut TestEnsemble)) {
+    served_by(&[1], &client, &ensemble).await;
+    let guard = Mutex::new(&client, "/lock").unwrap().lock().await.unwrap();
+    client.create("/watched").await.unwrap();
+    let mut events = client.watch("/watched").data();
+    let mut sees = async |data: &'static str| {
+        client.set("/watched", data).await.unwrap();
+        loop {
+            let event = timeout(PATIENCE, events.next()).await.unwrap().unwrap().unwrap();
+            if matches!(event, DataEvent::Value(node) if node.data == data) {
+                break;
+            }
+        }
+    };
+
+    fault(&mut ensemble).await;
+    sees("away").await;
+    served_by(&[2, 3], &client, &ensemble).await;
+    let newcomer = connect_apart(&ensemble).await;
+
+    ensemble.restart(1).await.unwrap();
+    ensemble.resume(1).unwrap();
+    ensemble.reconnect(1).unwrap();
+    let writes = async {
+        for version in 1.. {
+            assert_eq!(client.set("/watched", "moving").await.unwrap().version, version + 1, "each write once");
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::select! {
+        () = writes => {}
+        () = served_by(&[1], &client, &ensemble) => {}
+    }
+    sees("back").await;
+    served_by(&[1], &newcomer, &ensemble).await;
+    assert!(guard.is_held());
+    guard.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn the_near_member_dies() {
+    let ensemble = ensemble(3).await;
+    there_and_back(connect(&ensemble).await, ensemble, async |ensemble| ensemble.kill(1)).await;
+}
+
+#[tokio::test]
+async fn the_near_member_hangs() {
+    let ensemble = ensemble(3).await;
+    there_and_back(connect_apart(&ensemble).await, ensemble, async |ensemble| {
+        ensemble.pause(1).await.unwrap();
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_near_member_is_cut_off() {
+    let ensemble = ensemble(3).await;
+    there_and_back(connect_apart(&ensemble).await, ensemble, async |ensemble| ensemble.cut_off(1).unwrap()).await;
+}
+
+#[tokio::test]
+async fn the_near_member_leaves_and_does_not_wait() {
+    let ensemble = ensemble(3).await;
+    there_and_back(connect(&ensemble).await, ensemble, async |ensemble| {
+        timeout(PATIENCE, ensemble.stop(1)).await.expect("the client knows others").unwrap();
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_near_member_of_another_ensemble_does_not_cost_the_session() {
+    let (ours, mut other) = tokio::join!(ensemble(1), ensemble(1));
+    other.kill(1);
+    let client = Client::builder(other.endpoints()).fallback(ours.endpoints()).await.unwrap();
+    let mut states = client.states();
+
+    other.restart(1).await.unwrap();
+
+    for reason in [ChangeReason::Returning, ChangeReason::Resumed] {
+        assert_eq!(timeout(PATIENCE, states.next()).await.unwrap().unwrap().reason, reason);
+    }
+}
+
+#[test]
+fn a_wrong_address_is_refused_before_it_is_needed() {
+    let built = Client::builder("127.0.0.1:1").fallback("no-port").build();
+
+    assert!(matches!(built, Err(Error::Config { .. })), "{built:?}");
+}
