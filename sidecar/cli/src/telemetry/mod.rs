@@ -7,6 +7,7 @@ use tonic::transport::Endpoint;
 use tracing_appender::non_blocking::{ErrorCounter, WorkerGuard};
 use tracing_subscriber::{Layer as _, layer::SubscriberExt, util::SubscriberInitExt};
 
+mod collector;
 mod logging;
 mod standard;
 mod traces;

@@ -3,21 +3,24 @@
 //! Bounds: at most [`SPANS_QUEUED_MAX`] spans wait for the collector; further ones are dropped, and the
 //! exporter says how many. Task: the exporter's own thread, stopped by [`Traces::flush`].
 
-use std::{env, fs, time::Duration};
+use std::{env, path::PathBuf, time::Duration};
 
 use opentelemetry::trace::TracerProvider;
-use opentelemetry_otlp::{ExporterBuildError, SpanExporter, WithExportConfig, WithTonicConfig};
+use opentelemetry_otlp::{
+    ExporterBuildError, OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT, SpanExporter, WithExportConfig, WithTonicConfig,
+};
 use opentelemetry_sdk::{
     Resource,
     error::OTelSdkResult,
     resource::{EnvResourceDetector, TelemetryResourceDetector},
     trace::{BatchConfigBuilder, BatchSpanProcessor, SdkTracerProvider},
 };
-use tonic::transport::{Certificate, ClientTlsConfig, Identity};
+use quorate_tls::{Certificates, LoadError, Own, Sources};
+use tonic::transport::Channel;
 use tracing::{Subscriber, level_filters::LevelFilter};
 use tracing_subscriber::{Layer, filter::Targets, registry::LookupSpan};
 
-use super::standard::Standard;
+use super::{collector, standard::Standard};
 
 /// Spans that wait for the exporter; further ones are dropped and counted by the exporter.
 const SPANS_QUEUED_MAX: usize = 4_096;
@@ -33,8 +36,10 @@ pub(crate) struct Traces {
 pub(super) enum StartError {
     #[error(transparent)]
     Exporter(#[from] ExporterBuildError),
-    #[error("the file that {variable} names, {path}, cannot be read: {source}")]
-    File { variable: String, path: String, source: std::io::Error },
+    #[error(transparent)]
+    Certificates(#[from] LoadError),
+    #[error(transparent)]
+    Address(#[from] tonic::transport::Error),
 }
 
 /// The collector that the standard variables name, if any.
@@ -51,7 +56,7 @@ where
     let exporter = SpanExporter::builder().with_tonic().with_endpoint(endpoint);
     // By the standard an address without a scheme has it, too.
     let has_tls = endpoint.starts_with("https://") || !endpoint.contains("://") && !standard.is_insecure();
-    let exporter = if has_tls { exporter.with_tls_config(tls(standard)?) } else { exporter };
+    let exporter = if has_tls { exporter.with_channel(secured(endpoint, standard)?) } else { exporter };
     let exporter = exporter.build()?;
     let bounds = BatchConfigBuilder::default();
     let bounds = match standard.spans_queued_max() {
@@ -66,26 +71,18 @@ where
     Ok(Traces { provider })
 }
 
-/// Whom to trust, and who to be. The exporter reads neither variable by itself, and trusts nobody.
-fn tls<F>(standard: &Standard<F>) -> Result<ClientTlsConfig, StartError>
+/// With whom to trust and who to be, of which the exporter reads nothing by itself.
+fn secured<F>(endpoint: &str, standard: &Standard<F>) -> Result<Channel, StartError>
 where
     F: Fn(&str) -> Option<String>,
 {
-    let file = |what| match standard.of_exporter(what) {
-        Some((path, variable)) => match fs::read(&path) {
-            Ok(pem) => Ok(Some(pem)),
-            Err(source) => Err(StartError::File { variable, path, source }),
-        },
-        None => Ok(None),
-    };
-    let config = match file("CERTIFICATE")? {
-        Some(pem) => ClientTlsConfig::new().ca_certificate(Certificate::from_pem(pem)),
-        None => ClientTlsConfig::new().with_enabled_roots(),
-    };
-    Ok(match (file("CLIENT_CERTIFICATE")?, file("CLIENT_KEY")?) {
-        (Some(certificate), Some(key)) => config.identity(Identity::from_pem(certificate, key)),
-        _ => config,
-    })
+    let file = |what| standard.of_exporter(what).map(|(path, _)| PathBuf::from(path));
+    let own =
+        file("CLIENT_CERTIFICATE").zip(file("CLIENT_KEY")).map(|(certificate, key)| Own::Files { certificate, key });
+    let certificates = Certificates::load(Sources { own, authorities: file("CERTIFICATE"), ..Sources::default() })?;
+    let timeout = standard.of_exporter("TIMEOUT").and_then(|(ms, _)| ms.parse().ok()).map(Duration::from_millis);
+    let timeout = timeout.unwrap_or(OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT);
+    Ok(collector::channel(endpoint.trim_start_matches("https://"), certificates, timeout)?)
 }
 
 /// Who we are to a collector. OTEL_RESOURCE_ATTRIBUTES win over what we say, and OTEL_SERVICE_NAME over them.
@@ -123,8 +120,12 @@ mod tests {
         ExportTraceServiceRequest, ExportTraceServiceResponse,
         trace_service_server::{TraceService, TraceServiceServer},
     };
+    use quorate_tls::authority;
     use tokio::sync::mpsc;
-    use tonic::{Request, Response, Status, transport::server::TcpIncoming};
+    use tonic::{
+        Request, Response, Status,
+        transport::{Certificate, Identity, ServerTlsConfig, server::TcpIncoming},
+    };
     use tracing_subscriber::layer::SubscriberExt;
 
     use super::*;
@@ -164,6 +165,42 @@ mod tests {
         assert!(resource.contains("service.version") && resource.contains(super::super::VERSION), "{resource}");
         let spans = &sent.scope_spans[0].spans;
         assert_eq!((spans.len(), spans[0].name.as_str()), (1, "write"));
+        server.abort();
+    }
+
+    #[tokio::test]
+    async fn a_collector_is_shown_the_certificate_that_came_after_the_start() {
+        let dir = tempfile::tempdir().unwrap();
+        let issue = || {
+            let (authority, hosts) = (authority::Authority::new("Acme").unwrap(), vec!["127.0.0.1".into()]);
+            let request =
+                authority::Request { name: "both".into(), hosts, member: None, lasts: Duration::from_secs(3_600) };
+            let issued = authority.issue(&request).unwrap();
+            let pems = [authority.certificate_pem(), issued.certificate_pem(), issued.key_pem()];
+            for (name, pem) in ["CERTIFICATE", "CLIENT_CERTIFICATE", "CLIENT_KEY"].iter().zip(&pems) {
+                std::fs::write(dir.path().join(format!("OTEL_EXPORTER_OTLP_{name}")), pem).unwrap();
+            }
+            pems
+        };
+        let file = |name: &str| Some(dir.path().join(name)).filter(|path| path.exists())?.to_str().map(String::from);
+        let incoming = TcpIncoming::bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        issue();
+        let traces = start(&format!("https://{}", incoming.local_addr().unwrap()), &Standard(file)).unwrap();
+
+        let [ca, certificate, key] = issue();
+        let tls = ServerTlsConfig::new()
+            .identity(Identity::from_pem(certificate, key))
+            .client_ca_root(Certificate::from_pem(ca));
+        let (collector, mut collected) = mpsc::channel(16);
+        let mut server = tonic::transport::Server::builder().tls_config(tls).unwrap();
+        let server = tokio::spawn(
+            server.add_service(TraceServiceServer::new(Collector(collector))).serve_with_incoming(incoming),
+        );
+        let subscriber = tracing_subscriber::registry().with(traces.layer());
+        tracing::subscriber::with_default(subscriber, || drop(tracing::info_span!(target: "quorate", "write")));
+        tokio::task::spawn_blocking(move || traces.flush(Duration::from_secs(20))).await.unwrap().unwrap();
+
+        assert!(collected.try_recv().is_ok());
         server.abort();
     }
 

@@ -1,0 +1,57 @@
+//! The way to a collector by TLS. Each connection takes the certificates of its moment; the exporter's own TLS would keep those
+//! of the start until they expire.
+
+use std::{
+    io,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use futures_util::future::BoxFuture;
+use hyper_util::rt::TokioIo;
+use quorate_tls::{Certificates, Change, Connector, HTTP2, Stream, TlsError};
+use tokio::net::TcpStream;
+use tonic::{
+    codegen::Service,
+    transport::{Channel, Endpoint, Error, Uri},
+};
+use tracing::warn;
+
+/// To what stands behind `https://`. Connects when it is used, and again after each break.
+pub(super) fn channel(place: &str, certificates: Certificates, timeout: Duration) -> Result<Channel, Error> {
+    let origin = Endpoint::from_shared(format!("https://{place}"))?.uri().clone();
+    // With `https` tonic would shake hands a second time.
+    let endpoint = Endpoint::from_shared(format!("http://{place}"))?.origin(origin);
+    let secured = Secured(Arc::new(Connector::new(Arc::new(certificates), &[HTTP2])));
+    Ok(endpoint.timeout(timeout).connect_timeout(timeout).connect_with_connector_lazy(secured))
+}
+
+struct Secured(Arc<Connector>);
+
+impl Service<Uri> for Secured {
+    type Response = TokioIo<Stream>;
+    type Error = io::Error;
+    type Future = BoxFuture<'static, io::Result<Self::Response>>;
+
+    fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let (connector, certificates) = (self.0.clone(), self.0.certificates().clone());
+        Box::pin(async move {
+            if let Change::Refused(error) = tokio::task::spawn_blocking(move || certificates.refresh()).await? {
+                warn!(%error, "the certificates for traces have changed and cannot be used: the last good ones stay");
+            }
+            let (host, port) = (uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(443));
+            let place = format!("{host}:{port}");
+            let socket = TcpStream::connect(&place).await?;
+            socket.set_nodelay(true)?;
+            connector.connect(socket, host.trim_matches(['[', ']'])).await.map(TokioIo::new).map_err(|error| {
+                let current = connector.certificates().current();
+                io::Error::other(TlsError::with_server(&error, &place, current.certificate()))
+            })
+        })
+    }
+}
