@@ -210,12 +210,13 @@ fn a_guest_gets_a_certificate_by_an_invitation() {
         };
         let authority = pki.path("authority.pem").display().to_string();
         let line = run(&["tls", "invite", "guest", "--endpoint", &endpoints[0], "--authority", &authority]).await?;
-        let dir = there.path().display().to_string();
+        let there = there.path().join("not-there-yet");
+        let dir = there.display().to_string();
 
         let told = run(&["tls", "join", &line, "--dir", &dir]).await?;
 
         ensure!(told.contains(&format!("export QUORATE_ENDPOINT={}", endpoints[0])), "{told}");
-        let file = |name: &str| there.path().join(name);
+        let file = |name: &str| there.join(name);
         let tls = Tls::new().ca(file("ca.pem")).certificate(file("guest.pem"), file("guest-key.pem"));
         let client = Client::builder(&endpoints).tls(tls).connect().await?;
         client.create("/a").await?;

@@ -150,9 +150,7 @@ impl Pki {
             certificate: file("operator.pem"),
             key: file("operator-key.pem"),
         };
-        if !pki.certificate.exists() {
-            tls::make(&root.join("tls"))?;
-        }
+        tls::make(&root.join("tls"))?;
         Ok(pki)
     }
 

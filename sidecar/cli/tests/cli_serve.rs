@@ -526,6 +526,34 @@ fn kept_data_of_dev_is_one_directory_a_member() {
     assert!(kept.path().join("member-1").is_dir());
 }
 
+#[test]
+fn dev_with_tls_keeps_its_authority_and_replaces_an_operators_certificate_that_has_expired() {
+    use quorate_tls::authority::{Authority, Request};
+
+    let (kept, authority) = (tempfile::tempdir().unwrap(), Authority::new("last year").unwrap());
+    let request =
+        Request { name: "operator".into(), hosts: Vec::new(), member: None, lasts: std::time::Duration::ZERO };
+    let (expired, tls) = (authority.issue(&request).unwrap(), kept.path().join("tls"));
+    std::fs::create_dir(&tls).unwrap();
+    for (name, pem) in [
+        ("authority.pem", authority.to_pem()),
+        ("ca.pem", authority.certificate_pem()),
+        ("operator.pem", expired.certificate_pem()),
+        ("operator-key.pem", expired.key_pem()),
+    ] {
+        std::fs::write(tls.join(name), pem).unwrap();
+    }
+
+    let mut dev =
+        start(dev(kept.path(), free_block()).args(["--tls", "--members", "1", "--data-dir"]).arg(kept.path()));
+
+    let exported = ["QUORATE_ENDPOINT", "QUORATE_TLS_CA", "QUORATE_TLS_CERT", "QUORATE_TLS_KEY"];
+    let said =
+        run(quorate(["session", "list"]).envs(exported.map(|name| (name, dev.err(&format!("  export {name}="))))));
+    assert_eq!(said.code, Some(0), "{}", said.err);
+    assert_eq!(std::fs::read_to_string(tls.join("ca.pem")).unwrap(), authority.certificate_pem());
+}
+
 fn dev(temporary: &Path, port_base: u16) -> Command {
     let mut command = quorate(["dev", "--port-base", &port_base.to_string()]);
     command.env("TMPDIR", temporary);

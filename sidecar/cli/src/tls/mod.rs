@@ -5,9 +5,11 @@ use std::{
     io::{self, Write as _},
     path::Path,
     process::ExitCode,
+    time::{Duration, SystemTime},
 };
 
 use clap::Subcommand;
+use quorate_tls::{Certificates, Own, Sources, authority::Authority};
 
 use super::{
     exit::{Exit, Failure},
@@ -20,6 +22,8 @@ mod issue;
 mod show;
 
 pub(super) use issue::quoted;
+
+const RENEWED_BEFORE: Duration = Duration::from_secs(30 * 24 * 3_600);
 
 /// Make certificates for members and clients, and look at them
 #[derive(Debug, Subcommand)]
@@ -50,11 +54,23 @@ impl Tls {
     }
 }
 
-/// Makes an authority and an operator's certificate in a directory of their own.
+/// Makes an authority and an operator's certificate in a directory of their own. An authority that is there stays, and so does
+/// a certificate of it that is good for another month.
 pub(super) fn make(dir: &Path) -> Result<(), Failure> {
-    fs::create_dir_all(dir)
-        .map_err(|error| Failure::new(Exit::Refused, format_args!("cannot make {}: {error}", dir.display())))?;
-    let authority = init::make(dir, "Quorate dev")?;
+    let (kept, certificate, key) = (dir.join(init::AUTHORITY), dir.join("operator.pem"), dir.join("operator-key.pem"));
+    let authority = if kept.exists() {
+        let own = Some(Own::Files { certificate: certificate.clone(), key: key.clone() });
+        let loaded = Certificates::load(Sources { own, authorities: Some(kept.clone()), ..Sources::default() }).ok();
+        let until = loaded.and_then(|loaded| Some(loaded.current().certificate()?.valid_until));
+        if until > Some(SystemTime::now() + RENEWED_BEFORE) {
+            return Ok(());
+        }
+        Authority::parse(&kept, &fs::read(&kept)?).map_err(|error| Failure::new(Exit::Refused, error))?
+    } else {
+        init::make(dir, "Quorate dev")?
+    };
+    // What cannot be removed is told when it is written.
+    _ = [certificate, key].map(fs::remove_file);
     issue::write_files(&authority, "operator", Vec::new(), issue::DAYS, dir).map(drop)
 }
 
@@ -68,6 +84,10 @@ enum Readers {
 
 /// Writes a new file: what is there may be all that its owner has.
 fn write(path: &Path, text: &str, readers: Readers) -> Result<(), Failure> {
+    if let Some(dir) = path.parent() {
+        fs::create_dir_all(dir)
+            .map_err(|error| Failure::new(Exit::Refused, format_args!("cannot make {}: {error}", dir.display())))?;
+    }
     let mut options = OpenOptions::new();
     options.write(true).create_new(true);
     #[cfg(unix)]
