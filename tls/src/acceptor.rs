@@ -1,9 +1,9 @@
 //! Handshakes with those who connect.
 
-use std::{io, sync::Arc};
+use std::{io, sync::Arc, time::SystemTime};
 
 use rustls::{
-    ServerConfig,
+    CertificateError, HandshakeKind, ServerConfig,
     server::{NoServerSessionStorage, WebPkiClientVerifier},
     sign::SingleCertAndKey,
 };
@@ -11,6 +11,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
 use crate::{
+    certificate::Certificate,
     certificates::{Certificates, Loaded, Made},
     stream::Stream,
 };
@@ -54,7 +55,15 @@ impl Acceptor {
     /// Cancel safe: the connection is closed.
     pub async fn accept(&self, socket: TcpStream) -> io::Result<Stream> {
         let config = self.current().map_err(io::Error::other)?;
-        Ok(Stream::secured(TlsAcceptor::from(config).accept(socket).await?))
+        let stream = TlsAcceptor::from(config).accept(socket).await?;
+        let is_resumed = stream.get_ref().1.handshake_kind() == Some(HandshakeKind::Resumed);
+        let stream = Stream::secured(stream);
+        // A ticket stands for a certificate that is not checked again, and gives the next ticket.
+        let unchecked = stream.certificate().filter(|_| is_resumed).and_then(Certificate::read);
+        if unchecked.is_some_and(|certificate| certificate.valid_until <= SystemTime::now()) {
+            return Err(io::Error::other(rustls::Error::InvalidCertificate(CertificateError::Expired)));
+        }
+        Ok(stream)
     }
 
     /// Tickets of earlier certificates end with them: whoever resumes shows nothing.

@@ -75,6 +75,11 @@ impl Authority {
         let unfit =
             |error: rcgen::Error| LoadError::Unfit { path: path.into(), reason: format!("can issue nothing: {error}") };
         let key = KeyPair::try_from(&files::key(path, text)?).map_err(unfit)?;
+        let parsed = x509_parser::parse_x509_certificate(&certificate);
+        if parsed.is_ok_and(|(_, parsed)| *parsed.public_key().subject_public_key.data != *key.der_bytes()) {
+            let reason = "does not belong to the first key there: the authority that issues must stand first".into();
+            return Err(LoadError::Unfit { path: path.into(), reason });
+        }
         let issuer = Issuer::from_ca_cert_der(&certificate, key).map_err(unfit)?;
         Ok(Self { issuer, certificate })
     }

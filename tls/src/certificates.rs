@@ -9,7 +9,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use rustls::{RootCertStore, crypto::CryptoProvider, sign::CertifiedKey};
+use rustls::{RootCertStore, crypto::CryptoProvider, server::WebPkiClientVerifier, sign::CertifiedKey};
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
 #[cfg(feature = "issue")]
@@ -118,6 +118,8 @@ struct Look {
     at: Instant,
     /// Of all that was read last.
     seen: u64,
+    /// Whether that was refused. It is tried again, for a certificate may only have been early.
+    is_refused: bool,
 }
 
 impl Certificates {
@@ -125,7 +127,7 @@ impl Certificates {
     pub fn load(sources: Sources) -> Result<Self, LoadError> {
         let content = Content::read(&sources)?;
         let loaded = Loaded::of(&sources, &content)?;
-        let look = Look { at: Instant::now(), seen: content.hash() };
+        let look = Look { at: Instant::now(), seen: content.hash(), is_refused: false };
         Ok(Self { sources, current: ArcSwap::from_pointee(loaded), look: Mutex::new(look) })
     }
 
@@ -161,7 +163,7 @@ impl Certificates {
         let (seen, loaded) = match Content::read(&self.sources) {
             Ok(content) => {
                 let seen = content.hash();
-                if seen == look.seen && !self.current.load().is_due(&self.sources) {
+                if seen == look.seen && !look.is_refused && !self.current.load().is_due(&self.sources) {
                     return Change::Nothing;
                 }
                 (seen, Loaded::of(&self.sources, &content))
@@ -173,6 +175,7 @@ impl Certificates {
             }
         };
         let is_known = std::mem::replace(&mut look.seen, seen) == seen;
+        look.is_refused = loaded.is_err();
         match loaded {
             Ok(loaded) => {
                 self.current.store(Arc::new(loaded));
@@ -217,6 +220,14 @@ impl Loaded {
             _ => Vec::new(),
         };
         let authorities = Arc::new(content.authorities(sources)?);
+        if let Some(path) = &sources.revoked {
+            // Otherwise every handshake would find it out.
+            let verifier = WebPkiClientVerifier::builder_with_provider(authorities.clone(), provider.clone());
+            verifier.with_crls(revoked.iter().cloned()).build().map_err(|error| LoadError::Read {
+                path: path.clone(),
+                reason: format!("{error}; lists must be of version 2 (for `openssl ca`, set crlnumber)"),
+            })?;
+        }
         Ok(Self { provider, own, authorities, revoked, certificate, loaded: SystemTime::now() })
     }
 }

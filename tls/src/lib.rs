@@ -53,7 +53,10 @@ pub const HTTP2: &[u8] = b"h2";
 
 #[cfg(feature = "ring")]
 fn provider() -> Result<Arc<CryptoProvider>, LoadError> {
-    Ok(Arc::new(rustls::crypto::ring::default_provider()))
+    let mut provider = rustls::crypto::ring::default_provider();
+    // As strong as the keys that are exchanged, with ten rounds for each block instead of fourteen.
+    provider.cipher_suites.sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
+    Ok(Arc::new(provider))
 }
 
 #[cfg(not(feature = "ring"))]

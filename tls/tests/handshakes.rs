@@ -4,13 +4,13 @@ use std::{
     fs, io,
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use quorate_tls::{
     Acceptor, Certificate, Certificates, Change, Clients, Connector, LoadError, Own, Problem, Sources, Stream,
     TlsError,
-    authority::{Authority, Request},
+    authority::{Authority, Issued, Request},
     refused_caller,
 };
 use tempfile::TempDir;
@@ -195,6 +195,9 @@ fn only_a_member_has_the_certificate_of_one() {
     let two = read(&Request { member: Some(2), ..request("", &["q1"]) });
     assert!(!two.is_of_member(1, "q1", None));
     assert!(!server.is_of_member(1, "q1", Some(&two)), "members have ids, so it is another server on that host");
+    let mut both = two.clone();
+    both.uris.push("quorate://member/1".into());
+    assert!(!both.is_of_member(1, "q1", None) && !both.is_of_member(2, "q1", None));
     let of_another = Authority::new("another").unwrap().issue(&request("", &["q1"])).unwrap();
     assert!(
         Certificate::read(&of_another.chain[0]).unwrap().is_of_member(1, "q1", Some(&two)),
@@ -279,4 +282,71 @@ async fn one_file_is_all_that_a_member_needs() {
     assert!(client.is_ok());
     let caller = Certificate::read(server.unwrap().certificate().unwrap()).unwrap();
     assert!(caller.is_of_member(2, "anywhere", None) && !caller.is_of_member(1, "localhost", None));
+}
+
+#[tokio::test]
+async fn a_certificate_that_came_early_is_used_when_its_time_has_come() {
+    let pki = Pki::new();
+    let certificates = pki.load("q1", &request("old", &["q1"]));
+    let (key, mut params) =
+        (rcgen::KeyPair::generate().unwrap(), rcgen::CertificateParams::new(["new".into()]).unwrap());
+    let begins = SystemTime::now() + Duration::from_secs(2);
+    params.not_before = begins.into();
+    let early = Issued { chain: vec![params.self_signed(&key).unwrap().into()], key: key.into() };
+    fs::write(pki.path("q1"), early.certificate_pem()).unwrap();
+    fs::write(pki.path("q1.key"), early.key_pem()).unwrap();
+
+    certificates.refresh();
+    passed(begins).await;
+    certificates.refresh();
+
+    assert_eq!(certificates.current().certificate().unwrap().hosts, ["new"]);
+}
+
+async fn passed(moment: SystemTime) {
+    while let Ok(left) = moment.duration_since(SystemTime::now()) {
+        tokio::time::sleep(left).await;
+    }
+}
+
+#[tokio::test]
+async fn a_ticket_ends_with_its_certificate() {
+    let pki = Pki::new();
+    let server = Acceptor::new(pki.load("q1", &request("q1", &["q1"])), Clients::HaveCertificates, &[]);
+    // Longer ones are for a slow machine.
+    for lasts in [2, 10, 60].map(Duration::from_secs) {
+        let Ok(web) = Certificates::load(pki.issue("web", &Request { lasts, ..request("web", &[]) })) else { continue };
+        let (ends, client) = (web.current().certificate().unwrap().valid_until, Connector::new(Arc::new(web), &[]));
+        if meet(&server, &client, "q1").await.1.is_ok() {
+            passed(ends).await;
+            return assert!(meet(&server, &client, "q1").await.0.is_err());
+        }
+    }
+    panic!("it never got in");
+}
+
+#[tokio::test]
+async fn a_ticket_ends_with_its_authority() {
+    let pki = Pki::new();
+    let certificates = pki.load("q1", &request("q1", &["q1"]));
+    let server = Acceptor::new(certificates.clone(), Clients::HaveCertificates, &[]);
+    let client = Connector::new(pki.load("web", &request("web", &[])), &[]);
+    meet(&server, &client, "q1").await.1.unwrap();
+
+    exchange(&Pki::new().path("ca.pem"), &pki.path("ca.pem"));
+
+    assert_eq!(certificates.refresh(), Change::Replaced);
+    assert!(meet(&server, &client, "q1").await.0.is_err());
+}
+
+#[test]
+fn files_with_which_no_handshake_would_work_are_refused() {
+    let pki = Pki::new();
+    fs::write(pki.path("crl"), "-----BEGIN X509 CRL-----\nMAA=\n-----END X509 CRL-----\n").unwrap();
+    let sources = Sources { revoked: Some(pki.path("crl")), ..pki.issue("q1", &request("q1", &["q1"])) };
+    assert!(Certificates::load(sources).unwrap_err().to_string().contains("version 2"));
+
+    let wrong_order = Pki::new().authority.certificate_pem() + &pki.authority.to_pem();
+    let refused = Authority::parse(Path::new("authority.pem"), wrong_order.as_bytes()).unwrap_err();
+    assert!(refused.to_string().contains("must stand first"), "{refused}");
 }

@@ -3,7 +3,7 @@
 //! Without rules of access, everybody who speaks plain text may do everything: it is for programs on this machine, or for a
 //! network that somebody has called trusted. By TLS, what concerns the whole ensemble is for operators, and backups always are.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::SystemTime};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_tree::{AccessMode, Identity, Wish};
@@ -39,6 +39,11 @@ impl Access {
     pub(crate) fn identify(&self, caller: Option<&Caller>, authorization: Option<&[u8]>) -> Result<Who, Denied> {
         let shown = caller.map(Caller::shown).unwrap_or_default();
         let mut proved = self.identifier.of_connection(&shown);
+        // A connection carries calls for as long as its client likes.
+        if shown.certificate.as_ref().is_some_and(|certificate| certificate.valid_until <= SystemTime::now()) {
+            self.audit.operated(&proved.identities, shown.address, "authorize", false);
+            return Err(Denied("the certificate of this connection has expired: connect again, with a new one".into()));
+        }
         if let Some(header) = authorization {
             let said = std::str::from_utf8(header).ok().and_then(credential);
             let more = said.and_then(|credential| {
@@ -74,7 +79,7 @@ impl Access {
             self.audit.not_granted(!is_allowed);
         }
         // What changes is told when it has.
-        if !is_allowed || !matches!(op, "set_access" | "issue_token" | "end_tokens") {
+        if !is_allowed || !matches!(op, "set_access" | "issue_token" | "end_tokens" | "change_members") {
             self.audit.operated(identities, shown.address, op, is_allowed);
         }
         if is_allowed { Ok(()) } else { Err(refusal(identities, right, mode)) }
@@ -151,6 +156,22 @@ fn refusal(identities: &[Identity], right: Right, mode: AccessMode) -> Denied {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_connection_proves_nothing_once_its_certificate_has_expired() {
+        use quorate_tls::{Certificate, authority};
+
+        for (seconds, holds) in [(3_600, true), (0, false)] {
+            let lasts = std::time::Duration::from_secs(seconds);
+            let request = authority::Request { name: "web".into(), hosts: Vec::new(), member: None, lasts };
+            let issued = authority::Authority::new("Acme").unwrap().issue(&request).unwrap();
+            let (address, certificate) =
+                (([127, 0, 0, 1], 1).into(), Certificate::read(&issued.chain[0]).map(Arc::new));
+            let caller = Caller { address, is_secured: true, certificate, lacks_proof: false, is_guest: false };
+
+            assert_eq!(Access::open().identify(Some(&caller), None).is_ok(), holds);
+        }
+    }
 
     #[test]
     fn a_header_says_which_kind_of_proof_it_has() {

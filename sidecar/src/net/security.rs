@@ -263,6 +263,7 @@ fn request(config: &Config, tls: &Tls) -> Request {
         Some(&config.peer_addr),
         config.admin_addr.as_ref(),
         config.zookeeper_addr.as_ref(),
+        tls.zookeeper_addr.as_ref(),
     ];
     let found = config.ensemble.get(config.id);
     let addresses =

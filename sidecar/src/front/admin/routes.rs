@@ -61,7 +61,9 @@ async fn only_who_may(State(access): State<Access>, request: Request, next: Next
         Ok(_) => Ok(()),
         Err(Denied(reason)) => {
             let message = format!("{reason}; without a proof there are {}", PROBED.join(", "));
-            return Refused { status: StatusCode::UNAUTHORIZED, message }.into_response();
+            // Another certificate can only be shown on another connection.
+            let close = [(header::CONNECTION, "close")];
+            return (close, Refused { status: StatusCode::UNAUTHORIZED, message }).into_response();
         }
     };
     match refused {

@@ -101,6 +101,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_certificate_is_its_one_workload_or_else_its_subject() {
+        use quorate_tls::authority::{Authority, Request};
+
+        let request = Request { name: "any".into(), hosts: Vec::new(), member: None, lasts: std::time::Duration::ZERO };
+        let issued = Authority::new("Acme").unwrap().issue(&request).unwrap();
+        let who = |subject: &str, uris: &[&str]| {
+            let mut certificate = Certificate::read(&issued.chain[0]).unwrap();
+            (certificate.subject, certificate.uris) = (subject.into(), uris.iter().map(|uri| (*uri).into()).collect());
+            of_certificate(&certificate, &["x509:CN=ann".into()])
+        };
+        let named = |scheme: &str, id: &str| Identity { scheme: scheme.into(), id: id.into() };
+
+        assert_eq!(who("CN=ann", &[]), [Identity::superuser(), named("x509", "CN=ann")]);
+        assert_eq!(who("CN=ann", &["spiffe://acme/web"]), [named("spiffe", "acme/web")]);
+        assert_eq!(who("CN=ann", &["spiffe://acme/web", "spiffe://acme/db"]), []);
+        assert_eq!(who("", &[]), []);
+    }
+
+    #[test]
     fn digest_is_zookeepers() {
         let identities = of_credential("digest", b"u:p", None).unwrap();
 
