@@ -22,6 +22,10 @@ pub const GRPC: &str = "grpc";
 pub const SPRING: &str = "spring";
 /// The Spring Boot application of `examples/spring`, packaged.
 pub const ORDERS: &str = "orders";
+/// Empty: it says that this machine has OpenSSL and curl.
+pub const OPENSSL: &str = "openssl";
+/// The server of Prometheus.
+pub const PROMETHEUS: &str = "prometheus";
 
 /// Where a peer was unpacked. `None`, said loudly, if it was not fetched.
 pub fn find(peer: &str) -> Result<Option<PathBuf>> {

@@ -2,6 +2,7 @@
 //!
 //! `.ci/peers` fetches them; where one is missing, its tests say that they were skipped.
 
+mod company;
 mod java;
 mod kazoo;
 mod program;

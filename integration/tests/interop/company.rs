@@ -1,0 +1,179 @@
+//! A company's certificates, made by OpenSSL and mounted as Kubernetes does it, and the tools that come with them.
+
+use std::{fs, os::unix::fs::symlink, process::Command};
+
+use anyhow::{Result, ensure};
+use quorate_integration::{
+    admin,
+    cluster::{Cluster, Options, on_processes},
+    ensemble::Ensemble,
+    eventually::{SOON, eventually},
+    peers, process,
+};
+use quorate_sidecar::testing::free_port;
+use tempfile::TempDir;
+
+use crate::program::Program;
+
+/// A directory with sets of certificates, each of an authority of its own. `..data` is the one in use.
+struct Company(TempDir);
+
+impl Company {
+    fn path(&self, name: &str) -> String {
+        self.0.path().join(name).display().to_string()
+    }
+
+    /// All that a command says.
+    async fn run(&self, line: &str) -> Result<(bool, String)> {
+        let words: Vec<_> = line.split_whitespace().collect();
+        let command = if words[0] == "quorate" { process::command()? } else { Command::new(words[0]) };
+        let mut command = tokio::process::Command::from(command);
+        let output = command.args(&words[1..]).current_dir(&self.0).kill_on_drop(true).output().await?;
+        Ok((output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into()))
+    }
+
+    async fn does(&self, line: &str) -> Result<()> {
+        let (succeeded, said) = self.run(line).await?;
+        ensure!(succeeded, "{line}: {said}");
+        Ok(())
+    }
+
+    async fn says(&self, line: &str, expected: &str) -> Result<()> {
+        let (_, said) = self.run(line).await?;
+        ensure!(said.contains(expected), "{line} does not say {expected:?}: {said}");
+        Ok(())
+    }
+
+    /// Makes a set, with one certificate for all members, and puts it in use.
+    async fn mount(&self, set: &str) -> Result<()> {
+        fs::create_dir(self.path(set))?;
+        let new = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
+        self.does(&format!("openssl req -x509 {new} -subj /CN={set} -keyout {set}/ca.key -out {set}/ca.crt")).await?;
+        for (name, extensions) in [("tls", "subjectAltName=IP:127.0.0.1"), ("ann", ""), ("bob", "")] {
+            fs::write(self.path("extensions"), format!("extendedKeyUsage=serverAuth,clientAuth\n{extensions}\n"))?;
+            self.does(&format!("openssl req {new} -subj /O=Acme/CN={name} -keyout {set}/{name}.key -out request"))
+                .await?;
+            let by = format!("-CA {set}/ca.crt -CAkey {set}/ca.key -CAcreateserial");
+            self.does(&format!("openssl x509 -req -in request {by} -extfile extensions -out {set}/{name}.crt")).await?;
+        }
+        fs::write(self.path("index"), "")?;
+        fs::write(self.path("number"), "01\n")?;
+        fs::write(
+            self.path("ca.cnf"),
+            "[ca]\ndefault_ca=own\n[own]\ndatabase=index\ncrlnumber=number\ndefault_md=sha256\n",
+        )?;
+        let ca = format!("openssl ca -config ca.cnf -cert {set}/ca.crt -keyfile {set}/ca.key");
+        self.does(&format!("{ca} -revoke {set}/bob.crt")).await?;
+        self.does(&format!("{ca} -gencrl -crldays 30 -out {set}/ca.crl")).await?;
+        symlink(set, self.path("..next"))?;
+        Ok(fs::rename(self.path("..next"), self.path("..data"))?)
+    }
+
+    /// Restarts the members with the set `first`.
+    async fn secure(cluster: &mut Cluster) -> Result<Self> {
+        let company = Self(TempDir::new()?);
+        company.mount("first").await?;
+        let mut arguments = vec!["--operators=x509:CN=ann,O=Acme".to_owned()];
+        for (flag, file) in [("cert", "tls.crt"), ("key", "tls.key"), ("ca", "ca.crt"), ("crl", "ca.crl")] {
+            symlink(format!("..data/{file}"), company.path(file))?;
+            arguments.push(format!("--tls-{flag}={}", company.path(file)));
+        }
+        cluster.kill_all().await?;
+        cluster.set_arguments(arguments);
+        cluster.start_all().await?;
+        cluster.all_ready().await?;
+        Ok(company)
+    }
+}
+
+/// Members find each other at other addresses than they listen on, as behind NAT.
+#[test]
+fn new_certificates_are_used_by_every_door_and_every_link() {
+    let Some(_) = peers::find(peers::OPENSSL).unwrap() else { return };
+
+    on_processes(Options { proxied: true, ..Options::default() }, async |cluster| {
+        let company = Company::secure(cluster).await?;
+
+        company.mount("second").await?;
+
+        for id in cluster.ids() {
+            for door in
+                [cluster.client_door(id), cluster.peer_door(id), cluster.admin_door(id), cluster.zookeeper_door(id)]
+            {
+                let show = format!("quorate tls show https://{door}");
+                eventually("the door shows the new one", SOON, || company.says(&show, "CN=second")).await?;
+            }
+        }
+        // It knows only the second authority, and the leader calls it.
+        let follower = cluster.follower().await?;
+        cluster.kill(follower).await?;
+        cluster.start(follower).await?;
+        cluster.all_ready().await
+    });
+}
+
+#[test]
+fn commands_and_curl_get_in_or_are_told_why_not() {
+    let Some(_) = peers::find(peers::OPENSSL).unwrap() else { return };
+
+    on_processes(Options { members: 1, ..Options::default() }, async |cluster| {
+        let company = Company::secure(cluster).await?;
+        let (door, admin, zookeeper) = (cluster.client_door(1), cluster.admin_door(1), cluster.zookeeper_door(1));
+        let of = |name| format!("--tls-ca ca.crt --tls-cert first/{name}.crt --tls-key first/{name}.key");
+        let (at, ann, bob, other) = (format!("--endpoint https://{door}"), of("ann"), of("bob"), of("tls"));
+        let curl = format!("curl -sS --noproxy * -w %{{http_code}} --cacert ca.crt https://{admin}");
+
+        for line in ["session list", "create /a", &format!("import zookeepers://{zookeeper}/ --dry-run")] {
+            company.does(&format!("quorate {line} {at} {ann}")).await?;
+        }
+        let told = [
+            (format!("quorate session list {at} {other}"), "x509:CN=tls,O=Acme is no operator"),
+            (format!("quorate get /a {at} --tls-ca ca.crt"), "wants a certificate or a token"),
+            (format!("quorate get /a {at} --tls-ca first/ann.crt"), "authority that is not trusted"),
+            (
+                format!("quorate get /a --endpoint https://localhost:{} {ann}", door.port()),
+                "has a certificate for 127.0.0.1",
+            ),
+            (format!("quorate get /a {at} {bob}"), "it was revoked"),
+            (format!("{curl}/readyz"), "200"),
+            (format!("{curl}/metrics"), "wants a certificate or a token"),
+            (format!("{curl}/metrics --cert first/ann.crt --key first/ann.key --tls-max 1.2"), "quorate_ready 1"),
+            (format!("{curl}/metrics --cert first/bob.crt --key first/bob.key --tls-max 1.2"), "revoked"),
+        ];
+        futures_util::future::try_join_all(told.iter().map(|(line, expected)| company.says(line, expected)))
+            .await
+            .map(drop)
+    });
+}
+
+#[test]
+fn prometheus_scrapes_with_a_certificate_or_a_token() {
+    let Some(_) = peers::find(peers::OPENSSL).unwrap() else { return };
+    let Some(peer) = peers::find(peers::PROMETHEUS).unwrap() else { return };
+
+    on_processes(Options { members: 1, ..Options::default() }, async |cluster| {
+        let (company, operator) = (Company::secure(cluster).await?, quorate::Admin::new(cluster.endpoints())?);
+        operator.finish_upgrade().await?;
+        fs::write(company.path("token"), operator.issue_token("prometheus").await?)?;
+        let target = format!("scheme: https, static_configs: [{{targets: ['{}']}}]", cluster.admin_door(1));
+        let config = format!(
+            "global: {{scrape_interval: 1s}}\nscrape_configs:\n\
+             - {{job_name: certificate, {target}, tls_config: {{ca_file: ca.crt, cert_file: first/ann.crt, key_file: first/ann.key}}}}\n\
+             - {{job_name: token, {target}, tls_config: {{ca_file: ca.crt}}, authorization: {{credentials_file: token}}}}\n"
+        );
+        fs::write(company.path("prometheus.yml"), config)?;
+        let address = ([127, 0, 0, 1], free_port()).into();
+        let mut command = Command::new(peer.join("prometheus"));
+        command.current_dir(&company.0).arg(format!("--web.listen-address={address}"));
+        command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=series"]);
+        let _prometheus = Program::start("Prometheus", command)?;
+
+        eventually("both jobs have the series", SOON, async || {
+            let (_, found) = admin::get(address, "/api/v1/query?query=quorate_ready").await?;
+            ensure!(found.contains(r#""job":"certificate""#) && found.contains(r#""job":"token""#), "{found}");
+            Ok(())
+        })
+        .await?;
+        Ok(())
+    });
+}
