@@ -260,6 +260,29 @@ impl Sidecar {
         let looked = looked.map_err(|error| SidecarError::Ensemble(error.to_string()))?;
         looked.map_err(Into::into)
     }
+
+    /// Makes room for a new disk after [`SidecarError::Damaged`], whose text is `reason`. The member must not run. Waits until a
+    /// majority of the members serves without it, and moves what its data directory holds to `set-aside` in it. When it is built
+    /// again, the others fill it.
+    ///
+    /// Returns `false` at once, and changes nothing, where an operator has to decide: there are fewer than three members, the member
+    /// was removed and has no [`BuildOptions::join`], a backup was put back, or the directory may be somebody else's.
+    ///
+    /// # Errors
+    /// The certificates cannot be used, or the files cannot be moved.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn replace_disk(config: &Config, options: &BuildOptions, reason: &str) -> Result<bool, SidecarError> {
+        if config.from_backup.is_some() {
+            return Ok(false);
+        }
+        let hooks = Hooks { join: options.join.clone(), ..Hooks::default() };
+        let closed = Addresses { client: None, peer: ([0; 4], 0).into(), admin: None, zookeeper: None };
+        let mut ensemble = ensemble_config(config, &closed, &hooks, Metrics::new(config.id).ensemble);
+        ensemble.security = Security::load(config, &options.tls)?.map(|security| security.between_peers());
+        Ok(crate::ensemble::replace_disk(&ensemble, &config.data_dir, reason).await?)
+    }
 }
 
 impl Doors {
@@ -367,13 +390,8 @@ impl Doors {
         replica.audit(audit.clone());
         let storage_metrics = self.metrics.storage.clone();
         let on_flush: FlushObserver = Arc::new(move |flush| storage_metrics.flushed(flush));
-        let disk_options = DiskOptions {
-            unsynced: hooks.unsynced,
-            from_backup: config.from_backup.clone(),
-            // With two, neither goes on without the other's disk.
-            begins_again: config.ensemble.len() > 2 || !hooks.join.is_empty(),
-            on_flush: Some(on_flush),
-        };
+        let disk_options =
+            DiskOptions { unsynced: hooks.unsynced, from_backup: config.from_backup.clone(), on_flush: Some(on_flush) };
         let disk = EnsembleDisk::open(&config.data_dir, config.id, disk_options).await?;
         let mut ensemble_config = ensemble_config(&config, &addresses, &hooks, self.metrics.ensemble.clone());
         ensemble_config.security = security.as_ref().map(|security| security.between_peers());
@@ -528,6 +546,17 @@ impl Running {
     /// # Cancel safety
     /// Not cancel safe, as [`Running::shutdown`].
     pub async fn shutdown_with_all(self) {
+        self.end(Heir::NotWanted).await;
+    }
+
+    /// The same after [`SidecarError::Removed`]: no client can be served any more. Operators are answered for a moment longer, because
+    /// the one who removed the member may be waiting here for the end of that.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe, as [`Running::shutdown`].
+    pub async fn shutdown_removed(self) {
+        const LAST_ANSWERS: Duration = Duration::from_secs(1);
+        tokio::join!(self.sessions.part(LAST_ANSWERS), tokio::time::sleep(LAST_ANSWERS));
         self.end(Heir::NotWanted).await;
     }
 

@@ -94,6 +94,11 @@ impl Certificate {
         self.member_ids().next().is_some()
     }
 
+    /// The id that an authority has written into it.
+    pub(crate) fn member_id(&self) -> Option<u8> {
+        self.member_ids().next()?.parse().ok()
+    }
+
     fn member_ids(&self) -> impl Iterator<Item = &str> {
         self.uris.iter().filter_map(|uri| uri.strip_prefix(MEMBER_URI))
     }

@@ -42,7 +42,13 @@ impl Connector {
     /// connection.
     #[must_use]
     pub fn to_member(self, id: u8, host: &str) -> Self {
-        Self { member: Some(Member { id, host: host.to_owned() }), ..self }
+        Self { member: Some(Member { id: Some(id), host: host.to_owned() }), ..self }
+    }
+
+    /// The same for whichever member is found at `host`.
+    #[must_use]
+    pub fn to_any_member(self, host: &str) -> Self {
+        Self { member: Some(Member { id: None, host: host.to_owned() }), ..self }
     }
 
     /// The certificates of which it uses the newest.
@@ -100,7 +106,8 @@ impl Connector {
 /// A member, and where others find it.
 #[derive(Clone, Debug)]
 struct Member {
-    id: u8,
+    /// `None` stands for any.
+    id: Option<u8>,
     host: String,
 }
 
@@ -140,7 +147,10 @@ impl ServerCertVerifier for MemberVerifier {
         }
         let Member { id, host } = &self.member;
         let shown = Certificate::read(certificate);
-        let is_member = shown.is_some_and(|shown| shown.is_of_member(*id, host, self.own.as_ref()));
+        let is_member = shown.is_some_and(|shown| {
+            let id = id.or_else(|| shown.member_id()).unwrap_or_default();
+            shown.is_of_member(id, host, self.own.as_ref())
+        });
         if is_member {
             return Ok(ServerCertVerified::assertion());
         }

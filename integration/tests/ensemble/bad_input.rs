@@ -226,10 +226,6 @@ fn a_start_that_cannot_work_says_why_and_the_others_serve_on() {
         refused(&run_to_the_end(with(cluster, 3, "--data-dir", cluster.data(2).display())?).await?, &["member 2"])?;
         cluster.start(2).await?;
         cluster.ready(2).await?;
-        // A list that is not the one this disk was made with.
-        let ensemble = cluster.arguments(3).join(" ").replace(&cluster.peer_door(2).to_string(), "127.0.0.1:1");
-        let list = ensemble.split(' ').skip_while(|word| *word != "--ensemble").nth(1).context("a list")?.to_owned();
-        refused(&run_to_the_end(with(cluster, 3, "--ensemble", list)?).await?, &["127.0.0.1:1"])?;
         // A directory that is a file.
         let file = cluster.data(3).with_extension("file");
         fs::write(&file, "not a directory")?;
@@ -322,6 +318,8 @@ fn a_damaged_directory_is_noticed_or_harmless() {
                 cluster.all_ready().await?;
             }
             cluster.stop(3).await?;
+            // Nobody reads that, if it is there.
+            _ = fs::remove_dir_all(cluster.data(3).join("set-aside"));
         }
 
         cluster.start(3).await?;

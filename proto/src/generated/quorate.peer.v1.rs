@@ -328,6 +328,9 @@ pub struct Greeting {
     /// Where this member listens for the others, if it is to be added; empty if it listens everywhere.
     #[prost(string, tag = "20")]
     pub peer_address: ::prost::alloc::string::String,
+    /// Members that are not in `list` any more and still take part, in the same form. One of them may lead.
+    #[prost(string, tag = "30")]
+    pub leaving: ::prost::alloc::string::String,
 }
 /// How a member is, as it says itself, for operators who ask another one.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -1,6 +1,10 @@
 //! `quorate member`: which members an ensemble has.
 
-use std::{collections::BTreeMap, process::ExitCode, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    process::ExitCode,
+    time::Duration,
+};
 
 use clap::{Args, Subcommand, value_parser};
 use quorate::{Admin, Error, Seat, Seats};
@@ -64,23 +68,24 @@ pub(super) struct Remove {
     change: Change,
 }
 
-/// Replace a member by another one, and wait until that has its vote
+/// Replace members by others, and wait until those have their votes
 ///
-/// The old one keeps its vote until the new one has caught up. It may be dead.
+/// The old ones keep their votes until the new ones have caught up. They may be dead.
 #[derive(Args, Debug)]
 pub(super) struct Replace {
-    #[arg(value_name = "ID", value_parser = value_parser!(u8).range(1..=254))]
-    old: u8,
+    /// Those that go
+    #[arg(value_name = "ID,...", value_parser = ids)]
+    old: BTreeSet<u8>,
 
-    /// The id of the new one, and the peer address at which the others find it
-    #[arg(value_name = "ID=HOST:PORT")]
+    /// Those that come, with the peer addresses at which the others find them
+    #[arg(value_name = "ID=HOST:PORT,...")]
     new: Voters,
 
     #[command(flatten)]
     change: Change,
 }
 
-/// Tell the others the new peer address of a member
+/// Tell the others the new peer address of a member, and wait until they find it there
 ///
 /// Its data stays as it is. Start the member there before or after this.
 #[derive(Args, Debug)]
@@ -169,11 +174,11 @@ impl Member {
             Self::Replace(Replace { old, new, change }) => {
                 change
                     .make(|now, _| {
-                        let [(id, address)] = new.iter().collect::<Vec<_>>()[..] else {
-                            return Err(Failure::new(Exit::Usage, "one member is replaced by one"));
-                        };
-                        remove(now, old)?;
-                        add(now, id, address.to_string())
+                        if old.len() != new.len() {
+                            return Err(Failure::new(Exit::Usage, "name as many new members as old ones"));
+                        }
+                        old.iter().try_for_each(|member| remove(now, *member))?;
+                        new.iter().try_for_each(|(id, address)| add(now, id, address.to_string()))
                     })
                     .await
             }
@@ -198,10 +203,12 @@ impl Member {
                                 )
                                 .next("`quorate member list` shows who does"));
                             };
-                            if seat.peer_address.is_empty() {
+                            if seat.peer_address.is_empty()
+                                || is_loopback(&seat.peer_address) && !now.values().all(|other| is_loopback(other))
+                            {
                                 return Err(Failure::new(
                                     Exit::Usage,
-                                    format_args!("member {member} listens everywhere"),
+                                    format_args!("member {member} does not say where others can reach it"),
                                 )
                                 .next(format!("say where the others find it: quorate member add {member}=HOST:PORT")));
                             }
@@ -221,33 +228,41 @@ impl Change {
         let Self { no_wait, ensemble } = self;
         let admin = ensemble.admin()?;
         let seats = ensemble.within(admin.members()).await??;
-        let before: Members = wanted(&seats).map(|seat| (seat.id, seat.peer_address.clone())).collect();
+        let before = wanted(&seats);
         let mut members = before.clone();
         edit(&mut members, &seats)?;
         if members.is_empty() {
             return Err(Failure::new(Exit::Usage, "an ensemble has one member at least"));
         }
+        let mut version = seats.version;
         if members != before {
-            ensemble.within(admin.change_members(members.clone(), seats.version)).await??;
+            version = ensemble.within(admin.change_members(members.clone(), version)).await??;
             help_to_start(&before, &members);
         }
-        let seats = if no_wait { admin.members().await? } else { wait(&admin).await? };
+        let seats = wait(&admin, version, &members, no_wait).await?;
         show(&seats, ensemble.output)?;
         Ok(ExitCode::SUCCESS)
     }
 }
 
-/// Says for what it waits whenever that changes. Whoever has enough of it may end it: the change goes on.
-async fn wait(admin: &Admin) -> Result<Seats, Failure> {
+/// Waits until the members are those of `version`, and says for what whenever that changes. If it is ended, the change goes on.
+async fn wait(admin: &Admin, version: u64, members: &Members, only_agreed: bool) -> Result<Seats, Failure> {
     let (mut told, mut heard) = (String::new(), tokio::time::Instant::now());
     loop {
         match admin.members().await {
+            // This member lags, and knows nothing of the change yet.
+            Ok(seats) if seats.version < version => heard = tokio::time::Instant::now(),
+            Ok(seats) if only_agreed => return Ok(seats),
+            Ok(seats) if wanted(&seats) != *members => {
+                return Err(Failure::new(Exit::Refused, "somebody has changed the members again meanwhile")
+                    .next("`quorate member list` shows how they are"));
+            }
             Ok(seats) => {
                 heard = tokio::time::Instant::now();
-                let is_open = |seat: &&Seat| seat.wanted != seat.voter && (seat.wanted || seat.voter);
+                let is_open = |seat: &&Seat| seat.waits_for.is_some() && (seat.wanted || seat.voter);
                 let open = seats.seats.iter().filter(is_open);
                 let open = open.map(|seat| {
-                    let reason = seat.waits_for.as_deref().unwrap_or("it is about to be done");
+                    let reason = seat.waits_for.as_deref().unwrap_or_default();
                     if reason.contains(&format!("member {}", seat.id)) {
                         reason.to_owned()
                     } else {
@@ -263,20 +278,31 @@ async fn wait(admin: &Admin) -> Result<Seats, Failure> {
                     told = open;
                 }
             }
-            Err(error @ (Error::Unreachable { .. } | Error::Timeout { .. })) if heard.elapsed() > SILENT_MAX => {
+            Err(error @ (Error::Unreachable { .. } | Error::Timeout { .. } | Error::Refused { .. }))
+                if heard.elapsed() > SILENT_MAX =>
+            {
                 return Err(Failure::from(error).next(
                     "the change goes on: `quorate member list --endpoint ...` at another member tells how far it is",
                 ));
             }
-            Err(Error::Unreachable { .. } | Error::Timeout { .. }) => {}
+            Err(Error::Unreachable { .. } | Error::Timeout { .. } | Error::Refused { .. }) => {}
             Err(error) => return Err(error.into()),
         }
         tokio::time::sleep(ASKED_EVERY).await;
     }
 }
 
-fn wanted(seats: &Seats) -> impl Iterator<Item = &Seat> {
-    seats.seats.iter().filter(|seat| seat.wanted)
+fn wanted(seats: &Seats) -> Members {
+    seats.seats.iter().filter(|seat| seat.wanted).map(|seat| (seat.id, seat.peer_address.clone())).collect()
+}
+
+fn ids(text: &str) -> Result<BTreeSet<u8>, &'static str> {
+    let id = |text: &str| text.trim().parse().ok().filter(|id| (1..=254).contains(id));
+    text.split(',').map(id).collect::<Option<_>>().ok_or("ids go from 1 to 254, with commas between them")
+}
+
+fn is_loopback(address: &str) -> bool {
+    address.parse::<Address>().is_ok_and(|address| address.is_loopback())
 }
 
 fn add(members: &mut Members, id: MemberId, address: String) -> Result<(), Failure> {
@@ -305,7 +331,9 @@ fn no_member(id: u8) -> Failure {
 
 /// The line that starts each new member, for those who have not done it yet.
 fn help_to_start(before: &Members, now: &Members) {
-    let join: Vec<&str> = before.iter().filter(|(id, _)| now.contains_key(id)).map(|(_, at)| at.as_str()).collect();
+    let some_stay = before.keys().any(|id| now.contains_key(id));
+    let join: Vec<&str> =
+        before.iter().filter(|(id, _)| !some_stay || now.contains_key(id)).map(|(_, at)| at.as_str()).collect();
     for (id, address) in now.iter().filter(|(id, _)| !before.contains_key(id)) {
         output::say(format_args!(
             "member {id} starts with: quorate serve --id {id} --join {} --peer-addr {address} --data-dir DIR",

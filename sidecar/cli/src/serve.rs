@@ -19,6 +19,9 @@ use crate::{
     telemetry::{self, LogFormat},
 };
 
+/// A machine that spoils its data more often than this in the life of one process needs an operator.
+const DISKS_REPLACED_MAX: u32 = 3;
+
 /// Run a member of an ensemble
 ///
 /// Each setting is taken from the first of these that has it: the flags, the environment (QUORATE_...), the file of
@@ -143,23 +146,54 @@ async fn serve(
     leave_within: Option<Duration>,
 ) -> Result<ExitCode, Failure> {
     let mut stop = Stop::listen()?;
-    let running = select! {
-        biased;
-        // What was begun ends with the process; nothing has been promised yet.
-        () = stop.told() => return Ok(ExitCode::SUCCESS),
-        built = Sidecar::build_with(config, options) => built.map_err(|error| not_started(&error))?,
+    let mut replaced = 0;
+    let running = loop {
+        let built = select! {
+            biased;
+            // What was begun ends with the process; nothing has been promised yet.
+            () = stop.told() => return Ok(ExitCode::SUCCESS),
+            built = Sidecar::build_with(config.clone(), options.clone()) => built,
+        };
+        let (reason, failure) = match built {
+            Err(ref error @ SidecarError::Damaged(ref reason)) => (reason.clone(), not_started(error)),
+            Err(error) => return Err(not_started(&error)),
+            Ok(running) => {
+                let mut has_served = false;
+                let error = select! {
+                    biased;
+                    () = stop.told() => break running,
+                    error = running.failed() => error,
+                    () = say_how_it_is(&running, voice, by_tls, &mut has_served) => break running,
+                    () = systemd::keep_alive(|| running.is_live()) => break running,
+                };
+                match &error {
+                    SidecarError::Removed(reason) if has_served => {
+                        tokio::join!(
+                            say_aside(voice, reason.clone()),
+                            systemd::tell(&[NotifyState::Stopping]),
+                            stop.end(running.shutdown_removed())
+                        );
+                        return Ok(ExitCode::SUCCESS);
+                    }
+                    // One that was removed while it was off has a disk that cannot be used, too.
+                    SidecarError::Removed(reason) | SidecarError::Damaged(reason) => {
+                        running.shutdown_with_all().await;
+                        (reason.clone(), must_not_go_on(&SidecarError::Damaged(reason.clone())))
+                    }
+                    _ => return Err(must_not_go_on(&error)),
+                }
+            }
+        };
+        replaced += 1;
+        select! {
+            biased;
+            () = stop.told() => return Ok(ExitCode::SUCCESS),
+            goes_on = async { replaced <= DISKS_REPLACED_MAX && replace_disk(&config, &options, &reason).await } => if !goes_on {
+                return Err(failure);
+            },
+            () = systemd::keep_alive(|| true) => {}
+        }
     };
-    select! {
-        biased;
-        () = stop.told() => {}
-        error = running.failed() => match error {
-            // Clients go on to others, as when it is told to end.
-            SidecarError::Removed(reason) => say_aside(voice, reason).await,
-            error => return Err(must_not_go_on(&error)),
-        },
-        () = say_how_it_is(&running, voice, by_tls) => {}
-        () = systemd::keep_alive(|| running.is_live()) => {}
-    }
     let shutdown = async {
         match leave_within {
             Some(bound) => running.shutdown_within(bound).await,
@@ -174,11 +208,21 @@ async fn serve(
     Ok(ExitCode::SUCCESS)
 }
 
+/// Says whether the member can begin again with an empty disk.
+async fn replace_disk(config: &Config, options: &BuildOptions, reason: &str) -> bool {
+    systemd::tell(&[NotifyState::Status("cannot use its disk, and waits for a majority of the other members")]).await;
+    Sidecar::replace_disk(config, options, reason).await.unwrap_or_else(|error| {
+        tracing::error!(target: telemetry::TARGET, %error, "the data directory cannot be set aside");
+        false
+    })
+}
+
 /// Says where the doors are, and then when the member is ready.
-async fn say_how_it_is(running: &Running, voice: Voice, by_tls: bool) {
+async fn say_how_it_is(running: &Running, voice: Voice, by_tls: bool, has_served: &mut bool) {
     say_aside(voice, doors(running.addresses(), by_tls)).await;
     systemd::tell(&[NotifyState::Status("waits for a majority of the members, or for what it missed")]).await;
     running.ready().await;
+    *has_served = true;
     systemd::tell(&[NotifyState::Ready, NotifyState::Status("")]).await;
     say_aside(voice, "ready".into()).await;
     std::future::pending().await

@@ -239,7 +239,7 @@ fn a_taken_port_ends_the_start_with_its_address_and_what_to_do() {
 }
 
 #[test]
-fn a_directory_of_another_member_or_another_ensemble_is_refused_and_left_as_it_is() {
+fn a_directory_of_another_member_is_refused_and_left_as_it_is() {
     let dir = tempfile::tempdir().unwrap();
     let peer = format!("127.0.0.1:{}", free_port());
     let mut member = start(&mut serve(dir.path(), &format!("1={peer}"), &peer));
@@ -252,8 +252,6 @@ fn a_directory_of_another_member_or_another_ensemble_is_refused_and_left_as_it_i
     let mut other_id = serve(dir.path(), &format!("2={peer}"), &peer);
     let other_id = other_id.args(["--id", "2"]);
     run(other_id).refused(1, "member 1");
-    let other_list = run(&mut serve(dir.path(), "1=127.0.0.1:1", &peer));
-    other_list.refused(1, "the ensemble's list is 1=127.0.0.1:1, but the data of member 1 is that of 1=127.0.0.1:");
 
     let mut again = start(&mut serve(dir.path(), &format!("1={peer}"), &peer));
     again.err("ready");

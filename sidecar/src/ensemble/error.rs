@@ -16,6 +16,11 @@ pub(crate) enum EnsembleError {
     MemberId,
     #[error("member {member} is not in the ensemble's list: {list}")]
     NotListed { member: MemberId, list: String },
+    #[error(
+        "the data directory is of ensemble {ours:016x} ({list}), but the members that the settings name are of ensemble \
+         {theirs:016x}; check the directory and --ensemble"
+    )]
+    OtherEnsemble { ours: u64, list: String, theirs: u64 },
     #[error("an election timeout must be at least {ms_min} ms")]
     ElectionTimeout { ms_min: u64 },
     #[error("the address of member {member}, {address}, is not host:port")]
@@ -65,6 +70,7 @@ impl EnsembleError {
             Self::SnapshotLost { .. } | Self::Diverged { .. } => true,
             Self::MemberId
             | Self::NotListed { .. }
+            | Self::OtherEnsemble { .. }
             | Self::ElectionTimeout { .. }
             | Self::PeerAddress { .. }
             | Self::Removed { .. }

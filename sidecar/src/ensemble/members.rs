@@ -2,10 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::future::join_all;
+use openraft::async_runtime::watch::WatchReceiver;
 use quorate_tree::{MemberId, Op, Refusal, Roster, VOTERS_MAX, Zxid};
 
-use super::{Ensemble, NotReady, Stopped, UpgradeError, health::status::StatusView};
-use crate::status::MemberStatus;
+use super::{
+    Ensemble, NotReady, Stopped, UpgradeError,
+    membership::{
+        known::addresses_of,
+        list::{self, Addresses},
+    },
+};
 
 /// The level of the rules from which on members can be changed.
 const LEVEL: u32 = 3;
@@ -64,47 +71,136 @@ impl Ensemble {
             return Err(MembersError::Unfinished);
         }
         if self.parts.view.replica.read(quorate_tree::Tree::level) < LEVEL {
-            // Who goes, comes or moves need not answer: one that is dead must be replaceable, and one that moves may be off.
-            let known = self.parts.view.identity.known().now();
-            let staying = known.members.iter().filter(|(member, address)| members.get(member) == Some(address));
-            self.raise_level(LEVEL, staying.map(|(member, _)| *member).collect()).await?;
+            self.prepare_first_change(&members).await?;
         }
-        let settled = self.ask(Op::ChangeMembers { members, replaces }).await?;
+        let settled = self.ask(Op::ChangeMembers { members: members.clone(), replaces }).await?;
         match settled.outcome {
             Ok(_done) => Ok(settled.zxid),
-            Err(refused) if refused.reason == Refusal::BadVersion => Err(MembersError::Outdated),
+            Err(refused) if refused.reason == Refusal::BadVersion => {
+                // A caller whose answer was lost asks again.
+                let roster = self.parts.view.replica.read(|tree| tree.roster().cloned());
+                let same = roster.filter(|roster| roster.zxid > replaces && roster.members == members);
+                same.map(|roster| roster.zxid).ok_or(MembersError::Outdated)
+            }
             Err(_refused) => Err(MembersError::Impossible),
         }
     }
 
+    /// Raises the level of the rules, which ends members of earlier versions. So all that stay must know it, and a majority of the
+    /// present ones. One that goes may be dead or old, and one that moves may be off.
+    async fn prepare_first_change(&self, next: &Addresses) -> Result<(), UpgradeError> {
+        let (me, now) = (self.parts.view.identity.member(), self.wanted());
+        let mut missing = Vec::new();
+        for (member, link) in self.parts.links.all().iter().filter(|(member, _)| now.contains_key(member)) {
+            let member = *member;
+            let (error, is_needed) = match link.greet(None).await {
+                Ok(theirs) if theirs.level_max >= LEVEL => continue,
+                Ok(theirs) => {
+                    let version = theirs.report.map_or_else(|| "0.1.0".into(), |report| report.version);
+                    (UpgradeError::Older { member, version }, next.contains_key(&member))
+                }
+                Err(error) => {
+                    (UpgradeError::Silent { member, reason: error.to_string() }, next.get(&member) == now.get(&member))
+                }
+            };
+            missing.push(member);
+            if is_needed || now.len() - missing.len() <= now.len() / 2 {
+                return Err(error);
+            }
+        }
+        self.raise_level(LEVEL, vec![me]).await
+    }
+
+    /// Who should have a vote, and where the others find each. What a founder calls itself may not say that.
+    fn wanted(&self) -> Addresses {
+        let (me, known) = (self.parts.view.identity.member(), self.parts.view.identity.known().now());
+        let mut wanted = known.members.clone();
+        if !known.is_agreed() {
+            self.parts.links.name_as_others_do(me, &mut wanted);
+        }
+        wanted
+    }
+
+    /// Whether this member can speak for the ensemble at all.
+    pub(crate) fn has_joined(&self) -> bool {
+        self.parts.view.identity.joined()
+    }
+
+    /// What an operator should know if the settings name other members than the ensemble has.
+    pub(crate) fn outdated_list(&self) -> Option<String> {
+        let identity = &self.parts.view.identity;
+        let (listed, known) = (identity.only_list()?, identity.known().now());
+        (identity.joined() && !list::is_still(&known.members, listed)).then(|| {
+            format!(
+                "--ensemble says {}, but the members are {}: with an empty disk this member would know only the first, so bring it \
+                 up to date or add --join",
+                list::text(listed),
+                known.text
+            )
+        })
+    }
+
+    /// [`Ensemble::seats`] after all that is committed, if a leader says soon what that is, and with what answers at the new addresses of
+    /// members that move.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub(crate) async fn current_seats(&self) -> Seats {
+        let view = &self.parts.view;
+        if !*view.identity.removed().borrow() && view.contact.borrow().is_held(view.timing) {
+            _ = tokio::time::timeout(view.timing.call_timeout(), self.catch_up()).await;
+        }
+        let mut seats = self.seats();
+        let committed = view.raft.metrics().borrow_watched().committed_membership_config.clone();
+        let moving = view.identity.known().now().moving(committed.membership());
+        let mut asked = Vec::new();
+        for seat in seats.seats.iter_mut().filter(|seat| moving.contains_key(&seat.member)) {
+            asked.push(async move {
+                if let Err(there) = self.parts.links.find_at(seat.member, &seat.address).await {
+                    seat.waits_for = Some(format!("it is not found at {} yet: {there}", seat.address));
+                }
+            });
+        }
+        join_all(asked).await;
+        seats
+    }
+
     /// How far the members are from what they should be, as this one knows.
     pub(crate) fn seats(&self) -> Seats {
-        self.parts.view.seats()
-    }
-}
-
-impl StatusView {
-    fn seats(&self) -> Seats {
-        let (known, status) = (self.identity.known().now(), self.status());
-        let by_raft: BTreeMap<MemberId, &MemberStatus> =
-            status.members.iter().map(|member| (member.id, member)).collect();
-        let knocking = self.identity.knocking();
-        let all: BTreeSet<MemberId> =
-            known.members.keys().chain(by_raft.keys()).chain(knocking.keys()).copied().collect();
+        let view = &self.parts.view;
+        let (known, wanted) = (view.identity.known().now(), self.wanted());
+        let applied = view.replica.read(|tree| tree.roster().map_or(Zxid(0), |roster| roster.zxid));
+        let metrics = view.raft.metrics().borrow_watched().clone();
+        let (logged, committed) =
+            (metrics.membership_config.membership(), metrics.committed_membership_config.membership());
+        // While the voters change there are several sets. A vote is given when all have it, and taken when none has.
+        let mut sets: Vec<_> = committed.get_joint_config().iter().chain(logged.get_joint_config()).collect();
+        let mut in_raft = addresses_of(committed);
+        in_raft.extend(addresses_of(logged));
+        let is_removed = *view.identity.removed().borrow();
+        if is_removed {
+            // It is not sent the end of the change that took its vote.
+            sets.drain(..sets.len().saturating_sub(1));
+            in_raft.retain(|member, _| sets.iter().any(|voters| voters.contains(&member.0.into())));
+        }
+        let (knocking, moving) = (view.identity.sightings().knocking(), known.moving(committed));
+        let all: BTreeSet<MemberId> = wanted.keys().chain(in_raft.keys()).chain(knocking.keys()).copied().collect();
         let seat = |member: MemberId| {
-            let (wanted, at) = (known.members.get(&member), by_raft.get(&member));
-            let (up, trouble, _) = self.peers.of(member);
-            let voter = at.is_some_and(|at| at.voter);
-            let waits_for = match (wanted.is_some(), at) {
-                (true, Some(at)) if at.voter => None,
-                (false, None) => Some("it waits to be added".to_owned()),
-                (false, Some(_)) => Some("it goes as soon as the others can do without it".to_owned()),
-                (true, _) if up == Some(false) => trouble,
-                (true, Some(_)) => Some("it is sent what it lacks".to_owned()),
-                (true, None) => Some("it is about to be taken in".to_owned()),
+            let (is_wanted, takes_part) = (wanted.contains_key(&member), in_raft.contains_key(&member));
+            let votes = sets.iter().filter(|voters| voters.contains(&member.0.into())).count();
+            let voter = votes > 0 && (votes == sets.len() || !is_wanted);
+            let (up, trouble, _) = view.peers.of(member);
+            let waits_for = match (is_wanted, takes_part) {
+                (false, false) => Some("it waits to be added".to_owned()),
+                (false, true) => Some("it goes as soon as enough of the others answer and have caught up".to_owned()),
+                _ if applied < known.version && !is_removed => Some("the member that was asked is behind".to_owned()),
+                _ if voter => moving.get(&member).map(|address| format!("it is not found at {address} yet")),
+                _ if up == Some(false) => trouble,
+                (true, true) => Some("it votes when it has caught up, and enough others have".to_owned()),
+                (true, false) => Some("it is about to be taken in".to_owned()),
             };
-            let address = wanted.or(at.map(|at| &at.peer_address)).or(knocking.get(&member));
-            Seat { member, address: address.cloned().unwrap_or_default(), wanted: wanted.is_some(), voter, waits_for }
+            let address = wanted.get(&member).or(in_raft.get(&member)).or(knocking.get(&member));
+            Seat { member, address: address.cloned().unwrap_or_default(), wanted: is_wanted, voter, waits_for }
         };
         Seats { version: known.version, seats: all.into_iter().map(seat).collect() }
     }

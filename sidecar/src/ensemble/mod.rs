@@ -64,6 +64,7 @@ pub(crate) use health::{
 };
 pub(crate) use members::{MembersError, Seats};
 pub(crate) use membership::disk::{DiskOptions, EnsembleDisk};
+pub(crate) use membership::survey::replace_disk;
 pub(crate) use peers::faults::Faults;
 pub(crate) use snapshots::{compaction::SNAPSHOT_LOG_BYTES_MIN, store::SnapshotCopy};
 
@@ -124,7 +125,10 @@ impl Failure {
         self.reason.send_if_modified(|reason| {
             let first = reason.is_none();
             if first {
-                error!(error = %error.sentence(), "this member cannot go on");
+                // A removal is what an operator asked for.
+                if !matches!(error, EnsembleError::Removed { .. }) {
+                    error!(error = %error.sentence(), "this member cannot go on");
+                }
                 *reason = Some(Arc::new(error));
             }
             first

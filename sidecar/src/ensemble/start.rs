@@ -47,6 +47,7 @@ use super::{
         registered_disks::RegisteredDisks,
         removal::Removal,
         stale_disk::{self, StaleDiskCheck},
+        survey, tracker,
     },
     peers::{
         faults::Faults, identity::MemberIdentity, links::Links, listener, service::PeerService, socket::PeerSockets,
@@ -81,6 +82,7 @@ pub(super) async fn start(
     let hangup = CancellationToken::new();
     let sockets = PeerSockets::new(hangup.clone(), faults, config.timing(), config.security.clone());
     let found = Found::on(disk, &config, &replica).await?;
+    survey::refuse_foreign(&config, &found.identity, &sockets).await?;
     let (identity, disks) = (found.identity.clone(), found.disks.clone());
     let links = Links::new(identity, disks, sockets.clone(), config.timing(), config.peers.clone());
     let (member, ends) = Member::begin(config, found, replica, links).await?;
@@ -161,9 +163,17 @@ impl Found {
             log.close().await;
             return Err(EnsembleError::NotListed { member: config.member, list: list::text(&config.peers) });
         }
+        if let Some(roster) = tracker::saved_roster(dir.path(), identity.ensemble_id()) {
+            identity.known().agreed(&roster);
+        }
         let disks = Arc::new(RegisteredDisks::new(identity.known().clone()));
         let snapshots = Arc::new(SnapshotStore::new(snapshots, config.limits));
-        let foreseen = load(&snapshots, &log, replica, &identity, &disks).await?;
+        let foreseen = load(&snapshots, &log, replica, &identity, &disks).await;
+        if foreseen.is_err() {
+            // It holds the directory, which may be set aside next.
+            log.close().await;
+        }
+        let foreseen = foreseen?;
         let known = identity.known().now();
         if identity.joined() && !list::is_still(&known.members, &config.peers) && !config.peers.is_empty() {
             let (settings, members) = (list::text(&config.peers), &known.text);
@@ -396,6 +406,7 @@ impl Member {
             identity: self.found.identity.clone(),
             sockets,
             join: self.config.join.clone(),
+            listed: self.config.peers.clone(),
             contact: self.contact.clone(),
             timing: self.timing,
         };
@@ -424,10 +435,11 @@ impl Member {
         };
         self.spawn("membership", keeper.run(self.stop.clone()).boxed());
         self.spawn("links", self.links.clone().follow(self.stop.clone()).boxed());
+        let (identity, dir) = (self.found.identity.clone(), self.found.dir.clone());
+        self.spawn("member tracker", tracker::track(self.raft.clone(), identity, dir, self.stop.clone()).boxed());
         let removal = Removal {
-            member: self.config.member,
-            removed: self.found.identity.removed(),
-            contact: self.contact.clone(),
+            identity: self.found.identity.clone(),
+            links: self.links.clone(),
             dir: self.found.dir.clone(),
             timing: self.timing,
         };

@@ -74,12 +74,17 @@ impl Access {
             self.replica.read(|tree| (tree.access().mode(), tree.access().granted_by(identities, wish).is_some()));
         // In plain text nobody needs to prove anything.
         let is_open = mode != AccessMode::On && !shown.is_secured && !right.needs_proof();
+        if is_open && !is_granted && op == "change_members" && self.identifier.has_super_digest() {
+            self.audit.operated(identities, shown.address, op, false);
+            return Err(Denied("only the user of --super-digest changes the members: say --auth USER:PASSWORD".into()));
+        }
         let is_allowed = is_granted || is_open;
         if mode != AccessMode::Off && !is_granted {
             self.audit.not_granted(!is_allowed);
         }
-        // What changes is told when it has.
-        if !is_allowed || !matches!(op, "set_access" | "issue_token" | "end_tokens" | "change_members") {
+        // What changes is told when it has. Whoever waits for a change of members asks several times a second.
+        if !is_allowed || !matches!(op, "get_members" | "set_access" | "issue_token" | "end_tokens" | "change_members")
+        {
             self.audit.operated(identities, shown.address, op, is_allowed);
         }
         if is_allowed { Ok(()) } else { Err(refusal(identities, right, mode)) }

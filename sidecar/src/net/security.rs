@@ -252,7 +252,7 @@ impl PeerSecurity {
     /// What shakes hands with one member; 0 is any that the others find there.
     pub(crate) fn connector(&self, id: u8, host: &str) -> quorate_tls::Connector {
         let anybody = quorate_tls::Connector::new(self.certificates.clone(), &[PEERS]);
-        if id == 0 { anybody } else { anybody.to_member(id, host) }
+        if id == 0 { anybody.to_any_member(host) } else { anybody.to_member(id, host) }
     }
 }
 

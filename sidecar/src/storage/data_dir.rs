@@ -18,10 +18,11 @@ use rustix::fs::FlockOperation;
 use super::{
     Log, LogOptions, OpenError, SnapshotError, Snapshots, durable,
     identity::{Identity, IdentityError},
+    roster::{ROSTER, SavedRoster},
     set_aside::{self, REPLACES_LOST, SET_ASIDE, SETTING_ASIDE},
 };
 
-const LOCK: &str = "lock";
+pub(super) const LOCK: &str = "lock";
 pub(super) const IDENTITY: &str = "identity";
 pub(super) const DIVERGED: &str = "diverged";
 pub(super) const OLD_COPY: &str = "old-copy";
@@ -212,12 +213,14 @@ impl DataDir {
         let identity = self.identity.get_mut();
         identity.incarnation += STARTS_SINCE_BACKUP_MAX;
         write_identity(&self.path, identity, self.sync)?;
-        let mark = self.path.join(OLD_COPY);
-        match fs::remove_file(&mark) {
-            Err(source) if source.kind() != io::ErrorKind::NotFound => {
-                return Err(DataDirError::Io { action: "removing", path: mark, source });
+        // The copy that the ensemble goes on with may be older than this one's roster.
+        for path in [OLD_COPY, ROSTER].map(|name| self.path.join(name)) {
+            match fs::remove_file(&path) {
+                Err(source) if source.kind() != io::ErrorKind::NotFound => {
+                    return Err(DataDirError::Io { action: "removing", path, source });
+                }
+                Ok(()) | Err(_) => {}
             }
-            Ok(()) | Err(_) => {}
         }
         self.write(BACKUP, backup)?;
         self.backup = Some(backup.to_owned());
@@ -265,6 +268,11 @@ impl DataDir {
     /// Whether what an earlier disk held is still kept beside this one, and where.
     pub(crate) fn kept_aside(&self) -> Option<PathBuf> {
         Some(self.path.join(SET_ASIDE)).filter(|kept| kept.exists())
+    }
+
+    /// Blocks on the disk.
+    pub(crate) fn save_roster(&self, roster: &SavedRoster) -> Result<(), DataDirError> {
+        self.write(ROSTER, &roster.encode())
     }
 
     /// Refuses every later open: the member was removed. Blocks on the disk.
@@ -357,6 +365,10 @@ pub(super) fn create_dir(path: &Path, sync: bool) -> Result<(), DataDirError> {
 
 /// Whose the directory is: nobody's yet, if there is no identity. Writes nothing.
 fn examine(dir: &Path, from_backup: Option<&str>) -> Result<Option<Identity>, DataDirError> {
+    if dir.join(SETTING_ASIDE).exists() {
+        // Whatever it was found to be: it is about to be empty.
+        return Ok(None);
+    }
     refuse_marked(dir, from_backup)?;
     let identity = read_identity(dir)?;
     if identity.is_none() {
@@ -369,10 +381,6 @@ fn refuse_marked(path: &Path, from_backup: Option<&str>) -> Result<(), DataDirEr
     let dir = path.to_owned();
     if let Some(command) = read_text(&path.join(UNFINISHED))? {
         return Err(DataDirError::Unfinished { dir, command });
-    }
-    if path.join(SETTING_ASIDE).exists() {
-        // Whatever it was found to be: it is about to be empty.
-        return Ok(());
     }
     if path.join(REMOVED).exists() {
         return Err(DataDirError::Removed { dir });
@@ -424,12 +432,12 @@ fn refuse_content(dir: &Path) -> Result<(), DataDirError> {
         return Err(match name.as_str() {
             LOCK if is_own_lock(&dir.join(LOCK)) => continue,
             name if OF_THE_FILE_SYSTEM.contains(&name) || Path::new(name) == unfinished => continue,
-            SET_ASIDE | SETTING_ASIDE | REPLACES_LOST => continue,
-            // Of a start that was cut short while it set them aside.
-            LOG | SNAPSHOTS if dir.join(SETTING_ASIDE).exists() => continue,
+            SET_ASIDE | REPLACES_LOST | ROSTER => continue,
             LOG | SNAPSHOTS => DataDirError::IdentityLost { dir, name },
             name if is_half_copied(name) => DataDirError::HalfCopied { dir, name: name.to_owned() },
             name if durable::is_hidden(name.as_ref()) => continue,
+            // The directory was this member's before, with whatever else is kept in it.
+            _ if dir.join(REPLACES_LOST).exists() => continue,
             _ => DataDirError::Foreign { dir, name },
         });
     }
@@ -450,7 +458,7 @@ pub(super) fn refuse_all_content(dir: &Path) -> Result<(), DataDirError> {
 }
 
 /// Whether the file is one that [`DirLock`] makes: empty, or with the id of a process.
-fn is_own_lock(file: &Path) -> bool {
+pub(super) fn is_own_lock(file: &Path) -> bool {
     // A pipe would not end, and the longest id has far fewer digits.
     let is_small = fs::metadata(file).is_ok_and(|file| file.is_file() && file.len() < 32);
     is_small && fs::read(file).is_ok_and(|text| text.trim_ascii_end().iter().all(u8::is_ascii_digit))

@@ -8,20 +8,46 @@
 
 use std::{
     fs, io,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
 use super::{
     DataDirError,
-    data_dir::{self, BACKUP, DIVERGED, DirLock, IDENTITY, LOG, OLD_COPY, REMOVED, SNAPSHOTS},
+    data_dir::{self, BACKUP, DIVERGED, DirLock, IDENTITY, LOCK, LOG, OLD_COPY, REMOVED, SNAPSHOTS},
     durable,
+    identity::Identity,
+    roster::ROSTER,
 };
 
 pub(super) const SET_ASIDE: &str = "set-aside";
 pub(super) const SETTING_ASIDE: &str = "setting-aside";
 pub(super) const REPLACES_LOST: &str = "replaces-lost";
 /// What makes a member of a directory.
-const PARTS: [&str; 7] = [IDENTITY, DIVERGED, OLD_COPY, REMOVED, BACKUP, LOG, SNAPSHOTS];
+const PARTS: [&str; 8] = [IDENTITY, ROSTER, DIVERGED, OLD_COPY, REMOVED, BACKUP, LOG, SNAPSHOTS];
+
+/// A directory that a member cannot go on with, and that can be set aside.
+#[derive(Debug)]
+pub(crate) struct Unusable {
+    /// `None` if that is what is lost.
+    pub(crate) identity: Option<Identity>,
+    pub(crate) was_removed: bool,
+}
+
+impl Unusable {
+    /// `None` if it is left to an operator: no member has ever run in it, or a part of it is a link or another file system, which
+    /// would not be where the operator put it afterwards. Blocks on the disk.
+    pub(crate) fn look(dir: &Path) -> Option<Self> {
+        let device = fs::metadata(dir).ok()?.dev();
+        let is_elsewhere = |part: &&str| {
+            fs::symlink_metadata(dir.join(part)).is_ok_and(|part| part.is_symlink() || part.dev() != device)
+        };
+        let identity = data_dir::read_identity(dir).ok().flatten();
+        let is_ours = identity.is_some() || data_dir::is_own_lock(&dir.join(LOCK));
+        (is_ours && ![LOG, SNAPSHOTS].iter().any(is_elsewhere))
+            .then(|| Self { identity, was_removed: dir.join(REMOVED).exists() })
+    }
+}
 
 /// Moves what a member's directory holds out of the way, so that the next start begins with an empty disk. That one founds no
 /// ensemble: what was lost may be all there is. Gives where it is kept. Blocks on the disk.
@@ -91,6 +117,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let before = open(dir.path()).unwrap().identity();
         open(dir.path()).unwrap().mark_diverged("it differs").unwrap();
+        fs::create_dir(dir.path().join("before-recover-1")).unwrap();
 
         let kept = set_aside(dir.path(), "it differs", false).unwrap();
         assert!(kept.join(IDENTITY).exists() && kept.join(DIVERGED).exists());
@@ -120,6 +147,18 @@ mod tests {
             assert_eq!(data.replaces_lost().as_deref(), Some("damaged"));
             assert!(dir.path().join(SET_ASIDE).join(LOG).join("precious").exists());
         }
+    }
+
+    #[test]
+    fn folders_of_others_and_logs_that_are_kept_elsewhere_are_left_to_the_operator() {
+        let (foreign, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        fs::create_dir(foreign.path().join(LOG)).unwrap();
+        assert!(Unusable::look(foreign.path()).is_none());
+
+        drop(open(dir.path()).unwrap());
+        assert!(Unusable::look(dir.path()).is_some());
+        std::os::unix::fs::symlink(foreign.path(), dir.path().join(LOG)).unwrap();
+        assert!(Unusable::look(dir.path()).is_none());
     }
 
     #[test]

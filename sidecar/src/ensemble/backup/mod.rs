@@ -41,7 +41,7 @@ pub struct Contents {
 pub struct Survivor {
     /// Which one it was.
     pub member: MemberId,
-    /// The list of members it was accepted with.
+    /// The members as it last knew them.
     pub list: String,
     /// The term of its last entry: whoever has the greatest has the most.
     pub term: u64,
@@ -150,7 +150,7 @@ pub async fn look(data_dir: &Path) -> Result<Survivor, BackupError> {
     let identity = dir.identity();
     Ok(Survivor {
         member: identity.member_id,
-        list: identity.list.clone(),
+        list: super::membership::list::text(&state.members),
         term: state.last.term,
         index: state.last.index,
         at_ms: state.at_ms,
@@ -169,8 +169,8 @@ pub async fn recover(data_dir: &Path, first: &FirstMember) -> Result<(Begun, Pat
     first.check()?;
     StoppedDir::take_back(data_dir, COMMAND)?;
     let dir = StoppedDir::open(data_dir)?;
-    survivor::refuse_majority(&dir).await?;
     let state = survivor::load(&dir).await?;
+    survivor::refuse_majority(&dir, &state.members).await?;
     let begun = beginning::begin(dir.begin_new(COMMAND)?, state.tree, first).await?;
     Ok((begun, dir.replace(COMMAND)?))
 }

@@ -14,7 +14,10 @@ use super::{BackupError, file};
 use crate::{
     ensemble::{
         EnsembleError,
-        membership::list,
+        membership::{
+            known::addresses_of,
+            list::{self, Addresses},
+        },
         raft::{command_codec::decode_batch, log_store::LogStore, types::BatchBytes},
         snapshots::store::SnapshotStoreError,
     },
@@ -30,6 +33,8 @@ pub(super) struct LastState {
     pub(super) last: EntryId,
     /// When the leader took up the last command.
     pub(super) at_ms: i64,
+    /// Who had a vote then, or was to get one as a founder.
+    pub(super) members: Addresses,
 }
 
 /// Reads all of it, and changes nothing. Blocks on the disk between its pauses.
@@ -41,13 +46,19 @@ pub(super) async fn load(dir: &StoppedDir) -> Result<LastState, BackupError> {
         None => (Tree::new(Limits::DEFAULT), None),
     };
     let mut at_ms = tree.last_written_ms();
+    let mut voters = None;
     if let Some(log) = log.filter(|log| goes_on(log, last)) {
         let from = last.map_or(0, |last| last.index + 1);
         last = log.state().last.filter(|end| last.is_none_or(|last| last.index < end.index)).or(last);
         let mut log = LogStore::new(log);
         let mut entries = log.entries_stream(from..).await;
         while let Some(entry) = entries.next().await {
-            if let EntryPayload::Normal(BatchBytes(batch)) = entry.map_err(EnsembleError::Log)?.payload {
+            let payload = entry.map_err(EnsembleError::Log)?.payload;
+            if let EntryPayload::Membership(membership) = &payload {
+                let all = voters.insert(addresses_of(membership));
+                all.retain(|member, _| membership.voter_ids().any(|voter| voter == u64::from(member.0)));
+            }
+            if let EntryPayload::Normal(BatchBytes(batch)) = payload {
                 let batch = decode_batch(batch).map_err(|error| BackupError::Refused(format!("the log: {error}")))?;
                 for command in &batch.commands {
                     tree.apply(command);
@@ -58,7 +69,11 @@ pub(super) async fn load(dir: &StoppedDir) -> Result<LastState, BackupError> {
         }
     }
     let last = last.ok_or_else(|| BackupError::Refused("this member had nothing yet".into()))?;
-    Ok(LastState { tree, last, at_ms })
+    let members = match tree.roster() {
+        Some(roster) => voters.unwrap_or_else(|| roster.members.clone()),
+        None => list::parse(&dir.identity().list).unwrap_or_default(),
+    };
+    Ok(LastState { tree, last, at_ms, members })
 }
 
 /// Whether what is in the log comes behind the snapshot. What contradicts it was never committed.
@@ -87,9 +102,8 @@ async fn newest_snapshot(dir: &StoppedDir, purged: Option<EntryId>) -> Result<Op
 }
 
 /// Refuses as long as this member and those that answer could be a majority of the ensemble: then nothing is lost.
-pub(super) async fn refuse_majority(dir: &StoppedDir) -> Result<(), BackupError> {
+pub(super) async fn refuse_majority(dir: &StoppedDir, members: &Addresses) -> Result<(), BackupError> {
     let identity = dir.identity();
-    let members = list::parse(&identity.list).unwrap_or_default();
     let others = members.iter().filter(|(member, _)| **member != identity.member_id);
     let asked = others.map(|(member, address)| async move {
         let connected = tokio::time::timeout(ANSWER_WITHIN, TcpStream::connect(address)).await;

@@ -44,9 +44,6 @@ const STARTING_MAX: Duration = Duration::from_secs(30);
 /// Within this time every member that runs has called every other one.
 const ALL_CALL_WITHIN: Duration = Duration::from_millis(2_500);
 
-/// So long somebody who has joined is remembered by its call.
-const CALLS_COUNT_FOR: Duration = Duration::from_secs(10);
-
 /// Finds out whether this member may vote.
 pub(crate) struct Bootstrap {
     pub(crate) raft: Raft,
@@ -96,6 +93,8 @@ impl Bootstrap {
             while !self.identity.joined() {
                 if self.ask_everybody(&mut known, began).await == Others::HaveJoined
                     && self.identity.known().now().members.len() == 2
+                    && !self.identity.known().now().is_agreed()
+                    && self.identity.may_found()
                     && !told
                 {
                     // Whoever has a vote cannot be replaced without a majority, and there is none without this disk.
@@ -105,7 +104,9 @@ impl Bootstrap {
                     );
                     told = true;
                 }
-                tokio::time::sleep(self.timing.retry()).await;
+                // One that waits to be added may do so for days.
+                let pause = if self.identity.may_found() { self.timing.retry() } else { self.timing.call_timeout() };
+                tokio::time::sleep(pause).await;
             }
         };
         let allow = async {
@@ -144,11 +145,13 @@ impl Bootstrap {
         if !self.identity.may_found() || present.len() <= members.len() / 2 {
             return Others::MayBeAway;
         }
-        if self.identity.was_called_by_joined(CALLS_COUNT_FOR) {
+        if self.identity.sightings().has_seen_joined() {
             debug!("somebody who is not in the list has joined already");
             return Others::MayBeAway;
         }
-        if !silent.is_empty() && began.elapsed() < ALL_CALL_WITHIN {
+        // Where the settings name further places, somebody there may have joined.
+        let may_hear_more = !silent.is_empty() || self.identity.only_list().is_none();
+        if may_hear_more && began.elapsed() < ALL_CALL_WITHIN {
             return Others::MayBeAway;
         }
         if began.elapsed() < STARTING_MAX {

@@ -13,7 +13,7 @@ use crate::{
         raft::{log_store::LogStore, types::Vote},
         snapshots::store::SnapshotStoreError,
     },
-    storage::{DataDir, DataDirError, DiskSpace, FlushObserver, Log, LogOptions, Snapshots, set_aside},
+    storage::{DataDir, DataDirError, DiskSpace, FlushObserver, Log, LogOptions, Snapshots},
 };
 
 /// A directory that is in use may be that of a start that is ending: so long it is given for that.
@@ -50,32 +50,14 @@ pub(crate) struct DiskOptions {
     pub(crate) unsynced: bool,
     /// The backup that it was put back from, as were those of all members.
     pub(crate) from_backup: Option<String>,
-    /// What is damaged, or was removed, is set aside, and the member begins with an empty disk: others have the data.
-    pub(crate) begins_again: bool,
     /// Told of every flush of the log.
     pub(crate) on_flush: Option<FlushObserver>,
 }
 
 impl EnsembleDisk {
     /// Opens, or makes, a member's data directory, and counts this start. Refuses what is not this member's, and what
-    /// cannot be read, unless the member may begin again. Takes as long as reading the log takes.
+    /// cannot be read. Takes as long as reading the log takes.
     pub(crate) async fn open(path: &Path, member: MemberId, options: DiskOptions) -> Result<Self, EnsembleError> {
-        let error = match Self::open_as_it_is(path, member, options.clone()).await {
-            Err(error) if options.begins_again && options.from_backup.is_none() && error.is_damage() => error,
-            opened => return opened,
-        };
-        let (dir, reason) = (path.to_owned(), error.sentence());
-        let setting_aside = tokio::task::spawn_blocking(move || set_aside(&dir, &reason, !options.unsynced));
-        let kept = setting_aside.await??;
-        warn!(
-            %member, reason = %error.sentence(), kept = %kept.display(),
-            "this disk cannot be used any more: the member begins again with an empty one, and takes part when the others have \
-             given it their data"
-        );
-        Self::open_as_it_is(path, member, options).await
-    }
-
-    async fn open_as_it_is(path: &Path, member: MemberId, options: DiskOptions) -> Result<Self, EnsembleError> {
         let (sync, on_flush, from_backup) = (!options.unsynced, options.on_flush, options.from_backup);
         let patience = Instant::now() + ENDING_WITHIN;
         loop {

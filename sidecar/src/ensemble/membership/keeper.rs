@@ -18,7 +18,7 @@ use tracing::{debug, info, warn};
 
 use super::{
     config_lines::member_lines,
-    list::{self, Addresses},
+    list::Addresses,
     next_step::{Disk, Present, Step, View},
     registered_disks::RegisteredDisks,
 };
@@ -27,7 +27,7 @@ use crate::{
         config::Timing,
         leader::{leadership::Leadership, queue::LeaderHandle, transfer::LeadershipTransfer},
         peers::{identity::MemberIdentity, links::Links},
-        raft::{state_machine::Raft, types::Membership},
+        raft::{codec::log_id_of, state_machine::Raft, types::Membership},
     },
     replica::Replica,
 };
@@ -79,6 +79,7 @@ impl MembershipKeeper {
         let ended = leadership.wait_for(|leadership| !leadership.leads || leadership.term != term);
         let mut proposed = HashSet::new();
         let keep = async {
+            self.has_applied(term).await;
             loop {
                 while self.compare(term, &mut proposed).await {}
                 self.publish(term).await;
@@ -95,6 +96,35 @@ impl MembershipKeeper {
         }
     }
 
+    /// Resolves when an entry of this term is applied. Until then the roster and the disks may be those of long ago.
+    async fn has_applied(&self, term: u64) {
+        let mut metrics = self.raft.metrics();
+        loop {
+            let applied = metrics.borrow_and_update().last_applied;
+            if applied.is_some_and(|applied| applied >= log_id_of(term, 0)) {
+                return;
+            }
+            if metrics.changed().await.is_err() {
+                // The reign ends with the core.
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
+    /// Gives Raft the new addresses of members whose disks answer there: they are not looked for at the old ones any more. Says whether
+    /// there were any.
+    async fn relocate(&self) -> bool {
+        let moving = self.identity.known().now().moving(&self.membership());
+        let asked = moving.into_iter().map(|(member, address)| async move {
+            self.links.find_at(member, &address).await.ok()?;
+            info!(%member, address, "found a member at its new address");
+            Some((member.0.into(), BasicNode::new(address)))
+        });
+        let found: BTreeMap<u64, BasicNode> = join_all(asked).await.into_iter().flatten().collect();
+        // No other node can take the place of one by this: every call names the disk that it is for.
+        !found.is_empty() && self.change(ChangeMembers::SetNodes(found), "new addresses").await
+    }
+
     /// Whether every member answers, and votes with the disk that is registered for it, and nobody else does.
     fn is_settled(&self) -> bool {
         let (membership, known, links) = (self.membership(), self.identity.known().now(), self.links.all());
@@ -107,7 +137,10 @@ impl MembershipKeeper {
         };
         let wanted: BTreeSet<u64> = known.members.keys().map(|member| member.0.into()).collect();
         let is_one_set = matches!(&membership.get_joint_config()[..], [voters] if *voters == wanted);
-        is_one_set && known.others.is_empty() && known.members.keys().all(is_as_registered)
+        is_one_set
+            && known.leaving().is_empty()
+            && known.moving(&membership).is_empty()
+            && known.members.keys().all(is_as_registered)
     }
 
     /// Lets clients of ZooKeeper see who the members are, if what they see differs.
@@ -136,13 +169,8 @@ impl MembershipKeeper {
         if known.is_agreed() {
             let membership = self.membership();
             shown.retain(|member, _| membership.voter_ids().any(|voter| voter == u64::from(member.0)));
-        }
-        let own = shown.get_mut(&me).filter(|own| list::is_nowhere(own));
-        let theirs = || self.links.all().values().find_map(|link| list::parse(&link.known()?.list)?.remove(&me));
-        if let Some(own) = own
-            && let Some(found) = theirs()
-        {
-            *own = found;
+        } else {
+            self.links.name_as_others_do(me, &mut shown);
         }
         shown
     }
@@ -152,7 +180,7 @@ impl MembershipKeeper {
         let present = self.present().await;
         let step = self.view(present).next_step();
         match step {
-            None => false,
+            None => self.relocate().await,
             Some(Step::Register(disks)) => {
                 self.register(term, disks, proposed).await;
                 // They count when that is applied.
@@ -206,7 +234,7 @@ impl MembershipKeeper {
                 None => Disk::New,
             };
             let id = member.0.into();
-            (id, Present { disk_id, disk, has_caught_up: self.has_caught_up(id) })
+            (id, Present { disk_id, disk, has_caught_up: self.has_caught_up(member) })
         });
         View {
             leader: self.identity.member().0.into(),
@@ -223,8 +251,8 @@ impl MembershipKeeper {
         let leader = Some(self.identity.member());
         let links = self.links.all();
         let asked = links.iter().map(|(member, link)| async move {
-            // Asked anew only if calls to it failed since: a disk does not change under a connection.
-            let known = link.known();
+            // Asked anew only if it had not joined, or calls to it failed since: a disk does not change under a connection.
+            let known = link.known().filter(|greeting| greeting.joined);
             let greeting = match known {
                 Some(greeting) => greeting,
                 None => link.greet(leader).await.ok()?,
@@ -259,7 +287,16 @@ impl MembershipKeeper {
         }
     }
 
-    fn has_caught_up(&self, id: u64) -> bool {
+    /// Whether a member can do a voter's work. One that has not applied its own registration gives no vote, and could not learn of it
+    /// without a leader.
+    fn has_caught_up(&self, member: MemberId) -> bool {
+        if member == self.identity.member() {
+            return true;
+        }
+        if !self.links.get(member).and_then(|link| link.known()).is_some_and(|greeting| greeting.joined) {
+            return false;
+        }
+        let id = u64::from(member.0);
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let matched = metrics.replication.as_ref().and_then(|replication| replication.get(&id)).copied().flatten();

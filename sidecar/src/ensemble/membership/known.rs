@@ -4,20 +4,37 @@
 //! which is replicated. Who was away may be behind: what another member says is newer is believed if it answered this one's own
 //! question. What settings say of a member is one more place to look for it.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use quorate_tree::{Limits, MemberId, Roster, Zxid};
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 
 use super::list::{self, Addresses};
 use crate::ensemble::{config::list_hash, raft::types::Membership};
+
+/// How long a member counts as taking part because another one said so. Members ask each other every two seconds.
+const HEARSAY_LASTS: Duration = Duration::from_secs(10);
 
 /// What a member knows of all, itself included.
 #[derive(Debug)]
 pub(crate) struct KnownMembers {
     me: MemberId,
     limits: Limits,
+    sources: Mutex<Sources>,
     known: watch::Sender<Arc<Known>>,
+}
+
+/// What [`Known`] is made of.
+#[derive(Debug, Default)]
+struct Sources {
+    members: Addresses,
+    version: Zxid,
+    /// Raft's members as of the last entry that was applied, and as of the last one in the log.
+    applied: Addresses,
+    logged: Addresses,
+    /// Those that others say are about to go, and when they last said it. A new member may have to be fed by one of them.
+    hearsay: BTreeMap<MemberId, (String, Instant)>,
 }
 
 /// The same at one moment.
@@ -27,18 +44,41 @@ pub(crate) struct Known {
     pub(crate) members: Addresses,
     /// The change that made it so; 0 before the first one.
     pub(crate) version: Zxid,
-    /// Those with which Raft works besides: they are about to go.
+    /// Those that take part besides: they are about to go.
     pub(crate) others: Addresses,
+    /// The members that Raft works with here, each at the address where a leader last found it.
+    pub(crate) in_raft: Addresses,
     /// The members as a text that is equal on members that agree, and its hash with the limits.
     pub(crate) text: String,
     pub(crate) hash: u64,
 }
 
 impl Known {
-    fn new(members: Addresses, version: Zxid, limits: Limits) -> Self {
+    fn of(sources: &Sources, limits: Limits) -> Self {
+        let (members, version) = (sources.members.clone(), sources.version);
+        let mut in_raft = sources.applied.clone();
+        in_raft.extend(sources.logged.clone());
+        let heard_of = sources.hearsay.iter().map(|(member, (address, _))| (*member, address.clone()));
+        let others = heard_of.chain(in_raft.clone()).filter(|(member, _)| !members.contains_key(member)).collect();
         let text = list::text(&members);
         let hash = list_hash(&text, limits);
-        Self { members, version, others: Addresses::new(), text, hash }
+        Self { members, version, others, in_raft, text, hash }
+    }
+
+    /// Those that are about to go by this member's own log. Hearsay is not passed on, or it would never end.
+    pub(crate) fn leaving(&self) -> Addresses {
+        let mut leaving = self.others.clone();
+        leaving.retain(|member, _| self.in_raft.contains_key(member));
+        leaving
+    }
+
+    /// The members that Raft has at another address than the roster, with the roster's.
+    pub(crate) fn moving(&self, membership: &Membership) -> Addresses {
+        let mut moving = self.members.clone();
+        moving.retain(|member, address| {
+            self.is_agreed() && membership.get_node(&member.0.into()).is_some_and(|node| node.addr != *address)
+        });
+        moving
     }
 
     /// Where a member is, if it takes part.
@@ -54,7 +94,9 @@ impl Known {
 
 impl KnownMembers {
     pub(crate) fn new(me: MemberId, members: Addresses, limits: Limits) -> Self {
-        Self { me, limits, known: watch::Sender::new(Arc::new(Known::new(members, Zxid(0), limits))) }
+        let sources = Sources { members, ..Sources::default() };
+        let known = watch::Sender::new(Arc::new(Known::of(&sources, limits)));
+        Self { me, limits, sources: Mutex::new(sources), known }
     }
 
     pub(crate) fn now(&self) -> Arc<Known> {
@@ -67,53 +109,63 @@ impl KnownMembers {
 
     /// The ensemble has agreed on this.
     pub(crate) fn agreed(&self, roster: &Roster) {
-        self.replace(true, |known| (known.version < roster.zxid).then(|| (roster.members.clone(), roster.zxid)));
+        self.change(|sources| {
+            if sources.version <= roster.zxid {
+                (sources.members, sources.version) = (roster.members.clone(), roster.zxid);
+            }
+        });
     }
 
-    /// A member that has joined has said this when it was asked. A disk that has not joined takes it all over but for what it calls
-    /// itself, by which the others find out that it was started for another ensemble.
+    /// A member that has joined has said this when it was asked. A disk that has not joined takes over the founders' list too, but for
+    /// its own address: by that the others find out that it was started for another ensemble.
     pub(crate) fn heard(&self, text: &str, version: Zxid, has_joined: bool) {
         let Some(mut members) = list::parse(text) else { return };
-        self.replace(has_joined, |known| {
-            let is_news = known.version < version || !has_joined && known.version == version;
-            if !has_joined && let Some(own) = known.members.get(&self.me) {
-                members.insert(self.me, own.clone());
+        self.change(|sources| {
+            if sources.version < version {
+                (sources.members, sources.version) = (members, version);
+            } else if !has_joined && sources.version == Zxid(0) {
+                if let Some((theirs, own)) = members.get_mut(&self.me).zip(sources.members.get(&self.me)) {
+                    theirs.clone_from(own);
+                }
+                sources.members = members;
             }
-            is_news.then_some((members, version))
         });
     }
 
-    /// These are the members with which Raft works.
+    /// A member that is not behind has said that these are about to go.
+    pub(crate) fn heard_of_leaving(&self, text: &str) {
+        let Some(leaving) = list::parse(text) else { return };
+        let leaving = leaving.into_iter().map(|(member, address)| (member, (address, Instant::now())));
+        self.change(|sources| sources.hearsay.extend(leaving));
+    }
+
+    /// These are Raft's members as of the last entry that was applied.
     pub(crate) fn raft_has(&self, membership: &Membership) {
-        let address =
-            |(id, node): (&u64, &openraft::BasicNode)| Some((MemberId(u8::try_from(*id).ok()?), node.addr.clone()));
-        let nodes: Addresses = membership.nodes().filter_map(address).collect();
-        self.known.send_if_modified(|known| {
-            let mut others = nodes.clone();
-            others.retain(|member, _| !known.members.contains_key(member));
-            let changed = known.others != others;
-            if changed {
-                *known = Arc::new(Known { others, ..(**known).clone() });
-            }
-            changed
-        });
+        self.change(|sources| sources.applied = addresses_of(membership));
     }
 
-    /// Those that are taken out may still have a say in what was agreed before.
-    fn replace(&self, keeps_others: bool, change: impl FnOnce(&Known) -> Option<(Addresses, Zxid)>) {
+    /// These are Raft's members as of the last entry in the log. After a start they must elect a leader before anything is applied.
+    pub(crate) fn log_has(&self, membership: &Membership) {
+        self.change(|sources| sources.logged = addresses_of(membership));
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Sources)) {
+        let mut sources = self.sources.lock();
+        change(&mut sources);
+        let Sources { hearsay, logged, .. } = &mut *sources;
+        hearsay.retain(|member, (_, at)| at.elapsed() < HEARSAY_LASTS && !logged.contains_key(member));
+        let new = Known::of(&sources, self.limits);
         self.known.send_if_modified(|known| {
-            let Some((members, version)) = change(known) else { return false };
-            let mut new = Known::new(members, version, self.limits);
-            if keeps_others {
-                new.others =
-                    known.others.iter().chain(&known.members).map(|(id, address)| (*id, address.clone())).collect();
-                new.others.retain(|member, _| !new.members.contains_key(member));
-            }
             let changed = **known != new;
             *known = Arc::new(new);
             changed
         });
     }
+}
+
+/// Voters and learners.
+pub(crate) fn addresses_of(membership: &Membership) -> Addresses {
+    membership.nodes().filter_map(|(id, node)| Some((MemberId(u8::try_from(*id).ok()?), node.addr.clone()))).collect()
 }
 
 #[cfg(test)]
@@ -135,6 +187,18 @@ mod tests {
         assert_eq!((&*known.now().text, known.now().version), ("1=a:1,3=c:1", Zxid(5)));
         known.heard("no list", Zxid(9), true);
         assert_eq!(known.now().version, Zxid(5));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn hearsay_is_not_passed_on_and_ends() {
+        let known = known("2=b:1,3=c:1");
+
+        known.heard_of_leaving("1=a:1");
+        assert!(known.now().address(MemberId(1)).is_some() && known.now().leaving().is_empty());
+
+        tokio::time::advance(HEARSAY_LASTS).await;
+        known.log_has(&Membership::default());
+        assert_eq!(known.now().address(MemberId(1)), None);
     }
 
     #[test]

@@ -58,6 +58,11 @@ fn stands_for(address: &str, found: &str) -> bool {
     is_nowhere(address) && port(address) == port(found)
 }
 
+/// Whether an address stands for all of a machine, such as `0.0.0.0`.
+pub(crate) fn is_wildcard(address: &str) -> bool {
+    address.parse::<std::net::SocketAddr>().is_ok_and(|address| address.ip().to_canonical().is_unspecified())
+}
+
 /// Whether every machine has this address.
 pub(crate) fn is_nowhere(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);

@@ -11,3 +11,5 @@ pub(super) mod next_step;
 pub(super) mod registered_disks;
 pub(super) mod removal;
 pub(super) mod stale_disk;
+pub(super) mod survey;
+pub(super) mod tracker;

@@ -86,9 +86,7 @@ impl View {
     }
 
     fn next_vote(&self, voters: &BTreeSet<u64>) -> Option<Step> {
-        let can_begin = |member: &&u64| {
-            self.wanted.contains(member) && self.present.get(member).is_some_and(|present| present.has_caught_up)
-        };
+        let can_begin = |member: &&u64| self.wanted.contains(member) && self.keeps_up(**member);
         let beginning: BTreeSet<u64> = self.learners.iter().filter(can_begin).copied().collect();
         let staying: BTreeSet<u64> = voters.intersection(&self.wanted).copied().collect();
         let next: BTreeSet<u64> = staying.union(&beginning).copied().collect();
@@ -97,7 +95,7 @@ impl View {
             return None;
         }
         if !next.contains(&self.leader)
-            && let Some(successor) = staying.iter().find(|member| self.present.contains_key(member))
+            && let Some(successor) = staying.iter().find(|member| self.keeps_up(**member))
         {
             return Some(Step::HandOver(*successor));
         }
@@ -107,8 +105,12 @@ impl View {
         (next != *voters && !is_pair_on_the_way).then_some(Step::LetVote(next))
     }
 
+    fn keeps_up(&self, member: u64) -> bool {
+        self.present.get(&member).is_some_and(|present| present.has_caught_up)
+    }
+
     fn has_majority(&self, voters: &BTreeSet<u64>) -> bool {
-        voters.iter().filter(|member| self.present.contains_key(member)).count() > voters.len() / 2
+        voters.iter().filter(|member| self.keeps_up(**member)).count() > voters.len() / 2
     }
 }
 
@@ -283,6 +285,18 @@ mod tests {
         assert_eq!(three_of(&[1, 2, 3], &[1, 2, 4], &[3]).next_step(), all(&[1, 2, 4]));
         assert_eq!(three_of(&[1, 2, 3], &[1, 2, 4], &[3, 4]).next_step(), None, "4 has not come yet");
         assert_eq!(three_of(&[1, 2, 3, 4, 5], &[1, 2, 3, 6, 7], &[4, 5]).next_step(), all(&[1, 2, 3, 6, 7]));
+    }
+
+    #[test]
+    fn whoever_lags_gets_no_vote_and_is_not_counted_on() {
+        let lagging = |mut view: View, member| {
+            view.present.get_mut(&member).unwrap().has_caught_up = false;
+            view.next_step()
+        };
+
+        assert_eq!(lagging(three_of(&[1, 2, 3], &[1, 2, 3, 4], &[]), 4), None);
+        assert_eq!(lagging(three_of(&[1, 2, 3], &[1, 2], &[]), 2), None);
+        assert_eq!(lagging(three_of(&[1, 2, 3, 4], &[2, 3, 4], &[]), 2), Some(Step::HandOver(3)));
     }
 
     #[test]

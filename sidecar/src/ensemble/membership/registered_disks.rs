@@ -102,6 +102,7 @@ impl RegisteredDisks {
         let known = self.known.now();
         let count = known.members.keys().filter(|member| registered.contains_key(member)).count();
         let members = known.members.len();
+        let has_roster = has_roster || known.is_agreed();
         Table { registered, has_roster, members, writes_open: has_roster || count > members / 2 }
     }
 

@@ -1,41 +1,43 @@
 //! Ends a member that operators have removed.
 //!
-//! It hears of that from the others, for the leader feeds it no more as soon as it has no vote. As long as a leader is heard it goes
-//! on: who says that it was removed may be behind, and it may have been added again.
+//! The leader feeds it no more as soon as it has no vote, so its own log may never say so. It learns it from the leader's answer to a
+//! greeting, and asks often once the roster does not name it: its clients wait until it sends them to others.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
-use quorate_tree::MemberId;
-use tokio::sync::watch;
+use futures_util::future::join_all;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::{
-    clock::{Clock, Moment},
-    ensemble::{EnsembleError, Failure, config::Timing, leader::leadership::Contact},
+    ensemble::{
+        EnsembleError, Failure,
+        config::Timing,
+        peers::{identity::MemberIdentity, links::Links},
+    },
     storage::DataDir,
 };
 
-/// So long the others must have said it.
-const CERTAIN_AFTER: Duration = Duration::from_secs(3);
-
 /// What is looked at.
 pub(crate) struct Removal {
-    pub(crate) member: MemberId,
-    /// Since when the others say it.
-    pub(crate) removed: watch::Receiver<Option<Moment>>,
-    pub(crate) contact: watch::Receiver<Contact>,
+    pub(crate) identity: Arc<MemberIdentity>,
+    pub(crate) links: Links,
     pub(crate) dir: Arc<DataDir>,
     pub(crate) timing: Timing,
 }
 
 impl Removal {
     /// Runs until this member was removed, or is stopped. Its directory is not used again.
-    pub(crate) async fn end_member(mut self, failure: Arc<Failure>, stop: CancellationToken) {
-        if stop.run_until_cancelled(self.is_certain()).await.is_none() {
-            return;
+    pub(crate) async fn end_member(self, failure: Arc<Failure>, stop: CancellationToken) {
+        let mut removed = self.identity.removed();
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => return,
+            // The sender lives as long as the identity.
+            _ = removed.wait_for(|removed| *removed) => {}
+            () = self.ask_while_leaving() => return,
         }
-        let (dir, member) = (self.dir, self.member);
+        let (dir, member) = (self.dir, self.identity.member());
         let marked = tokio::task::spawn_blocking(move || dir.mark_removed()).await;
         if let Ok(Err(error)) = marked {
             warn!(%error, "the data directory could not be marked as that of a removed member");
@@ -43,15 +45,12 @@ impl Removal {
         failure.fail(EnsembleError::Removed { member });
     }
 
-    async fn is_certain(&mut self) {
-        loop {
-            // The sender lives as long as this member.
-            let Ok(since) = self.removed.wait_for(Option::is_some).await.map(|since| *since) else { return };
-            let said_for = since.map_or(Duration::ZERO, |since| Clock::now().since(since));
-            if said_for >= CERTAIN_AFTER && !self.contact.borrow().is_held(self.timing) {
-                return;
-            }
-            tokio::time::sleep(CERTAIN_AFTER / 10).await;
+    async fn ask_while_leaving(&self) {
+        let (me, mut known) = (self.identity.member(), self.identity.known().subscribe());
+        while known.wait_for(|known| self.identity.joined() && !known.members.contains_key(&me)).await.is_ok() {
+            // Any of them may lead by now. The identity takes note of the answers.
+            join_all(self.links.all().values().map(|link| link.greet(None))).await;
+            tokio::time::sleep(self.timing.reconcile_every()).await;
         }
     }
 }

@@ -1,15 +1,10 @@
 //! Who this member is, what others must know of it, and whom it speaks with.
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
-    },
-    time::Duration,
+use std::sync::{
+    Arc, OnceLock,
+    atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
 };
 
-use parking_lot::Mutex;
 use prost::Message;
 use quorate_proto::peer::Greeting;
 use quorate_tree::{LEVEL_MAX, Limits, MemberId, Zxid};
@@ -18,21 +13,21 @@ use tonic::{
     Status,
     metadata::{BinaryMetadataValue, MetadataMap},
 };
-use tracing::{info, warn};
 
-use super::refusal::PeerRefusal;
-use crate::{
-    clock::{Clock, Moment},
-    ensemble::{
-        config::{self, EnsembleConfig},
-        membership::{
-            disk::Credentials,
-            known::{Known, KnownMembers},
-            list::{self, Addresses},
-            stale_disk::StaleDiskCheck,
-        },
-        raft::command_codec,
+use super::{
+    refusal::PeerRefusal,
+    refusal_log::{RefusalLog, Side},
+    sightings::Sightings,
+};
+use crate::ensemble::{
+    config::{self, EnsembleConfig},
+    membership::{
+        disk::Credentials,
+        known::{Known, KnownMembers},
+        list::{self, Addresses},
+        stale_disk::StaleDiskCheck,
     },
+    raft::command_codec,
 };
 
 /// The version of what members say to each other. 2: the log and what goes to the leader are streams without HTTP/2.
@@ -66,41 +61,17 @@ pub(crate) struct MemberIdentity {
     ensemble_id: AtomicU64,
     /// Whether this disk may found an ensemble with others: it stands for no other one, and the list names its member.
     may_found: bool,
-    /// Members that would like to be added, with where they say that they are, and when they last called.
-    knocking: Mutex<BTreeMap<MemberId, (String, Moment)>>,
-    /// When a member that has joined called last, whoever that was.
-    joined_called: Mutex<Option<Moment>>,
-    /// Since when members say that this one was removed.
-    removed: watch::Sender<Option<Moment>>,
+    /// The list of its settings, unless they also name places where it can ask for the members.
+    only_list: Option<Addresses>,
+    sightings: Sightings,
+    /// Whether the leader has said that this member was removed.
+    removed: watch::Sender<bool>,
     /// Of the rules that the ensemble follows.
     level: AtomicU32,
     may_vote: watch::Sender<bool>,
     /// From when it speaks with others.
     stale_disk: OnceLock<Arc<StaleDiskCheck>>,
-    /// Peers that were refused or that refuse: each is told once.
-    refused_peers: Mutex<HashMap<(MemberId, Side), Refused>>,
-}
-
-/// A refusal as it was told last.
-#[derive(Debug)]
-struct Refused {
-    refusal: PeerRefusal,
-    /// Whose disk was refused. A stray process may speak in the name of a member that is well.
-    disk_id: u64,
-    at: Moment,
-}
-
-/// Whoever was refused and has not called again for this long has given up. Members call several times a second.
-const GIVEN_UP_AFTER: Duration = Duration::from_secs(60);
-
-/// Anybody may say that it would like to be a member.
-const KNOCKING_MAX: usize = 16;
-
-/// Who refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Side {
-    Us,
-    Them,
+    refusals: RefusalLog,
 }
 
 impl MemberIdentity {
@@ -116,17 +87,17 @@ impl MemberIdentity {
             limits: config.limits,
             known: Arc::new(KnownMembers::new(config.member, members, config.limits)),
             zookeeper_address: config.zookeeper_address.clone().unwrap_or_default(),
-            peer_address: Some(&config.peer_address).filter(|own| !list::is_nowhere(own)).cloned().unwrap_or_default(),
+            peer_address: Some(&config.peer_address).filter(|own| !list::is_wildcard(own)).cloned().unwrap_or_default(),
             joined: AtomicBool::new(credentials.joined),
             ensemble_id: AtomicU64::new(credentials.ensemble_id),
             may_found: !credentials.replaces_lost && config.peers.contains_key(&config.member),
-            knocking: Mutex::default(),
-            joined_called: Mutex::default(),
+            only_list: config.join.is_empty().then(|| config.peers.clone()),
+            sightings: Sightings::default(),
             removed: watch::Sender::default(),
             level: AtomicU32::new(0),
             may_vote: watch::Sender::new(credentials.joined),
             stale_disk: OnceLock::new(),
-            refused_peers: Mutex::default(),
+            refusals: RefusalLog::new(config.member),
         }
     }
 
@@ -162,33 +133,21 @@ impl MemberIdentity {
 
     /// Whether this disk may found an ensemble with others.
     pub(crate) fn may_found(&self) -> bool {
-        self.may_found
+        let known = self.known.now();
+        self.may_found && !known.is_agreed() && known.members.contains_key(&self.member)
     }
 
-    /// Whether a member that has joined called within this time. Anybody can say that it is one: nothing more rests on it than that
-    /// no ensemble is founded for a while.
-    pub(crate) fn was_called_by_joined(&self, within: Duration) -> bool {
-        self.joined_called.lock().is_some_and(|at| Clock::now().since(at) < within)
+    /// The list of its settings, if that is all it would know with an empty disk.
+    pub(crate) fn only_list(&self) -> Option<&Addresses> {
+        self.only_list.as_ref()
     }
 
-    /// Members that would like to be added, and where they say that they are.
-    pub(crate) fn knocking(&self) -> BTreeMap<MemberId, String> {
-        let mut knocking = self.knocking.lock();
-        knocking.retain(|_, (_, at)| Clock::now().since(*at) < GIVEN_UP_AFTER);
-        knocking.iter().map(|(member, (address, _))| (*member, address.clone())).collect()
+    pub(crate) fn sightings(&self) -> &Sightings {
+        &self.sightings
     }
 
-    fn knocks(&self, greeting: &Greeting) {
-        let member = u8::try_from(greeting.member_id).ok().filter(|id| (1..=254).contains(id)).map(MemberId);
-        let Some(member) = member.filter(|_| !greeting.joined) else { return };
-        let mut knocking = self.knocking.lock();
-        if knocking.len() < KNOCKING_MAX || knocking.contains_key(&member) {
-            knocking.insert(member, (cut(&greeting.peer_address).to_owned(), Clock::now()));
-        }
-    }
-
-    /// Since when members say that this one was removed.
-    pub(crate) fn removed(&self) -> watch::Receiver<Option<Moment>> {
+    /// Whether the leader has said that this member was removed, now and from now on.
+    pub(crate) fn removed(&self) -> watch::Receiver<bool> {
         self.removed.subscribe()
     }
 
@@ -242,7 +201,8 @@ impl MemberIdentity {
             list_hash: known.hash,
             list: known.text.clone(),
             list_version: known.version.0,
-            awaits_members: !self.joined() && !self.may_found,
+            awaits_members: !self.joined() && !self.may_found(),
+            leaving: list::text(&known.leaving()),
             peer_address: self.peer_address.clone(),
             incarnation: self.incarnation(),
             joined: self.joined(),
@@ -276,7 +236,7 @@ impl MemberIdentity {
     pub(crate) fn note(&self, greeting: &Greeting) -> Result<MemberId, PeerRefusal> {
         check_size(greeting)?;
         if greeting.joined && greeting.format == FORMAT {
-            *self.joined_called.lock() = Some(Clock::now());
+            self.sightings.saw_joined();
         }
         let accepted = self.accept(greeting).and_then(|peer| {
             if let (Some(check), Some(said)) = (self.stale_disk.get(), &greeting.past) {
@@ -286,16 +246,21 @@ impl MemberIdentity {
             Ok(peer)
         });
         match &accepted {
-            Ok(peer) => self.reconciled(*peer, Side::Us, greeting.disk_id),
+            Ok(peer) => {
+                self.sightings.came_in(*peer);
+                self.refusals.reconciled(*peer, Side::Us, greeting.disk_id);
+            }
             // Nothing is wrong with that.
-            Err(PeerRefusal::NotListed { .. }) if greeting.awaits_members => self.knocks(greeting),
+            Err(PeerRefusal::NotListed { .. }) if greeting.awaits_members => {
+                self.sightings.knocks(greeting.member_id, cut(&greeting.peer_address));
+            }
             Err(refusal) => {
                 // The zoo.cfg of a new server lists it beside the members.
-                if matches!(refusal, PeerRefusal::NotListed { .. }) {
-                    self.knocks(greeting);
+                if matches!(refusal, PeerRefusal::NotListed { .. }) && !greeting.joined {
+                    self.sightings.knocks(greeting.member_id, cut(&greeting.peer_address));
                 }
                 if let Ok(peer) = u8::try_from(greeting.member_id) {
-                    self.refused(MemberId(peer), Side::Us, greeting.disk_id, refusal);
+                    self.refusals.refused(MemberId(peer), Side::Us, greeting.disk_id, refusal);
                 }
             }
         }
@@ -308,18 +273,15 @@ impl MemberIdentity {
         let (ours, theirs) = (self.ensemble_id(), answer.ensemble_id);
         if answer.joined && (ours == 0 || ours == theirs) {
             self.known.heard(&answer.list, Zxid(answer.list_version), self.joined());
-            // One that is behind may not know yet that this one was added again.
-            let is_up_to_date = answer.list_version >= self.known.now().version.0;
-            self.removed.send_if_modified(|removed| match (answer.removed && self.joined(), *removed) {
-                (true, None) if is_up_to_date => {
-                    *removed = Some(Clock::now());
-                    true
+            self.sightings.saw_joined();
+            if answer.list_version >= self.known.now().version.0 {
+                self.known.heard_of_leaving(&answer.leaving);
+                // Only a leader with a majority knows that this one was not added again since.
+                let leads =
+                    answer.leader == answer.member_id && answer.report.as_ref().is_some_and(|report| report.ready);
+                if answer.removed && leads && self.joined() {
+                    self.removed.send_replace(true);
                 }
-                (false, Some(_)) if is_up_to_date => removed.take().is_some(),
-                _ => false,
-            });
-            if answer.removed && is_up_to_date {
-                return Err(PeerRefusal::Removed { me: self.member });
             }
         }
         let peer = self.accept(answer)?;
@@ -374,7 +336,7 @@ impl MemberIdentity {
         let (ours, theirs) = (&known.members, list::parse(&greeting.list).unwrap_or_default());
         match (self.joined(), greeting.joined) {
             (true, true) => true,
-            (false, false) if self.may_found && !greeting.awaits_members => {
+            (false, false) if self.may_found() && !greeting.awaits_members => {
                 list::agree((self.member, ours), (peer, &theirs))
             }
             (false, false) => true,
@@ -388,42 +350,17 @@ impl MemberIdentity {
 
     /// A peer said why it does not speak with this member, or this member found out by itself.
     pub(crate) fn refused_by(&self, peer: MemberId, refusal: &PeerRefusal) {
-        self.refused(peer, Side::Them, self.disk_id, refusal);
+        self.refusals.refused(peer, Side::Them, self.disk_id, refusal);
     }
 
     /// A peer answered.
     pub(crate) fn heard_from(&self, peer: MemberId) {
-        self.reconciled(peer, Side::Them, self.disk_id);
-    }
-
-    fn refused(&self, peer: MemberId, side: Side, disk_id: u64, refusal: &PeerRefusal) {
-        let refused = Refused { refusal: refusal.clone(), disk_id, at: Clock::now() };
-        let before = self.refused_peers.lock().insert((peer, side), refused);
-        let is_known = |before: Refused| before.refusal == *refusal && Clock::now().since(before.at) < GIVEN_UP_AFTER;
-        if !before.is_some_and(is_known) {
-            let (member, reason) = (self.member, refusal.to_string());
-            match side {
-                Side::Us => warn!(%member, %peer, reason, "refuse to speak with a member"),
-                Side::Them => warn!(%member, %peer, reason, "a member refuses to speak with this one"),
-            }
-        }
-    }
-
-    fn reconciled(&self, peer: MemberId, side: Side, disk_id: u64) {
-        let mut refused_peers = self.refused_peers.lock();
-        if refused_peers.get(&(peer, side)).is_some_and(|refused| refused.disk_id == disk_id) {
-            refused_peers.remove(&(peer, side));
-            drop(refused_peers);
-            info!(member = %self.member, %peer, "speak with a member again");
-        }
+        self.refusals.reconciled(peer, Side::Them, self.disk_id);
     }
 
     /// Who does not speak with whom, and why.
     pub(crate) fn refused_peers(&self) -> Vec<PeerRefusal> {
-        let now = Clock::now();
-        let mut refused_peers = self.refused_peers.lock();
-        refused_peers.retain(|_, refused| now.since(refused.at) < GIVEN_UP_AFTER);
-        refused_peers.values().map(|refused| refused.refusal.clone()).collect()
+        self.refusals.current()
     }
 }
 

@@ -109,9 +109,23 @@ impl PeerLink {
         Self { peer, identity, disks, timing, endpoint, connector, calls, greeting, proof }
     }
 
-    /// The peer is at one of these addresses from now on. Connections that work stay.
+    /// The peer is at one of these addresses from now on. Connections to one of them stay.
     pub(crate) fn look_at(&self, addresses: &[String]) {
-        self.connector.look_at(addresses);
+        if self.connector.look_at(addresses) {
+            self.connect_anew();
+        }
+    }
+
+    /// Where the peer may be.
+    pub(crate) fn addresses(&self) -> Vec<String> {
+        self.connector.addresses()
+    }
+
+    /// A connection that works is not made anew by itself.
+    fn connect_anew(&self) {
+        let anew = Calls::new(&self.endpoint, &self.connector);
+        *self.calls.lock() = anew;
+        *self.greeting.lock() = None;
     }
 
     pub(crate) fn peer(&self) -> MemberId {
@@ -148,19 +162,18 @@ impl PeerLink {
 
     /// Asks the peer who it is.
     pub(crate) async fn greet(&self, leader: Option<MemberId>) -> Result<Greeting, LinkError> {
+        let tried = self.connector.address();
         let answer = self.ask(self.prompt(), leader).await;
         let theirs = answer.map_err(|status| self.failed(status))?;
-        let accepted = self.identity.hear(&theirs);
-        let named = accepted.and_then(|found| {
-            if found == self.peer { Ok(()) } else { Err(PeerRefusal::OtherMember { peer: self.peer, found }) }
-        });
-        if let Err(refusal) = named {
-            *self.greeting.lock() = None;
+        let accepted = match u8::try_from(theirs.member_id).map(MemberId) {
+            Ok(found) if found != self.peer => Err(PeerRefusal::OtherMember { peer: self.peer, found }),
+            _ => self.identity.hear(&theirs),
+        };
+        if let Err(refusal) = accepted {
             self.identity.refused_by(self.peer, &refusal);
-            self.connector.look_elsewhere();
-            // The address may lead to the peer by now, but a connection that works is not made anew by itself.
-            let anew = Calls::new(&self.endpoint, &self.connector);
-            *self.calls.lock() = anew;
+            self.connector.look_beyond(&tried);
+            // Also the same address may lead to the peer by now.
+            self.connect_anew();
             return Err(LinkError::Refused(refusal));
         }
         self.identity.heard_from(self.peer);
@@ -169,11 +182,15 @@ impl PeerLink {
     }
 
     async fn ask(&self, mut client: PeerClient<Channel>, leader: Option<MemberId>) -> Result<Greeting, Status> {
+        let tried = self.connector.address();
         let mut request = tonic::Request::new(self.own_greeting(leader, 0));
         request.set_timeout(self.timing.call_timeout());
         let asked = tokio::time::timeout(self.timing.call_timeout(), client.greet(request)).await;
-        let answer = asked.unwrap_or_else(|_elapsed| Err(Status::deadline_exceeded("no greeting in time")))?;
-        let theirs = answer.into_inner();
+        let answer = asked.unwrap_or_else(|_elapsed| Err(Status::deadline_exceeded("no greeting in time")));
+        if answer.is_err() && self.connector.look_beyond(&tried) {
+            self.connect_anew();
+        }
+        let theirs = answer?.into_inner();
         // Whatever else there is to say against the peer: that is who it is.
         if theirs.member_id == u32::from(self.peer.0) {
             self.proof.learn(&theirs.call_key_hash);
@@ -289,7 +306,6 @@ impl PeerLink {
             self.identity.refused_by(self.peer, &refusal);
             return LinkError::Refused(refusal);
         }
-        self.connector.look_elsewhere();
         LinkError::Unreachable { peer: self.peer, status }
     }
 }

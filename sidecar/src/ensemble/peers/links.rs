@@ -2,14 +2,22 @@
 //!
 //! Tasks: [`Links::follow`], [`Links::prove_callers`].
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak},
+};
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
+use parking_lot::Mutex;
 use quorate_tree::MemberId;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::{identity::MemberIdentity, link::PeerLink, socket::PeerSockets};
+use super::{
+    identity::{self, MemberIdentity},
+    link::{self, PeerLink},
+    socket::PeerSockets,
+};
 use crate::ensemble::{
     config::Timing,
     membership::{
@@ -33,6 +41,9 @@ struct Parts {
     /// Where the settings say that members are.
     listed: Addresses,
     all: watch::Sender<All>,
+    /// Raft may still hold the link to a member that was gone for a moment. A second one would have another key, and the peer
+    /// believes only one.
+    made: Mutex<BTreeMap<MemberId, Weak<PeerLink>>>,
 }
 
 impl Links {
@@ -44,7 +55,15 @@ impl Links {
         timing: Timing,
         listed: Addresses,
     ) -> Self {
-        let links = Self(Arc::new(Parts { identity, disks, sockets, timing, listed, all: watch::Sender::default() }));
+        let links = Self(Arc::new(Parts {
+            identity,
+            disks,
+            sockets,
+            timing,
+            listed,
+            all: watch::Sender::default(),
+            made: Mutex::default(),
+        }));
         links.update();
         links
     }
@@ -75,7 +94,35 @@ impl Links {
 
     fn link(&self, member: MemberId, addresses: &[String]) -> Arc<PeerLink> {
         let Parts { identity, disks, sockets, timing, .. } = &*self.0;
-        Arc::new(PeerLink::new(member, addresses, identity.clone(), disks.clone(), sockets, *timing))
+        let mut made = self.0.made.lock();
+        made.get(&member).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let link = Arc::new(PeerLink::new(member, addresses, identity.clone(), disks.clone(), sockets, *timing));
+            made.insert(member, Arc::downgrade(&link));
+            link
+        })
+    }
+
+    /// Replaces what this member calls itself in a list by what others call it, if it says nothing of where it is.
+    pub(crate) fn name_as_others_do(&self, me: MemberId, members: &mut Addresses) {
+        if let Some(own) = members.get_mut(&me).filter(|own| list::is_nowhere(own))
+            && let Some(found) = self.all().values().find_map(|link| list::parse(&link.known()?.list)?.remove(&me))
+        {
+            *own = found;
+        }
+    }
+
+    /// Whether the registered disk of a member answers at an address; says what is there otherwise.
+    pub(crate) async fn find_at(&self, member: MemberId, address: &str) -> Result<(), String> {
+        let Parts { identity, disks, sockets, timing, .. } = &*self.0;
+        let connector = sockets.connector(member, &[address.to_owned()]);
+        let answer = link::greet_anybody(connector, identity.greeting(None, 0), *timing).await;
+        match answer.map_err(|status| identity::cut(status.message()).to_owned())? {
+            found if found.member_id != u32::from(member.0) => Err(format!("member {} answers there", found.member_id)),
+            found if disks.registered(member) != Some(found.disk_id) => {
+                Err("another disk answers there with its id".into())
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Makes the links those to the members that are known now.
@@ -84,15 +131,17 @@ impl Links {
         let others = known.members.iter().chain(&known.others).filter(|(id, _)| **id != self.0.identity.member());
         self.0.all.send_modify(|all| {
             let link = |(member, address): (&MemberId, &String)| {
-                let listed = self.0.listed.get(member).filter(|listed| !list::may_be(listed, address));
-                let addresses: Vec<String> = [address].into_iter().chain(listed).cloned().collect();
-                let link = match all.get(member) {
-                    Some(link) => {
-                        link.look_at(&addresses);
-                        link.clone()
+                let mut addresses = vec![address.clone()];
+                for further in [known.in_raft.get(member), self.0.listed.get(member)].into_iter().flatten() {
+                    // What a founder calls itself may lead to this machine.
+                    let misleads =
+                        list::is_wildcard(further) || list::is_nowhere(further) && !list::is_nowhere(address);
+                    if !misleads && !addresses.contains(further) {
+                        addresses.push(further.clone());
                     }
-                    None => self.link(*member, &addresses),
-                };
+                }
+                let link = self.link(*member, &addresses);
+                link.look_at(&addresses);
                 (*member, link)
             };
             *all = Arc::new(others.map(link).collect());
@@ -102,6 +151,7 @@ impl Links {
     /// Keeps them so, until stopped.
     pub(crate) async fn follow(self, stop: CancellationToken) {
         let mut known = self.0.identity.known().subscribe();
+        known.mark_changed();
         while let Some(Ok(())) = stop.run_until_cancelled(known.changed()).await {
             self.update();
         }

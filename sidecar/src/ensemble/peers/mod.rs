@@ -8,6 +8,8 @@ pub(super) mod link;
 pub(super) mod links;
 pub(super) mod listener;
 pub(super) mod refusal;
+mod refusal_log;
 pub(super) mod service;
+mod sightings;
 pub(super) mod socket;
 pub(super) mod stream;

@@ -28,11 +28,9 @@ pub(crate) enum PeerRefusal {
     OtherEnsemble { me: MemberId, ours: u64, peer: MemberId, theirs: u64 },
     #[error(
         "member {peer} has an earlier version, which does not know the rules of level {level} that member {me} follows since \
-         `quorate upgrade finish`: start it with the version of the others"
+         `quorate upgrade finish` or the first change of members: start it with the version of the others"
     )]
     OlderRules { me: MemberId, peer: MemberId, level: u32 },
-    #[error("member {me} was removed from the ensemble")]
-    Removed { me: MemberId },
     #[error("member {me} has another disk than member {peer} believes")]
     OtherDisk { me: MemberId, peer: MemberId },
     #[error("member {me} cannot go on with its data directory: {doubt}")]

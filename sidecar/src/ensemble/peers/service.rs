@@ -33,7 +33,7 @@ use crate::{
             queue::{LeaderGone, LeaderHandle, Sender},
             vote_promise::VotePromise,
         },
-        membership::registered_disks::RegisteredDisks,
+        membership::{list, registered_disks::RegisteredDisks},
         raft::{
             append_memory::{AppendMemory, Arrival},
             batched_replies::BatchedReplies,
@@ -98,7 +98,7 @@ impl PeerService {
         let link = self.links.get(peer);
         let link = link.ok_or_else(|| Status::unauthenticated("a member does not call itself"))?;
         if let Some(socket) = socket {
-            self.check_certificate(Some(peer), socket)?;
+            check_certificate(peer, &link.addresses(), socket)?;
         }
         link.proof().check(&greeting.call_key).await.map_err(|unproven| {
             let me = self.identity.member();
@@ -110,24 +110,24 @@ impl PeerService {
         Ok(())
     }
 
-    /// Refuses a caller by TLS whose certificate is not that of the member in whose name it speaks.
-    fn check_certificate(&self, peer: Option<MemberId>, socket: &PeerAtSocket) -> Result<(), Status> {
-        let Some(certificate) = socket.certificate() else { return Ok(()) };
-        let known = self.identity.known().now();
-        let place = peer.and_then(|peer| Some((peer, known.address(peer)?)));
-        let (peer, address) = place.ok_or_else(|| Status::unauthenticated("only members are answered here"))?;
-        let host = socket::host_of(address);
-        if certificate.is_of_member(peer.0, host, socket.own_certificate()) {
+    /// Refuses to greet a caller by TLS that cannot be a member. One that this member does not know may be new, or removed.
+    fn check_asker(&self, theirs: &peer::Greeting, socket: &PeerAtSocket) -> Result<(), Status> {
+        let asker = MemberId(u8::try_from(theirs.member_id).unwrap_or_default());
+        if self.was_removed(asker, theirs.disk_id) {
             return Ok(());
         }
-        let names = certificate.names();
-        Err(Status::unauthenticated(format!("the certificate for {names} is not that of member {peer} at {host}")))
+        let addresses = self.links.get(asker).map(|link| link.addresses()).unwrap_or_else(|| {
+            let listed = list::parse(&theirs.list).and_then(|mut list| list.remove(&asker));
+            listed.into_iter().chain([theirs.peer_address.clone()]).collect()
+        });
+        check_certificate(asker, &addresses, socket)
     }
 
     /// Whether a disk was a member's, and that member is none any more, nor has a say in what was agreed before.
     fn was_removed(&self, member: MemberId, disk_id: u64) -> bool {
         let known = self.identity.known().now();
-        known.is_agreed() && known.address(member).is_none() && self.disks.registered(member) == Some(disk_id)
+        let takes_part = known.members.contains_key(&member) || known.in_raft.contains_key(&member);
+        known.is_agreed() && !takes_part && self.disks.registered(member) == Some(disk_id)
     }
 
     /// A disk that has not been accepted has no vote: it may have been another member's, or have lost what it promised.
@@ -319,6 +319,17 @@ impl PeerService {
     }
 }
 
+/// Refuses a caller by TLS whose certificate is not that of the member in whose name it speaks, which is at one of these addresses.
+fn check_certificate(peer: MemberId, addresses: &[String], socket: &PeerAtSocket) -> Result<(), Status> {
+    let Some(certificate) = socket.certificate() else { return Ok(()) };
+    let hosts: Vec<&str> = addresses.iter().map(|address| socket::host_of(address)).collect();
+    if hosts.iter().any(|host| certificate.is_of_member(peer.0, host, socket.own_certificate())) {
+        return Ok(());
+    }
+    let (names, host) = (certificate.names(), identity::cut(hosts.first().unwrap_or(&"")));
+    Err(Status::unauthenticated(format!("the certificate for {names} is not that of member {peer} at {host}")))
+}
+
 async fn send_replies(
     results: impl Stream<Item = Result<StreamAppendResult<Types>, Fatal<Types>>>,
     replies: impl Sink<peer::AppendReply, Error = io::Error>,
@@ -343,12 +354,15 @@ impl Peer for PeerService {
             socket.admit(peer).await;
         }
         if let Some(socket) = socket {
-            self.check_certificate(asker, socket)?;
+            self.check_asker(request.get_ref(), socket)?;
         }
         let theirs = request.get_ref();
         identity::check_size(theirs).map_err(|refusal| Status::invalid_argument(refusal.to_string()))?;
-        // Whatever the answer: the caller compares too, and both tell their operators.
-        let _ = self.identity.note(theirs);
+        let removed = asker.is_some_and(|asker| self.was_removed(asker, theirs.disk_id));
+        if !removed {
+            // Whatever the answer: the caller compares too, and both tell their operators.
+            let _ = self.identity.note(theirs);
+        }
         let leader = self.leadership.borrow().leader;
         let report = Some(self.view.report());
         let link = asker.and_then(|asker| self.links.get(asker));
@@ -358,7 +372,6 @@ impl Peer for PeerService {
             socket.has_proved_itself();
         }
         let call_key_hash = link.map(|link| link.proof().own_key_hash()).unwrap_or_default();
-        let removed = asker.is_some_and(|asker| self.was_removed(asker, theirs.disk_id));
         let own = self.identity.greeting(leader, theirs.disk_id);
         Ok(Response::new(peer::Greeting { report, call_key_hash, removed, ..own }))
     }

@@ -142,6 +142,18 @@ impl PeerSockets {
         connector
     }
 
+    /// To whichever member is at `found`, one of the places that `address` leads to.
+    pub(crate) fn connector_to_anybody(&self, address: &str, found: SocketAddr) -> PeerConnector {
+        let anybody = MemberId(0);
+        let place = self.place(anybody, &found.to_string(), host_of(address));
+        PeerConnector { sockets: self.clone(), peer: anybody, places: Arc::new(Mutex::new([place].into())) }
+    }
+
+    fn place(&self, peer: MemberId, address: &str, host: &str) -> Place {
+        let secure = self.security.as_ref().map(|security| Arc::new(security.connector(peer.0, host)));
+        Place { address: address.into(), secure }
+    }
+
     /// Puts an accepted socket to use.
     pub(crate) fn accepted(&self, connection: Connection) -> PeerIo<Connection> {
         let (visit, faults) = (connection.visit(), self.faults.clone());
@@ -343,26 +355,39 @@ impl Service<Uri> for PeerConnector {
 }
 
 impl PeerConnector {
-    /// It is at one of these addresses, the likeliest first.
-    pub(crate) fn look_at(&self, addresses: &[String]) {
-        let place = |address: &String| {
-            let security = self.sockets.security.as_ref();
-            let secure = security.map(|security| Arc::new(security.connector(self.peer.0, host_of(address))));
-            Place { address: address.as_str().into(), secure }
-        };
+    /// It is at one of these addresses, the likeliest first. The one in use stays so if it is among them; says whether another one is
+    /// used from now on.
+    pub(crate) fn look_at(&self, addresses: &[String]) -> bool {
         let mut places = self.places.lock();
-        let is_known = |address: &String| places.iter().any(|place| *place.address == **address);
-        if places.len() != addresses.len() || !addresses.iter().all(is_known) {
-            *places = addresses.iter().map(place).collect();
-        }
+        let in_use = places.front().and_then(|used| addresses.iter().position(|address| **address == *used.address));
+        let place = |address: &String| {
+            let known = places.iter().find(|place| *place.address == **address).cloned();
+            known.unwrap_or_else(|| self.sockets.place(self.peer, address, host_of(address)))
+        };
+        *places = addresses.iter().map(place).collect();
+        places.rotate_left(in_use.unwrap_or_default());
+        in_use.is_none()
     }
 
-    /// It was not found at the address that was tried last.
-    pub(crate) fn look_elsewhere(&self) {
+    /// It was not found at this address. Says whether another one is used from now on: of several callers that failed at the same
+    /// time, only the first moves on.
+    pub(crate) fn look_beyond(&self, tried: &str) -> bool {
         let mut places = self.places.lock();
-        if places.len() > 1 {
+        let moves_on = places.len() > 1 && *places[0].address == *tried;
+        if moves_on {
             places.rotate_left(1);
         }
+        moves_on
+    }
+
+    /// The address in use.
+    pub(crate) fn address(&self) -> Arc<str> {
+        self.place().address
+    }
+
+    /// All at which it may be.
+    pub(crate) fn addresses(&self) -> Vec<String> {
+        self.places.lock().iter().map(|place| place.address.to_string()).collect()
     }
 
     fn place(&self) -> Place {
@@ -427,7 +452,10 @@ impl PeerConnector {
     }
 
     async fn reach(&self, address: &str) -> io::Result<TcpStream> {
-        let socket = self.dial_any(lookup_host(address).await?).await?;
+        let unresolved = |error: io::Error| {
+            io::Error::new(error.kind(), format!("the name {} has no address: {error}", host_of(address)))
+        };
+        let socket = self.dial_any(lookup_host(address).await.map_err(unresolved)?).await?;
         socket.set_nodelay(true)?;
         Ok(socket)
     }

@@ -125,7 +125,6 @@ async fn two_dead_of_five_are_replaced_in_one_change() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_was_removed_ends_and_comes_back_as_a_new_disk() {
     let mut cluster = Cluster::started(3).await;
-    cluster.begins_again = true;
     let leader = cluster.leader().await;
     let others = cluster.followers(leader);
     let disk = |cluster: &Cluster, member| cluster.member(member).ensemble.parts.view.identity.disk_id();
@@ -137,6 +136,7 @@ async fn a_member_that_was_removed_ends_and_comes_back_as_a_new_disk() {
     cluster.gone(leader).await;
 
     // It was off when it was added again, and knows only where it was.
+    cluster.wipe(leader);
     cluster.start(leader).await;
     cluster
         .eventually("a member that would like to be added", || {
@@ -185,59 +185,9 @@ async fn changes_that_cannot_be_and_those_that_come_too_late_are_refused() {
     assert!(matches!(change(&[], zero).await, Err(MembersError::Impossible)));
     assert!(matches!(change(&[(1, "a:1"), (2, "a:1")], zero).await, Err(MembersError::Impossible)));
     cluster.want(1, &[1, 2, 3]).await;
+    let ensemble = &cluster.member(1).ensemble;
+    let repeated = ensemble.change_members(cluster.peers.clone(), zero).await.unwrap();
+    assert_eq!(repeated, ensemble.seats().version, "a caller whose answer was lost gets the same one");
     assert!(matches!(change(&[(1, "a:1")], zero).await, Err(MembersError::Outdated)));
-    cluster.stop().await;
-}
-
-fn damage_log(cluster: &Cluster, member: u8) {
-    let log = cluster.places[&member].data_dir.path().join("log");
-    for entry in std::fs::read_dir(log).unwrap() {
-        let path = entry.unwrap().path();
-        if path.extension().is_some_and(|ending| ending == "log") {
-            std::fs::write(path, "nothing of that kind").unwrap();
-        }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_whose_disk_is_damaged_comes_back_by_itself() {
-    let mut cluster = Cluster::started(3).await;
-    cluster.begins_again = true;
-    let leader = cluster.leader().await;
-    let session = cluster.member(leader).open_session(40_000).await;
-    cluster.member(leader).write(session, create("/precious")).await;
-    cluster.agreed("/").await;
-    let damaged = cluster.followers(leader)[0];
-    cluster.kill(damaged).await;
-    damage_log(&cluster, damaged);
-
-    cluster.start(damaged).await;
-
-    cluster.ready().await;
-    assert!(cluster.agreed("/").await.contains(&"precious".to_owned()));
-    assert!(cluster.places[&damaged].data_dir.path().join("set-aside").join("identity").exists());
-    cluster.stop().await;
-}
-
-/// What was set aside may be all there is.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn disks_that_are_all_damaged_found_no_new_ensemble() {
-    let mut cluster = Cluster::started(3).await;
-    cluster.begins_again = true;
-    for member in 1..=3 {
-        cluster.kill(member).await;
-        damage_log(&cluster, member);
-    }
-
-    for member in 1..=3 {
-        cluster.start(member).await;
-    }
-
-    // Longer than founding takes.
-    tokio::time::sleep(Duration::from_secs(4)).await;
-    for member in 1..=3 {
-        assert!(!cluster.member(member).ensemble.readiness().borrow().is_ready(), "{member}");
-        assert_eq!(cluster.member(member).status().term, 0, "{member} takes part in elections");
-    }
     cluster.stop().await;
 }

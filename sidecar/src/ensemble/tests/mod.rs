@@ -84,7 +84,6 @@ struct Cluster {
     from_backup: Option<String>,
     election_timeout_ms: u64,
     join: Vec<String>,
-    begins_again: bool,
 }
 
 /// What outlives a member.
@@ -120,7 +119,6 @@ impl Cluster {
             from_backup: None,
             election_timeout_ms: 600,
             join: Vec::new(),
-            begins_again: false,
         }
     }
 
@@ -166,12 +164,7 @@ impl Cluster {
         let replica = Arc::new(replica(id));
         let bounds = Bounds { connections_max: 100, connections_per_address_max: 0 };
         let door = Door::bind("peer", &address, bounds, Metrics::new(id).doors.of("peer")).await.unwrap().with_proof();
-        let options = DiskOptions {
-            unsynced: !self.synced,
-            from_backup: self.from_backup.clone(),
-            begins_again: self.begins_again,
-            on_flush: None,
-        };
+        let options = DiskOptions { unsynced: !self.synced, from_backup: self.from_backup.clone(), on_flush: None };
         let disk = EnsembleDisk::open(place.data_dir.path(), id, options).await.unwrap();
         if self.disks_low {
             disk.space.set_nearly_full(true).unwrap();

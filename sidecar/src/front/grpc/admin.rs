@@ -162,7 +162,7 @@ impl Admin for AdminService {
         request: Request<proto::GetMembersRequest>,
     ) -> Result<Response<proto::GetMembersReply>, Status> {
         self.check(&request, Right::Members, "get_members")?;
-        Ok(Response::new(members::show(&self.member)))
+        Ok(Response::new(members::show(&self.member).await?))
     }
 
     async fn change_members(

@@ -12,8 +12,18 @@ use crate::{
     front::Member,
 };
 
-pub(super) fn show(member: &Member) -> proto::GetMembersReply {
-    let Seats { version, seats } = member.ensemble().seats();
+/// Sends the caller on to another member if this one waits to be taken in.
+fn check_joined(member: &Member) -> Result<(), Status> {
+    if member.ensemble().has_joined() {
+        Ok(())
+    } else {
+        Err(Status::unavailable("this member has not joined an ensemble yet: ask one that has"))
+    }
+}
+
+pub(super) async fn show(member: &Member) -> Result<proto::GetMembersReply, Status> {
+    check_joined(member)?;
+    let Seats { version, seats } = member.ensemble().current_seats().await;
     let seats = seats.into_iter().map(|seat| proto::Seat {
         id: seat.member.0.into(),
         peer_address: seat.address,
@@ -21,7 +31,7 @@ pub(super) fn show(member: &Member) -> proto::GetMembersReply {
         voter: seat.voter,
         waits_for: seat.waits_for.unwrap_or_default(),
     });
-    proto::GetMembersReply { seats: seats.collect(), version: version.0 }
+    Ok(proto::GetMembersReply { seats: seats.collect(), version: version.0 })
 }
 
 /// Gives the members as a text, too.
@@ -29,6 +39,7 @@ pub(super) async fn change(
     member: &Member,
     request: proto::ChangeMembersRequest,
 ) -> Result<(proto::ChangeMembersReply, String), Status> {
+    check_joined(member)?;
     let mut members = BTreeMap::new();
     for proto::MemberPlace { id, peer_address } in request.members {
         let wrong = |error: &dyn std::fmt::Display| Status::invalid_argument(format!("member {id}: {error}"));

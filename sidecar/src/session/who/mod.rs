@@ -133,6 +133,11 @@ impl Identifier {
         self.superusers.is_guess(&credential.scheme, &credential.secret)
     }
 
+    /// Whether `--super-digest` names a user.
+    pub(crate) fn has_super_digest(&self) -> bool {
+        self.superusers.digest.is_some()
+    }
+
     /// Cancels `sent_away` once what proved a client does not hold any more. The session lives on, and the client comes back
     /// with its next proof.
     pub(super) fn send_away(&self, proved: &Proved, sent_away: &CancellationToken) -> Vec<AbortOnDropHandle<()>> {

@@ -1,0 +1,55 @@
+//! Keeps what is [known](super::known) of the members in step with the log, and the newest roster on disk.
+//!
+//! A member that starts applies nothing before a leader is elected, and needs the roster to find those who elect one.
+
+use std::{sync::Arc, time::Duration};
+
+use openraft::async_runtime::watch::WatchReceiver;
+use quorate_tree::{Roster, Zxid};
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use super::list;
+use crate::{
+    ensemble::{peers::identity::MemberIdentity, raft::state_machine::Raft},
+    storage::{DataDir, SavedRoster},
+};
+
+/// How often hearsay about members that leave is checked for its age.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// The roster that a member of this ensemble last saved in the directory. Blocks on the disk.
+pub(crate) fn saved_roster(dir: &std::path::Path, ensemble_id: u64) -> Option<Roster> {
+    let saved = SavedRoster::read(dir).filter(|saved| saved.ensemble_id == ensemble_id)?;
+    Some(Roster { members: list::parse(&saved.list)?, zxid: Zxid(saved.version) })
+}
+
+/// Runs until stopped.
+pub(crate) async fn track(raft: Raft, identity: Arc<MemberIdentity>, dir: Arc<DataDir>, stop: CancellationToken) {
+    let (mut metrics, mut changes) = (raft.server_metrics(), identity.known().subscribe());
+    let mut saved = Zxid(0);
+    loop {
+        let logged = metrics.borrow_and_update().membership_config.clone();
+        identity.known().log_has(logged.membership());
+        let known = changes.borrow_and_update().clone();
+        if identity.joined() && known.version > saved {
+            let roster =
+                SavedRoster { ensemble_id: identity.ensemble_id(), version: known.version.0, list: known.text.clone() };
+            let dir = dir.clone();
+            match tokio::task::spawn_blocking(move || dir.save_roster(&roster)).await {
+                Ok(Ok(())) => saved = known.version,
+                Ok(Err(error)) => {
+                    warn!(%error, "the roster cannot be saved: the next start looks for the members where the log says")
+                }
+                Err(_cancelled) => return,
+            }
+        }
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => return,
+            changed = metrics.changed() => if changed.is_err() { return },
+            _ = changes.changed() => {}
+            () = tokio::time::sleep(LOOK_EVERY), if !known.others.is_empty() => {}
+        }
+    }
+}

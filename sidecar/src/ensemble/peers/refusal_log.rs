@@ -1,0 +1,72 @@
+//! Which peers this member refuses or is refused by. The operator is told of each once, and again when it is over.
+
+use std::{collections::HashMap, time::Duration};
+
+use parking_lot::Mutex;
+use quorate_tree::MemberId;
+use tracing::{info, warn};
+
+use super::refusal::PeerRefusal;
+use crate::clock::{Clock, Moment};
+
+/// The last refusal of each peer, in each direction.
+#[derive(Debug)]
+pub(super) struct RefusalLog {
+    member: MemberId,
+    refused_peers: Mutex<HashMap<(MemberId, Side), Refused>>,
+}
+
+/// A refusal as it was told last.
+#[derive(Debug)]
+struct Refused {
+    refusal: PeerRefusal,
+    /// Whose disk was refused. A stray process may speak in the name of a member that is well.
+    disk_id: u64,
+    at: Moment,
+}
+
+/// Whoever was refused and has not called again for this long has given up. Members call several times a second.
+const GIVEN_UP_AFTER: Duration = Duration::from_secs(60);
+
+/// Who refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Side {
+    Us,
+    Them,
+}
+
+impl RefusalLog {
+    pub(super) fn new(member: MemberId) -> Self {
+        Self { member, refused_peers: Mutex::default() }
+    }
+
+    pub(super) fn refused(&self, peer: MemberId, side: Side, disk_id: u64, refusal: &PeerRefusal) {
+        let refused = Refused { refusal: refusal.clone(), disk_id, at: Clock::now() };
+        let before = self.refused_peers.lock().insert((peer, side), refused);
+        let is_known = |before: Refused| before.refusal == *refusal && Clock::now().since(before.at) < GIVEN_UP_AFTER;
+        if !before.is_some_and(is_known) {
+            let (member, reason) = (self.member, refusal.to_string());
+            match side {
+                Side::Us => warn!(%member, %peer, reason, "refuse to speak with a member"),
+                Side::Them => warn!(%member, %peer, reason, "a member refuses to speak with this one"),
+            }
+        }
+    }
+
+    pub(super) fn reconciled(&self, peer: MemberId, side: Side, disk_id: u64) {
+        let mut refused_peers = self.refused_peers.lock();
+        if refused_peers.get(&(peer, side)).is_some_and(|refused| refused.disk_id == disk_id) {
+            refused_peers.remove(&(peer, side));
+            drop(refused_peers);
+            info!(member = %self.member, %peer, "speak with a member again");
+        }
+    }
+
+    /// Who does not speak with whom, and why.
+    pub(super) fn current(&self) -> Vec<PeerRefusal> {
+        let now = Clock::now();
+        let mut refused_peers = self.refused_peers.lock();
+        refused_peers.retain(|_, refused| now.since(refused.at) < GIVEN_UP_AFTER);
+        refused_peers.values().map(|refused| refused.refusal.clone()).collect()
+    }
+}

@@ -1,0 +1,58 @@
+//! The newest roster that a member knows of, as one line: checksum, ensemble, version, list.
+//!
+//! It only says where to look for the members, so one that cannot be read is ignored.
+
+use std::path::Path;
+
+use xxhash_rust::xxh3::xxh3_64;
+
+pub(super) const ROSTER: &str = "roster";
+
+/// What the file says.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SavedRoster {
+    pub(crate) ensemble_id: u64,
+    pub(crate) version: u64,
+    pub(crate) list: String,
+}
+
+impl SavedRoster {
+    /// That of a data directory. Blocks on the disk.
+    pub(crate) fn read(dir: &Path) -> Option<Self> {
+        Self::decode(&std::fs::read_to_string(dir.join(ROSTER)).ok()?)
+    }
+
+    pub(super) fn encode(&self) -> String {
+        let content = format!("{:016x} {} {}", self.ensemble_id, self.version, self.list);
+        format!("{:016x} {content}\n", xxh3_64(content.as_bytes()))
+    }
+
+    fn decode(text: &str) -> Option<Self> {
+        let (checksum, content) = text.trim_end().split_once(' ')?;
+        if u64::from_str_radix(checksum, 16) != Ok(xxh3_64(content.as_bytes())) {
+            return None;
+        }
+        let (ensemble_id, rest) = content.split_once(' ')?;
+        let (version, list) = rest.split_once(' ')?;
+        Some(Self {
+            ensemble_id: u64::from_str_radix(ensemble_id, 16).ok()?,
+            version: version.parse().ok()?,
+            list: list.to_owned(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_was_written_is_read() {
+        let roster = SavedRoster { ensemble_id: 7, version: 12, list: "1=a:1,4=b:1".into() };
+        let text = roster.encode();
+
+        assert_eq!(SavedRoster::decode(&text), Some(roster));
+        assert_eq!(SavedRoster::decode(&text.replace("4=", "5=")), None);
+        assert_eq!(SavedRoster::decode(""), None);
+    }
+}
