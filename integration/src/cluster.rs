@@ -83,6 +83,8 @@ struct Member {
     /// Where others find them: the same, or proxies.
     client_found_at: SocketAddr,
     peer_found_at: SocketAddr,
+    /// The flags by which it finds the others, if not `--ensemble` with all machines.
+    finds_by: Option<Vec<String>>,
 }
 
 /// Runs a scenario on processes, all of them ready when it begins. Panics if it fails, with what the members said.
@@ -114,24 +116,66 @@ pub fn on_processes(options: Options, scenario: impl AsyncFnOnce(&mut Cluster) -
 impl Cluster {
     /// A cluster whose members do not run yet.
     pub async fn new(options: Options) -> Result<Self> {
-        let directory = TempDir::with_prefix("quorate-")?;
-        let mut proxies = Proxies::default();
-        let mut members = BTreeMap::new();
-        for id in 1..=options.members {
-            let [client, peer, admin, zookeeper] = [(); 4].map(|()| free_address());
-            let (mut client_found_at, mut peer_found_at) = (client, peer);
-            if options.proxied {
-                (client_found_at, peer_found_at) = (free_address(), free_address());
-                proxies.open(client_found_at, id, client, true).await?;
-                proxies.open(peer_found_at, id, peer, false).await?;
-            }
-            let data = directory.path().join(format!("member-{id}"));
-            let log = directory.path().join(format!("member-{id}.log"));
-            let member =
-                Member { process: None, data, log, client, peer, admin, zookeeper, client_found_at, peer_found_at };
-            members.insert(id, member);
+        let (directory, ids) = (Some(TempDir::with_prefix("quorate-")?), 1..=options.members);
+        let mut cluster =
+            Self { options, directory, members: BTreeMap::new(), proxies: Proxies::default(), failed: false };
+        for id in ids {
+            cluster.make_machine(id).await?;
         }
-        Ok(Self { options, directory: Some(directory), members, proxies, failed: false })
+        Ok(cluster)
+    }
+
+    async fn make_machine(&mut self, id: u8) -> Result<()> {
+        let [client, peer, admin, zookeeper] = [(); 4].map(|()| free_address());
+        let (mut client_found_at, mut peer_found_at) = (client, peer);
+        if self.options.proxied {
+            (client_found_at, peer_found_at) = (free_address(), free_address());
+            self.proxies.open(client_found_at, id, client, true).await?;
+            self.proxies.open(peer_found_at, id, peer, false).await?;
+        }
+        let directory = self.directory.as_ref().context("it is there until the cluster is dropped")?.path();
+        let (data, log) = (directory.join(format!("member-{id}")), directory.join(format!("member-{id}.log")));
+        let member = Member {
+            process: None,
+            data,
+            log,
+            client,
+            peer,
+            admin,
+            zookeeper,
+            client_found_at,
+            peer_found_at,
+            finds_by: None,
+        };
+        self.members.insert(id, member);
+        Ok(())
+    }
+
+    /// Further machines, which do not run yet. They start with `--join` and the addresses of all machines; the others keep their flags.
+    pub async fn add_machines(&mut self, ids: &[u8]) -> Result<()> {
+        let list = self.list(&self.ids());
+        for member in self.members.values_mut() {
+            member.finds_by.get_or_insert_with(|| vec!["--ensemble".into(), list.clone()]);
+        }
+        for id in ids {
+            self.make_machine(*id).await?;
+        }
+        let all: Vec<_> = self.members.values().map(|member| member.peer_found_at.to_string()).collect();
+        for id in ids {
+            self.finds_by(*id, &["--join", &all.join(",")]);
+        }
+        Ok(())
+    }
+
+    /// Gives a member these flags in the place of `--ensemble`, from its next start on.
+    pub fn finds_by(&mut self, id: u8, flags: &[&str]) {
+        self.member_mut(id).finds_by = Some(flags.iter().map(|flag| (*flag).to_owned()).collect());
+    }
+
+    /// These members as `ID=HOST:PORT,...`.
+    pub fn list(&self, ids: &[u8]) -> String {
+        let places: Vec<_> = ids.iter().map(|id| format!("{id}={}", self.member(*id).peer_found_at)).collect();
+        places.join(",")
     }
 
     /// How it was set up.
@@ -194,12 +238,10 @@ impl Cluster {
     /// The arguments with which a member is started.
     pub fn arguments(&self, id: u8) -> Vec<String> {
         let member = self.member(id);
-        let ensemble: Vec<_> = self.members.iter().map(|(id, other)| format!("{id}={}", other.peer_found_at)).collect();
         let mut arguments = vec!["serve".into()];
         let mut flag = |name: &str, value: String| arguments.extend([format!("--{name}"), value]);
         flag("id", id.to_string());
         flag("data-dir", member.data.display().to_string());
-        flag("ensemble", ensemble.join(","));
         flag("client-addr", member.client.to_string());
         flag("peer-addr", member.peer.to_string());
         flag("admin-addr", member.admin.to_string());
@@ -207,6 +249,7 @@ impl Cluster {
         flag("tick-ms", self.options.tick_ms.to_string());
         flag("election-timeout-ms", self.options.election_timeout_ms.to_string());
         flag("log-format", "human".into());
+        arguments.extend(member.finds_by.clone().unwrap_or_else(|| vec!["--ensemble".into(), self.list(&self.ids())]));
         arguments.extend(self.options.arguments.iter().cloned());
         arguments
     }
@@ -385,7 +428,7 @@ impl Drop for Cluster {
 }
 
 /// An address on this machine that nobody listens on.
-fn free_address() -> SocketAddr {
+pub fn free_address() -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()))
 }
 

@@ -17,6 +17,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
+use futures_util::FutureExt;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{
@@ -122,9 +123,9 @@ impl Network {
     }
 
     /// Whose the connection is that comes from `peer` to `local`.
-    fn side(&self, peer: SocketAddr, local: SocketAddr) -> Side {
+    fn side(&self, table: &str, peer: SocketAddr, local: SocketAddr) -> Side {
         let processes = self.processes.lock().expect("not poisoned").clone();
-        let owner = socket_inode(peer, local)
+        let owner = socket_inode(table, peer, local)
             .and_then(|inode| processes.into_iter().find(|(_, process)| owns_socket(*process, inode)));
         owner.map_or(Side::Client, |(member, _)| Side::Member(member))
     }
@@ -138,13 +139,18 @@ async fn listen(listener: TcpListener, network: Arc<Network>, door: Door) {
             biased;
             Some(_) = connections.join_next() => {}
             accepted = listener.accept() => {
-                let Ok((stream, peer)) = accepted else { continue };
-                let side = network.side(peer, local);
-                // A peer that is not known yet would have a link that cannot be cut: it comes again.
-                if side == Side::Client && !door.for_clients {
-                    continue;
+                // The table is slow to read on a busy machine. Once for each caller, all would give up before their turn.
+                let waiting = std::iter::from_fn(|| listener.accept().now_or_never()?.ok());
+                let callers: Vec<_> = accepted.into_iter().chain(waiting).collect();
+                let table = tokio::task::spawn_blocking(|| fs::read_to_string("/proc/net/tcp")).await;
+                let table = table.ok().and_then(Result::ok).unwrap_or_default();
+                for (stream, peer) in callers {
+                    let side = network.side(&table, peer, local);
+                    // A peer that is not known yet would have a link that cannot be cut: it comes again.
+                    if side != Side::Client || door.for_clients {
+                        connections.spawn(carry(stream, door.target, network.link(side, door.member)));
+                    }
                 }
-                connections.spawn(carry(stream, door.target, network.link(side, door.member)));
             }
         }
     }
@@ -209,15 +215,10 @@ async fn pump(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, mut link: watch::Re
 }
 
 /// The inode of the socket at the other end of a connection that came from `peer` to `local`, both on this machine.
-fn socket_inode(peer: SocketAddr, local: SocketAddr) -> Option<u64> {
-    let table = fs::read_to_string("/proc/net/tcp").ok()?;
-    let (peer, local) = (in_table(peer)?, in_table(local)?);
+fn socket_inode(table: &str, peer: SocketAddr, local: SocketAddr) -> Option<u64> {
+    let ends = format!("{} {} ", in_table(peer)?, in_table(local)?);
     // sl local_address rem_address st tx:rx tr:when retrnsmt uid timeout inode
-    table.lines().find_map(|line| {
-        let mut fields = line.split_whitespace().skip(1);
-        let found = fields.next() == Some(&peer) && fields.next() == Some(&local);
-        found.then(|| fields.nth(6)?.parse().ok()).flatten()
-    })
+    table.split_once(&ends)?.1.split_whitespace().nth(6)?.parse().ok()
 }
 
 /// An address as the kernel writes it: the bytes of the host as one number of this machine, in hexadecimal.

@@ -19,8 +19,8 @@ use tokio::time::timeout;
 use crate::tls::by_tls;
 
 /// SHA-1 of root:root-password.
-const DIGEST: &str = "root:7wq3G+UOAIDBUobXftJEC1Xm5vM=";
-const ROOT: &str = "root:root-password";
+pub(crate) const DIGEST: &str = "root:7wq3G+UOAIDBUobXftJEC1Xm5vM=";
+pub(crate) const ROOT: &str = "root:root-password";
 
 /// Runs a command that must be done, and gives its answer.
 async fn done(arguments: &[&str]) -> Result<Value> {

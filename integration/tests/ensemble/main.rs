@@ -13,6 +13,7 @@ mod disks;
 mod failover;
 mod linearizability;
 mod locks;
+mod members;
 mod pauses;
 mod released;
 mod restart;

@@ -16,7 +16,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use quorate::{Acl, Admin, Client};
 use quorate_integration::{
-    cluster::{Cluster, Options, on_processes},
+    cluster::{Cluster, Options, free_address, on_processes},
     ensemble::Ensemble,
     eventually::{SOON, eventually},
     load::{Creators, close},
@@ -25,6 +25,8 @@ use quorate_integration::{
 use quorate_proto::v1::{AttachRequest, CloseRequest, SessionKey, request::Op};
 use quorate_tree::LEVEL_MAX;
 use serde::Deserialize;
+
+use crate::members::{grow, try_member};
 
 const RELEASED: &str = "80cc9e1";
 
@@ -186,6 +188,55 @@ fn members_of_a_released_version_are_replaced_one_at_a_time() {
         cluster.converged().await?;
         session_goes_on(cluster).await?;
         an_upgrade_is_finished_by_all(cluster, &released).await
+    });
+}
+
+/// The first change of members raises the level of the rules, as `quorate upgrade finish` does.
+#[test]
+fn a_rolling_upgrade_goes_in_any_order_there_and_back_until_the_members_change() {
+    let Some(released) = env::var_os("QUORATE_RELEASED_BINARY") else {
+        eprintln!("SKIPPED: QUORATE_RELEASED_BINARY names no released binary (scripts/released builds one)");
+        return;
+    };
+    on_processes(options(), async |cluster| {
+        restore(cluster).await?;
+        cluster.ids().into_iter().try_for_each(|id| start_released(cluster, id, &released))?;
+        cluster.all_ready().await?;
+        let creators = Creators::start(cluster, "/upgrade", 1).await?;
+        for order in [[1, 2, 3], [1, 3, 2], [2, 1, 3], [2, 3, 1], [3, 1, 2], [3, 2, 1]] {
+            for (id, is_new) in [true, false].into_iter().flat_map(|is_new| order.map(|id| (id, is_new))) {
+                cluster.stop(id).await?;
+                if is_new {
+                    cluster.start(id).await?
+                } else {
+                    start_released(cluster, id, &released)?
+                }
+                cluster.all_ready().await?;
+                creators.more(10).await?;
+            }
+        }
+        creators.finish().await?.check(cluster).await?;
+
+        cluster.crash(1).await?;
+        cluster.crash(2).await?;
+        for change in [format!("add 4={}", free_address()), format!("move 3 {}", free_address())] {
+            let (code, said) = try_member(cluster, &[1], &change).await?;
+            ensure!(code == Some(1) && said.contains("member 3 has version"), "{said}");
+        }
+        cluster.crash(3).await?;
+        grow(cluster, &[4]).await?;
+
+        cluster.stop(3).await?;
+        start_released(cluster, 3, &released)?;
+        ensure!(!cluster.ended(3).await?.success(), "it cannot read its log");
+        eprintln!("the released version says: {}", cluster.log(3).lines().last().unwrap_or_default());
+        // With an empty disk it finds nothing to stumble over, and the others refuse it.
+        cluster.wipe(3).await?;
+        start_released(cluster, 3, &released)?;
+        let refusal = || std::future::ready(cluster.log(1).find("member 3 has an earlier version").ok_or("it is not"));
+        eventually("the released version is refused", SOON, refusal).await?;
+        cluster.crash(3).await?;
+        cluster.converged().await.map(drop)
     });
 }
 

@@ -1,0 +1,101 @@
+//! Members whose disks cannot be used come back by themselves, and only when the others have everything.
+
+use std::{fs, process::Command};
+
+use super::*;
+
+/// Overwrites the files in a folder of a member's data directory.
+fn spoil(cluster: &Cluster, id: u8, folder: &str) -> Result<()> {
+    for entry in fs::read_dir(cluster.data(id).join(folder))? {
+        fs::write(entry?.path(), "nothing of that kind")?;
+    }
+    Ok(())
+}
+
+async fn comes_back(cluster: &mut Cluster, id: u8) -> Result<()> {
+    logs(cluster, id, "begins again with an empty disk").await?;
+    all_have(cluster, "/precious").await?;
+    cluster.votes(id).await?;
+    let warnings = Admin::new([cluster.endpoint(id)])?.status().await?.warnings;
+    ensure!(warnings.iter().any(|warning| warning.contains("set-aside")), "{warnings:?}");
+    Ok(())
+}
+
+#[test]
+fn a_damaged_disk_stays_as_it_is_until_a_majority_serves_without_it() {
+    on_processes(founders(3), async |cluster| {
+        write(cluster, 1, "/precious").await?;
+        cluster.kill_all().await?;
+        spoil(cluster, 3, "log")?;
+
+        start(cluster, &[1, 3]).await?;
+        logs(cluster, 3, "too few other members serve").await?;
+        cluster.stop(3).await?;
+        ensure!(!cluster.data(3).join("set-aside").exists());
+
+        start(cluster, &[3, 2]).await?;
+        comes_back(cluster, 3).await
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_member_whose_snapshots_are_lost_comes_back_by_itself() {
+    on_processes(founders(3), async |cluster| {
+        write(cluster, 1, "/precious").await?;
+        purge(cluster, 3).await?;
+        cluster.stop(3).await?;
+        spoil(cluster, 3, "snapshots")?;
+
+        cluster.start(3).await?;
+
+        comes_back(cluster, 3).await
+    });
+}
+
+#[test]
+fn an_old_copy_that_is_found_while_its_member_runs_is_replaced_by_the_same_process() {
+    on_processes(founders(3), async |cluster| {
+        let (data, copy) = (cluster.data(3), cluster.data(3).with_extension("copy"));
+        cluster.stop(3).await?;
+        ensure!(Command::new("cp").arg("-a").args([&data, &copy]).status()?.success());
+        cluster.start(3).await?;
+        cluster.ready(3).await?;
+        write(cluster, 3, "/precious").await?;
+        cluster.stop(3).await?;
+        cluster.wipe(3).await?;
+        fs::rename(copy, &data)?;
+
+        cluster.start(3).await?;
+
+        comes_back(cluster, 3).await?;
+        let kept = data.join("set-aside").display().to_string();
+        let looked = run_to_the_end(vec!["recover".into(), "--data-dir".into(), kept]).await?;
+        ensure!(String::from_utf8_lossy(&looked.stdout).contains("doubtful"), "{looked:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_survivor_of_an_ensemble_that_has_grown_knows_its_members_and_begins_with_others() {
+    on_processes(founders(1), async |cluster| {
+        grow(cluster, &[2, 3]).await?;
+        write(cluster, 1, "/precious").await?;
+        cluster.kill(1).await?;
+        let line = format!(
+            "recover --data-dir {} --accept-loss --id 1 --ensemble {}",
+            cluster.data(1).display(),
+            cluster.list(&[1])
+        );
+        let recover = || run_to_the_end(line.split(' ').map(str::to_owned).collect());
+
+        let refused = recover().await?;
+        ensure!(String::from_utf8_lossy(&refused.stderr).contains("enough for a majority"), "{refused:?}");
+        cluster.kill_all().await?;
+        ensure!(recover().await?.status.success());
+
+        cluster.start(1).await?;
+        settled(cluster, &[1]).await?;
+        all_have(cluster, "/precious").await
+    });
+}

@@ -1,0 +1,132 @@
+//! Members that operators add, remove, replace and move with `quorate member`, on real processes.
+
+mod damage;
+mod names;
+mod recipes;
+mod traps;
+mod under_load;
+
+use std::future::ready;
+
+use anyhow::{Context, Result, ensure};
+use quorate::{Admin, Client, Seat};
+use quorate_integration::{
+    cluster::{Cluster, Options, free_address, on_processes, run_to_the_end},
+    ensemble::Ensemble,
+    eventually::{SOON, eventually, never},
+    load::{Creators, close, connect},
+};
+
+/// So many founders, with the sessions of production.
+fn founders(members: u8) -> Options {
+    Options { members, tick_ms: 2_000, ..Options::default() }
+}
+
+/// Runs `quorate member ...` at these members. Gives its code and what it says on standard error.
+pub(crate) async fn try_member(cluster: &Cluster, at: &[u8], words: &str) -> Result<(Option<i32>, String)> {
+    let endpoints: Vec<_> = at.iter().map(|id| cluster.endpoint(*id)).collect();
+    let line = format!("member {words} --timeout 60s --endpoint {}", endpoints.join(","));
+    let output = run_to_the_end(line.split(' ').map(str::to_owned).collect()).await?;
+    Ok((output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned()))
+}
+
+/// The same at any member that runs; it must be done.
+pub(crate) async fn member(cluster: &Cluster, words: &str) -> Result<()> {
+    let (code, said) = try_member(cluster, &cluster.running(), words).await?;
+    ensure!(code == Some(0), "`quorate member {words}` ended with {code:?}: {said}");
+    Ok(())
+}
+
+async fn start(cluster: &mut Cluster, ids: &[u8]) -> Result<()> {
+    for id in ids {
+        cluster.start(*id).await?;
+    }
+    Ok(())
+}
+
+/// Starts new machines and adds them.
+pub(crate) async fn grow(cluster: &mut Cluster, ids: &[u8]) -> Result<()> {
+    cluster.add_machines(ids).await?;
+    start(cluster, ids).await?;
+    member(cluster, &format!("add {}", cluster.list(ids))).await?;
+    cluster.all_ready().await
+}
+
+/// Waits until a member that was removed while it served has ended.
+async fn leaves(cluster: &mut Cluster, id: u8) -> Result<()> {
+    let status = cluster.ended(id).await?;
+    ensure!(status.success(), "member {id} was removed, and ended with {status}");
+    Ok(())
+}
+
+async fn seats(cluster: &Cluster, at: u8) -> Result<Vec<Seat>> {
+    Ok(Admin::new([cluster.endpoint(at)])?.members().await?.seats)
+}
+
+/// Waits until these vote and nobody else, by `member list` and by Raft's own membership, on each of them that runs.
+async fn settled(cluster: &Cluster, voters: &[u8]) -> Result<()> {
+    let settled = eventually(format!("the voters are {voters:?}"), SOON, || async {
+        for id in cluster.running().into_iter().filter(|id| voters.contains(id)) {
+            let mut seats = seats(cluster, id).await?;
+            seats.retain(|seat| seat.wanted || seat.voter);
+            let listed = seats.iter().map(|seat| (seat.id, seat.voter && seat.waits_for.is_none()));
+            ensure!(listed.eq(voters.iter().map(|id| (u32::from(*id), true))), "member {id} lists {seats:?}");
+            let status = cluster.status(id).await?;
+            let by_raft = status.members.iter().map(|member| (member.id, member.voter));
+            ensure!(by_raft.eq(voters.iter().map(|id| (*id, true))) && status.ready, "{status:?}");
+        }
+        anyhow::Ok(())
+    });
+    Ok(settled.await?)
+}
+
+/// Waits until `member list` says of a member that it waits for this.
+async fn waits_for(cluster: &Cluster, at: u8, id: u8, reason: &str) -> Result<Seat> {
+    let found = eventually(format!("member {id} waits for {reason:?}"), SOON, || async {
+        let seat =
+            seats(cluster, at).await?.into_iter().find(|seat| seat.id == u32::from(id)).context("it is not listed")?;
+        ensure!(seat.waits_for.as_ref().is_some_and(|said| said.contains(reason)), "{seat:?}");
+        Ok(seat)
+    });
+    Ok(found.await?)
+}
+
+async fn logs(cluster: &Cluster, id: u8, words: &str) -> Result<()> {
+    let look = || ready(cluster.log(id).contains(words).then_some(()).ok_or("it has not"));
+    Ok(eventually(format!("member {id} has said {words:?}"), SOON, look).await?)
+}
+
+async fn client_of(cluster: &Cluster, id: u8) -> Result<Client> {
+    connect(vec![cluster.endpoint(id)], cluster.tick() * 20).await
+}
+
+async fn write(cluster: &Cluster, at: u8, path: &str) -> Result<()> {
+    let client = client_of(cluster, at).await?;
+    client.create(path).await?;
+    close(client).await
+}
+
+/// All members that run serve, are equal, and have this node.
+async fn all_have(cluster: &mut Cluster, path: &str) -> Result<()> {
+    cluster.all_ready().await?;
+    let client = client_of(cluster, cluster.converged().await?.id).await?;
+    ensure!(client.exists(path).await?.is_some(), "{path} is lost");
+    close(client).await
+}
+
+/// Has a member write a snapshot, and drop the beginning of its log.
+async fn purge(cluster: &Cluster, id: u8) -> Result<()> {
+    let client = client_of(cluster, id).await?;
+    for _ in 0..3 {
+        for _ in 0..24 {
+            client.set("/", vec![7; 1_000_000]).await?;
+        }
+        Admin::new([cluster.endpoint(id)])?.timeout(SOON).snapshot().await?;
+    }
+    close(client).await
+}
+
+fn without(mut ids: Vec<u8>, id: u8) -> Vec<u8> {
+    ids.retain(|other| *other != id);
+    ids
+}

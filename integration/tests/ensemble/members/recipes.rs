@@ -1,0 +1,152 @@
+//! Runs the commands of `docs/operations.md` from top to bottom, on one ensemble with TLS. Only addresses and paths are replaced.
+
+use std::{collections::BTreeMap, fs, path::Path, process::Command};
+
+use quorate_integration::process;
+use tokio::time::timeout;
+
+use super::*;
+
+/// The headings that have blocks of commands, each with those.
+fn recipes() -> Result<Vec<(String, Vec<String>)>> {
+    let page = fs::read_to_string(Path::new(quorate_integration::DIRECTORY).join("../docs/operations.md"))?;
+    let (mut recipes, mut in_block) = (Vec::<(String, Vec<String>)>::new(), false);
+    for line in page.replace("\\\n", "").lines() {
+        if line.starts_with("```") {
+            in_block = !in_block;
+        } else if in_block {
+            recipes.last_mut().context("the page begins with a heading")?.1.push(line.to_owned());
+        } else if line.starts_with('#') {
+            recipes.push((line.trim_start_matches(['#', ' ']).to_owned(), Vec::new()));
+        }
+    }
+    recipes.retain(|(_, lines)| !lines.is_empty());
+    Ok(recipes)
+}
+
+/// Who types them.
+#[derive(Default)]
+struct Operator {
+    /// What stands here for each peer address of the page.
+    peers: BTreeMap<String, String>,
+    /// The lines that set variables.
+    exports: String,
+    /// The line that each member was last started with.
+    started: BTreeMap<u8, String>,
+}
+
+impl Operator {
+    fn command(&mut self, cluster: &Cluster, machine: u8, line: &str) -> Result<Command> {
+        let mut script = format!("{}exec {line}", self.exports);
+        for id in cluster.ids() {
+            for host in [format!("10.0.0.{id}"), format!("10.0.1.{id}"), format!("10.0.2.{id}")] {
+                let peer = self.peers.entry(host.clone()).or_insert_with(|| free_address().to_string());
+                script = script.replace(&format!("{host}:7201"), peer);
+                script = script.replace(&format!("{host}:7101"), &cluster.client_door(id).to_string());
+            }
+        }
+        let (data, binary) = (cluster.data(machine), process::binary()?);
+        let endpoints = crate::tls::by_tls(cluster).join(",");
+        script = script.replace("/var/lib/quorate", &data.display().to_string()).replace("/backup/", "./");
+        script = script.replace("https://quorate.example.com:7101", &endpoints);
+        ensure!(!script.contains("10.0.") && !script.contains("example"), "an address is not replaced: {script}");
+        let mut command = Command::new("sh");
+        command.args(["-c", &script]).current_dir(data.parent().context("it is in the cluster's")?).env_clear();
+        command.env("PATH", format!("{}:/usr/bin:/bin", binary.parent().context("it is in one")?.display()));
+        command.env("QUORATE_ADMIN_ADDR", cluster.admin_door(machine).to_string());
+        Ok(command)
+    }
+
+    async fn types(&mut self, cluster: &mut Cluster, line: &str) -> Result<()> {
+        let id = line.split_whitespace().skip_while(|word| *word != "--id").nth(1).map_or(Ok(1), str::parse)?;
+        if line.starts_with("export ") {
+            self.exports += &format!("{line}\n");
+            return Ok(());
+        }
+        let command = self.command(cluster, id, line)?;
+        if line.starts_with("quorate serve") {
+            self.started.insert(id, line.to_owned());
+            cluster.start_with(id, command)?;
+            return cluster.started(id).await;
+        }
+        let output = timeout(SOON, tokio::process::Command::from(command).kill_on_drop(true).output()).await??;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        Ok(())
+    }
+
+    /// Starts further members as the first one, with their own ids and addresses.
+    async fn starts_likewise(&mut self, cluster: &mut Cluster, first: &str, ids: &[u8]) -> Result<()> {
+        for id in ids {
+            let mut line = first.replace("--id 1", &format!("--id {id}"));
+            for net in 0..3 {
+                line = line.replace(&format!("-addr 10.0.{net}.1"), &format!("-addr 10.0.{net}.{id}"));
+            }
+            self.types(cluster, &line).await?;
+        }
+        cluster.all_ready().await
+    }
+}
+
+/// All members are lost, and all disks but that of the survivor.
+async fn disaster(cluster: &mut Cluster, survivor: Option<u8>) -> Result<()> {
+    cluster.kill_all().await?;
+    for id in cluster.ids() {
+        if Some(id) != survivor && cluster.data(id).exists() {
+            cluster.wipe(id).await?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn every_recipe_of_the_page_on_operations_works() {
+    on_processes(founders(1), async |cluster| {
+        cluster.add_machines(&[2, 3, 4, 5, 6]).await?;
+        disaster(cluster, None).await?;
+        let (mut operator, mut founding) = (Operator::default(), String::new());
+        for (heading, lines) in recipes()? {
+            let began = std::time::Instant::now();
+            // What the page says has happened, or is done before the commands.
+            match &*heading {
+                "Replace a machine" => cluster.kill(3).await?,
+                "Move a member" => cluster.stop(2).await?,
+                "Move all members at once" => cluster.kill_all().await?,
+                "Restore" => disaster(cluster, None).await?,
+                "Most members are lost for good" => disaster(cluster, Some(1)).await?,
+                _ => {}
+            }
+            for line in &lines {
+                operator.types(cluster, line).await.with_context(|| format!("{heading}: {line}"))?;
+                if heading == "Move all members at once" && line.starts_with("quorate serve") {
+                    operator.starts_likewise(cluster, line, &[2, 6]).await?;
+                }
+            }
+            let voters: &[u8] = match &*heading {
+                "Running three members" => {
+                    founding.clone_from(&operator.started[&1]);
+                    operator.starts_likewise(cluster, &founding, &[2, 3]).await?;
+                    write(cluster, 1, "/precious").await?;
+                    &[1, 2, 3]
+                }
+                "Every day" | "Upgrade" => &[1, 2, 3],
+                "Grow" => &[1, 2, 3, 4, 5],
+                "Shrink" => {
+                    leaves(cluster, 4).await?;
+                    leaves(cluster, 5).await?;
+                    &[1, 2, 3]
+                }
+                "Replace a machine" | "Move a member" | "Move all members at once" | "Back up" => &[1, 2, 6],
+                "Restore" | "Most members are lost for good" => {
+                    operator.starts_likewise(cluster, &founding, &[1, 2, 3]).await?;
+                    &[1, 2, 3]
+                }
+                _ => anyhow::bail!("this test does not know what {heading:?} should lead to"),
+            };
+            settled(cluster, voters).await.context(heading.clone())?;
+            all_have(cluster, "/precious").await?;
+            eprintln!("{heading}: {:?}", began.elapsed());
+        }
+        ensure!(!founding.is_empty(), "no recipe was found");
+        Ok(())
+    });
+}

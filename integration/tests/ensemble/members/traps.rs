@@ -1,0 +1,422 @@
+//! What has gone wrong in other systems when members changed. Each test names where.
+
+use std::time::Duration;
+
+use quorate_integration::{pki::Pki, proxy::Side};
+use tokio::time::{Instant, timeout};
+
+use super::*;
+
+/// openraft 2002. The log begins with a membership in which member 1 votes alone, and is fed to it in pieces.
+#[test]
+#[ignore = "slow"]
+fn a_removed_member_that_takes_its_old_id_with_an_empty_log_is_not_its_own_majority() {
+    on_processes(Options { proxied: true, election_timeout_ms: 2_000, ..founders(1) }, async |cluster| {
+        cluster.add_machines(&[2]).await?;
+        let client = client_of(cluster, 1).await?;
+        for _ in 0..4 {
+            client.set("/", vec![7; 700_000]).await?;
+        }
+        close(client).await?;
+        cluster.start(2).await?;
+        member(cluster, &format!("replace 1 {}", cluster.list(&[2]))).await?;
+        leaves(cluster, 1).await?;
+        cluster.wipe(1).await?;
+        write(cluster, 2, "/later").await?;
+        let end = cluster.status(2).await?.log_index;
+        cluster.finds_by(1, &["--join", cluster.list(&[2]).trim_start_matches("2=")]);
+        cluster.proxies().cut(Side::Member(2), 1);
+        cluster.start(1).await?;
+        cluster.started(1).await?;
+        member(cluster, &format!("add {} --no-wait", cluster.list(&[1]))).await?;
+
+        let mut fed = 0;
+        while fed < end {
+            cluster.proxies().heal(Side::Member(2), 1);
+            cluster.proxies().delay(Side::Member(2), 1, Duration::from_millis(3));
+            let more = eventually("it has more of the log", SOON, || async {
+                let index = cluster.status(1).await?.log_index;
+                ensure!(index > fed, "it has {index}");
+                Ok(index)
+            });
+            fed = more.await?;
+            cluster.proxies().cut(Side::Member(2), 1);
+            let leads = never("it leads by an old membership", cluster.election_timeout() * 2, || async {
+                let status = cluster.status(1).await?;
+                ensure!(status.role == "leader" && status.members.len() == 1);
+                Ok(())
+            });
+            leads.await?;
+            eprintln!("fed up to entry {fed} of {end}");
+        }
+        cluster.proxies().heal(Side::Member(2), 1);
+        settled(cluster, &[1, 2]).await?;
+        all_have(cluster, "/later").await
+    });
+}
+
+/// openraft 2091, qdrant 10691, nebula 4472.
+#[test]
+fn a_removed_leader_does_not_leave_the_rest_leaderless() {
+    on_processes(founders(3), async |cluster| {
+        // Of three, and then of two.
+        for _ in 0..2 {
+            let leader = cluster.leader().await?;
+            member(cluster, &format!("remove {leader}")).await?;
+            leaves(cluster, leader).await?;
+            settled(cluster, &cluster.running()).await?;
+            write(cluster, cluster.running()[0], &format!("/without-{leader}")).await?;
+        }
+        Ok(())
+    });
+}
+
+/// The same, killed when the change is agreed, and when the log of a member shows each further step.
+#[test]
+#[ignore = "slow"]
+fn a_removed_leader_that_is_killed_after_any_step_does_not_leave_the_rest_leaderless() {
+    for members in [2, 3] {
+        for step in ["", "hand over leadership", "these members vote from now on"] {
+            on_processes(founders(members), async |cluster| {
+                let leader = cluster.leader().await?;
+                let rest = without(cluster.ids(), leader);
+                let client = client_of(cluster, rest[0]).await?;
+                let places = rest.iter().map(|id| (u32::from(*id), cluster.peer_door(*id).to_string()));
+                Admin::new([cluster.endpoint(leader)])?.change_members(places, 0).await?;
+                let taken = || ready(cluster.ids().into_iter().find(|id| cluster.log(*id).contains(step)).ok_or("no"));
+                eventually("the step is taken", SOON, taken).await?;
+
+                cluster.kill(leader).await?;
+                let died = Instant::now();
+                if members == 2 {
+                    // One of two is no majority before the change is through.
+                    cluster.start(leader).await?;
+                }
+
+                client.create("/after").await?;
+                eprintln!("leader of {members} killed at {step:?}: a write after {:?}", died.elapsed());
+                settled(cluster, &rest).await?;
+                close(client).await
+            });
+        }
+    }
+}
+
+/// openraft 2080, after growing without a restart.
+#[test]
+fn a_leader_that_reaches_few_does_not_keep_the_others_from_electing() {
+    on_processes(Options { proxied: true, election_timeout_ms: 2_000, ..founders(3) }, async |cluster| {
+        grow(cluster, &[4, 5]).await?;
+        let leader = cluster.leader().await?;
+        let others = without(cluster.ids(), leader);
+        // The first is the bridge, and the majority needs it.
+        cluster.kill(others[3]).await?;
+        for far in &others[1..3] {
+            cluster.proxies().cut(Side::Member(leader), *far);
+            cluster.proxies().cut(Side::Member(*far), leader);
+        }
+
+        cluster.successor(leader, &others[..3]).await?;
+        write(cluster, others[1], "/after").await
+    });
+}
+
+/// etcd 21694, 18347, 19557. Member 2 stays a learner while 3 is missing: two voters are worse than one.
+#[test]
+fn a_learner_whose_address_was_changed_is_neither_counted_nor_shown_as_a_voter() {
+    on_processes(founders(1), async |cluster| {
+        cluster.add_machines(&[2, 3]).await?;
+        member(cluster, &format!("add {} --no-wait", cluster.list(&[2, 3]))).await?;
+        cluster.start(2).await?;
+        logs(cluster, 2, "joined the ensemble").await?;
+        cluster.kill(2).await?;
+        cluster.move_peer_door(2, free_address());
+        member(cluster, &format!("move 2 {} --no-wait", cluster.peer_door(2))).await?;
+        write(cluster, 1, "/alone").await?;
+        cluster.start(2).await?;
+        logs(cluster, 1, "found a member at its new address").await?;
+
+        for from_snapshot in [false, true] {
+            if from_snapshot {
+                for id in [1, 2] {
+                    Admin::new([cluster.endpoint(id)])?.snapshot().await?;
+                }
+                cluster.kill_all().await?;
+                start(cluster, &[1, 2]).await?;
+            }
+            for id in [1, 2] {
+                let seat = waits_for(cluster, id, 2, "when it has caught up").await?;
+                ensure!(!seat.voter && seat.peer_address == cluster.peer_door(2).to_string(), "{seat:?}");
+                ensure!(cluster.status(id).await?.members.iter().all(|member| member.voter == (member.id == 1)));
+            }
+        }
+        cluster.start(3).await?;
+        settled(cluster, &[1, 2, 3]).await
+    });
+}
+
+/// etcd. With `QUORATE_LONG` the joiner is 100,000 entries behind.
+#[test]
+#[ignore = "slow"]
+fn a_joiner_is_not_promoted_at_nine_tenths_of_the_log() {
+    on_processes(Options { proxied: true, election_timeout_ms: 2_000, ..founders(1) }, async |cluster| {
+        cluster.add_machines(&[2]).await?;
+        let client = client_of(cluster, 1).await?;
+        for _ in 0..5_000 * crate::rounds() {
+            client.set("/", vec![7; 400]).await?;
+        }
+        let end = cluster.status(1).await?.log_index;
+        cluster.proxies().delay(Side::Member(1), 2, Duration::from_millis(5));
+        cluster.start(2).await?;
+        cluster.started(2).await?;
+        member(cluster, &format!("add {} --no-wait", cluster.list(&[2]))).await?;
+
+        logs(cluster, 1, "these members vote from now on").await?;
+
+        let has = cluster.status(2).await?.log_index;
+        ensure!(has >= end, "it got its vote with {has} of {end} entries");
+        close(client).await
+    });
+}
+
+/// etcd 10329, pd 11236.
+#[test]
+fn adding_members_does_not_cost_the_quorum_before_they_have_started() {
+    on_processes(founders(1), async |cluster| {
+        cluster.add_machines(&[2, 3]).await?;
+
+        let (code, said) = try_member(cluster, &[1], &format!("add {} --no-wait", cluster.list(&[2, 3]))).await?;
+
+        ensure!(code == Some(0) && said.contains("quorate serve --id 3 --join"), "{said}");
+        waits_for(cluster, 1, 3, "does not answer").await?;
+        cluster.crash(1).await?;
+        write(cluster, 1, "/alone").await?;
+        start(cluster, &[2, 3]).await?;
+        settled(cluster, &[1, 2, 3]).await
+    });
+}
+
+/// etcd 16798.
+#[test]
+fn members_can_be_added_while_some_are_down() {
+    on_processes(founders(5), async |cluster| {
+        cluster.add_machines(&[6, 7]).await?;
+        cluster.kill(4).await?;
+        cluster.kill(5).await?;
+        start(cluster, &[6, 7]).await?;
+        let (code, said) = try_member(cluster, &[1], &format!("replace 4 {}", cluster.list(&[6]))).await?;
+        ensure!(code == Some(1) && said.contains("member 5 does not answer"), "its version is not known: {said}");
+
+        member(cluster, &format!("replace 4,5 {}", cluster.list(&[6, 7]))).await?;
+
+        // The command has waited: two more may die.
+        cluster.kill(1).await?;
+        cluster.kill(2).await?;
+        settled(cluster, &[1, 2, 3, 6, 7]).await?;
+        write(cluster, 7, "/after").await
+    });
+}
+
+/// braft 292. No client ever connects.
+#[test]
+fn a_joiner_does_not_wait_for_the_next_write() {
+    on_processes(founders(1), async |cluster| {
+        cluster.add_machines(&[2]).await?;
+        cluster.start(2).await?;
+        waits_for(cluster, 1, 2, "waits to be added").await?;
+        logs(cluster, 2, "quorate member add 2=").await?;
+
+        member(cluster, "promote 2").await?;
+
+        settled(cluster, &[1, 2]).await
+    });
+}
+
+/// ClickHouse Keeper 88058.
+#[test]
+#[ignore = "slow"]
+fn a_member_that_is_added_late_does_not_need_the_beginning_of_the_log() {
+    on_processes(founders(1), async |cluster| {
+        write(cluster, 1, "/early").await?;
+        purge(cluster, 1).await?;
+        cluster.add_machines(&[2, 3]).await?;
+        member(cluster, &format!("add {} --no-wait", cluster.list(&[2, 3]))).await?;
+        cluster.start(2).await?;
+        logs(cluster, 2, "receive a snapshot").await?;
+
+        cluster.pause(2).await?;
+        purge(cluster, 1).await?;
+        cluster.resume(2).await?;
+
+        cluster.start(3).await?;
+        settled(cluster, &[1, 2, 3]).await?;
+        all_have(cluster, "/early").await
+    });
+}
+
+/// ClickHouse Keeper 60501, NuRaft 596, zookeeper-operator 94 and 448: 1, 3, 1, 3 members, with the volumes kept.
+#[test]
+fn a_removed_id_can_come_back() {
+    on_processes(founders(1), async |cluster| {
+        grow(cluster, &[2, 3]).await?;
+        // One hears of it at once, the other at its next start.
+        cluster.stop(3).await?;
+        member(cluster, "remove 2 3").await?;
+        leaves(cluster, 2).await?;
+        write(cluster, 1, "/between").await?;
+
+        cluster.start(3).await?;
+        logs(cluster, 3, "begins again with an empty disk").await?;
+        member(cluster, &format!("add {} --no-wait", cluster.list(&[2, 3]))).await?;
+        cluster.start(2).await?;
+
+        settled(cluster, &[1, 2, 3]).await?;
+        all_have(cluster, "/between").await
+    });
+}
+
+/// ClickHouse Keeper 53481, 113595.
+#[test]
+fn a_change_is_neither_tried_for_ever_nor_said_to_be_done_when_it_is_not() {
+    on_processes(founders(3), async |cluster| {
+        let (nobody, home) = (free_address(), cluster.peer_door(3));
+        let changes = [
+            (4, format!("add 4={nobody}"), "does not answer", "remove 4".to_owned()),
+            (3, format!("move 3 {nobody}"), "is not found at", format!("move 3 {home}")),
+        ];
+        for (id, change, reason, undo) in changes {
+            let take_back = async {
+                waits_for(cluster, 1, id, reason).await?;
+                write(cluster, 3, &format!("/meanwhile-{id}")).await?;
+                member(cluster, &undo).await
+            };
+            let ((code, said), ()) = tokio::try_join!(try_member(cluster, &[1, 2, 3], &change), take_back)?;
+            ensure!(code == Some(1) && said.contains("changed the members again"), "{said}");
+            settled(cluster, &[1, 2, 3]).await?;
+        }
+        Ok(())
+    });
+}
+
+/// bitnami 5443 and 1640, Consul 454. The snapshot and the flags of member 2 name nobody else who is left: the roster is in a
+/// log that is applied only after an election.
+#[test]
+fn restarts_do_not_remove_members() {
+    on_processes(founders(1), async |cluster| {
+        write(cluster, 1, "/first").await?;
+        grow(cluster, &[2]).await?;
+        Admin::new([cluster.endpoint(2)])?.snapshot().await?;
+        grow(cluster, &[3, 4]).await?;
+        member(cluster, "remove 1").await?;
+        leaves(cluster, 1).await?;
+
+        for loses_file in [false, true] {
+            for id in [2, 3, 4] {
+                cluster.stop(id).await?;
+                if loses_file {
+                    std::fs::remove_file(cluster.data(id).join("roster"))?;
+                }
+            }
+            start(cluster, &[2, 4]).await?;
+            cluster.all_ready().await?;
+            cluster.start(3).await?;
+            settled(cluster, &[2, 3, 4]).await?;
+        }
+        cluster.start(1).await?;
+        ensure!(cluster.ended(1).await?.code() == Some(10), "without --join a removed disk is refused");
+        all_have(cluster, "/first").await
+    });
+}
+
+/// Consul 5922.
+#[test]
+#[ignore = "slow"]
+fn dead_members_are_not_cleaned_up_until_one_rules() {
+    on_processes(founders(3), async |cluster| {
+        grow(cluster, &[4, 5]).await?;
+        let last = cluster.leader().await?;
+        let client = client_of(cluster, last).await?;
+        for (before, id) in without(cluster.ids(), last).into_iter().enumerate() {
+            cluster.kill(id).await?;
+            if before < 2 {
+                client.set("/", "a majority").await?;
+            } else {
+                let written = timeout(cluster.election_timeout() * 5, client.set("/", "a minority")).await;
+                ensure!(!matches!(written, Ok(Ok(_))), "a minority has written");
+            }
+        }
+        ensure!(seats(cluster, last).await?.iter().filter(|seat| seat.voter).count() == 5);
+        cluster.start_all().await?;
+        settled(cluster, &[1, 2, 3, 4, 5]).await
+    });
+}
+
+/// ZOOKEEPER-3829, ZOOKEEPER-2819.
+#[test]
+#[ignore = "slow"]
+fn lists_that_are_edited_by_hand_elect_no_leader_that_cannot_commit() {
+    on_processes(founders(3), async |cluster| {
+        grow(cluster, &[4, 5]).await?;
+        let creators = Creators::start(cluster, "/created", 1).await?;
+        for (round, order) in [[1, 2, 3, 4, 5], [5, 3, 1, 4, 2], [2, 4, 5, 1, 3]].into_iter().enumerate() {
+            for id in order {
+                let old = if id <= 3 { vec![1, 2, 3] } else { vec![1, 4, 5] };
+                let lists = [old, cluster.ids(), vec![id]];
+                cluster.finds_by(id, &["--ensemble", &cluster.list(&lists[(round + usize::from(id)) % 3])]);
+                cluster.crash(id).await?;
+                creators.more(5).await?;
+            }
+            cluster.kill_all().await?;
+            start(cluster, &order).await?;
+            settled(cluster, &[1, 2, 3, 4, 5]).await?;
+        }
+        let warnings = Admin::new([cluster.endpoint(1)])?.status().await?.warnings;
+        ensure!(warnings.iter().any(|warning| warning.contains("--ensemble says")), "{warnings:?}");
+        creators.finish().await?.check(cluster).await
+    });
+}
+
+/// The two empty disks are a majority of the list in their flags.
+#[test]
+fn no_second_ensemble_is_founded_beside_the_first() {
+    on_processes(founders(3), async |cluster| {
+        let pki = Pki::new().await?;
+        cluster.kill_all().await?;
+        cluster.set_arguments(pki.member_arguments());
+        cluster.start_all().await?;
+        cluster.all_ready().await?;
+        grow(cluster, &[4, 5]).await?;
+        write(cluster, 1, "/first").await?;
+        cluster.converged().await?;
+        cluster.pause(3).await?;
+        for id in [1, 2] {
+            cluster.kill(id).await?;
+            cluster.wipe(id).await?;
+        }
+
+        start(cluster, &[1, 2]).await?;
+        let founds = never("the empty disks elect a leader", cluster.election_timeout() * 6, || async {
+            ensure!(matches!(cluster.status(1).await?.leader, Some(1 | 2)));
+            Ok(())
+        });
+        founds.await?;
+
+        cluster.resume(3).await?;
+        settled(cluster, &[1, 2, 3, 4, 5]).await?;
+        all_have(cluster, "/first").await
+    });
+}
+
+#[test]
+fn where_there_is_a_super_user_nobody_else_changes_the_members() {
+    on_processes(
+        Options { arguments: vec!["--super-digest".into(), crate::backups::DIGEST.into()], ..founders(1) },
+        async |cluster| {
+            let add = format!("add 2={} --no-wait", free_address());
+            let (code, said) = try_member(cluster, &[1], &add).await?;
+            ensure!(code == Some(9) && said.contains("--auth"), "{said}");
+            member(cluster, "list").await?;
+            member(cluster, &format!("{add} --auth {}", crate::backups::ROOT)).await
+        },
+    );
+}

@@ -1,0 +1,133 @@
+//! Members change while clients write, and are killed meanwhile.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::*;
+
+/// A pause of so many election timeouts fails a test: something is broken, not slow. What it was is printed.
+const BROKEN: u32 = 25;
+
+/// Nothing acknowledged is lost, no session ends, all members are equal afterwards, and writes never pause for long.
+async fn under_load(cluster: &mut Cluster, changes: impl AsyncFnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
+    let creators = Creators::start(cluster, "/created", 2).await?;
+    let client = connect(cluster.endpoints(), cluster.tick() * 20).await?;
+    client.create("/mine").ephemeral().await?;
+    let done = CancellationToken::new();
+    let writing = async {
+        let mut longest = Duration::ZERO;
+        while !done.is_cancelled() {
+            let began = Instant::now();
+            client.set("/mine", "").await.context("the session must go on")?;
+            longest = longest.max(began.elapsed());
+        }
+        anyhow::Ok(longest)
+    };
+    let changing = async {
+        let _done = done.clone().drop_guard();
+        changes(cluster).await?;
+        creators.more(20).await
+    };
+    let (longest, ()) = tokio::try_join!(writing, changing)?;
+    eprintln!(
+        "{} nodes were created; the longest wait of one client for a write was {longest:?}",
+        creators.acknowledged()
+    );
+    ensure!(longest < cluster.election_timeout() * BROKEN, "no write for {longest:?}");
+    close(client).await?;
+    creators.finish().await?.check(cluster).await
+}
+
+/// Kills whoever leads, if that is one of these, and starts it again.
+async fn crash_leader(cluster: &mut Cluster, among: &[u8]) -> Result<()> {
+    let leader = cluster.leader_of(among).await?;
+    cluster.crash(if among.contains(&leader) { leader } else { among[0] }).await
+}
+
+#[test]
+fn one_grows_to_five_and_shrinks_to_three() {
+    on_processes(founders(1), async |cluster| {
+        cluster.add_machines(&[2, 3, 4, 5]).await?;
+        under_load(cluster, async |cluster| {
+            start(cluster, &[2, 3, 4, 5]).await?;
+            member(cluster, &format!("add {}", cluster.list(&[2, 3]))).await?;
+            member(cluster, &format!("add {} --no-wait", cluster.list(&[4, 5]))).await?;
+            crash_leader(cluster, &[1, 2, 3]).await?;
+            cluster.crash(4).await?;
+            settled(cluster, &[1, 2, 3, 4, 5]).await?;
+
+            member(cluster, "remove 1 2 --no-wait").await?;
+            crash_leader(cluster, &[3, 4, 5]).await?;
+            leaves(cluster, 1).await?;
+            leaves(cluster, 2).await?;
+            settled(cluster, &[3, 4, 5]).await
+        })
+        .await
+    });
+}
+
+#[test]
+fn every_member_is_replaced_in_turn() {
+    on_processes(founders(3), async |cluster| {
+        cluster.add_machines(&[4, 5, 6]).await?;
+        under_load(cluster, async |cluster| {
+            for old in 1..=3 {
+                let new = old + 3;
+                member(cluster, &format!("replace {old} {} --no-wait", cluster.list(&[new]))).await?;
+                cluster.start(new).await?;
+                crash_leader(cluster, &[old + 1, old + 2]).await?;
+                leaves(cluster, old).await?;
+                settled(cluster, &[old + 1, old + 2, new]).await?;
+            }
+            Ok(())
+        })
+        .await
+    });
+}
+
+#[test]
+fn all_addresses_are_moved_in_turn() {
+    on_processes(founders(3), async |cluster| {
+        for id in cluster.ids() {
+            cluster.finds_by(id, &["--join", &cluster.peer_door(1).to_string()]);
+        }
+        under_load(cluster, async |cluster| {
+            for id in cluster.ids() {
+                cluster.kill(id).await?;
+                cluster.move_peer_door(id, free_address());
+                cluster.start(id).await?;
+                let (code, said) =
+                    try_member(cluster, &without(cluster.ids(), id), &format!("move {id} {}", cluster.peer_door(id)))
+                        .await?;
+                ensure!(code == Some(0), "{said}");
+                settled(cluster, &[1, 2, 3]).await?;
+                crash_leader(cluster, &[1, 2, 3]).await?;
+            }
+            Ok(())
+        })
+        .await?;
+        // No flag names a place where anybody is.
+        cluster.kill_all().await?;
+        cluster.start_all().await?;
+        settled(cluster, &[1, 2, 3]).await
+    });
+}
+
+/// Consul 8118. Each machine comes back with an empty disk, and the next one waits for nothing but `/readyz`.
+#[test]
+fn rolling_reboots_do_not_outrun_promotion() {
+    on_processes(founders(3), async |cluster| {
+        under_load(cluster, async |cluster| {
+            for id in cluster.ids() {
+                cluster.stop(id).await?;
+                cluster.wipe(id).await?;
+                cluster.start(id).await?;
+                cluster.ready(id).await?;
+            }
+            Ok(())
+        })
+        .await
+    });
+}
