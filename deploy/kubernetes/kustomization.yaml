@@ -9,3 +9,7 @@ images:
   - name: quorate
     newName: quorate
     newTag: 0.1.0
+# Where pods must start in order:
+#patches:
+#  - path: ordered.patch.yaml
+#    target: { kind: StatefulSet, name: quorate }

@@ -4,7 +4,7 @@ metadata:
   name: quorate
 spec:
   serviceName: quorate-members
-  # As many as QUORATE_ENSEMBLE names: another one would not know its place.
+  # Those that QUORATE_ENSEMBLE names found the ensemble. Further ones wait for `quorate member add`.
   replicas: 3
   # The ids of members begin with 1, so the numbers of the pods do too.
   ordinals:
@@ -47,13 +47,15 @@ spec:
                   fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
             - name: QUORATE_ENSEMBLE
               value: 1=quorate-1.quorate-members:7201,2=quorate-2.quorate-members:7201,3=quorate-3.quorate-members:7201
+            - name: QUORATE_JOIN
+              value: quorate-members:7201
             - name: QUORATE_ZOOKEEPER_ADDR
               value: 0.0.0.0:2181
             - name: QUORATE_TLS_AUTHORITY
               value: /etc/quorate/authority.pem
-            # As clients call it.
+            # As clients and Prometheus call it.
             - name: QUORATE_TLS_NAMES
-              value: quorate
+              value: quorate,quorate-$(QUORATE_ID).quorate-members
           ports:
             - name: client
               containerPort: 7101
