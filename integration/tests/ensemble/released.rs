@@ -20,6 +20,7 @@ use quorate_integration::{
     ensemble::Ensemble,
     eventually::{SOON, eventually},
     load::{Creators, close},
+    pki::Pki,
     raw::RawSession,
 };
 use quorate_proto::v1::{AttachRequest, CloseRequest, SessionKey, request::Op};
@@ -236,6 +237,41 @@ fn a_rolling_upgrade_goes_in_any_order_there_and_back_until_the_members_change()
         let refusal = || std::future::ready(cluster.log(1).find("member 3 has an earlier version").ok_or("it is not"));
         eventually("the released version is refused", SOON, refusal).await?;
         cluster.crash(3).await?;
+        cluster.converged().await.map(drop)
+    });
+}
+
+/// The upgrade is also the first of the two restarts that lead to TLS.
+#[test]
+fn members_with_tls_take_the_places_of_released_ones_and_give_them_back() {
+    let Some(released) = env::var_os("QUORATE_RELEASED_BINARY") else {
+        eprintln!("SKIPPED: QUORATE_RELEASED_BINARY names no released binary (scripts/released builds one)");
+        return;
+    };
+    on_processes(options(), async |cluster| {
+        restore(cluster).await?;
+        for id in cluster.ids() {
+            start_released(cluster, id, &released)?;
+        }
+        cluster.all_ready().await?;
+        let (pki, creators) = (Pki::new().await?, Creators::start(cluster, "/upgrade", 4).await?);
+
+        cluster.set_arguments([pki.member_arguments(), vec!["--insecure".into()]].concat());
+        for id in cluster.ids() {
+            cluster.stop(id).await?;
+            cluster.start(id).await?;
+            cluster.ready(id).await?;
+            creators.more(50).await?;
+        }
+        cluster.set_arguments(Vec::new());
+        for id in cluster.ids() {
+            cluster.stop(id).await?;
+            start_released(cluster, id, &released)?;
+            cluster.ready(id).await?;
+            creators.more(50).await?;
+        }
+
+        creators.finish().await?.check(cluster).await?;
         cluster.converged().await.map(drop)
     });
 }

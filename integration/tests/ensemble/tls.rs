@@ -1,6 +1,6 @@
 //! Ensembles that speak TLS, with certificates that `quorate tls` has made.
 
-use std::{fs, time::Duration};
+use std::{fs, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};
 use quorate::{Acl, Admin, Client, CreateMode, Error, Permissions, Tls, TlsProblem};
@@ -11,7 +11,9 @@ use quorate_integration::{
     load::{Creators, close},
     pki::Pki,
 };
-use tokio::net::TcpStream;
+use quorate_proto::peer::{Greeting, peer_client::PeerClient};
+use quorate_tls::{Certificates, Connector, Own, Sources, authority::Request};
+use tokio::net::{TcpListener, TcpStream};
 
 pub(crate) fn by_tls(cluster: &Cluster) -> Vec<String> {
     cluster.endpoints().iter().map(|endpoint| endpoint.replace("http://", "https://")).collect()
@@ -123,11 +125,12 @@ fn a_crowd_comes_back_by_tls_without_an_election() {
             silent.push(open(&endpoints[0]).await?);
         }
         let others = Pki::new().await?;
+        let unknown = others.issue("web").await?.ca(pki.path("ca.pem"));
         let mut strangers = Vec::new();
         for client in &clients {
             // They come again and again, and each time costs this machine as much as it costs the members.
             if strangers.len() < 50 {
-                strangers.push(Client::builder(&endpoints).tls(others.nobody()).build()?);
+                strangers.push(Client::builder(&endpoints).tls(unknown.clone()).build()?);
             }
             ensure!(client.get("/").await.is_ok());
         }
@@ -223,5 +226,40 @@ fn a_guest_gets_a_certificate_by_an_invitation() {
         let again = run(&["tls", "join", &line, "--dir", &dir]).await.unwrap_err().to_string();
         ensure!(again.contains("it stays as it is"), "{again}");
         close(client).await
+    });
+}
+
+#[test]
+fn the_peer_door_takes_a_certificate_only_for_its_own_member() {
+    on_processes(Options::default(), async |cluster| {
+        let pki = Pki::new().await?;
+        cluster.kill_all().await?;
+        cluster.set_arguments(pki.member_arguments());
+        cluster.start(1).await?;
+
+        for (member, says, is_answered) in [(Some(2), 2, true), (Some(2), 3, false), (None, 2, false), (None, 9, false)]
+        {
+            let hosts = vec!["127.0.0.1".into()];
+            let request = Box::new(Request { name: "caller".into(), hosts, member, lasts: Duration::from_secs(3_600) });
+            let own = Some(Own::Issued { authority: pki.path("authority.pem"), request });
+            let connector = Connector::new(
+                Arc::new(Certificates::load(Sources { own, ..Sources::default() })?),
+                &[b"quorate-peer"],
+            );
+            let socket = eventually("the door is open", SOON, || TcpStream::connect(cluster.peer_door(1))).await?;
+            let mut secured = connector.connect(socket, "127.0.0.1").await?;
+            let tunnel = TcpListener::bind("127.0.0.1:0").await?;
+            let entrance = format!("http://{}", tunnel.local_addr()?);
+            let _carries = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(async move {
+                tokio::io::copy_bidirectional(&mut tunnel.accept().await?.0, &mut secured).await
+            }));
+
+            let greeting = Greeting { member_id: says, peer_address: "127.0.0.1:1".into(), ..Greeting::default() };
+            let answer = PeerClient::connect(entrance).await?.greet(greeting).await;
+
+            let expected = (!is_answered).then_some(tonic::Code::Unauthenticated);
+            ensure!(answer.as_ref().err().map(tonic::Status::code) == expected, "{member:?} as {says}: {answer:?}");
+        }
+        Ok(())
     });
 }
