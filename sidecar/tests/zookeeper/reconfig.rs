@@ -212,7 +212,8 @@ async fn the_list_of_the_node_and_the_rules_must_both_allow_it() {
 
     assert_eq!(anybody.ask(reconfig("nonsense", "", 7)).await, Err(ErrorCode::NO_AUTH));
     first.root().await.ask(list(open_acl())).await.unwrap();
-    anybody.ask(reconfig("", "9", -1)).await.unwrap();
+    assert_eq!(anybody.ask(reconfig("", "9", -1)).await, Err(ErrorCode::NO_AUTH), "there is a super user");
+    admin.finish_upgrade().await.unwrap();
     admin.set_access(&rules("'access'"), None).await.unwrap();
     assert_eq!(anybody.ask(reconfig("", "9", -1)).await, Err(ErrorCode::NO_AUTH));
     admin.set_access(&rules("'access', 'members'"), None).await.unwrap();
