@@ -115,6 +115,25 @@ impl Members {
         }
     }
 
+    /// Asks for all members to have a vote, but for one. If that fails it may still take effect, until a later call succeeds.
+    pub(crate) async fn want_all_but(&self, left_out: Option<u8>) -> Result<()> {
+        let admin = quorate::Admin::new(self.endpoints())?.timeout(Duration::from_secs(2));
+        let wanted = self.members.iter().filter(|(id, _)| Some(**id) != left_out);
+        let wanted = wanted.map(|(id, member)| (u32::from(*id), member.config.peer_addr.to_string()));
+        admin.change_members(wanted, admin.members().await?.version).await?;
+        Ok(())
+    }
+
+    /// Fails while a change of members is under way.
+    pub(crate) async fn are_settled(&self) -> Result<()> {
+        for endpoint in self.endpoints() {
+            let seats = quorate::Admin::new([endpoint])?.members().await?.seats;
+            let settled = seats.iter().filter(|seat| seat.waits_for.is_none());
+            ensure!(settled.count() == self.members.len(), "the members are {seats:?}");
+        }
+        Ok(())
+    }
+
     /// The data directory of a member.
     pub(crate) fn disk(&self, id: u8) -> &Path {
         &self.members[&id].config.data_dir

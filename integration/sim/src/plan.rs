@@ -68,9 +68,11 @@ pub(crate) enum Kind {
     FlippedBit,
     /// Somebody sets its wall clock by so many seconds.
     ClockSet(i64),
+    /// An operator removes it from the ensemble, and adds it again.
+    Removed,
 }
 
-/// All kinds, for a run to choose from. None of their numbers counts.
+/// The kinds that a run chooses from freely. None of their numbers counts.
 const KINDS: [Kind; 16] = [
     Kind::Kill,
     Kind::PowerLoss,
@@ -96,7 +98,7 @@ const TROUBLE: Duration = Duration::from_secs(5);
 impl Kind {
     /// Whether a member loses something that it has promised to keep.
     fn loses_data(self) -> bool {
-        matches!(self, Self::EmptyDisk | Self::OldDisk | Self::OtherDisk | Self::FlippedBit)
+        matches!(self, Self::EmptyDisk | Self::OldDisk | Self::OtherDisk | Self::FlippedBit | Self::Removed)
     }
 
     fn with_numbers(self, random: &mut Rng) -> Self {
@@ -154,6 +156,11 @@ impl Plan {
             for member in (1..=members).filter(|member| ![lags, loses].contains(member)) {
                 add(at + 20, member, Kind::Pause, random.u64(1_000..3_000));
             }
+        }
+        // The two that are left of three cannot replace a disk.
+        if members >= 3 && !faults.iter().any(|fault| fault.kind.loses_data()) && random.bool() {
+            let [at, lasts] = [0..4_000, 1..3_000].map(|range| Duration::from_millis(random.u64(range)));
+            faults.push(Fault { at, member: random.u8(1..=members), kind: Kind::Removed, lasts });
         }
         faults.sort_by_key(|fault| fault.at);
         Self { members, tick, election_timeout, latency_max, clocks, rest, trouble: TROUBLE, faults }

@@ -75,6 +75,8 @@ struct Trouble {
     harmed: Vec<u8>,
     /// How many faults have begun and not ended.
     open: usize,
+    /// Whether a member may be removed, and not added again yet.
+    one_is_out: bool,
     lasts: Duration,
 }
 
@@ -89,7 +91,7 @@ impl Trouble {
         let steps = plan.faults.iter().enumerate().flat_map(|(nth, fault)| {
             [((fault.at, nth), Step::Begin(*fault)), ((fault.at + fault.lasts, nth), Step::End(*fault))]
         });
-        Self { steps: steps.collect(), harmed: Vec::new(), open: 0, lasts: plan.trouble }
+        Self { steps: steps.collect(), harmed: Vec::new(), open: 0, one_is_out: false, lasts: plan.trouble }
     }
 
     async fn run(mut self, members: &mut Members) -> Result<()> {
@@ -107,6 +109,8 @@ impl Trouble {
                     self.open -= 1;
                     if fault.kind == Kind::OldDisk {
                         self.put_old_disk_back(fault.member, members).await?;
+                    } else if fault.kind == Kind::Removed {
+                        self.one_is_out = members.want_all_but(None).await.is_err();
                     } else {
                         end(fault, members).await?;
                     }
@@ -120,7 +124,15 @@ impl Trouble {
             self.look_after(members).await?;
             members.notice_power_loss();
             members.start_all().await?;
-            match all_serve(members).await {
+            let is_whole = async {
+                if self.one_is_out {
+                    members.want_all_but(None).await?;
+                    self.one_is_out = false;
+                }
+                members.are_settled().await?;
+                all_serve(members).await
+            };
+            match is_whole.await {
                 Ok(()) => return Ok(()),
                 Err(error) if Instant::now() > patience => return Err(error.context("the trouble is long over")),
                 Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
@@ -217,6 +229,11 @@ impl Trouble {
                 self.harmed.push(id);
                 members.end(id, End::PowerLost)?;
                 flip_a_bit(members.disk(id))?;
+            }
+            Kind::Removed => {
+                self.harmed.push(id);
+                let asked = members.want_all_but(Some(id)).await;
+                info!(member = id, ?asked, "an operator removes a member");
             }
             Kind::ClockSet(seconds) => host.set_clock(|clock| clock.ahead_ns = seconds * 1_000_000_000),
             // It does not run.
