@@ -17,6 +17,9 @@ use super::{
 /// The level of the rules from which on members can be changed.
 const LEVEL: u32 = 3;
 
+/// How often a member is asked for its version. It may be busy, or at another of its addresses.
+const ASKED_MAX: usize = 3;
+
 /// Who should have a vote, who has one, and who would like to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Seats {
@@ -93,7 +96,13 @@ impl Ensemble {
         let mut missing = Vec::new();
         for (member, link) in self.parts.links.all().iter().filter(|(member, _)| now.contains_key(member)) {
             let member = *member;
-            let (error, is_needed) = match link.greet(None).await {
+            let mut answer = link.greet(None).await;
+            for _ in 1..ASKED_MAX {
+                if answer.is_err() {
+                    answer = link.greet(None).await;
+                }
+            }
+            let (error, is_needed) = match answer {
                 Ok(theirs) if theirs.level_max >= LEVEL => continue,
                 Ok(theirs) => {
                     let version = theirs.report.map_or_else(|| "0.1.0".into(), |report| report.version);
@@ -132,12 +141,20 @@ impl Ensemble {
         let (listed, known) = (identity.only_list()?, identity.known().now());
         (identity.joined() && !list::is_still(&known.members, listed)).then(|| {
             format!(
-                "--ensemble says {}, but the members are {}: with an empty disk this member would know only the first, so bring it \
+                "--ensemble says {}, but the members are {}: with an empty disk this member would go by that flag, so bring it \
                  up to date or add --join",
                 list::text(listed),
                 known.text
             )
         })
+    }
+
+    /// What an operator should know if others vote than should.
+    pub(crate) fn unfinished_change(&self, status: &super::Status) -> Option<String> {
+        let known = self.parts.view.identity.known().now();
+        let voters = status.members.iter().filter(|member| member.voter).map(|member| &member.id);
+        (known.is_agreed() && status.leader.is_some() && !voters.eq(known.members.keys()))
+            .then(|| "a change of the members is not finished: `quorate member list` says what it waits for".into())
     }
 
     /// [`Ensemble::seats`] after all that is committed, if a leader says soon what that is, and with what answers at the new addresses of

@@ -87,7 +87,13 @@ impl Member {
                 "this member began again with an empty disk; what it could not use is in {kept} until you delete it"
             )
         });
-        down.chain(full).chain(crowded).chain(ends).chain(kept).chain(self.ensemble.outdated_list()).collect()
+        down.chain(full)
+            .chain(crowded)
+            .chain(ends)
+            .chain(kept)
+            .chain(self.ensemble.outdated_list())
+            .chain(self.ensemble.unfinished_change(ensemble))
+            .collect()
     }
 
     /// What stands in the way of serving clients, in words.

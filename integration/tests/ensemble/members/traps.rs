@@ -189,6 +189,12 @@ fn adding_members_does_not_cost_the_quorum_before_they_have_started() {
 
         ensure!(code == Some(0) && said.contains("quorate serve --id 3 --join"), "{said}");
         waits_for(cluster, 1, 3, "does not answer").await?;
+        let warned = eventually("`status` warns", SOON, || async {
+            let warnings = Admin::new([cluster.endpoint(1)])?.status().await?.warnings;
+            ensure!(warnings.iter().any(|warning| warning.contains("is not finished")), "{warnings:?}");
+            Ok(())
+        });
+        warned.await?;
         cluster.crash(1).await?;
         write(cluster, 1, "/alone").await?;
         start(cluster, &[2, 3]).await?;

@@ -25,6 +25,9 @@ use crate::{
 /// How often the others are asked whether they serve.
 const ASKED_EVERY: Duration = Duration::from_millis(500);
 
+/// How often they are asked before a start goes on without an answer.
+const ASKED_AT_START_MAX: usize = 3;
+
 /// Refuses a disk whose ensemble is another one than that of the members in the settings. An ensemble of one would serve its own data
 /// to their clients.
 pub(crate) async fn refuse_foreign(
@@ -38,7 +41,13 @@ pub(crate) async fn refuse_foreign(
     }
     let others = config.peers.iter().filter(|(member, _)| **member != config.member);
     let others: Vec<&String> = others.map(|(_, address)| address).collect();
-    let answers = ask_at(others, identity, sockets, config.timing()).await;
+    let mut answers = Vec::new();
+    for _ in 0..ASKED_AT_START_MAX {
+        answers = ask_at(others.clone(), identity, sockets, config.timing()).await;
+        if answers.iter().any(Result::is_ok) {
+            break;
+        }
+    }
     let ours = identity.ensemble_id();
     // Addresses of an old list may have gone to others since, who know nothing of this member.
     let expects_this = |answer: &&Greeting| {

@@ -254,6 +254,9 @@ impl MemberIdentity {
             Err(PeerRefusal::NotListed { .. }) if greeting.awaits_members => {
                 self.sightings.knocks(greeting.member_id, cut(&greeting.peer_address));
             }
+            // It was removed, or added while this member was away: one of the two learns that from the next greeting.
+            Err(PeerRefusal::NotListed { .. })
+                if greeting.joined && greeting.ensemble_id == self.ensemble_id() && greeting.list_version > 0 => {}
             Err(refusal) => {
                 // The zoo.cfg of a new server lists it beside the members.
                 if matches!(refusal, PeerRefusal::NotListed { .. }) && !greeting.joined {
@@ -350,7 +353,10 @@ impl MemberIdentity {
 
     /// A peer said why it does not speak with this member, or this member found out by itself.
     pub(crate) fn refused_by(&self, peer: MemberId, refusal: &PeerRefusal) {
-        self.refusals.refused(peer, Side::Them, self.disk_id, refusal);
+        // One that is being removed has to expect it.
+        if !self.known.now().leaving().contains_key(&self.member) {
+            self.refusals.refused(peer, Side::Them, self.disk_id, refusal);
+        }
     }
 
     /// A peer answered.
