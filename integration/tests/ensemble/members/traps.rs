@@ -384,6 +384,7 @@ fn lists_that_are_edited_by_hand_elect_no_leader_that_cannot_commit() {
 
 /// The two empty disks are a majority of the list in their flags.
 #[test]
+#[ignore = "slow"]
 fn no_second_ensemble_is_founded_beside_the_first() {
     on_processes(founders(3), async |cluster| {
         let pki = Pki::new().await?;

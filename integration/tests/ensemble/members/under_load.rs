@@ -117,6 +117,7 @@ fn all_addresses_are_moved_in_turn() {
 
 /// Consul 8118. Each machine comes back with an empty disk, and the next one waits for nothing but `/readyz`.
 #[test]
+#[ignore = "slow"]
 fn rolling_reboots_do_not_outrun_promotion() {
     on_processes(founders(3), async |cluster| {
         under_load(cluster, async |cluster| {

@@ -38,6 +38,8 @@ pub(crate) struct HeartbeatQuorum {
     /// The last term in which this leader has offered its place to another member, who may take it at any time, whatever was
     /// promised.
     offered_in: AtomicU64,
+    /// The term in which this leader sends no heartbeats for now, so that others can elect; 0 if there is none.
+    still_in: AtomicU64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -104,6 +106,15 @@ impl HeartbeatQuorum {
         *self.confirmed_at.lock() = asked_at.map(|asked_at| asked_at.unwrap_or_else(Clock::now));
         let distance = majority(leader, voters, |member| answers.get(&member).map(|last| Reverse(last.distance)));
         self.is_far.store(distance.flatten().is_some_and(|Reverse(distance)| distance.is_far()), Ordering::Relaxed);
+    }
+
+    /// Says whether the leader of this term holds back all heartbeats, also those that touches and reads ask for.
+    pub(crate) fn keep_still(&self, term: u64, still: bool) {
+        self.still_in.store(if still { term } else { 0 }, Ordering::Relaxed);
+    }
+
+    pub(crate) fn keeps_still(&self, term: u64) -> bool {
+        self.still_in.load(Ordering::Relaxed) == term
     }
 
     /// Whether a majority is far away.

@@ -56,7 +56,8 @@ impl HeartbeatTimer {
     /// Returns when the core has ended.
     async fn lead(&self, term: u64) {
         self.raft.runtime_config().tick(false);
-        let began = Instant::now();
+        // Nothing is known of a majority at first, nor until new voters have answered.
+        let mut known_at = Instant::now();
         let mut due = interval(self.timing.heartbeat_every());
         due.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -72,9 +73,11 @@ impl HeartbeatTimer {
             let state = self.followers.leader_state();
             if let Some(state) = &state {
                 Contact::told(&self.contact, state, self.timing);
+                known_at = Instant::now();
             }
-            let silent = state.map_or(began.elapsed(), |state| Duration::from_millis(state.silent_ms.into()));
+            let silent = state.map_or(known_at.elapsed(), |state| Duration::from_millis(state.silent_ms.into()));
             let makes_way = voters > 3 && makes_way(silent, self.timing);
+            self.followers.keep_still(term, makes_way);
             if !is_alone && !makes_way && self.raft.trigger().heartbeat().await.is_err() {
                 return;
             }

@@ -126,6 +126,10 @@ impl PeerNetwork {
         let link = self.link()?.clone();
         let (followers, metrics, peer) = (self.followers.clone(), self.metrics.clone(), link.peer());
         let term = request.vote.leader_id.term;
+        if followers.keeps_still(term) {
+            tokio::time::sleep(self.retry).await;
+            return Err(RPCError::Network(NetworkError::new(&AnyError::error("this leader makes way for another"))));
+        }
         let heard = |asked_at, reply: &peer::AppendReply| {
             metrics.peer_answered(peer, Clock::now().since(asked_at));
             if !matches!(append_result(*reply), Err(_) | Ok(Err(StreamAppendError::HigherVote(_)))) {
