@@ -15,12 +15,13 @@ spec:
               app.kubernetes.io/name: quorate
       ports:
         - port: peer
-    # Clients: every pod of this namespace. Add others with a namespaceSelector.
+    # Clients and observers: every pod of this namespace. Add others with a namespaceSelector.
     - from:
         - podSelector: {}
       ports:
         - port: client
         - port: zookeeper
+        - port: feed
     # Probes and Prometheus, from wherever they run.
     - ports:
         - port: admin

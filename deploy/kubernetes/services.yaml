@@ -29,3 +29,5 @@ spec:
       port: 7201
     - name: admin
       port: 7301
+    - name: feed
+      port: 7501

@@ -49,6 +49,8 @@ spec:
               value: 1=quorate-1.quorate-members:7201,2=quorate-2.quorate-members:7201,3=quorate-3.quorate-members:7201
             - name: QUORATE_JOIN
               value: quorate-members:7201
+            - name: QUORATE_FEED_ADDR
+              value: 0.0.0.0:7501
             - name: QUORATE_ZOOKEEPER_ADDR
               value: 0.0.0.0:2181
             - name: QUORATE_TLS_AUTHORITY
@@ -63,6 +65,8 @@ spec:
               containerPort: 7201
             - name: admin
               containerPort: 7301
+            - name: feed
+              containerPort: 7501
             - name: zookeeper
               containerPort: 2181
           # A member that reads a large tree from its disk does not answer yet.

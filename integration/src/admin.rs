@@ -40,7 +40,10 @@ pub struct Status {
     pub snapshot_index: u64,
     /// Whether it serves clients.
     pub ready: bool,
-    /// Why not.
+    /// Connections between an observer and a member.
+    #[serde(default)]
+    pub hops: u32,
+    /// Why it does not serve.
     pub not_ready: Vec<String>,
 }
 

@@ -6,7 +6,7 @@
 //!   answered; `linearizable` decides whether such a copy explains a history, and `order` whether the zxids do;
 //! - `holders` watches over those who take the same lock;
 //! - `load` is clients at work over the SDK, whose answers are kept for these judges; `raw` is a session by
-//!   hand, for what the SDK does not let one do;
+//!   hand, for what the SDK does not let one do; `work` is all kinds of clients at once, with their judges;
 //! - `ensemble` is what scenarios are written against: they run on processes (`cluster`) and in this one (`local`);
 //! - `cluster` runs real `quorate serve` processes (`process`), kills, stops, wipes and restarts them, and
 //!   asks them how they are (`admin`); `proxy` cuts, slows down and resets the connections between them;
@@ -29,6 +29,7 @@ pub mod pki;
 pub mod process;
 pub mod proxy;
 pub mod raw;
+pub mod work;
 
 /// Of this package: the files that tests read are in it.
 pub const DIRECTORY: &str = env!("CARGO_MANIFEST_DIR");

@@ -13,6 +13,8 @@ use crate::{cluster::SCENARIO_MAX, ensemble::Ensemble};
 pub struct Local {
     kit: TestEnsemble,
     running: Vec<u8>,
+    /// How long clients at work rest after a request.
+    pub rest: Duration,
     tick: Duration,
     election_timeout: Duration,
 }
@@ -50,12 +52,13 @@ impl Local {
         Self::with(|builder| builder.members(members)).await
     }
 
-    async fn with(change: impl FnOnce(TestEnsembleBuilder) -> TestEnsembleBuilder) -> Result<Self> {
+    /// The same for one that is set up otherwise.
+    pub async fn with(change: impl FnOnce(TestEnsembleBuilder) -> TestEnsembleBuilder) -> Result<Self> {
         let (tick, election_timeout) = (Duration::from_millis(500), Duration::from_millis(600));
         let builder = TestEnsemble::builder().members(3).tick(tick).election_timeout(election_timeout);
         let kit = change(builder).start().await?;
-        let running = kit.members().collect();
-        Ok(Self { kit, running, tick, election_timeout })
+        let running = kit.members().chain(kit.observers()).collect();
+        Ok(Self { kit, running, rest: Duration::ZERO, tick, election_timeout })
     }
 
     /// The kit itself.
@@ -72,7 +75,17 @@ impl Local {
 
 impl Ensemble for Local {
     fn ids(&self) -> Vec<u8> {
-        self.kit.members().collect()
+        self.kit.members().chain(self.kit.observers()).collect()
+    }
+
+    /// Where there are observers, clients use those.
+    fn endpoints(&self) -> Vec<String> {
+        let observers: Vec<_> = self.kit.observers().map(|id| self.endpoint(id)).collect();
+        if observers.is_empty() { self.kit.endpoints() } else { observers }
+    }
+
+    fn rest(&self) -> Duration {
+        self.rest
     }
 
     fn running(&self) -> Vec<u8> {

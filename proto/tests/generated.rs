@@ -8,7 +8,7 @@ use std::{env, fs, path::Path};
 use prost::Message;
 
 const PUBLIC: [&str; 3] = ["quorate/v1/tree.proto", "quorate/v1/session.proto", "quorate/v1/admin.proto"];
-const PEER: [&str; 2] = ["quorate/peer/v1/command.proto", "quorate/peer/v1/peer.proto"];
+const PEER: [&str; 3] = ["quorate/peer/v1/command.proto", "quorate/peer/v1/peer.proto", "quorate/peer/v1/feed.proto"];
 const FILES: [&str; 3] = ["quorate.v1.rs", "quorate.peer.v1.rs", "quorate.v1.bin"];
 const SHOP: [&str; 1] = ["stock.v1.rs"];
 

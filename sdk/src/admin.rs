@@ -118,6 +118,12 @@ pub struct MemberStatus {
     pub clock: SystemTime,
     /// The longest time that it took to write to its log durably, of the last minute or two.
     pub slowest_flush: Duration,
+    /// The feed address that it follows, if it is an observer and has found one.
+    pub upstream: Option<String>,
+    /// Number of connections between an observer and a voter; 0 on a voter, and while there is no way to one.
+    pub hops: u32,
+    /// Number of observers that follow it directly.
+    pub fed: u32,
 }
 
 /// The rules of access of an ensemble, and its tokens.
@@ -545,6 +551,9 @@ impl From<v1::StatusReply> for MemberStatus {
             level: reply.level,
             clock: SystemTime::UNIX_EPOCH + Duration::from_millis(reply.clock_ms.try_into().unwrap_or(0)),
             slowest_flush: Duration::from_micros(reply.slowest_flush_us),
+            upstream: Some(reply.upstream).filter(|upstream| !upstream.is_empty()),
+            hops: reply.hops,
+            fed: reply.fed,
         }
     }
 }

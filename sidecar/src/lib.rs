@@ -18,7 +18,7 @@ mod telemetry;
 pub mod testing;
 
 pub use config::{
-    Address, Audit, Audited, CheckError, CheckWarning, ClientAuth, Config, FourLetterWord, FourLetterWords,
+    Address, Audit, Audited, CheckError, CheckWarning, ClientAuth, Config, Feed, FourLetterWord, FourLetterWords,
     NotAClientAuth, NotADigest, NotAWord, NotAnAddress, NotAudited, NotVoters, SuperDigest, Tls, Voters,
 };
 pub use net::{BindError, raise_open_files};

@@ -10,9 +10,10 @@ use tonic::transport::Server;
 use tracing::{Instrument, info, warn};
 
 use crate::{
-    config::{self, Address, Config, Tls, limits},
+    config::{self, Address, Config, Feed, Tls, limits},
     ensemble::{
-        DiskOptions, Ensemble, EnsembleConfig, EnsembleDisk, EnsembleError, Faults, Readiness, SNAPSHOT_LOG_BYTES_MIN,
+        DiskOptions, Ensemble, EnsembleConfig, EnsembleDisk, EnsembleError, Faults, FeedDoor, Readiness,
+        SNAPSHOT_LOG_BYTES_MIN,
     },
     front::{
         Access, Member, admin,
@@ -21,7 +22,7 @@ use crate::{
     },
     net::{self, BindError, Bounds, Door, Security, SecurityError, Shares},
     replica::{QueueLimits, Replica, WatchLimits},
-    session::{Identifier, JwtKeys, KeysError, Rate, SessionLimits, Sessions, SuperDigest, Superusers},
+    session::{Identifier, JwtKeys, KeysError, Rate, SessionLimits, Sessions, SuperDigest, Superusers, is_one_of},
     status::StatusSource,
     storage::{DataDir, FlushObserver, StoppedDir},
     telemetry::{
@@ -44,13 +45,20 @@ pub struct BuildOptions {
     tls: Tls,
     audit: config::Audit,
     join: Vec<Address>,
+    feed: Option<Feed>,
 }
 
 impl BuildOptions {
     /// Sets peer addresses of members of an ensemble that exists. The member asks there who the others are, so that it can join them
-    /// although the list of its [`Config`] is old, or empty.
+    /// although the list of its [`Config`] is old, or empty. For an [observer](Config::observer) these are feed addresses.
     pub fn join(mut self, addresses: impl IntoIterator<Item = Address>) -> Self {
         self.join = addresses.into_iter().collect();
+        self
+    }
+
+    /// Sets where observers may follow this sidecar. Default: nowhere.
+    pub fn feed(mut self, feed: impl Into<Option<Feed>>) -> Self {
+        self.feed = feed.into();
         self
     }
 
@@ -90,6 +98,7 @@ impl BuildOptions {
 #[derive(Debug)]
 pub struct Running {
     addresses: Addresses,
+    feed_address: Option<SocketAddr>,
     member: Arc<Member>,
     ensemble: Ensemble,
     sessions: Arc<Sessions>,
@@ -108,7 +117,7 @@ pub struct Running {
 pub struct Addresses {
     /// For clients, over gRPC, if it is open.
     pub client: Option<SocketAddr>,
-    /// For the other members.
+    /// For the other members. An observer has none, and says `0.0.0.0:0`.
     pub peer: SocketAddr,
     /// For operators, over HTTP, if it is open.
     pub admin: Option<SocketAddr>,
@@ -169,7 +178,9 @@ impl From<EnsembleError> for SidecarError {
 #[derive(Debug)]
 pub(crate) struct Doors {
     client: Option<Door>,
-    peer: Door,
+    /// An observer has none.
+    peer: Option<Door>,
+    feed: Option<Door>,
     admin: Option<Door>,
     zookeeper: Option<Door>,
     /// Where all clients of ZooKeeper speak TLS.
@@ -194,6 +205,7 @@ pub(crate) struct Hooks {
     pub(crate) audit: config::Audit,
     /// Where members of an ensemble that exists may be.
     pub(crate) join: Vec<Address>,
+    pub(crate) feed: Option<Feed>,
 }
 
 impl Sidecar {
@@ -216,8 +228,9 @@ impl Sidecar {
     /// # Cancel safety
     /// Not cancel safe, as [`Sidecar::build`].
     pub async fn build_with(config: Config, options: BuildOptions) -> Result<Running, SidecarError> {
-        let BuildOptions { reconfig, zookeeper_request_bytes_max, snapshot_log_bytes_min, tls, audit, join } = options;
-        let doors = Doors::bind(&config, &tls).await?;
+        let BuildOptions { reconfig, zookeeper_request_bytes_max, snapshot_log_bytes_min, tls, audit, join, feed } =
+            options;
+        let doors = Doors::bind(&config, &tls, feed.as_ref()).await?;
         doors
             .build(
                 config,
@@ -228,6 +241,7 @@ impl Sidecar {
                     tls,
                     audit,
                     join,
+                    feed,
                     ..Hooks::default()
                 },
             )
@@ -245,7 +259,7 @@ impl Sidecar {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn check(config: &Config, options: &BuildOptions) -> Result<(), SidecarError> {
-        let doors = Doors::bind(config, &options.tls).await?;
+        let doors = Doors::bind(config, &options.tls, options.feed.as_ref()).await?;
         drop(doors);
         Security::load(config, &options.tls)?;
         JwtKeys::load(&options.tls)?;
@@ -274,7 +288,7 @@ impl Sidecar {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn replace_disk(config: &Config, options: &BuildOptions, reason: &str) -> Result<bool, SidecarError> {
-        if config.from_backup.is_some() {
+        if config.from_backup.is_some() || config.is_observer() {
             return Ok(false);
         }
         let hooks = Hooks { join: options.join.clone(), ..Hooks::default() };
@@ -286,7 +300,7 @@ impl Sidecar {
 }
 
 impl Doors {
-    pub(crate) async fn bind(config: &Config, tls: &Tls) -> Result<Self, BindError> {
+    pub(crate) async fn bind(config: &Config, tls: &Tls, feed: Option<&Feed>) -> Result<Self, BindError> {
         let metrics = Metrics::new(config.id);
         let door = |name, address, connections_max, connections_per_address_max| {
             let metrics = metrics.doors.of(name);
@@ -304,6 +318,7 @@ impl Doors {
         };
         let shares = wanted.within(net::open_files_max());
         let clients_max = shares.clients / client_doors;
+        let feed_max = feed.map_or(0, |_| shares.peers / 2);
         Ok(Self {
             client: match &config.client_addr {
                 Some(address) => {
@@ -311,7 +326,15 @@ impl Doors {
                 }
                 None => None,
             },
-            peer: door("peer", &config.peer_addr, shares.peers, 0).await?.with_proof(),
+            peer: if config.is_observer() {
+                None
+            } else {
+                Some(door("peer", &config.peer_addr, shares.peers - feed_max, 0).await?.with_proof())
+            },
+            feed: match feed {
+                Some(feed) => Some(door("feed", &feed.address, feed_max, 0).await?.with_proof()),
+                None => None,
+            },
             admin: match &config.admin_addr {
                 Some(address) => {
                     // One address cannot keep the others out.
@@ -335,7 +358,7 @@ impl Doors {
     pub(crate) fn addresses(&self) -> Addresses {
         Addresses {
             client: self.client.as_ref().map(Door::address),
-            peer: self.peer.address(),
+            peer: self.peer.as_ref().map_or(([0; 4], 0).into(), Door::address),
             admin: self.admin.as_ref().map(Door::address),
             zookeeper: self.zookeeper.as_ref().map(Door::address),
         }
@@ -345,7 +368,8 @@ impl Doors {
     fn secured(self, security: &Security) -> Self {
         Self {
             client: self.client.map(|door| door.secured(security.client_door())),
-            peer: self.peer.secured(security.peer_door()),
+            peer: self.peer.map(|door| door.secured(security.peer_door())),
+            feed: self.feed.map(|door| door.secured(security.peer_door())),
             admin: self.admin.map(|door| door.secured(security.admin_door())),
             zookeeper: self.zookeeper.map(|door| door.secured(security.zookeeper_door(false))),
             zookeeper_tls: self.zookeeper_tls.map(|door| door.secured(security.zookeeper_door(true))),
@@ -361,7 +385,9 @@ impl Doors {
         let addresses = self.addresses();
         let request_bytes_max = hooks.zookeeper_request_bytes_max.unwrap_or(quorate_wire::FRAME_BYTES_MAX);
         let zookeeper = [self.zookeeper.as_ref(), self.zookeeper_tls.as_ref()];
-        let doors = [self.client.as_ref(), Some(&self.peer), self.admin.as_ref()].into_iter().chain(zookeeper);
+        let doors = [self.client.as_ref(), self.peer.as_ref(), self.admin.as_ref(), self.feed.as_ref()]
+            .into_iter()
+            .chain(zookeeper);
         let doors = doors.flatten().map(Door::occupancy).collect();
         let queue_limits = QueueLimits {
             outbox_events_max: limits::OUTBOX_EVENTS_MAX,
@@ -392,10 +418,20 @@ impl Doors {
         let on_flush: FlushObserver = Arc::new(move |flush| storage_metrics.flushed(flush));
         let disk_options =
             DiskOptions { unsynced: hooks.unsynced, from_backup: config.from_backup.clone(), on_flush: Some(on_flush) };
-        let disk = EnsembleDisk::open(&config.data_dir, config.id, disk_options).await?;
         let mut ensemble_config = ensemble_config(&config, &addresses, &hooks, self.metrics.ensemble.clone());
         ensemble_config.security = security.as_ref().map(|security| security.between_peers());
-        let ensemble = Ensemble::start(ensemble_config, disk, replica.clone(), self.peer, hooks.faults).await?;
+        let feed_address = self.feed.as_ref().map(Door::address);
+        let ensemble = if let Some(door) = self.peer {
+            let disk = EnsembleDisk::open(&config.data_dir, config.id, disk_options).await?;
+            Ensemble::start(ensemble_config, disk, replica.clone(), door, hooks.faults).await?
+        } else {
+            let relays_at = told_address(hooks.feed.as_ref().map(|feed| &feed.address), feed_address);
+            Ensemble::observe(ensemble_config, &config.data_dir, relays_at, replica.clone(), hooks.faults).await?
+        };
+        if let Some((door, Feed { observers_max, admitted, .. })) = self.feed.zip(hooks.feed) {
+            let admits = move |shown: &quorate_tls::Certificate| shown.has_member_id() || is_one_of(shown, &admitted);
+            ensemble.feed(FeedDoor { door, places_max: observers_max, admits: Box::new(admits) });
+        }
 
         let session_limits = SessionLimits {
             timeout_ms_min: millis(*config.session_timeouts().start()),
@@ -424,6 +460,7 @@ impl Doors {
         tracker.spawn(async move { stop_sweeping.run_until_cancelled(swept.sweep()).await });
         let leaving = sessions.leaving().clone();
         let access = Access::new(identifier, replica.clone(), audit);
+        let access = if config.is_observer() && security.is_some() { access.beside_applications() } else { access };
         let member = Arc::new(Member::new(
             config.id,
             ensemble.clone(),
@@ -478,6 +515,7 @@ impl Doors {
         });
         Ok(Running {
             addresses,
+            feed_address,
             member,
             ensemble,
             sessions,
@@ -502,6 +540,12 @@ impl Running {
     #[must_use]
     pub fn addresses(&self) -> Addresses {
         self.addresses
+    }
+
+    /// Where observers may follow this sidecar, if they may.
+    #[must_use]
+    pub fn feed_address(&self) -> Option<SocketAddr> {
+        self.feed_address
     }
 
     /// Waits until this member serves clients: joined, caught up, leader known.
@@ -604,25 +648,25 @@ enum Heir {
 }
 
 fn ensemble_config(config: &Config, addresses: &Addresses, hooks: &Hooks, metrics: EnsembleMetrics) -> EnsembleConfig {
+    let log_bytes_min = if config.is_observer() { limits::OBSERVER_LOG_BYTES_MIN } else { SNAPSHOT_LOG_BYTES_MIN };
     EnsembleConfig {
         member: config.id,
         peers: config.ensemble.iter().map(|(id, address)| (id, address.to_string())).collect(),
         join: hooks.join.iter().map(ToString::to_string).collect(),
         peer_address: config.peer_addr.to_string(),
-        zookeeper_address: zookeeper_address(config, addresses),
+        zookeeper_address: told_address(config.zookeeper_addr.as_ref(), addresses.zookeeper),
         election_timeout_ms: u64::try_from(config.election_timeout.as_millis()).unwrap_or(u64::MAX),
         limits: Limits::DEFAULT,
         reap_period: config.reap_period,
-        snapshot_log_bytes_min: hooks.snapshot_log_bytes_min.unwrap_or(SNAPSHOT_LOG_BYTES_MIN),
+        snapshot_log_bytes_min: hooks.snapshot_log_bytes_min.unwrap_or(log_bytes_min),
         metrics,
         security: None,
     }
 }
 
 /// As it is configured, for a name may mean more than an address; a port that the system chose as it was chosen.
-fn zookeeper_address(config: &Config, addresses: &Addresses) -> Option<String> {
-    let configured = config.zookeeper_addr.as_ref()?;
-    let bound = addresses.zookeeper?;
+fn told_address(configured: Option<&Address>, bound: Option<SocketAddr>) -> Option<String> {
+    let (configured, bound) = configured.zip(bound)?;
     Some(if configured.port() == 0 { bound.to_string() } else { configured.to_string() })
 }
 

@@ -59,6 +59,12 @@ pub struct Status {
     /// The longest time that it took to make entries of the log durable, of the last minute or two.
     pub slowest_flush_us: u64,
     pub doors: Vec<DoorStatus>,
+    /// The feed address that an observer follows.
+    pub upstream: Option<String>,
+    /// Connections between an observer and a voter; 0 on a voter, and while there is no way to one.
+    pub hops: u32,
+    /// Observers that follow this sidecar directly.
+    pub fed: u32,
 }
 
 /// How full a door is.
@@ -95,7 +101,7 @@ pub enum Role {
 }
 
 /// A member as another one sees it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct MemberStatus {
     #[serde(serialize_with = "member")]
     pub id: MemberId,

@@ -37,7 +37,7 @@ use tokio::{
 };
 
 use crate::{
-    config::{Address, Audit, Audited, Config, Voters, limits},
+    config::{Address, Audit, Audited, Config, Feed, Voters, limits},
     ensemble::{Faults, Readiness},
     front::Member,
     sidecar::{Doors, Hooks, SidecarError},
@@ -53,7 +53,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// An ensemble of real members in this process.
 ///
-/// Members are numbered from 1. Dropping it kills all members.
+/// Members are numbered from 1, and [observers](TestEnsembleBuilder::observers) after them. Dropping it kills all of them.
 #[derive(Debug)]
 pub struct TestEnsemble {
     members: BTreeMap<u8, Place>,
@@ -65,6 +65,8 @@ pub struct TestEnsemble {
 #[must_use]
 pub struct TestEnsembleBuilder {
     members: u8,
+    observers: u8,
+    feed_max: usize,
     data_dir: Option<PathBuf>,
     synced: bool,
     snapshot_log_bytes: Option<u64>,
@@ -131,14 +133,17 @@ pub struct TestStatus {
     pub snapshot_index: u64,
     /// The log index of the last entry that is only in a snapshot; 0 if there is none.
     pub purged_index: u64,
+    /// Number of connections between an observer and a member; 0 for a member, and while there is no way to one.
+    pub hops: u32,
+    /// The number of the member or observer that an observer follows.
+    pub upstream: Option<u8>,
 }
 
 /// A member's place in the ensemble, whether it runs or not.
 #[derive(Debug)]
 struct Place {
     config: Config,
-    synced: bool,
-    snapshot_log_bytes: Option<u64>,
+    hooks: Hooks,
     leave_within: Duration,
     running: Option<RunningMember>,
 }
@@ -173,6 +178,35 @@ impl TestEnsembleBuilder {
     /// Sets the number of members: 1, 3 or 5.
     pub fn members(mut self, members: u8) -> Self {
         self.members = members;
+        self
+    }
+
+    /// Sets the number of observers: sidecars without a vote. They are numbered after the members, up to 255, and everything that
+    /// takes the number of a member takes theirs too. Default: none.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// use quorate_sidecar::testing::TestEnsemble;
+    ///
+    /// let mut ensemble = TestEnsemble::builder().members(3).observers(2).start().await?;
+    /// assert_eq!(ensemble.observers().collect::<Vec<_>>(), [4, 5]);
+    /// println!("connect to {}, and fall back to {:?}", ensemble.endpoint(4), ensemble.endpoints());
+    ///
+    /// ensemble.kill(4);
+    /// # ensemble.shutdown().await;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn observers(mut self, observers: u8) -> Self {
+        self.observers = observers;
+        self
+    }
+
+    /// Sets how many observers follow one sidecar directly; the others follow these. With 1 they form chains, which are at most
+    /// eight long. Default: 32.
+    pub fn feed_max(mut self, observers: usize) -> Self {
+        self.feed_max = observers;
         self
     }
 
@@ -247,30 +281,50 @@ impl TestEnsembleBuilder {
             }
         };
         let mut ensemble = TestEnsemble { members: BTreeMap::new(), _temporary: temporary };
-        let configs: Vec<_> = (1..=self.members).map(|id| self.config(id, &root)).collect();
-        let voters: Voters = configs.iter().map(|config| (config.id, config.peer_addr.clone())).collect();
-        for mut config in configs {
-            config.ensemble = voters.clone();
-            ensemble.members.insert(
-                config.id.0,
-                Place {
-                    config,
-                    synced: self.synced,
-                    snapshot_log_bytes: self.snapshot_log_bytes,
-                    leave_within: self.leave_within,
-                    running: None,
-                },
-            );
+        for id in 1..=self.members.saturating_add(self.observers) {
+            let place = Place {
+                config: self.config(id, &root),
+                hooks: self.hooks(id),
+                leave_within: self.leave_within,
+                running: None,
+            };
+            ensemble.members.insert(id, place);
+        }
+        let members = ensemble.members.values().take(self.members.into());
+        let voters: Voters = members.clone().map(|place| (place.config.id, place.config.peer_addr.clone())).collect();
+        let feeds: Vec<_> = members.filter_map(|place| Some(place.hooks.feed.clone()?.address)).collect();
+        for (id, place) in &mut ensemble.members {
+            if *id > self.members {
+                place.hooks.join.clone_from(&feeds);
+            } else {
+                place.config.ensemble = voters.clone();
+            }
         }
         for id in 1..=self.members {
             ensemble.restart(id).await?;
         }
         ensemble.ready().await?;
+        // One after the other, so that each finds those before it.
+        for id in ensemble.observers().collect::<Vec<_>>() {
+            ensemble.restart(id).await?;
+            ensemble.ready().await?;
+        }
         Ok(ensemble)
     }
 
+    fn hooks(&self, id: u8) -> Hooks {
+        let port = || self.port_base.map_or_else(free_port, |base| base + 400 + u16::from(id));
+        let feed =
+            (self.observers > 0).then(|| Feed { observers_max: self.feed_max, ..Feed::new(Address::loopback(port())) });
+        Hooks { unsynced: !self.synced, snapshot_log_bytes_min: self.snapshot_log_bytes, feed, ..Hooks::default() }
+    }
+
     fn config(&self, id: u8, root: &Path) -> Config {
-        let mut config = Config::new(MemberId(id), root.join(format!("member-{id}")), Voters::default());
+        let mut config = if id > self.members {
+            Config::observer(root.join(format!("observer-{id}")))
+        } else {
+            Config::new(MemberId(id), root.join(format!("member-{id}")), Voters::default())
+        };
         let port = |offset: u16| self.port_base.map_or_else(free_port, |base| base + offset + u16::from(id));
         config.client_addr = Some(Address::loopback(port(0)));
         config.peer_addr = Address::loopback(port(100));
@@ -299,6 +353,8 @@ impl TestEnsemble {
     pub fn builder() -> TestEnsembleBuilder {
         TestEnsembleBuilder {
             members: 3,
+            observers: 0,
+            feed_max: limits::FED,
             data_dir: None,
             synced: false,
             snapshot_log_bytes: None,
@@ -310,10 +366,10 @@ impl TestEnsemble {
         }
     }
 
-    /// The client addresses of all members, including those that are not running.
+    /// The client addresses of all members, including those that are not running. Observers are left out.
     #[must_use]
     pub fn endpoints(&self) -> Vec<String> {
-        self.members.values().map(|place| http(place.config.client_addr.as_ref())).collect()
+        self.members().map(|id| self.endpoint(id)).collect()
     }
 
     /// The client address of one member.
@@ -346,10 +402,15 @@ impl TestEnsemble {
 
     /// The ids of all members, running or not.
     pub fn members(&self) -> impl Iterator<Item = u8> + '_ {
-        self.members.keys().copied()
+        self.members.iter().filter(|(_, place)| !place.config.is_observer()).map(|(id, _)| *id)
     }
 
-    /// Waits until every running member serves clients.
+    /// The numbers of all observers, running or not.
+    pub fn observers(&self) -> impl Iterator<Item = u8> + '_ {
+        self.members.iter().filter(|(_, place)| place.config.is_observer()).map(|(id, _)| *id)
+    }
+
+    /// Waits until every running member and observer serves clients.
     ///
     /// # Errors
     /// A member does not serve clients within a minute.
@@ -373,7 +434,7 @@ impl TestEnsemble {
     /// The members do not agree within a minute.
     pub async fn leader(&self) -> Result<u8, TestError> {
         self.eventually("a leader that all running members know", |ensemble| {
-            let mut leaders = ensemble.members.values().filter_map(|place| place.running.as_ref()).map(|running| {
+            let mut leaders = ensemble.members().filter_map(|id| ensemble.running(id).ok()).map(|running| {
                 let status = running.member.status();
                 (status.leader, status.term)
             });
@@ -393,7 +454,11 @@ impl TestEnsemble {
     pub fn status(&self, member: u8) -> Result<TestStatus, TestError> {
         let member = &self.running(member)?.member;
         let status = member.status();
+        let is_upstream = |feed: &Feed| Some(feed.address.to_string()) == status.upstream;
+        let upstream = self.members.iter().find(|(_, place)| place.hooks.feed.as_ref().is_some_and(is_upstream));
         Ok(TestStatus {
+            hops: status.hops,
+            upstream: upstream.map(|(id, _)| *id),
             zxid: status.zxid.0,
             digest: status.digest,
             leads: status.role == Role::Leader,
@@ -404,13 +469,14 @@ impl TestEnsemble {
         })
     }
 
-    /// Waits until all running members have applied the same changes, and returns their zxid and digest.
+    /// Waits until all running members and observers have applied the same changes, and returns their zxid and digest.
     ///
     /// # Errors
     /// The members do not agree within a minute. They never will if their digests differ at the same zxid.
     pub async fn agreed(&self) -> Result<(u64, u64), TestError> {
         self.eventually("equal members", |ensemble| {
-            let mut states = ensemble.members().filter_map(|id| ensemble.status(id).ok()).map(|s| (s.zxid, s.digest));
+            let mut states =
+                ensemble.members.keys().filter_map(|id| ensemble.status(*id).ok()).map(|s| (s.zxid, s.digest));
             let first = states.next()?;
             states.all(|other| other == first).then_some(first)
         })
@@ -445,9 +511,7 @@ impl TestEnsemble {
     pub async fn restart(&mut self, member: u8) -> Result<(), TestError> {
         let place = self.members.get_mut(&member).ok_or(TestError::NotRunning { member })?;
         if place.running.is_none() {
-            let hooks =
-                Hooks { unsynced: !place.synced, snapshot_log_bytes_min: place.snapshot_log_bytes, ..Hooks::default() };
-            place.running = Some(start_member(place.config.clone(), hooks).await?);
+            place.running = Some(start_member(member, place.config.clone(), place.hooks.clone()).await?);
         }
         Ok(())
     }
@@ -494,12 +558,13 @@ impl TestEnsemble {
         Ok(())
     }
 
-    /// Disconnects a member from the others. Its clients can still reach it.
+    /// Disconnects a member from the other members and from observers. Its clients can still reach it.
     ///
     /// # Errors
     /// The member is not running.
     pub fn cut_off(&self, member: u8) -> Result<(), TestError> {
-        let others: Vec<_> = self.members().filter(|other| *other != member).map(MemberId).collect();
+        let others: Vec<_> =
+            self.members().filter(|other| *other != member).map(MemberId).chain([MemberId::OBSERVER]).collect();
         self.running(member)?.faults.cut_off(others);
         Ok(())
     }
@@ -563,6 +628,12 @@ impl TestEnsemble {
         }
     }
 
+    /// What the tests of this crate reach into.
+    #[cfg(test)]
+    pub(crate) fn parts(&self, id: u8) -> (&Member, &Hooks) {
+        (&self.running(id).unwrap().member, &self.members[&id].hooks)
+    }
+
     async fn eventually<T>(&self, what: &str, mut check: impl FnMut(&Self) -> Option<T>) -> Result<T, TestError> {
         let deadline = Instant::now() + PATIENCE;
         let mut poll = tokio::time::interval(Duration::from_millis(5));
@@ -622,8 +693,7 @@ impl RunningMember {
 }
 
 /// Starts a member on a thread of its own and waits until its doors are open.
-async fn start_member(config: Config, hooks: Hooks) -> Result<RunningMember, TestError> {
-    let id = config.id.0;
+async fn start_member(id: u8, config: Config, hooks: Hooks) -> Result<RunningMember, TestError> {
     let (commands, orders) = async_mpsc::channel(1);
     let (started, start) = oneshot::channel();
     let faults = Arc::new(Faults::default());
@@ -650,7 +720,7 @@ fn run_member(
 ) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime can be made");
     runtime.block_on(async {
-        let built = match Doors::bind(&config, &hooks.tls).await {
+        let built = match Doors::bind(&config, &hooks.tls, hooks.feed.as_ref()).await {
             Ok(doors) => doors.build(config, hooks).await,
             Err(error) => Err(error.into()),
         };

@@ -89,8 +89,8 @@ impl Certificate {
         }
     }
 
-    /// Whether an authority has written the id of a member into it.
-    pub(crate) fn has_member_id(&self) -> bool {
+    /// Whether an authority has written the id of a member into it, or the one that stands for observers.
+    pub fn has_member_id(&self) -> bool {
         self.member_ids().next().is_some()
     }
 

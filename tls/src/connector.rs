@@ -42,13 +42,19 @@ impl Connector {
     /// connection.
     #[must_use]
     pub fn to_member(self, id: u8, host: &str) -> Self {
-        Self { member: Some(Member { id: Some(id), host: host.to_owned() }), ..self }
+        Self { member: Some(Member { ids: id..=id, host: host.to_owned() }), ..self }
     }
 
     /// The same for whichever member is found at `host`.
     #[must_use]
     pub fn to_any_member(self, host: &str) -> Self {
-        Self { member: Some(Member { id: None, host: host.to_owned() }), ..self }
+        Self { member: Some(Member { ids: 0..=254, host: host.to_owned() }), ..self }
+    }
+
+    /// The same for a member or an observer.
+    #[must_use]
+    pub fn to_sidecar(self, host: &str) -> Self {
+        Self { member: Some(Member { ids: 0..=255, host: host.to_owned() }), ..self }
     }
 
     /// The certificates of which it uses the newest.
@@ -106,8 +112,8 @@ impl Connector {
 /// A member, and where others find it.
 #[derive(Clone, Debug)]
 struct Member {
-    /// `None` stands for any.
-    id: Option<u8>,
+    /// Which it may be; 255 stands for observers.
+    ids: std::ops::RangeInclusive<u8>,
     host: String,
 }
 
@@ -145,10 +151,10 @@ impl ServerCertVerifier for MemberVerifier {
         {
             return verified;
         }
-        let Member { id, host } = &self.member;
+        let Member { ids, host } = &self.member;
         let shown = Certificate::read(certificate);
         let is_member = shown.is_some_and(|shown| {
-            let id = id.or_else(|| shown.member_id()).unwrap_or_default();
+            let id = shown.member_id().filter(|id| ids.contains(id)).unwrap_or(*ids.start());
             shown.is_of_member(id, host, self.own.as_ref())
         });
         if is_member {

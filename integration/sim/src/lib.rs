@@ -15,7 +15,6 @@ mod machine;
 mod members;
 mod plan;
 mod run;
-mod work;
 
 use crate::{hunt::Hunt, plan::Plan, run::Report};
 

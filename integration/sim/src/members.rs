@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use quorate_integration::ensemble::Ensemble;
-use quorate_sidecar::{Address, BuildOptions, Config, Sidecar, SidecarError, Voters};
+use quorate_sidecar::{Address, BuildOptions, Config, Feed, Sidecar, SidecarError, Voters};
 use quorate_tree::MemberId;
 use tokio::{runtime, sync::oneshot};
 
@@ -22,7 +22,7 @@ use crate::{
 /// Small enough for members that were away to get a snapshot.
 const SNAPSHOT_LOG_BYTES: u64 = 64 << 10;
 
-/// Members of an ensemble, from 1. Member N is on host N.
+/// Members of an ensemble, from 1, and its observers after them. Member N is on host N.
 pub(crate) struct Members {
     members: BTreeMap<u8, Member>,
     rest: Duration,
@@ -30,6 +30,7 @@ pub(crate) struct Members {
 
 struct Member {
     config: Config,
+    options: BuildOptions,
     run: Option<Run>,
 }
 
@@ -50,14 +51,23 @@ impl Members {
         let voters: Voters = (1..=count).map(|id| (MemberId(id), address(7200, id))).collect();
         let member = |id| {
             let mut config = Config::new(MemberId(id), format!("member-{id}"), voters.clone());
+            let mut feed = Feed::new(address(7500, id));
+            feed.observers_max = 1;
+            let mut options = BuildOptions::default()
+                .snapshot_log_bytes(SNAPSHOT_LOG_BYTES)
+                .feed((plan.observers > 0).then_some(feed));
+            if id > count {
+                config = Config::observer(format!("observer-{id}"));
+                options = options.join((1..=count).map(|id| address(7500, id)));
+            }
             config.client_addr = Some(address(7100, id));
             config.peer_addr = address(7200, id);
             config.admin_addr = Some(address(7300, id));
             config.zookeeper_addr = Some(address(7400, id));
             (config.tick, config.election_timeout) = (plan.tick, plan.election_timeout);
-            (id, Member { config, run: None })
+            (id, Member { config, options, run: None })
         };
-        Self { members: (1..=count).map(member).collect(), rest: plan.rest }
+        Self { members: (1..=count + plan.observers).map(member).collect(), rest: plan.rest }
     }
 
     fn member(&mut self, id: u8) -> Result<&mut Member> {
@@ -115,10 +125,15 @@ impl Members {
         }
     }
 
+    fn voters(&self) -> impl Iterator<Item = (&u8, &Member)> {
+        self.members.iter().filter(|(_, member)| !member.config.is_observer())
+    }
+
     /// Asks for all members to have a vote, but for one. If that fails it may still take effect, until a later call succeeds.
     pub(crate) async fn want_all_but(&self, left_out: Option<u8>) -> Result<()> {
-        let admin = quorate::Admin::new(self.endpoints())?.timeout(Duration::from_secs(2));
-        let wanted = self.members.iter().filter(|(id, _)| Some(**id) != left_out);
+        let admin = quorate::Admin::new(self.voters().map(|(id, _)| self.endpoint(*id)).collect::<Vec<_>>())?
+            .timeout(Duration::from_secs(2));
+        let wanted = self.voters().filter(|(id, _)| Some(**id) != left_out);
         let wanted = wanted.map(|(id, member)| (u32::from(*id), member.config.peer_addr.to_string()));
         admin.change_members(wanted, admin.members().await?.version).await?;
         Ok(())
@@ -129,7 +144,7 @@ impl Members {
         for endpoint in self.endpoints() {
             let seats = quorate::Admin::new([endpoint])?.members().await?.seats;
             let settled = seats.iter().filter(|seat| seat.waits_for.is_none());
-            ensure!(settled.count() == self.members.len(), "the members are {seats:?}");
+            ensure!(settled.count() == self.voters().count(), "the members are {seats:?}");
         }
         Ok(())
     }
@@ -141,11 +156,10 @@ impl Members {
 }
 
 /// What the process of a member does.
-fn serve(config: Config, stop: oneshot::Receiver<()>, ended: &Mutex<Option<Ended>>) {
+fn serve(config: Config, options: BuildOptions, stop: oneshot::Receiver<()>, ended: &Mutex<Option<Ended>>) {
     // As the binary on two processors.
     let runtime = runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
     let how = runtime.block_on(async {
-        let options = BuildOptions::default().snapshot_log_bytes(SNAPSHOT_LOG_BYTES);
         let running = Sidecar::build_with(config, options).await?;
         tokio::select! {
             biased;
@@ -195,8 +209,9 @@ impl Ensemble for Members {
         ensure!(member.run.is_none(), "member {id} runs already");
         let (stop, stopped) = oneshot::channel();
         let ended = Arc::<Mutex<Option<Ended>>>::default();
-        let (config, how) = (member.config.clone(), ended.clone());
-        let process = machine::start(Host(id.into()), &format!("member-{id}"), move || serve(config, stopped, &how));
+        let (config, options, how) = (member.config.clone(), member.options.clone(), ended.clone());
+        let process =
+            machine::start(Host(id.into()), &format!("member-{id}"), move || serve(config, options, stopped, &how));
         member.run = Some(Run { process, stop: Some(stop), ended });
         Ok(())
     }

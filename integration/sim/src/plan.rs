@@ -8,6 +8,8 @@ use fastrand::Rng;
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) members: u8,
+    /// They are numbered after the members. Each sidecar feeds one, so that some are relays.
+    pub(crate) observers: u8,
     pub(crate) tick: Duration,
     pub(crate) election_timeout: Duration,
     /// The longest time a message takes.
@@ -162,8 +164,20 @@ impl Plan {
             let [at, lasts] = [0..4_000, 1..3_000].map(|range| Duration::from_millis(random.u64(range)));
             faults.push(Fault { at, member: random.u8(1..=members), kind: Kind::Removed, lasts });
         }
+        let observers = if random.u8(..4) == 0 { 3 } else { 0 };
+        // Nobody relies on their disks, so anything may happen to any number of them.
+        let kinds: Vec<Kind> =
+            KINDS.into_iter().filter(|kind| ![Kind::OldDisk, Kind::Blackout].contains(kind)).collect();
+        for _ in 0..random.u8(..=2 * observers) {
+            let [at, lasts] = [0..5_000, 1..3_000].map(|range| Duration::from_millis(random.u64(range)));
+            let (member, kind) = (members + random.u8(1..=observers), kinds[random.usize(..kinds.len())]);
+            let swaps_twice = |fault: &Fault| fault.member == member && fault.kind.loses_data() && kind.loses_data();
+            if !faults.iter().any(swaps_twice) {
+                faults.push(Fault { at, member, kind: kind.with_numbers(random), lasts });
+            }
+        }
         faults.sort_by_key(|fault| fault.at);
-        Self { members, tick, election_timeout, latency_max, clocks, rest, trouble: TROUBLE, faults }
+        Self { members, observers, tick, election_timeout, latency_max, clocks, rest, trouble: TROUBLE, faults }
     }
 
     /// Has the same happen in so many hours: faults begin later and last up to a minute, clients rest longer, and a tick is

@@ -12,7 +12,7 @@ use quorate_integration::{
     admin,
     ensemble::Ensemble,
     eventually::SOON,
-    load::{Creators, Registers},
+    work::{Done, Work},
 };
 use quorate_sidecar::SidecarError;
 use tokio::time::{Instant, sleep_until};
@@ -22,7 +22,6 @@ use crate::{
     machine::{self, Damage, End, Host},
     members::Members,
     plan::{Fault, Kind, Plan},
-    work::{locks::Contenders, order::Ordered, presence::Present, watches::Watchers, zookeeper::Numbered},
 };
 
 /// What a run came to.
@@ -43,28 +42,13 @@ pub(crate) async fn run(plan: &Plan) -> Result<Report> {
     members.start_all().await?;
     members.all_ready().await.context("a new ensemble does not serve")?;
 
-    let registers = Registers::start(&members, 2, 2, 0).await?;
-    let creators = Creators::start(&members, "/created", 1).await?;
-    let contenders = Contenders::start(&members, 2).await?;
-    let present = Present::start(&members, 1).await?;
-    let watchers = Watchers::start(&members, 1).await?;
-    let numbered = Numbered::start(&members, &members.zookeeper_doors(), 1).await?;
-    let ordered = Ordered::start(&members, 2).await?;
+    let work = Work::start(&members, &members.zookeeper_doors()).await?;
     info!("all are at work");
 
     Trouble::new(plan).run(&mut members).await?;
 
-    let registers = registers.finish().await.context("registers")?;
-    let created = creators.finish().await.context("numbered nodes")?;
-    let grants = contenders.finish().await.context("locks")?;
-    present.finish().await.context("presence")?;
-    watchers.finish().await.context("watches")?;
-    let numbered = numbered.finish().await?;
-    let ordered = ordered.finish().await.context("order of events and replies")?;
-    registers.check()?;
-    created.check(&members).await?;
+    let Done { requests, grants } = work.finish(&members).await?;
     let status = members.converged().await?;
-    let requests = registers.history.answered() + created.acknowledged.len() + numbered + ordered;
     Ok(Report { requests, grants, terms: status.term })
 }
 

@@ -14,6 +14,8 @@ mod failover;
 mod linearizability;
 mod locks;
 mod members;
+mod observer_processes;
+mod observers;
 mod pauses;
 mod released;
 mod restart;

@@ -41,7 +41,7 @@ pub struct Command {
     pub identities: ::prost::alloc::vec::Vec<Identity>,
     #[prost(
         oneof = "command::Op",
-        tags = "10, 11, 12, 13, 14, 20, 21, 22, 23, 30, 31, 32, 33, 34, 35"
+        tags = "10, 11, 12, 13, 14, 20, 21, 22, 23, 30, 31, 32, 33, 34, 35, 36"
     )]
     pub op: ::core::option::Option<command::Op>,
 }
@@ -80,6 +80,8 @@ pub mod command {
         SetAccess(super::SetAccess),
         #[prost(message, tag = "35")]
         ChangeMembers(super::ChangeMembers),
+        #[prost(message, tag = "36")]
+        EnrolObserver(super::EnrolObserver),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -240,6 +242,9 @@ pub struct ChangeMembers {
     #[prost(uint64, tag = "2")]
     pub replaces: u64,
 }
+/// Opens a lane for an observer. Its number is the zxid of this command.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EnrolObserver {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Seat {
     #[prost(uint32, tag = "1")]
@@ -376,6 +381,25 @@ pub struct StreamOpening {
     pub greeting: ::core::option::Option<Greeting>,
     #[prost(enumeration = "StreamKind", tag = "2")]
     pub kind: i32,
+    /// Instead of a greeting, at a feed address.
+    #[prost(message, optional, tag = "3")]
+    pub observer: ::core::option::Option<Observer>,
+}
+/// What an observer says of itself.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Observer {
+    /// Random, made by each start of a sidecar.
+    #[prost(fixed64, tag = "1")]
+    pub process: u64,
+    /// The newest level of the rules that it knows.
+    #[prost(uint32, tag = "2")]
+    pub level_max: u32,
+    /// Where it feeds others, as host:port; empty if it does not. A wildcard stands for the address from which it calls.
+    #[prost(string, tag = "3")]
+    pub feed_address: ::prost::alloc::string::String,
+    /// It wants a `FeedState` this often.
+    #[prost(uint32, tag = "4")]
+    pub state_every_ms: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StreamAnswer {
@@ -647,6 +671,10 @@ pub enum StreamKind {
     /// Confirms leadership: `AppendRequest`s without entries, one at a time, and an `AppendReply` to each, on a
     /// connection that no entries hold up. It comes when all that the follower has accepted is on its disk.
     Heartbeat = 3,
+    /// From an observer to its upstream: `UpFrame`s, and `DownFrame`s back (feed.proto).
+    Uplink = 4,
+    /// From an observer that has a place there: one `FollowRequest`, and `FollowFrame`s back.
+    Follow = 5,
 }
 impl StreamKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -659,6 +687,8 @@ impl StreamKind {
             Self::Append => "STREAM_KIND_APPEND",
             Self::Forward => "STREAM_KIND_FORWARD",
             Self::Heartbeat => "STREAM_KIND_HEARTBEAT",
+            Self::Uplink => "STREAM_KIND_UPLINK",
+            Self::Follow => "STREAM_KIND_FOLLOW",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -668,6 +698,8 @@ impl StreamKind {
             "STREAM_KIND_APPEND" => Some(Self::Append),
             "STREAM_KIND_FORWARD" => Some(Self::Forward),
             "STREAM_KIND_HEARTBEAT" => Some(Self::Heartbeat),
+            "STREAM_KIND_UPLINK" => Some(Self::Uplink),
+            "STREAM_KIND_FOLLOW" => Some(Self::Follow),
             _ => None,
         }
     }
@@ -1243,4 +1275,101 @@ pub mod peer_server {
     impl<T> tonic::server::NamedService for PeerServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
+}
+/// The first one takes the place that was offered.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpFrame {
+    /// Encoded `Proposal`s of this observer and of those below it. Each lane begins with its oldest that is not applied.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub proposals: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(message, optional, tag = "2")]
+    pub touch: ::core::option::Option<Touch>,
+    #[prost(message, optional, tag = "3")]
+    pub barrier: ::core::option::Option<Barrier>,
+    /// Asks for a lane.
+    #[prost(bool, tag = "4")]
+    pub enrol: bool,
+}
+/// The first one has an offer and a state; the second one says that the place is taken.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DownFrame {
+    #[prost(message, optional, tag = "1")]
+    pub offer: ::core::option::Option<Offer>,
+    #[prost(message, optional, tag = "2")]
+    pub state: ::core::option::Option<FeedState>,
+    /// What the leader answered to a touch or a barrier that was sent up after the observer's had arrived.
+    #[prost(message, optional, tag = "3")]
+    pub answer: ::core::option::Option<LeaderFrame>,
+    /// The number of a new lane.
+    #[prost(uint64, optional, tag = "4")]
+    pub enrolled: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Offer {
+    #[prost(uint64, tag = "1")]
+    pub ensemble_id: u64,
+    /// Why there is no place; empty if there is one.
+    #[prost(string, tag = "2")]
+    pub refusal: ::prost::alloc::string::String,
+    /// If all places are taken: feed addresses of some of those who have them.
+    #[prost(string, repeated, tag = "3")]
+    pub relays: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// How the upstream is. Sent when it changes, and as a sign of life.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FeedState {
+    /// The processes from a voter down to the sender; empty while the sender has no such way.
+    #[prost(fixed64, repeated, tag = "1")]
+    pub path: ::prost::alloc::vec::Vec<u64>,
+    /// Whether it serves clients.
+    #[prost(bool, tag = "2")]
+    pub serves: bool,
+    /// Whether it is the leader.
+    #[prost(bool, tag = "3")]
+    pub leads: bool,
+    #[prost(uint32, tag = "4")]
+    pub leader: u32,
+    #[prost(uint64, tag = "5")]
+    pub term: u64,
+    #[prost(bool, tag = "6")]
+    pub writes_refused: bool,
+    #[prost(uint64, tag = "7")]
+    pub applied_index: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FollowRequest {
+    /// The last entry that the observer has applied, if any.
+    #[prost(message, optional, tag = "1")]
+    pub last: ::core::option::Option<LogId>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FollowFrame {
+    #[prost(oneof = "follow_frame::Content", tags = "1, 2, 3, 4")]
+    pub content: ::core::option::Option<follow_frame::Content>,
+}
+/// Nested message and enum types in `FollowFrame`.
+pub mod follow_frame {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Content {
+        #[prost(message, tag = "1")]
+        Committed(super::Committed),
+        /// A snapshot begins; as many bytes as it names follow in chunks.
+        #[prost(message, tag = "2")]
+        Snapshot(super::SnapshotMeta),
+        #[prost(bytes, tag = "3")]
+        Chunk(::prost::bytes::Bytes),
+        /// The observer's last entry is not one of this log: the ensemble has gone back in time.
+        #[prost(message, tag = "4")]
+        OtherHistory(super::Blank),
+    }
+}
+/// Also without entries, to say that the observer's last entry is one of this log.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Committed {
+    /// Encoded `Entry`s, without gaps.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub entries: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Of the sender's tree after the last of them, where it knows that.
+    #[prost(fixed64, optional, tag = "2")]
+    pub digest: ::core::option::Option<u64>,
 }

@@ -1364,6 +1364,15 @@ pub struct StatusReply {
     /// The longest time that it took to make entries of the log durable, of the last minute or two.
     #[prost(uint64, tag = "22")]
     pub slowest_flush_us: u64,
+    /// Of an observer: the feed address that it follows; empty while it has none.
+    #[prost(string, tag = "30")]
+    pub upstream: ::prost::alloc::string::String,
+    /// Connections between an observer and a voter; 0 on a voter, and while there is no way to one.
+    #[prost(uint32, tag = "31")]
+    pub hops: u32,
+    /// Observers that follow this sidecar directly.
+    #[prost(uint32, tag = "32")]
+    pub fed: u32,
 }
 /// Where connections come in.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

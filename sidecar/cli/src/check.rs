@@ -7,6 +7,7 @@ use std::{
 
 use clap::{Args, Subcommand};
 use quorate::{Error, MemberStatus, Role};
+use quorate_tree::MemberId;
 use serde::Serialize;
 
 use super::{
@@ -101,12 +102,14 @@ fn findings(answers: &[(String, Result<MemberStatus, Error>)]) -> Vec<Finding> {
             found.push(finding);
         }
     };
-    let members: Vec<&MemberStatus> = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()).collect();
+    let members: Vec<&MemberStatus> =
+        answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()).filter(|member| !is_observer(member)).collect();
     for (endpoint, answer) in answers {
         match answer {
             Err(error) => {
                 tell(Kind::Warning, format!("{endpoint} does not answer: {error}"), "is that member running?")
             }
+            Ok(observer) if is_observer(observer) => of_observer(endpoint, observer, &mut tell),
             Ok(member) => of_member(member, &mut tell),
         }
     }
@@ -138,6 +141,22 @@ fn findings(answers: &[(String, Result<MemberStatus, Error>)]) -> Vec<Finding> {
     between(&members, best, &mut tell);
     found.sort_by_key(|finding| finding.kind);
     found
+}
+
+/// A member that has no vote yet has the same role.
+fn is_observer(sidecar: &MemberStatus) -> bool {
+    sidecar.id == u32::from(MemberId::OBSERVER.0)
+}
+
+/// What an observer says of itself. It does not know how the members are.
+fn of_observer(endpoint: &str, observer: &MemberStatus, tell: &mut impl FnMut(Kind, String, &str)) {
+    if !observer.ready {
+        let what = format!("the observer at {endpoint} does not serve clients: {}", observer.not_ready.join(", "));
+        tell(Kind::Fault, what, "check the members, and that its --join names their --feed-addr");
+    }
+    for warning in &observer.warnings {
+        tell(Kind::Warning, format!("{endpoint}: {warning}"), "its log says more");
+    }
 }
 
 /// What one member says of itself.

@@ -9,7 +9,7 @@ use std::{
 use clap::{Args, value_parser};
 use futures_util::future;
 use quorate_sidecar::{
-    Address, BindError, BuildOptions, Config, Running, Sidecar, SidecarError, Tls, Voters, internal::limits,
+    Address, BindError, BuildOptions, Config, Feed, Running, Sidecar, SidecarError, Tls, Voters, internal::limits,
     raise_open_files,
 };
 use quorate_tree::MemberId;
@@ -29,6 +29,7 @@ use crate::telemetry;
 const PEER_OFFSET: u16 = 100;
 const ADMIN_OFFSET: u16 = 200;
 const ZOOKEEPER_OFFSET: u16 = 300;
+const FEED_OFFSET: u16 = 400;
 /// The greatest port of a block: that of the ZooKeeper door of the last member.
 const BLOCK: u16 = 300 + limits::VOTERS_MAX as u16;
 
@@ -38,6 +39,10 @@ pub(super) struct Dev {
     /// Number of members
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = value_parser!(u8).range(1..=limits::VOTERS_MAX as i64))]
     members: u8,
+
+    /// Number of observers: sidecars without a vote. They are numbered after the members, and sidecar i feeds on base+400+i
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = value_parser!(u8).range(..=90))]
+    observers: u8,
 
     /// Member i listens on base+i for clients, base+100+i for members, base+200+i for operators and base+300+i for
     /// ZooKeeper clients
@@ -74,6 +79,11 @@ impl Dev {
 
     async fn serve(self) -> Result<ExitCode, Failure> {
         let began = Instant::now();
+        if self.observers > 0
+            && self.port_base.checked_add(FEED_OFFSET + u16::from(self.members + self.observers)).is_none()
+        {
+            return Err(Failure::new(Exit::Usage, "--port-base leaves no room for the ports of observers"));
+        }
         let mut stop = Stop::listen()?;
         let data = Data::of(self.data_dir.as_deref())?;
         let configs = self.configs(data.root());
@@ -87,12 +97,13 @@ impl Dev {
             if self.tls { "TLS" } else { "no TLS" }
         ));
         let mut members = Vec::new();
-        for config in &configs {
+        for (config, number) in configs.iter().zip(1..) {
+            let (options, number) = (self.options(number).tls(tls.clone()), MemberId(number));
             select! {
                 biased;
                 () = stop.told() => return Ok(ExitCode::SUCCESS),
-                built = Sidecar::build_with(config.clone(), BuildOptions::default().tls(tls.clone())).instrument(of_member(config.id)) => {
-                    members.push((config.id, built.map_err(|error| not_started(&error))?));
+                built = Sidecar::build_with(config.clone(), options).instrument(of_member(number)) => {
+                    members.push((number, built.map_err(|error| not_started(&error))?));
                 }
             }
         }
@@ -116,17 +127,30 @@ impl Dev {
         if self.tls { "https" } else { "http" }
     }
 
+    fn options(&self, number: u8) -> BuildOptions {
+        let feed = |number| Address::loopback(self.port_base + FEED_OFFSET + u16::from(number));
+        let options = BuildOptions::default().feed((self.observers > 0).then(|| Feed::new(feed(number))));
+        if number > self.members { options.join((1..=self.members).map(feed)) } else { options }
+    }
+
     fn configs(&self, root: &Path) -> Vec<Config> {
         let at = |offset, id: u8| Address::loopback(self.port_base + offset + u16::from(id));
         let voters: Voters = (1..=self.members).map(|id| (MemberId(id), at(PEER_OFFSET, id))).collect();
+        let base = |id| {
+            if id > self.members {
+                Config::observer(root.join(format!("observer-{id}")))
+            } else {
+                Config::new(MemberId(id), root.join(format!("member-{id}")), voters.clone())
+            }
+        };
         let config = |id| Config {
             client_addr: Some(at(0, id)),
             peer_addr: at(PEER_OFFSET, id),
             admin_addr: Some(at(ADMIN_OFFSET, id)),
             zookeeper_addr: Some(at(ZOOKEEPER_OFFSET, id)),
-            ..Config::new(MemberId(id), root.join(format!("member-{id}")), voters.clone())
+            ..base(id)
         };
-        (1..=self.members).map(config).collect()
+        (1..=self.members + self.observers).map(config).collect()
     }
 }
 
@@ -202,9 +226,9 @@ fn table(configs: &[Config], scheme: &str) -> String {
     let rows = configs.iter().map(|config| {
         let Config { id, client_addr, peer_addr, admin_addr, zookeeper_addr, .. } = config;
         [
-            id.to_string(),
+            if config.is_observer() { "observer".into() } else { id.to_string() },
             url(scheme, client_addr.as_ref()),
-            peer_addr.to_string(),
+            if config.is_observer() { "-".into() } else { peer_addr.to_string() },
             url(scheme, admin_addr.as_ref()),
             zookeeper_addr.as_ref().map(Address::to_string).unwrap_or_default(),
         ]

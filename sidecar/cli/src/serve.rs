@@ -22,7 +22,7 @@ use crate::{
 /// A machine that spoils its data more often than this in the life of one process needs an operator.
 const DISKS_REPLACED_MAX: u32 = 3;
 
-/// Run a member of an ensemble
+/// Run a member of an ensemble, or an observer
 ///
 /// Each setting is taken from the first of these that has it: the flags, the environment (QUORATE_...), the file of
 /// --config, the file of --zoo-cfg, the defaults.
@@ -56,7 +56,8 @@ impl Serve {
         let wrong = |error: &dyn std::fmt::Display| Failure::new(Exit::Usage, error);
         let resolved = config::resolve(self.settings, self.config.as_deref(), self.zoo_cfg.as_deref());
         let resolved = resolved.map_err(|error| wrong(&error))?;
-        let options = BuildOptions::default().tls(resolved.tls).audit(resolved.audit).join(resolved.join);
+        let options =
+            BuildOptions::default().tls(resolved.tls).audit(resolved.audit).join(resolved.join).feed(resolved.feed);
         Sidecar::check(&resolved.member, &options).await.map_err(|error| not_started(&error))?;
         Ok(resolved.notes.into_iter().chain(resolved.warnings.iter().map(ToString::to_string)).collect())
     }
@@ -87,7 +88,8 @@ impl Serve {
             .reconfig(resolved.reconfig)
             .tls(resolved.tls)
             .audit(resolved.audit)
-            .join(resolved.join);
+            .join(resolved.join)
+            .feed(resolved.feed);
         let outcome = serve(voice, config, options, by_tls, resolved.leave_within).await;
         telemetry.shutdown(outcome.is_ok()).await;
         outcome.or_else(|failure| voice.end(failure))
@@ -219,7 +221,7 @@ async fn replace_disk(config: &Config, options: &BuildOptions, reason: &str) -> 
 
 /// Says where the doors are, and then when the member is ready.
 async fn say_how_it_is(running: &Running, voice: Voice, by_tls: bool, has_served: &mut bool) {
-    say_aside(voice, doors(running.addresses(), by_tls)).await;
+    say_aside(voice, doors(running, by_tls)).await;
     systemd::tell(&[NotifyState::Status("waits for a majority of the members, or for what it missed")]).await;
     running.ready().await;
     *has_served = true;
@@ -229,13 +231,15 @@ async fn say_how_it_is(running: &Running, voice: Voice, by_tls: bool, has_served
 }
 
 /// One line a door, for people and for scripts that wait for them.
-fn doors(Addresses { client, peer, admin, zookeeper }: Addresses, by_tls: bool) -> String {
+fn doors(running: &Running, by_tls: bool) -> String {
+    let Addresses { client, peer, admin, zookeeper } = running.addresses();
     let (tls, http) = if by_tls { ("TLS", "https") } else { ("no TLS", "http") };
     let doors = [
         client.map(|client| format!("client door: {client} (gRPC, {tls})")),
-        Some(format!("peer door: {peer} ({tls})")),
+        (peer.port() != 0).then(|| format!("peer door: {peer} ({tls})")),
         admin.map(|admin| format!("admin door: {http}://{admin}")),
         zookeeper.map(|zookeeper| format!("zookeeper door: {zookeeper} ({tls})")),
+        running.feed_address().map(|feed| format!("feed door: {feed} ({tls})")),
     ];
     doors.into_iter().flatten().collect::<Vec<_>>().join("\n")
 }

@@ -137,6 +137,9 @@ fn report(status: MemberStatus) -> Option<StatusReport> {
         level: status.level,
         clock_ms: status.clock.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64,
         slowest_flush_us: status.slowest_flush.as_micros() as u64,
+        upstream: status.upstream,
+        hops: status.hops,
+        fed: status.fed,
         doors: status
             .doors
             .into_iter()
@@ -162,14 +165,14 @@ fn role(role: quorate::Role) -> Option<Role> {
 }
 
 fn member_id(id: u32) -> Option<MemberId> {
-    u8::try_from(id).ok().filter(|id| (1..=254).contains(id)).map(MemberId)
+    u8::try_from(id).ok().filter(|id| *id != 0).map(MemberId)
 }
 
 fn table(rows: &[Row]) -> String {
     let cells = rows.iter().map(|row| match &row.report {
         Some(StatusReport { status, ready, .. }) => [
             row.endpoint.clone(),
-            status.id.to_string(),
+            if status.id == MemberId::OBSERVER { "-".into() } else { status.id.to_string() },
             status.role.to_string(),
             status.leader.map_or_else(|| "-".into(), |id| id.to_string()),
             status.term.to_string(),
@@ -249,7 +252,9 @@ fn free(bytes: Option<u64>) -> String {
 fn sentences(rows: &[Row]) -> Vec<String> {
     let reports = || rows.iter().filter_map(|row| row.report.as_ref());
     // The leader knows best.
-    let best = reports().find(|report| report.status.role == Role::Leader).or_else(|| reports().next());
+    let best = reports()
+        .find(|report| report.status.role == Role::Leader)
+        .or_else(|| reports().min_by_key(|report| report.status.id == MemberId::OBSERVER));
     let Some(best) = best else { return Vec::new() };
     let voters = best.status.members.iter().filter(|member| member.voter).count();
     let mut said: Vec<String> = best
@@ -259,6 +264,13 @@ fn sentences(rows: &[Row]) -> Vec<String> {
         .map(|may_fail| format!("{may_fail} more of {voters} voters may fail"))
         .into_iter()
         .collect();
+    for Row { endpoint, report, .. } in rows {
+        let Some(status::Status { upstream, hops, fed, .. }) = report.as_ref().map(|report| &report.status) else {
+            continue;
+        };
+        said.extend(upstream.iter().map(|upstream| format!("{endpoint} follows {upstream}; hops to a member: {hops}")));
+        said.extend((*fed > 0).then(|| format!("{endpoint} feeds observers: {fed}")));
+    }
     for warning in reports().flat_map(|report| &report.status.warnings) {
         let warning = format!("warning: {warning}");
         if !said.contains(&warning) {

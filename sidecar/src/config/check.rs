@@ -160,15 +160,18 @@ impl Config {
     /// The same for one that may join an ensemble that exists: the list of voters need not name it then.
     pub fn check_joining(&self, tls: &Tls, joins: bool) -> Result<Vec<CheckWarning>, CheckError> {
         self.check_ranges()?;
-        let mut warnings =
-            if joins && self.ensemble.get(self.id).is_none() { Vec::new() } else { self.check_voters()? };
+        let mut warnings = if (joins || self.is_observer()) && self.ensemble.get(self.id).is_none() {
+            Vec::new()
+        } else {
+            self.check_voters()?
+        };
         warnings.extend(self.check_doors(tls)?);
         warnings.extend(self.check_timing());
         Ok(warnings)
     }
 
     fn check_ranges(&self) -> Result<(), CheckError> {
-        if !(1..=254).contains(&self.id.0) {
+        if !(1..=254).contains(&self.id.0) && !self.is_observer() {
             return Err(CheckError::Id { id: self.id });
         }
         let range = |flag, given: std::time::Duration, min, max| match given.as_millis() {
@@ -236,7 +239,7 @@ impl Config {
     fn check_doors(&self, tls: &Tls) -> Result<Vec<CheckWarning>, CheckError> {
         let doors = [
             ("client-addr", self.client_addr.as_ref()),
-            ("peer-addr", Some(&self.peer_addr)),
+            ("peer-addr", Some(&self.peer_addr).filter(|_| !self.is_observer())),
             ("admin-addr", self.admin_addr.as_ref()),
             ("zookeeper-addr", self.zookeeper_addr.as_ref()),
         ];
@@ -252,14 +255,23 @@ impl Config {
             {
                 return Err(CheckError::SharedDoor { one, other: door, address: address.clone() });
             }
-            match (address.is_loopback(), self.insecure) {
-                (true, _) => {}
-                (false, true) => warnings.push(CheckWarning::Exposed { door, address: address.clone() }),
-                (false, false) if tls.is_on() => {}
-                (false, false) => return Err(CheckError::Exposed { door, address: address.clone() }),
-            }
+            warnings.extend(self.check_exposure(door, address, tls)?);
         }
         Ok(warnings)
+    }
+
+    pub(super) fn check_exposure(
+        &self,
+        door: &'static str,
+        address: &Address,
+        tls: &Tls,
+    ) -> Result<Option<CheckWarning>, CheckError> {
+        match (address.is_loopback(), self.insecure) {
+            (true, _) => Ok(None),
+            (false, true) => Ok(Some(CheckWarning::Exposed { door, address: address.clone() })),
+            (false, false) if tls.is_on() => Ok(None),
+            (false, false) => Err(CheckError::Exposed { door, address: address.clone() }),
+        }
     }
 
     fn check_timing(&self) -> Option<CheckWarning> {

@@ -83,6 +83,12 @@ pub const CLIENT_CONNECTIONS_MAX: usize = 16 * 1024;
 pub const GUESTS_MAX: usize = 32;
 /// Half of them for callers who have proved that they are members.
 pub const PEER_CONNECTIONS_MAX: usize = 512;
+/// So many observers follow one sidecar directly, unless an operator says otherwise.
+pub const FED: usize = 32;
+/// The most that an operator may say: each has two connections, and others must still be able to ask.
+pub const FED_MAX: usize = 100;
+/// The log of an observer grows by at least this much between snapshots.
+pub const OBSERVER_LOG_BYTES_MIN: u64 = 16 << 20;
 pub const ADMIN_CONNECTIONS_MAX: usize = 128;
 /// One address cannot keep the others from the admin door.
 pub const ADMIN_CONNECTIONS_PER_ADDRESS_MAX: usize = 32;

@@ -8,6 +8,7 @@ use quorate_tree::MemberId;
 mod address;
 mod audit;
 mod check;
+mod feed;
 mod four_letter_words;
 pub mod limits;
 pub mod server_line;
@@ -18,6 +19,7 @@ mod voters;
 pub use address::{Address, NotAnAddress};
 pub use audit::{Audit, Audited, NotAudited};
 pub use check::{CheckError, CheckWarning};
+pub use feed::Feed;
 pub use four_letter_words::{FourLetterWord, FourLetterWords, NotAWord};
 pub use super_digest::{NotADigest, SuperDigest};
 pub use tls::{ClientAuth, NotAClientAuth, Tls};
@@ -92,6 +94,19 @@ impl Config {
             election_timeout: Duration::from_millis(limits::ELECTION_TIMEOUT_MS),
             reap_period: limits::REAP_PERIOD,
         }
+    }
+
+    /// Default settings of an observer: a sidecar without a vote, an id or a peer address.
+    /// [`BuildOptions::join`](crate::BuildOptions::join) says whom it follows.
+    #[must_use]
+    pub fn observer(data_dir: impl Into<PathBuf>) -> Self {
+        Self::new(MemberId::OBSERVER, data_dir, Voters::default())
+    }
+
+    /// Whether these are the settings of an observer.
+    #[must_use]
+    pub fn is_observer(&self) -> bool {
+        self.id == MemberId::OBSERVER && self.ensemble == Voters::default()
     }
 
     /// The shortest and the longest session timeout that clients can get.

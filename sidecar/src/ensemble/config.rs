@@ -200,6 +200,26 @@ impl Timing {
         self.election * 16
     }
 
+    /// An observer gets a sign of life from its upstream this often.
+    pub(crate) fn upstream_speaks_every(self) -> Duration {
+        self.election / 2
+    }
+
+    /// An upstream that is silent for this long is given up.
+    pub(crate) fn upstream_lost(self) -> Duration {
+        self.election * 2
+    }
+
+    /// An observer is ready for this long after an upstream served: time to find another one.
+    pub(crate) fn observer_contact_lost(self) -> Duration {
+        self.election * 3
+    }
+
+    /// Touches of an observer follow each other no closer than this. Every hop may add it to a heartbeat.
+    pub(crate) fn observer_touch_spacing(self) -> Duration {
+        self.election / 60
+    }
+
     /// How long a gap in the own lane may stay before everything is sent again.
     pub(crate) fn gap_patience(self) -> Duration {
         self.election / 2

@@ -7,7 +7,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use quorate_tree::{MemberId, Op, Refusal, Roster, VOTERS_MAX, Zxid};
 
 use super::{
-    Ensemble, NotReady, Stopped, UpgradeError,
+    Ensemble, NotReady, Stopped, UpgradeError, Voter,
     membership::{
         known::addresses_of,
         list::{self, Addresses},
@@ -67,21 +67,22 @@ impl Ensemble {
         members: BTreeMap<MemberId, String>,
         replaces: Zxid,
     ) -> Result<Zxid, MembersError> {
+        let voter = self.voter().map_err(UpgradeError::from)?;
         if !Roster::is_possible(&members) {
             return Err(MembersError::Impossible);
         }
         if self.parts.readiness.borrow().missing.contains(&NotReady::TooFewDisks) {
             return Err(MembersError::Unfinished);
         }
-        if self.parts.view.replica.read(quorate_tree::Tree::level) < LEVEL {
-            self.prepare_first_change(&members).await?;
+        if self.parts.replica.read(quorate_tree::Tree::level) < LEVEL {
+            self.prepare_first_change(voter, &members).await?;
         }
         let settled = self.ask(Op::ChangeMembers { members: members.clone(), replaces }).await?;
         match settled.outcome {
             Ok(_done) => Ok(settled.zxid),
             Err(refused) if refused.reason == Refusal::BadVersion => {
                 // A caller whose answer was lost asks again.
-                let roster = self.parts.view.replica.read(|tree| tree.roster().cloned());
+                let roster = self.parts.replica.read(|tree| tree.roster().cloned());
                 let same = roster.filter(|roster| roster.zxid > replaces && roster.members == members);
                 same.map(|roster| roster.zxid).ok_or(MembersError::Outdated)
             }
@@ -91,10 +92,10 @@ impl Ensemble {
 
     /// Raises the level of the rules, which ends members of earlier versions. So all that stay must know it, and a majority of the
     /// present ones. One that goes may be dead or old, and one that moves may be off.
-    async fn prepare_first_change(&self, next: &Addresses) -> Result<(), UpgradeError> {
-        let (me, now) = (self.parts.view.identity.member(), self.wanted());
+    async fn prepare_first_change(&self, voter: &Voter, next: &Addresses) -> Result<(), UpgradeError> {
+        let (me, now) = (voter.view.identity.member(), voter.wanted());
         let mut missing = Vec::new();
-        for (member, link) in self.parts.links.all().iter().filter(|(member, _)| now.contains_key(member)) {
+        for (member, link) in voter.links.all().iter().filter(|(member, _)| now.contains_key(member)) {
             let member = *member;
             let mut answer = link.greet(None).await;
             for _ in 1..ASKED_MAX {
@@ -120,24 +121,14 @@ impl Ensemble {
         self.raise_level(LEVEL, vec![me]).await
     }
 
-    /// Who should have a vote, and where the others find each. What a founder calls itself may not say that.
-    fn wanted(&self) -> Addresses {
-        let (me, known) = (self.parts.view.identity.member(), self.parts.view.identity.known().now());
-        let mut wanted = known.members.clone();
-        if !known.is_agreed() {
-            self.parts.links.name_as_others_do(me, &mut wanted);
-        }
-        wanted
-    }
-
     /// Whether this member can speak for the ensemble at all.
     pub(crate) fn has_joined(&self) -> bool {
-        self.parts.view.identity.joined()
+        self.voter().map_or_else(|_observer| !self.status().members.is_empty(), |voter| voter.view.identity.joined())
     }
 
     /// What an operator should know if the settings name other members than the ensemble has.
     pub(crate) fn outdated_list(&self) -> Option<String> {
-        let identity = &self.parts.view.identity;
+        let identity = &self.voter().ok()?.view.identity;
         let (listed, known) = (identity.only_list()?, identity.known().now());
         (identity.joined() && !list::is_still(&known.members, listed)).then(|| {
             format!(
@@ -151,7 +142,7 @@ impl Ensemble {
 
     /// What an operator should know if others vote than should.
     pub(crate) fn unfinished_change(&self, status: &super::Status) -> Option<String> {
-        let known = self.parts.view.identity.known().now();
+        let known = self.voter().ok()?.view.identity.known().now();
         let voters = status.members.iter().filter(|member| member.voter).map(|member| &member.id);
         (known.is_agreed() && status.leader.is_some() && !voters.eq(known.members.keys()))
             .then(|| "a change of the members is not finished: `quorate member list` says what it waits for".into())
@@ -163,7 +154,7 @@ impl Ensemble {
     /// # Cancel safety
     /// Cancel safe.
     pub(crate) async fn current_seats(&self) -> Seats {
-        let view = &self.parts.view;
+        let Ok(Voter { view, links, .. }) = self.voter() else { return self.applied_seats() };
         if !*view.identity.removed().borrow() && view.contact.borrow().is_held(view.timing) {
             _ = tokio::time::timeout(view.timing.call_timeout(), self.catch_up()).await;
         }
@@ -173,7 +164,7 @@ impl Ensemble {
         let mut asked = Vec::new();
         for seat in seats.seats.iter_mut().filter(|seat| moving.contains_key(&seat.member)) {
             asked.push(async move {
-                if let Err(there) = self.parts.links.find_at(seat.member, &seat.address).await {
+                if let Err(there) = links.find_at(seat.member, &seat.address).await {
                     seat.waits_for = Some(format!("it is not found at {} yet: {there}", seat.address));
                 }
             });
@@ -184,7 +175,36 @@ impl Ensemble {
 
     /// How far the members are from what they should be, as this one knows.
     pub(crate) fn seats(&self) -> Seats {
-        let view = &self.parts.view;
+        self.voter().map_or_else(|_observer| self.applied_seats(), Voter::seats)
+    }
+
+    /// As far as the log tells, which is all that an observer knows.
+    fn applied_seats(&self) -> Seats {
+        let (roster, members) = (self.parts.replica.read(|tree| tree.roster().cloned()), self.status().members);
+        let mut all = roster.clone().unwrap_or_default().members;
+        all.extend(members.iter().map(|member| (member.id, member.peer_address.clone())));
+        let seat = |(member, address)| {
+            let wanted = roster.as_ref().is_none_or(|roster| roster.members.contains_key(&member));
+            let voter = members.iter().any(|known| known.id == member && known.voter);
+            Seat { member, address, wanted, voter, waits_for: (wanted != voter).then(|| "a member can tell".into()) }
+        };
+        Seats { seats: all.into_iter().map(seat).collect(), version: roster.unwrap_or_default().zxid }
+    }
+}
+
+impl Voter {
+    /// Who should have a vote, and where the others find each. What a founder calls itself may not say that.
+    fn wanted(&self) -> Addresses {
+        let (me, known) = (self.view.identity.member(), self.view.identity.known().now());
+        let mut wanted = known.members.clone();
+        if !known.is_agreed() {
+            self.links.name_as_others_do(me, &mut wanted);
+        }
+        wanted
+    }
+
+    fn seats(&self) -> Seats {
+        let view = &self.view;
         let (known, wanted) = (view.identity.known().now(), self.wanted());
         let applied = view.replica.read(|tree| tree.roster().map_or(Zxid(0), |roster| roster.zxid));
         let metrics = view.raft.metrics().borrow_watched().clone();

@@ -9,28 +9,36 @@
 //! - [`backup`]: what operators do with snapshot files, without a member;
 //! - [`health`]: how members are, for readiness, liveness and `quorate status`;
 //! - [`raft`]: the log, the replica and the peers as the Raft crate sees them;
+//! - [`observer`]: a sidecar without a vote; [`feed`]: what any sidecar does for those that follow it;
 //! - [`members`]: what operators want of the members;
 //! - [`start`]: how all of it is put together.
 //!
 //! Knows no session promise and no watch. Its tasks are in `docs/tasks.md`.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    panic::AssertUnwindSafe,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
+use futures_util::FutureExt;
 use parking_lot::Mutex;
+use quorate_proto::peer;
 use quorate_tree::{Author, LEVEL_MAX, MemberId, Op, SessionId};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tracing::{error, warn};
+use tracing::{Instrument, error, warn};
 
 use crate::{
     net::Door,
     replica::{Completion, Replica, Settled},
-    storage::{DataDir, DiskSpace, Log},
+    storage::{DataDir, DiskSpace},
 };
 
 pub(crate) mod backup;
 mod config;
 mod error;
+mod feed;
 mod forward;
 mod health;
 mod leader;
@@ -38,6 +46,7 @@ mod members;
 mod membership;
 #[cfg(test)]
 mod micro;
+mod observer;
 mod peers;
 mod raft;
 mod snapshots;
@@ -45,18 +54,18 @@ mod start;
 #[cfg(test)]
 mod tests;
 
-use forward::{barriers::BarrierBook, lane::OpenLane, touches::TouchBook};
+use config::Timing;
+use feed::{places::Places, source::Source};
+use forward::{barriers::BarrierBook, carried::Carried, lane::OpenLane, touches::TouchBook};
 use health::{liveness::Liveness, status::StatusView};
-use leader::{
-    leadership::Contact,
-    transfer::{LeadershipTransfer, TransferError},
-};
-use peers::links::Links;
+use leader::transfer::{LeadershipTransfer, TransferError};
+use peers::{links::Links, socket::PeerSockets};
 use raft::state_machine::Raft;
-use snapshots::store::{SnapshotRequest, SnapshotStore, StoredSnapshot, Unwritten};
+use snapshots::store::{SnapshotRequest, StoredSnapshot, Unwritten};
 
 pub(crate) use config::EnsembleConfig;
 pub(crate) use error::EnsembleError;
+pub(crate) use feed::door::FeedDoor;
 pub(crate) use forward::touches::TouchError;
 pub(crate) use health::{
     liveness::Part,
@@ -68,32 +77,51 @@ pub(crate) use membership::survey::replace_disk;
 pub(crate) use peers::faults::Faults;
 pub(crate) use snapshots::{compaction::SNAPSHOT_LOG_BYTES_MIN, store::SnapshotCopy};
 
-/// A member's part in the agreement. Clones are handles to the same part.
+/// The part of a member or an observer in the ensemble. Clones are handles to the same part.
 #[derive(Clone, Debug)]
 pub(crate) struct Ensemble {
     parts: Arc<Parts>,
 }
 
+/// What members and observers have alike.
 #[derive(Debug)]
 struct Parts {
-    raft: Raft,
-    /// Until the ensemble is stopped.
-    dir: Mutex<Option<Arc<DataDir>>>,
-    log: Log,
+    kind: Kind,
+    /// Tells this start of a sidecar from all others, so that observers find out when they follow each other in a circle.
+    process: u64,
+    timing: Timing,
+    replica: Arc<Replica>,
     lane: Arc<OpenLane>,
+    carried: Arc<Carried>,
     touches: Arc<TouchBook>,
     barriers: Arc<BarrierBook>,
-    view: Arc<StatusView>,
-    contact: watch::Receiver<Contact>,
+    source: Arc<Source>,
+    places: Places,
+    space: DiskSpace,
+    sockets: PeerSockets,
     readiness: watch::Receiver<Readiness>,
     liveness: Arc<Liveness>,
-    snapshots: Arc<SnapshotStore>,
     snapshot_requests: mpsc::Sender<SnapshotRequest>,
-    hand_over: LeadershipTransfer,
     failure: Arc<Failure>,
     tasks: TaskTracker,
     stop: CancellationToken,
     hangup: CancellationToken,
+}
+
+#[derive(Debug)]
+enum Kind {
+    Voter(Voter),
+    Observer(Arc<observer::view::View>),
+}
+
+/// What only a member has.
+#[derive(Debug)]
+struct Voter {
+    raft: Raft,
+    /// Until the ensemble is stopped.
+    dir: Mutex<Option<Arc<DataDir>>>,
+    view: Arc<StatusView>,
+    hand_over: LeadershipTransfer,
     links: Links,
 }
 
@@ -102,6 +130,11 @@ struct Parts {
 #[error("this member's part in the ensemble has ended")]
 pub(crate) struct Stopped;
 
+/// Only a member can do that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("this sidecar is an observer: name a member as the endpoint")]
+pub(crate) struct IsObserver;
+
 /// Why the ensemble cannot follow newer rules yet.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UpgradeError {
@@ -109,6 +142,8 @@ pub(crate) enum UpgradeError {
     Silent { member: MemberId, reason: String },
     #[error("member {member} has version {version}, which does not know these rules: replace it first")]
     Older { member: MemberId, version: String },
+    #[error(transparent)]
+    Observer(#[from] IsObserver),
     #[error(transparent)]
     Stopped(#[from] Stopped),
 }
@@ -135,10 +170,31 @@ impl Failure {
         });
     }
 
+    /// If a task falls over, the sidecar only looks alive: all of it ends, and says why.
+    fn guard<F: Future<Output = ()>>(
+        self: &Arc<Self>,
+        name: &'static str,
+        task: F,
+    ) -> impl Future<Output = ()> + use<F> {
+        let failure = self.clone();
+        let task = AssertUnwindSafe(task).catch_unwind().map(move |ended| {
+            if ended.is_err() {
+                failure.fail(EnsembleError::TaskPanicked { task: name });
+            }
+        });
+        task.in_current_span()
+    }
+
     async fn failed(&self) -> Arc<EnsembleError> {
         let mut reason = self.reason.subscribe();
         let reason = reason.wait_for(Option::is_some).await.expect("the sender is this");
         reason.clone().expect("it was waited for")
+    }
+}
+
+impl Parts {
+    fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(self.failure.guard(name, task));
     }
 }
 
@@ -153,6 +209,49 @@ impl Ensemble {
         faults: Option<Arc<Faults>>,
     ) -> Result<Self, EnsembleError> {
         start::start(config, disk, replica, door, faults).await
+    }
+
+    /// The same for an observer, which follows whoever feeds it at the addresses of `config.join`. `feed_address` is where it will
+    /// feed others.
+    pub(crate) async fn observe(
+        config: EnsembleConfig,
+        data_dir: &Path,
+        feed_address: Option<String>,
+        replica: Arc<Replica>,
+        faults: Option<Arc<Faults>>,
+    ) -> Result<Self, EnsembleError> {
+        observer::start::start(config, data_dir, feed_address, replica, faults).await
+    }
+
+    /// Feeds observers from now on.
+    pub(crate) fn feed(&self, door: FeedDoor) {
+        let serving = self.parts.stop.clone().run_until_cancelled_owned(door.serve(self.clone()));
+        self.parts.spawn("feed door", serving.map(drop));
+    }
+
+    /// What observers are told of this sidecar.
+    fn feed_state(&self) -> peer::FeedState {
+        let parts = &self.parts;
+        let (path, leads, leader, term) = match &parts.kind {
+            Kind::Voter(voter) => {
+                let now = *voter.view.leadership.borrow();
+                (vec![parts.process], now.leads, now.leader.map_or(0, |leader| leader.0.into()), now.term)
+            }
+            Kind::Observer(view) => {
+                let peer::FeedState { mut path, leader, term, .. } = view.upstream_state();
+                path.extend((!path.is_empty()).then_some(parts.process));
+                (path, false, leader, term)
+            }
+        };
+        let (serves, applied_index) = (parts.readiness.borrow().is_ready(), parts.replica.applied().borrow().log_index);
+        peer::FeedState { path, serves, leads, leader, term, writes_refused: self.writes_refused(), applied_index }
+    }
+
+    fn voter(&self) -> Result<&Voter, IsObserver> {
+        match &self.parts.kind {
+            Kind::Voter(voter) => Ok(voter),
+            Kind::Observer(_) => Err(IsObserver),
+        }
     }
 
     /// Proposes a command in the order of the calls. Never waits: callers hold permits that bound what is open.
@@ -190,7 +289,7 @@ impl Ensemble {
     /// Resolves when this member's copy has all that was acknowledged before this call. Never resolves while there is no leader
     /// with a majority: callers have deadlines.
     pub(crate) fn catch_up(&self) -> impl Future<Output = Result<(), Stopped>> + Send + 'static + use<> {
-        let (barrier, mut applied) = (self.barrier(), self.parts.view.replica.applied());
+        let (barrier, mut applied) = (self.barrier(), self.parts.replica.applied());
         async move {
             let index = barrier.await?;
             applied.wait_for(|applied| applied.log_index >= index).await.map(drop).map_err(|_ended| Stopped)
@@ -199,22 +298,29 @@ impl Ensemble {
 
     /// Whether writes must be declined before they are proposed: the disks behind the quorum are nearly full.
     pub(crate) fn writes_refused(&self) -> bool {
-        self.parts.contact.borrow().writes_refused
+        match &self.parts.kind {
+            Kind::Voter(voter) => voter.view.contact.borrow().writes_refused,
+            Kind::Observer(view) => view.writes_refused(),
+        }
     }
 
     /// How things stand.
     pub(crate) fn status(&self) -> Status {
-        self.parts.view.status()
+        let status = match &self.parts.kind {
+            Kind::Voter(voter) => voter.view.status(),
+            Kind::Observer(view) => view.status(&self.parts),
+        };
+        Status { fed: self.parts.places.taken(), ..status }
     }
 
     /// Where data is kept that this member could not use any more.
     pub(crate) fn kept_aside(&self) -> Option<PathBuf> {
-        self.parts.dir.lock().as_ref()?.kept_aside()
+        self.voter().ok()?.dir.lock().as_ref()?.kept_aside()
     }
 
     /// The disk of this member. A test may make it pass for nearly full.
     pub(crate) fn disk_space(&self) -> &DiskSpace {
-        self.parts.view.free_space.disk()
+        &self.parts.space
     }
 
     /// Whether this member can serve clients, now and from now on.
@@ -246,7 +352,7 @@ impl Ensemble {
     /// # Cancel safety
     /// Cancel safe: the snapshot is written all the same.
     pub(crate) async fn back_up(&self) -> Result<SnapshotCopy, Unwritten> {
-        let (snapshot, snapshots) = (self.write_snapshot().await?, self.parts.snapshots.clone());
+        let (snapshot, snapshots) = (self.write_snapshot().await?, self.parts.source.snapshots());
         let opening = tokio::task::spawn_blocking(move || snapshots.copy(&snapshot));
         Ok(opening.await.map_err(|_panicked| Unwritten::Stopped)??)
     }
@@ -263,7 +369,10 @@ impl Ensemble {
     /// # Cancel safety
     /// Cancel safe: proposals are held for a bounded time only.
     pub(crate) async fn hand_over(&self, to: Option<MemberId>) -> Result<(), TransferError> {
-        self.parts.hand_over.run(to).await
+        match self.voter() {
+            Ok(voter) => voter.hand_over.run(to).await,
+            Err(observer) => to.map_or(Ok(()), |_| Err(observer.into())),
+        }
     }
 
     /// Has the ensemble follow the newest level of the rules that all members know, who must all answer. Gives that level.
@@ -271,17 +380,22 @@ impl Ensemble {
     /// # Cancel safety
     /// Cancel safe: the level is raised all the same once that was proposed.
     pub(crate) async fn finish_upgrade(&self) -> Result<u32, UpgradeError> {
-        let known = self.parts.view.identity.known().now();
-        self.raise_level(LEVEL_MAX, known.members.keys().copied().collect()).await?;
+        self.raise_level_of_all(LEVEL_MAX).await?;
         Ok(LEVEL_MAX)
+    }
+
+    async fn raise_level_of_all(&self, level: u32) -> Result<(), UpgradeError> {
+        let known = self.voter()?.view.identity.known().now();
+        self.raise_level(level, known.members.keys().copied().collect()).await
     }
 
     /// The same up to a level that these members know, who must answer.
     async fn raise_level(&self, level: u32, members: Vec<MemberId>) -> Result<(), UpgradeError> {
-        let me = self.parts.view.identity.member();
+        let voter = self.voter()?;
+        let me = voter.view.identity.member();
         for member in members.into_iter().filter(|member| *member != me) {
             let silent = |reason: String| UpgradeError::Silent { member, reason };
-            let link = self.parts.links.get(member).ok_or_else(|| silent("it is not known where it is".into()))?;
+            let link = voter.links.get(member).ok_or_else(|| silent("it is not known where it is".into()))?;
             let theirs = link.greet(None).await.map_err(|error| silent(error.to_string()))?;
             if theirs.level_max < level {
                 let version = theirs.report.map(|report| report.version).unwrap_or_default();
@@ -295,7 +409,9 @@ impl Ensemble {
     /// Ends all tasks, having flushed the log, and waits for them.
     pub(crate) async fn stop(&self) {
         self.parts.stop.cancel();
-        if let Err(error) = self.parts.raft.shutdown().await {
+        if let Ok(voter) = self.voter()
+            && let Err(error) = voter.raft.shutdown().await
+        {
             warn!(%error, "the core did not end well");
         }
         self.parts.tasks.close();
@@ -305,7 +421,9 @@ impl Ensemble {
         if goodbye.is_err() {
             self.parts.tasks.wait().await;
         }
-        self.parts.log.close().await;
-        drop(self.parts.dir.lock().take());
+        self.parts.source.log().close().await;
+        if let Ok(voter) = self.voter() {
+            drop(voter.dir.lock().take());
+        }
     }
 }

@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeMap,
-    panic::AssertUnwindSafe,
     sync::{Arc, atomic::AtomicU64},
 };
 
@@ -15,10 +14,12 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{Instrument, info};
 
 use super::{
-    Ensemble, EnsembleError, Failure, Parts,
+    Ensemble, EnsembleError, Failure, Kind, Parts, Voter,
     config::{EnsembleConfig, Timing},
+    feed::source::Source,
     forward::{
-        barriers::BarrierBook, lane::OpenLane, lane_restart::LaneRestarter, stream::Forwarder, touches::TouchBook,
+        barriers::BarrierBook, carried::Carried, lane::OpenLane, lane_restart::LaneRestarter, stream::Forwarder,
+        touches::TouchBook,
     },
     health::{
         disk_space::{FreeSpace, FreeSpaceMonitor},
@@ -94,11 +95,11 @@ pub(super) async fn start(
     member.forward(ends.contact.clone());
     member.lead(ends.leader_queue);
     member.find_members(sockets.clone());
-    member.serve_peers(door, sockets, ends.contact);
+    member.serve_peers(door, sockets.clone(), ends.contact);
     member.keep_membership();
     member.write_snapshots(ends.snapshot_requests);
     member.check_health(ends.readiness);
-    Ok(member.into_ensemble(hangup))
+    Ok(member.into_ensemble(sockets, hangup))
 }
 
 /// What is on disk, opened.
@@ -122,6 +123,8 @@ struct Member {
     links: Links,
     raft: Raft,
     lane: Arc<OpenLane>,
+    carried: Arc<Carried>,
+    source: Arc<Source>,
     touches: Arc<TouchBook>,
     barriers: Arc<BarrierBook>,
     leader: LeaderHandle,
@@ -209,7 +212,9 @@ impl Member {
         // When it is full, whoever asks for a snapshot waits for those before.
         let (snapshot_requests, requests) = mpsc::channel(1);
 
+        let source = Arc::new(Source::new(found.log.clone(), found.snapshots.clone()));
         let hooks = ApplyHooks {
+            source: source.clone(),
             lane: lane.clone(),
             disks: found.disks.clone(),
             session_changes: leader.session_changes().clone(),
@@ -263,6 +268,8 @@ impl Member {
             links,
             raft,
             lane,
+            carried: Arc::default(),
+            source,
             touches: Arc::default(),
             barriers: Arc::default(),
             leader,
@@ -285,15 +292,8 @@ impl Member {
         Ok((member, ends))
     }
 
-    /// Runs a task of this member. If it falls over, the member only looks alive: the whole member ends, and says why.
     fn spawn(&self, name: &'static str, task: BoxFuture<'static, ()>) {
-        let failure = self.failure.clone();
-        let task = AssertUnwindSafe(task).catch_unwind().map(move |ended| {
-            if ended.is_err() {
-                failure.fail(EnsembleError::TaskPanicked { task: name });
-            }
-        });
-        self.tasks.spawn(task.in_current_span());
+        self.tasks.spawn(self.failure.guard(name, task));
     }
 
     fn find_the_leader(&self, leadership: watch::Sender<Leadership>) {
@@ -333,6 +333,7 @@ impl Member {
         self.spawn("early commits", early.run(self.stop.clone()).boxed());
         let forwarder = Forwarder {
             lane: self.lane.clone(),
+            carried: self.carried.clone(),
             touches: self.touches.clone(),
             barriers: self.barriers.clone(),
             replica: self.replica.clone(),
@@ -544,27 +545,29 @@ impl Member {
         }
     }
 
-    fn into_ensemble(self, hangup: CancellationToken) -> Ensemble {
+    fn into_ensemble(self, sockets: PeerSockets, hangup: CancellationToken) -> Ensemble {
         let hand_over = self.hand_over();
+        let dir = Mutex::new(Some(self.found.dir));
         let parts = Parts {
-            raft: self.raft,
-            dir: Mutex::new(Some(self.found.dir)),
-            log: self.found.log,
+            kind: Kind::Voter(Voter { raft: self.raft, dir, view: self.view, hand_over, links: self.links }),
+            process: rand::random(),
+            timing: self.timing,
+            replica: self.replica,
             lane: self.lane,
+            carried: self.carried,
             touches: self.touches,
             barriers: self.barriers,
-            view: self.view,
-            contact: self.contact,
+            source: self.source,
+            places: Default::default(),
+            space: self.found.space,
+            sockets,
             readiness: self.readiness,
             liveness: self.liveness,
-            snapshots: self.found.snapshots,
             snapshot_requests: self.snapshot_requests,
-            hand_over,
             failure: self.failure,
             tasks: self.tasks,
             stop: self.stop,
             hangup,
-            links: self.links,
         };
         Ensemble { parts: Arc::new(parts) }
     }

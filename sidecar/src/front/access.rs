@@ -28,11 +28,18 @@ pub(crate) struct Access {
     identifier: Arc<Identifier>,
     replica: Arc<Replica>,
     audit: Audit,
+    /// Whether who speaks plain text may do what operators do.
+    trusts_plain: bool,
 }
 
 impl Access {
     pub(crate) fn new(identifier: Arc<Identifier>, replica: Arc<Replica>, audit: Audit) -> Self {
-        Self { identifier, replica, audit }
+        Self { identifier, replica, audit, trusts_plain: true }
+    }
+
+    /// For an observer with TLS: the programs on its machine are applications, and no operators.
+    pub(crate) fn beside_applications(self) -> Self {
+        Self { trusts_plain: false, ..self }
     }
 
     /// Who calls, if it has shown what the port asks for and nothing that is wrong. `authorization` is the header of that name.
@@ -73,7 +80,7 @@ impl Access {
         let (mode, is_granted) =
             self.replica.read(|tree| (tree.access().mode(), tree.access().granted_by(identities, wish).is_some()));
         // In plain text nobody needs to prove anything.
-        let is_open = mode != AccessMode::On && !shown.is_secured && !right.needs_proof();
+        let is_open = mode != AccessMode::On && self.trusts_plain && !shown.is_secured && !right.needs_proof();
         if is_open && !is_granted && op == "change_members" && self.identifier.has_super_digest() {
             self.audit.operated(identities, shown.address, op, false);
             return Err(Denied("only the user of --super-digest changes the members: say --auth USER:PASSWORD".into()));

@@ -87,7 +87,10 @@ impl Member {
                 "this member began again with an empty disk; what it could not use is in {kept} until you delete it"
             )
         });
-        down.chain(full)
+        let alone = ensemble.upstream.as_ref().and_then(|upstream| upstream.as_ref().err());
+        let alone = alone.map(|reasons| format!("this observer finds nobody to follow: {reasons}"));
+        down.chain(alone)
+            .chain(full)
             .chain(crowded)
             .chain(ends)
             .chain(kept)
@@ -129,13 +132,17 @@ impl StatusSource for Member {
             level,
             clock_ms: Clock::wall_ms(),
             slowest_flush_us: self.storage.slowest_flush().as_micros() as u64,
+            upstream: ensemble.upstream.and_then(Result::ok).map(|at| at.to_string()),
+            hops: ensemble.hops as u32,
+            fed: ensemble.fed as u32,
             doors: self.doors.iter().map(door_status).collect(),
         }
     }
 
     fn readiness(&self) -> Vec<Check> {
         let missing = self.ensemble.readiness().borrow().missing.clone();
-        let needed = CHECKS.iter().map(|(stands_in_the_way, name, well)| {
+        let applies = |what| self.id != MemberId::OBSERVER || matches!(what, NotReady::NoLeader | NotReady::CatchingUp);
+        let needed = CHECKS.iter().filter(|(what, ..)| applies(*what)).map(|(stands_in_the_way, name, well)| {
             let ok = !missing.contains(stands_in_the_way);
             Check { name, ok, detail: if ok { (*well).into() } else { stands_in_the_way.to_string() } }
         });
@@ -157,6 +164,7 @@ impl StatusSource for Member {
         // What fails ends the process by itself; this finds what hangs.
         SIGNS_OF_LIFE
             .iter()
+            .filter(|(part, ..)| self.id != MemberId::OBSERVER || *part == Part::Applier)
             .map(|(part, name, well, ill)| {
                 let ok = self.ensemble.beats(*part);
                 Check { name, ok, detail: if ok { (*well).into() } else { (*ill).into() } }
@@ -199,6 +207,8 @@ impl StatusSource for Member {
             applied_index: ensemble.applied_index,
             snapshot_index: ensemble.snapshot_index,
             log_bytes: ensemble.log_bytes,
+            upstream_hops: ensemble.hops as u64,
+            fed: ensemble.fed as u64,
             disk_free_bytes: ensemble.disk_free_bytes,
             sessions,
             sessions_here: self.replica.attached_sessions().len() as u64,

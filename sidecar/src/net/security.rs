@@ -249,10 +249,14 @@ impl PeerSecurity {
         self.certificates.current()
     }
 
-    /// What shakes hands with one member; 0 is any that the others find there.
+    /// What shakes hands with one member; 0 is any that the others find there, and 255 may also be an observer.
     pub(crate) fn connector(&self, id: u8, host: &str) -> quorate_tls::Connector {
         let anybody = quorate_tls::Connector::new(self.certificates.clone(), &[PEERS]);
-        if id == 0 { anybody.to_any_member(host) } else { anybody.to_member(id, host) }
+        match id {
+            0 => anybody.to_any_member(host),
+            255 => anybody.to_sidecar(host),
+            id => anybody.to_member(id, host),
+        }
     }
 }
 

@@ -228,6 +228,8 @@ impl Replica {
             let its_turn =
                 own && tree.next_in_lane(command.lane.member, command.lane.incarnation) == Some(command.lane.seq);
             let completion = if its_turn { completion(&command.lane) } else { None };
+            // All observers have one id.
+            let is_from_here = completion.is_some() || its_turn && self.me != MemberId::OBSERVER;
             // Behind a write that waits for the end of the session nothing runs before that.
             if let Some(Completion::Write { queue, slot, .. }) = &completion
                 && !tree.is_ending(queue.session)
@@ -237,7 +239,7 @@ impl Replica {
             match tree.apply(command) {
                 Applied::Fresh { zxid, outcome, changes, told_after } => {
                     changed += changes.len();
-                    if let Some(audit) = attached.of_queues.audit.get().filter(|_| its_turn) {
+                    if let Some(audit) = attached.of_queues.audit.get().filter(|_| is_from_here) {
                         let Author { identities, session, .. } = &command.author;
                         let by_rules = is_by_rules(&tree, identities, &command.op, &outcome);
                         audit.wrote(identities, *session, &command.op, outcome.as_ref().err(), by_rules, zxid);
@@ -250,7 +252,7 @@ impl Replica {
                         (None, _) => {}
                     }
                     attached.end(&changes, &tree, &mut to_wake, &self.metrics);
-                    if own {
+                    if is_from_here {
                         attached.warn_of_quotas(&changes);
                     }
                     if matches!(command.op, Op::SetAccess { .. }) {

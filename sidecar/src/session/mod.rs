@@ -42,7 +42,7 @@ pub(crate) use request::{Request, RequestKind};
 pub(crate) use throttle::Rate;
 pub(crate) use too_large::TooLarge;
 pub(crate) use who::{
-    ADDRESS_SCHEME, Credential, Identifier, JwtKeys, KeysError, Proved, Shown, SuperDigest, Superusers,
+    ADDRESS_SCHEME, Credential, Identifier, JwtKeys, KeysError, Proved, Shown, SuperDigest, Superusers, is_one_of,
 };
 
 use drain::Drain;

@@ -27,6 +27,7 @@ use crate::{
 };
 
 mod doors;
+mod feed;
 mod process;
 mod summary;
 mod zookeeper;
@@ -78,6 +79,8 @@ pub(crate) struct Levels {
     /// Events that wait in the queues of sessions.
     pub(crate) events_queued: u64,
     pub(crate) log_bytes: u64,
+    pub(crate) upstream_hops: u64,
+    pub(crate) fed: u64,
     /// `None` if it cannot be measured.
     pub(crate) disk_free_bytes: Option<u64>,
 }
@@ -126,6 +129,7 @@ pub(crate) struct EnsembleMetrics {
     snapshot_hold: Gauge<f64>,
     peer_rtt: Histogram<f64>,
     peer_up: Gauge<u64>,
+    pub(crate) feed: feed::FeedMetrics,
 }
 
 /// What became of a proposal of this member that was not simply applied; those are in [`EnsembleMetrics::proposal`].
@@ -321,6 +325,7 @@ impl EnsembleMetrics {
         let peer_rtt = "Time from a heartbeat to a member to its answer.";
         Self {
             leader_changes,
+            feed: feed::FeedMetrics::new(meter),
             proposals: from_zero(proposals, ProposalEnd::ALL.map(ProposalEnd::label)),
             proposal: durations(meter, "quorate_proposal_duration", proposal),
             snapshot: durations(meter, "quorate_snapshot_duration", snapshot),
@@ -450,6 +455,8 @@ struct LevelInstruments {
     watches: Gauge<u64>,
     watch_backlog: Gauge<u64>,
     log_bytes: Gauge<u64>,
+    upstream_hops: Gauge<u64>,
+    fed: Gauge<u64>,
     disk_free_bytes: Gauge<u64>,
 }
 
@@ -473,6 +480,8 @@ impl LevelInstruments {
             znodes: gauge(meter, "quorate_znodes", "Nodes of the tree, by kind."),
             watches: gauge(meter, "quorate_watches", "Watches armed on this member."),
             watch_backlog: gauge(meter, "quorate_watch_backlog", "Events that wait for slow watchers."),
+            upstream_hops: gauge(meter, "quorate_upstream_hops", "Connections between this observer and a voter."),
+            fed: gauge(meter, "quorate_fed", "Observers that follow this sidecar directly."),
             log_bytes: gauge(meter, "quorate_log_bytes", "Size of the log on disk."),
             disk_free_bytes: gauge(meter, "quorate_disk_free_bytes", "What this member may still write to its disk."),
         }
@@ -495,6 +504,8 @@ impl LevelInstruments {
         self.znodes.record(levels.ephemerals, &[KeyValue::new("kind", "ephemeral")]);
         self.watches.record(levels.watches, &[]);
         self.watch_backlog.record(levels.events_queued, &[]);
+        self.upstream_hops.record(levels.upstream_hops, &[]);
+        self.fed.record(levels.fed, &[]);
         self.log_bytes.record(levels.log_bytes, &[]);
         if let Some(free) = levels.disk_free_bytes {
             self.disk_free_bytes.record(free, &[]);

@@ -199,7 +199,8 @@ impl Access {
             | Op::RegisterMember { .. }
             | Op::RaiseLevel { .. }
             | Op::SetAccess { .. }
-            | Op::ChangeMembers { .. } => None,
+            | Op::ChangeMembers { .. }
+            | Op::EnrolObserver => None,
         }
     }
 

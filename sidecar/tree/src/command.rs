@@ -32,7 +32,7 @@ pub struct Command {
 pub struct Lane {
     /// The proposing member.
     pub member: MemberId,
-    /// Counts the starts of that member.
+    /// Counts the starts of that member. Of an observer: the number of the lane, see [`Op::EnrolObserver`].
     pub incarnation: u64,
     /// From 1, without holes.
     pub seq: u64,
@@ -151,6 +151,9 @@ pub enum Op {
         /// The zxid of the roster that they replace; 0 if there is none.
         replaces: Zxid,
     },
+    /// Opens a lane for an observer, whose number is the zxid of this command. Beyond
+    /// [`OBSERVER_LANES_MAX`](crate::OBSERVER_LANES_MAX) the oldest one is closed. Refused with `BadArguments` before level 4.
+    EnrolObserver,
 }
 
 /// How a node comes into being and when it goes.

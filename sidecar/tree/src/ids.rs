@@ -6,7 +6,7 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Zxid(pub u64);
 
-/// A session. Never 0; the top byte is the member that opened it, the rest the zxid at which it was opened.
+/// A session. Never 0; the top byte is the member that opened it (254 for an observer), the rest the zxid at which it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId(pub u64);
 
@@ -18,9 +18,14 @@ impl SessionId {
     }
 }
 
-/// A member of the ensemble, 1 to 254.
+/// A member of the ensemble, 1 to 254, or [`MemberId::OBSERVER`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId(pub u8);
+
+impl MemberId {
+    /// Stands for every observer. Their lanes are told apart by number.
+    pub const OBSERVER: Self = Self(255);
+}
 
 impl Zxid {
     /// The place after this one.
@@ -37,7 +42,8 @@ impl SessionId {
     /// The id of the session that `member` opens at `zxid`: unique, because the zxid is.
     #[must_use]
     pub fn opened_by(member: MemberId, zxid: Zxid) -> Self {
-        Self(u64::from(member.0) << 56 | zxid.0 & 0x00ff_ffff_ffff_ffff)
+        // ZooKeeper's clients take an owner that begins with 255 for the mark of a TTL node.
+        Self(u64::from(member.0.min(254)) << 56 | zxid.0 & 0x00ff_ffff_ffff_ffff)
     }
 }
 

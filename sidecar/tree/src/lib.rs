@@ -65,4 +65,11 @@ pub const RULES: u32 = 2;
 /// 1. access lists may name people and programs by their certificates (`x509`, `spiffe`).
 /// 2. rules of access; lists may name `token` and `jwt`; of sessions' passwords only hashes are kept.
 /// 3. members may change ([`Op::ChangeMembers`]).
-pub const LEVEL_MAX: u32 = 3;
+/// 4. observers have lanes ([`Op::EnrolObserver`]).
+pub const LEVEL_MAX: u32 = 4;
+
+/// The level from which on there may be observers.
+pub const OBSERVER_LEVEL: u32 = 4;
+
+/// So many lanes of observers are open at most. An observer whose lane was closed gets another one with its next write.
+pub const OBSERVER_LANES_MAX: usize = 16_384;

@@ -219,9 +219,13 @@ impl Tree {
     }
 
     /// The lane seq expected next of a start of a member: 1 if it has sent nothing yet, `None` if a later start of
-    /// that member has been heard of.
+    /// that member has been heard of, or the lane is an observer's and was closed.
     #[must_use]
     pub fn next_in_lane(&self, member: MemberId, incarnation: u64) -> Option<u64> {
+        if member == MemberId::OBSERVER && incarnation > self.zxid.0 {
+            // The command that opens it is still to come here.
+            return Some(1);
+        }
         self.members.next_seq(member, incarnation)
     }
 

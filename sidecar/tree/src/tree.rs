@@ -3,7 +3,8 @@
 use std::fmt;
 
 use crate::{
-    Access, Applied, Author, Change, Command, Limits, Op, Outcome, Refusal, Reply, Roster, SessionEnd, SessionId, Zxid,
+    Access, Applied, Author, Change, Command, Limits, OBSERVER_LEVEL, Op, Outcome, Refusal, Reply, Roster, SessionEnd,
+    SessionId, Zxid,
     read::is_same,
     reaping::Reaping,
     state::{
@@ -162,6 +163,13 @@ impl Tree {
                     return Err(Refusal::BadVersion.into());
                 }
                 self.members.set_roster(Roster { members: members.clone(), zxid: self.zxid }, &mut self.digest);
+                Ok(Reply::Done)
+            }
+            Op::EnrolObserver => {
+                if self.level() < OBSERVER_LEVEL {
+                    return Err(Refusal::BadArguments.into());
+                }
+                self.members.enrol(self.zxid.0, &mut self.digest);
                 Ok(Reply::Done)
             }
             Op::SetAccess { rules, replaces } => {

@@ -65,7 +65,8 @@ impl Tree {
             | Op::RegisterMember { .. }
             | Op::RaiseLevel { .. }
             | Op::SetAccess { .. }
-            | Op::ChangeMembers { .. } => unreachable!("these are not writes of clients"),
+            | Op::ChangeMembers { .. }
+            | Op::EnrolObserver => unreachable!("these are not writes of clients"),
         }
     }
 

@@ -21,7 +21,7 @@ use crate::telemetry::LogFormat;
 #[derive(Args, Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Layer {
-    /// This member's id, 1 to 254
+    /// This member's id, 1 to 254. Without one, and with --join, this sidecar is an observer: it serves clients and has no vote
     #[arg(long, env = "QUORATE_ID", value_name = "N", value_parser = bare(value_parser!(u8).range(1..=254)))]
     pub(crate) id: Option<u8>,
 
@@ -34,7 +34,7 @@ pub(crate) struct Layer {
     pub(crate) ensemble: Option<Voters>,
 
     /// Peer addresses of members of an ensemble that exists: this member asks there who the others are. A new one waits until
-    /// `quorate member add` takes it in
+    /// `quorate member add` takes it in. For an observer: their feed addresses
     #[arg(
         long,
         env = "QUORATE_JOIN",
@@ -63,6 +63,32 @@ pub(crate) struct Layer {
         help_heading = "Network"
     )]
     pub(crate) peer_addr: Option<Address>,
+
+    /// Address for observers, port 7501 by convention. An observer that has one is a relay [default: closed]
+    #[arg(
+        long,
+        env = "QUORATE_FEED_ADDR",
+        value_parser = typed::<Address>(),
+        value_name = "HOST:PORT",
+        help_heading = "Network"
+    )]
+    pub(crate) feed_addr: Option<Address>,
+
+    /// How many observers may follow this sidecar directly; further ones are sent on to relays [default: 32]
+    #[arg(long, env = "QUORATE_FEED_MAX", value_parser = typed::<usize>(), value_name = "N", help_heading = "Network")]
+    pub(crate) feed_max: Option<usize>,
+
+    /// Who may follow this sidecar by TLS, besides those with a certificate of `quorate tls issue --observer`: `x509:` and a
+    /// subject, or `spiffe:` and a workload. They get every node, and are believed who their clients are
+    #[arg(
+        long,
+        env = "QUORATE_FEED_TO",
+        value_delimiter = ';',
+        value_parser = typed::<String>(),
+        value_name = "WHO;...",
+        help_heading = "TLS"
+    )]
+    pub(crate) feed_to: Option<Vec<String>>,
 
     /// Address for operators: HTTP /livez /readyz /metrics /api/v1/... [default: 127.0.0.1:7301]
     #[arg(
@@ -378,6 +404,9 @@ impl Layer {
             join: self.join.or(below.join),
             client_addr: self.client_addr.or(below.client_addr),
             peer_addr: self.peer_addr.or(below.peer_addr),
+            feed_addr: self.feed_addr.or(below.feed_addr),
+            feed_max: self.feed_max.or(below.feed_max),
+            feed_to: self.feed_to.or(below.feed_to),
             admin_addr: self.admin_addr.or(below.admin_addr),
             insecure: self.insecure.or(below.insecure),
             connections_per_address: self.connections_per_address.or(below.connections_per_address),

@@ -5,7 +5,7 @@
 
 use std::{path::Path, time::Duration};
 
-use quorate_sidecar::{Address, Audit, CheckError, CheckWarning, Config, Tls, Voters};
+use quorate_sidecar::{Address, Audit, CheckError, CheckWarning, Config, Feed, Tls, Voters};
 use quorate_tree::MemberId;
 
 use crate::telemetry::{self, LogFormat};
@@ -27,6 +27,7 @@ use zoo_cfg::ZooCfgError;
 #[derive(Debug)]
 pub(crate) struct Resolved {
     pub(crate) member: Config,
+    pub(crate) feed: Option<Feed>,
     pub(crate) tls: Tls,
     pub(crate) audit: Audit,
     /// Where members of an ensemble that exists may be.
@@ -101,10 +102,17 @@ pub(crate) fn resolve(
         member.admin_addr = layer.admin_addr;
         notes.insert(0, format!("member {} of {}, data in {}", member.id, member.ensemble, member.data_dir.display()));
     }
-    let warnings = member.check_joining(&tls, !join.is_empty())?;
+    let mut warnings = member.check_joining(&tls, !join.is_empty())?;
+    let mut feed = layer.feed_addr.map(Feed::new);
+    if let Some(feed) = &mut feed {
+        feed.observers_max = layer.feed_max.unwrap_or(feed.observers_max);
+        feed.admitted = layer.feed_to.unwrap_or_default();
+        warnings.extend(feed.check(&member, &tls)?);
+    }
     let leave_within = leave_within_ms.map(Duration::from_millis);
     Ok(Resolved {
         member,
+        feed,
         tls,
         audit,
         join,
@@ -127,6 +135,10 @@ fn settle(layer: Layer) -> Result<(Config, telemetry::Options, Tls, Audit), Conf
         join,
         client_addr,
         peer_addr,
+        // They have a type of their own.
+        feed_addr: _,
+        feed_max: _,
+        feed_to: _,
         admin_addr,
         insecure,
         connections_per_address,
@@ -165,6 +177,9 @@ fn settle(layer: Layer) -> Result<(Config, telemetry::Options, Tls, Audit), Conf
     } = layer;
 
     let missing = |what, flag, env, key| ConfigError::Missing { what, flag, env, key };
+    // Who names the founders has forgotten the id.
+    let observes = join.as_ref().is_some_and(|join| !join.is_empty()) && ensemble.is_none();
+    let id = id.or(observes.then_some(MemberId::OBSERVER.0));
     let id = id.ok_or_else(|| missing("the member's id", "id N", "QUORATE_ID", "id"))?;
     let data_dir =
         data_dir.ok_or_else(|| missing("the data directory", "data-dir DIR", "QUORATE_DATA_DIR", "data_dir"))?;

@@ -9,6 +9,7 @@ use std::{
 
 use clap::{Args, value_parser};
 use quorate_tls::authority::{Authority, Request};
+use quorate_tree::MemberId;
 
 use super::{Readers, init::AUTHORITY, write};
 use crate::{
@@ -35,6 +36,10 @@ pub(crate) struct Issue {
     #[arg(long, value_name = "HOST,...", value_delimiter = ',')]
     host: Vec<String>,
 
+    /// For observers, who may share it. Its owner may read every node and speak for any client, but not vote
+    #[arg(long)]
+    observer: bool,
+
     /// How many days it lasts
     #[arg(long, value_name = "N", default_value_t = DAYS, value_parser = value_parser!(u64).range(1..=7_300))]
     days: u64,
@@ -59,9 +64,14 @@ impl Issue {
             failure.next("`quorate tls init` makes one; --authority names another file")
         })?;
         let authority = Authority::parse(&self.authority, &text).map_err(|error| Failure::new(Exit::Refused, error))?;
-        let (certificate, key) = write_files(&authority, &self.name, self.host, self.days, &self.dir)?;
-        export("QUORATE_TLS_CERT", &certificate)?;
-        export("QUORATE_TLS_KEY", &key)?;
+        let (mut request, mut prefix) = (Request { hosts: self.host, ..request(&self.name, self.days) }, "QUORATE_TLS");
+        if self.observer {
+            (request.member, prefix) = (Some(MemberId::OBSERVER.0), "QUORATE_SERVE_TLS");
+            request.hosts.extend(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
+        }
+        let (certificate, key) = write_files(&authority, &request, &self.dir)?;
+        export(&format!("{prefix}_CERT"), &certificate)?;
+        export(&format!("{prefix}_KEY"), &key)?;
         Ok(ExitCode::SUCCESS)
     }
 }
@@ -72,16 +82,15 @@ pub(super) fn export(name: &str, path: &Path) -> io::Result<()> {
     output::line(&format!("export {name}={}", quoted(&path.display().to_string())))
 }
 
+/// For a client.
+pub(super) fn request(name: &str, days: u64) -> Request {
+    Request { name: name.to_owned(), hosts: Vec::new(), member: None, lasts: Duration::from_secs(days * DAY) }
+}
+
 /// Issues a certificate, and says where it and its key are.
-pub(super) fn write_files(
-    authority: &Authority,
-    name: &str,
-    hosts: Vec<String>,
-    days: u64,
-    dir: &Path,
-) -> Result<(PathBuf, PathBuf), Failure> {
-    let request = Request { name: name.to_owned(), hosts, member: None, lasts: Duration::from_secs(days * DAY) };
-    let issued = authority.issue(&request).map_err(|error| Failure::new(Exit::Refused, error))?;
+pub(super) fn write_files(authority: &Authority, request: &Request, dir: &Path) -> Result<(PathBuf, PathBuf), Failure> {
+    let name = &request.name;
+    let issued = authority.issue(request).map_err(|error| Failure::new(Exit::Refused, error))?;
     let (certificate, key) = (dir.join(format!("{name}.pem")), dir.join(format!("{name}-key.pem")));
     write(&key, &issued.key_pem(), Readers::Owner)?;
     write(&certificate, &issued.certificate_pem(), Readers::Everybody)?;

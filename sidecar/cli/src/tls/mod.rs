@@ -71,7 +71,7 @@ pub(super) fn make(dir: &Path) -> Result<(), Failure> {
     };
     // What cannot be removed is told when it is written.
     _ = [certificate, key].map(fs::remove_file);
-    issue::write_files(&authority, "operator", Vec::new(), issue::DAYS, dir).map(drop)
+    issue::write_files(&authority, &issue::request("operator", issue::DAYS), dir).map(drop)
 }
 
 /// Who may read a file.

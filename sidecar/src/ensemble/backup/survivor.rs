@@ -110,8 +110,9 @@ pub(super) async fn refuse_majority(dir: &StoppedDir, members: &Addresses) -> Re
         matches!(connected, Ok(Ok(_))).then(|| format!("{member} ({address})"))
     });
     let answering: Vec<String> = asked.collect::<FuturesUnordered<_>>().filter_map(std::future::ready).collect().await;
-    // This one counts, too.
-    if answering.is_empty() || answering.len() < members.len() / 2 {
+    // This one counts too, unless it is an observer.
+    let count = answering.len() + usize::from(identity.member_id != quorate_tree::MemberId::OBSERVER);
+    if answering.is_empty() || count <= members.len() / 2 {
         return Ok(());
     }
     Err(BackupError::Refused(format!(

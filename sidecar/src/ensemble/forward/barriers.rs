@@ -35,6 +35,7 @@ struct Barriers {
     last_number: u64,
     /// Of the leader; none before it has answered.
     distance: Option<Distance>,
+    is_pipelined: bool,
     closed: bool,
 }
 
@@ -47,12 +48,17 @@ struct Unanswered {
 
 impl Barriers {
     fn may_send(&self) -> bool {
-        let is_far = self.distance.is_some_and(Distance::is_far);
+        let is_far = self.is_pipelined || self.distance.is_some_and(Distance::is_far);
         self.unanswered.len() < if is_far { UNANSWERED_MAX } else { 1 }
     }
 }
 
 impl BarrierBook {
+    /// For an observer: if each barrier waited for the one before, the wait would double at every hop.
+    pub(crate) fn pipelined() -> Self {
+        Self { barriers: Mutex::new(Barriers { is_pipelined: true, ..Barriers::default() }), wake: Notify::new() }
+    }
+
     /// The log index that a read from now on must see.
     pub(crate) fn wait(&self) -> impl Future<Output = Result<u64, Stopped>> + Send + 'static + use<> {
         let (ticket, answer) = oneshot::channel();

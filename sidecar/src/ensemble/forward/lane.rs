@@ -28,6 +28,9 @@ use crate::{
 /// The lane of the leader's own commands: no member has this id.
 pub(crate) const LEADER_LANE: MemberId = MemberId(0);
 
+/// In place of the number of an observer's lane while it has none.
+pub(crate) const NOT_ENROLLED: u64 = 0;
+
 /// One frame carries at most this many bytes of proposals, or a single proposal.
 pub(crate) const FRAME_BYTES_MAX: usize = 1024 * 1024;
 
@@ -87,6 +90,12 @@ impl Open {
         self.first + self.proposals.len() as u64
     }
 
+    fn go_on_in(&mut self, number: u64) {
+        self.stage = if number == NOT_ENROLLED { Stage::Silent } else { Stage::Open };
+        (self.incarnation, self.stream) = (number, number);
+        (self.first, self.unsent, self.sent_below) = (1, 1, 1);
+    }
+
     /// The seq behind the last that may be sent.
     fn may_send_below(&self) -> u64 {
         match self.stage {
@@ -142,7 +151,35 @@ impl OpenLane {
         lane
     }
 
-    /// The same, and what becomes of its proposals is told.
+    /// The lane of an observer: nothing is sent before it has a number.
+    pub(crate) fn of_observer() -> Self {
+        let lane = Self::new(MemberId::OBSERVER, NOT_ENROLLED);
+        lane.open.lock().stage = Stage::Silent;
+        lane
+    }
+
+    /// Has an observer go on in the lane of this number with all that is open, or wait for one. None of it may ever be applied in
+    /// the lane before.
+    pub(crate) fn renumber(&self, number: u64) {
+        let mut open = self.open.lock();
+        for (proposal, seq) in open.proposals.iter_mut().zip(1..) {
+            proposal.bytes = renumber_proposal(&proposal.bytes, Lane { member: self.member, incarnation: number, seq });
+        }
+        open.go_on_in(number);
+        drop(open);
+        self.wake.notify_one();
+    }
+
+    /// Has an observer leave its lane and all that is open: its copy was replaced, so what became of that is unknown.
+    pub(crate) fn abandon(&self) {
+        let mut open = self.open.lock();
+        let passed = std::mem::take(&mut open.proposals);
+        open.go_on_in(NOT_ENROLLED);
+        drop(open);
+        self.ended(ProposalEnd::Unknown, passed.len());
+    }
+
+    /// Records what becomes of its proposals.
     pub(crate) fn measured(self, metrics: EnsembleMetrics) -> Self {
         Self { metrics: Some(metrics), ..self }
     }

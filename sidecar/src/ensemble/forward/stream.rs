@@ -19,7 +19,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::Status;
 use tracing::debug;
 
-use super::{barriers::BarrierBook, lane::OpenLane, touches::TouchBook};
+use super::{barriers::BarrierBook, carried::Carried, lane::OpenLane, touches::TouchBook};
 use crate::{
     ensemble::{
         config::Timing,
@@ -41,6 +41,7 @@ const FRAMES_MAX: usize = 4;
 /// Sends what the books hold to the leader.
 pub(crate) struct Forwarder {
     pub(crate) lane: Arc<OpenLane>,
+    pub(crate) carried: Arc<Carried>,
     pub(crate) touches: Arc<TouchBook>,
     pub(crate) barriers: Arc<BarrierBook>,
     pub(crate) replica: Arc<Replica>,
@@ -162,6 +163,7 @@ impl Forwarder {
         match opened {
             Ok(stream) => {
                 self.lane.begin_stream(incarnation);
+                self.carried.rewind();
                 self.touches.rewind();
                 self.barriers.rewind();
                 self.speak(stream, incarnation, leadership, stop).await
@@ -213,7 +215,8 @@ impl Forwarder {
             }
             let touch_due = now >= next_touch && (self.touches.is_due() || asks_for_leader);
             let is_told = !low.has_changed().unwrap_or(false);
-            let work = self.lane.has_unsent() || touch_due || self.barriers.is_due() || !is_told;
+            let work =
+                self.lane.has_unsent() || self.carried.has_unsent() || touch_due || self.barriers.is_due() || !is_told;
             let next_due = [
                 gap.map(|(at, _)| at),
                 (!touch_due && (self.touches.is_due() || asks_for_leader)).then_some(next_touch),
@@ -246,7 +249,8 @@ impl Forwarder {
                         asks_for_leader = false;
                     }
                     let disk_low = *low.borrow_and_update();
-                    let (proposals, barrier) = (self.lane.next_frame(), self.barriers.next());
+                    let (mut proposals, barrier) = (self.lane.next_frame(), self.barriers.next());
+                    self.carried.fill(&mut proposals);
                     room.send(peer::ForwardFrame { proposals, touch, barrier, disk_low });
                 }
                 // The sender is this.
@@ -255,6 +259,7 @@ impl Forwarder {
                 }
                 Ok(()) = low.changed(), if is_told => low.mark_changed(),
                 () = self.lane.woken() => {}
+                () = self.carried.woken() => {}
                 () = self.barriers.woken() => {}
                 () = self.touches.woken(), if !touch_due => {}
                 () = &mut alarm, if next_due.is_some() => {}

@@ -1,12 +1,13 @@
 //! Sessions heard from on this member, until the leader has acknowledged them.
 //!
-//! At most one touch is unanswered; all that are heard meanwhile go into the next. A touch that was under way to a
+//! At most one touch of a member is unanswered, and a few of an observer; all that are heard meanwhile go into the next.
+//! A touch that was under way to a
 //! leader that went is merged into the next one.
 //!
 //! Bounds: one entry a session, one ticket a heartbeat that waits; both bounded by what the doors admit.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{BTreeMap, HashMap, HashSet},
     future::Future,
 };
 
@@ -16,6 +17,9 @@ use quorate_tree::SessionId;
 use tokio::sync::{Notify, oneshot};
 
 use crate::planted::planted;
+
+/// Touches of an observer on their way.
+const UNANSWERED_MAX: usize = 16;
 
 /// Why a touch will not be acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -38,12 +42,24 @@ pub(crate) struct TouchBook {
 #[derive(Debug, Default)]
 struct Touches {
     waiting: Tickets,
-    unanswered: Option<(u64, Tickets)>,
+    unanswered: BTreeMap<u64, Tickets>,
+    is_pipelined: bool,
     last_number: u64,
     closed: bool,
 }
 
+impl Touches {
+    fn may_send(&self) -> bool {
+        self.unanswered.len() < if self.is_pipelined { UNANSWERED_MAX } else { 1 }
+    }
+}
+
 impl TouchBook {
+    /// For an observer: if each touch waited for the one before, the wait would double at every hop.
+    pub(crate) fn pipelined() -> Self {
+        Self { touches: Mutex::new(Touches { is_pipelined: true, ..Touches::default() }), wake: Notify::new() }
+    }
+
     /// A session was heard from. The touch counts even if the future is dropped.
     pub(crate) fn touch(
         &self,
@@ -68,21 +84,21 @@ impl TouchBook {
     /// Whether a touch can be sent that tells something.
     pub(crate) fn is_due(&self) -> bool {
         let touches = self.touches.lock();
-        touches.unanswered.is_none() && !touches.waiting.is_empty()
+        touches.may_send() && !touches.waiting.is_empty()
     }
 
-    /// The next touch, with all that wait; an empty one still asks for a sign of a living leader. `None` while one is
+    /// The next touch, with all that wait; an empty one still asks for a sign of a living leader. `None` while too many are
     /// unanswered.
     pub(crate) fn next(&self) -> Option<peer::Touch> {
         let mut touches = self.touches.lock();
-        if touches.unanswered.is_some() {
+        if !touches.may_send() {
             return None;
         }
         touches.last_number += 1;
         let number = touches.last_number;
         let tickets = std::mem::take(&mut touches.waiting);
         let sessions = tickets.keys().map(|session| session.0).collect();
-        touches.unanswered = Some((number, tickets));
+        touches.unanswered.insert(number, tickets);
         Some(peer::Touch { number, sessions })
     }
 
@@ -90,7 +106,7 @@ impl TouchBook {
     pub(crate) fn answered(&self, number: u64, lapsed: &[u64]) {
         let mut touches = self.touches.lock();
         // An answer to a touch of an earlier stream says nothing about what was merged into this one.
-        let Some((_, tickets)) = touches.unanswered.take_if(|(unanswered, _)| *unanswered == number) else { return };
+        let Some(tickets) = touches.unanswered.remove(&number) else { return };
         drop(touches);
         let lapsed: HashSet<u64> = lapsed.iter().copied().collect();
         for (session, tickets) in tickets {
@@ -105,7 +121,7 @@ impl TouchBook {
     /// A new stream begins: what was unanswered must be told again.
     pub(crate) fn rewind(&self) {
         let mut touches = self.touches.lock();
-        if let Some((_, tickets)) = touches.unanswered.take() {
+        for tickets in std::mem::take(&mut touches.unanswered).into_values() {
             for (session, mut tickets) in tickets {
                 tickets.retain(|ticket| !ticket.is_closed());
                 touches.waiting.entry(session).or_default().append(&mut tickets);
@@ -124,7 +140,7 @@ impl TouchBook {
     pub(crate) fn close(&self) {
         let mut touches = self.touches.lock();
         touches.closed = true;
-        let all = (std::mem::take(&mut touches.waiting), touches.unanswered.take());
+        let all = (std::mem::take(&mut touches.waiting), std::mem::take(&mut touches.unanswered));
         drop(touches);
         drop(all);
     }

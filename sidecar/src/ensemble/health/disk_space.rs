@@ -57,10 +57,6 @@ impl FreeSpace {
         self.is_low.subscribe()
     }
 
-    pub(crate) fn disk(&self) -> &DiskSpace {
-        &self.space
-    }
-
     /// Whether a leader must refuse writes, by what the members say of their disks, its own included.
     pub(crate) fn refuses_writes(&self, leader: MemberId, low: BTreeMap<MemberId, bool>, voters: usize) -> bool {
         let too_few_have_room = low.values().filter(|low| **low).count() > (voters - 1) / 2;

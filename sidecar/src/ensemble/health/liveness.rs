@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{ensemble::raft::state_machine::Raft, replica::Replica, storage::Log};
 
-const CHECK_EVERY: Duration = Duration::from_secs(5);
+pub(crate) const CHECK_EVERY: Duration = Duration::from_secs(5);
 
 /// A part that answers nothing for so many beats hangs.
 pub(crate) const MISSED_CHECKS_MAX: u32 = 6;
@@ -52,7 +52,7 @@ impl Liveness {
     }
 
     /// Asks one part again and again. Never resolves.
-    async fn feel<F: Future<Output = ()>>(&self, part: Part, beat: Duration, ask: impl Fn() -> F) {
+    pub(crate) async fn feel<F: Future<Output = ()>>(&self, part: Part, beat: Duration, ask: impl Fn() -> F) {
         let mut beats = interval(beat);
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {

@@ -46,6 +46,12 @@ pub(crate) struct Status {
     pub(crate) may_fail: Option<usize>,
     /// Members that do not speak with this one, or it with them, and why.
     pub(crate) refused_peers: Vec<PeerRefusal>,
+    /// Of an observer: whom it follows, or why nobody.
+    pub(crate) upstream: Option<Result<std::net::SocketAddr, String>>,
+    /// Connections between an observer and a voter.
+    pub(crate) hops: usize,
+    /// Observers that follow this sidecar directly.
+    pub(crate) fed: usize,
 }
 
 /// What a member says of itself.
@@ -170,6 +176,7 @@ impl StatusView {
             members,
             disks_low,
             refused_peers: self.identity.refused_peers(),
+            ..Status::default()
         }
     }
 

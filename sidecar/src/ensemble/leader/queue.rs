@@ -17,8 +17,8 @@ use super::session_changes::SessionChanges;
 /// Frames and streams that wait for the leader's task. When it is full, streams are not read.
 const EVENTS_MAX: usize = 256;
 
-/// Answers that wait to be sent on one stream: one touch and one barrier are unanswered at most.
-const ANSWERS_MAX: usize = 8;
+/// Answers that wait to be sent on one stream: half of it holds those to all touches and barriers that may be unanswered.
+const ANSWERS_MAX: usize = 40;
 
 /// A stream from a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -32,6 +32,8 @@ pub(crate) enum TransferError {
     NotTaken { member: MemberId, within: Duration },
     #[error("this member is stopping")]
     Stopping,
+    #[error(transparent)]
+    Observer(#[from] crate::ensemble::IsObserver),
 }
 
 /// A voter that may lead next.

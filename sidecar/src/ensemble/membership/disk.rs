@@ -102,7 +102,9 @@ impl EnsembleDisk {
     }
 
     fn open_parts(dir: DataDir, on_flush: Option<FlushObserver>) -> Result<Self, EnsembleError> {
-        let log = dir.open_log(LogOptions { on_flush, ..LogOptions::default() })?;
+        let sizes =
+            if dir.identity().member_id == MemberId::OBSERVER { LogOptions::small() } else { LogOptions::default() };
+        let log = dir.open_log(LogOptions { on_flush, ..sizes })?;
         let snapshots = dir.open_snapshots().map_err(SnapshotStoreError::from)?;
         let space = DiskSpace::new(dir.path(), DiskSpace::RESERVE_BYTES_DEFAULT);
         Ok(Self { dir, log, snapshots, space })

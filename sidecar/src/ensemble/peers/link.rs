@@ -234,7 +234,7 @@ impl PeerLink {
 
     /// The opening of a stream to the disk of the peer.
     pub(crate) fn opening(&self, kind: StreamKind, disk_id: u64) -> StreamOpening {
-        StreamOpening { greeting: Some(self.own_greeting(None, disk_id)), kind: kind.into() }
+        StreamOpening { greeting: Some(self.own_greeting(None, disk_id)), kind: kind.into(), observer: None }
     }
 
     /// The disk the peer has; asks if it is not known yet. Calls name it, so that another disk does not take them.

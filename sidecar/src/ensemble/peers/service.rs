@@ -153,6 +153,10 @@ impl PeerService {
     pub(crate) async fn serve_stream(&self, socket: PeerIo<Connection>) -> io::Result<()> {
         let at_socket = socket.peer();
         let caller = Caller::read(socket, limits::CONNECTION_OPENING_MAX).await?;
+        if caller.opening.observer.is_some() {
+            let reason = "this is a peer address: an observer joins at a --feed-addr, and a new member needs an --id";
+            return caller.refuse(&Status::invalid_argument(reason)).await;
+        }
         let arrival = self.append_memory.arrival();
         let greeting = caller.opening.greeting.clone().unwrap_or_default();
         let peer = match self.identity.admit_greeted(&greeting) {
@@ -194,7 +198,7 @@ impl PeerService {
             }
             StreamKind::Heartbeat => self.heartbeats(caller).await,
             StreamKind::Forward => self.forward(Sender { member: peer, incarnation }, caller).await,
-            StreamKind::Unspecified => {
+            StreamKind::Unspecified | StreamKind::Uplink | StreamKind::Follow => {
                 caller.refuse(&Status::unimplemented("a stream of a kind that this version does not know")).await
             }
         }

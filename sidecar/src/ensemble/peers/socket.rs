@@ -154,6 +154,16 @@ impl PeerSockets {
         Place { address: address.into(), secure }
     }
 
+    /// A new connection to whichever sidecar feeds observers at one of the addresses that `name` has. The caller bounds the time.
+    pub(crate) async fn connect_to_feed(&self, name: &str, at: SocketAddr) -> io::Result<PeerIo<Stream>> {
+        let place = self.place(MemberId::OBSERVER, &at.to_string(), host_of(name));
+        let places = Arc::new(Mutex::new([place].into()));
+        let connector = PeerConnector { sockets: self.clone(), peer: MemberId::OBSERVER, places };
+        let peer = PeerAtSocket::default();
+        peer.set(MemberId::OBSERVER);
+        Ok(self.wrap(connector.open().await?, peer))
+    }
+
     /// Puts an accepted socket to use.
     pub(crate) fn accepted(&self, connection: Connection) -> PeerIo<Connection> {
         let (visit, faults) = (connection.visit(), self.faults.clone());

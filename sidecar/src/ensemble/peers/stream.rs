@@ -314,7 +314,7 @@ mod tests {
 
     fn opening() -> StreamOpening {
         let greeting = Greeting { member_id: 7, ..Greeting::default() };
-        StreamOpening { greeting: Some(greeting), kind: StreamKind::Forward.into() }
+        StreamOpening { observer: None, greeting: Some(greeting), kind: StreamKind::Forward.into() }
     }
 
     fn marks(zxids: impl Iterator<Item = u64> + Send + 'static) -> impl Stream<Item = DigestMark> + Unpin {

@@ -38,6 +38,8 @@ pub(crate) enum CommandError {
     TooLarge { bytes: usize },
     #[error("only a leader proposes that, and it does so itself")]
     LeadersOwn,
+    #[error("no observer proposes that")]
+    MembersOwn,
     #[error("bytes that are no {message}")]
     Garbled {
         message: &'static str,
@@ -240,7 +242,11 @@ impl ProposalReader {
         if proposal.len() > PROPOSAL_BYTES_MAX {
             return Err(CommandError::TooLarge { bytes: proposal.len() });
         }
-        match self.read(proposal.clone(), 0)?.0.op {
+        let (Command { lane, op, .. }, _) = self.read(proposal.clone(), 0)?;
+        match op {
+            Op::RaiseLevel { .. } | Op::ChangeMembers { .. } if lane.member == MemberId::OBSERVER => {
+                Err(CommandError::MembersOwn)
+            }
             Op::RegisterMember { .. } | Op::PublishConfig { .. } | Op::Reap(_) => Err(CommandError::LeadersOwn),
             _ => Ok(()),
         }
@@ -314,6 +320,7 @@ fn op_to_proto(op: Op) -> peer::command::Op {
         Op::SetAccess { rules, replaces } => {
             Proto::SetAccess(peer::SetAccess { rules: rules.encode_to_vec().into(), replaces: replaces.0 })
         }
+        Op::EnrolObserver => Proto::EnrolObserver(peer::EnrolObserver {}),
         Op::ChangeMembers { members, replaces } => {
             let seat = |(member, address): (MemberId, String)| peer::Seat { member: member.0.into(), address };
             let members = members.into_iter().map(seat).collect();
@@ -359,6 +366,7 @@ fn op_from_proto(op: peer::command::Op) -> Result<Op, CommandError> {
             let rules = AccessRules::decode(set.rules).map_err(garbled)?;
             Op::SetAccess { rules: rules.into(), replaces: Zxid(set.replaces) }
         }
+        Proto::EnrolObserver(peer::EnrolObserver {}) => Op::EnrolObserver,
         Proto::ChangeMembers(change) => {
             let seats = change.members.into_iter().map(|seat| Ok((member_id(seat.member)?, seat.address)));
             Op::ChangeMembers { members: seats.collect::<Result<_, _>>()?, replaces: Zxid(change.replaces) }
@@ -545,6 +553,7 @@ mod tests {
                 replaces: Zxid(5),
             },
             Op::ChangeMembers { members: [(MemberId(4), "d:7201".into())].into(), replaces: Zxid(6) },
+            Op::EnrolObserver,
         ]);
         ops
     }

@@ -23,6 +23,7 @@ use super::{
 use crate::{
     clock::Clock,
     ensemble::{
+        feed::source::Source,
         forward::lane::{LEADER_LANE, OpenLane},
         health::divergence::DigestMarks,
         leader::session_changes::SessionChanges,
@@ -32,7 +33,7 @@ use crate::{
     },
     planted::planted,
     replica::Replica,
-    storage::DataDir,
+    storage::{DataDir, EntryId},
     telemetry::traces,
 };
 
@@ -60,6 +61,8 @@ pub(crate) struct ApplyHooks {
     pub(crate) dir: Weak<DataDir>,
     pub(crate) snapshot_store: Arc<SnapshotStore>,
     pub(crate) digests: Arc<DigestMarks>,
+    /// What observers are sent.
+    pub(crate) source: Arc<Source>,
     /// Counts how often the replica was replaced by a snapshot of another member.
     pub(crate) installs: Arc<AtomicU64>,
 }
@@ -79,7 +82,16 @@ impl StateMachine {
         let loaded = hooks.snapshot_store.current().map(|snapshot| snapshot.meta).unwrap_or_default();
         hooks.disks.set_voters(loaded.last_membership.membership());
         hooks.identity.known().raft_has(loaded.last_membership.membership());
-        Self { replica, hooks, applied: loaded.last_log_id, membership: loaded.last_membership }
+        let machine = Self { replica, hooks, applied: loaded.last_log_id, membership: loaded.last_membership };
+        machine.tell_observers();
+        machine
+    }
+
+    fn tell_observers(&self) {
+        if let Some(applied) = self.applied {
+            let id = EntryId { index: applied.index, term: applied.leader_id.term };
+            self.hooks.source.reach(id, self.replica.read(Tree::digest));
+        }
     }
 
     /// Marks the state as it is now as the content of a snapshot. `None` if there is nothing yet.
@@ -184,7 +196,8 @@ fn session_of(command: &Command, zxid: Zxid) -> Option<SessionId> {
         | Op::RegisterMember { .. }
         | Op::RaiseLevel { .. }
         | Op::SetAccess { .. }
-        | Op::ChangeMembers { .. } => None,
+        | Op::ChangeMembers { .. }
+        | Op::EnrolObserver => None,
     }
 }
 
@@ -225,6 +238,7 @@ impl RaftStateMachine<Types> for StateMachine {
             // A member that catches up applies for long; the others on this thread get their turn.
             tokio::task::coop::consume_budget().await;
         }
+        self.tell_observers();
         Ok(())
     }
 
@@ -263,6 +277,7 @@ impl RaftStateMachine<Types> for StateMachine {
         self.hooks.snapshot_store.install(stored);
         self.hooks.digests.forget_own();
         self.applied = meta.last_log_id;
+        self.tell_observers();
         self.membership = meta.last_membership.clone();
         self.hooks.disks.set_voters(self.membership.membership());
         self.members_changed();

@@ -240,7 +240,7 @@ impl Compactor {
 }
 
 /// Writes the frozen state part by part; commands are applied between the parts.
-fn walk(
+pub(crate) fn walk(
     snapshot_store: &SnapshotStore,
     replica: &Replica,
     point: SnapshotPoint,

@@ -169,6 +169,11 @@ impl SnapshotPoint {
 }
 
 impl StoredSnapshot {
+    /// The last entry that is in it.
+    pub(crate) fn id(&self) -> EntryId {
+        self.id
+    }
+
     pub(crate) fn index(&self) -> u64 {
         self.id.index
     }

@@ -144,6 +144,7 @@ impl StoreBuilder<Types, LogStore, SuiteMachine, Guard> for Builder {
             dir: Arc::downgrade(&dir),
             snapshot_store: snapshot_store.clone(),
             digests: Arc::new(DigestMarks::new(MEMBER)),
+            source: Arc::new(crate::ensemble::feed::source::Source::new(disk.log.clone(), snapshot_store.clone())),
             installs: Arc::default(),
         };
         let machine = StateMachine::new(replica.clone(), hooks);

@@ -38,7 +38,7 @@ async fn nobody_hands_leadership_around_where_too_few_have_room() {
     // The leader last: it would give way to one of whom it has not heard yet.
     for (count, member) in (1..).zip([first, second, leader]) {
         cluster.fill_disk(member, true);
-        let free_space = &cluster.member(leader).ensemble.parts.view.free_space;
+        let free_space = &cluster.member(leader).ensemble.voter().unwrap().view.free_space;
         cluster.eventually("the leader knows", || (free_space.members_without().len() == count).then_some(())).await;
     }
     cluster.all_take_writes(false).await;

@@ -60,7 +60,7 @@ async fn what_no_member_could_apply_is_not_agreed_whoever_proposes_it() {
 
 /// How a member answers a caller that wants to open a stream.
 async fn refusal(cluster: &Cluster, member: u8, greeting: Option<peer::Greeting>, kind: peer::StreamKind) -> Code {
-    let opening = peer::StreamOpening { greeting, kind: kind.into() };
+    let opening = peer::StreamOpening { observer: None, greeting, kind: kind.into() };
     let socket = TcpStream::connect(&cluster.peers[&MemberId(member)]).await.unwrap();
     let frames = futures_util::stream::pending::<peer::ForwardFrame>();
     stream::open::<_, _, peer::LeaderFrame>(socket, opening, frames).await.map(|_| ()).unwrap_err().code()
@@ -107,7 +107,7 @@ async fn caller_that_knows_all_that_members_tell_is_no_member() {
             crate::ensemble::raft::command_codec::encode_proposal(lane, Author::default(), op, String::new())
         });
         let frame = peer::ForwardFrame { proposals: proposals.collect(), ..peer::ForwardFrame::default() };
-        let opening = peer::StreamOpening { greeting: Some(greeting.clone()), kind: forward.into() };
+        let opening = peer::StreamOpening { observer: None, greeting: Some(greeting.clone()), kind: forward.into() };
         let socket = TcpStream::connect(&cluster.peers[&MemberId(leader)]).await.unwrap();
         let frames = futures_util::stream::iter([frame]).chain(futures_util::stream::pending());
         if let Ok(taken) = stream::open::<_, _, peer::LeaderFrame>(socket, opening, frames).await {

@@ -134,7 +134,7 @@ async fn every_member_shows_who_the_members_are() {
 async fn disks_are_registered_also_if_the_leaders_task_learns_of_its_reign_last() {
     let cluster = Cluster::started(1).await;
     let Running { ensemble, replica, .. } = cluster.member(1);
-    let parts = &ensemble.parts;
+    let parts = ensemble.voter().unwrap();
     let leads = *parts.view.leadership.borrow();
     let (told, leadership) = watch::channel(Leadership::default());
     let (leader, queue) = LeaderHandle::new();
@@ -229,14 +229,14 @@ async fn registered_disks_vote_before_they_know_that_they_have_joined() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_leader_proposes_together_is_one_log_entry() {
     let cluster = Cluster::started(1).await;
-    let parts = &cluster.member(1).ensemble.parts;
+    let parts = cluster.member(1).ensemble.voter().unwrap();
     let ops = [1, 2, 3].map(|session| Op::ExpireSession { session: SessionId(session), attachment: 0, nodes_max: 1 });
 
     let term = parts.view.leadership.borrow().term;
     assert!(parts.hand_over.leader.propose_own(term, ops.to_vec()).await);
 
     let deadline = Instant::now() + PATIENCE;
-    let mut log = LogStore::new(parts.log.clone());
+    let mut log = LogStore::new(parts.view.log.clone());
     let first = loop {
         let entries = log.try_get_log_entries(..).await.unwrap();
         let mut batches = entries.into_iter().filter_map(|entry| match entry.payload {

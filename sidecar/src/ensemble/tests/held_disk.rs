@@ -35,7 +35,7 @@ async fn peer_that_connects_again_and_again_does_not_fill_a_member_that_stands_s
     let request = peer::AppendRequest { vote, entries: vec![entry], ..peer::AppendRequest::default() };
 
     let (go_on, told) = mpsc::channel::<()>();
-    let raft = cluster.member(identity).ensemble.parts.raft.clone();
+    let raft = cluster.member(identity).ensemble.voter().unwrap().raft.clone();
     let stand_still = move |_: &_| tokio::task::block_in_place(move || told.recv());
     let stands = tokio::spawn(async move { raft.with_raft_state(stand_still).await });
     let mut sent = 0;

@@ -10,14 +10,14 @@ use crate::storage::DataDir;
 
 impl Running {
     fn disk_id(&self) -> u64 {
-        self.ensemble.parts.hand_over.identity.disk_id()
+        self.ensemble.voter().unwrap().hand_over.identity.disk_id()
     }
 
     /// Registers disks for a member, one after the other in one log entry.
     async fn register(&self, member: u8, disks: &[u64]) {
         let member = MemberId(member);
         let ops = disks.iter().map(|&disk_id| Op::RegisterMember { member, disk_id, ensemble_id: 1 });
-        assert!(self.ensemble.parts.hand_over.leader.propose_own(self.status().term, ops.collect()).await);
+        assert!(self.ensemble.voter().unwrap().hand_over.leader.propose_own(self.status().term, ops.collect()).await);
     }
 }
 
@@ -114,7 +114,7 @@ async fn member_whose_proposals_are_not_applied_is_not_ready_and_says_so() {
     let leader = cluster.leader().await;
     let follower = cluster.followers(leader)[0];
     let session = cluster.member(follower).open_session(40_000).await;
-    let hold = |hold| cluster.member(leader).ensemble.parts.hand_over.leader.hold(hold);
+    let hold = |hold| cluster.member(leader).ensemble.voter().unwrap().hand_over.leader.hold(hold);
 
     // The leader answers everything else.
     hold(PATIENCE * 10).await;

@@ -34,7 +34,7 @@ async fn member_is_found_once_its_address_leads_to_it_and_no_longer_to_another()
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let carrying = tokio::spawn(carry(listener, leads_to));
-    let parts = &cluster.member(1).ensemble.parts;
+    let parts = cluster.member(1).ensemble.voter().unwrap();
     let timing = parts.hand_over.timing;
     let sockets = PeerSockets::new(CancellationToken::new(), None, timing, None);
     let identity = parts.view.identity.clone();

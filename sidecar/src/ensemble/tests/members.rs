@@ -127,7 +127,7 @@ async fn a_member_that_was_removed_ends_and_comes_back_as_a_new_disk() {
     let mut cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;
     let others = cluster.followers(leader);
-    let disk = |cluster: &Cluster, member| cluster.member(member).ensemble.parts.view.identity.disk_id();
+    let disk = |cluster: &Cluster, member| cluster.member(member).ensemble.voter().unwrap().view.identity.disk_id();
     let before = disk(&cluster, leader);
 
     // The leader itself, asked by itself.

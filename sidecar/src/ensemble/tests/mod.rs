@@ -46,6 +46,7 @@ mod lanes;
 mod links;
 mod measure;
 mod members;
+mod observers;
 mod old_copies;
 mod peer_health;
 mod sessions;
@@ -219,7 +220,7 @@ impl Cluster {
     /// Leaves elections to those who found out that the leader is gone: nobody campaigns because it is silent.
     fn mind_no_silence(&self) {
         for (_, running) in self.running() {
-            running.ensemble.parts.raft.runtime_config().elect(false);
+            running.ensemble.voter().unwrap().raft.runtime_config().elect(false);
         }
     }
 
@@ -310,7 +311,7 @@ impl Cluster {
 impl Running {
     /// What it calls a peer with.
     fn link(&self, peer: u8) -> Arc<PeerLink> {
-        self.ensemble.parts.links.get(MemberId(peer)).unwrap()
+        self.ensemble.voter().unwrap().links.get(MemberId(peer)).unwrap()
     }
 
     fn status(&self) -> Status {

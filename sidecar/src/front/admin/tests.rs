@@ -59,6 +59,9 @@ impl StatusSource for Member {
             level: 0,
             clock_ms: 5,
             slowest_flush_us: 7,
+            upstream: None,
+            hops: 0,
+            fed: 2,
             warnings: vec!["the disk is warm".into()],
             doors: vec![DoorStatus { name: "client".into(), connections: 2, connections_max: 9, turned_away: 1 }],
         }
@@ -168,7 +171,7 @@ async fn status_has_the_fields_that_scripts_rely_on() {
         "id": 2, "role": "follower", "leader": 1, "term": 7, "zxid": 42, "digest": "0x0000000000000abc",
         "sessions": 6, "znodes": 5, "watches": 1, "members": [member(1), member(2)],
         "log_index": 9, "snapshot_index": 4, "connections": 3, "may_fail": 0, "warnings": ["the disk is warm"],
-        "level": 0, "clock_ms": 5, "slowest_flush_us": 7,
+        "level": 0, "clock_ms": 5, "slowest_flush_us": 7, "upstream": null, "hops": 0, "fed": 2,
         "doors": [{"name": "client", "connections": 2, "connections_max": 9, "turned_away": 1}],
         "version": telemetry_version(), "ready": true, "not_ready": [],
     });

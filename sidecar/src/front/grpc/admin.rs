@@ -264,6 +264,9 @@ fn status_reply(status: MemberStatus, not_ready: Vec<String>) -> proto::StatusRe
         level: status.level,
         clock_ms: status.clock_ms,
         slowest_flush_us: status.slowest_flush_us,
+        upstream: status.upstream.unwrap_or_default(),
+        hops: status.hops,
+        fed: status.fed,
         doors: status
             .doors
             .into_iter()

@@ -76,6 +76,13 @@ pub(crate) fn of_certificate(certificate: &Certificate, operators: &[String]) ->
     is_operator.then(Identity::superuser).into_iter().chain([named]).collect()
 }
 
+/// Whether a certificate is of somebody in a list that an operator has written.
+pub(crate) fn is_one_of(certificate: &Certificate, names: &[String]) -> bool {
+    of_certificate(certificate, &[])
+        .iter()
+        .any(|who| names.iter().any(|name| name.split_once(':') == Some((&who.scheme, &who.id))))
+}
+
 /// What a credential makes a connection, or `None` where it is not accepted.
 pub(crate) fn of_credential(scheme: &str, credential: &[u8], superuser: Option<&SuperDigest>) -> Option<Vec<Identity>> {
     if scheme != "digest" {

@@ -20,7 +20,7 @@ use crate::{
 mod identity;
 mod jwt;
 
-pub(crate) use identity::{ADDRESS_SCHEME, SuperDigest, Superusers};
+pub(crate) use identity::{ADDRESS_SCHEME, SuperDigest, Superusers, is_one_of};
 use identity::{IDENTITIES_BYTES_MAX, bytes};
 pub(crate) use jwt::{JwtKeys, KeysError};
 

@@ -112,6 +112,13 @@ pub(crate) struct LogOptions {
     pub(crate) on_flush: Option<FlushObserver>,
 }
 
+impl LogOptions {
+    /// For a sidecar on every host, where memory and disk are somebody else's.
+    pub(crate) fn small() -> Self {
+        Self { segment_bytes: 2 << 20, cache_bytes: 1 << 20, queue_bytes: 2 << 20, ..Self::default() }
+    }
+}
+
 impl Default for LogOptions {
     fn default() -> Self {
         Self { segment_bytes: 16 << 20, cache_bytes: 8 << 20, queue_bytes: 8 << 20, sync: true, on_flush: None }

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 
 use super::digest::{Digest, disk_item, ensemble_item, lane_item, level_item, roster_item};
-use crate::{Lane, MemberId, Roster};
+use crate::{Lane, MemberId, OBSERVER_LANES_MAX, Roster};
 
-/// At most 255 of each.
+/// At most 255 of each, and the lanes of observers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Members {
     lanes: BTreeMap<MemberId, LaneState>,
+    /// The seq expected next in each lane of an observer, by its number.
+    observers: BTreeMap<u64, u64>,
     disks: BTreeMap<MemberId, u64>,
     ensemble_id: Option<u64>,
     /// Of the rules that all follow.
@@ -34,12 +36,7 @@ pub(crate) enum Turn {
 impl Members {
     /// Takes the turn of a proposal, if it has come.
     pub(crate) fn take_turn(&mut self, lane: &Lane, digest: &mut Digest) -> Turn {
-        let known = self.lanes.get(&lane.member).copied();
-        let next_seq = match known {
-            Some(known) if lane.incarnation < known.incarnation => return Turn::Past,
-            Some(known) if lane.incarnation == known.incarnation => known.next_seq,
-            Some(_) | None => 1,
-        };
+        let Some(next_seq) = self.next_seq(lane.member, lane.incarnation) else { return Turn::Past };
         if lane.seq < next_seq {
             return Turn::Past;
         }
@@ -51,15 +48,31 @@ impl Members {
     }
 
     pub(crate) fn set_lane(&mut self, member: MemberId, state: LaneState, digest: &mut Digest) {
-        if let Some(old) = self.lanes.insert(member, state) {
+        let old = if member == MemberId::OBSERVER {
+            self.observers.insert(state.incarnation, state.next_seq).map(|next_seq| LaneState { next_seq, ..state })
+        } else {
+            self.lanes.insert(member, state)
+        };
+        if let Some(old) = old {
             digest.remove(lane_item(member, old.incarnation, old.next_seq));
         }
         digest.add(lane_item(member, state.incarnation, state.next_seq));
     }
 
-    /// The seq expected next of a start of a member; `None` if a later start has been heard of.
+    /// Opens a lane for an observer.
+    pub(crate) fn enrol(&mut self, number: u64, digest: &mut Digest) {
+        self.set_lane(MemberId::OBSERVER, LaneState { incarnation: number, next_seq: 1 }, digest);
+        if self.observers.len() > OBSERVER_LANES_MAX
+            && let Some((oldest, next_seq)) = self.observers.pop_first()
+        {
+            digest.remove(lane_item(MemberId::OBSERVER, oldest, next_seq));
+        }
+    }
+
+    /// The seq expected next in a lane; `None` if a later start of its member has been heard of, or no observer has it.
     pub(crate) fn next_seq(&self, member: MemberId, incarnation: u64) -> Option<u64> {
         match self.lanes.get(&member) {
+            None if member == MemberId::OBSERVER => self.observers.get(&incarnation).copied(),
             Some(known) if incarnation < known.incarnation => None,
             Some(known) if incarnation == known.incarnation => Some(known.next_seq),
             Some(_) | None => Some(1),
@@ -130,7 +143,8 @@ impl Members {
     }
 
     pub(crate) fn lanes(&self) -> impl Iterator<Item = (MemberId, LaneState)> + '_ {
-        self.lanes.iter().map(|(member, state)| (*member, *state))
+        let of_observer = |(&incarnation, &next_seq)| (MemberId::OBSERVER, LaneState { incarnation, next_seq });
+        self.lanes.iter().map(|(member, state)| (*member, *state)).chain(self.observers.iter().map(of_observer))
     }
 
     pub(crate) fn disks(&self) -> impl Iterator<Item = (MemberId, u64)> + '_ {

@@ -8,6 +8,7 @@ mod lifecycle;
 mod listing;
 mod model;
 mod multis;
+mod observers;
 mod properties;
 mod quotas;
 mod roster;

@@ -300,6 +300,7 @@ impl Model {
                 self.access = (Zxid(self.zxid), rules.text.clone());
                 Ok(Reply::Done)
             }
+            Op::EnrolObserver => unreachable!("lanes of observers have tests of their own"),
             Op::ChangeMembers { members, replaces } => {
                 if self.level < 3 || members.is_empty() {
                     return Err(Refusal::BadArguments.into());

@@ -66,8 +66,8 @@ pub(super) enum Problem {
     #[error("all its servers are observers: an ensemble needs participants, who vote")]
     OnlyObservers,
     #[error(
-        "server.{id}, which this is by its myid, is an observer, and Quorate has none yet; make it a participant, with \
-         an odd number of them, or do without it"
+        "server.{id}, which this is by its myid, is an observer, and those have no id here: start it without this file, with \
+         --join and the --feed-addr of the members"
     )]
     Observer { id: u8 },
     #[error(

@@ -541,7 +541,7 @@ fn ensemble(
     let (observers, voters): (Vec<_>, Vec<_>) = servers.iter().partition(|(_, server)| server.observer);
     if !observers.is_empty() {
         let keys: Vec<_> = observers.iter().map(|(id, _)| format!("server.{id}")).collect();
-        notes.push(format!("ignored {}: there are no observers yet", keys.join(", ")));
+        notes.push(format!("ignored {}: observers are not listed, they follow with --join", keys.join(", ")));
     }
     let voters = voters.into_iter().map(|(id, server)| (MemberId(*id), server.peer.clone())).collect();
     let listens = if everywhere { at("0.0.0.0", this.peer.port()) } else { this.peer.clone() };

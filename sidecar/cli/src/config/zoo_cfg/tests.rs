@@ -190,7 +190,7 @@ fn what_is_ignored_is_told_by_reason() {
     assert_eq!(
         notes,
         [
-            "ignored server.2: there are no observers yet",
+            "ignored server.2: observers are not listed, they follow with --join",
             "4lw.commands.whitelist: ignored reqs, which this door does not know",
             "ignored initLimit, syncLimit: agreement has its own timing and transport; --election-timeout-ms sets the \
              one bound there is",

@@ -138,10 +138,10 @@ impl LeaderEngine {
         for proposal in frame.proposals {
             let head = decode_head(&proposal)?;
             let lane = head.lane;
-            if (lane.member, lane.incarnation) != (from.member, from.incarnation) {
+            if (lane.member, lane.incarnation) != (from.member, from.incarnation) && lane.member != MemberId::OBSERVER {
                 return Err(FrameError::OfAnother { lane: lane.member });
             }
-            // What this member made itself it can apply.
+            // What this member made itself it can apply, and what it took from observers it has checked.
             if from.member != self.settings.member {
                 reader.check(&proposal)?;
             }

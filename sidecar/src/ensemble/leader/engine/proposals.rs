@@ -1,6 +1,6 @@
 //! What waits to be proposed, and what of it becomes the next log entry.
 //!
-//! Bounds: what members sent, by their permits (`member_inflight_max`), and the leader's own lane.
+//! Bounds: what members sent, by their permits (`member_inflight_max`) and the windows of their observers, and the leader's own lane.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -4,16 +4,17 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use quorate_integration::{
-    ensemble::Ensemble,
-    load::{close, connect, pause},
-    raw::{self, RawSession},
-};
 use quorate_proto::v1::{
     SetDataRequest, WatchMode, WatchRequest, reply::Result as Answer, request::Op, server_item::Item,
 };
 use tokio::{task::JoinSet, time::timeout};
 use tokio_util::sync::CancellationToken;
+
+use crate::{
+    ensemble::Ensemble,
+    load::{close, connect, pause},
+    raw::{self, RawSession},
+};
 
 const PATH: &str = "/ordered";
 

@@ -1,20 +1,24 @@
-//! Clients of ZooKeeper that create numbered nodes. Their protocol does not number writes, so once-only is up to the
+//! Clients of ZooKeeper that create numbered nodes. Their protocol does not number writes, so once-only and order are up to the
 //! member that serves them.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{Result, ensure};
 use quorate::Client;
-use quorate_integration::{
-    ensemble::Ensemble,
-    eventually::SOON,
-    load::{close, connect, pause},
-};
 use tokio::{task::JoinSet, time::timeout};
 use tokio_util::sync::CancellationToken;
 use zookeeper_client::{Acls, CreateMode};
 
+use crate::{
+    ensemble::Ensemble,
+    eventually::SOON,
+    load::{close, connect, pause},
+};
+
 const PARENT: &str = "/numbered";
+
+/// Marks a write that was sent right behind another one.
+const BEHIND: &str = "+";
 
 /// ZooKeeper's clients at work.
 pub(crate) struct Numbered {
@@ -43,9 +47,16 @@ impl Numbered {
         }
         self.reader.sync("/").await?;
         let mut found = BTreeMap::<String, usize>::new();
-        for name in self.reader.children(PARENT).await?.names {
+        let mut names = self.reader.children(PARENT).await?.names;
+        names.sort();
+        for name in names {
             let node = self.reader.get(&format!("{PARENT}/{name}")).await?;
-            *found.entry(String::from_utf8(node.data.to_vec())?).or_default() += 1;
+            let data = String::from_utf8(node.data.to_vec())?;
+            let is_in_order = data
+                .strip_suffix(BEHIND)
+                .is_none_or(|first| found.contains_key(first) || !acknowledged.iter().any(|told| told == first));
+            ensure!(is_in_order, "a write of a ZooKeeper client has overtaken the one before it: {data}");
+            *found.entry(data).or_default() += 1;
         }
         for (data, times) in &found {
             ensure!(*times == 1, "a node of a ZooKeeper client was created {times} times: {data}");
@@ -75,8 +86,12 @@ async fn create(nth: usize, doors: String, session: Duration, rest: Duration, st
         };
         while !stop.is_cancelled() {
             let data = format!("{nth}:{}", acknowledged.len());
-            match client.create(&path, data.as_bytes(), &mode).await {
-                Ok(_) => acknowledged.push(data),
+            let behind = format!("{data}{BEHIND}");
+            match tokio::try_join!(
+                client.create(&path, data.as_bytes(), &mode),
+                client.create(&path, behind.as_bytes(), &mode)
+            ) {
+                Ok(_) => acknowledged.extend([data, behind]),
                 // It may have been created: the next one must have data of its own.
                 Err(error) => {
                     tracing::info!(%error, "a ZooKeeper client begins anew");
@@ -84,7 +99,7 @@ async fn create(nth: usize, doors: String, session: Duration, rest: Duration, st
                     break;
                 }
             }
-            pause(rest).await;
+            pause(rest * 2).await;
         }
     }
     acknowledged.retain(|data| !data.is_empty());

@@ -12,13 +12,14 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::StreamExt;
 use quorate::{Client, DataEvent};
-use quorate_integration::{
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
     ensemble::Ensemble,
     eventually::{SOON, eventually},
     load::{close, connect, pause},
 };
-use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
 
 const PATH: &str = "/watched";
 
@@ -46,7 +47,7 @@ impl Watchers {
             watchers.spawn(watch(client, last, stop.clone()));
         }
         let acknowledged = Arc::<AtomicU64>::default();
-        for endpoint in ensemble.endpoints().into_iter().take(READERS_MAX) {
+        for endpoint in ensemble.endpoints().into_iter().rev().take(READERS_MAX) {
             let client = connect(vec![endpoint], ensemble.tick() * 20).await?;
             watchers.spawn(read(client, acknowledged.clone(), ensemble.rest(), stop.clone()));
         }

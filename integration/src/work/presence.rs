@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use anyhow::{Result, bail};
 use quorate::{Client, CreateMode, Error, SessionView};
-use quorate_integration::{
+use tokio::{sync::watch, task::JoinSet};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
     ensemble::Ensemble,
     eventually::SOON,
     load::{connect, pause},
 };
-use tokio::{sync::watch, task::JoinSet};
-use tokio_util::sync::CancellationToken;
 
 /// Clients that are present, and one that looks for them.
 pub(crate) struct Present {

@@ -12,17 +12,16 @@ use std::{
 
 use anyhow::{Context, Result};
 use quorate::Client;
-use quorate_integration::{
+use quorate_recipes::{Error, Mutex};
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
     ensemble::Ensemble,
     eventually::SOON,
     holders::Holders,
     load::{connect, pause},
 };
-use quorate_recipes::{Error, Mutex};
-use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
-
-use crate::machine;
 
 const PATH: &str = "/locks/contended";
 
@@ -94,10 +93,10 @@ impl Contenders {
 /// Contends again and again, and goes away at any await.
 async fn give_up(client: Client, rest: Duration, stop: CancellationToken) -> Result<()> {
     let lock = Mutex::new(&client, PATH)?;
-    let mut random = machine::random();
     while !stop.is_cancelled() {
         // Granted or not, it is dropped here.
-        _ = polled(lock.lock(), random.u32(..POLLS_MAX)).await;
+        let polls = rand::random_range(0..POLLS_MAX);
+        _ = polled(lock.lock(), polls).await;
         pause(rest).await;
     }
     _ = client.close(SOON).await;

@@ -1,0 +1,79 @@
+# An observer on every node. Pods reach that of their own node at https://quorate-local:7101.
+apiVersion: v1
+kind: Service
+metadata:
+  name: quorate-local
+spec:
+  internalTrafficPolicy: Local
+  selector:
+    app.kubernetes.io/name: quorate-observer
+  ports:
+    - { name: client, port: 7101 }
+    - { name: zookeeper, port: 2181 }
+---
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  name: quorate-observer
+spec:
+  selector:
+    matchLabels: &labels
+      app.kubernetes.io/name: quorate-observer
+  template:
+    metadata:
+      labels: *labels
+    spec:
+      automountServiceAccountToken: false
+      # Their variables begin with QUORATE_, as those of our settings do.
+      enableServiceLinks: false
+      securityContext:
+        fsGroup: 65532
+      containers:
+        - name: quorate
+          image: quorate:0.1.0
+          args: [serve]
+          env:
+            - name: QUORATE_JOIN
+              value: quorate-members:7501
+            # Each one relays, so there is always room for more.
+            - name: QUORATE_FEED_ADDR
+              value: 0.0.0.0:7501
+            - name: QUORATE_ZOOKEEPER_ADDR
+              value: 0.0.0.0:2181
+            - name: QUORATE_SERVE_TLS_CA
+              value: /etc/quorate/ca.pem
+            - name: QUORATE_SERVE_TLS_CERT
+              value: /etc/quorate/observer.pem
+            - name: QUORATE_SERVE_TLS_KEY
+              value: /etc/quorate/observer-key.pem
+          startupProbe:
+            httpGet: { path: /livez, port: 7301, scheme: HTTPS }
+            periodSeconds: 1
+            failureThreshold: 600
+          livenessProbe:
+            httpGet: { path: /livez, port: 7301, scheme: HTTPS }
+            timeoutSeconds: 5
+          readinessProbe:
+            httpGet: { path: /readyz, port: 7301, scheme: HTTPS }
+            periodSeconds: 2
+          # It holds the whole tree, and two while it loads a snapshot: this is for 100,000 nodes of 100 bytes.
+          resources:
+            requests: { cpu: 20m, memory: 64Mi }
+            limits: { memory: 128Mi }
+          securityContext:
+            runAsNonRoot: true
+            runAsUser: 65532
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+            seccompProfile:
+              type: RuntimeDefault
+          volumeMounts:
+            - { name: quorate-data, mountPath: /var/lib/quorate }
+            - { name: quorate-certificate, mountPath: /etc/quorate, readOnly: true }
+      volumes:
+        - name: quorate-data
+          emptyDir: {}
+        - name: quorate-certificate
+          secret: { secretName: quorate-observer, defaultMode: 0440 }

@@ -1,0 +1,79 @@
+# An application with an observer in its pod, on Kubernetes 1.29 or later. Copy what you need into your own Deployment.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: web
+spec:
+  selector:
+    matchLabels: &labels
+      app.kubernetes.io/name: web
+  template:
+    metadata:
+      labels: *labels
+    spec:
+      # Their variables begin with QUORATE_, as those of our settings do.
+      enableServiceLinks: false
+      securityContext:
+        fsGroup: 65532
+      initContainers:
+        - name: quorate
+          image: quorate:0.1.0
+          args: [serve]
+          # It starts before the application, and ends after it.
+          restartPolicy: Always
+          env:
+            - name: QUORATE_JOIN
+              value: quorate-members:7501
+            # Each one relays, so there is always room for more.
+            - name: QUORATE_FEED_ADDR
+              value: 0.0.0.0:7501
+            - name: QUORATE_CLIENT_ADDR
+              value: 127.0.0.1:7101
+            - name: QUORATE_SERVE_TLS_CA
+              value: /etc/quorate/ca.pem
+            - name: QUORATE_SERVE_TLS_CERT
+              value: /etc/quorate/observer.pem
+            - name: QUORATE_SERVE_TLS_KEY
+              value: /etc/quorate/observer-key.pem
+          startupProbe:
+            httpGet: { path: /livez, port: 7301, scheme: HTTPS }
+            periodSeconds: 1
+            failureThreshold: 600
+          livenessProbe:
+            httpGet: { path: /livez, port: 7301, scheme: HTTPS }
+            timeoutSeconds: 5
+          # No readiness probe: an outage of the ensemble would take every pod out of its Service.
+          # It holds the whole tree, and two while it loads a snapshot: this is for 100,000 nodes of 100 bytes.
+          resources:
+            requests: { cpu: 20m, memory: 64Mi }
+            limits: { memory: 128Mi }
+          securityContext:
+            runAsNonRoot: true
+            runAsUser: 65532
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+            seccompProfile:
+              type: RuntimeDefault
+          volumeMounts:
+            - { name: quorate-data, mountPath: /var/lib/quorate }
+            - { name: quorate-certificate, mountPath: /etc/quorate, readOnly: true }
+      containers:
+        - name: web
+          image: web
+          env:
+            - { name: QUORATE_ENDPOINT, value: "https://127.0.0.1:7101" }
+            - { name: QUORATE_FALLBACK, value: "https://quorate:7101" }
+            - { name: QUORATE_TLS_CA, value: /etc/web/ca.pem }
+            - { name: QUORATE_TLS_CERT, value: /etc/web/web.pem }
+            - { name: QUORATE_TLS_KEY, value: /etc/web/web-key.pem }
+          volumeMounts:
+            - { name: certificate, mountPath: /etc/web, readOnly: true }
+      volumes:
+        - name: quorate-data
+          emptyDir: {}
+        - name: quorate-certificate
+          secret: { secretName: quorate-observer, defaultMode: 0440 }
+        - name: certificate
+          secret: { secretName: web-certificate, defaultMode: 0440 }

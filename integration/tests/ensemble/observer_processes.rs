@@ -1,0 +1,284 @@
+//! Observers as operators start them.
+
+use std::{collections::BTreeSet, fs, net::SocketAddr, path::PathBuf, time::Duration};
+
+use anyhow::{Context, Result, ensure};
+use futures_util::future::try_join_all;
+use quorate::Client;
+use quorate_integration::{
+    admin,
+    cluster::{Cluster, Options, on_processes, run_to_the_end},
+    ensemble::Ensemble,
+    eventually::{SOON, eventually},
+    load::{close, connect},
+    pki::Pki,
+    process::{self, Process},
+};
+use quorate_sidecar::testing::free_port;
+use tempfile::TempDir;
+
+struct Observer {
+    process: Option<Process>,
+    dir: TempDir,
+    client: SocketAddr,
+    admin: SocketAddr,
+}
+
+fn free_address() -> SocketAddr {
+    ([127, 0, 0, 1], free_port()).into()
+}
+
+fn words(line: &str) -> Vec<String> {
+    line.split_whitespace().map(str::to_owned).collect()
+}
+
+impl Observer {
+    fn start(arguments: &str) -> Result<Self> {
+        let mut observer = Self { process: None, dir: TempDir::new()?, client: free_address(), admin: free_address() };
+        observer.restart(arguments)?;
+        Ok(observer)
+    }
+
+    fn restart(&mut self, arguments: &str) -> Result<()> {
+        self.process = None;
+        let mut command = process::command()?;
+        command.args(words(&format!("serve --client-addr {} --admin-addr {} {arguments}", self.client, self.admin)));
+        command.arg("--data-dir").arg(self.data());
+        self.process = Some(Process::start(command, &self.dir.path().join("said"))?);
+        Ok(())
+    }
+
+    fn data(&self) -> PathBuf {
+        self.dir.path().join("data")
+    }
+
+    fn said(&self) -> String {
+        fs::read_to_string(self.dir.path().join("said")).unwrap_or_default()
+    }
+
+    async fn says(&self, text: &str) -> Result<()> {
+        let said = eventually(format!("the observer says {text:?}"), SOON, || async {
+            let said = self.said();
+            if said.contains(text) { Ok(()) } else { Err(said) }
+        });
+        Ok(said.await?)
+    }
+
+    async fn client(&self) -> Result<Client> {
+        self.says("\nready\n").await?;
+        connect(vec![format!("http://{}", self.client)], Duration::from_secs(40)).await
+    }
+}
+
+/// Starts the members again with feed addresses, and gives the flag that names those.
+async fn open_feeds(cluster: &mut Cluster, arguments: &str) -> Result<String> {
+    cluster.kill_all().await?;
+    let mut feeds = Vec::new();
+    for id in cluster.ids() {
+        let feed = free_address().to_string();
+        cluster.set_arguments(words(&format!("--feed-addr {feed} {arguments}")));
+        cluster.start(id).await?;
+        feeds.push(feed);
+    }
+    cluster.all_ready().await?;
+    Ok(format!("--join {}", feeds.join(",")))
+}
+
+fn alone() -> Options {
+    Options { members: 1, ..Options::default() }
+}
+
+#[test]
+fn an_observer_says_what_is_wrong_and_replaces_a_damaged_directory_but_nobody_elses() {
+    on_processes(alone(), async |cluster| {
+        let join = open_feeds(cluster, "").await?;
+        let mut observer = Observer::start(&format!("--join {}", cluster.peer_door(1)))?;
+        observer.says("an observer joins at a --feed-addr").await?;
+
+        observer.restart(&join)?;
+        observer.client().await?.create("/kept").await?;
+        let ask =
+            async |line: &str| run_to_the_end(words(&format!("{line} --endpoint http://{}", observer.client))).await;
+        for well in ["status", "check", "member list", "session list"] {
+            let output = ask(well).await?;
+            ensure!(output.status.success(), "{well}: {output:?}");
+        }
+        let refused = ask("member add 2=127.0.0.1:1").await?;
+        ensure!(String::from_utf8_lossy(&refused.stderr).contains("is an observer"), "{refused:?}");
+
+        observer.process = None;
+        fs::write(observer.data().join("log/00000001.log"), "something else")?;
+        observer.restart(&join)?;
+        observer.says("sets its copy aside").await?;
+        observer.client().await?.get("/kept").await?;
+
+        observer.process = None;
+        fs::remove_dir_all(observer.data())?;
+        fs::create_dir_all(observer.data().join("log"))?;
+        observer.restart(&join)?;
+        observer.says("its identity is gone").await?;
+        ensure!(!observer.data().join("set-aside").exists());
+        Ok(())
+    });
+}
+
+#[test]
+fn forced_recovery_from_an_observer_has_all_that_it_was_sent() {
+    on_processes(alone(), async |cluster| {
+        let join = open_feeds(cluster, "").await?;
+        let mut observer = Observer::start(&format!("{join} --super-digest super:lK75jTNcA+U9vtVEw5vB51mj/w4="))?;
+        let client = observer.client().await?;
+        client.create("/in-the-snapshot").await?;
+        let (backup, endpoint) = (observer.dir.path().join("backup"), format!("http://{}", observer.client));
+        let saved = run_to_the_end(words(&format!(
+            "snapshot save {} --auth super:secret --endpoint {endpoint}",
+            backup.display()
+        )))
+        .await?;
+        ensure!(saved.status.success(), "{saved:?}");
+        client.create("/in-the-log").await?;
+        close(client).await?;
+        let mut process = observer.process.take().context("it runs")?;
+        process.terminate()?;
+        let ended =
+            eventually("it ends", SOON, || std::future::ready(process.ended().ok().flatten().context("it runs")))
+                .await?;
+        ensure!(ended.success(), "{}", observer.said());
+
+        let (data, peer) = (observer.data(), cluster.peer_door(1));
+        let recover = words(&format!("recover --data-dir {} --id 1 --ensemble 1={peer} --accept-loss", data.display()));
+        ensure!(!run_to_the_end(recover.clone()).await?.status.success(), "the ensemble lives");
+        cluster.kill(1).await?;
+        cluster.wipe(1).await?;
+        let recovered = run_to_the_end(recover).await?;
+        ensure!(recovered.status.success(), "{recovered:?}");
+        fs::rename(data, cluster.data(1))?;
+        cluster.start(1).await?;
+
+        let client = connect(cluster.endpoints(), cluster.tick() * 20).await?;
+        client.get("/in-the-snapshot").await?;
+        client.get("/in-the-log").await?;
+        close(client).await
+    });
+}
+
+#[test]
+fn by_tls_only_observers_and_those_who_are_named_may_follow() {
+    on_processes(alone(), async |cluster| {
+        let pki = Pki::new().await?;
+        let file = |name: &str| pki.path(name).display().to_string();
+        let authority = file("authority.pem");
+        let join = open_feeds(cluster, &format!("--tls-authority {authority} --feed-to x509:CN=named")).await?;
+        let start = async |name: &str, kind: &str| {
+            pki.run(&["issue", name, kind, "--authority", &authority]).await?;
+            let (certificate, key) = (file(&format!("{name}.pem")), file(&format!("{name}-key.pem")));
+            Observer::start(&format!("{join} --tls-cert {certificate} --tls-key {key} --tls-ca {}", file("ca.pem")))
+        };
+        let (web, plain) = (start("web", "--host=localhost").await?, Observer::start(&join)?);
+        let (observer, named) = (start("sidecars", "--observer").await?, start("named", "--host=localhost").await?);
+
+        observer.says("\nready\n").await?;
+        let client =
+            Client::builder(format!("https://{}", observer.client)).tls(pki.issue("app").await?).connect().await?;
+        client.create("/secret").await?;
+        named.client().await?.get("/secret").await?;
+        let local = quorate::Admin::new(format!("http://{}", observer.client))?.sessions().await;
+        ensure!(matches!(local, Err(quorate::Error::NotPermitted { .. })), "an application is no operator: {local:?}");
+        web.says("this certificate is not an observer's").await?;
+        plain.says("finds nobody to follow").await?;
+        for stranger in [web, plain] {
+            ensure!(admin::status(stranger.admin).await?.zxid == 0);
+        }
+        close(client).await
+    });
+}
+
+/// All start at once, and only a third are relays. All write at once while the leader stands still again and again.
+#[cfg(target_os = "linux")]
+fn crowd(count: usize, feed_max: usize) {
+    on_processes(Options { election_timeout_ms: 3_000, ..Options::default() }, async |cluster| {
+        let join = open_feeds(cluster, &format!("--feed-max {feed_max}")).await?;
+        let observers = (0..count).map(|nth| {
+            let relay = if nth % 3 == 2 { format!("--feed-addr {}", free_address()) } else { String::new() };
+            Observer::start(&format!("{join} --election-timeout-ms 3000 --feed-max {feed_max} {relay}"))
+        });
+        let observers = observers.collect::<Result<Vec<_>>>()?;
+        let clients = try_join_all(observers.iter().map(Observer::client)).await?;
+        let sessions =
+            || clients.iter().filter_map(|client| Some(client.session()?.id().to_string())).collect::<BTreeSet<_>>();
+        let opened = sessions();
+        ensure!(opened.len() == count && opened.iter().all(|id| id.starts_with("0xfe")), "{opened:?}");
+
+        eventually("each observer has two connections", SOON, || async {
+            let mut connections = 0;
+            for door in
+                cluster.ids().into_iter().map(|id| cluster.admin_door(id)).chain(observers.iter().map(|one| one.admin))
+            {
+                let status: serde_json::Value = serde_json::from_str(&admin::get(door, "/api/v1/status").await?.1)?;
+                let feed = status["doors"].as_array().context("doors")?.iter().find(|door| door["name"] == "feed");
+                connections += feed.and_then(|feed| feed["connections"].as_u64()).unwrap_or_default();
+            }
+            ensure!(connections == 2 * count as u64, "there are {connections}");
+            Ok(())
+        })
+        .await?;
+
+        const WRITES: usize = 50;
+        clients[0].create("/counter").await?;
+        let sets =
+            clients.iter().flat_map(|client| (0..WRITES).map(|_| client.set("/counter", vec![7; 256]).into_future()));
+        let mut writing = std::pin::pin!(try_join_all(sets));
+        let leader = cluster.leader().await?;
+        let pid = cluster.pids().nth(usize::from(leader) - 1).context("it runs")?;
+        loop {
+            cluster.pause(leader).await?;
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            cluster.resume(leader).await?;
+            if let Ok(written) = tokio::time::timeout(Duration::from_millis(100), &mut writing).await {
+                written?;
+                break;
+            }
+        }
+        ensure!(clients[0].get("/counter").linearizable().await?.stat.version as usize == count * WRITES);
+        ensure!(sessions() == opened, "a session has ended");
+        let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
+        let kib: u64 =
+            status.split("VmHWM:").nth(1).and_then(|rest| rest.split_whitespace().next()).context("a peak")?.parse()?;
+        println!("the leader took {kib} KiB at most");
+        ensure!(kib < 256 << 10);
+        Ok(())
+    });
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn observers_that_start_and_write_at_once_have_their_own_session_ids_and_two_connections() {
+    crowd(12, 3);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+#[ignore = "slow"]
+fn three_hundred_observers_start_and_write_at_once() {
+    crowd(300, 8);
+}
+
+#[tokio::test]
+async fn dev_starts_observers() -> Result<()> {
+    let dir = TempDir::new()?;
+    let is_free = |port| std::net::TcpListener::bind(("127.0.0.1", port)).is_ok();
+    // Below the ports that other tests draw.
+    let base =
+        (2_000..6_000).step_by(500).find(|base| (*base..base + 410).all(is_free)).context("no ports are free")?;
+    let mut command = process::command()?;
+    command.args(words(&format!("dev --observers 2 --port-base {base} --data-dir"))).arg(dir.path().join("data"));
+    let _dev = Process::start(command, &dir.path().join("said"))?;
+
+    let last = eventually("the last observer serves", SOON, || async {
+        let status = admin::status(([127, 0, 0, 1], base + 205).into()).await?;
+        status.ready.then_some(status).context("not yet")
+    });
+
+    ensure!(last.await?.role == "observer");
+    close(connect(vec![format!("http://127.0.0.1:{}", base + 5)], Duration::from_secs(10)).await?).await
+}

@@ -1,0 +1,285 @@
+//! Observers and relays in this process, with what has gone wrong in other systems.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use futures_util::future::try_join_all;
+use quorate::Client;
+use quorate_integration::{
+    admin,
+    ensemble::Ensemble,
+    eventually::{SOON, eventually, never},
+    load::{Creators, close, connect},
+    local::{Local, in_process_with},
+    raw::{self, RawSession},
+    work::Work,
+};
+use quorate_proto::v1::server_item::Item;
+use quorate_sidecar::testing::TestEnsembleBuilder;
+use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use tokio::time::Instant;
+
+/// Member 1 feeds 2, which feeds 3, which feeds 4.
+fn chain(builder: TestEnsembleBuilder) -> TestEnsembleBuilder {
+    builder.members(1).observers(3).feed_max(1).tick(Duration::from_secs(2))
+}
+
+async fn client_of(local: &Local, id: u8) -> Result<Client> {
+    connect(vec![local.endpoint(id)], local.tick() * 20).await
+}
+
+/// An observer that follows a relay, and that relay.
+async fn deepest(local: &mut Local) -> Result<(u8, u8)> {
+    let kit = local.kit();
+    let found = eventually("an observer follows a relay", SOON, || {
+        let all = kit.observers().filter_map(|id| Some((id, kit.status(id).ok()?)));
+        let deepest = all.filter(|(_, status)| status.hops > 1).max_by_key(|(_, status)| status.hops);
+        std::future::ready(deepest.and_then(|(id, status)| Some((id, status.upstream?))).context("none does"))
+    });
+    Ok(found.await?)
+}
+
+/// Each frame of the log ends with a comparison of digests, and a copy that differs is discarded.
+async fn no_copy_differed(local: &Local, id: u8) -> Result<()> {
+    let (_, metrics) = admin::get(local.admin_door(id), "/metrics").await?;
+    ensure!(metrics.contains("\nquorate_copies_discarded_total 0\n"), "the copy of {id} differed");
+    Ok(())
+}
+
+#[test]
+fn observers_are_not_elected_nor_counted_in_a_quorum() {
+    in_process_with(
+        |builder| builder.observers(5),
+        async |local| {
+            let client = client_of(local, 4).await?;
+            client.create("/before").await?;
+            let leader = local.kit().leader().await?;
+
+            for voter in (1..=3).filter(|voter| *voter != leader) {
+                local.kill(voter).await?;
+            }
+
+            for id in 4..=8 {
+                eventually("an observer knows that there is no leader", SOON, || async {
+                    let status = local.status(id).await?;
+                    ensure!(!status.ready && status.leader.is_none() && status.role == "observer", "{status:?}");
+                    Ok(())
+                })
+                .await?;
+            }
+            let endpoint = local.endpoint(5);
+            never("a session is opened", local.election_timeout() * 2, || async {
+                RawSession::open(&endpoint, 4_000).await.map(drop)
+            })
+            .await?;
+            ensure!(local.status(leader).await?.members.len() == 3);
+            local.start_all().await?;
+            local.all_ready().await?;
+            client_of(local, 8).await?.get("/before").await?;
+            Ok(())
+        },
+    );
+}
+
+#[test]
+fn heartbeats_are_not_answered_below_a_relay_that_is_cut_off() {
+    in_process_with(chain, async |local| {
+        let (deepest, _) = deepest(local).await?;
+        let mut session = RawSession::open(&local.endpoint(deepest), 4_000).await?;
+        session.ask(raw::heartbeat()).await?;
+
+        local.cut_off(1).await?;
+
+        session.send(raw::heartbeat()).await?;
+        while let Ok(Some(item)) = session.next().await {
+            ensure!(!matches!(item, Item::Reply(_)), "nobody has vouched for this: {item:?}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_relay_that_dies_or_freezes_costs_no_session_and_no_write_is_handled_twice() {
+    in_process_with(chain, async |local| {
+        for freezes in [false, true] {
+            let (deepest, relay) = deepest(local).await?;
+            // This protocol does not number writes: only the lane keeps them in order.
+            let connector = zookeeper_client::Client::connector().with_session_timeout(Duration::from_secs(40));
+            let client = connector.connect(&local.kit().zookeeper_endpoint(deepest)).await?;
+            let path = format!("/counter-{freezes}");
+            let mode = zookeeper_client::CreateMode::Ephemeral.with_acls(zookeeper_client::Acls::anyone_all());
+            client.create(&path, b"", &mode).await?;
+            let mut sets: Vec<_> = (0..600).map(|_| client.set_data(&path, &[7; 2048], None)).collect();
+            let rest = sets.split_off(1);
+            try_join_all(sets).await?;
+
+            if freezes {
+                local.pause(relay).await?
+            } else {
+                local.kill(relay).await?
+            }
+
+            let versions: Vec<_> = try_join_all(rest).await?.into_iter().map(|stat| stat.version).collect();
+            ensure!(versions.iter().copied().eq(2..=600), "{versions:?}");
+            if freezes {
+                local.resume(relay).await?
+            } else {
+                local.start(relay).await?
+            }
+            local.all_ready().await?;
+            ensure!(client.set_data(&path, b"", None).await?.version == 601);
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn nothing_between_snapshot_and_stream_is_ignored_by_who_joins_under_load() {
+    in_process_with(
+        |builder| chain(builder).snapshot_log_bytes(8 << 10),
+        async |local| {
+            let creators = Creators::start(&*local, "/created", 2).await?;
+            eventually("the beginning of the log is gone", SOON, || {
+                let purged = local.kit().status(1).is_ok_and(|status| status.purged_index > 0);
+                std::future::ready(purged.then_some(()).context("it is there"))
+            })
+            .await?;
+            for (id, wiped) in [(4, true), (2, true), (3, false), (2, false), (3, true)] {
+                no_copy_differed(local, id).await?;
+                local.kill(id).await?;
+                if wiped {
+                    local.wipe(id).await?;
+                }
+                creators.more(30).await?;
+                local.start(id).await?;
+                local.all_ready().await?;
+            }
+            creators.finish().await?.check(&*local).await?;
+            try_join_all((2..=4).map(|id| no_copy_differed(local, id))).await.map(drop)
+        },
+    );
+}
+
+#[test]
+fn observers_leave_a_member_that_has_become_the_leader() {
+    in_process_with(
+        |builder| builder.observers(1),
+        async |local| {
+            let client = client_of(local, 4).await?;
+            let moved = eventually("the upstream leads", SOON, || {
+                let upstream = local.kit().status(4).ok().and_then(|status| status.upstream);
+                let endpoints = local.kit().endpoints();
+                async move {
+                    let admin = quorate::Admin::new(endpoints)?;
+                    anyhow::Ok(admin.transfer(upstream.context("there is none")?.into()).await?)
+                }
+            });
+            moved.await?;
+
+            let kit = local.kit();
+            eventually("the observer follows a follower", SOON, || async {
+                let leader = kit.leader().await?;
+                ensure!(kit.status(4)?.upstream.is_some_and(|upstream| upstream != leader));
+                Ok(())
+            })
+            .await?;
+            client.create("/after").await?;
+            close(client).await
+        },
+    );
+}
+
+#[test]
+fn observers_follow_an_ensemble_that_was_founded_anew_and_keep_their_old_copy_aside() {
+    in_process_with(chain, async |local| {
+        client_of(local, 4).await?.create("/old").await?;
+
+        local.kill(1).await?;
+        local.wipe(1).await?;
+        local.start(1).await?;
+
+        client_of(local, 1).await?.create("/new").await?;
+        for id in 2..=4 {
+            let client = client_of(local, id).await?;
+            ensure!(client.exists("/new").await?.is_some() && client.exists("/old").await?.is_none());
+            ensure!(local.kit().config(id).data_dir.join("set-aside/log").exists());
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_lock_is_kept_while_its_client_falls_back_to_a_member_and_returns_to_its_observer() {
+    in_process_with(
+        |builder| chain(builder).observers(1),
+        async |local| {
+            let builder = Client::builder(local.endpoint(2)).fallback(local.endpoint(1));
+            let client = builder.session_timeout(Duration::from_secs(40)).connect().await?;
+            let guard = quorate_recipes::Mutex::new(&client, "/lock")?.lock().await?;
+            let admin = quorate::Admin::new(local.endpoint(1))?;
+            let is_at = async |member: u32| {
+                eventually(format!("the session is at {member}"), SOON, || async {
+                    ensure!(admin.sessions().await?.iter().any(|session| session.member == member));
+                    Ok(())
+                })
+                .await
+            };
+            is_at(255).await?;
+
+            local.kill(2).await?;
+            is_at(1).await?;
+            local.start(2).await?;
+            is_at(255).await?;
+
+            client.create("/back").await?;
+            ensure!(guard.is_held());
+            Ok(())
+        },
+    );
+}
+
+/// Kills, pauses and cuts off one or two sidecars at a time while all kinds of clients work through observers.
+async fn disturb(seed: u64, faults_min: u32, lasts: Duration) -> Result<()> {
+    let mut local = Local::with(|builder| builder.observers(6).feed_max(1).snapshot_log_bytes(1 << 20)).await?;
+    local.rest = Duration::from_millis(20);
+    let doors: Vec<_> = (4..=9).map(|id| local.kit().zookeeper_endpoint(id)).collect();
+    let work = Work::start(&local, &doors.join(",")).await?;
+    let (mut random, began, mut faults) = (StdRng::seed_from_u64(seed), Instant::now(), 0);
+    while faults < faults_min || began.elapsed() < lasts {
+        let all: Vec<u8> = (4..=9).chain([random.random_range(1..=3)]).collect();
+        let count = random.random_range(1..=2);
+        let victims: Vec<_> = all.choose_multiple(&mut random, count).copied().zip(faults..).collect();
+        for (id, nth) in &victims {
+            no_copy_differed(&local, *id).await?;
+            match nth % 3 {
+                0 => local.kill(*id).await?,
+                1 => local.pause(*id).await?,
+                _ => local.cut_off(*id).await?,
+            }
+        }
+        work.registers.more(random.random_range(5..150)).await?;
+        for (id, nth) in &victims {
+            match nth % 3 {
+                0 => local.start(*id).await?,
+                1 => local.resume(*id).await?,
+                _ => local.heal(*id).await?,
+            }
+        }
+        faults += count as u32;
+        local.all_ready().await?;
+    }
+    let done = work.finish(&local).await?;
+    println!("seed {seed}: {faults} faults, {done:?}");
+    try_join_all((4..=9).map(|id| no_copy_differed(&local, id))).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_watch_goes_dead_and_no_other_promise_breaks_while_observers_and_relays_fail() {
+    disturb(1, 6, Duration::ZERO).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn no_promise_breaks_in_ten_minutes_of_failing_observers_and_relays() {
+    try_join_all((2..=4).map(|seed| disturb(seed, 0, Duration::from_secs(600)))).await.unwrap();
+}

@@ -1,0 +1,157 @@
+//! Takes what one observer sends up, and sends the answers down.
+//!
+//! Its touches and barriers join those of this sidecar's own clients, so they merge at every hop and are answered only from above.
+
+use std::{io, time::Duration};
+
+use futures_util::{FutureExt, Sink, SinkExt, Stream, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use quorate_proto::peer;
+use quorate_tree::{MemberId, Op, SessionId};
+
+use super::places::Place;
+use crate::{
+    clock::sleep_with_others,
+    ensemble::{
+        Ensemble, Stopped, TouchError,
+        forward::carried::{Intake, WINDOW_BYTES},
+        raft::command_codec::{ProposalReader, decode_head},
+    },
+};
+
+/// More than an observer leaves unanswered. Beyond it, it is not read.
+const QUESTIONS_MAX: usize = 64;
+
+/// An observer that says nothing to so many signs of life loses its place: a process that stands still keeps its connections.
+const UNANSWERED_SIGNS_MAX: u32 = 6;
+
+/// The uplink of one observer, seen from above.
+pub(super) struct Relay<'a> {
+    ensemble: &'a Ensemble,
+    place: &'a Place,
+    intake: Intake,
+    /// Of its proposals that are not applied here.
+    held_bytes: usize,
+    questions: FuturesUnordered<BoxFuture<'a, Result<peer::DownFrame, Stopped>>>,
+}
+
+impl<'a> Relay<'a> {
+    pub(super) fn new(ensemble: &'a Ensemble, place: &'a Place) -> Self {
+        Self {
+            ensemble,
+            place,
+            intake: ensemble.parts.carried.open(),
+            held_bytes: 0,
+            questions: FuturesUnordered::new(),
+        }
+    }
+
+    /// Until the connection ends. Cancel safe: the observer asks again elsewhere.
+    pub(super) async fn run(
+        mut self,
+        mut up: impl Stream<Item = io::Result<peer::UpFrame>> + Unpin,
+        mut down: impl Sink<peer::DownFrame, Error = io::Error> + Unpin,
+        state_every: Duration,
+    ) -> io::Result<()> {
+        let ensemble = self.ensemble;
+        let (mut readiness, mut reached) = (ensemble.readiness(), ensemble.parts.source.reached());
+        let state = || peer::DownFrame { state: Some(ensemble.feed_state()), ..Default::default() };
+        let mut sign_of_life = std::pin::pin!(sleep_with_others(state_every));
+        // Set by who does not keep to its window, or is ahead of this sidecar.
+        let mut is_overfull = false;
+        let mut unanswered_signs = 0;
+        down.send(state()).await?;
+        loop {
+            is_overfull &= self.held_bytes >= WINDOW_BYTES;
+            let may_read = !is_overfull && self.questions.len() < QUESTIONS_MAX;
+            tokio::select! {
+                biased;
+                () = &mut sign_of_life => {
+                    if unanswered_signs >= UNANSWERED_SIGNS_MAX {
+                        return Err(io::ErrorKind::TimedOut.into());
+                    }
+                    unanswered_signs += 1;
+                    sign_of_life.set(sleep_with_others(state_every));
+                    down.send(state()).await?;
+                }
+                Ok(()) = readiness.changed() => down.send(state()).await?,
+                Some(answer) = self.questions.next() => down.send(answer.map_err(io::Error::other)?).await?,
+                Ok(()) = reached.changed(), if self.held_bytes > 0 => self.release(),
+                frame = up.next(), if may_read => {
+                    let Some(frame) = frame.transpose()? else { return Ok(()) };
+                    unanswered_signs = 0;
+                    is_overfull = !frame.proposals.is_empty() && self.held_bytes >= WINDOW_BYTES;
+                    self.take(frame)?;
+                }
+            }
+        }
+    }
+
+    fn release(&mut self) {
+        let replica = &self.ensemble.parts.replica;
+        let (any_applied, held_bytes) = replica.read(|tree| self.intake.release(tree));
+        self.held_bytes = held_bytes;
+        if any_applied {
+            self.place.await_up_to(replica.applied().borrow().log_index);
+        }
+    }
+
+    fn take(&mut self, peer::UpFrame { proposals, touch, barrier, enrol }: peer::UpFrame) -> io::Result<()> {
+        let (ensemble, place) = (self.ensemble, self.place);
+        if !proposals.is_empty() {
+            let mut reader = ProposalReader::default();
+            let checked = proposals.into_iter().map(|proposal| {
+                // Here, or the leader would end the stream that all share.
+                reader.check(&proposal).map_err(io::Error::other)?;
+                let lane = decode_head(&proposal).map_err(io::Error::other)?.lane;
+                if lane.member == MemberId::OBSERVER {
+                    Ok((lane, proposal))
+                } else {
+                    Err(io::Error::other("a member's lane"))
+                }
+            });
+            self.intake.add(checked.collect::<io::Result<_>>()?);
+            self.release();
+        }
+        if let Some(touch) = touch {
+            self.questions.push(touch_all(ensemble, touch).boxed());
+        }
+        if let Some(peer::Barrier { number }) = barrier {
+            let confirmed = ensemble.barrier();
+            self.questions.push(Box::pin(async move {
+                let log_index = confirmed.await?;
+                place.await_up_to(log_index);
+                Ok(answer(peer::LeaderFrame {
+                    barrier: Some(peer::BarrierReply { number, log_index }),
+                    ..Default::default()
+                }))
+            }));
+        }
+        if enrol {
+            self.questions.push(Box::pin(async move {
+                let settled = ensemble.ask(Op::EnrolObserver).await?;
+                Ok(peer::DownFrame { enrolled: Some(settled.zxid.0), ..Default::default() })
+            }));
+        }
+        Ok(())
+    }
+}
+
+async fn touch_all(
+    ensemble: &Ensemble,
+    peer::Touch { number, sessions }: peer::Touch,
+) -> Result<peer::DownFrame, Stopped> {
+    let touches: Vec<_> = sessions.into_iter().map(|session| (session, ensemble.touch(SessionId(session)))).collect();
+    let mut lapsed = Vec::new();
+    for (session, touched) in touches {
+        match touched.await {
+            Ok(()) => {}
+            Err(TouchError::Lapsed) => lapsed.push(session),
+            Err(TouchError::Stopped) => return Err(Stopped),
+        }
+    }
+    Ok(answer(peer::LeaderFrame { touched: Some(number), lapsed, ..Default::default() }))
+}
+
+fn answer(frame: peer::LeaderFrame) -> peer::DownFrame {
+    peer::DownFrame { answer: Some(frame), ..Default::default() }
+}

@@ -1,0 +1,200 @@
+//! Sends one observer what is applied here, at the pace at which it reads.
+//!
+//! Bounds: a place in the log and one frame. Nothing is kept for a slow observer: behind the beginning of the log it gets a
+//! snapshot.
+
+use std::{io, time::Duration};
+
+use futures_util::{Sink, SinkExt, Stream, StreamExt};
+use quorate_proto::peer::{self, follow_frame::Content};
+use tokio::{
+    sync::{Semaphore, oneshot},
+    task::spawn_blocking,
+    time::{Instant, sleep_until},
+};
+use tracing::{info, warn};
+
+use super::{places::Place, source::Reached};
+use crate::{
+    ensemble::{
+        Ensemble,
+        snapshots::store::{SnapshotStoreError, StoredSnapshot},
+    },
+    storage::{EntryId, Log},
+};
+
+/// A frame has so many bytes of entries, or one entry.
+const FRAME_BYTES_MAX: usize = 256 << 10;
+
+/// Frames follow each other no closer than this, unless the observer waits for a write or a read of its own. Otherwise every entry
+/// would cost a message to each observer.
+const SPACING: Duration = Duration::from_millis(10);
+
+/// The stream of the log to one observer.
+pub(super) struct LogSender<'a> {
+    pub(super) ensemble: &'a Ensemble,
+    pub(super) place: &'a Place,
+    pub(super) snapshot_turns: &'a Semaphore,
+}
+
+/// What an observer needs.
+#[derive(Debug, PartialEq, Eq)]
+enum Need {
+    Entries,
+    Snapshot,
+    /// It is ahead of this sidecar.
+    Nothing,
+    /// What it has was never committed here.
+    AnotherStart,
+}
+
+trait Frames: Sink<peer::FollowFrame, Error = io::Error> + Unpin {}
+
+impl<S: Sink<peer::FollowFrame, Error = io::Error> + Unpin> Frames for S {}
+
+impl LogSender<'_> {
+    /// Until the connection ends. Cancel safe.
+    pub(super) async fn run(
+        &self,
+        mut requests: impl Stream<Item = io::Result<peer::FollowRequest>> + Unpin,
+        mut frames: impl Sink<peer::FollowFrame, Error = io::Error> + Unpin,
+    ) -> io::Result<()> {
+        let Some(request) = requests.next().await.transpose()? else { return Ok(()) };
+        let mut last =
+            request.last.map(|last| EntryId { index: last.index, term: last.leader.unwrap_or_default().term });
+        let source = &self.ensemble.parts.source;
+        let (log, mut reached, mut awaited) = (source.log(), source.reached(), self.place.awaited.subscribe());
+        loop {
+            let Some(goal) = *reached.borrow_and_update() else { return Ok(()) };
+            let has_snapshot = || source.snapshots().current().is_some();
+            match need(last, goal.id, |index| log.term(index), has_snapshot) {
+                Need::Entries => last = send_entries(&log, last, goal, &mut frames).await?,
+                Need::Snapshot => {
+                    last = Some(self.send_snapshot(last, &mut frames).await?);
+                    continue;
+                }
+                Need::Nothing => {}
+                Need::AnotherStart => {
+                    send(&mut frames, Content::OtherHistory(peer::Blank {})).await?;
+                    // The observer hangs up when it has read that.
+                    return requests.next().await.transpose().map(drop);
+                }
+            }
+            let next_at = Instant::now() + SPACING;
+            reached.changed().await.map_err(io::Error::other)?;
+            if Instant::now() < next_at {
+                tokio::select! {
+                    biased;
+                    _ = awaited.wait_for(|awaited| *awaited > goal.id.index) => {}
+                    () = sleep_until(next_at) => {}
+                }
+            }
+        }
+    }
+
+    /// Gives the last entry that is in it.
+    async fn send_snapshot(&self, last: Option<EntryId>, frames: &mut impl Frames) -> io::Result<EntryId> {
+        let _turn = self.snapshot_turns.acquire().await.map_err(io::Error::other)?;
+        let store = self.ensemble.parts.source.snapshots();
+        let is_news = |snapshot: &StoredSnapshot| last.is_none_or(|last| last.index < snapshot.index());
+        let snapshot = store.current().filter(is_news).ok_or_else(|| io::Error::other("the log is being replaced"))?;
+        let id = snapshot.id();
+        info!(index = id.index, bytes = snapshot.bytes, "send a snapshot to an observer");
+        send(frames, Content::Snapshot(snapshot.to_proto())).await?;
+        let mut reader =
+            spawn_blocking(move || store.open(&snapshot)).await?.map_err(|error| self.unreadable(error))?;
+        loop {
+            let chunk;
+            (chunk, reader) = spawn_blocking(move || (reader.next_chunk(), reader)).await?;
+            match chunk.map_err(|error| self.unreadable(error.into()))? {
+                Some(chunk) => send(frames, Content::Chunk(chunk)).await?,
+                None => return Ok(id),
+            }
+        }
+    }
+
+    fn unreadable(&self, error: SnapshotStoreError) -> io::Error {
+        warn!(%error, "a snapshot cannot be sent; another one is written");
+        // When it is full, somebody else has asked for one.
+        _ = self.ensemble.parts.snapshot_requests.try_send(oneshot::channel().0);
+        error.into()
+    }
+}
+
+/// `term_at` tells of the entries in the log here, and of the one before them.
+fn need(
+    last: Option<EntryId>,
+    applied: EntryId,
+    term_at: impl Fn(u64) -> Option<u64>,
+    has_snapshot: impl Fn() -> bool,
+) -> Need {
+    let Some(last) = last else { return if has_snapshot() { Need::Snapshot } else { Need::Entries } };
+    if last == applied {
+        return Need::Entries;
+    }
+    if last.index >= applied.index {
+        // The terms of committed entries never fall.
+        return if last.index > applied.index && last.term >= applied.term {
+            Need::Nothing
+        } else {
+            Need::AnotherStart
+        };
+    }
+    // Right after a snapshot was installed, the log may still have entries that were never committed.
+    if term_at(applied.index) != Some(applied.term) {
+        return Need::Snapshot;
+    }
+    match term_at(last.index) {
+        Some(term) if term == last.term => Need::Entries,
+        Some(_) => Need::AnotherStart,
+        None => Need::Snapshot,
+    }
+}
+
+/// One frame at least. Gives the last entry that the observer has then.
+async fn send_entries(
+    log: &Log,
+    mut last: Option<EntryId>,
+    goal: Reached,
+    frames: &mut impl Frames,
+) -> io::Result<Option<EntryId>> {
+    loop {
+        let from = last.map_or(0, |last| last.index + 1);
+        let entries = log.read(from..goal.id.index + 1, FRAME_BYTES_MAX).await?;
+        if from <= goal.id.index && entries.first().is_none_or(|first| first.id.index != from) {
+            return Err(io::Error::other("the log was purged while the observer read it"));
+        }
+        last = entries.last().map(|entry| entry.id).or(last);
+        let digest = last.is_some_and(|last| last.index >= goal.id.index).then_some(goal.digest);
+        let entries = entries.into_iter().map(|entry| entry.payload).collect();
+        send(frames, Content::Committed(peer::Committed { entries, digest })).await?;
+        if digest.is_some() {
+            return Ok(last);
+        }
+    }
+}
+
+async fn send(frames: &mut impl Frames, content: Content) -> io::Result<()> {
+    frames.send(peer::FollowFrame { content: Some(content) }).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_observer_of_the_same_history_is_sent_entries() {
+        let id = |term, index| EntryId { index, term };
+        let log = |index| (10..=20).contains(&index).then_some(2);
+        let of = |last, applied| need(Some(last), applied, log, || true);
+
+        assert_eq!(of(id(2, 10), id(2, 20)), Need::Entries);
+        assert_eq!(of(id(2, 20), id(2, 20)), Need::Entries);
+        assert_eq!(of(id(1, 9), id(2, 20)), Need::Snapshot);
+        assert_eq!(of(id(2, 21), id(2, 20)), Need::Nothing);
+        for other in [id(1, 15), id(3, 20), id(1, 21)] {
+            assert_eq!(of(other, id(2, 20)), Need::AnotherStart, "{other:?}");
+        }
+        assert_eq!(of(id(2, 15), id(3, 30)), Need::Snapshot, "the log is older than the copy");
+    }
+}

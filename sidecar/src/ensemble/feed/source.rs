@@ -1,0 +1,54 @@
+//! What this sidecar has applied, and where it can be read for others.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use crate::{
+    ensemble::snapshots::store::SnapshotStore,
+    storage::{EntryId, Log},
+};
+
+/// Written by whoever applies entries.
+#[derive(Debug)]
+pub(crate) struct Source {
+    /// An observer that begins again gets other ones.
+    files: Mutex<(Log, Arc<SnapshotStore>)>,
+    reached: watch::Sender<Option<Reached>>,
+}
+
+/// An entry that is applied, and the digest of the tree after it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Reached {
+    pub(crate) id: EntryId,
+    pub(crate) digest: u64,
+}
+
+impl Source {
+    pub(crate) fn new(log: Log, snapshots: Arc<SnapshotStore>) -> Self {
+        Self { files: Mutex::new((log, snapshots)), reached: watch::Sender::default() }
+    }
+
+    pub(crate) fn log(&self) -> Log {
+        self.files.lock().0.clone()
+    }
+
+    pub(crate) fn snapshots(&self) -> Arc<SnapshotStore> {
+        self.files.lock().1.clone()
+    }
+
+    /// Nothing is applied any more.
+    pub(crate) fn replace(&self, log: Log, snapshots: Arc<SnapshotStore>) {
+        self.reached.send_replace(None);
+        *self.files.lock() = (log, snapshots);
+    }
+
+    pub(crate) fn reach(&self, id: EntryId, digest: u64) {
+        self.reached.send_replace(Some(Reached { id, digest }));
+    }
+
+    pub(crate) fn reached(&self) -> watch::Receiver<Option<Reached>> {
+        self.reached.subscribe()
+    }
+}

@@ -1,0 +1,306 @@
+//! Takes in what an observer's upstream sends of the log, and writes snapshots. The only one who changes the copy.
+
+use std::{io, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream::BoxStream};
+use quorate_proto::peer::{self, follow_frame::Content};
+use quorate_tree::Tree;
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    task::{JoinHandle, spawn_blocking},
+    time::{Instant, sleep},
+};
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+use tracing::{debug, error, info, warn};
+
+use super::{copy::Copy, view::View};
+use crate::{
+    ensemble::{
+        EnsembleError, Parts,
+        raft::codec,
+        snapshots::store::{SnapshotPoint, SnapshotRequest, StoredSnapshot, Unwritten},
+    },
+    telemetry::metrics::EnsembleMetrics,
+};
+
+/// How long after a snapshot that could not be written the next one is tried.
+const RETRY_AFTER: Duration = Duration::from_secs(10);
+
+/// An observer that needs one whole copy after the other waits longer before each, up to this: each costs its upstream the tree.
+const FETCH_PAUSE_MAX: Duration = Duration::from_secs(16);
+
+/// Copies that are fetched within this time of each other follow each other.
+const FETCHES_COUNT_FOR: Duration = Duration::from_secs(30);
+
+/// So many are fetched without a pause.
+const FETCHES_FREE: u32 = 3;
+
+/// A new stream of the log.
+pub(super) struct LogStream {
+    pub(super) ensemble_id: u64,
+    pub(super) request: mpsc::Sender<peer::FollowRequest>,
+    pub(super) frames: BoxStream<'static, Result<peer::FollowFrame, Status>>,
+    /// Whether the copy is known to be a part of the upstream's history. Whoever drops its end ends both streams.
+    pub(super) in_step: watch::Sender<bool>,
+}
+
+/// What the follower is asked.
+pub(super) struct Inbox {
+    pub(super) streams: mpsc::Receiver<LogStream>,
+    pub(super) snapshot_requests: mpsc::Receiver<SnapshotRequest>,
+    pub(super) signs_of_life: mpsc::Receiver<oneshot::Sender<()>>,
+}
+
+/// The task that follows.
+pub(super) struct Follower {
+    parts: Arc<Parts>,
+    view: Arc<View>,
+    metrics: EnsembleMetrics,
+    copy: Copy,
+    log_bytes_min: u64,
+    writing: Option<Writing>,
+    no_snapshot_before: Instant,
+    /// How many whole copies were fetched in a row, and when the last one was.
+    fetches: (u32, Instant),
+}
+
+/// A snapshot that is being written.
+struct Writing {
+    written: JoinHandle<Result<StoredSnapshot, Unwritten>>,
+    stop: CancellationToken,
+    request: Option<SnapshotRequest>,
+}
+
+/// Why a stream is given up.
+enum End {
+    Broken(io::Error),
+    /// The copy is of no use.
+    Wrong(String),
+    Fatal(EnsembleError),
+}
+
+impl Follower {
+    pub(super) fn new(
+        parts: Arc<Parts>,
+        view: Arc<View>,
+        metrics: EnsembleMetrics,
+        copy: Copy,
+        log_bytes_min: u64,
+    ) -> Self {
+        let now = Instant::now();
+        Self { parts, view, metrics, copy, log_bytes_min, writing: None, no_snapshot_before: now, fetches: (0, now) }
+    }
+
+    /// Runs until stopped, or until this observer cannot go on.
+    pub(super) async fn run(mut self, mut inbox: Inbox) -> Result<(), EnsembleError> {
+        let mut stream = None;
+        loop {
+            let is_writing = self.writing.is_some();
+            let taken = tokio::select! {
+                biased;
+                () = self.parts.stop.cancelled() => break,
+                error = self.copy.cache.log.failed() => return Err(EnsembleError::Log(error.into())),
+                Some(asked) = inbox.signs_of_life.recv() => {
+                    // Whoever asked may have gone.
+                    _ = asked.send(());
+                    Ok(())
+                }
+                Some(written) = written(&mut self.writing) => {
+                    self.end_snapshot(written).await;
+                    Ok(())
+                }
+                Some(request) = inbox.snapshot_requests.recv(), if !is_writing => {
+                    self.begin_snapshot(Some(request));
+                    Ok(())
+                }
+                Some(new) = inbox.streams.recv() => self.begin(stream.insert(new)),
+                Some((stream, content)) = next(&mut stream) => self.take(content, stream).await,
+            };
+            let Err(end) = taken else { continue };
+            stream = None;
+            match end {
+                End::Broken(error) => debug!(%error, "the stream of the log ended"),
+                End::Wrong(reason) => {
+                    self.before_replacement().await;
+                    self.metrics.feed.copy_discarded();
+                    self.copy = self.copy.begin_again(&reason).await?;
+                    self.parts.source.replace(self.copy.cache.log.clone(), self.copy.cache.snapshots.clone());
+                    self.pause_between_fetches().await;
+                }
+                End::Fatal(error) => return Err(error),
+            }
+        }
+        self.stop_snapshot().await;
+        self.copy.cache.close().await;
+        Ok(())
+    }
+
+    fn begin(&self, stream: &LogStream) -> Result<(), End> {
+        if let Some(ours) = self.parts.replica.read(Tree::ensemble_id).filter(|ours| *ours != stream.ensemble_id) {
+            return Err(End::Wrong(format!(
+                "it is of ensemble {ours:016x}, and only {:016x} answers",
+                stream.ensemble_id
+            )));
+        }
+        let last = self.copy.last.map(|last| codec::log_id_to_proto(&codec::log_id_of(last.term, last.index)));
+        stream.request.try_send(peer::FollowRequest { last }).map_err(broken)
+    }
+
+    async fn take(&mut self, content: io::Result<Content>, stream: &mut LogStream) -> Result<(), End> {
+        match content.map_err(End::Broken)? {
+            Content::Committed(peer::Committed { entries, digest }) => {
+                self.extend(entries, digest).await?;
+                stream.in_step.send_if_modified(|in_step| !std::mem::replace(in_step, true));
+                Ok(())
+            }
+            Content::Snapshot(meta) => {
+                self.before_replacement().await;
+                let received = self.receive(&meta, stream).await;
+                let installed = match received {
+                    Ok((snapshot, tree)) => {
+                        info!(index = snapshot.index(), zxid = %snapshot.zxid, "the copy is replaced by a snapshot of the upstream");
+                        self.copy.install(snapshot, tree).await.map_err(End::Fatal)
+                    }
+                    Err(error) => {
+                        warn!(%error, "a snapshot was not taken");
+                        Err(End::Broken(error))
+                    }
+                };
+                self.pause_between_fetches().await;
+                installed
+            }
+            Content::Chunk(_) => Err(broken("a chunk without a snapshot")),
+            Content::OtherHistory(_) => Err(End::Wrong("the ensemble has gone back in time".into())),
+        }
+    }
+
+    async fn extend(&mut self, encoded: Vec<Bytes>, digest: Option<u64>) -> Result<(), End> {
+        let mut entries = Vec::with_capacity(encoded.len());
+        for (payload, index) in encoded.into_iter().zip(self.copy.next_index()..) {
+            let entry = codec::decode_entry(payload.clone()).map_err(broken)?;
+            if entry.log_id.index != index {
+                return Err(broken("entries with a gap"));
+            }
+            entries.push((entry, payload));
+        }
+        self.copy.extend(entries).await.map_err(End::Fatal)?;
+        if let (Some(theirs), Some(last)) = (digest, self.copy.last) {
+            let (zxid, ours) = self.parts.replica.read(|tree| (tree.zxid(), tree.digest()));
+            if ours != theirs {
+                error!(%zxid, "the state of this observer differs from that of its upstream");
+                return Err(End::Wrong(format!("at change {zxid} its upstream had another state")));
+            }
+            self.parts.source.reach(last, ours);
+            self.view.set_verified(true);
+        }
+        if self.writing.is_none()
+            && self.copy.has_grown(self.log_bytes_min)
+            && Instant::now() >= self.no_snapshot_before
+        {
+            self.begin_snapshot(None);
+        }
+        Ok(())
+    }
+
+    /// Writes a snapshot to disk as it comes, and makes a tree of it.
+    async fn receive(&self, meta: &peer::SnapshotMeta, stream: &mut LogStream) -> io::Result<(StoredSnapshot, Tree)> {
+        let point = SnapshotPoint::from_proto(meta).map_err(io::Error::other)?;
+        if point.applied.index < self.copy.next_index() {
+            return Err(io::Error::other("it is older than the copy"));
+        }
+        let (store, space, bytes) = (self.copy.cache.snapshots.clone(), self.copy.cache.space.clone(), meta.bytes);
+        let mut draft =
+            spawn_blocking(move || store.make_room(bytes, &space).and_then(|()| store.begin(point))).await??;
+        let mut received = 0;
+        while received < bytes {
+            let Content::Chunk(chunk) = stream.next().await? else { return Err(io::Error::other("it was cut short")) };
+            received += chunk.len() as u64;
+            self.view.made_progress();
+            draft = spawn_blocking(move || draft.write(&chunk).map(|()| draft)).await??;
+        }
+        let store = self.copy.cache.snapshots.clone();
+        spawn_blocking(move || {
+            let stored = draft.finish()?;
+            let tree = store.load(&stored).inspect_err(|_| store.set_aside(&stored))?;
+            Ok((stored, tree))
+        })
+        .await?
+    }
+
+    /// Nobody relies on the copy from now on, or reads it.
+    async fn before_replacement(&mut self) {
+        self.view.set_verified(false);
+        self.parts.places.dismiss_all();
+        self.stop_snapshot().await;
+    }
+
+    async fn pause_between_fetches(&mut self) {
+        let (count, last) = self.fetches;
+        let count = if last.elapsed() < FETCHES_COUNT_FOR { count.saturating_add(1) } else { 1 };
+        if count > FETCHES_FREE {
+            let pause = Duration::from_secs((count - FETCHES_FREE).into()).min(FETCH_PAUSE_MAX);
+            warn!(
+                count,
+                ?pause,
+                "this observer needs one whole copy after the other: is its host too slow, or its disk full?"
+            );
+            self.parts.stop.run_until_cancelled(sleep(pause)).await;
+        }
+        self.fetches = (count, Instant::now());
+    }
+
+    fn begin_snapshot(&mut self, request: Option<SnapshotRequest>) {
+        let stop = self.parts.stop.child_token();
+        self.writing = Some(Writing { written: self.copy.write_snapshot(stop.clone()), stop, request });
+    }
+
+    async fn stop_snapshot(&mut self) {
+        self.writing.iter().for_each(|writing| writing.stop.cancel());
+        if let Some(written) = written(&mut self.writing).await {
+            self.end_snapshot(written).await;
+        }
+    }
+
+    async fn end_snapshot(&mut self, written: Result<StoredSnapshot, Unwritten>) {
+        match &written {
+            Ok(snapshot) => self.copy.snapshot_written(snapshot.clone()).await,
+            Err(Unwritten::Stopped) => {}
+            Err(error) => {
+                warn!(%error, "no snapshot was written; it is tried again");
+                self.no_snapshot_before = Instant::now() + RETRY_AFTER;
+            }
+        }
+        if let Some(request) = self.writing.take().and_then(|writing| writing.request) {
+            // Whoever asked may have gone.
+            _ = request.send(written);
+        }
+    }
+}
+
+impl LogStream {
+    /// Cancel safe.
+    async fn next(&mut self) -> io::Result<Content> {
+        let frame = tokio::select! {
+            biased;
+            () = self.in_step.closed() => None,
+            frame = self.frames.next() => frame.transpose().map_err(io::Error::other)?,
+        };
+        frame.and_then(|frame| frame.content).ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+    }
+}
+
+async fn next(stream: &mut Option<LogStream>) -> Option<(&mut LogStream, io::Result<Content>)> {
+    let stream = stream.as_mut()?;
+    let content = stream.next().await;
+    Some((stream, content))
+}
+
+async fn written(writing: &mut Option<Writing>) -> Option<Result<StoredSnapshot, Unwritten>> {
+    Some((&mut writing.as_mut()?.written).await.unwrap_or(Err(Unwritten::Stopped)))
+}
+
+fn broken(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> End {
+    End::Broken(io::Error::other(error))
+}

@@ -1,0 +1,146 @@
+//! Finds an upstream: whoever answers first and has a place. Those that are full name relays, which are asked next.
+//!
+//! The leader is taken only if nobody else has a place, and another ensemble only if nobody of the own one answers.
+
+use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
+
+use futures_util::{
+    FutureExt, StreamExt,
+    future::BoxFuture,
+    stream::{BoxStream, FuturesUnordered},
+};
+use prost::Message;
+use quorate_proto::peer::{self, StreamKind};
+use quorate_tree::Tree;
+use rand::seq::IteratorRandom;
+use tokio::{net::lookup_host, sync::mpsc, time::timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+use crate::{
+    config::Address,
+    ensemble::{
+        Parts,
+        feed::places::RELAYS_NAMED,
+        peers::{identity::cut, stream},
+    },
+};
+
+/// So many addresses of one name are asked.
+const ADDRESSES_MAX: usize = 8;
+
+/// One search asks no more relays than this.
+const RELAYS_ASKED_MAX: usize = 48;
+
+/// Frames that wait to be sent. When it is full, what is open waits in the books.
+const FRAMES_MAX: usize = 4;
+
+/// Where to look, and what to say there.
+pub(super) struct Search {
+    pub(super) parts: Arc<Parts>,
+    pub(super) join: Vec<String>,
+    pub(super) me: peer::Observer,
+}
+
+/// A feed address as it is named, and one of those that the name has.
+#[derive(Clone, Debug)]
+pub(super) struct Target {
+    pub(super) name: String,
+    pub(super) at: SocketAddr,
+}
+
+/// A sidecar that has answered, with the uplink to it.
+pub(super) struct Candidate {
+    pub(super) target: Target,
+    pub(super) offer: peer::Offer,
+    pub(super) state: peer::FeedState,
+    pub(super) up: mpsc::Sender<peer::UpFrame>,
+    pub(super) down: BoxStream<'static, Result<peer::DownFrame, Status>>,
+}
+
+enum Finding {
+    Addresses(Vec<Target>),
+    Answer(Box<Candidate>),
+}
+
+type Question<'a> = BoxFuture<'a, Result<Finding, String>>;
+
+impl Search {
+    /// One that offers a place, or what each said. Cancel safe.
+    pub(super) async fn run(&self) -> Result<Candidate, String> {
+        let ours = self.parts.replica.read(Tree::ensemble_id);
+        let mut open: FuturesUnordered<_> = self.join.iter().map(|name| self.resolve(name.clone())).collect();
+        let (mut relays, mut reasons) = (BTreeSet::new(), BTreeSet::new());
+        let (mut leader, mut stranger, mut ours_answers) = (None, None, false);
+        while let Some(finding) = open.next().await {
+            let mut candidate = match finding {
+                Ok(Finding::Answer(candidate)) => *candidate,
+                Ok(Finding::Addresses(targets)) => {
+                    open.extend(targets.into_iter().map(|target| self.ask(target)));
+                    continue;
+                }
+                Err(reason) => {
+                    reasons.insert(reason);
+                    continue;
+                }
+            };
+            let is_ours = ours.is_none_or(|ours| ours == candidate.offer.ensemble_id);
+            ours_answers |= is_ours && !candidate.state.path.is_empty();
+            for relay in candidate.offer.relays.drain(..).take(RELAYS_NAMED) {
+                if relays.len() < RELAYS_ASKED_MAX && relay.parse::<Address>().is_ok() && relays.insert(relay.clone()) {
+                    open.push(self.resolve(relay));
+                }
+            }
+            if !candidate.offer.refusal.is_empty() {
+                reasons.insert(format!("{}: {}", candidate.target.name, cut(&candidate.offer.refusal)));
+            } else if !is_ours {
+                reasons.insert(format!("{}: it is of another ensemble", candidate.target.name));
+                stranger = Some(candidate);
+            } else if candidate.state.leads {
+                leader = Some(candidate);
+            } else {
+                return Ok(candidate);
+            }
+        }
+        let reasons = || reasons.into_iter().take(ADDRESSES_MAX).collect::<Vec<_>>().join("; ");
+        leader.or(stranger.filter(|_| !ours_answers)).ok_or_else(reasons)
+    }
+
+    fn resolve(&self, name: String) -> Question<'_> {
+        async move {
+            let found = timeout(self.parts.timing.lag_max(), lookup_host(name.clone())).await;
+            let found = found.unwrap_or_else(|late| Err(late.into())).map_err(|error| format!("{name}: {error}"))?;
+            let targets = found.map(|at| Target { name: name.clone(), at });
+            Ok(Finding::Addresses(targets.choose_multiple(&mut rand::rng(), ADDRESSES_MAX)))
+        }
+        .boxed()
+    }
+
+    fn ask(&self, target: Target) -> Question<'_> {
+        async move {
+            let asking = async {
+                let (up, mut down) = self.open::<_, peer::DownFrame>(&target, StreamKind::Uplink).await?;
+                let first = down.next().await.transpose()?.unwrap_or_default();
+                let (offer, state) =
+                    first.offer.zip(first.state).ok_or_else(|| Status::unavailable("it has hung up"))?;
+                Ok(Finding::Answer(Box::new(Candidate { target: target.clone(), offer, state, up, down })))
+            };
+            let answer = timeout(self.parts.timing.upstream_lost(), asking).await;
+            let answer = answer.unwrap_or_else(|_late| Err(Status::deadline_exceeded("no answer in time")));
+            answer.map_err(|status| format!("{}: {}", target.name, cut(status.message())))
+        }
+        .boxed()
+    }
+
+    /// Opens a stream. What is put into it is sent while the answers are polled.
+    pub(super) async fn open<Out: Message + 'static, In: Message + Default + 'static>(
+        &self,
+        target: &Target,
+        kind: StreamKind,
+    ) -> Result<(mpsc::Sender<Out>, BoxStream<'static, Result<In, Status>>), Status> {
+        let socket = self.parts.sockets.connect_to_feed(&target.name, target.at).await?;
+        let opening = peer::StreamOpening { greeting: None, kind: kind.into(), observer: Some(self.me.clone()) };
+        let (frames, queue) = mpsc::channel(FRAMES_MAX);
+        Ok((frames, stream::open(socket, opening, ReceiverStream::new(queue)).await?.boxed()))
+    }
+}

@@ -1,0 +1,91 @@
+//! What can only be done to an observer from inside, and observers that keep to no rule.
+
+use std::time::Duration;
+
+use futures_util::{StreamExt, future::try_join_all, stream};
+use quorate_proto::peer;
+use quorate_tree::{Author, Command, LEVEL_MAX, Lane, MemberId, OBSERVER_LANES_MAX, Op};
+use tokio::{net::TcpStream, time::timeout};
+
+use super::{PATIENCE, set};
+use crate::{
+    ensemble::{Ensemble, peers, raft::command_codec::encode_proposal},
+    testing::TestEnsemble,
+};
+
+async fn member_and_observer() -> (TestEnsemble, Ensemble, Ensemble) {
+    let kit = TestEnsemble::builder().members(1).observers(1).tick(Duration::from_secs(2)).start().await.unwrap();
+    let [member, observer] = [1, 2].map(|id| kit.parts(id).0.ensemble().clone());
+    (kit, member, observer)
+}
+
+async fn open_session(through: &Ensemble) {
+    let op = Op::OpenSession { timeout_ms: 600_000, password: vec![7; 16].into(), client_name: "test".into() };
+    timeout(PATIENCE, through.ask(op)).await.unwrap().unwrap().outcome.unwrap();
+}
+
+#[tokio::test]
+async fn a_copy_that_differs_is_replaced() {
+    let (kit, member, observer) = member_and_observer().await;
+    kit.agreed().await.unwrap();
+    let lane = Lane { member: MemberId(9), incarnation: 1, seq: 1 };
+    let stray = Command { lane, stamp_ms: 0, author: Author::default(), op: Op::EnrolObserver };
+    observer.parts.replica.with_tree_mut(|tree| drop(tree.apply(&stray)));
+
+    open_session(&member).await;
+
+    kit.agreed().await.unwrap();
+    assert!(kit.config(2).data_dir.join("set-aside").exists());
+    open_session(&observer).await;
+}
+
+#[tokio::test]
+async fn what_was_open_in_a_lane_that_was_closed_is_applied_once_in_the_next() {
+    let (kit, member, observer) = member_and_observer().await;
+    open_session(&observer).await;
+    let first = observer.parts.lane.incarnation();
+    kit.cut_off(2).unwrap();
+
+    tokio::join!(open_session(&observer), async {
+        try_join_all((0..OBSERVER_LANES_MAX).map(|_| member.ask(Op::EnrolObserver))).await.unwrap();
+        kit.reconnect(2).unwrap();
+    });
+
+    assert!(observer.parts.lane.incarnation() > first);
+    assert_eq!(kit.status(1).unwrap().sessions, 2);
+}
+
+#[tokio::test]
+async fn who_proposes_what_no_observer_may_is_sent_away_and_harms_nobody() {
+    let (kit, member, observer) = member_and_observer().await;
+    let address = kit.parts(1).1.feed.as_ref().unwrap().address.to_string();
+    let number = member.ask(Op::EnrolObserver).await.unwrap().zxid.0;
+    let of = |member, op| {
+        encode_proposal(Lane { member, incarnation: number, seq: 1 }, Author::default(), op, String::new())
+    };
+    let (before, _) = kit.agreed().await.unwrap();
+
+    for proposal in [
+        "no proposal".into(),
+        of(MemberId(1), set("/", 1)),
+        of(MemberId::OBSERVER, Op::RaiseLevel { level: LEVEL_MAX }),
+        of(MemberId::OBSERVER, Op::RegisterMember { member: MemberId(1), disk_id: 7, ensemble_id: 7 }),
+        of(
+            MemberId::OBSERVER,
+            Op::ChangeMembers { members: [(MemberId(5), "x:1".into())].into(), replaces: Default::default() },
+        ),
+    ] {
+        let me = peer::Observer { process: 7, level_max: LEVEL_MAX, ..Default::default() };
+        let opening = peer::StreamOpening { greeting: None, kind: peer::StreamKind::Uplink.into(), observer: Some(me) };
+        let frames = [peer::UpFrame::default(), peer::UpFrame { proposals: vec![proposal], ..Default::default() }];
+        let (socket, frames) =
+            (TcpStream::connect(&address).await.unwrap(), stream::iter(frames).chain(stream::pending()));
+        let answers = peers::stream::open::<_, _, peer::DownFrame>(socket, opening, frames).await.unwrap();
+
+        let heard = timeout(PATIENCE, answers.take_while(|answer| std::future::ready(answer.is_ok())).count()).await;
+        assert!(heard.unwrap() >= 2, "it had a place");
+    }
+
+    open_session(&observer).await;
+    assert_eq!(kit.agreed().await.unwrap().0, before + 2, "a lane and a session");
+}
