@@ -2,25 +2,21 @@
 
 use std::{net::SocketAddr, num::NonZeroU32, sync::Arc, time::Duration};
 
-use quorate_proto::v1::{self as proto, admin_server::AdminServer, session_server::SessionServer};
 use quorate_tree::{Limits, Tree};
-use tokio::{sync::watch, task::JoinHandle};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tonic::transport::Server;
-use tracing::{Instrument, info, warn};
+use tracing::Instrument;
 
 use crate::{
     config::{self, Address, Config, Feed, Tls, limits},
     ensemble::{
-        DiskOptions, Ensemble, EnsembleConfig, EnsembleDisk, EnsembleError, Faults, FeedDoor, Readiness,
-        SNAPSHOT_LOG_BYTES_MIN,
+        DiskOptions, Ensemble, EnsembleConfig, EnsembleDisk, EnsembleError, Faults, FeedDoor, SNAPSHOT_LOG_BYTES_MIN,
     },
     front::{
         Access, Member, admin,
-        grpc::{AdminService, SessionService},
+        grpc::{self, AdminService, Health, SessionService},
         zookeeper::{self, ZookeeperService},
     },
-    net::{self, BindError, Bounds, Door, Security, SecurityError, Shares},
+    net::{BindError, Door, Security, SecurityError},
     replica::{QueueLimits, Replica, WatchLimits},
     session::{Identifier, JwtKeys, KeysError, Rate, SessionLimits, Sessions, SuperDigest, Superusers, is_one_of},
     status::StatusSource,
@@ -30,6 +26,13 @@ use crate::{
         metrics::{EnsembleMetrics, Metrics},
     },
 };
+
+mod doors;
+mod running;
+
+pub use doors::Addresses;
+pub(crate) use doors::Doors;
+pub use running::Running;
 
 /// One member, before it is built.
 #[derive(Debug)]
@@ -94,37 +97,6 @@ impl BuildOptions {
     }
 }
 
-/// A member that runs. Dropping it without [`Running::shutdown`] leaves its tasks to the runtime.
-#[derive(Debug)]
-pub struct Running {
-    addresses: Addresses,
-    feed_address: Option<SocketAddr>,
-    member: Arc<Member>,
-    ensemble: Ensemble,
-    sessions: Arc<Sessions>,
-    /// Ends the sessions' streams and the clients' door.
-    stop_clients: CancellationToken,
-    /// Ends the operators' door, which stays open longest.
-    stop_admin: CancellationToken,
-    tracker: TaskTracker,
-    client_server: Option<JoinHandle<()>>,
-    admin_server: Option<JoinHandle<()>>,
-    zookeeper_server: Option<JoinHandle<()>>,
-}
-
-/// Where the doors of a member are open.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Addresses {
-    /// For clients, over gRPC, if it is open.
-    pub client: Option<SocketAddr>,
-    /// For the other members. An observer has none, and says `0.0.0.0:0`.
-    pub peer: SocketAddr,
-    /// For operators, over HTTP, if it is open.
-    pub admin: Option<SocketAddr>,
-    /// For clients of ZooKeeper, if it is open.
-    pub zookeeper: Option<SocketAddr>,
-}
-
 /// Why a member could not be started, or had to stop.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -172,20 +144,6 @@ impl From<EnsembleError> for SidecarError {
     fn from(error: EnsembleError) -> Self {
         Self::from(&error)
     }
-}
-
-/// The doors of a member, open before anything else runs, so that their addresses are known.
-#[derive(Debug)]
-pub(crate) struct Doors {
-    client: Option<Door>,
-    /// An observer has none.
-    peer: Option<Door>,
-    feed: Option<Door>,
-    admin: Option<Door>,
-    zookeeper: Option<Door>,
-    /// Where all clients of ZooKeeper speak TLS.
-    zookeeper_tls: Option<Door>,
-    metrics: Metrics,
 }
 
 /// What a member is told besides its settings: by tests, and by the file of a ZooKeeper server.
@@ -247,9 +205,7 @@ impl Sidecar {
             )
             .await
     }
-}
 
-impl Sidecar {
     /// Whether a member would start with these settings: its doors can be opened, its certificates fit, its data directory is its
     /// own. Starts nothing, and changes nothing.
     ///
@@ -300,83 +256,6 @@ impl Sidecar {
 }
 
 impl Doors {
-    pub(crate) async fn bind(config: &Config, tls: &Tls, feed: Option<&Feed>) -> Result<Self, BindError> {
-        let metrics = Metrics::new(config.id);
-        let door = |name, address, connections_max, connections_per_address_max| {
-            let metrics = metrics.doors.of(name);
-            async move { Door::bind(name, address, Bounds { connections_max, connections_per_address_max }, metrics).await }
-        };
-        let per_address = config.connections_per_address;
-        // Both doors of clients share what there is.
-        let zookeeper_doors = [&config.zookeeper_addr, &tls.zookeeper_addr];
-        let client_doors = 1 + zookeeper_doors.into_iter().flatten().count();
-        let wanted = Shares {
-            clients: limits::CLIENT_CONNECTIONS_MAX * client_doors,
-            guests: limits::GUESTS_MAX,
-            peers: limits::PEER_CONNECTIONS_MAX,
-            admin: limits::ADMIN_CONNECTIONS_MAX,
-        };
-        let shares = wanted.within(net::open_files_max());
-        let clients_max = shares.clients / client_doors;
-        let feed_max = feed.map_or(0, |_| shares.peers / 2);
-        Ok(Self {
-            client: match &config.client_addr {
-                Some(address) => {
-                    Some(door("client", address, clients_max, per_address).await?.with_guests(shares.guests))
-                }
-                None => None,
-            },
-            peer: if config.is_observer() {
-                None
-            } else {
-                Some(door("peer", &config.peer_addr, shares.peers - feed_max, 0).await?.with_proof())
-            },
-            feed: match feed {
-                Some(feed) => Some(door("feed", &feed.address, feed_max, 0).await?.with_proof()),
-                None => None,
-            },
-            admin: match &config.admin_addr {
-                Some(address) => {
-                    // One address cannot keep the others out.
-                    let per_address = limits::ADMIN_CONNECTIONS_PER_ADDRESS_MAX.min(shares.admin.div_ceil(2));
-                    Some(door("admin", address, shares.admin, per_address).await?)
-                }
-                None => None,
-            },
-            zookeeper: match &config.zookeeper_addr {
-                Some(address) => Some(door("zookeeper", address, clients_max, per_address).await?),
-                None => None,
-            },
-            zookeeper_tls: match &tls.zookeeper_addr {
-                Some(address) => Some(door("zookeeper-tls", address, clients_max, per_address).await?),
-                None => None,
-            },
-            metrics,
-        })
-    }
-
-    pub(crate) fn addresses(&self) -> Addresses {
-        Addresses {
-            client: self.client.as_ref().map(Door::address),
-            peer: self.peer.as_ref().map_or(([0; 4], 0).into(), Door::address),
-            admin: self.admin.as_ref().map(Door::address),
-            zookeeper: self.zookeeper.as_ref().map(Door::address),
-        }
-    }
-
-    /// With TLS at each of them.
-    fn secured(self, security: &Security) -> Self {
-        Self {
-            client: self.client.map(|door| door.secured(security.client_door())),
-            peer: self.peer.map(|door| door.secured(security.peer_door())),
-            feed: self.feed.map(|door| door.secured(security.peer_door())),
-            admin: self.admin.map(|door| door.secured(security.admin_door())),
-            zookeeper: self.zookeeper.map(|door| door.secured(security.zookeeper_door(false))),
-            zookeeper_tls: self.zookeeper_tls.map(|door| door.secured(security.zookeeper_door(true))),
-            metrics: self.metrics,
-        }
-    }
-
     pub(crate) async fn build(mut self, config: Config, hooks: Hooks) -> Result<Running, SidecarError> {
         let security = Security::load(&config, &hooks.tls)?.map(Arc::new);
         if let Some(security) = &security {
@@ -506,7 +385,7 @@ impl Doors {
             let service = SessionService::new(sessions.clone(), access.clone(), id, frame_bytes_max, tracker.clone());
             let admin = AdminService::new(member.clone(), access.clone());
             let health = Health { readiness: ensemble.readiness(), leaving: leaving.clone() };
-            tokio::spawn(serve_clients(door, service, admin, health, stop).in_current_span())
+            tokio::spawn(grpc::serve(door, service, admin, health, stop).in_current_span())
         });
         let source: Arc<dyn StatusSource> = member.clone();
         let metrics = self.metrics;
@@ -527,124 +406,6 @@ impl Doors {
             zookeeper_server,
         })
     }
-}
-
-impl Running {
-    /// Whether the member still works, as `/livez` says it: to be asked again and again.
-    #[must_use]
-    pub fn is_live(&self) -> bool {
-        self.member.liveness().iter().all(|check| check.ok)
-    }
-
-    /// Where the doors are.
-    #[must_use]
-    pub fn addresses(&self) -> Addresses {
-        self.addresses
-    }
-
-    /// Where observers may follow this sidecar, if they may.
-    #[must_use]
-    pub fn feed_address(&self) -> Option<SocketAddr> {
-        self.feed_address
-    }
-
-    /// Waits until this member serves clients: joined, caught up, leader known.
-    ///
-    /// # Cancel safety
-    /// Cancel safe.
-    pub async fn ready(&self) {
-        // The sender lives as long as the ensemble, which this holds.
-        let _ = self.ensemble.readiness().wait_for(Readiness::is_ready).await;
-    }
-
-    /// Resolves when this member must not go on: its disk failed, or its state is not that of the others.
-    ///
-    /// # Cancel safety
-    /// Cancel safe.
-    pub async fn failed(&self) -> SidecarError {
-        SidecarError::from(&*self.ensemble.failed().await)
-    }
-
-    /// Ends the member in order: leadership is handed over, clients are sent elsewhere, those that know no other member are
-    /// served for up to ten seconds until they have deleted their nodes and closed their sessions, the log is flushed. What
-    /// takes longer than ten seconds besides is cut off.
-    ///
-    /// # Cancel safety
-    /// Not cancel safe: the parts that were not ended go on.
-    pub async fn shutdown(self) {
-        self.shutdown_within(limits::LEAVE_WITHIN).await;
-    }
-
-    /// The same, with another bound for those clients.
-    ///
-    /// # Cancel safety
-    /// Not cancel safe, as [`Running::shutdown`].
-    pub async fn shutdown_within(self, leave_within: Duration) {
-        info!(?leave_within, "leaving");
-        tokio::join!(self.hand_over(), self.sessions.part(leave_within));
-        self.end(Heir::Wanted).await;
-    }
-
-    /// The same for a member whose whole ensemble ends with it: nobody is left to take over leadership, or clients.
-    ///
-    /// # Cancel safety
-    /// Not cancel safe, as [`Running::shutdown`].
-    pub async fn shutdown_with_all(self) {
-        self.end(Heir::NotWanted).await;
-    }
-
-    /// The same after [`SidecarError::Removed`]: no client can be served any more. Operators are answered for a moment longer, because
-    /// the one who removed the member may be waiting here for the end of that.
-    ///
-    /// # Cancel safety
-    /// Not cancel safe, as [`Running::shutdown`].
-    pub async fn shutdown_removed(self) {
-        const LAST_ANSWERS: Duration = Duration::from_secs(1);
-        tokio::join!(self.sessions.part(LAST_ANSWERS), tokio::time::sleep(LAST_ANSWERS));
-        self.end(Heir::NotWanted).await;
-    }
-
-    async fn hand_over(&self) {
-        if let Err(error) = self.ensemble.hand_over(None).await {
-            warn!(%error, "leadership could not be handed over; the others elect a leader after their timeout");
-        }
-    }
-
-    async fn end(self, heir: Heir) {
-        if tokio::time::timeout(limits::DRAIN_MAX, self.drain(heir)).await.is_err() {
-            warn!("the graceful end took too long; what was open is cut off");
-        }
-    }
-
-    async fn drain(self, heir: Heir) {
-        info!("shutting down");
-        self.stop_clients.cancel();
-        self.tracker.close();
-        if tokio::time::timeout(limits::CLIENTS_DRAIN_MAX, self.tracker.wait()).await.is_err() {
-            // Those who take nothing must not cost the others an election.
-            warn!("some clients do not let go; leadership is handed over all the same");
-        }
-        if heir == Heir::Wanted {
-            // It may have come back meanwhile.
-            self.hand_over().await;
-        }
-        join(self.client_server, "client").await;
-        join(self.zookeeper_server, "zookeeper").await;
-        self.ensemble.stop().await;
-        self.stop_admin.cancel();
-        join(self.admin_server, "admin").await;
-    }
-
-    pub(crate) fn member(&self) -> &Arc<Member> {
-        &self.member
-    }
-}
-
-/// Whether somebody is to take over leadership from a member that ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Heir {
-    Wanted,
-    NotWanted,
 }
 
 fn ensemble_config(config: &Config, addresses: &Addresses, hooks: &Hooks, metrics: EnsembleMetrics) -> EnsembleConfig {
@@ -670,72 +431,6 @@ fn told_address(configured: Option<&Address>, bound: Option<SocketAddr>) -> Opti
     Some(if configured.port() == 0 { bound.to_string() } else { configured.to_string() })
 }
 
-/// Serves the clients' door until `stop`.
-async fn serve_clients(
-    door: Door,
-    sessions: SessionService,
-    admin: AdminService,
-    health: Health,
-    stop: CancellationToken,
-) {
-    let (reporter, health_service) = tonic_health::server::health_reporter();
-    let reflection = tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(proto::FILE_DESCRIPTOR_SET)
-        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-        .build_v1()
-        .expect("the descriptors were generated by the build");
-    let session_server = SessionServer::new(sessions)
-        .max_decoding_message_size(limits::FRAME_BYTES_MAX)
-        .max_encoding_message_size(2 * limits::REPLY_BYTES_MAX);
-    let server = Server::builder()
-        .initial_stream_window_size(limits::STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(limits::CONNECTION_WINDOW_BYTES)
-        .max_frame_size(Some(limits::TRANSPORT_FRAME_BYTES_MAX))
-        .max_concurrent_streams(limits::STREAMS_PER_CONNECTION_MAX)
-        .http2_keepalive_interval(Some(limits::KEEPALIVE_IDLE))
-        .http2_keepalive_timeout(Some(limits::KEEPALIVE_INTERVAL))
-        .add_service(health_service)
-        .add_service(reflection)
-        .add_service(session_server)
-        .add_service(AdminServer::new(admin))
-        .serve_with_incoming_shutdown(door.into_incoming(), stop.clone().cancelled_owned());
-    let reporting = health.report(reporter);
-    let (served, ()) = tokio::join!(server, reporting);
-    if let Err(error) = served {
-        warn!(%error, "the client door ended");
-    }
-}
-
-/// What gRPC's standard health tells clients: whether this member takes them.
-struct Health {
-    readiness: watch::Receiver<Readiness>,
-    leaving: CancellationToken,
-}
-
-impl Health {
-    /// Until this member begins to leave.
-    async fn report(mut self, reporter: tonic_health::server::HealthReporter) {
-        use tonic_health::ServingStatus;
-
-        let services = ["", proto::session_server::SERVICE_NAME, proto::admin_server::SERVICE_NAME];
-        loop {
-            let ready = self.readiness.borrow_and_update().is_ready() && !self.leaving.is_cancelled();
-            let status = if ready { ServingStatus::Serving } else { ServingStatus::NotServing };
-            for service in services {
-                reporter.set_service_status(service, status).await;
-            }
-            if self.leaving.is_cancelled() {
-                return;
-            }
-            tokio::select! {
-                biased;
-                () = self.leaving.cancelled() => {}
-                changed = self.readiness.changed() => if changed.is_err() { return },
-            }
-        }
-    }
-}
-
 /// How fast sessions may come, if that is bounded.
 fn session_rate(config: &Config) -> Option<Rate> {
     let per_second = NonZeroU32::new(config.sessions_per_second)?;
@@ -745,14 +440,4 @@ fn session_rate(config: &Config) -> Option<Rate> {
 
 fn millis(duration: Duration) -> u32 {
     u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
-}
-
-/// Waits for a door to end. It waits for its connections, and some clients close them when they like.
-async fn join(task: Option<JoinHandle<()>>, door: &'static str) {
-    let Some(mut task) = task else { return };
-    match tokio::time::timeout(limits::CLIENTS_DRAIN_MAX, &mut task).await {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => warn!(%error, door, "the door's task failed"),
-        Err(_elapsed) => task.abort(),
-    }
 }

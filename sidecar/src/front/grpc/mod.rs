@@ -13,9 +13,11 @@ mod admin;
 mod backup;
 mod convert;
 mod members;
+mod server;
 mod session;
 
 pub(crate) use admin::AdminService;
+pub(crate) use server::{Health, serve};
 pub(crate) use session::SessionService;
 
 impl From<Denied> for Status {
