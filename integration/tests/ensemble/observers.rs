@@ -238,6 +238,30 @@ fn a_lock_is_kept_while_its_client_falls_back_to_a_member_and_returns_to_its_obs
     );
 }
 
+#[test]
+fn without_a_majority_only_an_observer_that_has_a_copy_lets_clients_read() {
+    in_process_with(
+        |builder| chain(builder).observers(2),
+        async |local| {
+            client_of(local, 2).await?.create("/known").await?;
+            local.kill(1).await?;
+            local.kill(3).await?;
+            local.wipe(3).await?;
+            local.start(3).await?;
+            let [with_copy, empty] = [2, 3].map(|id| local.kit().zookeeper_endpoint(id));
+            let connect = async |door: &str| {
+                let connector = zookeeper_client::Client::connector().with_readonly(true).with_fail_eagerly();
+                connector.connect(door).await
+            };
+
+            eventually("a client reads", SOON, || async { connect(&with_copy).await?.get_data("/known").await })
+                .await?;
+            never("an empty tree is served", local.election_timeout() * 3, || async { connect(&empty).await.map(drop) })
+                .await
+        },
+    );
+}
+
 /// Kills, pauses and cuts off one or two sidecars at a time while all kinds of clients work through observers.
 async fn disturb(seed: u64, faults_min: u32, lasts: Duration) -> Result<()> {
     let mut local = Local::with(|builder| builder.observers(6).feed_max(1).snapshot_log_bytes(1 << 20)).await?;

@@ -80,6 +80,13 @@ impl Check {
         let findings = findings(&answers);
         match self.ensemble.output {
             Format::Json => output::json(&findings)?,
+            Format::Table
+                if findings.is_empty() && answers.iter().all(|(_, answer)| answer.as_ref().is_ok_and(is_observer)) =>
+            {
+                output::line(
+                    "the observers that were asked are well; name a member as the endpoint to check the ensemble",
+                )?;
+            }
             Format::Table if findings.is_empty() => output::line("all is well")?,
             Format::Table => {
                 for Finding { kind, what, next } in &findings {

@@ -315,7 +315,10 @@ impl Ensemble {
 
     /// Where data is kept that this member could not use any more.
     pub(crate) fn kept_aside(&self) -> Option<PathBuf> {
-        self.voter().ok()?.dir.lock().as_ref()?.kept_aside()
+        match &self.parts.kind {
+            Kind::Voter(voter) => voter.dir.lock().as_ref()?.kept_aside(),
+            Kind::Observer(view) => view.kept_aside(),
+        }
     }
 
     /// The disk of this member. A test may make it pass for nearly full.

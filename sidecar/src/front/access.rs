@@ -151,8 +151,8 @@ fn refusal(identities: &[Identity], right: Right, mode: AccessMode) -> Denied {
     let who = who.unwrap_or_else(|| "a caller who has proved nothing".into());
     if right.needs_proof() {
         return Denied(format!(
-            "{who} may not take a backup, for it holds what access lists hide: with TLS, --operators of the members names who \
-             may; without, start them with --super-digest and say --auth USER:PASSWORD on the machine of one of them; or a rule \
+            "{who} may not take a backup, for it holds what access lists hide: with TLS, --operators of this sidecar names who \
+             may; without, start it with --super-digest and say --auth USER:PASSWORD on its machine; or a rule \
              of access grants ensemble = [\"{}\"]",
             right.name()
         ));
@@ -160,7 +160,7 @@ fn refusal(identities: &[Identity], right: Right, mode: AccessMode) -> Denied {
     Denied(match mode {
         AccessMode::On => format!("the rules of access do not grant {who} ensemble = [\"{}\"]", right.name()),
         AccessMode::Off | AccessMode::Trial => {
-            format!("{who} is no operator here; --operators of the members names them, or a rule of access")
+            format!("{who} is no operator here; --operators of this sidecar names them, or a rule of access")
         }
     })
 }

@@ -18,6 +18,9 @@ use crate::{
     telemetry::metrics::{Levels, StorageMetrics},
 };
 
+/// Operators are warned of an observer that may write less.
+const OBSERVER_DISK_BYTES_MIN: u64 = 256 << 20;
+
 /// A member's parts, for the doors that show them.
 #[derive(Debug)]
 pub(crate) struct Member {
@@ -89,7 +92,12 @@ impl Member {
         });
         let alone = ensemble.upstream.as_ref().and_then(|upstream| upstream.as_ref().err());
         let alone = alone.map(|reasons| format!("this observer finds nobody to follow: {reasons}"));
+        let is_scarce = |free: &u64| self.id == MemberId::OBSERVER && *free < OBSERVER_DISK_BYTES_MIN;
+        let scarce = ensemble.disk_free_bytes.filter(is_scarce);
+        let scarce =
+            scarce.map(|free| format!("this observer ends when its disk is full: {} MiB are free", free >> 20));
         down.chain(alone)
+            .chain(scarce)
             .chain(full)
             .chain(crowded)
             .chain(ends)

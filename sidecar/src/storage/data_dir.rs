@@ -62,8 +62,8 @@ pub(crate) enum DataDirError {
     #[error("data directory {} is in use by {holder}; stop it, or give this member another directory", dir.display())]
     InUse { dir: PathBuf, holder: String },
     #[error(
-        "data directory {} belongs to member {found}, this is member {expected}; check the id and the directory",
-        dir.display()
+        "data directory {} belongs to {}, this is {}; check the id and the directory",
+        dir.display(), owner(*found), owner(*expected)
     )]
     OtherMember { dir: PathBuf, found: MemberId, expected: MemberId },
     #[error(
@@ -127,6 +127,10 @@ pub(crate) enum DataDirError {
         #[source]
         source: io::Error,
     },
+}
+
+fn owner(id: MemberId) -> String {
+    if id == MemberId::OBSERVER { "an observer (it has no --id)".into() } else { format!("member {id}") }
 }
 
 impl DataDirError {

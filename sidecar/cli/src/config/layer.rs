@@ -74,7 +74,7 @@ pub(crate) struct Layer {
     )]
     pub(crate) feed_addr: Option<Address>,
 
-    /// How many observers may follow this sidecar directly; further ones are sent on to relays [default: 32]
+    /// How many observers may follow this sidecar directly, up to 100; further ones are sent on to relays [default: 32]
     #[arg(long, env = "QUORATE_FEED_MAX", value_parser = typed::<usize>(), value_name = "N", help_heading = "Network")]
     pub(crate) feed_max: Option<usize>,
 

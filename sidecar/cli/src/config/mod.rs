@@ -65,6 +65,9 @@ pub(crate) enum ConfigError {
         /// The key for it in the file.
         key: &'static str,
     },
+    /// Without certificates nobody is told from anybody.
+    #[error("--feed-to needs TLS: without it everybody may follow")]
+    AdmitsEverybody,
     /// The settings contradict each other.
     #[error(transparent)]
     Check(#[from] CheckError),
@@ -107,6 +110,9 @@ pub(crate) fn resolve(
     if let Some(feed) = &mut feed {
         feed.observers_max = layer.feed_max.unwrap_or(feed.observers_max);
         feed.admitted = layer.feed_to.unwrap_or_default();
+        if !feed.admitted.is_empty() && !tls.is_on() {
+            return Err(ConfigError::AdmitsEverybody);
+        }
         warnings.extend(feed.check(&member, &tls)?);
     }
     let leave_within = leave_within_ms.map(Duration::from_millis);

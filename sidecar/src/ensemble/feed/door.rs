@@ -97,7 +97,7 @@ impl Service {
                     LogSender { ensemble: &self.ensemble, place: &place, snapshot_turns: &self.snapshot_turns };
                 place.end.run_until_cancelled(sender.run(requests, frames)).await.unwrap_or(Ok(()))
             }
-            (StreamKind::Follow, None) => caller.refuse(&Status::unavailable("the place is gone")).await,
+            (StreamKind::Follow, None) => caller.refuse(&Status::permission_denied("the place is gone")).await,
             _ => caller.refuse(&Status::unimplemented("no stream of this kind is served to observers")).await,
         }
     }

@@ -10,7 +10,7 @@ use quorate_proto::peer::{self, follow_frame::Content};
 use tokio::{
     sync::{Semaphore, oneshot},
     task::spawn_blocking,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep_until, timeout},
 };
 use tracing::{info, warn};
 
@@ -73,8 +73,8 @@ impl LogSender<'_> {
                     last = Some(self.send_snapshot(last, &mut frames).await?);
                     continue;
                 }
-                Need::Nothing => {}
-                Need::AnotherStart => {
+                Need::Nothing if self.is_committed(last.map_or(0, |last| last.index)).await? => {}
+                Need::Nothing | Need::AnotherStart => {
                     send(&mut frames, Content::OtherHistory(peer::Blank {})).await?;
                     // The observer hangs up when it has read that.
                     return requests.next().await.transpose().map(drop);
@@ -90,6 +90,18 @@ impl LogSender<'_> {
                 }
             }
         }
+    }
+
+    /// Whether the log of the ensemble reaches an entry that is not applied here. It does not if a backup was put back twice, for
+    /// that gives the same term twice.
+    async fn is_committed(&self, index: u64) -> io::Result<bool> {
+        let mut applied = self.ensemble.parts.replica.applied();
+        let catching_up =
+            timeout(self.ensemble.parts.timing.contact_lost(), applied.wait_for(|applied| applied.log_index >= index));
+        if catching_up.await.is_ok() {
+            return Ok(true);
+        }
+        Ok(self.ensemble.barrier().await.map_err(io::Error::other)? >= index)
     }
 
     /// Gives the last entry that is in it.

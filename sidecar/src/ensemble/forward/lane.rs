@@ -8,6 +8,8 @@
 //! what was applied before could be applied again if a copy of it were still under way. So the member goes on in a lane
 //! of a later incarnation ([`lane_restart`](super::lane_restart) finds out when).
 //!
+//! An observer's lane sends nothing until it has a number, and gets another one when the tree has closed it.
+//!
 //! Bounds: none of its own. Whoever proposes holds a permit (`member_inflight_max`) that travels in the completion,
 //! so the list is as long as the permits allow, and the member's own commands beside them.
 

@@ -54,7 +54,7 @@ impl Copy {
         let limits = replica.read(|tree| *tree.limits());
         let cache = match Cache::open(path, limits).await {
             Err(error) if error.is_damage() && Cache::is_disposable(path).await => {
-                empty_cache(path, limits, &error.sentence()).await?
+                empty_cache(path, limits, &error.sentence(), &view).await?
             }
             opened => opened?,
         };
@@ -86,7 +86,7 @@ impl Copy {
     pub(super) async fn begin_again(self, reason: &str) -> Result<Self, EnsembleError> {
         let limits = self.replica.read(|tree| *tree.limits());
         self.replace(Tree::new(limits), 0).await?;
-        let cache = empty_cache(&self.cache.close().await, limits, reason).await?;
+        let cache = empty_cache(&self.cache.close().await, limits, reason, &self.view).await?;
         Ok(Self { cache, last: None, membership: TypedMembership::default(), ..self })
     }
 
@@ -214,9 +214,10 @@ impl Copy {
     }
 }
 
-async fn empty_cache(path: &Path, limits: Limits, reason: &str) -> Result<Cache, EnsembleError> {
+async fn empty_cache(path: &Path, limits: Limits, reason: &str, view: &View) -> Result<Cache, EnsembleError> {
     let (cache, kept) = Cache::open_empty(path, limits, reason).await?;
     warn!(reason, kept = %kept.display(), "this observer sets its copy aside and fetches a new one");
+    *view.set_aside.lock() = Some(kept);
     Ok(cache)
 }
 

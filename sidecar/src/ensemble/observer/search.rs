@@ -15,7 +15,7 @@ use quorate_tree::Tree;
 use rand::seq::IteratorRandom;
 use tokio::{net::lookup_host, sync::mpsc, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::{
     config::Address,
@@ -141,6 +141,13 @@ impl Search {
         let socket = self.parts.sockets.connect_to_feed(&target.name, target.at).await?;
         let opening = peer::StreamOpening { greeting: None, kind: kind.into(), observer: Some(self.me.clone()) };
         let (frames, queue) = mpsc::channel(FRAMES_MAX);
-        Ok((frames, stream::open(socket, opening, ReceiverStream::new(queue)).await?.boxed()))
+        match stream::open(socket, opening, ReceiverStream::new(queue)).await {
+            Ok(answers) => Ok((frames, answers.boxed())),
+            // It has said why.
+            Err(refused) if matches!(refused.code(), Code::InvalidArgument | Code::PermissionDenied) => Err(refused),
+            Err(other) => {
+                Err(Status::unavailable(format!("is that a --feed-addr, and does it need TLS? ({})", other.message())))
+            }
+        }
     }
 }

@@ -40,7 +40,7 @@ pub(crate) async fn start(
     let (timing, metrics) = (config.timing(), config.metrics);
     let (lane, view) = (Arc::new(OpenLane::of_observer().measured(metrics.clone())), Arc::<View>::default());
     let copy = Copy::open(data_dir, replica.clone(), lane.clone(), view.clone()).await?;
-    let readiness = watch::Sender::new(Readiness { missing: vec![NotReady::NoLeader] });
+    let readiness = watch::Sender::new(Readiness { missing: vec![NotReady::NoLeader, NotReady::NotJoined] });
     // When one of them is full, whoever asks waits for the follower.
     let (streams, snapshots, signs) = (mpsc::channel(1), mpsc::channel(1), mpsc::channel(1));
     let hangup = CancellationToken::new();
@@ -102,5 +102,5 @@ async fn check_health(
         }
     });
     parts.stop.run_until_cancelled(async { tokio::join!(liveness, view.watch_readiness(&parts, &readiness)) }).await;
-    readiness.send_replace(Readiness { missing: vec![NotReady::NoLeader] });
+    readiness.send_replace(Readiness { missing: vec![NotReady::NoLeader, NotReady::NotJoined] });
 }

@@ -1,6 +1,6 @@
 //! What an observer knows of its upstream and of the members, and whether it can serve clients.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, path::PathBuf};
 
 use parking_lot::Mutex;
 use quorate_proto::peer;
@@ -26,6 +26,8 @@ use crate::{
 pub(crate) struct View {
     link: watch::Sender<Link>,
     members: Mutex<Vec<MemberStatus>>,
+    /// Where this process has set a copy aside.
+    pub(super) set_aside: Mutex<Option<PathBuf>>,
     /// Rung by the follower in the middle of long work.
     pub(super) progress: Notify,
 }
@@ -110,6 +112,10 @@ impl View {
         known.iter().filter(|member| member.voter).map(|member| (member.id, member.peer_address.clone())).collect()
     }
 
+    pub(crate) fn kept_aside(&self) -> Option<PathBuf> {
+        self.set_aside.lock().clone().filter(|kept| kept.exists())
+    }
+
     pub(crate) fn writes_refused(&self) -> bool {
         self.link.borrow().state.writes_refused
     }
@@ -161,13 +167,14 @@ impl View {
                 (goal, current_until) = (None, None);
             } else {
                 let (index, since) = goal.take().filter(|_| ours < theirs).unwrap_or((theirs, now));
-                if ours >= index {
+                if ours >= index || current_until.is_some_and(|until| now < until) {
                     current_until = Some(since + parts.timing.lag_max());
-                } else {
-                    goal = Some((index, since));
                 }
+                goal = (ours < index).then_some((index, since));
             }
             let missing = match lost_at {
+                // Clients that read without a majority must not take an empty tree for the last state.
+                None if ours == 0 => vec![NotReady::NoLeader, NotReady::NotJoined],
                 None => vec![NotReady::NoLeader],
                 Some(_) if current_until.is_some_and(|until| now < until) => Vec::new(),
                 Some(_) => vec![NotReady::CatchingUp],

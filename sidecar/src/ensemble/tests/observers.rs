@@ -3,13 +3,18 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt, future::try_join_all, stream};
+use openraft::EntryPayload;
 use quorate_proto::peer;
 use quorate_tree::{Author, Command, LEVEL_MAX, Lane, MemberId, OBSERVER_LANES_MAX, Op};
 use tokio::{net::TcpStream, time::timeout};
 
 use super::{PATIENCE, set};
 use crate::{
-    ensemble::{Ensemble, peers, raft::command_codec::encode_proposal},
+    ensemble::{
+        Ensemble, peers,
+        raft::{codec, command_codec::encode_proposal, types::Entry},
+    },
+    storage::{EntryId, LogEntry},
     testing::TestEnsemble,
 };
 
@@ -88,4 +93,23 @@ async fn who_proposes_what_no_observer_may_is_sent_away_and_harms_nobody() {
 
     open_session(&observer).await;
     assert_eq!(kit.agreed().await.unwrap().0, before + 2, "a lane and a session");
+}
+
+#[tokio::test]
+async fn an_observer_that_is_ahead_of_the_whole_ensemble_fetches_a_new_copy() {
+    let (mut kit, _, observer) = member_and_observer().await;
+    kit.agreed().await.unwrap();
+    kit.cut_off(2).unwrap();
+    let log = observer.parts.source.log();
+    let last = log.state().last.unwrap();
+    let entry = Entry { log_id: codec::log_id_of(last.term, last.index + 1), payload: EntryPayload::Blank };
+    let never_committed =
+        LogEntry { id: EntryId { index: last.index + 1, ..last }, payload: codec::encode_entry(&entry) };
+    log.append(vec![never_committed], |_written| ()).await.unwrap();
+    kit.stop(2).await.unwrap();
+
+    kit.restart(2).await.unwrap();
+
+    kit.ready().await.unwrap();
+    assert!(kit.parts(2).0.ensemble().kept_aside().is_some());
 }
