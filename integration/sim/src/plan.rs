@@ -127,7 +127,7 @@ impl Plan {
         let (tick, election_timeout, rest) = (millis(150..500), millis(300..1_500), millis(30..250));
         let latency_max = Duration::from_micros([300, 1_000, 5_000, 20_000][random.usize(..4)]);
         let drifts = random.bool();
-        let clocks = (0..=members).map(|_| if drifts { random.i64(-5_000..=5_000) } else { 0 }).collect();
+        let mut clocks: Vec<_> = (0..=members).map(|_| if drifts { random.i64(-5_000..=5_000) } else { 0 }).collect();
 
         // Each run has only some kinds, so that the others do not hide what they do.
         let kinds: Vec<Kind> = KINDS.into_iter().filter(|_| random.u8(..3) == 0).collect();
@@ -165,6 +165,7 @@ impl Plan {
             faults.push(Fault { at, member: random.u8(1..=members), kind: Kind::Removed, lasts });
         }
         let observers = if random.u8(..4) == 0 { 3 } else { 0 };
+        clocks.resize(usize::from(1 + members + observers), 0);
         // Nobody relies on their disks, so anything may happen to any number of them.
         let kinds: Vec<Kind> =
             KINDS.into_iter().filter(|kind| ![Kind::OldDisk, Kind::Blackout].contains(kind)).collect();
