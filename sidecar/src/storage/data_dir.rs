@@ -303,7 +303,7 @@ impl DataDir {
 
     /// Opens the log, made when missing. Blocks on the disk, as long as reading the log takes.
     pub(crate) fn open_log(&self, options: LogOptions) -> Result<Log, OpenError> {
-        let options = LogOptions { sync: self.sync, ..options };
+        let options = LogOptions { sync: self.sync && options.sync, ..options };
         Log::open(&self.path.join(LOG), self.identity().disk_id, Some(self.lock.clone()), options)
     }
 

@@ -103,7 +103,7 @@ impl EnsembleDisk {
 
     fn open_parts(dir: DataDir, on_flush: Option<FlushObserver>) -> Result<Self, EnsembleError> {
         let sizes =
-            if dir.identity().member_id == MemberId::OBSERVER { LogOptions::small() } else { LogOptions::default() };
+            if dir.identity().member_id == MemberId::OBSERVER { LogOptions::of_cache() } else { LogOptions::default() };
         let log = dir.open_log(LogOptions { on_flush, ..sizes })?;
         let snapshots = dir.open_snapshots().map_err(SnapshotStoreError::from)?;
         let space = DiskSpace::new(dir.path(), DiskSpace::RESERVE_BYTES_DEFAULT);

@@ -1,5 +1,6 @@
 //! The data directory of an observer. It has the files of a member, so that a start is short and `quorate recover` can use it, but
-//! nothing is synced and nobody relies on it: what cannot be used is set aside.
+//! the log is not synced and nobody relies on it: what cannot be used is set aside. The identity is synced, for it tells after a power
+//! loss that the directory is not another program's.
 
 use std::{
     path::{Path, PathBuf},
@@ -29,7 +30,7 @@ pub(super) struct Cache {
 
 impl Cache {
     pub(super) async fn open(path: &Path, limits: Limits) -> Result<Self, EnsembleError> {
-        let options = DiskOptions { unsynced: true, ..DiskOptions::default() };
+        let options = DiskOptions::default();
         let EnsembleDisk { dir, log, snapshots, space } = EnsembleDisk::open(path, MemberId::OBSERVER, options).await?;
         Ok(Self { dir: Arc::new(dir), log, snapshots: Arc::new(SnapshotStore::new(snapshots, limits)), space })
     }
@@ -41,7 +42,7 @@ impl Cache {
         reason: &str,
     ) -> Result<(Self, PathBuf), EnsembleError> {
         let (dir, reason) = (path.to_owned(), reason.to_owned());
-        let kept = spawn_blocking(move || storage::set_aside(&dir, &reason, false)).await??;
+        let kept = spawn_blocking(move || storage::set_aside(&dir, &reason, true)).await??;
         Ok((Self::open(path, limits).await?, kept))
     }
 

@@ -113,9 +113,9 @@ pub(crate) struct LogOptions {
 }
 
 impl LogOptions {
-    /// For a sidecar on every host, where memory and disk are somebody else's.
-    pub(crate) fn small() -> Self {
-        Self { segment_bytes: 2 << 20, cache_bytes: 1 << 20, queue_bytes: 2 << 20, ..Self::default() }
+    /// For an observer, whose memory and disk are somebody else's: small, and not synced.
+    pub(crate) fn of_cache() -> Self {
+        Self { segment_bytes: 2 << 20, cache_bytes: 1 << 20, queue_bytes: 2 << 20, sync: false, on_flush: None }
     }
 }
 
