@@ -1276,7 +1276,7 @@ pub mod peer_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// The first one takes the place that was offered.
+/// The first one takes the place that was offered. Who sends none for six `FeedState`s loses it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpFrame {
     /// Encoded `Proposal`s of this observer and of those below it. Each lane begins with its oldest that is not applied.
