@@ -4,7 +4,7 @@ use std::{net::TcpListener, process::Command};
 
 use tempfile::TempDir;
 
-use super::{Running, free_ports, http_get, quorate, start};
+use crate::process::{Running, free_ports, http_get, quorate, start};
 
 /// Three members as processes, each with ports of its own.
 pub(crate) struct Members {

@@ -1,12 +1,14 @@
 //! What members write on standard error.
 
-mod cli;
-
 use std::process::Command;
 
-use cli::{Said, free_port, members::Members, quorate, run, start};
 use rustix::process::Signal;
 use serde_json::{Map, Value};
+
+use crate::{
+    members::Members,
+    process::{Said, free_port, quorate, run, start},
+};
 
 fn serve(data_dir: &std::path::Path) -> Command {
     let peer = format!("127.0.0.1:{}", free_port());

@@ -1,7 +1,5 @@
 //! The process between `quorate lock` and its command: the command ends before the lock can be somebody else's.
 
-mod cli;
-
 use std::{
     fs,
     io::{BufRead, BufReader, Write},
@@ -10,10 +8,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use cli::{Running, eventually, quorate, start};
 use rustix::process::{Pid, Signal, test_kill_process};
 use serde_json::{Value, json};
 use tempfile::TempDir;
+
+use crate::process::{Running, eventually, quorate, start};
 
 /// A warden, and this test in the place of `quorate lock`.
 struct Warden {
@@ -37,7 +36,7 @@ fn warden(args: &[&str], held_ms: u64, script: &str) -> Warden {
     command.arg(&socket).args(args).args(["--", "sh", "-c", script]).current_dir(dir.path());
     let running = start(&mut command);
     let (stream, _) = listener.accept().unwrap();
-    stream.set_read_timeout(Some(cli::WITHIN)).unwrap();
+    stream.set_read_timeout(Some(crate::process::WITHIN)).unwrap();
     let mut warden = Warden { running, lock: BufReader::new(stream), dir };
     warden.tell(&in_ms(held_ms));
     warden

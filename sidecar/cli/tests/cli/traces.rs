@@ -1,10 +1,7 @@
 //! What `quorate serve` makes of the standard variables of OpenTelemetry.
 
-mod cli;
-
 use std::sync::mpsc;
 
-use cli::{free_port, quorate, start};
 use opentelemetry_proto::tonic::{
     collector::trace::v1::{
         ExportTraceServiceRequest, ExportTraceServiceResponse,
@@ -17,6 +14,8 @@ use tonic::{
     Request, Response, Status,
     transport::{Server, server::TcpIncoming},
 };
+
+use crate::process::{free_port, quorate, start};
 
 /// Takes traces, and hands on who sent them.
 struct Collector(mpsc::SyncSender<Vec<(String, String)>>);
@@ -59,7 +58,7 @@ fn resource(variables: &[(&str, &str)]) -> Vec<(String, String)> {
         let caller = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
         quorate::with_traceparent(caller, async { client.create("/traced").await }).await.unwrap().unwrap();
     });
-    collected.recv_timeout(cli::WITHIN).expect("traces come")
+    collected.recv_timeout(crate::process::WITHIN).expect("traces come")
 }
 
 fn serve(data_dir: &std::path::Path) -> std::process::Command {

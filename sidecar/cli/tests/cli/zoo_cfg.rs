@@ -1,7 +1,5 @@
 //! `quorate serve --zoo-cfg`: the file of a ZooKeeper server starts a member in its place.
 
-mod cli;
-
 use std::{
     fs,
     io::{Read as _, Write as _},
@@ -10,9 +8,10 @@ use std::{
     process::Command,
 };
 
-use cli::{WITHIN, eventually, free_port, quorate, run, start};
 use rustix::process::Signal;
 use tempfile::TempDir;
+
+use crate::process::{WITHIN, eventually, free_port, quorate, run, start};
 
 /// A directory with a zoo.cfg that names it as dataDir.
 fn home(text: &str) -> TempDir {

@@ -1,10 +1,12 @@
 //! `quorate status`, and what members tell of each other.
 
-mod cli;
-
-use cli::{eventually, members::Members, quorate, run};
 use rustix::process::Signal;
 use serde_json::Value;
+
+use crate::{
+    members::Members,
+    process::{eventually, quorate, run},
+};
 
 #[test]
 fn one_endpoint_tells_how_all_members_are_and_who_is_gone_is_warned_of() {

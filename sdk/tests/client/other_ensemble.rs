@@ -1,13 +1,12 @@
 //! Members of another ensemble than the one the client has seen.
 
-mod peer;
-
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use peer::{PATIENCE, Peer, soon};
 use quorate::{ChangeReason, Client, LostReason, TreeEvent};
 use tonic::Status;
+
+use crate::peer::{PATIENCE, Peer, soon};
 
 fn other_ensemble() -> Status {
     Status::failed_precondition("this is another ensemble")

@@ -1,12 +1,11 @@
 //! `quorate bench`, against a real ensemble and both its doors.
 
-mod cli;
-
-use cli::{eventually, quorate, run, start};
 use quorate_sidecar::testing::TestEnsemble;
 use rustix::process::Signal;
 use serde_json::Value;
 use tokio::runtime::Runtime;
+
+use crate::process::{eventually, quorate, run, start};
 
 const SHORT: [&str; 8] = ["--duration", "300ms", "--warm-up", "50ms", "--keys", "20", "--sessions", "3"];
 const WORKLOADS: [&str; 11] =

@@ -1,11 +1,9 @@
 //! Runs the `quorate` binary as a user does.
 
-#![allow(dead_code, reason = "each test binary uses its part")]
-
 use std::{
     ffi::OsStr,
     io::{BufRead, BufReader, Read, Write},
-    net::{TcpListener, TcpStream},
+    net::TcpStream,
     process::{Child, Command, Stdio},
     sync::{
         LazyLock,
@@ -15,10 +13,9 @@ use std::{
     time::{Duration, Instant},
 };
 
+pub(crate) use quorate_sidecar::testing::free_port;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
-
-pub(crate) mod members;
 
 /// What a script starts in the background ignores SIGINT, and so does all that it starts in turn. A signal that is
 /// handled is an ordinary one again for them.
@@ -235,15 +232,10 @@ pub(crate) fn http_get(address: &str, path: &str) -> std::io::Result<(u16, Strin
     Ok((status, body.to_owned()))
 }
 
-/// A port that is free now, given to no other test of this process, and not one that outgoing connections get.
-pub(crate) fn free_port() -> u16 {
-    free_ports(1, |port| TcpListener::bind(("127.0.0.1", port)).is_ok())
-}
-
-/// The first of `count` ports of which `is_free` is true, likewise.
+/// The first of `count` ports of which `is_free` is true, given to no other test of this process, and below those of [`free_port`].
 pub(crate) fn free_ports(count: u16, is_free: impl Fn(u16) -> bool) -> u16 {
-    const FIRST: u16 = 10_240;
-    const COUNT: u16 = 20_000;
+    const FIRST: u16 = 2_000;
+    const COUNT: u16 = 7_500;
     static NEXT: LazyLock<AtomicU16> = LazyLock::new(|| AtomicU16::new((std::process::id() % u32::from(COUNT)) as u16));
     loop {
         let port = FIRST + NEXT.fetch_add(count, Ordering::Relaxed) % COUNT;

@@ -1,7 +1,5 @@
 //! A node with very many bytes of names below it.
 
-mod cli;
-
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -51,7 +49,7 @@ async fn the_commands_list_it_and_get_rid_of_it() {
     let client = Client::builder(ensemble.endpoints()).connect().await.unwrap();
     let names = crowd(&client).await;
     let run = |args: &[&str]| {
-        let said = cli::run(cli::quorate(args).env("QUORATE_ENDPOINT", ensemble.endpoint(1)));
+        let said = crate::process::run(crate::process::quorate(args).env("QUORATE_ENDPOINT", ensemble.endpoint(1)));
         assert_eq!(said.code, Some(0), "{}", said.err);
         said.out
     };

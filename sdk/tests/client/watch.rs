@@ -1,13 +1,12 @@
 //! What watch streams promise: the newest state, over reconnects and lost sessions, and no watch left behind.
 
-mod peer;
-
 use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt};
-use peer::{Conn, Peer, path, soon};
 use quorate::{ChildrenEvent, DataEvent, Error, TreeEvent, WatchStream};
 use quorate_proto::v1::{self, EventKind, goodbye::Reason, reply, request::Op, unwatch_request::Kind};
+
+use crate::peer::{Conn, Peer, path, soon};
 
 async fn next<T>(watch: &mut WatchStream<T>) -> T {
     soon("an item", watch.next()).await.expect("the watch goes on").expect("it is no error")
@@ -379,7 +378,7 @@ async fn a_watch_ends_when_the_client_is_closed() {
     let (_, mut watch) = watch.await.unwrap();
     let end = tokio::spawn(async move { (watch.next().await.unwrap(), watch.next().await.is_none()) });
 
-    let closing = tokio::spawn(client.close(peer::PATIENCE));
+    let closing = tokio::spawn(client.close(crate::peer::PATIENCE));
     let close = conn.request().await;
     conn.done(&close).await;
     assert!(closing.await.unwrap().unwrap().is_complete());

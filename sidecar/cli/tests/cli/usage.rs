@@ -1,10 +1,8 @@
 //! What the binary says before it does anything: help, settings that cannot work, nobody to talk to.
 
-mod cli;
-
 use std::io::Write;
 
-use cli::{quorate, run, start_unread};
+use crate::process::{quorate, run, start_unread};
 
 /// Nobody listens on port 1.
 const NOBODY: &str = "http://127.0.0.1:1";

@@ -1,14 +1,13 @@
 //! What a client does when its member, its stream or its session is gone.
 
-mod peer;
-
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use peer::{PATIENCE, Peer, eventually, path, soon};
 use quorate::{ChangeReason, Client, Error, LostReason, SessionId, SessionState, StateStream, clock::Clock};
 use quorate_proto::v1::{self, goodbye::Reason, request::Op};
 use tonic::Status;
+
+use crate::peer::{PATIENCE, Peer, eventually, path, soon};
 
 async fn next(states: &mut StateStream) -> (SessionState, ChangeReason) {
     let change = soon("a change of state", states.next()).await.expect("the client lives");

@@ -1,17 +1,16 @@
 //! The commands on nodes and sessions, as processes against a real ensemble.
 
-mod cli;
-
 use std::{
     io::Write,
     process::{Command, Stdio},
 };
 
-use cli::{Said, eventually, quorate, run, start};
 use quorate_sidecar::testing::TestEnsemble;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
+
+use crate::process::{Said, eventually, quorate, run, start};
 
 /// An ensemble of one member, and commands that talk to it.
 struct Ensemble {
@@ -219,7 +218,7 @@ fn status_answers_for_the_member_in_the_words_of_the_admin_door() {
 
     let mut status = ensemble.json(&["status"]);
     let admin = ensemble.ensemble.as_ref().unwrap().config(1).admin_addr.as_ref().unwrap().to_string();
-    let (_, served) = cli::http_get(&admin, "/api/v1/status").unwrap();
+    let (_, served) = crate::process::http_get(&admin, "/api/v1/status").unwrap();
     let mut served: Value = serde_json::from_str(&served).unwrap();
 
     // Others write to the disk meanwhile.
@@ -245,7 +244,7 @@ fn the_metrics_of_a_member_count_what_happened() {
     ensemble.out(&["create", "/m"]);
 
     let admin = ensemble.ensemble.as_ref().unwrap().config(1).admin_addr.as_ref().unwrap().to_string();
-    let (_, text) = cli::http_get(&admin, "/metrics").unwrap();
+    let (_, text) = crate::process::http_get(&admin, "/metrics").unwrap();
 
     let value = |series: &str| {
         let line = text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));

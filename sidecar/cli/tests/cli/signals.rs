@@ -1,11 +1,10 @@
 //! Commands that take signals end by them also where no majority answers.
 
-mod cli;
-
-use cli::{Running, eventually, quorate, start};
 use quorate_sidecar::testing::TestEnsemble;
 use rustix::process::Signal;
 use tokio::runtime::Runtime;
+
+use crate::process::{Running, eventually, quorate, start};
 
 /// Longer than any test waits: only the signal ends the command.
 const FOREVER: &str = "1h";

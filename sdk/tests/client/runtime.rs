@@ -1,7 +1,5 @@
 //! What a client depends on in the program around it: on nothing but that it is dropped, or closed.
 
-mod peer;
-
 use std::{
     sync::{
         Arc,
@@ -13,11 +11,12 @@ use std::{
 };
 
 use futures_util::StreamExt;
-use peer::{PATIENCE, Peer};
 use quorate::{Client, DataEvent, Error, SessionState};
 use quorate_proto::v1::request::Op;
 use quorate_sidecar::testing::TestEnsemble;
 use tokio::runtime::{Builder, Runtime};
+
+use crate::peer::{PATIENCE, Peer};
 
 /// An ensemble whose sessions live long, on a runtime of its own.
 fn ensemble() -> (Runtime, TestEnsemble) {

@@ -1,13 +1,12 @@
 //! What it means to drop a call, to share the outbox, and to be sure of a create or a delete.
 
-mod peer;
-
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use peer::{Conn, PATIENCE, Peer, eventually, path, soon};
 use quorate::{Acl, CreateMode, Error, Permissions, Release};
 use quorate_proto::v1::{self, goodbye::Reason, reply, request::Op};
+
+use crate::peer::{Conn, PATIENCE, Peer, eventually, path, soon};
 
 fn created(request: &v1::Request) -> &v1::CreateRequest {
     match &request.op {

@@ -1,7 +1,5 @@
 //! `quorate lock`: one at a time, and never without the lock.
 
-mod cli;
-
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -9,12 +7,13 @@ use std::{
     time::Duration,
 };
 
-use cli::{Running, eventually, quorate, run, start};
 use quorate_sidecar::testing::TestEnsemble;
 use rustix::process::{Pid, Signal, test_kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
+
+use crate::process::{Running, eventually, quorate, run, start};
 
 /// An ensemble whose sessions live 1 to 10 seconds, and a directory for what commands write.
 struct Scene {
@@ -48,7 +47,7 @@ impl Scene {
         command
     }
 
-    fn quorate(&self, args: &[&str]) -> cli::Said {
+    fn quorate(&self, args: &[&str]) -> crate::process::Said {
         run(quorate(args).env("QUORATE_ENDPOINT", self.ensemble.endpoints().join(",")))
     }
 
@@ -100,7 +99,7 @@ fn the_command_finds_its_lock_in_its_environment_and_gives_its_code() {
     assert_eq!(words[..2], ["job", "/locks/job"]);
     assert!(words[3].starts_with("0x"), "{words:?}");
     assert!(words[4].parse::<u64>().unwrap() > 1_700_000_000_000);
-    let token = |said: &cli::Said| said.out.split_whitespace().nth(2).unwrap().parse::<u64>().unwrap();
+    let token = |said: &crate::process::Said| said.out.split_whitespace().nth(2).unwrap().parse::<u64>().unwrap();
     assert!(token(&second) > token(&first), "tokens grow");
     assert_eq!(scene.quorate(&["ls", "/locks/job"]).out, "", "the lock is free again");
 }

@@ -1,7 +1,5 @@
 //! `quorate import`, from a ZooKeeper door into another ensemble.
 
-mod cli;
-
 use std::{
     io::{Read as _, Write as _},
     net::TcpListener,
@@ -9,12 +7,13 @@ use std::{
 };
 
 use bytes::BytesMut;
-use cli::{Said, quorate, run};
 use quorate::{Acl, Client, CreateMode, Permissions};
 use quorate_sidecar::testing::TestEnsemble;
 use quorate_wire::{ConnectResponse, PASSWORD_BYTES};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
+
+use crate::process::{Said, quorate, run};
 
 /// Two ensembles of one member, and a client of each.
 struct Move {

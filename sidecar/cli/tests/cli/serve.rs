@@ -1,7 +1,5 @@
 //! `quorate serve` and `quorate dev` as processes: what they print, how they end.
 
-mod cli;
-
 use std::{
     io::{BufRead as _, BufReader, Read as _, Write as _},
     net::{TcpListener, TcpStream},
@@ -11,7 +9,6 @@ use std::{
     sync::mpsc,
 };
 
-use cli::{Running, eventually, free_port, free_ports, http_get, quorate, run, start, start_unheard};
 use opentelemetry_proto::tonic::collector::trace::v1::{
     ExportTraceServiceRequest, ExportTraceServiceResponse,
     trace_service_server::{TraceService, TraceServiceServer},
@@ -23,6 +20,8 @@ use tonic::{
     Request, Response, Status,
     transport::{Identity, Server, ServerTlsConfig, server::TcpIncoming},
 };
+
+use crate::process::{Running, eventually, free_port, free_ports, http_get, quorate, run, start, start_unheard};
 
 /// A member that is an ensemble of its own, on free ports.
 fn serve_alone(data_dir: &Path) -> Command {
@@ -103,7 +102,7 @@ fn with_open_files(files: u32, command: &Command) -> Command {
 /// A connection with a session of ZooKeeper, which it keeps for half a minute.
 fn zookeeper_session(address: &str) -> TcpStream {
     let mut socket = TcpStream::connect(address).unwrap();
-    socket.set_read_timeout(Some(cli::WITHIN)).unwrap();
+    socket.set_read_timeout(Some(crate::process::WITHIN)).unwrap();
     let mut handshake = 44_i32.to_be_bytes().to_vec();
     // Version, zxid, timeout, session, password.
     handshake.extend([[0; 4], [0; 4], [0; 4], 40_000_i32.to_be_bytes(), [0; 4], [0; 4]].concat());
@@ -127,7 +126,7 @@ fn clients_beyond_the_files_that_may_be_open_hear_at_once_that_the_door_is_full(
     // A quarter of the files, shared with the other door of clients.
     let mut sessions: Vec<_> = (0..32).map(|_| zookeeper_session(address)).collect();
     let closed = |mut caller: TcpStream| {
-        caller.set_read_timeout(Some(cli::WITHIN)).unwrap();
+        caller.set_read_timeout(Some(crate::process::WITHIN)).unwrap();
         // Closed before or after it was read.
         caller.read(&mut [0; 4]).map_or_else(|error| error.kind() != std::io::ErrorKind::WouldBlock, |read| read == 0)
     };
@@ -416,7 +415,7 @@ fn traces_go_with_tls_to_the_collector_that_the_environment_names_before_the_fil
         quorate::with_traceparent(caller, async { client.create("/traced").await }).await.unwrap().unwrap();
     });
 
-    collected.recv_timeout(cli::WITHIN).expect("traces come");
+    collected.recv_timeout(crate::process::WITHIN).expect("traces come");
 }
 
 #[test]

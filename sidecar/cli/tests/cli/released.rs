@@ -4,10 +4,8 @@
 //! `integration/released/COMMIT.txt` has a line for each. To write that of another version, run this test with its binary:
 //!
 //! ```text
-//! QUORATE_TEST_BINARY=.../quorate QUORATE_RECORD=integration/released/COMMIT.txt cargo test -p quorate-cli --test released
+//! QUORATE_TEST_BINARY=.../quorate QUORATE_RECORD=integration/released/COMMIT.txt cargo test -p quorate-cli --test cli released
 //! ```
-
-mod cli;
 
 use std::{
     collections::BTreeSet,
@@ -17,10 +15,14 @@ use std::{
     path::Path,
 };
 
-use cli::{Running, Said, http_get, members::Members, quorate, run, start};
 use serde_json::Value;
 
-const RELEASED: &str = include_str!("../../../integration/released/80cc9e1.txt");
+use crate::{
+    members::Members,
+    process::{Running, Said, http_get, quorate, run, start},
+};
+
+const RELEASED: &str = include_str!("../../../../integration/released/80cc9e1.txt");
 
 #[test]
 fn what_a_released_version_offered_is_still_there() {

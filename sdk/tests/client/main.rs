@@ -1,0 +1,9 @@
+//! The SDK, on real members and on a scripted one.
+
+mod calls;
+mod ensemble;
+mod other_ensemble;
+mod peer;
+mod runtime;
+mod session;
+mod watch;

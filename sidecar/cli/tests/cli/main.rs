@@ -1,0 +1,18 @@
+//! The command line. One program, so that it is linked once and its tests wait side by side.
+
+mod bench;
+mod import;
+mod lock;
+mod logs;
+mod long_lists;
+mod members;
+mod nodes;
+mod process;
+mod released;
+mod serve;
+mod signals;
+mod status;
+mod traces;
+mod usage;
+mod warden;
+mod zoo_cfg;
