@@ -71,6 +71,7 @@ impl FailureDetector {
             Some((of, since)) if of == term => since,
             _ => {
                 info!(%leader, term, "the leader is gone: its address refuses connections");
+                self.connect_early(leader, turn);
                 self.gone = Some((term, Instant::now()));
                 Instant::now()
             }
@@ -85,6 +86,18 @@ impl FailureDetector {
         sleep(self.timing.turn() * turn.place).await;
         self.campaign(vote).await;
         sleep(self.timing.turn() * (turn.of - turn.place)).await;
+    }
+
+    /// Whose turn comes first will most likely lead. It opens a stream for the log and one for heartbeats to each other member, and
+    /// each of those opens one to it.
+    fn connect_early(&self, gone: MemberId, turn: CampaignDelay) {
+        let links = self.links.all();
+        let left = links.values().filter(|link| link.peer() != gone);
+        if turn.place == 0 {
+            left.for_each(|link| link.expect_streams(2));
+        } else if let Some(first) = left.min_by_key(|link| link.peer()) {
+            first.expect_streams(1);
+        }
     }
 
     /// Stops honouring the lease of a leader, unless there is another one meanwhile.

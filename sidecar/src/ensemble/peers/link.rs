@@ -18,6 +18,7 @@ use tonic::{
 
 use super::{
     caller_proof::CallerProof,
+    early_connections::EarlyConnections,
     identity::{self, GREETING_BYTES_MAX, MemberIdentity},
     refusal::PeerRefusal,
     socket::{PeerConnector, PeerIo, PeerSockets},
@@ -38,6 +39,7 @@ pub(crate) struct PeerLink {
     timing: Timing,
     endpoint: Endpoint,
     connector: PeerConnector,
+    early: EarlyConnections,
     calls: Mutex<Calls>,
     greeting: Mutex<Option<Greeting>>,
     proof: CallerProof,
@@ -106,7 +108,18 @@ impl PeerLink {
         let connector = sockets.connector(peer, addresses);
         let calls = Mutex::new(Calls::new(&endpoint, &connector));
         let (greeting, proof) = (Mutex::default(), CallerProof::new(peer));
-        Self { peer, identity, disks, timing, endpoint, connector, calls, greeting, proof }
+        Self {
+            peer,
+            identity,
+            disks,
+            timing,
+            endpoint,
+            connector,
+            early: EarlyConnections::default(),
+            calls,
+            greeting,
+            proof,
+        }
     }
 
     /// The peer is at one of these addresses from now on. Connections to one of them stay.
@@ -125,6 +138,7 @@ impl PeerLink {
     fn connect_anew(&self) {
         let anew = Calls::new(&self.endpoint, &self.connector);
         *self.calls.lock() = anew;
+        self.early.close();
         *self.greeting.lock() = None;
     }
 
@@ -261,6 +275,11 @@ impl PeerLink {
         self.disks.may_feed(self.peer, disk_id)
     }
 
+    /// Begins to connect for so many streams that will be opened in a moment.
+    pub(crate) fn expect_streams(&self, count: usize) {
+        self.early.begin(&self.connector, count, self.timing.lease());
+    }
+
     /// Opens a stream of `kind` to the disk the peer is believed to have; says why if that fails.
     pub(crate) async fn exchange<S, In>(
         &self,
@@ -274,7 +293,10 @@ impl PeerLink {
         In: Message + Default,
     {
         let opening = self.opening(kind, disk_id);
-        self.in_time(async { stream::open(self.connector.connect().await?, opening, outgoing).await }).await
+        self.in_time(async {
+            stream::open(self.early.take_or_connect(&self.connector).await?, opening, outgoing).await
+        })
+        .await
     }
 
     /// The same, to ask one question at a time.
@@ -288,7 +310,8 @@ impl PeerLink {
         In: Message + Default,
     {
         let opening = self.opening(kind, disk_id);
-        self.in_time(async { stream::open_to_ask(self.connector.connect().await?, opening).await }).await
+        self.in_time(async { stream::open_to_ask(self.early.take_or_connect(&self.connector).await?, opening).await })
+            .await
     }
 
     async fn in_time<T>(&self, opening: impl Future<Output = Result<T, Status>>) -> Result<T, LinkError> {

@@ -2,6 +2,7 @@
 
 pub(super) mod caller_proof;
 pub(super) mod distance;
+mod early_connections;
 pub(super) mod faults;
 pub(super) mod identity;
 pub(super) mod link;

@@ -209,6 +209,11 @@ where
     S::Item: Message,
     In: Message + Default,
 {
+    /// Sends what this gives from now on.
+    pub(crate) fn go_on_with(&mut self, outgoing: S) {
+        self.outgoing = outgoing.fuse();
+    }
+
     /// Writes what there is to send, as far as the socket takes it.
     fn poll_send(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         while let Poll::Ready(room) = Pin::new(&mut self.frames).poll_ready(cx) {

@@ -8,6 +8,7 @@ pub(super) mod codec;
 pub(super) mod command_codec;
 pub(super) mod early_commits;
 pub(super) mod heartbeats;
+mod log_line;
 pub(super) mod log_store;
 pub(super) mod network;
 pub(super) mod state_machine;

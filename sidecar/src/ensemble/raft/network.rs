@@ -25,6 +25,7 @@ use super::{
     batched_commits::BatchedCommits,
     codec,
     heartbeats::HeartbeatLine,
+    log_line::LogLine,
     state_machine::{SnapshotFile, TypedSnapshot},
     types::{LogId, Types, Vote},
 };
@@ -71,6 +72,7 @@ pub(crate) struct PeerNetwork {
     metrics: EnsembleMetrics,
     /// Where it is asked whether it follows; `None` if this is for something else.
     heartbeats: Option<HeartbeatLine>,
+    log: LogLine,
 }
 
 type RpcResult<T> = Result<T, RPCError<Types>>;
@@ -95,7 +97,17 @@ impl Network {
             (self.snapshot_store.clone(), self.followers.clone(), self.metrics.clone());
         let snapshots = SnapshotSender::new(snapshot_store.clone(), self.snapshot_requests.clone());
         let promise = self.promise.clone();
-        PeerNetwork { link, snapshot_store, snapshots, followers, promise, retry: self.retry, metrics, heartbeats }
+        PeerNetwork {
+            link,
+            snapshot_store,
+            snapshots,
+            followers,
+            promise,
+            retry: self.retry,
+            metrics,
+            heartbeats,
+            log: LogLine::default(),
+        }
     }
 }
 
@@ -183,7 +195,7 @@ impl PeerNetwork {
             std::future::ready(kept)
         });
         let requests = BatchedCommits::new(requests).map(append_to_proto);
-        let replies = link.exchange(peer::StreamKind::Append, disk_id, requests).await.map_err(rpc_error)?;
+        let replies = self.log.exchange(&link, disk_id, requests).await.map_err(rpc_error)?;
         let replies = replies.map(move |reply| match reply {
             Ok(reply) => append_result(reply),
             Err(status) => Err(rpc_error(link.failed(status))),
