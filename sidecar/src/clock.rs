@@ -22,19 +22,43 @@ const CLOCK: ClockId = ClockId::Monotonic;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Moment(Duration);
 
-/// Sleeps until a whole number of `periods` has passed since this process first asked. Whoever looks at something now and
-/// then does so together with others: an idle process that wakes up pays more for that than for all the looks.
-pub(crate) async fn sleep_with_others(period: Duration) {
+/// How often an idle leader wakes up anyway, with the default election timeout.
+const BEAT: Duration = Duration::from_millis(120);
+
+/// When a whole number of periods will next have passed since this process first asked. Whoever looks at something now and
+/// then does so together with others: an idle process that wakes up pays more for that than for all the looks. For that the period may
+/// be a twentieth shorter.
+pub(crate) fn next_with_others(period: Duration) -> Instant {
     static BEGINNING: OnceLock<Instant> = OnceLock::new();
+    let rest = |of: Duration, by: Duration| Duration::from_nanos((of.as_nanos() % by.as_nanos().max(1)) as u64);
+    let period = if rest(period, BEAT) <= period / 20 { period - rest(period, BEAT) } else { period };
     let now = Instant::now();
-    let passed = now.saturating_duration_since(*BEGINNING.get_or_init(|| now));
-    let into_period = Duration::from_nanos((passed.as_nanos() % period.as_nanos().max(1)) as u64);
-    tokio::time::sleep(period - into_period).await;
+    now + (period - rest(now.saturating_duration_since(*BEGINNING.get_or_init(|| now)), period))
+}
+
+/// Sleeps until [`next_with_others`].
+pub(crate) async fn sleep_with_others(period: Duration) {
+    tokio::time::sleep_until(next_with_others(period)).await;
 }
 
 /// The machine's clocks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock;
+
+/// For warnings that whoever reaches a port can cause: one stands for all of the next minute.
+#[derive(Debug, Default)]
+pub(crate) struct OnceAMinute(parking_lot::Mutex<Option<Moment>>);
+
+impl OnceAMinute {
+    pub(crate) fn is_due(&self) -> bool {
+        let (mut last, now) = (self.0.lock(), Clock::now());
+        let is_due = last.is_none_or(|last| now.since(last) >= Duration::from_secs(60));
+        if is_due {
+            *last = Some(now);
+        }
+        is_due
+    }
+}
 
 impl Clock {
     /// Now, for measuring how long ago something was.

@@ -1,15 +1,18 @@
 //! Members that stand still.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use quorate_integration::{
     cluster::{Options, on_processes},
     ensemble::Ensemble,
     eventually::SOON,
     load::{Registers, close, connect},
+    local::in_process_with,
     raw::{RawSession, create, get, heartbeat},
 };
-use quorate_proto::v1::{CreateMode, reply::Result as Answer};
-use tokio::time::sleep;
+use quorate_proto::v1::{CreateMode, GetRequest, Reply, reply::Result as Answer, request::Op};
+use tokio::time::{sleep, timeout};
 
 /// Sessions live while somebody was there to hear them and did not: a whole ensemble that stood still (a suspended
 /// laptop, a snapshot of all virtual machines) has no right to call its clients dead.
@@ -102,4 +105,30 @@ fn a_follower_that_sleeps_costs_its_clients_a_move_and_nobody_a_session() {
         tokio::time::timeout(SOON, close(client)).await??;
         Ok(())
     });
+}
+
+/// It wakes up without a way to the others, so only its clock can tell it that its lease is over.
+#[test]
+fn a_leader_that_slept_through_its_lease_answers_no_linearizable_read() {
+    in_process_with(
+        |builder| builder.tick(Duration::from_secs(2)),
+        async |local| {
+            let leader = local.leader().await?;
+            let writer = connect(vec![local.endpoint(leader % 3 + 1)], local.tick() * 20).await?;
+            let mut reader = RawSession::open(&local.endpoint(leader), 40_000).await?;
+            let read = || Op::Get(GetRequest { path: "/value".into(), linearizable: true, ..GetRequest::default() });
+            writer.create("/value").data("old").await?;
+            reader.ask(read()).await?;
+            local.pause(leader).await?;
+            local.cut_off(leader).await?;
+            writer.set("/value", "new").await?;
+
+            let seq = reader.send(read()).await?;
+            local.resume(leader).await?;
+
+            let answer = timeout(local.election_timeout() * 2, reader.reply_to(seq)).await;
+            ensure!(!matches!(answer, Ok(Ok(Reply { result: Some(Answer::Get(_)), .. }))), "{answer:?}");
+            Ok(())
+        },
+    );
 }

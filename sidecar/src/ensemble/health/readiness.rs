@@ -81,8 +81,14 @@ impl ReadinessWatcher {
     /// Waits, and resolves when this copy has all that was committed then.
     fn catch_up(&self, after: Duration) -> impl Future<Output = ()> + Send + use<> {
         let (barriers, mut applied) = (self.barriers.clone(), self.replica.applied());
+        let mut contact = self.contact.clone();
         async move {
-            tokio::time::sleep(after).await;
+            if !after.is_zero() {
+                crate::clock::sleep_with_others(after).await;
+                // Right after a heartbeat the leader has a lease, and need not ask anybody.
+                contact.mark_unchanged();
+                _ = contact.changed().await;
+            }
             let reached = match barriers.wait().await {
                 Ok(index) => applied.wait_for(|applied| applied.log_index >= index).await.is_ok(),
                 Err(_stopped) => false,

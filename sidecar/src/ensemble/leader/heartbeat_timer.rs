@@ -9,7 +9,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use quorate_tree::MemberId;
 use tokio::{
     sync::watch,
-    time::{Instant, MissedTickBehavior, interval, sleep_until},
+    time::{Instant, sleep_until},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -17,7 +17,10 @@ use super::{
     heartbeat_quorum::HeartbeatQuorum,
     leadership::{Contact, Leadership},
 };
-use crate::ensemble::{config::Timing, raft::state_machine::Raft};
+use crate::{
+    clock::sleep_with_others,
+    ensemble::{config::Timing, raft::state_machine::Raft},
+};
 
 /// Keeps the time for the Raft crate.
 pub(crate) struct HeartbeatTimer {
@@ -58,10 +61,7 @@ impl HeartbeatTimer {
         self.raft.runtime_config().tick(false);
         // Nothing is known of a majority at first, nor until new voters have answered.
         let mut known_at = Instant::now();
-        let mut due = interval(self.timing.heartbeat_every());
-        due.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            due.tick().await;
             let (is_alone, voters) = {
                 let metrics = self.raft.metrics();
                 let metrics = metrics.borrow_watched();
@@ -81,6 +81,7 @@ impl HeartbeatTimer {
             if !is_alone && !makes_way && self.raft.trigger().heartbeat().await.is_err() {
                 return;
             }
+            sleep_with_others(self.timing.heartbeat_every()).await;
         }
     }
 

@@ -25,8 +25,8 @@ const ERAS_MAX: usize = 1_000;
 /// A stamp may be off by this much without a clock having been set: entries take a while, and clocks are not quite even.
 const UNEVEN_MS_MAX: u64 = 1_000;
 
-/// A copy keeps up if it has what was committed so long ago.
-const LAG_MAX: Duration = Duration::from_secs(1);
+/// A copy keeps up if it has what was committed so long ago. Less than the time between two looks of a follower.
+const LAG_MAX: Duration = Duration::from_millis(900);
 
 /// Written by the applier, read by the leader's task.
 #[derive(Debug)]

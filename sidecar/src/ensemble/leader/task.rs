@@ -28,7 +28,7 @@ use super::{
     streams::Streams,
 };
 use crate::{
-    clock::{Clock, Moment},
+    clock::{Clock, Moment, next_with_others},
     ensemble::{
         config::Timing,
         health::disk_space::FreeSpace,
@@ -39,6 +39,7 @@ use crate::{
             types::{BatchBytes, Types},
         },
     },
+    planted::planted,
     replica::{AppliedTo, Replica},
     storage::EntryId,
 };
@@ -144,9 +145,12 @@ impl LeaderTask {
                     if let Some(leading) = &mut leading {
                         self.look_at_disks(&leading.streams);
                         self.expire(leading);
-                        expiry.reset_after(leading.engine.next_expiry());
+                        match leading.engine.next_expiry() {
+                            EXPIRY_PERIOD_MAX => expiry.reset_at(next_with_others(EXPIRY_PERIOD_MAX)),
+                            sooner => expiry.reset_after(sooner),
+                        }
                     } else {
-                        expiry.reset_after(LOG_LOOKED_AT_EVERY);
+                        expiry.reset_at(next_with_others(LOG_LOOKED_AT_EVERY));
                     }
                 }
                 _ = reaping.tick() => {
@@ -256,7 +260,7 @@ impl LeaderTask {
         if leading.engine.could_use_lease() {
             let until = self.lease_until(leading.engine.term());
             let now = Clock::now();
-            if let Some(until) = until.filter(|until| *until > now) {
+            if let Some(until) = until.filter(|until| *until > now || planted("trust-an-expired-lease")) {
                 leading.engine.trust_lease();
                 let lasts = self.timing.vote_promise();
                 let is_renewed = leading.renewed_at.is_some_and(|at| now.since(at) < lasts / 4);

@@ -85,7 +85,7 @@ impl MembershipKeeper {
                 self.publish(term).await;
                 let pause = if self.is_settled() { SETTLED_PAUSE } else { self.timing.reconcile_every() };
                 // An operator who has changed the members waits for this.
-                _ = tokio::time::timeout(pause, known.changed()).await;
+                _ = tokio::time::timeout_at(crate::clock::next_with_others(pause), known.changed()).await;
             }
         };
         tokio::select! {
