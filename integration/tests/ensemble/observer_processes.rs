@@ -193,9 +193,11 @@ fn by_tls_only_observers_and_those_who_are_named_may_follow() {
     });
 }
 
-/// All start at once, and only a third are relays. All write at once while the leader stands still again and again.
+/// All start at once, and only a third are relays. All keep 50 writes in flight while the leader stands still again and again.
 #[cfg(target_os = "linux")]
 fn crowd(count: usize, feed_max: usize) {
+    use std::cell::Cell;
+
     on_processes(Options { election_timeout_ms: 3_000, ..Options::default() }, async |cluster| {
         let join = open_feeds(cluster, &format!("--feed-max {feed_max}")).await?;
         let observers = (0..count).map(|nth| {
@@ -223,28 +225,35 @@ fn crowd(count: usize, feed_max: usize) {
         })
         .await?;
 
-        const WRITES: usize = 50;
         clients[0].create("/counter").await?;
-        let sets =
-            clients.iter().flat_map(|client| (0..WRITES).map(|_| client.set("/counter", vec![7; 256]).into_future()));
-        let mut writing = std::pin::pin!(try_join_all(sets));
+        let (pauses_left, writes) = (Cell::new(count / 2), Cell::new(0));
+        let write = async |client: &Client| {
+            while pauses_left.get() > 0 {
+                client.set("/counter", vec![7; 256]).await?;
+                writes.set(writes.get() + 1);
+            }
+            anyhow::Ok(())
+        };
+        let writers = clients.iter().flat_map(|client| [client; 50]).map(&write);
+        let mut writing = std::pin::pin!(try_join_all(writers));
         let leader = cluster.leader().await?;
         let pid = cluster.pids().nth(usize::from(leader) - 1).context("it runs")?;
         loop {
             cluster.pause(leader).await?;
             tokio::time::sleep(Duration::from_millis(100)).await;
             cluster.resume(leader).await?;
+            pauses_left.set(pauses_left.get().saturating_sub(1));
             if let Ok(written) = tokio::time::timeout(Duration::from_millis(100), &mut writing).await {
                 written?;
                 break;
             }
         }
-        ensure!(clients[0].get("/counter").linearizable().await?.stat.version as usize == count * WRITES);
+        ensure!(clients[0].get("/counter").linearizable().await?.stat.version as usize == writes.get());
         ensure!(sessions() == opened, "a session has ended");
         let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
         let kib: u64 =
             status.split("VmHWM:").nth(1).and_then(|rest| rest.split_whitespace().next()).context("a peak")?.parse()?;
-        println!("the leader took {kib} KiB at most");
+        println!("for {} writes the leader took {kib} KiB at most", writes.get());
         ensure!(kib < 256 << 10);
         Ok(())
     });

@@ -12,7 +12,7 @@ use tokio::{sync::Semaphore, time::timeout};
 use tonic::Status;
 use tracing::{Instrument, debug, info};
 
-use super::{HOPS_MAX, relay::Relay, sender::LogSender};
+use super::{HOPS_MAX, pace::Pace, relay::Relay, sender::LogSender};
 use crate::{
     config::{Address, limits},
     ensemble::{
@@ -45,6 +45,7 @@ struct Service {
     ensemble: Ensemble,
     places_max: usize,
     admits: Admits,
+    pace: Pace,
     snapshot_turns: Semaphore,
 }
 
@@ -52,8 +53,13 @@ impl FeedDoor {
     /// Ends only when it is dropped. Connections end when the ensemble stops.
     pub(in crate::ensemble) async fn serve(self, ensemble: Ensemble) {
         let Self { mut door, places_max, admits } = self;
-        let service =
-            Arc::new(Service { ensemble, places_max, admits, snapshot_turns: Semaphore::new(SNAPSHOTS_AT_ONCE) });
+        let service = Arc::new(Service {
+            ensemble,
+            places_max,
+            admits,
+            pace: Pace::default(),
+            snapshot_turns: Semaphore::new(SNAPSHOTS_AT_ONCE),
+        });
         let parts = service.ensemble.parts.clone();
         loop {
             let (connection, service) = (door.accept().await, service.clone());
@@ -93,8 +99,12 @@ impl Service {
                 at_socket.has_proved_itself();
                 let _ends_both = place.end.clone().drop_guard();
                 let (frames, requests) = caller.accept().await?;
-                let sender =
-                    LogSender { ensemble: &self.ensemble, place: &place, snapshot_turns: &self.snapshot_turns };
+                let sender = LogSender {
+                    ensemble: &self.ensemble,
+                    place: &place,
+                    pace: &self.pace,
+                    snapshot_turns: &self.snapshot_turns,
+                };
                 place.end.run_until_cancelled(sender.run(requests, frames)).await.unwrap_or(Ok(()))
             }
             (StreamKind::Follow, None) => caller.refuse(&Status::permission_denied("the place is gone")).await,

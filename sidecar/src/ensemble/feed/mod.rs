@@ -4,9 +4,10 @@
 //! - [`door`]: who may follow, and what it is offered;
 //! - [`places`]: who follows now;
 //! - [`relay`]: what goes up: proposals, touches, barriers;
-//! - [`source`] and [`sender`]: what goes down: committed entries and snapshots.
+//! - [`source`] and [`sender`]: what goes down: committed entries and snapshots, at a [`pace`].
 
 pub(super) mod door;
+mod pace;
 pub(super) mod places;
 mod relay;
 mod sender;

@@ -14,12 +14,13 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use super::{places::Place, source::Reached};
+use super::{pace::Pace, places::Place, source::Reached};
 use crate::{
     ensemble::{
         Ensemble,
         snapshots::store::{SnapshotStoreError, StoredSnapshot},
     },
+    planted::held_at,
     storage::{EntryId, Log},
 };
 
@@ -34,6 +35,7 @@ const SPACING: Duration = Duration::from_millis(10);
 pub(super) struct LogSender<'a> {
     pub(super) ensemble: &'a Ensemble,
     pub(super) place: &'a Place,
+    pub(super) pace: &'a Pace,
     pub(super) snapshot_turns: &'a Semaphore,
 }
 
@@ -68,9 +70,14 @@ impl LogSender<'_> {
             let Some(goal) = *reached.borrow_and_update() else { return Ok(()) };
             let has_snapshot = || source.snapshots().current().is_some();
             match need(last, goal.id, |index| log.term(index), has_snapshot) {
-                Need::Entries => last = send_entries(&log, last, goal, &mut frames).await?,
+                Need::Entries => {
+                    held_at(self.ensemble.parts.process, "before-entries").await;
+                    last = send_entries(&log, last, goal, &mut frames).await?;
+                    held_at(self.ensemble.parts.process, "after-entries").await;
+                }
                 Need::Snapshot => {
                     last = Some(self.send_snapshot(last, &mut frames).await?);
+                    held_at(self.ensemble.parts.process, "after-snapshot").await;
                     continue;
                 }
                 Need::Nothing if self.is_committed(last.map_or(0, |last| last.index)).await? => {}
@@ -82,12 +89,16 @@ impl LogSender<'_> {
             }
             let next_at = Instant::now() + SPACING;
             reached.changed().await.map_err(io::Error::other)?;
-            if Instant::now() < next_at {
-                tokio::select! {
-                    biased;
-                    _ = awaited.wait_for(|awaited| *awaited > goal.id.index) => {}
-                    () = sleep_until(next_at) => {}
+            let turn = async {
+                if Instant::now() < next_at {
+                    sleep_until(next_at).await;
                 }
+                self.pace.turn().await;
+            };
+            tokio::select! {
+                biased;
+                _ = awaited.wait_for(|awaited| *awaited > goal.id.index) => {}
+                () = turn => {}
             }
         }
     }
@@ -113,9 +124,11 @@ impl LogSender<'_> {
         let id = snapshot.id();
         info!(index = id.index, bytes = snapshot.bytes, "send a snapshot to an observer");
         send(frames, Content::Snapshot(snapshot.to_proto())).await?;
+        held_at(self.ensemble.parts.process, "before-snapshot").await;
         let mut reader =
             spawn_blocking(move || store.open(&snapshot)).await?.map_err(|error| self.unreadable(error))?;
         loop {
+            held_at(self.ensemble.parts.process, "in-snapshot").await;
             let chunk;
             (chunk, reader) = spawn_blocking(move || (reader.next_chunk(), reader)).await?;
             match chunk.map_err(|error| self.unreadable(error.into()))? {

@@ -73,6 +73,11 @@ impl BarrierBook {
         async move { answer.await.map_err(|_closed| Stopped) }
     }
 
+    #[cfg(test)]
+    pub(crate) fn unanswered(&self) -> usize {
+        self.barriers.lock().unanswered.len()
+    }
+
     /// Whether a barrier can be sent for somebody.
     pub(crate) fn is_due(&self) -> bool {
         let barriers = self.barriers.lock();

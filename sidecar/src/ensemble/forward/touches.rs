@@ -81,6 +81,11 @@ impl TouchBook {
         async move { answer.await.unwrap_or(Err(TouchError::Stopped)) }
     }
 
+    #[cfg(test)]
+    pub(crate) fn unanswered(&self) -> usize {
+        self.touches.lock().unanswered.len()
+    }
+
     /// Whether a touch can be sent that tells something.
     pub(crate) fn is_due(&self) -> bool {
         let touches = self.touches.lock();

@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use futures_util::{StreamExt, future::try_join_all, stream};
+use futures_util::{
+    StreamExt,
+    future::{join_all, try_join_all},
+    stream,
+};
 use openraft::EntryPayload;
 use quorate_proto::peer;
 use quorate_tree::{Author, Command, LEVEL_MAX, Lane, MemberId, OBSERVER_LANES_MAX, Op};
@@ -112,4 +116,69 @@ async fn an_observer_that_is_ahead_of_the_whole_ensemble_fetches_a_new_copy() {
 
     kit.ready().await.unwrap();
     assert!(kit.parts(2).0.ensemble().kept_aside().is_some());
+}
+
+/// Meanwhile more is written; then also another snapshot, for which the first one and the log behind it may go.
+#[tokio::test]
+async fn who_joins_misses_nothing_at_whichever_moment_its_feeder_is_held() {
+    let builder = TestEnsemble::builder().members(1).observers(1).snapshot_log_bytes(1 << 10);
+    let mut kit = builder.tick(Duration::from_secs(2)).start().await.unwrap();
+    let member = kit.parts(1).0.ensemble().clone();
+    member.take_snapshot().await.unwrap();
+    let point = |moment| format!("{}:{moment}", member.parts.process);
+
+    for moment in ["before-snapshot", "in-snapshot", "after-snapshot", "before-entries", "after-entries"] {
+        for snapshots in [0, 3] {
+            kit.kill(2);
+            kit.wipe(2).unwrap();
+            until(|| member.parts.places.taken() == 0).await;
+            open_session(&member).await;
+            let (tell, mut held) = tokio::sync::mpsc::channel(1);
+            fail::cfg_callback(point("held"), move || _ = tell.try_send(())).unwrap();
+            fail::cfg(point(moment), "return").unwrap();
+            kit.restart(2).await.unwrap();
+            timeout(PATIENCE, held.recv()).await.expect(moment);
+
+            for _ in 0..snapshots {
+                join_all((0..20).map(|_| open_session(&member))).await;
+                member.take_snapshot().await.unwrap();
+            }
+            open_session(&member).await;
+            fail::remove(point(moment));
+
+            kit.ready().await.unwrap();
+            kit.agreed().await.unwrap();
+            assert!(!kit.config(2).data_dir.join("set-aside").exists(), "its copy differed: {moment}, {snapshots}");
+        }
+    }
+}
+
+/// If one waited at each hop for the answer to the one before, the longest wait would double from hop to hop.
+#[tokio::test]
+async fn heartbeats_and_reads_pass_three_hops_while_earlier_ones_are_unanswered() {
+    let builder = TestEnsemble::builder().members(1).observers(3).feed_max(1).tick(Duration::from_secs(20));
+    let kit = builder.election_timeout(Duration::from_secs(12)).start().await.unwrap();
+    let at = |hops| kit.observers().find(|id| kit.status(*id).unwrap().hops == hops);
+    until(|| at(3).is_some()).await;
+    let [top, deepest] = [1, 3].map(|hops| kit.parts(at(hops).unwrap()).0.ensemble().clone());
+    kit.cut_off(1).unwrap();
+
+    let mut reads = Vec::new();
+    for nth in 1..=5 {
+        reads.push(deepest.barrier());
+        drop(deepest.touch(quorate_tree::SessionId(7)));
+        until(|| top.parts.barriers.unanswered() >= nth && top.parts.touches.unanswered() >= nth).await;
+    }
+
+    kit.reconnect(1).unwrap();
+    timeout(PATIENCE, try_join_all(reads)).await.unwrap().unwrap();
+}
+
+async fn until(holds: impl Fn() -> bool) {
+    let waiting = async {
+        while !holds() {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    };
+    timeout(PATIENCE, waiting).await.unwrap();
 }
