@@ -157,8 +157,11 @@ impl Members {
 
 /// What the process of a member does.
 fn serve(config: Config, options: BuildOptions, stop: oneshot::Receiver<()>, ended: &Mutex<Option<Ended>>) {
-    // As the binary on two processors.
-    let runtime = runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
+    // As the binary on four processors, or on two.
+    let has_two_threads = machine::random().u8(..3) == 0;
+    let mut runtime =
+        if has_two_threads { runtime::Builder::new_multi_thread() } else { runtime::Builder::new_current_thread() };
+    let runtime = runtime.worker_threads(2).enable_all().build().expect("a runtime");
     let how = runtime.block_on(async {
         let running = Sidecar::build_with(config, options).await?;
         tokio::select! {

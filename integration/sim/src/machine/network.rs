@@ -230,7 +230,12 @@ impl Network {
     /// Takes what was sent, and delivers what is due.
     pub(super) fn carry(&mut self, now: u64) {
         self.collect(now);
-        let links: Vec<u64> = self.links.keys().copied().collect();
+        let has_news = |link: &Link| {
+            link.blocked_since.is_some()
+                || link.flows.iter().any(|flow| flow.front().is_some_and(|(due, _)| *due <= now))
+                || link.is_over()
+        };
+        let links: Vec<u64> = self.links.iter().filter(|(_, link)| has_news(link)).map(|(id, _)| *id).collect();
         for id in links {
             for side in 0..2 {
                 while let Some(packet) = self.take_due(id, side, now) {
