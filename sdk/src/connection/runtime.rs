@@ -8,7 +8,10 @@
 
 use std::{
     future::{Future, poll_fn},
-    sync::atomic::{AtomicUsize, Ordering},
+    sync::{
+        LazyLock,
+        atomic::{AtomicUsize, Ordering},
+    },
     thread::available_parallelism,
     time::Duration,
 };
@@ -27,6 +30,9 @@ use crate::error::{Error, Result};
 /// One thread serves a few hundred thousand calls a second.
 const THREADS_MAX: usize = 4;
 
+/// Asked once, for the answer is read from files.
+static THREADS: LazyLock<usize> = LazyLock::new(|| available_parallelism().map_or(1, usize::from).min(THREADS_MAX));
+
 static SHARED: Mutex<Vec<Shared>> = Mutex::new(Vec::new());
 
 struct Shared {
@@ -40,8 +46,7 @@ fn shared(client: usize) -> Result<Handle> {
     let process = std::process::id();
     // A process that was forked has the memory of its parent and none of its threads.
     shared.retain(|shared| shared.process == process);
-    let threads = available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
-    if let Some(shared) = shared.get(client % threads) {
+    if let Some(shared) = shared.get(client % *THREADS) {
         return Ok(shared.runtime.handle().clone());
     }
     let started = Builder::new_multi_thread().worker_threads(1).thread_name("quorate-client").enable_all().build();
