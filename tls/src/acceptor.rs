@@ -13,6 +13,7 @@ use tokio_rustls::TlsAcceptor;
 use crate::{
     certificate::Certificate,
     certificates::{Certificates, Loaded, Made},
+    read_ahead::ReadAhead,
     stream::Stream,
 };
 
@@ -54,14 +55,24 @@ impl Acceptor {
     /// # Cancel safety
     /// Cancel safe: the connection is closed.
     pub async fn accept(&self, socket: TcpStream) -> io::Result<Stream> {
-        let config = self.current().map_err(io::Error::other)?;
-        let stream = TlsAcceptor::from(config).accept(socket).await?;
+        self.accept_or_give_back(socket).await.map_err(|(error, _)| error)
+    }
+
+    /// The same. With an error comes the socket if the caller was told the reason on it: closed at once, it would be reset, and a
+    /// caller that is still writing would never read that.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the connection is closed.
+    pub async fn accept_or_give_back(&self, socket: TcpStream) -> Result<Stream, (io::Error, Option<TcpStream>)> {
+        let config = self.current().map_err(|error| (io::Error::other(error), None))?;
+        let accepting = TlsAcceptor::from(config).accept(ReadAhead::new(socket)).into_fallible();
+        let stream = accepting.await.map_err(|(error, refused)| (error, Some(refused.socket)))?;
         let is_resumed = stream.get_ref().1.handshake_kind() == Some(HandshakeKind::Resumed);
         let stream = Stream::secured(stream);
         // A ticket stands for a certificate that is not checked again, and gives the next ticket.
         let unchecked = stream.certificate().filter(|_| is_resumed).and_then(Certificate::read);
         if unchecked.is_some_and(|certificate| certificate.valid_until <= SystemTime::now()) {
-            return Err(io::Error::other(rustls::Error::InvalidCertificate(CertificateError::Expired)));
+            return Err((io::Error::other(rustls::Error::InvalidCertificate(CertificateError::Expired)), None));
         }
         Ok(stream)
     }

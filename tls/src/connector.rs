@@ -19,6 +19,7 @@ use crate::{
     certificate::Certificate,
     certificates::{Certificates, Loaded, Made},
     provider,
+    read_ahead::ReadAhead,
     stream::Stream,
 };
 
@@ -70,7 +71,7 @@ impl Connector {
         let invalid = |_| io::Error::new(io::ErrorKind::InvalidInput, format!("{host:?} is no name of a host"));
         let name = ServerName::try_from(host.to_owned()).map_err(invalid)?;
         let config = self.current().map_err(io::Error::other)?;
-        Ok(Stream::secured(TlsConnector::from(config).connect(name, socket).await?))
+        Ok(Stream::secured(TlsConnector::from(config).connect(name, ReadAhead::new(socket)).await?))
     }
 
     fn current(&self) -> Result<Arc<ClientConfig>, rustls::Error> {

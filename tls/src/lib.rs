@@ -15,6 +15,7 @@ mod files;
 pub mod invitation;
 mod plain;
 mod problem;
+mod read_ahead;
 mod stream;
 mod subject;
 mod times;

@@ -102,7 +102,7 @@ impl TlsError {
             Error::AlertReceived(alert) => {
                 let reason = match alert {
                     AlertDescription::CertificateRequired => "",
-                    AlertDescription::CertificateExpired => "it has expired",
+                    AlertDescription::CertificateExpired => "by the clock there it has expired, or does not hold yet",
                     AlertDescription::CertificateRevoked => "it was revoked",
                     AlertDescription::UnknownCA => "its authority is not known there",
                     AlertDescription::BadCertificate
@@ -146,6 +146,16 @@ pub fn refused_caller(error: &io::Error) -> String {
             "its certificate comes from an authority that is not known here".into()
         }
         Error::InvalidCertificate(CertificateError::Revoked) => "its certificate was revoked".into(),
+        Error::InvalidCertificate(CertificateError::NotValidYetContext { time, not_before }) => {
+            let ahead = times::length(between(*time, *not_before));
+            format!("its certificate holds in {ahead} only: is the clock here right?")
+        }
+        Error::AlertReceived(AlertDescription::UnknownCA) => {
+            "it does not trust the authority of the certificate here".into()
+        }
+        Error::AlertReceived(AlertDescription::CertificateExpired) => {
+            "by its clock the certificate here has expired, or does not hold yet".into()
+        }
         Error::AlertReceived(alert) => format!("it does not accept the certificate here: {alert:?}"),
         other => other.to_string(),
     }

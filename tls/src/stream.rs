@@ -13,6 +13,8 @@ use tokio::{
 };
 use tokio_rustls::TlsStream;
 
+use crate::read_ahead::ReadAhead;
+
 /// A connection, with TLS or without.
 #[derive(Debug)]
 pub struct Stream(Layer);
@@ -20,7 +22,7 @@ pub struct Stream(Layer);
 #[derive(Debug)]
 enum Layer {
     Plain(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
+    Tls(Box<TlsStream<ReadAhead>>),
 }
 
 impl From<TcpStream> for Stream {
@@ -30,7 +32,7 @@ impl From<TcpStream> for Stream {
 }
 
 impl Stream {
-    pub(crate) fn secured(stream: impl Into<TlsStream<TcpStream>>) -> Self {
+    pub(crate) fn secured(stream: impl Into<TlsStream<ReadAhead>>) -> Self {
         Self(Layer::Tls(Box::new(stream.into())))
     }
 
@@ -38,7 +40,7 @@ impl Stream {
     pub fn tcp(&self) -> &TcpStream {
         match &self.0 {
             Layer::Plain(stream) => stream,
-            Layer::Tls(stream) => stream.get_ref().0,
+            Layer::Tls(stream) => &stream.get_ref().0.socket,
         }
     }
 

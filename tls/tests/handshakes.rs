@@ -222,6 +222,8 @@ async fn new_files_count_once_they_fit_together() {
     pki.issue("next", &request("new", &["q1"]));
 
     assert_eq!(certificates.refresh(), Change::Nothing);
+    pki.issue("q1", &Request { lasts: Duration::ZERO, ..request("expired", &["q1"]) });
+    assert!(matches!(certificates.refresh(), Change::Refused(LoadError::Unfit { .. })));
     exchange(&pki.path("next.key"), &pki.path("q1.key"));
     assert!(matches!(certificates.refresh(), Change::Refused(LoadError::OtherKey { .. })));
     assert_eq!(certificates.refresh(), Change::Nothing, "it is said once");
@@ -349,4 +351,22 @@ fn files_with_which_no_handshake_would_work_are_refused() {
     let wrong_order = Pki::new().authority.certificate_pem() + &pki.authority.to_pem();
     let refused = Authority::parse(Path::new("authority.pem"), wrong_order.as_bytes()).unwrap_err();
     assert!(refused.to_string().contains("must stand first"), "{refused}");
+}
+
+#[tokio::test]
+async fn a_member_renews_its_certificate_after_half_of_its_time() {
+    let pki = Pki::new();
+    fs::write(pki.path("authority.pem"), pki.authority.to_pem()).unwrap();
+    let [short, long] = [Duration::from_secs(4), DAY].map(|lasts| {
+        let request = Box::new(Request { lasts, member: Some(1), ..request("member", &["q1"]) });
+        let own = Some(Own::Issued { authority: pki.path("authority.pem"), request });
+        Certificates::load(Sources { own, ..Sources::default() }).unwrap()
+    });
+    let ends = || short.current().certificate().unwrap().valid_until;
+    let first = ends();
+
+    passed(SystemTime::now() + Duration::from_millis(2_100)).await;
+
+    assert_eq!((short.refresh(), long.refresh()), (Change::Replaced, Change::Nothing));
+    assert!(ends() > first);
 }

@@ -29,7 +29,7 @@ use tonic::transport::server::Connected;
 use super::{
     connection_limit::{ConnectionLimit, Occupancy, Place, TURNED_AWAY_PAUSE, Visit},
     listen::{BindError, listen},
-    secured_door::DoorSecurity,
+    secured_door::{DoorSecurity, notice_tls},
 };
 use crate::{
     config::{Address, limits},
@@ -88,6 +88,8 @@ pub(crate) struct Connection {
     opening: Option<Opening>,
     /// Whether the door asks for a proof that the caller has not given.
     lacks_proof: bool,
+    /// On a door without TLS, until something was read.
+    may_speak_tls: bool,
     place: Place,
     _counted: Counted,
     _address_place: Option<AddressPlace>,
@@ -329,6 +331,7 @@ impl Arrival {
             peer,
             opening: None,
             lacks_proof: false,
+            may_speak_tls: true,
             place,
             _counted: counted,
             _address_place: address_place,
@@ -345,7 +348,16 @@ impl Arrival {
         };
         let lacks_proof = security.wants_proof && stream.is_secured() && stream.certificate().is_none();
         let (_counted, _address_place) = (counted, address_place);
-        Some(Connection { stream, peer, opening: None, lacks_proof, place, _counted, _address_place })
+        Some(Connection {
+            stream,
+            peer,
+            opening: None,
+            lacks_proof,
+            may_speak_tls: false,
+            place,
+            _counted,
+            _address_place,
+        })
     }
 }
 
@@ -458,6 +470,9 @@ impl AsyncRead for Connection {
         }
         let filled = buf.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(cx, buf);
+        if read.is_ready() && std::mem::take(&mut self.may_speak_tls) {
+            notice_tls(&buf.filled()[filled..], self.peer.ip());
+        }
         let Some(opening) = &mut self.opening else { return read };
         opening.bytes_missing = opening.bytes_missing.saturating_sub(buf.filled().len() - filled);
         if opening.bytes_missing == 0 {

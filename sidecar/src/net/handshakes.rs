@@ -24,10 +24,10 @@ impl Handshakes {
     /// Cancel safe: the handshake ends.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
-        handshake: impl Future<Output = io::Result<T>> + Send + 'static,
+        handshake: impl Future<Output = T> + Send + 'static,
     ) -> io::Result<T> {
         let runtime = self.0.as_ref().expect("it is taken when this is dropped");
-        AbortOnDropHandle::new(runtime.spawn(handshake)).await.unwrap_or_else(|ended| Err(io::Error::other(ended)))
+        AbortOnDropHandle::new(runtime.spawn(handshake)).await.map_err(io::Error::other)
     }
 }
 

@@ -3,17 +3,25 @@
 //! The first byte tells TLS from all that is spoken in plain text, so both may use one port. Who speaks plain text and may
 //! not is told so where its protocol has a place for it.
 
-use std::{io, net::IpAddr, sync::Arc, time::Duration};
+use std::{
+    io,
+    net::IpAddr,
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
 
 use quorate_tls::{Acceptor, Stream, http2_refusal, refused_caller};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
 };
-use tracing::debug;
+use tracing::{debug, warn};
 
 use super::handshakes::Handshakes;
-use crate::telemetry::metrics::{DoorMetrics, Handshake};
+use crate::{
+    clock::OnceAMinute,
+    telemetry::metrics::{DoorMetrics, Handshake},
+};
 
 /// How a message of TLS that begins a connection begins.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -39,6 +47,7 @@ pub(crate) struct DoorSecurity {
     pub(crate) handshakes: Arc<Handshakes>,
     /// Whoever comes by TLS without a certificate is let in, and told from others.
     pub(crate) wants_proof: bool,
+    pub(crate) warning: OnceAMinute,
 }
 
 impl PlainFrom {
@@ -64,23 +73,50 @@ impl DoorSecurity {
                 return Some(socket.into());
             }
             metrics.shook_hands(Handshake::Plain);
-            debug!(%caller, "refuse a connection in plain text");
+            self.tell_of(caller, "it speaks plain text");
             // Whoever does not take the answer goes without.
             _ = tokio::time::timeout(LINGER, turn_away(socket, first[0])).await;
             return None;
         }
         let acceptor = self.acceptor.clone();
-        match self.handshakes.run(async move { acceptor.accept(socket).await }).await {
+        let accepted = self.handshakes.run(async move { acceptor.accept_or_give_back(socket).await }).await;
+        match accepted.unwrap_or_else(|error| Err((error, None))) {
             Ok(stream) => {
                 metrics.shook_hands(Handshake::Made);
                 Some(stream)
             }
-            Err(error) => {
+            Err((error, socket)) => {
                 metrics.shook_hands(Handshake::Failed);
-                debug!(%caller, reason = refused_caller(&error), "no TLS with a caller");
+                let is_gone = matches!(
+                    error.kind(),
+                    io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
+                );
+                if is_gone {
+                    debug!(%caller, %error, "a caller has left during the handshake");
+                } else {
+                    self.tell_of(caller, &refused_caller(&error));
+                }
+                _ = tokio::time::timeout(LINGER, hang_up(socket?)).await;
                 None
             }
         }
+    }
+
+    /// Most clients say no more than "bad certificate", so the reason is found here or nowhere.
+    fn tell_of(&self, caller: IpAddr, reason: &str) {
+        if self.warning.is_due() {
+            warn!(%caller, reason, "no TLS with a caller; for a minute, further ones are logged at the level debug");
+        } else {
+            debug!(%caller, reason, "no TLS with a caller");
+        }
+    }
+}
+
+/// Looks at the first bytes of a caller at a door without TLS, whose client will only see the connection end.
+pub(super) fn notice_tls(first: &[u8], caller: IpAddr) {
+    static WARNING: LazyLock<OnceAMinute> = LazyLock::new(OnceAMinute::default);
+    if first.first() == Some(&TLS_HANDSHAKE) && WARNING.is_due() {
+        warn!(%caller, "a caller speaks TLS, and this member has no certificates (--tls-authority, --tls-cert)");
     }
 }
 
@@ -95,6 +131,10 @@ async fn turn_away(mut socket: TcpStream, first: u8) -> io::Result<()> {
         return Ok(());
     };
     socket.write_all(&answer).await?;
+    hang_up(socket).await
+}
+
+async fn hang_up(mut socket: TcpStream) -> io::Result<()> {
     socket.shutdown().await?;
     // The system would answer what still comes with a reset, which takes our words away.
     let mut ignored = [0; 1024];

@@ -137,7 +137,13 @@ impl Security {
         plain: PlainFrom,
     ) -> DoorSecurity {
         let acceptor = Arc::new(Acceptor::new(certificates.clone(), clients, protocols));
-        DoorSecurity { acceptor, plain, handshakes: self.handshakes.clone(), wants_proof: false }
+        DoorSecurity {
+            acceptor,
+            plain,
+            handshakes: self.handshakes.clone(),
+            wants_proof: false,
+            warning: Default::default(),
+        }
     }
 
     /// For the port of gRPC clients.
@@ -170,7 +176,13 @@ impl Security {
     pub(crate) fn peer_door(&self) -> DoorSecurity {
         let plain = if self.peers_plain { PlainFrom::Everywhere } else { PlainFrom::Nowhere };
         let acceptor = Acceptor::new(self.peers.clone(), Clients::HaveCertificates, &[PEERS]).for_members();
-        DoorSecurity { acceptor: Arc::new(acceptor), plain, handshakes: self.handshakes.clone(), wants_proof: false }
+        DoorSecurity {
+            acceptor: Arc::new(acceptor),
+            plain,
+            handshakes: self.handshakes.clone(),
+            wants_proof: false,
+            warning: Default::default(),
+        }
     }
 
     /// For connections to the other members.
