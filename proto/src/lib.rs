@@ -6,6 +6,8 @@
 
 #![allow(missing_docs, unreachable_pub, clippy::all, reason = "generated code")]
 
+mod secrets;
+
 /// What clients speak.
 pub mod v1 {
     include!("generated/quorate.v1.rs");

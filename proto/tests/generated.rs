@@ -50,6 +50,7 @@ fn generate(from: &Path, into: &Path) {
     compiler.open_files(PEER).unwrap();
     tonic_prost_build::configure()
         .bytes(".")
+        .skip_debug([".quorate.v1.SessionKey", ".quorate.v1.AuthRequest", ".quorate.v1.IssueTokenReply"])
         .emit_rerun_if_changed(false)
         .out_dir(into)
         .compile_fds(compiler.file_descriptor_set())

@@ -296,6 +296,7 @@ pub struct AttachRequest {
     pub ensemble_id: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct SessionKey {
     #[prost(uint64, tag = "1")]
     pub session_id: u64,
@@ -596,6 +597,7 @@ pub struct RearmRequest {
 /// Adds an identity to this stream, which may have 16 KiB of them. Identities are not kept with the session: send them
 /// again after each attach.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct AuthRequest {
     /// "digest".
     #[prost(string, tag = "1")]
@@ -1215,6 +1217,7 @@ pub struct IssueTokenRequest {
     pub name: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct IssueTokenReply {
     /// To be sent as `authorization: Bearer TOKEN`. Nobody can be told it again.
     #[prost(string, tag = "1")]

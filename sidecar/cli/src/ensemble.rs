@@ -1,6 +1,13 @@
 //! Reaching a running ensemble: which endpoints, how long, as whom, and what is said when it cannot be done.
 
-use std::{ffi::OsString, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    ffi::OsString,
+    fs::File,
+    io::{self, Read as _},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
 use clap::Args;
 use humantime::DurationError;
@@ -16,6 +23,8 @@ use crate::config::path;
 
 /// How long the end of a command waits for its session to be closed; otherwise it goes with its timeout.
 const CLOSE_MAX: Duration = Duration::from_secs(2);
+
+const AUTH_FILE_BYTES_MAX: u64 = 4096;
 
 /// What every command against a running ensemble takes.
 #[derive(Args, Clone, Debug)]
@@ -34,6 +43,10 @@ pub(super) struct Ensemble {
     /// Log in as this user, for nodes with an access list
     #[arg(long, env = "QUORATE_AUTH", value_name = "USER:PASSWORD", hide_env_values = true, help_heading = "Ensemble")]
     auth: Option<String>,
+
+    /// The same from a file of one line, so that `ps` does not show it; it wins over --auth
+    #[arg(long, value_parser = user_in, value_name = "FILE", help_heading = "Ensemble")]
+    auth_file: Option<String>,
 
     /// Authorities whose members to trust, for endpoints with https:// [default: those of this system]
     #[arg(long, env = "QUORATE_TLS_CA", value_parser = path(), value_name = "FILE", help_heading = "Ensemble")]
@@ -65,6 +78,17 @@ pub(super) fn duration(text: &str) -> Result<Duration, DurationError> {
     humantime::parse_duration(text)
 }
 
+/// `USER:PASSWORD` as it stands in a file.
+fn user_in(file: &str) -> io::Result<String> {
+    let mut text = Vec::new();
+    File::open(file)?.take(AUTH_FILE_BYTES_MAX + 1).read_to_end(&mut text)?;
+    let text =
+        str::from_utf8(&text).ok().filter(|text| text.len() as u64 <= AUTH_FILE_BYTES_MAX && !text.contains('\0'));
+    let line = text.map(|text| text.trim_start_matches('\u{feff}').trim());
+    let user = line.filter(|line| line.contains(':') && !line.contains('\n')).map(str::to_owned);
+    user.ok_or_else(|| io::Error::other("it must be one line, USER:PASSWORD, of at most 4 KiB in UTF-8"))
+}
+
 impl Ensemble {
     /// The members, as one text.
     pub(super) fn endpoints(&self) -> String {
@@ -90,13 +114,13 @@ impl Ensemble {
 
     /// `USER:PASSWORD`, if there is a user to be.
     pub(super) fn user(&self) -> Option<&str> {
-        self.auth.as_deref()
+        self.auth_file.as_deref().or(self.auth.as_deref())
     }
 
     /// For questions that need no session.
     pub(super) fn admin(&self) -> Result<Admin, Failure> {
         let admin = Admin::new(&self.endpoint)?.timeout(self.timeout).tls(self.tls()?);
-        Ok(match (&self.token_file, &self.auth) {
+        Ok(match (&self.token_file, self.user()) {
             (Some(file), _) => admin.token_file(file),
             (None, Some(user)) if std::env::var_os("QUORATE_TOKEN").is_none() => admin.user(user.as_bytes()),
             (None, _) => admin,
@@ -147,7 +171,7 @@ impl Ensemble {
         if let Some(file) = &self.token_file {
             builder = builder.token_file(file);
         }
-        if let Some(auth) = &self.auth {
+        if let Some(auth) = self.user() {
             builder = builder.auth("digest", auth.as_bytes());
         }
         let client = settle(builder).build()?;
@@ -280,6 +304,7 @@ mod tests {
         let ensemble = Ensemble {
             endpoint: vec!["HTTP://zk1:7101; http://zk2:7101/".into()],
             auth: None,
+            auth_file: None,
             tls_ca: None,
             tls_cert: None,
             tls_key: None,

@@ -144,10 +144,7 @@ fn credential(header: &str) -> Option<Credential> {
 
 fn refusal(identities: &[Identity], right: Right, mode: AccessMode) -> Denied {
     let proved = identities.iter().find(|identity| identity.scheme != "ip");
-    let who = proved.map(|identity| match identity.scheme.as_str() {
-        "digest" => format!("digest:{}", identity.id.split(':').next().unwrap_or_default()),
-        scheme => format!("{scheme}:{}", identity.id),
-    });
+    let who = proved.map(crate::telemetry::audit::name_of);
     let who = who.unwrap_or_else(|| "a caller who has proved nothing".into());
     if right.needs_proof() {
         return Denied(format!(

@@ -381,19 +381,18 @@ impl Attachment {
             // What it says of itself does not count, and what it is, is known.
             return Answer::Done;
         }
-        let answer = self.take_credential(scheme, credential);
-        self.sessions.audit.came("auth", &self.identities, self.granted.session, answer == Answer::Done);
+        let credential = Credential { scheme: scheme.into(), secret: credential.into() };
+        // A guess is accepted as what it is, some user's: ZooKeeper does that too.
+        let is_guess = self.sessions.identifier.is_guess(&credential);
+        let answer = self.take_credential(&credential);
+        let op = if is_guess { "auth_as_super" } else { "auth" };
+        self.sessions.audit.came(op, &self.identities, self.granted.session, answer == Answer::Done && !is_guess);
         answer
     }
 
-    fn take_credential(&mut self, scheme: &str, secret: &[u8]) -> Answer {
-        let credential = Credential { scheme: scheme.into(), secret: secret.into() };
+    fn take_credential(&mut self, credential: &Credential) -> Answer {
         let identifier = &self.sessions.identifier;
-        if identifier.is_guess(&credential) {
-            // It is accepted as what it is, some user's: ZooKeeper does that too.
-            self.sessions.audit.came("auth_as_super", &self.identities, self.granted.session, false);
-        }
-        let Some(more) = identifier.of_credential(&credential, &self.shown) else {
+        let Some(more) = identifier.of_credential(credential, &self.shown) else {
             return Answer::Declined(Declined::AuthFailed);
         };
         let end = identifier.send_away(&more, &self.sent_away);

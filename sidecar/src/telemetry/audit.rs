@@ -16,9 +16,11 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use parking_lot::Mutex;
 use quorate_tree::{Identity, MemberId, Op, Refusal, Refused, SessionId, Zxid};
 use serde::Serialize;
+use sha1_smol::Sha1;
 
 use super::metrics::AuditMetrics;
 use crate::config::{self, Audited};
@@ -233,10 +235,11 @@ impl Entry {
     }
 }
 
-/// Without the hash of a password.
-fn name_of(identity: &Identity) -> String {
+/// Without the hash of a password. A credential without a colon is its own user, and may be a password.
+pub(crate) fn name_of(identity: &Identity) -> String {
+    let has_password = |(user, hash): &(&str, &str)| STANDARD.encode(Sha1::from(user).digest().bytes()) != *hash;
     let id = match identity.scheme.as_str() {
-        "digest" => identity.id.split(':').next().unwrap_or_default(),
+        "digest" => identity.id.split_once(':').filter(has_password).map_or("", |(user, _)| user),
         _ => &identity.id,
     };
     format!("{}:{id}", identity.scheme)
@@ -363,6 +366,18 @@ mod tests {
     fn lines(path: &Path) -> Vec<serde_json::Value> {
         let text = fs::read_to_string(path).unwrap();
         text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    }
+
+    #[test]
+    fn what_a_stalled_writer_has_no_room_for_is_dropped_and_counted() {
+        let metrics = Metrics::new(MemberId(3));
+        let audit = Audit::start(MemberId(3), &config::Audit::default(), true, metrics.audit.clone()).unwrap();
+        let (entries, _unread) = sync_channel(3);
+        audit.0.as_ref().unwrap().entries.set(entries).unwrap();
+
+        (0..10).for_each(|session| audit.came("session", &[], SessionId(session), true));
+
+        assert!(metrics.render(&Default::default()).contains("\nquorate_audit_dropped_total 7\n"));
     }
 
     #[test]

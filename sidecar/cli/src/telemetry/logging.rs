@@ -85,28 +85,70 @@ where
 /// Lets panics be log lines like all else: written by the thread that panics, they may hold it up. Where the filter leaves
 /// such lines out they are written all the same, for nothing else tells what happened.
 pub(super) fn report_panics(format: LogFormat) {
-    let write = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
+        let backtrace = Backtrace::capture();
+        let backtrace = (backtrace.status() == BacktraceStatus::Captured).then(|| backtrace.to_string());
         if !tracing::enabled!(Level::ERROR) {
-            return match format {
-                LogFormat::Json => _ = writeln!(io::stderr(), "{}", json_line(Level::ERROR, &panic.to_string())),
-                LogFormat::Auto | LogFormat::Human => write(panic),
+            let text = without_bytes(&panic.to_string());
+            let text = match format {
+                LogFormat::Json => json_line(Level::ERROR, &text).to_string(),
+                LogFormat::Auto | LogFormat::Human => format!("{text}\n{}", backtrace.unwrap_or_default()),
             };
+            _ = writeln!(io::stderr(), "{}", text.trim_end());
+            return;
         }
         let place = panic.location().map(ToString::to_string);
         let payload = panic.payload();
         let message = payload.downcast_ref::<&str>().copied().or(payload.downcast_ref::<String>().map(String::as_str));
-        let message = message.unwrap_or("something that is no text");
-        let backtrace = Backtrace::capture();
-        let backtrace = (backtrace.status() == BacktraceStatus::Captured).then(|| backtrace.to_string());
+        let message = without_bytes(message.unwrap_or("something that is no text"));
         let thread = thread::current();
         tracing::error!(target: super::TARGET, place, backtrace, thread = thread.name(), "panicked: {message}");
     }));
 }
 
+/// Leaves out what stands in `b"..."`. A panic may show a request or a log entry, where that is a password or a node's data.
+fn without_bytes(text: &str) -> String {
+    let (mut shown, mut chars) = (String::new(), text.chars());
+    while let Some(char) = chars.next() {
+        shown.push(char);
+        if shown.strip_suffix("b\"").is_some_and(|before| before.is_empty() || before.ends_with([' ', '(', '[', '\n']))
+        {
+            while let Some(hidden) = chars.next().filter(|char| *char != '"') {
+                if hidden == '\\' {
+                    chars.next();
+                }
+            }
+            shown.push_str("..\"");
+        }
+    }
+    shown
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_panic_shows_no_secret() {
+        const CHILD: &str = "QUORATE_TEST_PANICS";
+        if std::env::var_os(CHILD).is_some() {
+            report_panics(LogFormat::Human);
+            let secret = || bytes::Bytes::from_static(b"a\\\"hidden\\");
+            let open = quorate_tree::Op::OpenSession { timeout_ms: 1, password: secret(), client_name: "web".into() };
+            let auth = quorate_wire::Request::Auth { scheme: "digest".into(), credential: secret() };
+            let fail = || _ = panic::catch_unwind(panic::AssertUnwindSafe(|| panic!("{open:?} {auth:#?}")));
+            fail();
+            tracing::subscriber::with_default(tracing_subscriber::fmt().with_writer(io::stderr).finish(), fail);
+            return;
+        }
+        let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+
+        let said = child.args(["a_panic_shows_no_secret", "--nocapture"]).env(CHILD, "1").output().unwrap().stderr;
+
+        let said = String::from_utf8_lossy(&said);
+        assert_eq!(said.matches(r#"password: b"..", client_name: "web""#).count(), 2, "{said}");
+        assert!(said.contains("credential") && !said.contains("hidden"), "{said}");
+    }
 
     #[test]
     fn a_filter_is_a_level_or_a_list() {

@@ -6,16 +6,12 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use parking_lot::Mutex;
 use quorate_tls::Certificate;
 use quorate_tree::{Identity, secret_hash};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::{debug, warn};
 
-use crate::{
-    clock::{Clock, Moment},
-    replica::Replica,
-};
+use crate::{clock::OnceAMinute, replica::Replica};
 
 mod identity;
 mod jwt;
@@ -24,8 +20,6 @@ pub(crate) use identity::{ADDRESS_SCHEME, SuperDigest, Superusers, is_one_of};
 use identity::{IDENTITIES_BYTES_MAX, bytes};
 pub(crate) use jwt::{JwtKeys, KeysError};
 
-/// One warning stands for all that follow it closely.
-const WARNING_PAUSE: Duration = Duration::from_secs(60);
 /// Clients whose proofs end at the same moment are sent away within this time.
 const ENDS_WITHIN: Duration = Duration::from_secs(60);
 
@@ -64,13 +58,20 @@ pub(crate) struct Identifier {
     superusers: Superusers,
     jwt: Option<Arc<JwtKeys>>,
     replica: Arc<Replica>,
-    /// When somebody was last warned of: whoever reaches a port must not fill the log.
-    warned_at: Mutex<Option<Moment>>,
+    plain_token_warning: OnceAMinute,
+    guess_warning: OnceAMinute,
 }
 
 impl Identifier {
     pub(crate) fn new(superusers: Superusers, jwt: Option<Arc<JwtKeys>>, replica: Arc<Replica>) -> Self {
-        Self { superusers, jwt, replica, warned_at: Mutex::default() }
+        Self {
+            superusers,
+            jwt,
+            replica,
+
+            plain_token_warning: OnceAMinute::default(),
+            guess_warning: OnceAMinute::default(),
+        }
     }
 
     /// Who a connection is before it says anything.
@@ -110,6 +111,12 @@ impl Identifier {
                 Some(Proved { identities, lasts: vec![Lasts::Until(claimed.until)] })
             }
             _ => {
+                if self.is_guess(credential) && self.guess_warning.is_due() {
+                    warn!(
+                        from = shown.address.map(display),
+                        "somebody has tried a wrong password for the super user; the audit log has each try"
+                    );
+                }
                 let identities = identity::of_credential(scheme, secret, self.superusers.digest.as_ref())?;
                 Some(Proved { identities, lasts: Vec::new() })
             }
@@ -117,13 +124,11 @@ impl Identifier {
     }
 
     fn warn_of_plain_token(&self, from: Option<IpAddr>) {
-        let (mut warned_at, now) = (self.warned_at.lock(), Clock::now());
-        if warned_at.is_some_and(|before| now.since(before) < WARNING_PAUSE) {
+        if !self.plain_token_warning.is_due() {
             return;
         }
-        *warned_at = Some(now);
         warn!(
-            ?from,
+            from = from.map(display),
             "a token came in plain text and is refused: whoever reads the traffic has it, so end it and make another one"
         );
     }

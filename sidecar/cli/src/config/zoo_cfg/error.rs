@@ -49,6 +49,8 @@ pub(super) enum Problem {
          was promised; take the key out if the network is trusted"
     )]
     Protection { key: String, value: String },
+    #[error("enforce.auth demands certificates, and --client-auth or --tls-only says otherwise: take one of them out")]
+    NotEnforced,
     #[error("{key}: {source}")]
     Server { key: String, source: NotAServerLine },
     #[error("`{key}`: member ids go from 1 to 254; give the server such a number here and in its myid")]

@@ -64,6 +64,7 @@ pub(super) fn read(path: &Path, above: &Layer) -> Result<ZooCfg, ZooCfgError> {
     let above = above.clone().over(own.clone());
     let mut notes = Vec::new();
 
+    let tls = file.tls(&above, &mut notes)?;
     file.refuse_missing_protection()?;
     let servers = file.servers(&mut notes)?;
     let data_dir = file.data_dirs(&above)?;
@@ -73,7 +74,6 @@ pub(super) fn read(path: &Path, above: &Layer) -> Result<ZooCfg, ZooCfgError> {
         Some(_) => (None, None),
         None => ensemble(id, &servers, everywhere, &above, &mut notes),
     };
-    let tls = file.tls(&above, &mut notes)?;
     let zookeeper_addr = file.client_addr(id, &servers, &above, tls != tls::Tls::default(), &mut notes)?;
     let tick_ms = file.tick_ms(&above)?;
     let (session_timeout_min_ms, session_timeout_max_ms) = file.session_timeouts(tick_ms, &above)?;
@@ -100,6 +100,7 @@ pub(super) fn read(path: &Path, above: &Layer) -> Result<ZooCfg, ZooCfgError> {
         tls_ca: tls.trust_store,
         tls_peer_ca: tls.peer_trust_store,
         client_auth: tls.client_auth,
+        tls_only: tls.only.then_some(true),
         operators: tls.operators,
         zookeeper_tls_addr: tls.secure_client_addr,
         // ZooKeeper writes down sessions and writes.

@@ -378,6 +378,13 @@ fn tls_is_on_where_zookeeper_uses_it() {
     assert_eq!(quorum.tls_peer_ca, Some("/a/quorum.pem".into()));
     assert_eq!(quorum.zookeeper_addr, Some("0.0.0.0:2181".parse().unwrap()), "it takes TLS from everywhere");
 
+    let enforcing =
+        |schemes| read(&format!("secureClientPort=2281\nenforce.auth.enabled=true\nenforce.auth.schemes={schemes}"));
+    let layer = enforcing("x509").unwrap();
+    assert_eq!((layer.tls_only, layer.client_auth), (Some(true), Some(quorate_sidecar::ClientAuth::Certificate)));
+    assert!(enforcing("x509,digest").unwrap_err().contains("demands a protection"));
+    assert!(enforcing("x509\nquorate.tls_only=false").unwrap_err().contains("says otherwise"));
+
     let bare = home.read("sslQuorum=true").unwrap_err();
     assert!(bare.contains("sslQuorum needs certificates: name a file"), "{bare}");
     let odd = read("secureClientPort=2281\nsecureClientPortAddress=a b").unwrap_err();

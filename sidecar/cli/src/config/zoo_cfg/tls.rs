@@ -23,6 +23,7 @@ pub(super) struct Tls {
     pub(super) trust_store: Option<PathBuf>,
     pub(super) peer_trust_store: Option<PathBuf>,
     pub(super) client_auth: Option<ClientAuth>,
+    pub(super) only: bool,
     pub(super) operators: Option<Vec<String>>,
     pub(super) secure_client_addr: Option<Address>,
 }
@@ -33,10 +34,12 @@ impl File {
         let secure_client_addr = self.secure_client_addr()?;
         let between_members = self.boolean("sslQuorum")?;
         let on_client_port = self.boolean("client.portUnification")?;
+        let only = self.enforces_certificates()?;
         let wants = [
             ("secureClientPort", secure_client_addr.is_some()),
             ("sslQuorum", between_members),
             ("client.portUnification", on_client_port),
+            ("enforce.auth.schemes=x509", only),
         ];
         let Some((wanted_by, _)) = wants.into_iter().find(|(_, is_wanted)| *is_wanted) else {
             let unused: Vec<&str> = STORES.into_iter().filter(|key| self.left.remove(*key).is_some()).collect();
@@ -63,15 +66,33 @@ impl File {
             }),
         };
         let operator = self.take("X509AuthenticationProvider.superUser")?;
+        let is_weakened =
+            above.tls_only == Some(false) || above.client_auth.is_some_and(|auth| auth != ClientAuth::Certificate);
+        if only && is_weakened {
+            return Err(self.refuse(None, Problem::NotEnforced));
+        }
+        if only {
+            notes.push("enforce.auth: clients need a certificate, and no port takes plain text (--tls-only)".into());
+        }
         Ok(Tls {
+            only,
             key_store,
             trust_store: trust.clone().or_else(|| of_quorum.clone()),
             peer_trust_store: of_quorum.filter(|_| trust.is_some()),
             // ZooKeeper's own.
-            client_auth: client_auth.or(Some(ClientAuth::Certificate)),
+            client_auth: client_auth.filter(|_| !only).or(Some(ClientAuth::Certificate)),
             operators: operator.map(|operator| vec![format!("x509:{}", operator.value)]),
             secure_client_addr,
         })
+    }
+
+    /// Other schemes are left to be refused: there is no SASL, and anybody can make up a user for `digest`.
+    fn enforces_certificates(&mut self) -> Result<bool, ZooCfgError> {
+        if self.left.get("enforce.auth.schemes").is_none_or(|schemes| schemes.value.trim() != "x509") {
+            return Ok(false);
+        }
+        self.left.remove("enforce.auth.schemes");
+        self.boolean("enforce.auth.enabled")
     }
 
     fn secure_client_addr(&mut self) -> Result<Option<Address>, ZooCfgError> {
