@@ -139,19 +139,25 @@ pub struct Creations {
 impl Creators {
     /// Creates the parent, and lets `clients` create nodes below it, each through all members.
     pub async fn start(ensemble: &impl Ensemble, parent: &str, clients: u32) -> Result<Self> {
+        let mut sessions = Vec::new();
+        for _ in 0..clients {
+            sessions.push(connect(ensemble.endpoints(), ensemble.tick() * 20).await?);
+        }
+        Self::start_with(sessions, parent, ensemble.rest()).await
+    }
+
+    /// The same with these clients, each of which rests so long after a request.
+    pub async fn start_with(sessions: Vec<Client>, parent: &str, rest: Duration) -> Result<Self> {
         let mut creators = Self {
             workers: Workers::new(),
             recorder: Recorder::new(),
             acknowledged: Arc::default(),
             parent: Arc::from(parent),
         };
-        let timeout = ensemble.tick() * 20;
-        connect(ensemble.endpoints(), timeout).await?.create(parent).await.context("creating the parent")?;
-        for client in 0..clients {
-            let session = connect(ensemble.endpoints(), timeout).await?;
+        sessions.first().context("there is no client")?.create(parent).await.context("creating the parent")?;
+        for (id, session) in (0..).map(ClientId).zip(sessions) {
             let (recorder, parent) = (creators.recorder.clone(), Arc::clone(&creators.parent));
             let acknowledged = Arc::clone(&creators.acknowledged);
-            let (id, rest) = (ClientId(client), ensemble.rest());
             creators.workers.spawn(|stop| create(session, id, parent, recorder, acknowledged, rest, stop));
         }
         Ok(creators)

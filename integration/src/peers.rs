@@ -24,6 +24,8 @@ pub const SPRING: &str = "spring";
 pub const ORDERS: &str = "orders";
 /// Empty: it says that this machine has OpenSSL and curl.
 pub const OPENSSL: &str = "openssl";
+/// The library that gives a program another clock.
+pub const FAKETIME: &str = "faketime";
 /// The server of Prometheus.
 pub const PROMETHEUS: &str = "prometheus";
 

@@ -5,7 +5,8 @@ use std::{fs, time::Duration};
 use anyhow::{Context, Result, ensure};
 use quorate::{Admin, Client, CreateMode, Error, Tls, TlsProblem};
 use quorate_integration::{
-    cluster::{Cluster, Options, on_processes},
+    admin,
+    cluster::{Cluster, Options, on_processes, run_to_the_end},
     ensemble::Ensemble,
     eventually::{SOON, eventually},
     load::{Creators, close},
@@ -13,7 +14,7 @@ use quorate_integration::{
 };
 use quorate_tls::authority::{Authority, Request};
 
-use crate::tls::by_tls;
+use crate::tls::{REST, by_tls, none_failed};
 
 /// How long an ensemble is given at first to begin before its certificates end.
 const BEGINS_WITHIN: Duration = Duration::from_secs(5);
@@ -99,6 +100,13 @@ fn an_ensemble_outlives_its_certificates() {
         issue(Duration::from_secs(3_600))?;
         let connected = eventually("they get in again", SOON, async || connect(cluster).await).await?;
         ensure!(connected.exists("/later").await?.is_some());
+        let (_, metrics) = admin::get(cluster.admin_door(1), "/metrics").await?;
+        ensure!(metrics.contains("\nquorate_tls_certificate_expiry_timestamp_seconds{"), "{metrics}");
+        let status = run_to_the_end(vec!["status".into(), "--endpoint".into(), cluster.endpoint(1)]).await?;
+        let status = String::from_utf8([status.stdout, status.stderr].concat())?;
+        for told in [cluster.log(1), status, admin::get(cluster.admin_door(1), "/readyz?verbose").await?.1] {
+            ensure!(told.contains("the certificate of this member expire"), "{told}");
+        }
         close(connected).await?;
         close(client).await
     });
@@ -120,9 +128,10 @@ fn an_authority_is_replaced_while_the_ensemble_is_used() {
         cluster.set_arguments(vec!["--tls-authority".into(), in_use.display().to_string()]);
         cluster.start_all().await?;
         cluster.all_ready().await?;
-        let creators = Creators::start(&*cluster, "/created", 2).await?;
         let tls = Tls::new().ca(old.path("both.pem")).certificate(old.path("web.pem"), old.path("web-key.pem"));
-        let client = Client::builder(by_tls(cluster)).tls(tls).connect().await?;
+        let connect = || Client::builder(by_tls(cluster)).tls(tls.clone()).request_timeout(SOON).connect();
+        let creators = Creators::start_with(vec![connect().await?, connect().await?], "/created", REST).await?;
+        let client = connect().await?;
         let session = client.session().context("it has one")?.id();
         client.create("/here").mode(CreateMode::Ephemeral).await?;
 
@@ -156,7 +165,7 @@ fn an_authority_is_replaced_while_the_ensemble_is_used() {
             }
         })
         .await?;
-        creators.finish().await?.check(&*cluster).await?;
+        none_failed(creators.finish().await?, cluster).await?;
         close(client).await
     });
 }

@@ -19,9 +19,11 @@ mod observers;
 mod pauses;
 mod released;
 mod restart;
+mod secrets;
 mod sessions;
 mod snapshots;
 mod tls;
+mod tls_crowds;
 mod wiped_disk;
 
 /// How often a scenario with chances in it is repeated.

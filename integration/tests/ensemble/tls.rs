@@ -1,14 +1,15 @@
 //! Ensembles that speak TLS, with certificates that `quorate tls` has made.
 
-use std::{fs, sync::Arc, time::Duration};
+use std::{collections::HashMap, fs, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};
-use quorate::{Acl, Admin, Client, CreateMode, Error, Permissions, Tls, TlsProblem};
+use quorate::{Acl, Admin, Client, Error, Permissions, Tls, TlsProblem};
 use quorate_integration::{
+    admin,
     cluster::{Cluster, Options, on_processes, run_to_the_end},
     ensemble::Ensemble,
     eventually::{SOON, eventually},
-    load::{Creators, close},
+    load::{Creations, Creators, close},
     pki::Pki,
 };
 use quorate_proto::peer::{Greeting, peer_client::PeerClient};
@@ -19,12 +20,31 @@ pub(crate) fn by_tls(cluster: &Cluster) -> Vec<String> {
     cluster.endpoints().iter().map(|endpoint| endpoint.replace("http://", "https://")).collect()
 }
 
+/// Of a client between two requests.
+pub(crate) const REST: Duration = Duration::from_millis(10);
+
+/// Each client has numbered its requests, and each of them was acknowledged.
+pub(crate) async fn none_failed(created: Creations, cluster: &Cluster) -> Result<()> {
+    let mut next = HashMap::<&str, u32>::new();
+    for (client, turn) in created.acknowledged.iter().filter_map(|node| node.data.split_once(':')) {
+        let next = next.entry(client).or_default();
+        ensure!(turn == next.to_string(), "request {next} of client {client} has failed");
+        *next += 1;
+    }
+    created.check(cluster).await
+}
+
 async fn restart_each(cluster: &mut Cluster, arguments: Vec<String>) -> Result<()> {
     cluster.set_arguments(arguments);
     for id in cluster.ids() {
+        let leader = cluster.leader().await?;
+        let before = cluster.status(leader).await?.term;
         cluster.stop(id).await?;
         cluster.start(id).await?;
         cluster.all_ready().await?;
+        // A hand-over may take a second attempt.
+        let elections = cluster.status(leader).await?.term - before;
+        ensure!(elections <= if id == leader { 2 } else { 0 }, "{elections} elections for member {id}; {leader} led");
     }
     Ok(())
 }
@@ -32,27 +52,59 @@ async fn restart_each(cluster: &mut Cluster, arguments: Vec<String>) -> Result<(
 /// Two restarts of each member, and back the same way.
 #[test]
 fn ensemble_moves_to_tls_and_back_while_it_is_used() {
-    on_processes(Options::default(), async |cluster| {
+    on_processes(Options { tick_ms: 2_000, election_timeout_ms: 2_000, ..Options::default() }, async |cluster| {
         let pki = Pki::new().await?;
-        let creators = Creators::start(&*cluster, "/created", 3).await?;
+        let creators = Creators::start(&*cluster, "/created", 2).await?;
         let secured = pki.member_arguments();
         let mut both = secured.clone();
         both.push("--insecure".into());
-        let term = cluster.converged().await?.term;
 
         restart_each(cluster, both.clone()).await?;
+        let client =
+            Client::builder(by_tls(cluster)).tls(pki.issue("web").await?).request_timeout(SOON).connect().await?;
+        let moved = Creators::start_with(vec![client], "/by-tls", REST).await?;
         restart_each(cluster, secured).await?;
-        let client = Client::builder(by_tls(cluster)).tls(pki.issue("web").await?).connect().await?;
-        client.create("/by-tls").await?;
-        creators.more(10).await?;
-        close(client).await?;
         restart_each(cluster, both).await?;
+        moved.more(10).await?;
+        let moved = moved.finish().await?;
         restart_each(cluster, Vec::new()).await?;
 
-        // Who is asked to end hands leadership over: each restart takes two elections at most.
-        let elections = cluster.converged().await?.term - term;
-        ensure!(elections <= 2 * 12, "{elections} elections");
-        creators.finish().await?.check(&*cluster).await
+        creators.more(10).await?;
+        none_failed(creators.finish().await?, cluster).await?;
+        none_failed(moved, cluster).await
+    });
+}
+
+/// It takes several steps to find out how much of a long log a follower has.
+#[test]
+fn a_new_leader_shakes_hands_once_for_the_log_of_a_follower() {
+    on_processes(Options { election_timeout_ms: 3_000, ..Options::default() }, async |cluster| {
+        let pki = Pki::new().await?;
+        cluster.kill_all().await?;
+        cluster.set_arguments(pki.member_arguments());
+        cluster.start_all().await?;
+        cluster.all_ready().await?;
+        let leader = cluster.leader().await?;
+        let (next, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        let client = Client::builder(cluster.endpoint(other)).connect().await?;
+        // A step carries 1 MiB at most.
+        for _ in 0..100 {
+            client.set("/", vec![7; 200_000]).await?;
+        }
+        let handshakes = async || {
+            let (_, metrics) = admin::get(cluster.admin_door(other), "/metrics").await?;
+            let lines = metrics.lines().filter(|line| line.starts_with("quorate_tls_handshakes_total"));
+            anyhow::Ok(lines.filter_map(|line| line.rsplit(' ').next()?.parse::<u32>().ok()).sum::<u32>())
+        };
+        let before = handshakes().await?;
+
+        Admin::new(cluster.endpoints())?.transfer(next.into()).await?;
+        client.set("/", "").await?;
+
+        // For the log, for heartbeats, and perhaps for calls.
+        let made = handshakes().await? - before;
+        ensure!((1..=3).contains(&made), "{made} handshakes");
+        close(client).await
     });
 }
 
@@ -89,57 +141,6 @@ fn clients_get_what_their_certificates_are_good_for() {
         ensure!(is_refused(admin(&web)?.expire(session).await));
         ensure!(is_refused(admin(&pki.nobody())?.status().await.map(drop)));
         admin(&operator)?.expire(session).await?;
-        Ok(())
-    });
-}
-
-/// A member dies to which very many clients are attached, and others get in between callers who say nothing or show what nobody
-/// accepts.
-#[test]
-fn a_crowd_comes_back_by_tls_without_an_election() {
-    let crowd = 200;
-    on_processes(Options { tick_ms: 2_000, ..Options::default() }, async |cluster| {
-        let pki = Pki::new().await?;
-        cluster.kill_all().await?;
-        cluster.set_arguments(pki.member_arguments());
-        cluster.start_all().await?;
-        cluster.all_ready().await?;
-        let (leader, dying) = (cluster.leader().await?, cluster.follower().await?);
-        let term = cluster.status(leader).await?.term;
-        let place = cluster.ids().iter().position(|id| *id == dying).context("it is one of them")?;
-        let (web, mut endpoints) = (pki.issue("web").await?, by_tls(cluster));
-        let mut clients = Vec::new();
-        for _ in 0..crowd {
-            clients.push(Client::builder(&endpoints).tls(web.clone()).build()?);
-        }
-        for client in &clients {
-            client.ready(SOON).await?;
-            client.create("/mine-").mode(CreateMode::Ephemeral).sequential().await?;
-        }
-
-        cluster.kill(dying).await?;
-        endpoints.remove(place);
-        let open = |endpoint: &String| TcpStream::connect(endpoint.trim_start_matches("https://").to_owned());
-        let mut silent = Vec::new();
-        for _ in 0..crowd {
-            silent.push(open(&endpoints[0]).await?);
-        }
-        let others = Pki::new().await?;
-        let unknown = others.issue("web").await?.ca(pki.path("ca.pem"));
-        let mut strangers = Vec::new();
-        for client in &clients {
-            // They come again and again, and each time costs this machine as much as it costs the members.
-            if strangers.len() < 50 {
-                strangers.push(Client::builder(&endpoints).tls(unknown.clone()).build()?);
-            }
-            ensure!(client.get("/").await.is_ok());
-        }
-        close(Client::builder(&endpoints).tls(web).connect().await?).await?;
-
-        ensure!(clients[0].children("/").linearizable().await?.names.len() > crowd, "no session has expired");
-        let status = cluster.status(leader).await?;
-        ensure!((status.term, status.leader) == (term, Some(leader)), "there was an election: {status:?}");
-        drop((silent, strangers));
         Ok(())
     });
 }

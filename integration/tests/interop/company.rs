@@ -1,16 +1,18 @@
 //! A company's certificates, made by OpenSSL and mounted as Kubernetes does it, and the tools that come with them.
 
-use std::{fs, os::unix::fs::symlink, process::Command};
+use std::{fs, os::unix::fs::symlink, process::Command, time::UNIX_EPOCH};
 
 use anyhow::{Result, ensure};
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use quorate_integration::{
     admin,
-    cluster::{Cluster, Options, on_processes},
+    cluster::{Cluster, Options, free_address, on_processes},
     ensemble::Ensemble,
     eventually::{SOON, eventually},
     peers, process,
 };
 use quorate_sidecar::testing::free_port;
+use serde_json::json;
 use tempfile::TempDir;
 
 use crate::program::Program;
@@ -67,6 +69,28 @@ impl Company {
         self.does(&format!("{ca} -gencrl -crldays 30 -out {set}/ca.crl")).await?;
         symlink(set, self.path("..next"))?;
         Ok(fs::rename(self.path("..next"), self.path("..data"))?)
+    }
+
+    /// Makes an RSA key, as Kubernetes has one, publishes it alone in `keys.json`, and writes a token of `web` to the file `name`.
+    async fn sign_token(&self, name: &str) -> Result<()> {
+        self.does("openssl genrsa -out signer.key 2048").await?;
+        let (_, modulus) = self.run("openssl rsa -in signer.key -noout -modulus").await?;
+        let modulus = modulus.trim().trim_start_matches("Modulus=");
+        let modulus =
+            (0..256).map(|at| u8::from_str_radix(&modulus[2 * at..][..2], 16)).collect::<Result<Vec<_>, _>>()?;
+        let key = json!({"use": "sig", "kty": "RSA", "kid": name, "alg": "RS256", "n": URL_SAFE_NO_PAD.encode(modulus), "e": "AQAB"});
+        fs::write(self.path("keys.json"), json!({"keys": [key]}).to_string())?;
+        let claims =
+            json!({"iss": "acme", "aud": ["quorate"], "sub": "web", "exp": UNIX_EPOCH.elapsed()?.as_secs() + 3_600});
+        let signed = [json!({"alg": "RS256", "kid": name}), claims]
+            .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
+            .join(".");
+        fs::write(self.path("signed"), &signed)?;
+        self.does("openssl dgst -sha256 -sign signer.key -out signature signed").await?;
+        Ok(fs::write(
+            self.path(name),
+            format!("{signed}.{}\n", URL_SAFE_NO_PAD.encode(fs::read(self.path("signature"))?)),
+        )?)
     }
 
     /// Restarts the members with the set `first`.
@@ -175,5 +199,83 @@ fn prometheus_scrapes_with_a_certificate_or_a_token() {
         })
         .await?;
         Ok(())
+    });
+}
+
+async fn restart_with(cluster: &mut Cluster, more: &[&str]) -> Result<()> {
+    cluster.kill_all().await?;
+    cluster.set_arguments(
+        cluster.options().arguments.iter().cloned().chain(more.iter().map(|flag| (*flag).into())).collect(),
+    );
+    cluster.start_all().await?;
+    cluster.all_ready().await
+}
+
+#[test]
+fn tokens_get_what_the_rules_grant_until_they_are_revoked_or_their_key_is_replaced() {
+    let Some(_) = peers::find(peers::OPENSSL).unwrap() else { return };
+
+    on_processes(Options { members: 1, ..Options::default() }, async |cluster| {
+        let company = Company::secure(cluster).await?;
+        company.sign_token("old").await?;
+        restart_with(
+            cluster,
+            &["--jwt-keys", &company.path("keys.json"), "--jwt-issuer=acme", "--jwt-audience=quorate"],
+        )
+        .await?;
+        let at = format!("--endpoint https://{} --tls-ca ca.crt", cluster.client_door(1));
+        let ann = |line| format!("quorate {line} {at} --tls-cert first/ann.crt --tls-key first/ann.key");
+        let with = |token, line| format!("quorate {line} {at} --token-file {token}");
+        fs::write(company.path("rules"), "mode = 'on'\n[shop]\nwho = ['jwt:web', 'token:web']\nwrite = ['/web']\n")?;
+        for line in ["upgrade finish", "access apply rules", "create /web", "create /other"] {
+            company.does(&ann(line)).await?;
+        }
+        let (_, said) = company.run(&ann("access token web")).await?;
+        fs::write(company.path("random"), said.lines().next().unwrap_or_default())?;
+
+        company.says(&ann("access can jwt:web write /web/a"), "[shop]").await?;
+        company.says(&ann("access show"), "jwt:web").await?;
+        for token in ["old", "random"] {
+            company.does(&with(token, "set /web mine")).await?;
+            ensure!(!company.run(&with(token, "get /other")).await?.0);
+        }
+
+        company.does(&ann("access revoke web")).await?;
+        company.sign_token("new").await?;
+        let renewed = with("new", "get /web");
+        eventually("the new key counts", SOON, || company.does(&renewed)).await?;
+        for token in ["old", "random"] {
+            company.says(&with(token, "get /web"), "the token is not valid here").await?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn further_doors_take_new_certificates_and_members_may_have_an_authority_of_their_own() {
+    let Some(_) = peers::find(peers::OPENSSL).unwrap() else { return };
+
+    on_processes(Options { members: 1, ..Options::default() }, async |cluster| {
+        let (company, [secure, feed]) = (Company::secure(cluster).await?, [(); 2].map(|()| free_address().to_string()));
+        restart_with(
+            cluster,
+            &["--zookeeper-tls-addr", &secure, "--feed-addr", &feed, "--tls-peer-ca", &company.path("first/ca.crt")],
+        )
+        .await?;
+
+        company.mount("second").await?;
+
+        for door in [&secure, &feed] {
+            let show = format!("quorate tls show https://{door}");
+            eventually("the door shows the new one", SOON, || company.says(&show, "CN=second")).await?;
+        }
+        let curl = |door| {
+            format!(
+                "curl -sS --noproxy * --no-alpn --cacert ca.crt --cert second/ann.crt --key second/ann.key https://{door}/metrics"
+            )
+        };
+        company.says(&curl(cluster.admin_door(1)), "quorate_ready 1").await?;
+        company.says(&curl(cluster.peer_door(1)), "unknown ca").await?;
+        company.says(&format!("curl -sS --noproxy * http://{secure}"), "wants TLS").await
     });
 }

@@ -10,6 +10,7 @@ mod reconfig;
 mod rust_client;
 mod spring;
 mod tls;
+mod tls_problems;
 
 use quorate_integration::cluster::Options;
 

@@ -1,0 +1,163 @@
+//! Every secret of a run is looked for in all that members and clients say, send to collectors and store.
+
+use std::{fs, path::Path, sync::Arc};
+
+use anyhow::{Context, Result, ensure};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use opentelemetry_proto::tonic::collector::trace::v1::{
+    ExportTraceServiceRequest, ExportTraceServiceResponse,
+    trace_service_server::{TraceService, TraceServiceServer},
+};
+use parking_lot::Mutex;
+use prost::Message;
+use quorate::{Admin, Client};
+use quorate_integration::{
+    admin,
+    cluster::{Options, on_processes},
+    ensemble::Ensemble,
+    eventually::{SOON, eventually},
+    load::close,
+    pki::Pki,
+    process,
+    raw::RawSession,
+};
+use tonic::{
+    Request, Response, Status,
+    transport::{Server, server::TcpIncoming},
+};
+
+use crate::tls::by_tls;
+
+#[derive(Clone, Default)]
+struct Collector(Arc<Mutex<Vec<u8>>>);
+
+#[tonic::async_trait]
+impl TraceService for Collector {
+    async fn export(
+        &self,
+        request: Request<ExportTraceServiceRequest>,
+    ) -> Result<Response<ExportTraceServiceResponse>, Status> {
+        self.0.lock().extend(request.into_inner().encode_to_vec());
+        Ok(Response::new(ExportTraceServiceResponse::default()))
+    }
+}
+
+#[test]
+fn secrets_are_in_no_log_no_trace_and_on_no_disk() {
+    on_processes(Options { members: 1, tick_ms: 2_000, ..Options::default() }, async |cluster| {
+        let (pki, traces, incoming) =
+            (Pki::new().await?, Collector::default(), TcpIncoming::bind("127.0.0.1:0".parse()?)?);
+        let audit = pki.path("audit.log");
+        let mut member = process::command()?;
+        member.args(cluster.arguments(1)).args(pki.member_arguments()).arg("--audit-file").arg(&audit);
+        // SHA-1 of root:root-password.
+        member.args(["--super-digest=root:7wq3G+UOAIDBUobXftJEC1Xm5vM=", "--audit=all", "--log-level=trace,h2=debug"]);
+        member.env("OTEL_EXPORTER_OTLP_ENDPOINT", format!("http://{}", incoming.local_addr()?));
+        member.env("OTEL_TRACES_SAMPLER", "always_on").env("OTEL_BSP_SCHEDULE_DELAY", "200");
+        tokio::spawn(
+            Server::builder().add_service(TraceServiceServer::new(traces.clone())).serve_with_incoming(incoming),
+        );
+        cluster.kill(1).await?;
+        cluster.start_with(1, member)?;
+        cluster.all_ready().await?;
+        let (endpoints, operator) = (by_tls(cluster), pki.issue("operator").await?);
+        let asked = Admin::new(&endpoints)?.tls(operator);
+        asked.finish_upgrade().await?;
+        let token = asked.issue_token("web").await?;
+
+        let builder = Client::builder(&endpoints).tls(pki.nobody()).token(token.clone());
+        let builder = builder.auth("digest", "ann:her-password").auth("digest", "root:guessed-password");
+        let mut printed = format!("{builder:?}");
+        let client = builder.connect().await?;
+        printed += &format!("{client:?}");
+        let root = Admin::new(cluster.endpoints())?.user(b"root:root-password");
+        let other = zookeeper_client::Client::connect(&cluster.zookeeper_doors()).await?;
+        other.auth("digest", b"without-a-user").await?;
+        other.auth("digest", b"root:root-password").await?;
+        other.auth("token", token.as_bytes()).await?;
+        drop(other);
+        // In plain text from here, where its password is seen.
+        let raw = RawSession::open(&cluster.endpoint(1), 10_000).await?;
+        let password = raw.key().password;
+        drop(RawSession::resume(&cluster.endpoint(1), &raw.attached).await?);
+        printed += &format!("{:?} {root:?} {asked:?}", raw.attached);
+        ensure!(Admin::new(&endpoints)?.tls(pki.nobody()).token("qrt_stolen-and-ended").status().await.is_err());
+        ensure!(
+            Admin::new(&endpoints)?.tls(pki.nobody()).token("e30.e30.c2lnbmVkLWJ5LW5vYm9keQ").status().await.is_err()
+        );
+        root.snapshot().await?;
+        let caller = "00-7468652d74726163652d6f662d746573-b7ad6b7169203331-01";
+        quorate::with_traceparent(caller, async { client.create("/a").data("public").await }).await??;
+        eventually("the last trace has come", SOON, async || {
+            ensure!(String::from_utf8_lossy(&traces.0.lock()).contains("the-trace-of-tes"));
+            Ok(())
+        })
+        .await?;
+        let mut places = vec![("what clients print".to_owned(), printed.into_bytes())];
+        for route in ["/metrics", "/api/v1/status", "/api/v1/sessions"] {
+            places.push((route.into(), admin::get(cluster.admin_door(1), route).await?.1.into_bytes()));
+        }
+        close(client).await?;
+        cluster.stop(1).await?;
+
+        let told = fs::read_to_string(&audit)?;
+        ensure!(told.contains(r#""who":"token:web""#) && told.contains("auth_as_super"), "{told}");
+        ensure!(!told.contains("without-a-user"), "{told}");
+        places.extend([("the audit log".into(), told.into_bytes()), ("the log".into(), cluster.log(1).into_bytes())]);
+        places.push(("traces".into(), traces.0.lock().clone()));
+        read_all(&cluster.data(1), &mut places)?;
+        ensure!(places.len() > 9, "the data is there");
+        let authority = fs::read_to_string(pki.path("authority.pem"))?;
+        let key = authority.lines().skip_while(|line| !line.contains("PRIVATE KEY")).nth(2).context("it has a key")?;
+        let secrets: [&[u8]; 8] = [
+            token.as_bytes(),
+            b"her-password",
+            b"guessed-password",
+            b"root:root-password",
+            b"stolen-and-ended",
+            key.as_bytes(),
+            b"c2lnbmVkLWJ5LW5vYm9keQ",
+            &password,
+        ];
+        for (place, content) in &places {
+            // Files of the log are mostly zeros, which take long to search.
+            let used = content.chunks(4096).rposition(|page| page != [0; 4096]).map_or(0, |last| (last + 2) * 4096);
+            let content = latin1(&content[..used.min(content.len())]);
+            for written in secrets.into_iter().flat_map(spellings) {
+                ensure!(!content.contains(&written), "{written} is in {place}");
+            }
+        }
+        Ok(())
+    });
+}
+
+/// A character for each byte.
+fn latin1(bytes: &[u8]) -> String {
+    bytes.iter().copied().map(char::from).collect()
+}
+
+/// As it is, and as `Debug`, headers and dumps write it.
+fn spellings(secret: &[u8]) -> [String; 5] {
+    let (escaped, numbers) = (format!("{:?}", Bytes::copy_from_slice(secret)), format!("{secret:?}"));
+    let hex = format!("{:x}", Bytes::copy_from_slice(secret));
+    [
+        latin1(secret),
+        escaped[2..escaped.len() - 1].into(),
+        numbers.trim_matches(['[', ']']).into(),
+        hex,
+        STANDARD.encode(secret),
+    ]
+}
+
+fn read_all(directory: &Path, into: &mut Vec<(String, Vec<u8>)>) -> Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let path = entry?.path();
+        if path.is_dir() {
+            read_all(&path, into)?;
+        } else {
+            into.push((path.display().to_string(), fs::read(&path)?));
+        }
+    }
+    Ok(())
+}

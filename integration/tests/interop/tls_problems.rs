@@ -1,0 +1,253 @@
+//! All that can be wrong with TLS, as each client and the member tell it. Programs with another clock make the certificates that have
+//! expired or do not hold yet.
+
+#![cfg(target_os = "linux")]
+
+use std::{fs, net::SocketAddr, path::Path, process::Command};
+
+use anyhow::{Result, bail, ensure};
+use quorate::{Admin, Error, Tls, TlsProblem};
+use quorate_integration::{
+    cluster::{Cluster, Options, on_processes},
+    ensemble::Ensemble,
+    eventually::{SOON, eventually},
+    peers,
+    process::{self, Process},
+};
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::program::source;
+
+/// Texts are parts of what is said; `|` stands between those of different versions.
+#[derive(Clone, Copy, Debug)]
+struct Case {
+    /// How many days the member's clock is ahead; `None` if it has no TLS.
+    member_days: Option<i32>,
+    /// Whom the client trusts; `None` if it has no TLS.
+    ca: Option<&'static str>,
+    certificate: Option<&'static str>,
+    problem: TlsProblem,
+    ours: &'static str,
+    curl: &'static str,
+    java: &'static str,
+    kazoo: &'static str,
+    member: &'static str,
+}
+
+const WANTED: Case = Case {
+    member_days: Some(0),
+    ca: Some("ca.pem"),
+    certificate: None,
+    problem: TlsProblem::Wanted,
+    ours: "wants a certificate, and was shown none",
+    curl: "certificate required",
+    java: "certificate_required",
+    kazoo: "certificate required",
+    member: "it has no certificate",
+};
+
+const TOO_OLD: Case = Case {
+    certificate: Some("old.pem"),
+    problem: TlsProblem::Refused,
+    ours: "ago|is the clock right?",
+    curl: "certificate expired",
+    java: "certificate_expired",
+    kazoo: "certificate expired",
+    member: "its certificate expired",
+    ..WANTED
+};
+
+const CASES: [Case; 10] = [
+    WANTED,
+    TOO_OLD,
+    Case { certificate: Some("early.pem"), member: "its certificate holds in", ..TOO_OLD },
+    Case {
+        certificate: Some("other/web.pem"),
+        problem: TlsProblem::Refused,
+        ours: "did not accept our certificate (CN=web)",
+        curl: "unknown ca|decrypt error",
+        // It shows none whose authority the server has not named.
+        java: "certificate_required|decrypt_error",
+        kazoo: "unknown ca|decrypt error",
+        member: "an authority that is not known here",
+        ..WANTED
+    },
+    Case {
+        ca: Some("other/ca.pem"),
+        problem: TlsProblem::UnknownIssuer,
+        ours: "an authority that is not trusted here",
+        curl: "self-signed certificate",
+        java: "PKIX path",
+        kazoo: "self-signed certificate",
+        member: "it does not trust the authority",
+        ..WANTED
+    },
+    Case {
+        problem: TlsProblem::WrongName,
+        ours: "has a certificate for 127.0.0.1",
+        curl: "no alternative certificate subject name",
+        java: "Failed to verify|No subject alternative names",
+        kazoo: "IP address mismatch",
+        member: "it does not accept the certificate here",
+        ..WANTED
+    },
+    Case {
+        member_days: Some(-100),
+        problem: TlsProblem::Expired,
+        ours: "days ago",
+        curl: "certificate has expired",
+        java: "CertificateExpiredException",
+        kazoo: "certificate has expired",
+        member: "by its clock the certificate here has expired",
+        ..WANTED
+    },
+    Case {
+        member_days: Some(100),
+        problem: TlsProblem::NotYetValid,
+        ours: "is the clock here right?",
+        curl: "not yet valid",
+        java: "CertificateNotYetValidException",
+        kazoo: "not yet valid",
+        member: "or does not hold yet",
+        ..WANTED
+    },
+    // ZooKeeper's protocol has no place for a reason.
+    Case {
+        ca: None,
+        problem: TlsProblem::TlsThere,
+        ours: "wants TLS: use https://",
+        curl: "wants TLS: use https://",
+        java: "Closing socket connection",
+        kazoo: "Connection dropped",
+        member: "it speaks plain text",
+        ..WANTED
+    },
+    Case {
+        member_days: None,
+        problem: TlsProblem::PlainThere,
+        ours: "use http://",
+        curl: "wrong version number",
+        java: "Closing socket connection",
+        kazoo: "Connection dropped",
+        member: "speaks TLS, and this member has no certificates",
+        ..WANTED
+    },
+];
+
+#[test]
+fn each_client_and_the_member_say_what_is_wrong() {
+    let found =
+        [peers::FAKETIME, peers::OPENSSL, peers::ZOOKEEPER, peers::KAZOO].map(|peer| peers::find(peer).unwrap());
+    let [Some(faketime), Some(_), Some(java), Some(kazoo)] = found else { return };
+
+    on_processes(Options { members: 1, ..Options::default() }, async |cluster| {
+        let dir = tempfile::tempdir()?;
+        let dir = dir.path();
+        let quorate = |days: i32| {
+            let mut command = process::command()?;
+            command.current_dir(dir).env("LD_PRELOAD", faketime.join("libfaketimeMT.so.1"));
+            command.env("FAKETIME", format!("{days:+}d")).env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+            anyhow::Ok(command)
+        };
+        for (days, line) in [
+            (-800, "init"),
+            (-700, "issue old"),
+            (100, "issue early"),
+            (0, "init --dir other"),
+            (0, "issue web --dir other --authority other/authority.pem"),
+        ] {
+            let output = quorate(days)?.arg("tls").args(line.split(' ')).output()?;
+            ensure!(output.status.success(), "{output:?}");
+        }
+        for name in ["old", "early", "other/web"] {
+            let [key, certificate] = ["-key.pem", ".pem"].map(|end| dir.join(format!("{name}{end}")));
+            fs::write(&certificate, [fs::read(key)?, fs::read(&certificate)?].concat())?;
+        }
+
+        for case in CASES {
+            cluster.kill(1).await?;
+            let logged = cluster.log(1).len();
+            let mut member = quorate(case.member_days.unwrap_or(0))?;
+            member.args(cluster.arguments(1)).arg("--log-level=warn,quorate_sidecar::net=debug");
+            if case.member_days.is_some() {
+                member.args(["--tls-authority=authority.pem", "--tls-only", "--client-auth=certificate"]);
+            }
+            cluster.start_with(1, member)?;
+            says("the member", "ready\n", || cluster.log(1).split_off(logged)).await?;
+
+            case.try_clients(cluster, dir, &java, &kazoo).await?;
+
+            says("the member", case.member, || cluster.log(1).split_off(logged)).await?;
+        }
+        Ok(())
+    });
+}
+
+impl Case {
+    async fn try_clients(self, cluster: &Cluster, dir: &Path, java: &Path, kazoo: &Path) -> Result<()> {
+        let (grpc, zookeeper) =
+            (self.way_to(cluster.client_door(1)).await?, self.way_to(cluster.zookeeper_door(1)).await?);
+        let endpoint = format!("{}://{grpc}", if self.ca.is_some() { "https" } else { "http" });
+        let (mut tls, mut cli, mut curl) = (Tls::new(), process::command()?, Command::new("curl"));
+        let (mut java, mut kazoo) = (peers::java(java, None), Command::new(kazoo.join("bin/python")));
+        cli.args(["get", "/", "--endpoint", &endpoint]);
+        curl.args(["-sS", "--noproxy", "*", &endpoint]);
+        kazoo.arg(source("kazoo/refused.py")).arg(zookeeper.to_string()).args(self.ca).args(self.certificate);
+        if let Some(ca) = self.ca {
+            tls = tls.ca(dir.join(ca));
+            cli.args(["--tls-ca", ca]);
+            curl.args(["--cacert", ca]);
+            java.arg("-Dzookeeper.clientCnxnSocket=org.apache.zookeeper.ClientCnxnSocketNetty");
+            java.args(["-Dzookeeper.client.secure=true", &format!("-Dzookeeper.ssl.trustStore.location={ca}")]);
+        }
+        if let Some(own) = self.certificate {
+            tls = tls.certificate(dir.join(own), dir.join(own));
+            cli.args(["--tls-cert", own, "--tls-key", own]);
+            curl.args(["--cert", own]);
+            java.arg(format!("-Dzookeeper.ssl.keyStore.location={own}"));
+        }
+        java.args(["-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "org.apache.zookeeper.ZooKeeperMain"]);
+        java.args(["-server", &zookeeper.to_string(), "-waitforconnection", "get", "/"]);
+
+        let message = match Admin::new(&endpoint)?.tls(tls).status().await {
+            Err(Error::Tls { problem, message, .. }) if problem == self.problem => message,
+            // It does not show a certificate that it knows to be out of date.
+            Err(Error::Config { message }) if self.ours == TOO_OLD.ours => message,
+            other => bail!("{self:?}: {other:?}"),
+        };
+        says("the SDK", self.ours, || message.clone()).await?;
+        for (mut client, expected) in [(cli, self.ours), (curl, self.curl), (kazoo, self.kazoo), (java, self.java)] {
+            let (name, said) = (format!("{client:?}"), tempfile::NamedTempFile::new()?);
+            client.current_dir(dir);
+            let _runs = Process::start(client, said.path())?;
+            says(&name, expected, || fs::read_to_string(&said).unwrap_or_default()).await?;
+        }
+        Ok(())
+    }
+
+    /// The door itself, or an address that leads there and is in no certificate.
+    async fn way_to(self, door: SocketAddr) -> Result<SocketAddr> {
+        if self.problem != TlsProblem::WrongName {
+            return Ok(door);
+        }
+        let listener = TcpListener::bind("127.0.0.77:0").await?;
+        let address = listener.local_addr()?;
+        // They end with the runtime of the test.
+        tokio::spawn(async move {
+            while let Ok((mut caller, _)) = listener.accept().await {
+                tokio::spawn(async move {
+                    tokio::io::copy_bidirectional(&mut caller, &mut TcpStream::connect(door).await?).await
+                });
+            }
+        });
+        Ok(address)
+    }
+}
+
+async fn says(who: &str, expected: &str, said: impl Fn() -> String) -> Result<()> {
+    let look = async || {
+        let said = said();
+        if expected.split('|').any(|part| said.contains(part)) { Ok(()) } else { Err(said) }
+    };
+    Ok(eventually(format!("{who} says {expected:?}"), SOON, look).await?)
+}
