@@ -5,7 +5,10 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 use quorate::Client;
-use quorate_sidecar::testing::TestEnsemble;
+use quorate_sidecar::{
+    Address, BuildOptions, Config, Sidecar,
+    testing::{TestEnsemble, free_port},
+};
 use rustls::{
     ServerConfig,
     crypto::{CryptoProvider, aws_lc_rs, ring},
@@ -26,17 +29,39 @@ async fn main() -> anyhow::Result<()> {
     client.create("/company").data("none").await?;
 
     connect_all().await?;
+    member_with_tls().await?;
     ensure!(CryptoProvider::get_default().is_none(), "a library has chosen for the program");
 
     let chosen = aws_lc_rs::default_provider().install_default();
     ensure!(chosen.is_ok(), "the program cannot choose any more");
     rustls::ClientConfig::builder();
     connect_all().await?;
+    member_with_tls().await?;
     let again = Client::builder(ensemble.endpoints()).connect().await?;
     ensure!(again.get("/company").await?.data == "none");
 
     println!("reqwest, sqlx, tonic and quorate have connected");
     ensemble.shutdown().await;
+    Ok(())
+}
+
+async fn member_with_tls() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let (authority, ca) = (dir.path().join("authority.pem"), dir.path().join("ca.pem"));
+    let made = quorate_tls::authority::Authority::new("Acme")?;
+    std::fs::write(&authority, made.to_pem())?;
+    std::fs::write(&ca, made.certificate_pem())?;
+    let (peer, client) = (Address::loopback(free_port()), Address::loopback(free_port()));
+    let mut config = Config::new(quorate_tree::MemberId(1), dir.path().join("data"), format!("1={peer}").parse()?);
+    (config.peer_addr, config.client_addr, config.admin_addr) = (peer, Some(client.clone()), None);
+    let mut tls = quorate_sidecar::Tls::default();
+    (tls.authority, tls.client_auth) = (Some(authority), quorate_sidecar::ClientAuth::Optional);
+    let member = Sidecar::build_with(config, BuildOptions::default().tls(tls)).await?;
+
+    let client = Client::builder(format!("https://{client}")).tls(quorate::Tls::new().ca(ca)).connect().await?;
+    client.create("/secured").await?;
+    client.close().await?;
+    member.shutdown().await;
     Ok(())
 }
 

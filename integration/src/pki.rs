@@ -15,8 +15,13 @@ pub struct Pki(TempDir);
 impl Pki {
     /// A new authority.
     pub async fn new() -> Result<Self> {
+        Self::named("Quorate").await
+    }
+
+    /// The same with this name.
+    pub async fn named(name: &str) -> Result<Self> {
         let pki = Self(tempfile::tempdir()?);
-        pki.run(&["init"]).await?;
+        pki.run(&["init", "--name", name]).await?;
         Ok(pki)
     }
 

@@ -258,8 +258,11 @@ impl Sidecar {
 impl Doors {
     pub(crate) async fn build(mut self, config: Config, hooks: Hooks) -> Result<Running, SidecarError> {
         let security = Security::load(&config, &hooks.tls)?.map(Arc::new);
+        let audit = Audit::start(config.id, &hooks.audit, security.is_some(), self.metrics.audit.clone());
+        let audit =
+            audit.map_err(|error| SidecarError::Ensemble(format!("the audit log cannot be written: {error}")))?;
         if let Some(security) = &security {
-            self = self.secured(security);
+            self = self.secured(security, &audit);
         }
         let addresses = self.addresses();
         let request_bytes_max = hooks.zookeeper_request_bytes_max.unwrap_or(quorate_wire::FRAME_BYTES_MAX);
@@ -289,9 +292,6 @@ impl Doors {
             watch_limits,
             self.metrics.sessions.clone(),
         ));
-        let audit = Audit::start(config.id, &hooks.audit, security.is_some(), self.metrics.audit.clone());
-        let audit =
-            audit.map_err(|error| SidecarError::Ensemble(format!("the audit log cannot be written: {error}")))?;
         replica.audit(audit.clone());
         let storage_metrics = self.metrics.storage.clone();
         let on_flush: FlushObserver = Arc::new(move |flush| storage_metrics.flushed(flush));
@@ -324,7 +324,9 @@ impl Doors {
         let tracker = TaskTracker::new();
         let stop_clients = CancellationToken::new();
         let jwt = JwtKeys::load(&hooks.tls)?;
-        let superusers = Superusers { digest: superuser, operators: hooks.tls.operators() };
+        let issued_like = security.as_ref().filter(|_| hooks.tls.others_could_issue_the_operator());
+        let issued_like = issued_like.map(|security| security.certificates());
+        let superusers = Superusers { digest: superuser, operators: hooks.tls.operators(), issued_like };
         let identifier = Arc::new(Identifier::new(superusers, jwt.clone(), replica.clone()));
         let sessions = Sessions::new(
             ensemble.clone(),

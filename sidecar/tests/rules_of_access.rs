@@ -1,6 +1,6 @@
 //! Whoever the rules of access grant nothing gets nothing over gRPC, by no request and no call there is.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use prost::Message as _;
 use prost_types::FileDescriptorSet;
@@ -59,7 +59,8 @@ fn all(path: &str) -> Vec<Op> {
             data: vec![path()],
             exists: vec![path()],
             children: vec![path()],
-            ..Default::default()
+            persistent: vec![path()],
+            persistent_recursive: vec![path()],
         }),
         Op::Auth(proto::AuthRequest { scheme: "digest".into(), credential: "somebody:else".into() }),
         Op::Heartbeat(proto::HeartbeatRequest {}),
@@ -76,7 +77,7 @@ fn all(path: &str) -> Vec<Op> {
 
 /// With rules that let this machine change them, and nothing else.
 async fn ruled() -> (TestEnsemble, Admin) {
-    let ensemble = TestEnsemble::start(1).await.unwrap();
+    let ensemble = TestEnsemble::builder().members(1).tick(Duration::from_secs(2)).start().await.unwrap();
     let client = Client::builder(ensemble.endpoints()).connect().await.unwrap();
     client.create("/secret/child").parents().await.unwrap();
     let admin = client.admin();
@@ -87,7 +88,12 @@ async fn ruled() -> (TestEnsemble, Admin) {
 
 #[tokio::test]
 async fn a_stranger_gets_nothing_by_any_request() {
-    let (ensemble, _) = ruled().await;
+    let (ensemble, admin) = ruled().await;
+    let token = admin.issue_token("owner").await.unwrap();
+    let rules = "mode = \"on\"\n[owner]\nwho = [\"token:owner\"]\nwrite = [\"/\"]\n\
+                 [operators]\nwho = [\"local\"]\nensemble = [\"access\"]\n";
+    admin.set_access(rules, None).await.unwrap();
+    let owner = Client::builder(ensemble.endpoints()).token(token).connect().await.unwrap();
     let mut session = SessionClient::connect(ensemble.endpoint(1)).await.unwrap();
     let (frames, outbound) = tokio::sync::mpsc::channel(1);
     let attach = proto::AttachRequest { timeout_ms: 30_000, ..Default::default() };
@@ -100,6 +106,12 @@ async fn a_stranger_gets_nothing_by_any_request() {
     for op in everything {
         let (place, is_refused) = end(&op);
         asked.insert(place);
+        if matches!(op, Op::Close(_)) {
+            // An event of these would come before the reply.
+            owner.set("/secret", "changed").await.unwrap();
+            owner.delete("/secret/child").await.unwrap();
+            owner.create("/missing").await.unwrap();
+        }
         seq += 1;
         let is_write =
             matches!(op, Op::Create(_) | Op::SetData(_) | Op::SetAcl(_) | Op::Delete(_) | Op::Transaction(_));
@@ -111,6 +123,8 @@ async fn a_stranger_gets_nothing_by_any_request() {
             let frame = inbound.next().await.unwrap_or_else(|| panic!("{op:?}: the end")).unwrap();
             let found = frame.items.into_iter().find_map(|item| match item.item {
                 Some(Item::Reply(reply)) => Some(reply),
+                // It says that the ensemble has gone on, as every reply does.
+                Some(Item::Event(event)) if event.kind() == proto::EventKind::Resync => None,
                 Some(other @ (Item::Event(_) | Item::Goodbye(_))) => panic!("{op:?}: {other:?}"),
                 _ => None,
             });

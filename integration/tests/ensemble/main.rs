@@ -23,6 +23,7 @@ mod secrets;
 mod sessions;
 mod snapshots;
 mod tls;
+mod tls_callers;
 mod tls_crowds;
 mod wiped_disk;
 

@@ -56,10 +56,11 @@ impl Serve {
         let wrong = |error: &dyn std::fmt::Display| Failure::new(Exit::Usage, error);
         let resolved = config::resolve(self.settings, self.config.as_deref(), self.zoo_cfg.as_deref());
         let resolved = resolved.map_err(|error| wrong(&error))?;
+        let warnings = warnings(&resolved);
         let options =
             BuildOptions::default().tls(resolved.tls).audit(resolved.audit).join(resolved.join).feed(resolved.feed);
         Sidecar::check(&resolved.member, &options).await.map_err(|error| not_started(&error))?;
-        Ok(resolved.notes.into_iter().chain(resolved.warnings.iter().map(ToString::to_string)).collect())
+        Ok(resolved.notes.into_iter().chain(warnings).collect())
     }
 
     pub(super) async fn run(self) -> Result<ExitCode, Failure> {
@@ -77,7 +78,7 @@ impl Serve {
             Ok(telemetry) => telemetry,
             Err(error) => return voice.end(Failure::new(Exit::Usage, error)),
         };
-        for warning in &resolved.warnings {
+        for warning in warnings(&resolved) {
             tracing::warn!(target: telemetry::TARGET, "{warning}");
         }
         raise_open_files();
@@ -248,6 +249,10 @@ fn doors(running: &Running, by_tls: bool) -> String {
 async fn say_aside(voice: Voice, text: String) {
     // It cannot fail but with the runtime, and then nobody is left to be told.
     _ = tokio::task::spawn_blocking(move || voice.say(&text)).await;
+}
+
+fn warnings(resolved: &config::Resolved) -> Vec<String> {
+    resolved.warnings.iter().map(ToString::to_string).chain(resolved.tls.warnings()).collect()
 }
 
 /// Why a member did not start, and what to do.

@@ -1,6 +1,9 @@
 //! What a member is told of TLS.
 
-use std::{path::PathBuf, str::FromStr};
+use std::{
+    path::{Path, PathBuf},
+    str::FromStr,
+};
 
 use super::Address;
 
@@ -33,7 +36,8 @@ pub struct Tls {
     /// What clients must show.
     pub client_auth: ClientAuth,
     /// Who may do everything, also list and end sessions, move leadership and have snapshots written: `x509:` and the subject
-    /// of a certificate, or `spiffe:` and the name of a workload. Default: `x509:CN=operator`, if the member has an authority.
+    /// of a certificate, `spiffe:` and the name of a workload, `token:` or `jwt:` and a name. Default: `x509:CN=operator` as the
+    /// member's authority issues it, if it has one.
     pub operators: Vec<String>,
     /// The file with the public keys of a service that signs tokens (JWT), as a JSON Web Key Set. Needs the two that follow.
     pub jwt_keys: Option<PathBuf>,
@@ -82,9 +86,60 @@ impl Tls {
         if by_default { vec![OPERATOR.into()] } else { self.operators.clone() }
     }
 
+    /// Whether the default operator holds, and further authorities are trusted that know nothing of it.
+    pub(crate) fn others_could_issue_the_operator(&self) -> bool {
+        self.operators.is_empty() && self.ca.is_some()
+    }
+
+    /// What is probably not meant, a sentence each. Looks at the files of keys.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let is_name = |who: &&String| ["x509:", "spiffe:", "token:", "jwt:"].iter().any(|kind| who.starts_with(kind));
+        let nobody = self.operators.iter().filter(|who| !is_name(who) || who.starts_with("spiffe://")).map(|who| {
+            format!("--operators {who:?} is nobody: write x509:CN=ann, spiffe:DOMAIN/PATH, token:NAME or jwt:SUBJECT")
+        });
+        let unused = [
+            ("--tls-crl", self.crl.is_some()),
+            ("--tls-names", !self.names.is_empty()),
+            ("--client-auth certificate", self.client_auth == ClientAuth::Certificate),
+        ];
+        let unused = unused.into_iter().filter(|(_, is_given)| *is_given && !self.is_on());
+        let unused = unused.map(|(flag, _)| format!("{flag} does nothing without --tls-authority or --tls-cert"));
+        let open = [&self.authority, &self.key].into_iter().flatten().filter(|key| is_open_to_all(key));
+        let open = open.map(|key| format!("every user of this machine can read the private key in {}", key.display()));
+        nobody.chain(unused).chain(open).collect()
+    }
+
     /// Whether the member has certificates.
     #[must_use]
     pub fn is_on(&self) -> bool {
         self.authority.is_some() || self.certificate.is_some()
+    }
+}
+
+fn is_open_to_all(file: &Path) -> bool {
+    #[cfg(unix)]
+    return file.metadata().is_ok_and(|file| std::os::unix::fs::MetadataExt::mode(&file) & 0o004 != 0);
+    #[cfg(not(unix))]
+    return false;
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use std::{fs::Permissions, os::unix::fs::PermissionsExt as _};
+
+    use super::*;
+
+    #[test]
+    fn settings_that_protect_nothing_are_told() {
+        let operators = ["CN=ann", "spiffe://acme/web", "x509:CN=ann", "token:ann"].map(str::to_owned).to_vec();
+        let key = tempfile::NamedTempFile::new().unwrap();
+        let secured = Tls { authority: Some(key.path().into()), crl: Some("crl".into()), ..Tls::default() };
+
+        assert_eq!(Tls { operators, ..Tls::default() }.warnings().len(), 2);
+        assert_eq!(Tls { client_auth: ClientAuth::Certificate, ..Tls::default() }.warnings().len(), 1);
+        assert_eq!(secured.warnings(), [""; 0]);
+        key.as_file().set_permissions(Permissions::from_mode(0o644)).unwrap();
+        assert!(secured.warnings()[0].contains("can read the private key"));
     }
 }

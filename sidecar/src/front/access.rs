@@ -12,7 +12,7 @@ use crate::{
     net::Caller,
     replica::Replica,
     session::{Credential, Identifier, Proved, Right, Shown},
-    telemetry::audit::Audit,
+    telemetry::audit::{Audit, Deed, name_of},
 };
 
 /// Who somebody is, and what that was judged by.
@@ -60,7 +60,11 @@ impl Access {
                 self.identifier.of_credential(&credential, &shown)
             });
             if !more.is_some_and(|more| proved.add(more)) {
-                self.audit.operated(&proved.identities, shown.address, "authorize", false);
+                if proved.is_proof() {
+                    self.audit.operated(&proved.identities, shown.address, "authorize", false);
+                } else {
+                    self.audit.kept_out(shown.address, "authorize", "its token is not valid");
+                }
                 return Err(Denied(
                     "the token is not valid here: it has ended, is another ensemble's, or came in plain text from another machine"
                         .into(),
@@ -68,13 +72,28 @@ impl Access {
             }
         }
         if caller.is_some_and(|caller| caller.lacks_proof) && !proved.is_proof() {
+            self.audit.kept_out(shown.address, "authorize", "it has no certificate and no token");
             return Err(Denied("this member wants a certificate or a token, and was shown none".into()));
+        }
+        if let Some(trial) = caller.and_then(|caller| caller.trial.as_ref()) {
+            trial.has_proved_itself();
         }
         Ok((shown, proved))
     }
 
-    /// Whether a caller who was identified may do `op`, which concerns the whole ensemble.
-    pub(crate) fn check(&self, (shown, proved): &Who, right: Right, op: &'static str) -> Result<(), Denied> {
+    /// Lets a caller who may begin `op`, which is written down with its outcome.
+    pub(crate) fn begin(&self, who: &Who, right: Right, op: &'static str) -> Result<Deed, Denied> {
+        self.check_quietly(who, right, op)?;
+        Ok(self.audit.begin(&who.1.identities, op))
+    }
+
+    /// The same for what cannot fail.
+    pub(crate) fn check(&self, who: &Who, right: Right, op: &'static str) -> Result<(), Denied> {
+        self.begin(who, right, op)?.end(Ok(()))
+    }
+
+    /// Whether a caller who was identified may do `op`, which concerns the whole ensemble. Only a refusal is written down.
+    pub(crate) fn check_quietly(&self, (shown, proved): &Who, right: Right, op: &'static str) -> Result<(), Denied> {
         let identities = &proved.identities;
         let wish = Wish::Ensemble(right.name());
         let (mode, is_granted) =
@@ -89,22 +108,16 @@ impl Access {
         if mode != AccessMode::Off && !is_granted {
             self.audit.not_granted(!is_allowed);
         }
-        // What changes is told when it has. Whoever waits for a change of members asks several times a second.
-        if !is_allowed || !matches!(op, "get_members" | "set_access" | "issue_token" | "end_tokens" | "change_members")
-        {
-            self.audit.operated(identities, shown.address, op, is_allowed);
+        if is_allowed {
+            return Ok(());
         }
-        if is_allowed { Ok(()) } else { Err(refusal(identities, right, mode)) }
+        self.audit.operated(identities, shown.address, op, false);
+        Err(refusal(identities, right, mode))
     }
 
     /// The access list of a node has kept somebody from `op`.
     pub(crate) fn refused(&self, (shown, proved): &Who, op: &'static str) {
         self.audit.operated(&proved.identities, shown.address, op, false);
-    }
-
-    /// The rules of access or a token have changed.
-    pub(crate) fn ruled(&self, identities: &[Identity], op: &'static str, about: String) {
-        self.audit.ruled(identities, op, about);
     }
 
     /// Everybody in plain text may do everything.
@@ -143,9 +156,7 @@ fn credential(header: &str) -> Option<Credential> {
 }
 
 fn refusal(identities: &[Identity], right: Right, mode: AccessMode) -> Denied {
-    let proved = identities.iter().find(|identity| identity.scheme != "ip");
-    let who = proved.map(crate::telemetry::audit::name_of);
-    let who = who.unwrap_or_else(|| "a caller who has proved nothing".into());
+    let who = name_of(identities).unwrap_or_else(|| "a caller who has proved nothing".into());
     if right.needs_proof() {
         return Denied(format!(
             "{who} may not take a backup, for it holds what access lists hide: with TLS, --operators of this sidecar names who \
@@ -176,7 +187,8 @@ mod tests {
             let issued = authority::Authority::new("Acme").unwrap().issue(&request).unwrap();
             let (address, certificate) =
                 (([127, 0, 0, 1], 1).into(), Certificate::read(&issued.chain[0]).map(Arc::new));
-            let caller = Caller { address, is_secured: true, certificate, lacks_proof: false, is_guest: false };
+            let caller =
+                Caller { address, is_secured: true, certificate, lacks_proof: false, is_guest: false, trial: None };
 
             assert_eq!(Access::open().identify(Some(&caller), None).is_ok(), holds);
         }

@@ -1,8 +1,8 @@
 //! A listening door: binds, takes connections in within bounds, survives what an accept may fail of.
 //!
 //! Bounds: [`Bounds`]. A connection over one of them is closed at once, or, on a door [`with_guests`](Door::with_guests),
-//! stays as a guest; both are counted. On a door [`with_proof`](Door::with_proof) the newest callers push out the oldest of
-//! those who have not proved who they are.
+//! stays as a guest; both are counted. On a door [`with_proof`](Door::with_proof) or with TLS the newest callers push out the
+//! oldest of those who have not proved who they are.
 
 use std::{
     collections::HashMap,
@@ -59,6 +59,8 @@ struct Entrance {
     per_address: PerAddress,
     metrics: DoorMetrics,
     pause: Pause,
+    /// Who waits for the place of somebody who is pushed out.
+    waiting: Option<(TcpStream, SocketAddr, Option<AddressPlace>)>,
 }
 
 /// How many connections a door holds.
@@ -142,12 +144,14 @@ impl Door {
             per_address: PerAddress::new(bounds.connections_per_address_max),
             metrics,
             pause: Pause::default(),
+            waiting: None,
         };
         Ok(Self { entrance, security: None, opening: FuturesUnordered::new() })
     }
 
     /// Speaks TLS with those who connect.
-    pub(crate) fn secured(self, security: DoorSecurity) -> Self {
+    pub(crate) fn secured(mut self, security: DoorSecurity) -> Self {
+        self.entrance.places = self.entrance.places.with_trial();
         Self { security: Some(Arc::new(security)), ..self }
     }
 
@@ -182,7 +186,7 @@ impl Door {
     /// The next connection within the bounds. Handshakes do not hold each other up.
     ///
     /// # Cancel safety
-    /// A future dropped before it is ready has taken no connection, or closed one for which there was no place.
+    /// Cancel safe.
     pub(crate) async fn accept(&mut self) -> Connection {
         let Some(security) = &self.security else { return self.entrance.take().await.in_plain_text() };
         loop {
@@ -209,22 +213,13 @@ impl Door {
 impl Entrance {
     async fn take(&mut self) -> Arrival {
         loop {
-            let (stream, peer) = match self.listener.accept().await {
-                Ok(accepted) => accepted,
-                Err(error) => {
-                    self.failed(&error).await;
-                    continue;
-                }
-            };
-            self.pause.reset();
-            // A door for both families hears IPv4 in the form of IPv6; whoever comes is known by the address he has.
-            let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
-            let Some(address_place) = self.per_address.take(peer.ip()) else {
-                self.metrics.refused();
-                tracing::debug!(door = self.name, %peer, "too many connections from this address");
+            if self.waiting.is_none() {
+                self.waiting = self.next_caller().await;
                 continue;
-            };
-            let Some(place) = self.places.take().await else {
+            }
+            let place = self.places.take().await;
+            let (stream, peer, address_place) = self.waiting.take().expect("somebody waits");
+            let Some(place) = place else {
                 drop(stream);
                 // Whoever comes again at once must not cost more than those who are served.
                 tokio::time::sleep(TURNED_AWAY_PAUSE).await;
@@ -236,6 +231,25 @@ impl Entrance {
             }
             return Arrival { socket: stream, peer, counted: Counted::new(self.metrics.clone()), place, address_place };
         }
+    }
+
+    async fn next_caller(&mut self) -> Option<(TcpStream, SocketAddr, Option<AddressPlace>)> {
+        let (stream, peer) = match self.listener.accept().await {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                self.failed(&error).await;
+                return None;
+            }
+        };
+        self.pause.reset();
+        // A door for both families hears IPv4 in the form of IPv6; whoever comes is known by the address he has.
+        let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
+        let Some(address_place) = self.per_address.take(peer.ip()) else {
+            self.metrics.refused();
+            tracing::debug!(door = self.name, %peer, "too many connections from this address");
+            return None;
+        };
+        Some((stream, peer, address_place))
     }
 
     async fn failed(&mut self, error: &io::Error) {
@@ -347,6 +361,9 @@ impl Arrival {
             () = std::future::poll_fn(|cx| place.poll_over(cx)) => return None,
         };
         let lacks_proof = security.wants_proof && stream.is_secured() && stream.certificate().is_none();
+        if let Some(trial) = place.trial().filter(|_| !lacks_proof) {
+            trial.has_proved_itself();
+        }
         let (_counted, _address_place) = (counted, address_place);
         Some(Connection {
             stream,
@@ -401,6 +418,7 @@ impl Connection {
             certificate: self.stream.certificate().and_then(Certificate::read).map(Arc::new),
             lacks_proof: self.lacks_proof,
             is_guest: self.place.is_guest(),
+            trial: self.place.trial(),
         }
     }
 
@@ -453,6 +471,8 @@ pub(crate) struct Caller {
     pub(crate) lacks_proof: bool,
     /// The door is full: there is no place for what stays.
     pub(crate) is_guest: bool,
+    /// To be told when it has shown who it is.
+    pub(crate) trial: Option<Arc<Visit>>,
 }
 
 impl Connected for Connection {
@@ -511,214 +531,4 @@ impl AsyncWrite for Connection {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::collections::VecDeque;
-
-    use quorate_tree::MemberId;
-    use tokio::{
-        io::{AsyncReadExt, AsyncWriteExt},
-        time::timeout,
-    };
-
-    use super::*;
-    use crate::telemetry::metrics::{Levels, Metrics};
-
-    const WITHIN: Duration = Duration::from_secs(10);
-
-    async fn door(bounds: Bounds) -> (Door, Metrics) {
-        let metrics = Metrics::new(MemberId(1));
-        let door = Door::bind("client", &Address::loopback(0), bounds, metrics.doors.of("client")).await.unwrap();
-        (door, metrics)
-    }
-
-    fn bounds(connections_max: usize, connections_per_address_max: usize) -> Bounds {
-        Bounds { connections_max, connections_per_address_max }
-    }
-
-    #[tokio::test]
-    async fn a_taken_port_is_explained_with_its_address() {
-        let (taken, metrics) = door(bounds(1, 0)).await;
-        let address = Address::loopback(taken.address().port());
-
-        let again = Door::bind("client", &address, bounds(1, 0), metrics.doors.of("client")).await;
-
-        let told = format!("the client door cannot listen on {address}: the address is already in use");
-        assert_eq!(again.unwrap_err().to_string(), told);
-    }
-
-    #[tokio::test]
-    async fn a_restarted_door_listens_again_at_once() {
-        let (mut first, metrics) = door(bounds(4, 0)).await;
-        let address = Address::loopback(first.address().port());
-        let client = TcpStream::connect(first.address()).await.unwrap();
-        let server = first.accept().await;
-
-        // Closed by the server first: its side of the connection lingers in the system.
-        drop((server, first));
-        let again = Door::bind("client", &address, bounds(4, 0), metrics.doors.of("client")).await;
-
-        assert!(again.is_ok(), "{again:?}");
-        drop(client);
-    }
-
-    #[tokio::test]
-    async fn a_door_for_both_families_knows_who_comes_by_the_address_he_has() {
-        let metrics = Metrics::new(MemberId(1)).doors.of("client");
-        // Where there is no IPv6 there is no such door.
-        let Ok(mut door) = Door::bind("client", &"[::]:0".parse().unwrap(), bounds(1, 0), metrics).await else {
-            return;
-        };
-        let Ok(client) = TcpStream::connect(("127.0.0.1", door.address().port())).await else { return };
-
-        let connection = door.accept().await;
-
-        assert_eq!(connection.peer(), client.local_addr().unwrap());
-    }
-
-    #[tokio::test]
-    async fn who_comes_to_a_full_door_hears_it_at_once_and_the_operator_too() {
-        let (mut door, metrics) = door(bounds(1, 0)).await;
-        let address = door.address();
-        let _one = TcpStream::connect(address).await.unwrap();
-        let first = door.accept().await;
-
-        let mut over = TcpStream::connect(address).await.unwrap();
-        let ended = tokio::select! {
-            biased;
-            read = timeout(WITHIN, over.read_u8()) => read.expect("it is closed"),
-            _ = door.accept() => panic!("a second connection was taken in"),
-        };
-
-        assert!(ended.is_err(), "{ended:?}");
-        let occupancy = door.occupancy();
-        assert_eq!((occupancy.connections(), occupancy.turned_away(), occupancy.is_full()), (1, 1, true));
-        let text = metrics.render(&Levels::default());
-        for series in [
-            r#"quorate_connections{door="client"} 1"#,
-            r#"quorate_connections_max{door="client"} 1"#,
-            r#"quorate_connections_turned_away_total{door="client"} 1"#,
-        ] {
-            assert!(text.contains(series), "{series} in {text}");
-        }
-
-        drop(first);
-        let _three = TcpStream::connect(address).await.unwrap();
-        timeout(WITHIN, door.accept()).await.expect("a place is free again");
-    }
-
-    #[tokio::test]
-    async fn the_newest_guest_of_a_full_door_takes_the_place_of_the_oldest() {
-        let (door, _metrics) = door(bounds(1, 0)).await;
-        let guests_max = 4;
-        let mut door = door.with_guests(guests_max);
-        let address = door.address();
-        let _one = TcpStream::connect(address).await.unwrap();
-        let first = door.accept().await;
-        assert!(!first.connect_info().is_guest);
-
-        let mut callers = Vec::new();
-        let mut guests = Vec::new();
-        for _ in 0..guests_max {
-            callers.push(TcpStream::connect(address).await.unwrap());
-            guests.push(door.accept().await);
-        }
-        assert!(guests.iter().all(|guest| guest.connect_info().is_guest));
-        let mut oldest = guests.remove(0);
-        let leaves = tokio::spawn(async move { oldest.read_u8().await.map_err(|error| error.kind()) });
-        callers.push(TcpStream::connect(address).await.unwrap());
-        let newest = timeout(WITHIN, door.accept()).await.expect("there is room for another guest");
-
-        assert!(newest.connect_info().is_guest);
-        assert_eq!(leaves.await.unwrap(), Err(io::ErrorKind::ConnectionAborted));
-    }
-
-    #[tokio::test]
-    async fn whoever_has_proved_itself_is_not_pushed_out_by_those_who_come() {
-        let (door, _metrics) = door(bounds(4, 0)).await;
-        let mut door = door.with_proof();
-        let address = door.address();
-        let _member = TcpStream::connect(address).await.unwrap();
-        let mut proved = door.accept().await;
-        proved.visit().unwrap().has_proved_itself();
-
-        let mut callers = Vec::new();
-        let mut strangers = VecDeque::new();
-        for _ in 0..20 {
-            callers.push(TcpStream::connect(address).await.unwrap());
-            if strangers.len() == 2 {
-                let mut oldest: Connection = strangers.pop_front().unwrap();
-                tokio::spawn(async move { oldest.read_u8().await });
-            }
-            strangers.push_back(timeout(WITHIN, door.accept()).await.expect("the newest comes in"));
-        }
-
-        assert!(timeout(Duration::from_millis(20), proved.read_u8()).await.is_err(), "it stays");
-        let occupancy = door.occupancy();
-        assert_eq!((occupancy.connections(), occupancy.turned_away(), occupancy.is_full()), (3, 18, true));
-        strangers.back().unwrap().visit().unwrap().has_proved_itself();
-        assert!(!occupancy.is_full());
-        drop((proved, strangers));
-        assert_eq!(occupancy.connections(), 0);
-    }
-
-    #[tokio::test]
-    async fn one_address_cannot_take_more_than_its_share() {
-        let (mut door, metrics) = door(bounds(8, 1)).await;
-        let address = door.address();
-        let _one = TcpStream::connect(address).await.unwrap();
-        let first = door.accept().await;
-
-        let mut over = TcpStream::connect(address).await.unwrap();
-        let refused = tokio::select! {
-            biased;
-            read = over.read_u8() => read,
-            _ = door.accept() => panic!("a second connection was taken in"),
-        };
-        assert!(refused.is_err(), "it was closed");
-        let text = metrics.render(&Levels::default());
-        assert!(text.contains(r#"quorate_connections_refused_total{door="client"} 1"#), "{text}");
-
-        drop(first);
-        let _three = TcpStream::connect(address).await.unwrap();
-        timeout(WITHIN, door.accept()).await.expect("its share is free again");
-    }
-
-    #[tokio::test]
-    async fn whoever_does_not_say_the_opening_in_time_loses_its_place() {
-        let (mut door, metrics) = door(bounds(1, 0)).await;
-        let mut silent = TcpStream::connect(door.address()).await.unwrap();
-        silent.write_all(b"PRI * HTTP/2.0\r\n").await.unwrap();
-        let mut first = door.accept().await.opened_within(HTTP2_OPENING_BYTES, Duration::from_millis(20));
-
-        let mut read = Vec::new();
-        let ended = timeout(WITHIN, first.read_to_end(&mut read)).await.expect("it waits for more");
-
-        assert_eq!(ended.unwrap_err().kind(), io::ErrorKind::TimedOut);
-        assert_eq!(read, b"PRI * HTTP/2.0\r\n");
-        drop((first, metrics));
-    }
-
-    #[tokio::test]
-    async fn whoever_has_said_the_opening_may_be_silent() {
-        let (mut door, _metrics) = door(bounds(1, 0)).await;
-        let mut client = TcpStream::connect(door.address()).await.unwrap();
-        client.write_all(b"opened").await.unwrap();
-        let mut connection = door.accept().await.opened_within(6, Duration::from_millis(20));
-        connection.read_exact(&mut [0; 6]).await.unwrap();
-
-        let silence = timeout(Duration::from_millis(60), connection.read_u8()).await;
-
-        assert!(silence.is_err(), "{silence:?}");
-    }
-
-    #[test]
-    fn pauses_grow_to_their_bound_and_start_again() {
-        let mut pause = Pause::default();
-
-        let grown: Vec<_> = (0..12).map(|_| pause.next()).collect();
-        assert!(grown.is_sorted() && grown[0] == limits::ACCEPT_PAUSE_MIN && grown[11] == limits::ACCEPT_PAUSE_MAX);
-
-        pause.reset();
-        assert_eq!(pause.next(), limits::ACCEPT_PAUSE_MIN);
-    }
-}
+mod tests;

@@ -2,7 +2,8 @@
 //!
 //! On most doors a place belongs to whoever comes first. Some take guests when they are full, each for [`GUEST_STAY_MAX`] at
 //! most. On a door whose callers prove who they are, everybody is a guest until then. The newest guest takes the place of the
-//! oldest: nobody can keep others out by filling the door.
+//! oldest: nobody can keep others out by filling the door. On a clients' door with TLS, a caller has a place at once, and loses it
+//! to a newer one if the door is full before it has shown who it is.
 //!
 //! Bounds: as many places as the door has, and as many guests as it takes.
 
@@ -46,6 +47,8 @@ pub(crate) struct ConnectionLimit {
     guests: Option<Arc<Semaphore>>,
     /// The oldest first.
     staying: VecDeque<Weak<Visit>>,
+    /// Who has a place on trial, the oldest first, among those who had. `None` where places are for good.
+    on_trial: Option<VecDeque<Weak<Visit>>>,
     told: Option<Instant>,
     metrics: DoorMetrics,
 }
@@ -64,8 +67,12 @@ pub(crate) struct Occupancy {
 /// What a connection holds of its door.
 #[derive(Debug)]
 pub(crate) enum Place {
-    Own { _place: OwnedSemaphorePermit },
+    Own {
+        _place: OwnedSemaphorePermit,
+    },
     Guest(Guest),
+    /// A place that is taken away when the door is full, until it is known whose it is.
+    OnTrial(Guest),
 }
 
 /// A connection without a place of its own. At a full door it may ask how things stand, and leaves soon.
@@ -90,6 +97,7 @@ enum Holds {
     Guest {
         _room: OwnedSemaphorePermit,
     },
+    OnTrial(OwnedSemaphorePermit),
     Place {
         _place: OwnedSemaphorePermit,
     },
@@ -103,7 +111,7 @@ impl ConnectionLimit {
         metrics.holds(connections_max);
         let places = Arc::new(Semaphore::new(connections_max));
         let occupancy = Occupancy { door, places, connections_max, unproven: None, turned_away: Arc::default() };
-        Self { occupancy, guests: None, staying: VecDeque::new(), told: None, metrics }
+        Self { occupancy, guests: None, staying: VecDeque::new(), on_trial: None, told: None, metrics }
     }
 
     /// Takes so many guests when it is full.
@@ -120,6 +128,11 @@ impl ConnectionLimit {
         Self { guests: Some(guests), ..self }
     }
 
+    /// Gives places on trial, unless everybody begins as a guest anyway.
+    pub(crate) fn with_trial(self) -> Self {
+        Self { on_trial: self.occupancy.unproven.is_none().then(VecDeque::new), ..self }
+    }
+
     pub(crate) fn occupancy(&self) -> &Occupancy {
         &self.occupancy
     }
@@ -127,16 +140,14 @@ impl ConnectionLimit {
     /// A place for whoever has come; `None` if there is none, not even for a guest.
     pub(crate) async fn take(&mut self) -> Option<Place> {
         let proves_itself = self.occupancy.unproven.is_some();
-        if !proves_itself && let Ok(place) = self.occupancy.places.clone().try_acquire_owned() {
-            return Some(Place::Own { _place: place });
+        if !proves_itself && let Some(place) = self.free_place().await {
+            return Some(self.give(place));
         }
         if !proves_itself || self.occupancy.is_full() {
-            self.occupancy.turned_away.fetch_add(1, Relaxed);
-            self.metrics.turned_away();
-            self.tell();
+            self.turned_away();
         }
         let guests = self.guests.clone()?;
-        self.staying.retain(|guest| guest.upgrade().is_some_and(|guest| guest.is_guest()));
+        self.staying.retain(|guest| guest.upgrade().is_some_and(|guest| guest.may_be_displaced()));
         if guests.available_permits() == 0
             && let Some(oldest) = self.staying.pop_front().and_then(|oldest| oldest.upgrade())
         {
@@ -144,19 +155,39 @@ impl ConnectionLimit {
         }
         let free = timeout(MADE_ROOM_WITHIN, guests.acquire_owned());
         let room = free.await.ok()?.expect("the semaphore is never closed");
-        let displaced = CancellationToken::new();
-        let visit = Visit {
-            holds: Mutex::new(Holds::Guest { _room: room }),
-            displaced: displaced.clone(),
-            places: self.occupancy.places.clone(),
-        };
-        let visit = Arc::new(visit);
-        self.staying.push_back(Arc::downgrade(&visit));
-        let until = (!proves_itself).then(|| Box::pin(tokio::time::sleep(GUEST_STAY_MAX)));
-        Some(Place::Guest(Guest { visit, displaced: Box::pin(displaced.cancelled_owned()), until, has_place: false }))
+        let mut guest = Guest::new(Holds::Guest { _room: room }, &self.occupancy);
+        self.staying.push_back(Arc::downgrade(&guest.visit));
+        guest.until = (!proves_itself).then(|| Box::pin(tokio::time::sleep(GUEST_STAY_MAX)));
+        Some(Place::Guest(guest))
     }
 
-    fn tell(&mut self) {
+    /// One that nobody has, or else the oldest that is on trial.
+    async fn free_place(&mut self) -> Option<OwnedSemaphorePermit> {
+        let places = self.occupancy.places.clone();
+        if let Ok(place) = places.clone().try_acquire_owned() {
+            return Some(place);
+        }
+        let on_trial = self.on_trial.as_mut()?;
+        let mut visits = std::iter::from_fn(|| on_trial.pop_front()).filter_map(|visit| visit.upgrade());
+        visits.find(|visit| visit.may_be_displaced())?.displaced.cancel();
+        self.turned_away();
+        timeout(MADE_ROOM_WITHIN, places.acquire_owned()).await.ok()?.ok()
+    }
+
+    fn give(&mut self, place: OwnedSemaphorePermit) -> Place {
+        let Some(on_trial) = &mut self.on_trial else { return Place::Own { _place: place } };
+        if on_trial.len() == on_trial.capacity() {
+            on_trial.retain(|visit| visit.upgrade().is_some_and(|visit| visit.may_be_displaced()));
+            on_trial.reserve(on_trial.len());
+        }
+        let guest = Guest::new(Holds::OnTrial(place), &self.occupancy);
+        on_trial.push_back(Arc::downgrade(&guest.visit));
+        Place::OnTrial(guest)
+    }
+
+    fn turned_away(&mut self) {
+        self.occupancy.turned_away.fetch_add(1, Relaxed);
+        self.metrics.turned_away();
         if self.told.is_none_or(|told| told.elapsed() >= TOLD_EVERY) {
             self.told = Some(Instant::now());
             let Occupancy { door, connections_max, .. } = self.occupancy;
@@ -201,32 +232,40 @@ impl Visit {
     /// It is known who the guest is: it gets a place of its own, if there is one.
     pub(crate) fn has_proved_itself(&self) {
         let mut holds = self.holds.lock();
-        if matches!(*holds, Holds::Guest { .. })
-            && let Ok(place) = self.places.clone().try_acquire_owned()
-        {
-            *holds = Holds::Place { _place: place };
-        }
+        *holds = match std::mem::replace(&mut *holds, Holds::Nothing) {
+            Holds::OnTrial(place) => Holds::Place { _place: place },
+            guest @ Holds::Guest { .. } => {
+                self.places.clone().try_acquire_owned().map_or(guest, |place| Holds::Place { _place: place })
+            }
+            settled => settled,
+        };
     }
 
-    fn is_guest(&self) -> bool {
-        matches!(*self.holds.lock(), Holds::Guest { .. })
+    fn may_be_displaced(&self) -> bool {
+        matches!(*self.holds.lock(), Holds::Guest { .. } | Holds::OnTrial(_))
     }
 
     /// Resolves when the guest has to go.
     pub(crate) async fn over(&self) {
         self.displaced.cancelled().await;
-        if !self.is_guest() {
+        if !self.may_be_displaced() {
             std::future::pending().await
         }
     }
 }
 
 impl Guest {
+    fn new(holds: Holds, of: &Occupancy) -> Self {
+        let displaced = CancellationToken::new();
+        let visit = Visit { holds: Mutex::new(holds), displaced: displaced.clone(), places: of.places.clone() };
+        Self { visit: Arc::new(visit), displaced: Box::pin(displaced.cancelled_owned()), until: None, has_place: false }
+    }
+
     fn poll_over(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if self.has_place {
             return Poll::Pending;
         }
-        if !self.visit.is_guest() {
+        if !self.visit.may_be_displaced() {
             self.has_place = true;
             return Poll::Pending;
         }
@@ -253,15 +292,23 @@ impl Place {
     pub(crate) fn poll_over(&mut self, context: &mut Context<'_>) -> Poll<()> {
         match self {
             Self::Own { .. } => Poll::Pending,
-            Self::Guest(guest) => guest.poll_over(context),
+            Self::Guest(guest) | Self::OnTrial(guest) => guest.poll_over(context),
         }
     }
 
     /// For those who serve a guest, and may find out who it is.
     pub(crate) fn visit(&self) -> Option<Arc<Visit>> {
         match self {
-            Self::Own { .. } => None,
+            Self::Own { .. } | Self::OnTrial(_) => None,
             Self::Guest(guest) => Some(guest.visit.clone()),
+        }
+    }
+
+    /// The same for a place that was given on trial.
+    pub(crate) fn trial(&self) -> Option<Arc<Visit>> {
+        match self {
+            Self::Own { .. } | Self::Guest(_) => None,
+            Self::OnTrial(guest) => Some(guest.visit.clone()),
         }
     }
 }

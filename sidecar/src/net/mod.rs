@@ -13,4 +13,5 @@ pub(crate) use connection_limit::{Occupancy, Visit};
 pub use files::raise_open_files;
 pub(crate) use files::{Shares, open_files_max};
 pub use listen::BindError;
+pub(crate) use secured_door::DoorSecurity;
 pub(crate) use security::{PeerSecurity, Security, SecurityError};

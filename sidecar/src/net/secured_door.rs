@@ -20,7 +20,10 @@ use tracing::{debug, warn};
 use super::handshakes::Handshakes;
 use crate::{
     clock::OnceAMinute,
-    telemetry::metrics::{DoorMetrics, Handshake},
+    telemetry::{
+        audit::Audit,
+        metrics::{DoorMetrics, Handshake},
+    },
 };
 
 /// How a message of TLS that begins a connection begins.
@@ -48,6 +51,7 @@ pub(crate) struct DoorSecurity {
     /// Whoever comes by TLS without a certificate is let in, and told from others.
     pub(crate) wants_proof: bool,
     pub(crate) warning: OnceAMinute,
+    pub(crate) audit: Audit,
 }
 
 impl PlainFrom {
@@ -104,6 +108,7 @@ impl DoorSecurity {
 
     /// Most clients say no more than "bad certificate", so the reason is found here or nowhere.
     fn tell_of(&self, caller: IpAddr, reason: &str) {
+        self.audit.kept_out(Some(caller), "handshake", reason);
         if self.warning.is_due() {
             warn!(%caller, reason, "no TLS with a caller; for a minute, further ones are logged at the level debug");
         } else {

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     config::{Address, ClientAuth, Config, Tls},
-    telemetry::metrics::TlsMetrics,
+    telemetry::{audit::Audit, metrics::TlsMetrics},
 };
 
 /// Certificates that a member issues to itself last so long, and are followed by the next ones after half of it.
@@ -143,6 +143,7 @@ impl Security {
             handshakes: self.handshakes.clone(),
             wants_proof: false,
             warning: Default::default(),
+            audit: Audit::default(),
         }
     }
 
@@ -182,7 +183,13 @@ impl Security {
             handshakes: self.handshakes.clone(),
             wants_proof: false,
             warning: Default::default(),
+            audit: Audit::default(),
         }
+    }
+
+    /// Those that clients are shown and checked with.
+    pub(crate) fn certificates(&self) -> Arc<Certificates> {
+        self.clients.clone()
     }
 
     /// For connections to the other members.

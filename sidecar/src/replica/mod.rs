@@ -241,8 +241,15 @@ impl Replica {
                     changed += changes.len();
                     if let Some(audit) = attached.of_queues.audit.get().filter(|_| is_from_here) {
                         let Author { identities, session, .. } = &command.author;
-                        let by_rules = is_by_rules(&tree, identities, &command.op, &outcome);
-                        audit.wrote(identities, *session, &command.op, outcome.as_ref().err(), by_rules, zxid);
+                        let ungranted = ungranted(&tree, identities, &command.op, &outcome);
+                        audit.wrote(
+                            identities,
+                            *session,
+                            &command.op,
+                            outcome.as_ref().err(),
+                            ungranted.as_ref(),
+                            zxid,
+                        );
                     }
                     attached.fire(&changes, &tree, &mut to_wake, &self.metrics);
                     let settled = Settled { zxid, outcome };
@@ -615,14 +622,14 @@ fn count_watchers(firing: &Firing, metrics: &SessionMetrics) {
     summary.record(firing.to.len() as u64);
 }
 
-/// Whether the rules of access have refused a write, or would have, if they are tried.
-fn is_by_rules(tree: &Tree, identities: &[Identity], op: &Op, outcome: &Outcome) -> bool {
+/// What of a write the rules of access have refused, or would have, if they are tried.
+fn ungranted(tree: &Tree, identities: &[Identity], op: &Op, outcome: &Outcome) -> Option<Refused> {
     let may_be = match tree.access().mode() {
         AccessMode::Off => false,
         AccessMode::Trial => true,
         AccessMode::On => matches!(outcome, Err(refused) if refused.reason == Refusal::NoAuth),
     };
-    may_be && tree.access().ungranted_part(identities, op).is_some()
+    may_be.then(|| tree.access().ungranted_part(identities, op)).flatten()
 }
 
 /// What the parent of a deleted node has left.

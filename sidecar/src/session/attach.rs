@@ -259,10 +259,15 @@ impl Sessions {
                 tree.session(resume.session).map(|_| tree.password_matches(resume.session, &resume.password))
             })
         };
+        let wrong_password = || {
+            let session = request.resume.as_ref().map_or(SessionId::NONE, |resume| resume.session);
+            self.audit.came("session", &request.proved.identities, session, false);
+            AttachError::WrongPassword
+        };
         if let Some(resume) = &request.resume
             && known(resume) == Some(false)
         {
-            return Err(AttachError::WrongPassword);
+            return Err(wrong_password());
         }
         let behind = self.replica.read(|tree| tree.zxid() < request.last_zxid);
         let unknown = request.resume.as_ref().is_some_and(|resume| known(resume).is_none());
@@ -277,7 +282,7 @@ impl Sessions {
         }
         match request.resume.as_ref().map(known) {
             Some(None) => Err(AttachError::Expired),
-            Some(Some(false)) => Err(AttachError::WrongPassword),
+            Some(Some(false)) => Err(wrong_password()),
             Some(Some(true)) | None => Ok(()),
         }
     }

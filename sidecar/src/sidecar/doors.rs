@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use crate::{
     config::{Config, Feed, Tls, limits},
-    net::{self, BindError, Bounds, Door, Security, Shares},
-    telemetry::metrics::Metrics,
+    net::{self, BindError, Bounds, Door, DoorSecurity, Security, Shares},
+    telemetry::{audit::Audit, metrics::Metrics},
 };
 
 /// Where the doors of a member are open.
@@ -101,14 +101,18 @@ impl Doors {
     }
 
     /// With TLS at each of them.
-    pub(super) fn secured(self, security: &Security) -> Self {
+    pub(super) fn secured(self, security: &Security, audit: &Audit) -> Self {
+        let secured = |door: Option<Door>, mut security: DoorSecurity| {
+            security.audit = audit.clone();
+            Some(door?.secured(security))
+        };
         Self {
-            client: self.client.map(|door| door.secured(security.client_door())),
-            peer: self.peer.map(|door| door.secured(security.peer_door())),
-            feed: self.feed.map(|door| door.secured(security.peer_door())),
-            admin: self.admin.map(|door| door.secured(security.admin_door())),
-            zookeeper: self.zookeeper.map(|door| door.secured(security.zookeeper_door(false))),
-            zookeeper_tls: self.zookeeper_tls.map(|door| door.secured(security.zookeeper_door(true))),
+            client: secured(self.client, security.client_door()),
+            peer: secured(self.peer, security.peer_door()),
+            feed: secured(self.feed, security.peer_door()),
+            admin: secured(self.admin, security.admin_door()),
+            zookeeper: secured(self.zookeeper, security.zookeeper_door(false)),
+            zookeeper_tls: secured(self.zookeeper_tls, security.zookeeper_door(true)),
             metrics: self.metrics,
         }
     }

@@ -4,13 +4,11 @@
 //! dropped and counted, for a full disk must not stop an ensemble.
 
 use std::{
-    fs::{File, OpenOptions},
-    io::{self, Write},
+    io,
     net::IpAddr,
-    path::{Path, PathBuf},
     sync::{
         Arc, OnceLock,
-        mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel},
+        mpsc::{SyncSender, sync_channel},
     },
     thread,
     time::{Duration, Instant, SystemTime},
@@ -18,16 +16,22 @@ use std::{
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use parking_lot::Mutex;
-use quorate_tree::{Identity, MemberId, Op, Refusal, Refused, SessionId, Zxid};
+use quorate_tree::{Identity, MemberId, MultiOp, Op, Refusal, Refused, SessionId, Zxid};
 use serde::Serialize;
 use sha1_smol::Sha1;
 
 use super::metrics::AuditMetrics;
 use crate::config::{self, Audited};
 
+mod writer;
+
+use writer::{Output, Writer};
+
 const ENTRIES_WAITING_MAX: usize = 8_192;
-/// Equal entries that follow each other within this time become one line with their number.
-const TOGETHER: Duration = Duration::from_secs(1);
+/// So many callers of whom nothing is known are written down in a second: whoever reaches a port must not fill the disk.
+const STRANGERS_A_SECOND: u32 = 20;
+/// Callers choose it. Seven members with their addresses fit.
+const ABOUT_CHARS_MAX: usize = 2_048;
 
 /// The audit log of a member; clones write to the same. The default writes nothing.
 #[derive(Clone, Debug, Default)]
@@ -40,6 +44,8 @@ struct Log {
     /// To the thread, which begins with the first entry.
     entries: OnceLock<SyncSender<(SystemTime, Entry)>>,
     output: Mutex<Option<Output>>,
+    /// Since when so many strangers were kept out.
+    strangers: Mutex<(Instant, u32)>,
     metrics: AuditMetrics,
 }
 
@@ -66,7 +72,7 @@ pub(crate) struct Entry {
     op: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     path: Option<String>,
-    /// Whose token, or which mode of the rules.
+    /// Which session, member or token, which mode of the rules, or why a caller was kept out.
     #[serde(skip_serializing_if = "Option::is_none")]
     about: Option<String>,
     result: &'static str,
@@ -74,23 +80,39 @@ pub(crate) struct Entry {
     zxid: Option<u64>,
 }
 
-#[derive(Serialize)]
-struct Line<'a> {
-    time: String,
-    target: &'static str,
-    member: u8,
-    #[serde(flatten)]
-    entry: &'a Entry,
-    /// How often, if more than once.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    times: Option<u64>,
+/// What an operator has begun. It is written down when this is dropped: as `unknown` if the caller did not wait for its end.
+#[derive(Debug)]
+#[must_use]
+pub(crate) struct Deed {
+    audit: Audit,
+    what: Told,
+    entry: Entry,
 }
 
-/// Where lines go.
-#[derive(Debug)]
-enum Output {
-    Stderr,
-    File { path: PathBuf, file: File },
+impl Deed {
+    /// Says what it concerns.
+    pub(crate) fn about(&mut self, about: impl ToString) {
+        let about = about.to_string();
+        self.entry.about = Some(about.chars().take(ABOUT_CHARS_MAX).collect());
+    }
+
+    /// Has it written down also where only the rules of access are.
+    pub(crate) fn changes_rules(mut self) -> Self {
+        self.what = Told::Rules;
+        self
+    }
+
+    /// Says how it has ended.
+    pub(crate) fn end<T, E>(mut self, outcome: Result<T, E>) -> Result<T, E> {
+        self.entry.result = if outcome.is_ok() { "done" } else { "failed" };
+        outcome
+    }
+}
+
+impl Drop for Deed {
+    fn drop(&mut self) {
+        self.audit.write(self.what, || self.entry.clone());
+    }
 }
 
 impl Audit {
@@ -110,8 +132,8 @@ impl Audit {
             None => Told::Rules,
         };
         let output = if what == Told::Nothing { None } else { Some(Output::open(config.file.as_deref())?) };
-        let output = Mutex::new(output);
-        Ok(Self(Some(Arc::new(Log { member, what, entries: OnceLock::new(), output, metrics }))))
+        let (output, strangers) = (Mutex::new(output), Mutex::new((Instant::now(), 0)));
+        Ok(Self(Some(Arc::new(Log { member, what, entries: OnceLock::new(), output, strangers, metrics }))))
     }
 
     fn write(&self, what: Told, entry: impl FnOnce() -> Entry) {
@@ -133,12 +155,25 @@ impl Audit {
         self.write(Told::Access, || Entry { from, ..Entry::new(identities, None, op, None, result) });
     }
 
-    /// The rules of access or a token have changed. `about` says whose, or what they are good for.
-    pub(crate) fn ruled(&self, identities: &[Identity], op: &'static str, about: String) {
-        self.write(Told::Rules, || Entry { about: Some(about), ..Entry::new(identities, None, op, None, "done") });
+    /// An operator, who may, begins something that can fail.
+    pub(crate) fn begin(&self, identities: &[Identity], op: &'static str) -> Deed {
+        Deed { audit: self.clone(), what: Told::Access, entry: Entry::new(identities, None, op, None, "unknown") }
     }
 
-    /// A write was agreed on. `by_rules` says that the rules of access do not grant it: it was refused for that, or done
+    /// A caller has not shown what the port asks for.
+    pub(crate) fn kept_out(&self, from: Option<IpAddr>, op: &'static str, reason: &str) {
+        let Some(log) = self.0.as_ref().filter(|log| log.what >= Told::Access) else { return };
+        if !log.has_room_for_a_stranger(Instant::now()) {
+            return log.metrics.dropped();
+        }
+        self.write(Told::Access, || Entry {
+            from,
+            about: Some(reason.into()),
+            ..Entry::new(&[], None, op, None, "no_auth")
+        });
+    }
+
+    /// A write was agreed on. `ungranted` is what the rules of access do not grant of it: it was refused for that, or done
     /// because they are only tried.
     pub(crate) fn wrote(
         &self,
@@ -146,27 +181,47 @@ impl Audit {
         session: SessionId,
         op: &Op,
         refused: Option<&Refused>,
-        by_rules: bool,
+        ungranted: Option<&Refused>,
         zxid: Zxid,
     ) {
-        let Some((name, path)) = name_and_path(op, refused.and_then(|refused| refused.failed_op)) else { return };
         let is_refused = refused.is_some_and(|refused| refused.reason == Refusal::NoAuth);
-        let result = match refused {
-            _ if is_refused => "no_auth",
-            _ if by_rules => "not_granted",
-            None => "done",
-            Some(_) => "refused",
+        let tell = |name, path, by_rules| {
+            let result = match refused {
+                _ if is_refused => "no_auth",
+                _ if by_rules => "not_granted",
+                None => "done",
+                Some(_) => "refused",
+            };
+            let what = match op {
+                _ if by_rules => Told::Rules,
+                _ if is_refused => Told::Access,
+                Op::SetAcl(_) => Told::Access,
+                _ => Told::Writes,
+            };
+            self.write(what, || Entry {
+                zxid: Some(zxid.0),
+                ..Entry::new(identities, Some(session), name, path, result)
+            });
         };
-        let what = match op {
-            _ if by_rules => Told::Rules,
-            _ if is_refused => Told::Access,
-            Op::SetAcl(_) => Told::Access,
-            _ => Told::Writes,
-        };
+        let by_rules = ungranted.is_some();
         if by_rules {
             self.not_granted(is_refused);
         }
-        self.write(what, || Entry { zxid: Some(zxid.0), ..Entry::new(identities, Some(session), name, path, result) });
+        match op {
+            Op::Create(create) => tell("create", Some(create.path.as_str()), by_rules),
+            Op::SetData(set) => tell("set", Some(set.path.as_str()), by_rules),
+            Op::SetAcl(set) => tell("set_acl", Some(set.path.as_str()), by_rules),
+            Op::Delete(delete) => tell("delete", Some(delete.path.as_str()), by_rules),
+            // Each part that was done, or else the one that is to blame.
+            Op::Multi(parts) => {
+                let blamed = ungranted.or(refused).map(|refused| refused.failed_op.unwrap_or(0) as usize);
+                for (nth, part) in parts.iter().enumerate().filter(|(nth, _)| refused.is_none() || blamed == Some(*nth))
+                {
+                    tell("transaction", Some(path_of(part)), by_rules && blamed == Some(nth));
+                }
+            }
+            _ => {}
+        }
     }
 
     /// A read was answered.
@@ -204,6 +259,15 @@ impl Audit {
 }
 
 impl Log {
+    fn has_room_for_a_stranger(&self, now: Instant) -> bool {
+        let (since, count) = &mut *self.strangers.lock();
+        if now.saturating_duration_since(*since) >= Duration::from_secs(1) {
+            (*since, *count) = (now, 0);
+        }
+        *count = count.saturating_add(1);
+        *count <= STRANGERS_A_SECOND
+    }
+
     /// Where there is no thread to be had, entries are dropped and counted.
     fn begin(&self) -> SyncSender<(SystemTime, Entry)> {
         let (entries, waiting) = sync_channel(ENTRIES_WAITING_MAX);
@@ -224,8 +288,7 @@ impl Entry {
         result: &'static str,
     ) -> Self {
         let from = identities.iter().find(|identity| identity.scheme == "ip").and_then(|ip| ip.id.parse().ok());
-        let proved = identities.iter().find(|identity| !matches!(identity.scheme.as_str(), "ip" | "super"));
-        let who = proved.map_or_else(|| "anyone".into(), name_of);
+        let who = name_of(identities).unwrap_or_else(|| "anyone".into());
         Self { who, from, session, op, path: path.map(str::to_owned), about: None, result, zxid: None }
     }
 
@@ -235,111 +298,27 @@ impl Entry {
     }
 }
 
-/// Without the hash of a password. A credential without a colon is its own user, and may be a password.
-pub(crate) fn name_of(identity: &Identity) -> String {
+/// The name that proves most: anybody can make up a user. Without the hash of a password; a credential without a colon is its own
+/// user, and may be a password.
+pub(crate) fn name_of(identities: &[Identity]) -> Option<String> {
+    let mut names = identities.iter().filter(|identity| !matches!(identity.scheme.as_str(), "ip" | "super"));
+    let operator = identities.iter().skip_while(|identity| identity.scheme != "super").nth(1);
+    let identity = operator.or_else(|| names.clone().find(|name| name.scheme != "digest")).or_else(|| names.next())?;
     let has_password = |(user, hash): &(&str, &str)| STANDARD.encode(Sha1::from(user).digest().bytes()) != *hash;
     let id = match identity.scheme.as_str() {
         "digest" => identity.id.split_once(':').filter(has_password).map_or("", |(user, _)| user),
         _ => &identity.id,
     };
-    format!("{}:{id}", identity.scheme)
+    Some(format!("{}:{id}", identity.scheme))
 }
 
-fn name_and_path(op: &Op, failed: Option<u32>) -> Option<(&'static str, Option<&str>)> {
-    use quorate_tree::MultiOp;
-
-    Some(match op {
-        Op::Create(create) => ("create", Some(&create.path)),
-        Op::SetData(set) => ("set", Some(&set.path)),
-        Op::SetAcl(set) => ("set_acl", Some(&set.path)),
-        Op::Delete(delete) => ("delete", Some(&delete.path)),
-        Op::Multi(ops) => {
-            let blamed = failed.and_then(|nth| ops.get(nth as usize)).or(ops.first());
-            let path = blamed.map(|op| match op {
-                MultiOp::Create(create) => create.path.as_str(),
-                MultiOp::SetData(set) => set.path.as_str(),
-                MultiOp::Delete(delete) => delete.path.as_str(),
-                MultiOp::Check(check) => check.path.as_str(),
-            });
-            ("transaction", path)
-        }
-        _ => return None,
-    })
-}
-
-struct Writer {
-    member: MemberId,
-    output: Output,
-    metrics: AuditMetrics,
-}
-
-impl Writer {
-    fn run(mut self, waiting: &Receiver<(SystemTime, Entry)>) {
-        // What was not written yet, since when, and how often it came.
-        let mut held: Option<(SystemTime, Instant, Entry, u64)> = None;
-        loop {
-            let patience = held.as_ref().map_or(TOGETHER, |(_, since, ..)| TOGETHER.saturating_sub(since.elapsed()));
-            let next = match waiting.recv_timeout(patience) {
-                Ok(next) => Some(next),
-                Err(RecvTimeoutError::Timeout) => None,
-                Err(RecvTimeoutError::Disconnected) => {
-                    self.write(held.take());
-                    return;
-                }
-            };
-            match (next, &mut held) {
-                (Some((_, entry)), Some((_, since, first, times)))
-                    if entry.repeats(first) && since.elapsed() < TOGETHER =>
-                {
-                    *times += 1;
-                }
-                (next, _) => {
-                    let next = next.map(|(at, entry)| (at, Instant::now(), entry, 1));
-                    self.write(std::mem::replace(&mut held, next));
-                }
-            }
-        }
+fn path_of(part: &MultiOp) -> &str {
+    match part {
+        MultiOp::Create(create) => &create.path,
+        MultiOp::SetData(set) => &set.path,
+        MultiOp::Delete(delete) => &delete.path,
+        MultiOp::Check(check) => &check.path,
     }
-
-    fn write(&mut self, held: Option<(SystemTime, Instant, Entry, u64)>) {
-        let Some((at, _, entry, times)) = held else { return };
-        let time = humantime::format_rfc3339_millis(at).to_string();
-        let times = (times > 1).then_some(times);
-        let line = Line { time, target: "audit", member: self.member.0, entry: &entry, times };
-        let mut text = serde_json::to_string(&line).expect("strings and numbers always serialize");
-        text.push('\n');
-        if self.output.write(text.as_bytes()).is_err() {
-            self.metrics.dropped();
-        }
-    }
-}
-
-impl Output {
-    fn open(path: Option<&Path>) -> io::Result<Self> {
-        let Some(path) = path else { return Ok(Self::Stderr) };
-        Ok(Self::File { path: path.into(), file: append_to(path)? })
-    }
-
-    fn write(&mut self, line: &[u8]) -> io::Result<()> {
-        match self {
-            Self::Stderr => io::stderr().write_all(line),
-            Self::File { path, file } => {
-                // Whoever rotates it moves it away.
-                if !path.exists() {
-                    *file = append_to(path)?;
-                }
-                file.write_all(line)
-            }
-        }
-    }
-}
-
-fn append_to(path: &Path) -> io::Result<File> {
-    let mut options = OpenOptions::new();
-    options.append(true).create(true);
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    options.open(path)
 }
 
 #[expect(clippy::ref_option, reason = "serde calls it so")]
@@ -352,7 +331,7 @@ fn display<S: serde::Serializer>(session: &Option<SessionId>, serializer: S) -> 
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
+    use std::{fs, path::Path};
 
     use quorate_tree::SetData;
 
@@ -392,9 +371,9 @@ mod tests {
 
         audit.came("open", &who, SessionId(9), true);
         for zxid in 1..=3 {
-            audit.wrote(&who, SessionId(9), &set, Some(&Refusal::NoAuth.into()), false, Zxid(zxid));
+            audit.wrote(&who, SessionId(9), &set, Some(&Refusal::NoAuth.into()), None, Zxid(zxid));
         }
-        audit.wrote(&who, SessionId(9), &set, None, false, Zxid(4));
+        audit.wrote(&who, SessionId(9), &set, None, None, Zxid(4));
         audit.read(&who, SessionId(9), "get", "/a", false, false);
         drop(audit);
         // The thread ends behind the last line.
@@ -414,6 +393,62 @@ mod tests {
         );
         assert_eq!((lines[1]["path"].as_str(), told(2, "result")), (Some("/a\n\"b\""), "\"done\"".into()));
         assert!(!fs::read_to_string(&path).unwrap().contains("secret"));
+    }
+
+    /// One whose entries stay with the test.
+    fn held() -> (Audit, std::sync::mpsc::Receiver<(SystemTime, Entry)>) {
+        let mut config = config::Audit::default();
+        config.what = Some(Audited::Writes);
+        let audit = Audit::start(MemberId(1), &config, true, Metrics::new(MemberId(1)).audit).unwrap();
+        let (entries, written) = sync_channel(100);
+        audit.0.as_ref().unwrap().entries.set(entries).unwrap();
+        (audit, written)
+    }
+
+    #[test]
+    fn nobody_hides_behind_a_user_that_it_has_made_up() {
+        let (made_up, root) = (identity("digest", "ann:x"), identity("digest", "root:y"));
+
+        assert_eq!(name_of(&[made_up.clone(), identity("token", "web")]).unwrap(), "token:web");
+        assert_eq!(name_of(&[made_up.clone(), Identity::superuser(), root]).unwrap(), "digest:root");
+        assert_eq!(name_of(&[identity("ip", "::1"), made_up]).unwrap(), "digest:ann");
+    }
+
+    #[test]
+    fn what_an_operator_does_is_told_as_it_has_ended() {
+        let (audit, written) = held();
+
+        audit.begin(&[], "snapshot").end(Ok::<_, ()>(())).unwrap();
+        audit.begin(&[], "snapshot").end(Err::<(), _>(())).unwrap_err();
+        drop(audit.begin(&[], "snapshot"));
+
+        let results: Vec<_> = written.try_iter().map(|(_, entry)| entry.result).collect();
+        assert_eq!(results, ["done", "failed", "unknown"]);
+    }
+
+    #[test]
+    fn a_transaction_tells_all_that_was_done_or_the_part_that_is_to_blame() {
+        let (audit, written) = held();
+        let set = |path: &str| MultiOp::SetData(SetData { path: path.into(), data: None, version: -1 });
+        let (both, second) =
+            (Op::Multi(vec![set("/a"), set("/b")]), Refused { reason: Refusal::NoAuth, failed_op: Some(1) });
+        let told = |refused, ungranted| {
+            audit.wrote(&[], SessionId(1), &both, refused, ungranted, Zxid(1));
+            written.try_iter().map(|(_, entry)| format!("{} {}", entry.path.unwrap(), entry.result)).collect::<Vec<_>>()
+        };
+
+        assert_eq!(told(None, None), ["/a done", "/b done"]);
+        assert_eq!(told(None, Some(&second)), ["/a done", "/b not_granted"]);
+        assert_eq!(told(Some(&second), Some(&second)), ["/b no_auth"]);
+    }
+
+    #[test]
+    fn strangers_fill_no_disk() {
+        let log = held().0.0.unwrap();
+        let written = |at| (0..1_000).filter(|_| log.has_room_for_a_stranger(at)).count();
+
+        let now = Instant::now();
+        assert_eq!([written(now), written(now + Duration::from_secs(1))], [STRANGERS_A_SECOND as usize; 2]);
     }
 
     #[test]

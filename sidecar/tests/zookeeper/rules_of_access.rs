@@ -1,6 +1,6 @@
 //! Whoever the rules of access grant nothing gets nothing: no data, name, count or event, by no operation there is.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use quorate::Admin;
 use quorate_sidecar::testing::TestEnsemble;
@@ -9,7 +9,7 @@ use quorate_wire::{
     SetAcl, SetData, SetWatches, WatcherType, create_flags,
 };
 
-use crate::client::{Client, auth, create, creation, open_acl};
+use crate::client::{Client, Raw, auth, create, creation, open_acl};
 
 /// The digest of `root:root`.
 const ROOT: &str = "root:qiTlqPLK7XM2ht3HMn02qRpkKIE=";
@@ -85,14 +85,14 @@ fn all(path: &str) -> Vec<Request<'_>> {
         Request::MultiRead(vec![MultiRead::GetData(get(false))]),
         Request::MultiRead(vec![MultiRead::GetChildren(get(false))]),
         Request::Reconfig(Reconfig { joining: None, leaving: None, new_members: None, current_config_id: -1 }),
-        Request::SetWatches(watches()),
-        Request::SetWatches2(SetWatches { persistent: vec![path.into()], recursive: vec![path.into()], ..watches() }),
         Request::GetEphemerals { prefix: None },
         Request::GetAllChildrenNumber { path: path.into() },
         Request::AddWatch { path: path.into(), mode: AddWatchMode::Persistent },
         Request::AddWatch { path: path.into(), mode: AddWatchMode::Recursive },
         Request::CheckWatches { path: path.into(), watcher: WatcherType::Any },
         Request::RemoveWatches { path: path.into(), watcher: WatcherType::Recursive },
+        Request::SetWatches(watches()),
+        Request::SetWatches2(SetWatches { persistent: vec![path.into()], recursive: vec![path.into()], ..watches() }),
         auth("digest", "somebody:else"),
         Request::WhoAmI,
     ];
@@ -108,15 +108,17 @@ fn all(path: &str) -> Vec<Request<'_>> {
 }
 
 async fn ruled() -> (TestEnsemble, Client) {
-    let settings = TestEnsemble::builder().settings(|config| config.super_digest = Some(ROOT.parse().unwrap()));
+    let settings = TestEnsemble::builder().tick(Duration::from_secs(2)).settings(|config| {
+        (config.super_digest, config.four_letter_words) = (Some(ROOT.parse().unwrap()), "*".parse().unwrap());
+    });
     let ensemble = settings.start().await.unwrap();
     let admin = Admin::new(ensemble.endpoints()).unwrap();
     admin.finish_upgrade().await.unwrap();
     admin.set_access("mode = \"on\"\n[operators]\nwho = [\"local\"]\nensemble = [\"access\"]\n", None).await.unwrap();
     let mut root = Client::open(&ensemble.zookeeper_endpoint(1)).await;
     root.ask(auth("digest", "root:root")).await.unwrap();
-    for path in ["/secret", "/secret/child"] {
-        root.ask(create(path, "data", 0)).await.unwrap();
+    for (path, flags) in [("/secret", 0), ("/secret/child", 0), ("/secret/held", create_flags::EPHEMERAL)] {
+        root.ask(create(path, "data", flags)).await.unwrap();
     }
     (ensemble, root)
 }
@@ -158,10 +160,27 @@ async fn a_stranger_gets_nothing_by_any_operation() {
     root.ask(create("/secret/child/new", "", 0)).await.unwrap();
     root.ask(Request::SetData(SetData { path: "/secret".into(), data: None, version: -1 })).await.unwrap();
     root.ask(Request::Delete(Delete { path: "/secret/child/new".into(), version: -1 })).await.unwrap();
-    stranger.events.clear();
     stranger.ask(Request::Sync { path: None }).await.unwrap();
     assert_eq!(stranger.told(), []);
     assert!(stranger.ask(Request::CloseSession).await.is_ok());
+}
+
+#[tokio::test]
+async fn no_word_tells_a_stranger_of_sessions_or_nodes() {
+    let (ensemble, mut root) = ruled().await;
+    root.ask(Request::Exists(GetPath { path: "/secret".into(), watch: true })).await.unwrap();
+    let ask = async |word: &str| {
+        let mut raw = Raw::connect(&ensemble.zookeeper_endpoint(1)).await;
+        raw.send(word.as_bytes()).await;
+        String::from_utf8(raw.rest().await).unwrap()
+    };
+
+    for word in ["stat", "cons", "dump", "wchs", "wchc", "wchp", "crst", "srst"] {
+        assert_eq!(ask(word).await, format!("{word} is not executed because it is for operators.\n"));
+    }
+    for word in ["ruok", "srvr", "mntr", "isro", "conf", "dirs", "hash"] {
+        assert!(!ask(word).await.contains("secret"), "{word}");
+    }
 }
 
 /// Those who had a watch before the rules hear nothing any more from then on.

@@ -246,7 +246,7 @@ pub(crate) struct Layer {
     )]
     pub(crate) client_auth: Option<ClientAuth>,
 
-    /// Who may list and end sessions, move leadership and take snapshots by TLS: `x509:` and the subject of a certificate
+    /// Who may do everything: `x509:` and the subject of a certificate, or `spiffe:`, `token:` or `jwt:` and a name
     /// [default: x509:CN=operator with --tls-authority]
     #[arg(
         long,

@@ -85,10 +85,17 @@ pub(super) async fn not_for_pages(request: Request, next: Next) -> Response {
 /// The name for which a script asks, if it is one of somebody else.
 fn foreign_name(headers: &HeaderMap) -> Option<String> {
     let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
-    header("sec-fetch-mode").filter(|mode| *mode != "navigate")?;
+    match header("sec-fetch-mode") {
+        Some("navigate") => return None,
+        Some(_) => {}
+        // Browsers leave that out for `http://` and a foreign name. This they always send, and no script can remove it.
+        None => _ = headers.get(header::ACCEPT_LANGUAGE)?,
+    }
     let host = header("host").unwrap_or_default();
     let name = host.rsplit_once(':').map_or(host, |(name, _)| name).trim_matches(['[', ']']);
-    (name != "localhost" && name.parse::<IpAddr>().is_err()).then(|| name.to_owned())
+    // No site has a name without a dot.
+    let is_local = !name.contains('.') || name.ends_with(".localhost") || name.parse::<IpAddr>().is_ok();
+    (!is_local).then(|| name.to_owned())
 }
 
 /// `?verbose`, with or without a value, lists the checks that pass too.

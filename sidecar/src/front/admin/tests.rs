@@ -238,6 +238,14 @@ async fn script_of_a_web_page_is_answered_only_under_names_of_this_machine() {
     {
         assert_eq!(ask(host, mode).await, "200", "{host} {mode}");
     }
+    // Over plain text a browser does not say that a script asks. Prometheus and curl may use any name.
+    let browser = "accept-language: en\r\n";
+    for (host, more, code) in [("evil.example", browser, "403"), ("q1:7301", browser, "200"), ("q1.example", "", "200")]
+    {
+        let answer =
+            served.exchange(&format!("GET /livez HTTP/1.1\r\nhost: {host}\r\n{more}connection: close\r\n\r\n")).await;
+        assert_eq!(&answer[9..12], code, "{host} {more}");
+    }
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_proto::v1::{self as proto, admin_server::Admin};
-use quorate_tree::{EPHEMERALS_AT_ONCE, Identity, MemberId, Op, Reply, SessionId};
+use quorate_tree::{EPHEMERALS_AT_ONCE, MemberId, Op, Reply, SessionId};
 use tonic::{Request, Response, Status};
 
 use super::{access_rules, backup, identify, members};
@@ -12,6 +12,7 @@ use crate::{
     net::Caller,
     session::Right,
     status::{Role, Status as MemberStatus, StatusSource as _},
+    telemetry::audit::Deed,
 };
 
 /// Sessions that one answer carries at most.
@@ -29,11 +30,37 @@ impl AdminService {
         Self { member, access }
     }
 
-    /// Who asks for `op`, if it may.
-    fn check<T>(&self, request: &Request<T>, right: Right, op: &'static str) -> Result<Vec<Identity>, Status> {
-        let who = identify(&self.access, request)?;
-        self.access.check(&who, right, op)?;
-        Ok(who.1.identities)
+    fn check<T>(&self, request: &Request<T>, right: Right, op: &'static str) -> Result<(), Status> {
+        Ok(self.access.check(&identify(&self.access, request)?, right, op)?)
+    }
+
+    fn begin<T>(&self, request: &Request<T>, right: Right, op: &'static str) -> Result<Deed, Status> {
+        Ok(self.access.begin(&identify(&self.access, request)?, right, op)?)
+    }
+
+    async fn expire(&self, session: SessionId) -> Result<(), Status> {
+        let attachment = self
+            .member
+            .replica()
+            .read(|tree| tree.session(session).map(|view| view.attachment))
+            .ok_or_else(|| Status::not_found(format!("there is no session {session} (it may have ended)")))?;
+        let settled = self
+            .member
+            .ensemble()
+            .ask(Op::ExpireSession { session, attachment, nodes_max: EPHEMERALS_AT_ONCE })
+            .await
+            .map_err(|stopped| Status::unavailable(stopped.to_string()))?;
+        match settled.outcome {
+            Ok(Reply::Done) => Ok(()),
+            _ => Err(Status::not_found(format!("there is no session {session} any more"))),
+        }
+    }
+
+    async fn hand_over(&self, to: u32) -> Result<(), Status> {
+        let to = u8::try_from(to).ok().filter(|id| *id > 0).map(MemberId);
+        let to = to.ok_or_else(|| Status::invalid_argument("`to` is a member id, 1 to 254"))?;
+        let handed_over = self.member.ensemble().hand_over(Some(to)).await;
+        handed_over.map(drop).map_err(|error| Status::failed_precondition(error.to_string()))
     }
 }
 
@@ -42,8 +69,8 @@ impl Admin for AdminService {
     type BackupStream = backup::Parts;
 
     async fn backup(&self, request: Request<proto::BackupRequest>) -> Result<Response<Self::BackupStream>, Status> {
-        self.check(&request, Right::Backup, "backup")?;
-        backup::begin(self.member.clone()).await.map(Response::new)
+        let deed = self.begin(&request, Right::Backup, "backup")?;
+        deed.end(backup::begin(self.member.clone()).await).map(Response::new)
     }
 
     async fn status(&self, request: Request<proto::StatusRequest>) -> Result<Response<proto::StatusReply>, Status> {
@@ -87,32 +114,20 @@ impl Admin for AdminService {
         &self,
         request: Request<proto::ExpireSessionRequest>,
     ) -> Result<Response<proto::ExpireSessionReply>, Status> {
-        self.check(&request, Right::Expire, "expire_session")?;
+        let mut deed = self.begin(&request, Right::Expire, "expire_session")?;
         let session = SessionId(request.into_inner().session_id);
-        let attachment = self
-            .member
-            .replica()
-            .read(|tree| tree.session(session).map(|view| view.attachment))
-            .ok_or_else(|| Status::not_found(format!("there is no session {session} (it may have ended)")))?;
-        let settled = self
-            .member
-            .ensemble()
-            .ask(Op::ExpireSession { session, attachment, nodes_max: EPHEMERALS_AT_ONCE })
-            .await
-            .map_err(|stopped| Status::unavailable(stopped.to_string()))?;
-        match settled.outcome {
-            Ok(Reply::Done) => Ok(Response::new(proto::ExpireSessionReply {})),
-            _ => Err(Status::not_found(format!("there is no session {session} any more"))),
-        }
+        deed.about(session);
+        deed.end(self.expire(session).await)?;
+        Ok(Response::new(proto::ExpireSessionReply {}))
     }
 
     async fn snapshot(
         &self,
         request: Request<proto::SnapshotRequest>,
     ) -> Result<Response<proto::SnapshotReply>, Status> {
-        self.check(&request, Right::Snapshot, "snapshot")?;
-        let (zxid, bytes) =
-            self.member.ensemble().take_snapshot().await.map_err(|error| Status::internal(error.to_string()))?;
+        let deed = self.begin(&request, Right::Snapshot, "snapshot")?;
+        let taken = deed.end(self.member.ensemble().take_snapshot().await);
+        let (zxid, bytes) = taken.map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(proto::SnapshotReply { zxid: zxid.0, bytes }))
     }
 
@@ -120,15 +135,10 @@ impl Admin for AdminService {
         &self,
         request: Request<proto::TransferLeadershipRequest>,
     ) -> Result<Response<proto::TransferLeadershipReply>, Status> {
-        self.check(&request, Right::Leader, "transfer_leadership")?;
+        let mut deed = self.begin(&request, Right::Leader, "transfer_leadership")?;
         let to = request.into_inner().to;
-        let to = u8::try_from(to).ok().filter(|id| *id > 0).map(MemberId);
-        let to = to.ok_or_else(|| Status::invalid_argument("`to` is a member id, 1 to 254"))?;
-        self.member
-            .ensemble()
-            .hand_over(Some(to))
-            .await
-            .map_err(|error| Status::failed_precondition(error.to_string()))?;
+        deed.about(to);
+        deed.end(self.hand_over(to).await)?;
         Ok(Response::new(proto::TransferLeadershipReply {}))
     }
 
@@ -150,9 +160,9 @@ impl Admin for AdminService {
         &self,
         request: Request<proto::FinishUpgradeRequest>,
     ) -> Result<Response<proto::FinishUpgradeReply>, Status> {
-        self.check(&request, Right::Upgrade, "finish_upgrade")?;
+        let deed = self.begin(&request, Right::Upgrade, "finish_upgrade")?;
         let level_before = self.member.replica().read(quorate_tree::Tree::level);
-        let finished = self.member.ensemble().finish_upgrade().await;
+        let finished = deed.end(self.member.ensemble().finish_upgrade().await);
         let level = finished.map_err(|error| Status::failed_precondition(error.to_string()))?;
         Ok(Response::new(proto::FinishUpgradeReply { level, level_before }))
     }
@@ -161,7 +171,8 @@ impl Admin for AdminService {
         &self,
         request: Request<proto::GetMembersRequest>,
     ) -> Result<Response<proto::GetMembersReply>, Status> {
-        self.check(&request, Right::Members, "get_members")?;
+        // Whoever waits for a change of members asks several times a second.
+        self.access.check_quietly(&identify(&self.access, &request)?, Right::Members, "get_members")?;
         Ok(Response::new(members::show(&self.member).await?))
     }
 
@@ -169,10 +180,9 @@ impl Admin for AdminService {
         &self,
         request: Request<proto::ChangeMembersRequest>,
     ) -> Result<Response<proto::ChangeMembersReply>, Status> {
-        let who = self.check(&request, Right::Members, "change_members")?;
-        let (reply, members) = members::change(&self.member, request.into_inner()).await?;
-        self.access.ruled(&who, "change_members", members);
-        Ok(Response::new(reply))
+        let mut deed = self.begin(&request, Right::Members, "change_members")?.changes_rules();
+        let changed = members::change(&self.member, request.into_inner(), &mut deed).await;
+        deed.end(changed).map(Response::new)
     }
 
     async fn get_access(
@@ -187,11 +197,11 @@ impl Admin for AdminService {
         &self,
         request: Request<proto::SetAccessRequest>,
     ) -> Result<Response<proto::SetAccessReply>, Status> {
-        let who = self.check(&request, Right::Access, "set_access")?;
-        let reply = access_rules::set(&self.member, &who, request.into_inner()).await?;
-        let mode = access_rules::show(&self.member).mode();
-        self.access.ruled(&who, "set_access", mode.as_str_name().to_lowercase());
-        Ok(Response::new(reply))
+        let who = identify(&self.access, &request)?;
+        let mut deed = self.access.begin(&who, Right::Access, "set_access")?.changes_rules();
+        let set = access_rules::set(&self.member, &who.1.identities, request.into_inner()).await;
+        deed.about(access_rules::show(&self.member).mode().as_str_name().to_lowercase());
+        deed.end(set).map(Response::new)
     }
 
     async fn check_access(
@@ -206,22 +216,27 @@ impl Admin for AdminService {
         &self,
         request: Request<proto::IssueTokenRequest>,
     ) -> Result<Response<proto::IssueTokenReply>, Status> {
-        let who = self.check(&request, Right::Access, "issue_token")?;
+        let mut deed = self.begin(&request, Right::Access, "issue_token")?.changes_rules();
         let name = request.into_inner().name;
-        let reply = access_rules::issue_token(&self.member, name.clone()).await?;
-        self.access.ruled(&who, "issue_token", format!("{name} {}", reply.id));
-        Ok(Response::new(reply))
+        let issued = access_rules::issue_token(&self.member, name.clone()).await;
+        if let Ok(issued) = &issued {
+            deed.about(format_args!("{name} {}", issued.id));
+        }
+        deed.end(issued).map(Response::new)
     }
 
     async fn end_tokens(
         &self,
         request: Request<proto::EndTokensRequest>,
     ) -> Result<Response<proto::EndTokensReply>, Status> {
-        let who = self.check(&request, Right::Access, "end_tokens")?;
+        let mut deed = self.begin(&request, Right::Access, "end_tokens")?.changes_rules();
         let proto::EndTokensRequest { name, id } = request.get_ref();
-        let reply = access_rules::end_tokens(&self.member, request.get_ref()).await?;
-        self.access.ruled(&who, "end_tokens", format!("{name} {id}").trim_end().to_owned());
-        Ok(Response::new(reply))
+        let ended = access_rules::end_tokens(&self.member, request.get_ref()).await;
+        // What is the name of no token may be a token.
+        if ended.is_ok() {
+            deed.about(format!("{name} {id}").trim_end());
+        }
+        deed.end(ended).map(Response::new)
     }
 }
 

@@ -10,6 +10,7 @@ use crate::{
     config::Address,
     ensemble::{MembersError, Seats},
     front::Member,
+    telemetry::audit::Deed,
 };
 
 /// Sends the caller on to another member if this one waits to be taken in.
@@ -34,11 +35,11 @@ pub(super) async fn show(member: &Member) -> Result<proto::GetMembersReply, Stat
     Ok(proto::GetMembersReply { seats: seats.collect(), version: version.0 })
 }
 
-/// Gives the members as a text, too.
 pub(super) async fn change(
     member: &Member,
     request: proto::ChangeMembersRequest,
-) -> Result<(proto::ChangeMembersReply, String), Status> {
+    deed: &mut Deed,
+) -> Result<proto::ChangeMembersReply, Status> {
     check_joined(member)?;
     let mut members = BTreeMap::new();
     for proto::MemberPlace { id, peer_address } in request.members {
@@ -53,6 +54,7 @@ pub(super) async fn change(
         }
     }
     let text: Vec<String> = members.iter().map(|(member, address)| format!("{member}={address}")).collect();
+    deed.about(text.join(","));
     let changed = member.ensemble().change_members(members, Zxid(request.version)).await;
     let version = changed.map_err(|error| {
         let sentence = error.to_string();
@@ -63,5 +65,5 @@ pub(super) async fn change(
             MembersError::Stopped(_) => Status::unavailable(sentence),
         }
     })?;
-    Ok((proto::ChangeMembersReply { version: version.0 }, text.join(",")))
+    Ok(proto::ChangeMembersReply { version: version.0 })
 }

@@ -1,9 +1,9 @@
 //! Credentials to identities: what a connection may call itself.
 
-use std::net::IpAddr;
+use std::{net::IpAddr, sync::Arc};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use quorate_tls::Certificate;
+use quorate_tls::{Certificate, Certificates};
 use quorate_tree::Identity;
 use sha1_smol::Sha1;
 
@@ -21,11 +21,25 @@ impl std::fmt::Debug for SuperDigest {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Superusers {
     pub(crate) digest: Option<SuperDigest>,
-    /// By what certificates say.
+    /// As an operator has written them.
     pub(crate) operators: Vec<String>,
+    /// If set, an operator's certificate must have the issuer of the member's own.
+    pub(crate) issued_like: Option<Arc<Certificates>>,
 }
 
 impl Superusers {
+    /// What a connection is by its certificate.
+    pub(super) fn of_certificate(&self, shown: &Certificate) -> Vec<Identity> {
+        let is_alike =
+            |own: &Arc<Certificates>| own.current().certificate().is_some_and(|own| own.issuer == shown.issuer);
+        of_certificate(shown, if self.issued_like.as_ref().is_none_or(is_alike) { &self.operators } else { &[] })
+    }
+
+    /// What a connection is by the name in a token.
+    pub(super) fn of_token(&self, scheme: &str, id: &str) -> Vec<Identity> {
+        named(scheme, id, &self.operators)
+    }
+
     /// Whether somebody says that it is the super user and has another password.
     pub(super) fn is_guess(&self, scheme: &str, credential: &[u8]) -> bool {
         let Some(SuperDigest(wanted)) = self.digest.as_ref().filter(|_| scheme == "digest") else { return false };
@@ -61,7 +75,7 @@ const NAME_BYTES_MAX: usize = 1024;
 /// What a connection is by the certificate that it has shown. One with the name of a workload is that and nothing else:
 /// their issuers give all workloads one subject. One with two such names, or without any, is nobody. Operators bypass every
 /// list.
-pub(crate) fn of_certificate(certificate: &Certificate, operators: &[String]) -> Vec<Identity> {
+fn of_certificate(certificate: &Certificate, operators: &[String]) -> Vec<Identity> {
     let mut workloads = certificate.uris.iter().filter_map(|uri| uri.strip_prefix(SPIFFE));
     let (scheme, id) = match (workloads.next(), workloads.next()) {
         (None, _) => ("x509", certificate.subject.as_str()),
@@ -71,6 +85,10 @@ pub(crate) fn of_certificate(certificate: &Certificate, operators: &[String]) ->
     if id.is_empty() || id.len() > NAME_BYTES_MAX {
         return Vec::new();
     }
+    named(scheme, id, operators)
+}
+
+fn named(scheme: &str, id: &str, operators: &[String]) -> Vec<Identity> {
     let is_operator = operators.iter().any(|operator| operator.split_once(':') == Some((scheme, id)));
     let named = Identity { scheme: scheme.into(), id: id.into() };
     is_operator.then(Identity::superuser).into_iter().chain([named]).collect()

@@ -68,7 +68,6 @@ impl Identifier {
             superusers,
             jwt,
             replica,
-
             plain_token_warning: OnceAMinute::default(),
             guess_warning: OnceAMinute::default(),
         }
@@ -79,7 +78,7 @@ impl Identifier {
         let mut proved = Proved::default();
         proved.identities.extend(shown.address.map(identity::of_address));
         if let Some(certificate) = &shown.certificate {
-            proved.identities.extend(identity::of_certificate(certificate, &self.superusers.operators));
+            proved.identities.extend(self.superusers.of_certificate(certificate));
             proved.lasts.push(Lasts::Until(certificate.valid_until));
         }
         proved
@@ -101,13 +100,13 @@ impl Identifier {
             "token" => {
                 let hash = secret_hash(secret);
                 let name = self.replica.read(|tree| tree.access().token(&hash).map(|token| token.name.clone()))?;
-                let identities = vec![Identity { scheme: scheme.into(), id: name }];
+                let identities = self.superusers.of_token(scheme, &name);
                 Some(Proved { identities, lasts: vec![Lasts::Token(hash)] })
             }
             "jwt" => {
                 let checked = self.jwt.as_ref()?.check(std::str::from_utf8(secret).ok()?, SystemTime::now());
                 let claimed = checked.inspect_err(|error| debug!(%error, "a signed token is refused")).ok()?;
-                let identities = vec![Identity { scheme: scheme.into(), id: claimed.subject }];
+                let identities = self.superusers.of_token(scheme, &claimed.subject);
                 Some(Proved { identities, lasts: vec![Lasts::Until(claimed.until)] })
             }
             _ => {

@@ -40,7 +40,9 @@ impl Reason {
                 "the door for operators and Prometheus is another one: quorate.admin_addr or --admin-addr opens it"
             }
             Self::Tls => "TLS has its own bounds here (docs/security.md)",
-            Self::Authentication => "clients are known by digest and by address; there are no plug-ins and no SASL",
+            Self::Authentication => {
+                "clients are known by certificate, token, digest and address; there are no plug-ins and no SASL"
+            }
             Self::Acl => "access lists are always checked",
             Self::Audit => "the audit log is written by the member itself",
             Self::Java => "it belongs to the Java server",

@@ -378,6 +378,9 @@ fn tls_is_on_where_zookeeper_uses_it() {
     assert_eq!(quorum.tls_peer_ca, Some("/a/quorum.pem".into()));
     assert_eq!(quorum.zookeeper_addr, Some("0.0.0.0:2181".parse().unwrap()), "it takes TLS from everywhere");
 
+    let two = home.read(&format!("{stores}sslQuorum=true\nssl.quorum.keyStore.location=/a/quorum-key.pem")).unwrap();
+    assert!(two.notes.iter().any(|note| note.starts_with("ignored ssl.quorum.keyStore.location")), "{:?}", two.notes);
+
     let enforcing =
         |schemes| read(&format!("secureClientPort=2281\nenforce.auth.enabled=true\nenforce.auth.schemes={schemes}"));
     let layer = enforcing("x509").unwrap();

@@ -51,6 +51,12 @@ impl File {
 
         let path = |property: Property| PathBuf::from(property.value);
         let (own, of_quorum) = (self.take("ssl.keyStore.location")?, self.take("ssl.quorum.keyStore.location")?);
+        if own.as_ref().zip(of_quorum.as_ref()).is_some_and(|(own, of_quorum)| own.value != of_quorum.value) {
+            notes.push(
+                "ignored ssl.quorum.keyStore.location: the other members are shown that of ssl.keyStore.location"
+                    .into(),
+            );
+        }
         let key_store = own.or(of_quorum).map(path).filter(|_| above.tls_authority.is_none());
         if key_store.is_none() && above.tls_authority.is_none() && above.tls_cert.is_none() {
             return Err(self.refuse(None, Problem::NoKeyStore { key: wanted_by }));

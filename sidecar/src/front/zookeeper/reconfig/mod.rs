@@ -19,6 +19,7 @@ use crate::{
     front::access::Who,
     replica::Answer,
     session::{Attachment, Request, RequestKind, Right},
+    telemetry::audit::Deed,
 };
 
 mod change;
@@ -38,6 +39,15 @@ pub(super) struct Wish {
     change: Result<Change, String>,
     /// The version that it was made for.
     from: Option<i64>,
+}
+
+/// A change that the ensemble has taken on, and the node as it was before.
+struct Agreed {
+    change: Change,
+    members: Members,
+    version: Zxid,
+    published: Published,
+    stat: Stat,
 }
 
 /// What the client is told, and the reason, for which the protocol has no room.
@@ -67,11 +77,9 @@ impl Wish {
             if only_reads {
                 return Err(ErrorCode::NOT_READ_ONLY);
             }
-            if !is_allowed(service, &who) {
-                return Err(ErrorCode::NO_AUTH);
-            }
+            let deed = begin(service, &who).ok_or(ErrorCode::NO_AUTH)?;
             let late = || Failed(ErrorCode::OPERATION_TIMEOUT, "it is not done yet: see `quorate member list`".into());
-            let changed = tokio::time::timeout(DONE_WITHIN, self.change_members(service, &who.1.identities)).await;
+            let changed = tokio::time::timeout(DONE_WITHIN, self.change_members(service, deed)).await;
             changed.unwrap_or_else(|_| Err(late())).map_err(|Failed(code, reason)| {
                 warn!(code = code.0, reason, "a reconfig is answered with an error");
                 code
@@ -85,22 +93,9 @@ impl Wish {
         }))
     }
 
-    async fn change_members(self, service: &ZookeeperService, who: &[Identity]) -> Result<Answer, Failed> {
-        let change = self.change.map_err(|reason| Failed(ErrorCode::BAD_ARGUMENTS, reason))?;
-        let seats = newest_seats(service).await?;
-        let (data, stat) = config(service);
-        let published = Published::parse(&data);
-        // A member that has removed itself has answered with the version of the seats.
-        let is_current = |from| from == published.version || from != 0 && from == seats.version.0 as i64;
-        if !self.from.is_none_or(is_current) {
-            return Err(Failed(ErrorCode::BAD_VERSION, format!("the version is {:x} by now", published.version)));
-        }
-        let members = change.applied_to(wanted(&seats, &published));
-        check(service, &seats, &members)?;
-
-        let version = service.member.ensemble().change_members(members.clone(), seats.version).await?;
-        let text: Vec<String> = members.iter().map(|(member, address)| format!("{member}={address}")).collect();
-        service.access.ruled(who, AUDITED_AS, text.join(","));
+    async fn change_members(self, service: &ZookeeperService, mut deed: Deed) -> Result<Answer, Failed> {
+        let agreed = self.agree(service, &mut deed).await;
+        let Agreed { change, published, members, version, stat } = deed.end(agreed)?;
         if members.contains_key(&service.member.replica().member()) {
             return done(service, &members, version).await;
         }
@@ -111,16 +106,34 @@ impl Wish {
             data: Some(text.into()),
         })
     }
+
+    async fn agree(self, service: &ZookeeperService, deed: &mut Deed) -> Result<Agreed, Failed> {
+        let change = self.change.map_err(|reason| Failed(ErrorCode::BAD_ARGUMENTS, reason))?;
+        let seats = newest_seats(service).await?;
+        let (data, stat) = config(service);
+        let published = Published::parse(&data);
+        // A member that has removed itself has answered with the version of the seats.
+        let is_current = |from| from == published.version || from != 0 && from == seats.version.0 as i64;
+        if !self.from.is_none_or(is_current) {
+            return Err(Failed(ErrorCode::BAD_VERSION, format!("the version is {:x} by now", published.version)));
+        }
+        let members = change.applied_to(wanted(&seats, &published));
+        let text: Vec<String> = members.iter().map(|(member, address)| format!("{member}={address}")).collect();
+        deed.about(text.join(","));
+        check(service, &seats, &members)?;
+        let version = service.member.ensemble().change_members(members.clone(), seats.version).await?;
+        Ok(Agreed { change, members, version, published, stat })
+    }
 }
 
 /// The node's list must allow it, as in ZooKeeper, and whatever guards changes of members at the other door.
-fn is_allowed(service: &ZookeeperService, who: &Who) -> bool {
+fn begin(service: &ZookeeperService, who: &Who) -> Option<Deed> {
     let list = service.member.replica().read(|tree| tree.acl(CONFIG, &[Identity::superuser()]));
     if !list.is_ok_and(|(list, _)| allows(&list, Permissions::WRITE, &who.1.identities)) {
         service.access.refused(who, AUDITED_AS);
-        return false;
+        return None;
     }
-    service.access.check(who, Right::Members, AUDITED_AS).is_ok()
+    service.access.begin(who, Right::Members, AUDITED_AS).ok().map(Deed::changes_rules)
 }
 
 fn config(service: &ZookeeperService) -> (Bytes, Stat) {

@@ -1,0 +1,180 @@
+//! Whom a member with TLS lets in, takes for an operator, and writes down.
+
+use std::{fs, process::Command};
+
+use anyhow::{Context, Result, ensure};
+use quorate::{Admin, Client, Error, SessionId, Tls};
+use quorate_integration::{
+    admin,
+    cluster::{Cluster, Options, on_processes, run_to_the_end},
+    ensemble::Ensemble,
+    eventually::{SOON, eventually},
+    load::close,
+    pki::Pki,
+    process,
+};
+use quorate_proto::v1::{StatusRequest, admin_client::AdminClient};
+use quorate_tls::{Certificates, Connector, HTTP2, Sources};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+};
+
+use crate::tls::by_tls;
+
+fn one() -> Options {
+    Options { members: 1, tick_ms: 2_000, ..Options::default() }
+}
+
+async fn restart(cluster: &mut Cluster, pki: &Pki, more: &[&str]) -> Result<()> {
+    cluster.kill(1).await?;
+    let audit = ["--audit-file".into(), pki.path("audit.log").display().to_string()];
+    let more = more.iter().map(|flag| (*flag).to_owned());
+    cluster.set_arguments(pki.member_arguments().into_iter().chain(audit).chain(more).collect());
+    cluster.start(1).await?;
+    cluster.all_ready().await
+}
+
+/// Waits for a line of the audit log with all these parts.
+async fn written(pki: &Pki, parts: &[&str]) -> Result<()> {
+    eventually(&format!("the audit log has {parts:?}"), SOON, async || {
+        let log = fs::read_to_string(pki.path("audit.log")).unwrap_or_default();
+        if log.lines().any(|line| parts.iter().all(|part| line.contains(part))) { Ok(()) } else { Err(log) }
+    })
+    .await?;
+    Ok(())
+}
+
+async fn is_operator(admin: Admin) -> Result<bool> {
+    match admin.sessions().await {
+        Err(Error::NotPermitted { .. }) => Ok(false),
+        listed => Ok(listed.map(|_| true)?),
+    }
+}
+
+#[test]
+fn callers_who_have_shown_nothing_lose_their_places_to_those_who_come() {
+    on_processes(one(), async |cluster| {
+        let pki = Pki::new().await?;
+        restart(cluster, &pki, &[]).await?;
+        let admin = Admin::new(cluster.endpoints())?;
+        admin.finish_upgrade().await?;
+        let token = admin.issue_token("web").await?;
+        cluster.kill(1).await?;
+        let mut limited = Command::new("sh");
+        limited.args(["-c", r#"ulimit -n 200; exec "$0" "$@""#]).arg(process::command()?.get_program());
+        limited.args(cluster.arguments(1));
+        cluster.start_with(1, limited)?;
+        cluster.all_ready().await?;
+        let (web, endpoints) = (pki.issue("web").await?, by_tls(cluster));
+        let by_certificate = Client::builder(&endpoints).tls(web.clone()).connect().await?;
+        let by_token = Client::builder(&endpoints).tls(pki.nobody()).token(token).connect().await?;
+
+        let sources = Sources { authorities: Some(pki.path("ca.pem")), ..Sources::default() };
+        let connector = Connector::new(Certificates::load(sources)?.into(), &[HTTP2]);
+        let mut strangers = Vec::new();
+        // Four times the places that there are; some are silent, and some open HTTP/2 and stay.
+        for _ in 0..50 {
+            let silent = TcpStream::connect(cluster.client_door(1)).await?;
+            let mut staying = connector.connect(TcpStream::connect(cluster.client_door(1)).await?, "127.0.0.1").await?;
+            staying.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await?;
+            staying.read_u8().await?;
+            strangers.push((silent, staying));
+        }
+
+        let late = Client::builder(&endpoints).tls(web).connect().await?;
+        let sessions = Admin::new(cluster.endpoints())?.sessions().await?;
+        ensure!(sessions.len() == 3 && sessions.iter().all(|session| session.attachment == 1), "{sessions:?}");
+        let status = AdminClient::connect(cluster.endpoint(1)).await?.status(StatusRequest {}).await?.into_inner();
+        ensure!(status.doors.iter().any(|door| door.name == "client" && door.turned_away > 0), "{status:?}");
+        for client in [by_certificate, by_token, late] {
+            close(client).await?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn operators_are_those_who_were_meant() {
+    on_processes(one(), async |cluster| {
+        let (pki, company) = (Pki::new().await?, Pki::named("Acme").await?);
+        let both = pki.path("both.pem");
+        fs::write(&both, fs::read_to_string(pki.path("ca.pem"))? + &fs::read_to_string(company.path("ca.pem"))?)?;
+        restart(cluster, &pki, &["--tls-ca", &both.display().to_string()]).await?;
+        let (own, foreign) = (pki.issue("operator").await?, company.issue("operator").await?.ca(both));
+        let admin = Admin::new(by_tls(cluster))?;
+        let with = |tls: &Tls| admin.clone().tls(tls.clone());
+
+        ensure!(is_operator(with(&own)).await?);
+        ensure!(with(&foreign).status().await?.ready && !is_operator(with(&foreign)).await?);
+
+        with(&own).finish_upgrade().await?;
+        let (ann, bob) = (with(&own).issue_token("ann").await?, with(&own).issue_token("bob").await?);
+        restart(cluster, &pki, &["--operators", "token:ann;CN=operator", "--client-auth", "optional"]).await?;
+
+        ensure!(is_operator(with(&pki.nobody()).token(ann)).await?);
+        for other in [with(&pki.nobody()).token(bob), with(&own), with(&pki.nobody())] {
+            ensure!(other.status().await?.ready && !is_operator(other).await?);
+        }
+        ensure!(cluster.log(1).contains("\"CN=operator\" is nobody"), "{}", cluster.log(1));
+        Ok(())
+    });
+}
+
+#[test]
+fn the_audit_log_tells_who_was_kept_out_and_what_became_of_a_call() {
+    on_processes(one(), async |cluster| {
+        let (pki, others) = (Pki::new().await?, Pki::new().await?);
+        restart(cluster, &pki, &[]).await?;
+        let admin = Admin::new(by_tls(cluster))?;
+        let (operator, unknown) = (pki.issue("operator").await?, others.issue("web").await?.ca(pki.path("ca.pem")));
+
+        for tls in [pki.nobody(), unknown] {
+            ensure!(admin.clone().tls(tls).status().await.is_err());
+        }
+        let admin = admin.tls(operator);
+        ensure!(admin.expire(SessionId(7)).await.is_err());
+        admin.finish_upgrade().await?;
+        admin.set_access("mode = \"trial\"\n[web]\nwho = [\"x509:CN=web\"]\nwrite = [\"/web\"]\n", None).await?;
+        let web = Client::builder(by_tls(cluster)).tls(pki.issue("web").await?).connect().await?;
+        web.create("/other").await?;
+
+        written(&pki, &[r#""from":"127.0.0.1""#, r#""op":"authorize""#, "no certificate and no token"]).await?;
+        written(&pki, &[r#""op":"handshake""#, "an authority that is not known here"]).await?;
+        written(&pki, &[r#""op":"expire_session""#, &SessionId(7).to_string(), r#""result":"failed""#]).await?;
+        written(&pki, &[r#""who":"x509:CN=web""#, r#""path":"/other""#, r#""result":"not_granted""#]).await?;
+        let (_, metrics) = admin::get(cluster.admin_door(1), "/metrics").await?;
+        ensure!(metrics.contains("\nquorate_access_refused_total{mode=\"trial\"} 1\n"), "{metrics}");
+
+        admin.set_access("mode = \"on\"\n", None).await?;
+        ensure!(admin::get(cluster.admin_door(1), "/api/v1/sessions").await?.0 == 403);
+        close(web).await
+    });
+}
+
+#[test]
+fn bench_loads_both_doors_by_tls_and_further_names_are_in_the_certificate() {
+    on_processes(one(), async |cluster| {
+        let pki = Pki::new().await?;
+        restart(cluster, &pki, &["--tls-names", "quorate.prod.svc"]).await?;
+        pki.issue("web").await?;
+        let run = async |line: String| {
+            let output = run_to_the_end(line.split('|').map(str::to_owned).collect()).await?;
+            ensure!(output.status.success(), "{line}: {output:?}");
+            Ok(String::from_utf8(output.stdout)?)
+        };
+        let [ca, certificate, key] =
+            ["ca.pem", "web.pem", "web-key.pem"].map(|name| pki.path(name).display().to_string());
+        let (grpc, zookeeper) = (by_tls(cluster).remove(0), cluster.zookeeper_door(1));
+
+        for door in [format!("--endpoint={grpc}"), format!("--zookeeper=zookeepers://{zookeeper}")] {
+            let tls = format!("--tls-ca={ca}|--tls-cert={certificate}|--tls-key={key}");
+            let little = "--sessions=1|--keys=1|--warm-up=10ms|--duration=1s|--output=json";
+            let report: serde_json::Value =
+                serde_json::from_str(&run(format!("bench|get|{door}|{tls}|{little}")).await?)?;
+            ensure!(report[0]["errors"] == 0, "{report}");
+        }
+        run(format!("tls|show|{grpc}")).await?.find("quorate.prod.svc").context("the name is missing")?;
+        Ok(())
+    });
+}
