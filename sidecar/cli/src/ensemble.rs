@@ -117,6 +117,12 @@ impl Ensemble {
         self.auth_file.as_deref().or(self.auth.as_deref())
     }
 
+    /// Whether it shows a user, a certificate or a token.
+    pub(super) fn says_who_it_is(&self) -> bool {
+        let has_token = self.token_file.is_some() || std::env::var_os("QUORATE_TOKEN").is_some();
+        self.user().is_some() || self.tls_cert.is_some() || has_token
+    }
+
     /// For questions that need no session.
     pub(super) fn admin(&self) -> Result<Admin, Failure> {
         let admin = Admin::new(&self.endpoint)?.timeout(self.timeout).tls(self.tls()?);

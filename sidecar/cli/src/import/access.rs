@@ -7,6 +7,9 @@ use quorate::{Acl, Permissions};
 /// Schemes under which a member knows clients.
 const KNOWN: [&str; 3] = ["world", "digest", "ip"];
 
+/// Known too from level 1 of the rules on.
+pub(super) const CERTIFICATE: &str = "x509";
+
 /// An access list that can be kept.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Carried {
@@ -22,8 +25,9 @@ pub(super) fn is_hidden(acl: &[quorate_wire::Acl]) -> bool {
 
 /// The list without entries of unknown schemes. It never allows more than the original: where nothing is left, it
 /// allows nothing, to anybody but a super user.
-pub(super) fn carried(acl: &[quorate_wire::Acl]) -> Carried {
-    let (known, unknown): (Vec<_>, Vec<_>) = acl.iter().partition(|entry| KNOWN.contains(&entry.scheme.as_str()));
+pub(super) fn carried(acl: &[quorate_wire::Acl], level: u32) -> Carried {
+    let is_known = |scheme: &str| KNOWN.contains(&scheme) || scheme == CERTIFICATE && level >= 1;
+    let (known, unknown): (Vec<_>, Vec<_>) = acl.iter().partition(|entry| is_known(&entry.scheme));
     let mut left_out: Vec<String> = unknown.into_iter().map(|entry| entry.scheme.clone()).collect();
     left_out.sort();
     left_out.dedup();
@@ -51,7 +55,8 @@ fn permissions(bits: i32) -> Permissions {
 
 /// Whether only users known by name may create nodes below. Whose address an entry means is not known here.
 pub(super) fn guards(acl: &[Acl]) -> bool {
-    !acl.iter().any(|entry| entry.scheme != "digest" && entry.permissions.contains(Permissions::CREATE))
+    let mut creators = acl.iter().filter(|entry| entry.permissions.contains(Permissions::CREATE));
+    creators.all(|entry| entry.scheme == "digest" || entry.scheme == CERTIFICATE)
 }
 
 /// Whether a node has this list already. Ours may hide digests from this client too; then the users are compared.
@@ -69,6 +74,11 @@ pub(super) fn is_same(wanted: &[Acl], there: &[Acl]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Before an upgrade is finished.
+    fn carried(acl: &[quorate_wire::Acl]) -> Carried {
+        super::carried(acl, 0)
+    }
 
     fn entry(permissions: i32, scheme: &str, id: &str) -> quorate_wire::Acl {
         quorate_wire::Acl { permissions, scheme: scheme.into(), id: Some(id.into()) }

@@ -24,6 +24,8 @@ pub(super) struct Options {
     pub(super) overwrite: bool,
     /// Whether this client says who it is, so that it may be allowed what nobody else is.
     pub(super) known: bool,
+    /// Of the rules that the ensemble follows.
+    pub(super) level: u32,
 }
 
 /// Both ends of a copy.
@@ -173,8 +175,14 @@ impl Done {
             became => {
                 if !self.left_out.is_empty() {
                     let schemes = self.left_out.join(", ");
+                    let mends = self.left_out.iter().any(|scheme| scheme == access::CERTIFICATE);
+                    let next = if mends {
+                        "; x509 is after `quorate upgrade finish`: then run it with --overwrite"
+                    } else {
+                        ""
+                    };
                     not_carried(
-                        format!("of its access list the entries for {schemes}, which are not known here"),
+                        format!("of its access list the entries for {schemes}, which are not known here{next}"),
                         false,
                     );
                 }
@@ -200,7 +208,7 @@ async fn copy_one(ends: Ends<'_>, Place { path, guarded }: Place, options: Optio
         guards: false,
         stat: Stat::default(),
     };
-    let found = match find(ends.zookeeper, &path).await? {
+    let found = match find(ends.zookeeper, &path, options.level).await? {
         Ok(found) => found,
         Err(became) => return Ok(unseen(path, became)),
     };
@@ -216,7 +224,7 @@ async fn copy_one(ends: Ends<'_>, Place { path, guarded }: Place, options: Optio
 }
 
 /// Reads a node from ZooKeeper.
-async fn find(zookeeper: &Zookeeper, path: &str) -> Result<Result<Found, Became>, Unreachable> {
+async fn find(zookeeper: &Zookeeper, path: &str, level: u32) -> Result<Result<Found, Became>, Unreachable> {
     let get = || GetPath { path: path.to_owned().into(), watch: false };
     let (data, acl, children) = future::try_join3(
         zookeeper.ask(Request::GetData(get())),
@@ -238,7 +246,7 @@ async fn find(zookeeper: &Zookeeper, path: &str) -> Result<Result<Found, Became>
         return Ok(Err(Became::NotCarried(Obstacle { reason, permission: true })));
     }
     // Null data becomes empty data: that is all a client of ours can write.
-    Ok(Ok(Found { data: data.unwrap_or_default(), carried: access::carried(&acl), stat, children: names }))
+    Ok(Ok(Found { data: data.unwrap_or_default(), carried: access::carried(&acl, level), stat, children: names }))
 }
 
 fn refused_there(code: ErrorCode) -> Became {

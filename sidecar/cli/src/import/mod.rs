@@ -117,8 +117,8 @@ impl Import {
         let path = self.source.path.as_str();
         // Whoever refuses this refuses the first read as well, which is told.
         let _ = ends.zookeeper.ask(Request::Sync { path: Some(path.to_owned().into()) }).await?;
-        let options =
-            Options { dry_run: self.dry_run, overwrite: self.overwrite, known: self.ensemble.user().is_some() };
+        let (known, level) = (self.ensemble.says_who_it_is(), ends.client.admin().status().await?.level);
+        let options = Options { dry_run: self.dry_run, overwrite: self.overwrite, known, level };
         let counters = copy::copy(ends, path, options, report, progress).await?;
         if !self.dry_run && !self.no_counters {
             counters::raise(ends.client, counters, report).await?;

@@ -160,6 +160,26 @@ fn access_lists_are_carried_by_whoever_may_see_them() {
 }
 
 #[test]
+fn lists_for_certificates_are_carried_once_the_upgrade_is_finished() {
+    let both = Move::start();
+    let list = vec![
+        Acl { permissions: Permissions::ALL, scheme: "x509".into(), id: "CN=web,O=Acme".into() },
+        Acl::world(Permissions::ALL),
+    ];
+    both.runtime.block_on(async {
+        both.from.admin().finish_upgrade().await.unwrap();
+        both.from.create("/web").acl(list.clone()).await.unwrap();
+    });
+
+    let early = both.import(&[]);
+    assert!(early.code == Some(1) && early.out.contains("`quorate upgrade finish`"), "{early:?}");
+    both.runtime.block_on(async { both.to.admin().finish_upgrade().await }).unwrap();
+    both.report(0, &["--overwrite"]);
+
+    assert_eq!(both.acl("/web"), list);
+}
+
+#[test]
 fn what_only_a_known_user_may_create_is_told_by_both_runs_and_ends_neither() {
     let both = Move::start();
     both.runtime.block_on(async {
