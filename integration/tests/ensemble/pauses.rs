@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use quorate::Client;
 use quorate_integration::{
     cluster::{Options, on_processes},
     ensemble::Ensemble,
@@ -12,7 +13,7 @@ use quorate_integration::{
     raw::{RawSession, create, get, heartbeat},
 };
 use quorate_proto::v1::{CreateMode, GetRequest, Reply, reply::Result as Answer, request::Op};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// Sessions live while somebody was there to hear them and did not: a whole ensemble that stood still (a suspended
 /// laptop, a snapshot of all virtual machines) has no right to call its clients dead.
@@ -87,15 +88,17 @@ fn a_leader_that_slept_acknowledges_nothing_and_serves_nothing_old() {
 fn a_follower_that_sleeps_costs_its_clients_a_move_and_nobody_a_session() {
     on_processes(Options::default(), async |cluster| {
         let follower = cluster.follower().await?;
-        let mut endpoints = vec![cluster.endpoint(follower)];
-        endpoints.extend(cluster.endpoints());
-        let client = connect(endpoints, cluster.tick() * 4).await?;
+        // A client leaves a silent member after two thirds of this, and has the rest to move.
+        let session_timeout = cluster.tick() * 16;
+        let near = Client::builder(cluster.endpoint(follower)).fallback(cluster.endpoints());
+        let client = near.session_timeout(session_timeout).request_timeout(SOON).connect().await?;
         let session = client.session().map(|session| session.id());
         client.create("/mine").ephemeral().await?;
 
         cluster.pause(follower).await?;
+        let paused = Instant::now();
         client.set("/mine", "from elsewhere").await?;
-        sleep(cluster.tick() * 6).await;
+        sleep_until(paused + session_timeout + cluster.tick()).await;
         cluster.resume(follower).await?;
 
         cluster.ready(follower).await?;

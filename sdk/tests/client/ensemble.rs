@@ -251,8 +251,10 @@ async fn operators_are_answered() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_with_very_many_nodes_is_said_to_have_ended_when_they_are_gone() {
     const NODES: usize = 3000;
-    let ensemble = TestEnsemble::start(3).await.unwrap();
-    let client = || async { Client::builder(ensemble.endpoints()).connect().await.unwrap() };
+    // Heartbeats wait behind all these writes.
+    let ensemble = TestEnsemble::builder().members(3).tick(PATIENCE / 20).start().await.unwrap();
+    let patient = || Client::builder(ensemble.endpoints()).session_timeout(PATIENCE).request_timeout(PATIENCE);
+    let client = || async { patient().connect().await.unwrap() };
     let (expiring, closing, other) = (client().await, client().await, client().await);
     for (owner, path) in [(&expiring, "/expiring"), (&closing, "/closing")] {
         other.create(path).await.unwrap();
