@@ -22,6 +22,9 @@ pub(crate) struct Hunt {
     /// How many at most.
     pub(crate) seeds: Option<u64>,
     pub(crate) until_failure: bool,
+    /// So many hours that each is spread over.
+    pub(crate) hours: Option<f64>,
+    pub(crate) chance: u64,
     /// An error that is planted in the members.
     pub(crate) plant: Option<String>,
 }
@@ -86,9 +89,11 @@ impl Hunt {
         );
         let Some(seed) = failed.iter().min() else { return Ok(()) };
         let faults = self.shrink(*seed, dir);
-        let numbers: Vec<String> = faults.iter().map(ToString::to_string).collect();
-        println!("seed {seed} fails with these faults alone: --seed {seed} --only {}", numbers.join(","));
-        let plan = Plan::new(*seed);
+        println!("seed {seed} fails with these faults alone: {}", self.arguments(*seed, Some(&faults)).join(" "));
+        let mut plan = Plan::new(*seed);
+        if let Some(hours) = self.hours {
+            plan.stretch(hours);
+        }
         for fault in faults {
             println!("  {}", plan.faults[fault]);
         }
@@ -107,21 +112,30 @@ impl Hunt {
         faults
     }
 
+    /// What runs one seed as this hunt does.
+    fn arguments(&self, seed: u64, only: Option<&[usize]>) -> Vec<String> {
+        let mut arguments = vec!["--seed".to_owned(), seed.to_string()];
+        let mut add = |flag: &str, value: Option<String>| {
+            arguments.extend(value.into_iter().flat_map(|value| [flag.to_owned(), value]));
+        };
+        add("--hours", self.hours.map(|hours| hours.to_string()));
+        add("--chance", (self.chance != 0).then(|| self.chance.to_string()));
+        add("--plant", self.plant.clone());
+        match only {
+            None => {}
+            Some([]) => arguments.push("--no-faults".to_owned()),
+            Some(only) => add("--only", Some(only.iter().map(ToString::to_string).collect::<Vec<_>>().join(","))),
+        }
+        arguments
+    }
+
     /// Runs one seed. An error is the last line that it printed.
     fn run_one(&self, seed: u64, only: Option<&[usize]>, dir: &Path, job: usize) -> Result<Fine> {
         let dir = dir.join(job.to_string());
         fs::create_dir_all(&dir)?;
         let log = dir.join("log");
         let mut command = Command::new(std::env::current_exe()?);
-        command.args(["--seed", &seed.to_string(), "--processor", &job.to_string()]).env("TMPDIR", &dir);
-        if let Some(error) = &self.plant {
-            command.args(["--plant", error]);
-        }
-        if let Some(only) = only {
-            // A number that no fault has, for none at all.
-            let only: Vec<String> = only.iter().chain([&usize::MAX]).map(ToString::to_string).collect();
-            command.args(["--only", &only.join(",")]);
-        }
+        command.args(self.arguments(seed, only)).args(["--processor", &job.to_string()]).env("TMPDIR", &dir);
         let output = fs::File::create(&log)?;
         let status = command.stdout(output.try_clone()?).stderr(output).stdin(Stdio::null()).status()?;
         let told = last_line(&log)?;
@@ -148,14 +162,7 @@ impl Fine {
     }
 }
 
-/// The last line that tells something: where it panicked, if it did.
 fn last_line(log: &Path) -> Result<String> {
     let text = fs::read(log).context("reading what a run has printed")?;
-    let text = String::from_utf8_lossy(&text);
-    let lines: Vec<&str> = text.lines().collect();
-    let panicked = lines.iter().position(|line| line.contains(" panicked at "));
-    let told = panicked.map_or(lines.last().copied().into_iter().collect(), |nth| {
-        lines[nth..].iter().take(2).copied().collect::<Vec<_>>()
-    });
-    Ok(told.join(" "))
+    Ok(String::from_utf8_lossy(&text).lines().last().unwrap_or_default().to_owned())
 }

@@ -149,6 +149,17 @@ impl Members {
         Ok(())
     }
 
+    /// The hosts of all members and observers but one.
+    pub(crate) fn hosts_but(&self, id: u8) -> Vec<Host> {
+        self.members.keys().filter(|other| **other != id).map(|other| Host((*other).into())).collect()
+    }
+
+    /// The observers that run and are not paused.
+    pub(crate) fn observers_awake(&self) -> Vec<u8> {
+        let is_awake = |id: &u8| self.members[id].config.is_observer() && !Host((*id).into()).is_paused();
+        self.running().into_iter().filter(is_awake).collect()
+    }
+
     /// The data directory of a member.
     pub(crate) fn disk(&self, id: u8) -> &Path {
         &self.members[&id].config.data_dir
@@ -164,6 +175,9 @@ fn serve(config: Config, options: BuildOptions, stop: oneshot::Receiver<()>, end
     let runtime = runtime.worker_threads(2).enable_all().build().expect("a runtime");
     let how = runtime.block_on(async {
         let running = Sidecar::build_with(config, options).await?;
+        if planted("panic-in-a-task") {
+            tokio::spawn(async { panic!("this is planted") });
+        }
         tokio::select! {
             biased;
             _ = stop => {
@@ -171,11 +185,19 @@ fn serve(config: Config, options: BuildOptions, stop: oneshot::Receiver<()>, end
                 Ok(())
             }
             failure = running.failed() => Err(failure),
+            () = tokio::time::sleep(Duration::from_secs(4)), if planted("end-without-a-fault") => {
+                Err(SidecarError::Ensemble("this is planted".into()))
+            }
         }
     });
     *ended.lock().expect("nothing panics with it") = Some(how);
     // Ending a process frees nothing.
     std::mem::forget(runtime);
+}
+
+/// Whether this error is planted. These are errors of a process as a whole; the others are in the product.
+fn planted(error: &str) -> bool {
+    fail::eval(error, drop).is_some()
 }
 
 impl Ensemble for Members {
@@ -258,14 +280,12 @@ impl Ensemble for Members {
     }
 
     async fn cut_off(&mut self, id: u8) -> Result<()> {
-        let others: Vec<Host> = self.ids().into_iter().filter(|other| *other != id).map(|id| Host(id.into())).collect();
-        Host(id.into()).cut(&others);
-        others.iter().for_each(|other| other.cut(&[Host(id.into())]));
+        Host(id.into()).cut_both_ways(&self.hosts_but(id));
         Ok(())
     }
 
     async fn heal(&mut self, id: u8) -> Result<()> {
-        Host(id.into()).heal();
+        Host(id.into()).heal(&self.hosts_but(id));
         Ok(())
     }
 

@@ -1,8 +1,11 @@
 //! What a seed decides before anything runs: the ensemble, its network and clocks, and what goes wrong when.
 
-use std::{fmt, ops::Range, time::Duration};
+use std::{ops::Range, time::Duration};
 
 use fastrand::Rng;
+use quorate_integration::work::Owners;
+
+use crate::fault::{Fault, Kind};
 
 /// What happens in one run.
 #[derive(Clone, Debug)]
@@ -22,56 +25,6 @@ pub(crate) struct Plan {
     pub(crate) trouble: Duration,
     /// In the order in which they begin.
     pub(crate) faults: Vec<Fault>,
-}
-
-/// Something that goes wrong.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Fault {
-    /// Since the ensemble serves.
-    pub(crate) at: Duration,
-    pub(crate) member: u8,
-    pub(crate) kind: Kind,
-    /// When it is over again.
-    pub(crate) lasts: Duration,
-}
-
-/// What can go wrong with a member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
-    /// Its process is killed.
-    Kill,
-    /// Its machine loses power.
-    PowerLoss,
-    /// Its machine loses power after so many more writes.
-    PowerLossAtWrite(u32),
-    /// All machines lose power.
-    Blackout,
-    /// It is told to end.
-    Stop,
-    /// Its machine is suspended.
-    Pause,
-    /// It hears nobody, and nobody hears it.
-    CutOff,
-    /// The others do not hear it.
-    Mute,
-    /// It does not hear the others.
-    Deaf,
-    /// Its disk is full.
-    FullDisk,
-    /// Its disk takes so many milliseconds for a sync.
-    SlowDisk(u64),
-    /// Its machine loses power and comes back with an empty disk.
-    EmptyDisk,
-    /// Its machine loses power and comes back with a copy of its disk as it was at this fault's begin.
-    OldDisk,
-    /// Its machine loses power and runs on another, empty disk, until the first one is put back.
-    OtherDisk,
-    /// Its machine loses power, and a bit of what is on its disk flips.
-    FlippedBit,
-    /// Somebody sets its wall clock by so many seconds.
-    ClockSet(i64),
-    /// An operator removes it from the ensemble, and adds it again.
-    Removed,
 }
 
 /// The kinds that a run chooses from freely. None of their numbers counts.
@@ -97,21 +50,8 @@ const KINDS: [Kind; 16] = [
 /// The faults begin within this time, unless a run is to last longer.
 const TROUBLE: Duration = Duration::from_secs(5);
 
-impl Kind {
-    /// Whether a member loses something that it has promised to keep.
-    fn loses_data(self) -> bool {
-        matches!(self, Self::EmptyDisk | Self::OldDisk | Self::OtherDisk | Self::FlippedBit | Self::Removed)
-    }
-
-    fn with_numbers(self, random: &mut Rng) -> Self {
-        match self {
-            Self::PowerLossAtWrite(_) => Self::PowerLossAtWrite(random.u32(0..200)),
-            Self::SlowDisk(_) => Self::SlowDisk(random.u64(5..500)),
-            Self::ClockSet(_) => Self::ClockSet(random.i64(-100_000..100_000)),
-            other => other,
-        }
-    }
-}
+/// No clock is faster or slower than this, in millionths: two are at most 1 % apart.
+const DRIFT_PPM_MAX: i64 = 5_000;
 
 impl Plan {
     /// What `seed` decides.
@@ -127,58 +67,121 @@ impl Plan {
         let (tick, election_timeout, rest) = (millis(150..500), millis(300..1_500), millis(30..250));
         let latency_max = Duration::from_micros([300, 1_000, 5_000, 20_000][random.usize(..4)]);
         let drifts = random.bool();
-        let mut clocks: Vec<_> = (0..=members).map(|_| if drifts { random.i64(-5_000..=5_000) } else { 0 }).collect();
+        let clocks = (0..=members).map(|_| drift(drifts, random)).collect();
+        let (observers, trouble, faults) = (0, TROUBLE, Vec::new());
+        let mut plan = Self { members, observers, tick, election_timeout, latency_max, clocks, rest, trouble, faults };
 
+        plan.harm_members(random);
+        if members >= 3 && !plan.loses_data() && random.u8(..3) == 0 {
+            plan.leave_one_whole_copy(random);
+        }
+        // The two that are left of three cannot replace a disk.
+        if members >= 3 && !plan.loses_data() && random.bool() {
+            let [at, lasts] = [0..4_000, 1..3_000].map(|range| random.u64(range));
+            plan.add(at, random.u8(1..=members), Kind::Removed, lasts);
+        }
+        if random.u8(..4) == 0 {
+            plan.add_observers(random);
+        }
+        plan.clocks.extend((0..plan.observers).map(|_| drift(drifts, random)));
+        // All clients have one clock, for they judge each other's leases.
+        plan.clocks.push(plan.clocks[0]);
+        if random.u8(..3) == 0 {
+            plan.harm_connections(random);
+        }
+        if random.bool() {
+            plan.harm_clients(random);
+        }
+        if members >= 3 && random.u8(..4) == 0 {
+            plan.let_the_leader_sleep(random);
+        }
+        plan.faults.sort_by_key(|fault| fault.at);
+        plan
+    }
+
+    /// The host of the clients that faults can hit. It comes after all sidecars.
+    pub(crate) fn clients_host(&self) -> u8 {
+        self.members + self.observers + 1
+    }
+
+    fn add(&mut self, at_ms: u64, host: u8, kind: Kind, lasts_ms: u64) {
+        let (at, lasts) = (Duration::from_millis(at_ms), Duration::from_millis(lasts_ms));
+        self.faults.push(Fault { at, host, kind, lasts });
+    }
+
+    fn loses_data(&self) -> bool {
+        self.faults.iter().any(|fault| fault.kind.loses_data())
+    }
+
+    fn harm_members(&mut self, random: &mut Rng) {
         // Each run has only some kinds, so that the others do not hide what they do.
         let kinds: Vec<Kind> = KINDS.into_iter().filter(|_| random.u8(..3) == 0).collect();
-        let mut faults = Vec::new();
-        let mut has_lost = false;
         for _ in 0..random.usize(..12).min(12 * kinds.len()) {
             let kind = kinds[random.usize(..kinds.len())];
             // A majority that has lost its data cannot be made whole again.
-            if kind.loses_data() && (members < 3 || std::mem::replace(&mut has_lost, true)) {
+            if kind.loses_data() && (self.members < 3 || self.loses_data()) {
                 continue;
             }
             let kind = kind.with_numbers(random);
-            let (at, member) = (random.u64(..TROUBLE.as_millis() as u64), random.u8(1..=members));
-            let lasts = Duration::from_millis(random.u64(1..3_000));
-            faults.push(Fault { at: Duration::from_millis(at), member, kind, lasts });
+            self.add(random.u64(..TROUBLE.as_millis() as u64), random.u8(1..=self.members), kind, random.u64(1..3_000));
         }
-        if members >= 3 && !has_lost && random.u8(..3) == 0 {
-            // One lags, one loses its disk, and the only one that still has all is away: the two must not go on by themselves.
-            let (lags, loses) = (random.u8(1..=members), random.u8(1..members));
-            let loses = (lags + loses - 1) % members + 1;
-            let (at, kind) = (random.u64(1_000..4_000), [Kind::EmptyDisk, Kind::OtherDisk][random.usize(..2)]);
-            let mut add = |at, member, kind, lasts| {
-                let (at, lasts) = (Duration::from_millis(at), Duration::from_millis(lasts));
-                faults.push(Fault { at, member, kind, lasts });
-            };
-            add(at - 1_000, lags, Kind::CutOff, 1_000 + random.u64(..300));
-            add(at, loses, kind, random.u64(1..3_000));
-            for member in (1..=members).filter(|member| ![lags, loses].contains(member)) {
-                add(at + 20, member, Kind::Pause, random.u64(1_000..3_000));
-            }
+    }
+
+    /// One lags, one loses its disk, and the only one that still has all is away: the two must not go on by themselves.
+    fn leave_one_whole_copy(&mut self, random: &mut Rng) {
+        let members = self.members;
+        let (lags, loses) = (random.u8(1..=members), random.u8(1..members));
+        let loses = (lags + loses - 1) % members + 1;
+        let (at, kind) = (random.u64(1_000..4_000), [Kind::EmptyDisk, Kind::OtherDisk][random.usize(..2)]);
+        self.add(at - 1_000, lags, Kind::CutOff, 1_000 + random.u64(..300));
+        self.add(at, loses, kind, random.u64(1..3_000));
+        for member in (1..=members).filter(|member| ![lags, loses].contains(member)) {
+            self.add(at + 20, member, Kind::Pause, random.u64(1_000..3_000));
         }
-        // The two that are left of three cannot replace a disk.
-        if members >= 3 && !faults.iter().any(|fault| fault.kind.loses_data()) && random.bool() {
-            let [at, lasts] = [0..4_000, 1..3_000].map(|range| Duration::from_millis(random.u64(range)));
-            faults.push(Fault { at, member: random.u8(1..=members), kind: Kind::Removed, lasts });
-        }
-        let observers = if random.u8(..4) == 0 { 3 } else { 0 };
-        clocks.resize(usize::from(1 + members + observers), 0);
-        // Nobody relies on their disks, so anything may happen to any number of them.
+    }
+
+    /// Nobody relies on their disks, so anything may happen to any number of them.
+    fn add_observers(&mut self, random: &mut Rng) {
+        self.observers = 3;
         let kinds: Vec<Kind> =
             KINDS.into_iter().filter(|kind| ![Kind::OldDisk, Kind::Blackout].contains(kind)).collect();
-        for _ in 0..random.u8(..=2 * observers) {
-            let [at, lasts] = [0..5_000, 1..3_000].map(|range| Duration::from_millis(random.u64(range)));
-            let (member, kind) = (members + random.u8(1..=observers), kinds[random.usize(..kinds.len())]);
-            let swaps_twice = |fault: &Fault| fault.member == member && fault.kind.loses_data() && kind.loses_data();
-            if !faults.iter().any(swaps_twice) {
-                faults.push(Fault { at, member, kind: kind.with_numbers(random), lasts });
+        for _ in 0..random.u8(..=2 * self.observers) {
+            let [at, lasts] = [0..5_000, 1..3_000].map(|range| random.u64(range));
+            let (host, kind) = (self.members + random.u8(1..=self.observers), kinds[random.usize(..kinds.len())]);
+            let swaps_twice = |fault: &Fault| fault.host == host && fault.kind.loses_data() && kind.loses_data();
+            if !self.faults.iter().any(swaps_twice) {
+                self.add(at, host, kind.with_numbers(random), lasts);
             }
         }
-        faults.sort_by_key(|fault| fault.at);
-        Self { members, observers, tick, election_timeout, latency_max, clocks, rest, trouble: TROUBLE, faults }
+    }
+
+    /// Resets, and cuts between a sidecar and one other host.
+    fn harm_connections(&mut self, random: &mut Rng) {
+        let hosts = self.clients_host();
+        for _ in 0..random.u8(1..=4) {
+            let host = random.u8(1..hosts);
+            let other = (host + random.u8(1..hosts) - 1) % hosts + 1;
+            let (kind, lasts) =
+                if random.bool() { (Kind::Reset, 1) } else { (Kind::CutFrom(other), random.u64(1..3_000)) };
+            self.add(random.u64(..5_000), host, kind, lasts);
+        }
+    }
+
+    /// About half of these outlast the sessions.
+    fn harm_clients(&mut self, random: &mut Rng) {
+        let session_ms = (self.tick * Owners::SESSION_TICKS_MAX).as_millis() as u64;
+        for _ in 0..random.u8(1..=2) {
+            let kind = [Kind::Kill, Kind::PowerLoss, Kind::Pause, Kind::Pause, Kind::CutOff][random.usize(..5)];
+            self.add(random.u64(..3_000), self.clients_host(), kind, random.u64(1..session_ms * 3 / 2));
+        }
+    }
+
+    /// The first leader sleeps through an election, and wakes up without a way to the others: only its clock can tell it that
+    /// its lease is over.
+    fn let_the_leader_sleep(&mut self, random: &mut Rng) {
+        let (at, lasts) = (random.u64(..1_500), self.election_timeout.as_millis() as u64 + random.u64(..1_000));
+        self.add(at, 1, Kind::Pause, lasts);
+        self.add(at, 1, Kind::CutOff, lasts + 500);
     }
 
     /// Has the same happen in so many hours: faults begin later and last up to a minute, clients rest longer, and a tick is
@@ -196,8 +199,7 @@ impl Plan {
     }
 }
 
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} of member {} at {:?} for {:?}", self.kind, self.member, self.at, self.lasts)
-    }
+/// How much faster a clock runs. Half of those that drift do so by as much as they may.
+fn drift(drifts: bool, random: &mut Rng) -> i64 {
+    if drifts { (2 * random.i64(-DRIFT_PPM_MAX..=DRIFT_PPM_MAX)).clamp(-DRIFT_PPM_MAX, DRIFT_PPM_MAX) } else { 0 }
 }

@@ -7,7 +7,7 @@ use std::process::{Command, Output};
 use quorate_integration::process::example;
 
 /// What the product promises is broken by each of these (see `sidecar/src/planted.rs`).
-const PLANTED: [&str; 9] = [
+const PLANTED: [&str; 11] = [
     "acknowledge-before-sync",
     "answer-before-events",
     "forget-the-vote",
@@ -17,6 +17,8 @@ const PLANTED: [&str; 9] = [
     "forget-watches",
     "let-an-empty-disk-vote",
     "drop-the-lane",
+    "trust-an-expired-lease",
+    "skip-an-entry-in-an-observer",
 ];
 
 fn simulate(arguments: &[&str]) -> Output {
@@ -57,6 +59,33 @@ fn a_quarter_of_an_hour_breaks_no_promise() {
     let output = simulate(&["--seed", "11", "--hours", "0.25"]);
 
     assert!(output.status.success(), "{}", text(&output));
+}
+
+#[test]
+fn a_member_that_ends_without_a_fault_fails_the_seed() {
+    let output = simulate(&["--seed", "1", "--no-faults", "--plant", "end-without-a-fault"]);
+
+    assert!(!output.status.success());
+    assert!(text(&output).contains("no fault explains it"), "{}", text(&output));
+}
+
+#[test]
+fn a_panic_in_a_task_fails_the_seed_and_the_line_that_is_printed_repeats_it() {
+    let hunt = simulate(&["--seeds", "1", "--hours", "0.5", "--chance", "2", "--plant", "panic-in-a-task"]);
+
+    let line = "--seed 1 --hours 0.5 --chance 2 --plant panic-in-a-task --no-faults";
+    assert!(text(&hunt).contains(&format!("alone: {line}\n")), "{}", text(&hunt));
+    for output in [hunt, simulate(&line.split(' ').collect::<Vec<_>>())] {
+        assert!(!output.status.success());
+        assert!(text(&output).contains("panicked at"), "{}", text(&output));
+    }
+}
+
+#[test]
+fn what_concerns_one_seed_is_refused_with_many() {
+    for flag in ["--only=0", "--no-faults", "--log=debug", "--turns=file"] {
+        assert_eq!(simulate(&["--seeds", "1", flag]).status.code(), Some(2), "{flag}");
+    }
 }
 
 #[test]

@@ -32,52 +32,33 @@ const POLLS_MAX: u32 = 20;
 pub(crate) struct Contenders {
     last: Client,
     tasks: JoinSet<Result<()>>,
-    stop: CancellationToken,
+    /// To run one more, anywhere.
+    pub(super) contender: Contender,
+}
+
+/// Takes the lock again and again. Its clones are judged together.
+#[derive(Clone)]
+pub(super) struct Contender {
+    holders: Arc<Holders>,
     grants: Arc<AtomicU64>,
+    rest: Duration,
+    stop: CancellationToken,
 }
 
 impl Contenders {
-    pub(crate) async fn start(ensemble: &impl Ensemble, count: usize) -> Result<Self> {
-        let (mut tasks, stop) = (JoinSet::new(), CancellationToken::new());
-        let (holders, grants) = (Arc::<Holders>::default(), Arc::<AtomicU64>::default());
-        for _ in 0..count {
-            let client = connect(ensemble.endpoints(), ensemble.tick() * 10).await?;
-            let (holders, grants, stop, rest) = (holders.clone(), grants.clone(), stop.clone(), ensemble.rest());
-            tasks.spawn(async move {
-                let lock = Mutex::new(&client, PATH)?;
-                while !stop.is_cancelled() {
-                    let guard = match lock.lock().cancel_on(&stop).await {
-                        Ok(guard) => guard.share(),
-                        Err(Error::Cancelled { .. }) => break,
-                        // A client must expect that of an ensemble that is away.
-                        Err(error) => {
-                            tracing::info!(%error, "a lock was not taken");
-                            pause(Duration::from_millis(100)).await;
-                            continue;
-                        }
-                    };
-                    holders.granted(&guard)?;
-                    grants.fetch_add(1, Ordering::Relaxed);
-                    pause(rest).await;
-                    holders.lets_go(&guard);
-                    if let Some(guard) = guard.into_inner() {
-                        // Lost or not, it is over.
-                        _ = guard.release().await;
-                    }
-                }
-                _ = client.close(SOON).await;
-                Ok(())
-            });
-        }
-        let client = connect(ensemble.endpoints(), ensemble.tick() * 10).await?;
-        tasks.spawn(give_up(client, ensemble.rest(), stop.clone()));
+    /// Starts one that takes the lock, and one that gives up.
+    pub(crate) async fn start(ensemble: &impl Ensemble) -> Result<Self> {
+        let (mut tasks, stop, rest) = (JoinSet::new(), CancellationToken::new(), ensemble.rest());
+        let contender = Contender { holders: Arc::default(), grants: Arc::default(), rest, stop: stop.clone() };
+        tasks.spawn(contender.clone().run(connect(ensemble.endpoints(), ensemble.tick() * 10).await?));
+        tasks.spawn(give_up(connect(ensemble.endpoints(), ensemble.tick() * 10).await?, rest, stop));
         let last = connect(ensemble.endpoints(), ensemble.tick() * 20).await?;
-        Ok(Self { last, tasks, stop, grants })
+        Ok(Self { last, tasks, contender })
     }
 
     /// Ends them, and says how often the lock was granted.
     pub(crate) async fn finish(mut self) -> Result<u64> {
-        self.stop.cancel();
+        self.contender.stop.cancel();
         while let Some(ended) = self.tasks.join_next().await {
             ended??;
         }
@@ -86,7 +67,36 @@ impl Contenders {
             lock.lock().timeout(SOON).await.context("nobody contends for the lock any more, and it is not free")?;
         free.release().await?;
         _ = self.last.close(SOON).await;
-        Ok(self.grants.load(Ordering::Relaxed))
+        Ok(self.contender.grants.load(Ordering::Relaxed))
+    }
+}
+
+impl Contender {
+    /// One that is paused or killed does not let go. The next one may hold the lock all the same, once that lease is over.
+    pub(super) async fn run(self, client: Client) -> Result<()> {
+        let lock = Mutex::new(&client, PATH)?;
+        while !self.stop.is_cancelled() {
+            let guard = match lock.lock().cancel_on(&self.stop).await {
+                Ok(guard) => guard.share(),
+                Err(Error::Cancelled { .. }) => break,
+                // A client must expect that of an ensemble that is away.
+                Err(error) => {
+                    tracing::info!(%error, "a lock was not taken");
+                    pause(Duration::from_millis(100)).await;
+                    continue;
+                }
+            };
+            self.holders.granted(&guard)?;
+            self.grants.fetch_add(1, Ordering::Relaxed);
+            pause(self.rest).await;
+            self.holders.lets_go(&guard);
+            if let Some(guard) = guard.into_inner() {
+                // Lost or not, it is over.
+                _ = guard.release().await;
+            }
+        }
+        _ = client.close(SOON).await;
+        Ok(())
     }
 }
 

@@ -2,18 +2,22 @@
 
 use anyhow::{Context, Result};
 use tokio::task::JoinSet;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{
     ensemble::Ensemble,
-    load::{Creators, Registers, connect},
+    load::{Creators, Registers},
 };
 
 mod events;
 mod locks;
 mod order;
+mod owners;
 mod presence;
 mod watches;
 mod zookeeper;
+
+pub use self::owners::Owners;
 
 const CREATED: &str = "/created";
 
@@ -22,12 +26,15 @@ pub struct Work {
     /// To wait for progress by.
     pub registers: Registers,
     creators: Creators,
-    hearing: JoinSet<Result<()>>,
+    listener: events::Listener,
     contenders: locks::Contenders,
     present: presence::Present,
     watchers: watches::Watchers,
     numbered: zookeeper::Numbered,
     ordered: order::Ordered,
+    /// Empty if they run elsewhere.
+    owners: JoinSet<Result<()>>,
+    stop_owners: DropGuard,
 }
 
 /// How much was done.
@@ -42,22 +49,33 @@ pub struct Done {
 impl Work {
     /// Through the endpoints of the ensemble, and these addresses for ZooKeeper's clients.
     pub async fn start(ensemble: &impl Ensemble, zookeeper_doors: &str) -> Result<Self> {
-        let mut work = Self {
+        let (mut work, owners) = Self::start_without_owners(ensemble, zookeeper_doors).await?;
+        work.owners.spawn(owners.run());
+        Ok(work)
+    }
+
+    /// The same, but the caller runs the [`Owners`] and judges how they end.
+    pub async fn start_without_owners(ensemble: &impl Ensemble, zookeeper_doors: &str) -> Result<(Self, Owners)> {
+        let stop = CancellationToken::new();
+        let work = Self {
             registers: Registers::start(ensemble, 2, 2, 0).await?,
             creators: Creators::start(ensemble, CREATED, 1).await?,
-            hearing: JoinSet::new(),
-            contenders: locks::Contenders::start(ensemble, 2).await?,
-            present: presence::Present::start(ensemble, 1).await?,
+            listener: events::Listener::start(ensemble, CREATED).await?,
+            contenders: locks::Contenders::start(ensemble).await?,
+            present: presence::Present::start(ensemble).await?,
             watchers: watches::Watchers::start(ensemble, 1).await?,
             numbered: zookeeper::Numbered::start(ensemble, zookeeper_doors, 1).await?,
             ordered: order::Ordered::start(ensemble, 2).await?,
+            owners: JoinSet::new(),
+            stop_owners: stop.clone().drop_guard(),
         };
-        work.hearing.spawn(events::hear_each(connect(ensemble.endpoints(), ensemble.tick() * 20).await?, CREATED));
-        Ok(work)
+        let (contender, owner) = (work.contenders.contender.clone(), work.present.owner.clone());
+        Ok((work, Owners { contender, owner, endpoints: ensemble.endpoints(), tick: ensemble.tick(), stop }))
     }
 
     /// Stops them, and judges what they saw.
     pub async fn finish(mut self, ensemble: &impl Ensemble) -> Result<Done> {
+        drop(self.stop_owners);
         let registers = self.registers.finish().await.context("registers")?;
         let created = self.creators.finish().await.context("numbered nodes")?;
         let grants = self.contenders.finish().await.context("locks")?;
@@ -65,8 +83,8 @@ impl Work {
         self.watchers.finish().await.context("watches")?;
         let numbered = self.numbered.finish().await?;
         let ordered = self.ordered.finish().await.context("order of events and replies")?;
-        self.hearing.try_join_next().transpose()?.transpose()?;
-        self.hearing.shutdown().await;
+        self.owners.join_next().await.transpose()?.transpose().context("owners")?;
+        self.listener.finish(ensemble).await.context("events")?;
         registers.check()?;
         created.check(ensemble).await?;
         Ok(Done { requests: registers.history.answered() + created.acknowledged.len() + numbered + ordered, grants })

@@ -1,6 +1,6 @@
-//! Clients that are present by an ephemeral node: as long as one believes in its session, the node is there for all.
+//! A client that is present by an ephemeral node: as long as it believes in its session, the node is there for all.
 
-use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Result, bail};
 use quorate::{Client, CreateMode, Error, SessionView};
@@ -13,36 +13,42 @@ use crate::{
     load::{connect, pause},
 };
 
-/// Clients that are present, and one that looks for them.
+const PATH: &str = "/present";
+
+/// A client that looks for the one that is present.
 pub(crate) struct Present {
     tasks: JoinSet<Result<()>>,
+    /// To be run anywhere, one at a time.
+    pub(super) owner: Owner,
+}
+
+/// Owns the node, and tells in which session.
+#[derive(Clone)]
+pub(super) struct Owner {
+    present: watch::Sender<Option<SessionView>>,
     stop: CancellationToken,
 }
 
 impl Present {
-    pub(crate) async fn start(ensemble: &impl Ensemble, count: usize) -> Result<Self> {
-        let (mut tasks, stop) = (JoinSet::new(), CancellationToken::new());
-        for nth in 0..count {
-            let owner = connect(ensemble.endpoints(), ensemble.tick() * 8).await?;
-            let observer = connect(ensemble.endpoints(), ensemble.tick() * 20).await?;
-            let (path, rest) = (Arc::<str>::from(format!("/present-{nth}")), ensemble.rest());
-            let (present, seen) = watch::channel(None::<SessionView>);
-            tasks.spawn(own(owner, path.clone(), present, stop.clone()));
-            let stop = stop.clone();
-            tasks.spawn(async move {
-                while !stop.is_cancelled() {
-                    look(&observer, &path, &seen).await?;
-                    pause(rest).await;
-                }
-                _ = observer.close(SOON).await;
-                Ok(())
-            });
-        }
-        Ok(Self { tasks, stop })
+    pub(crate) async fn start(ensemble: &impl Ensemble) -> Result<Self> {
+        let (mut tasks, stop, rest) = (JoinSet::new(), CancellationToken::new(), ensemble.rest());
+        let observer = connect(ensemble.endpoints(), ensemble.tick() * 20).await?;
+        let (present, seen) = watch::channel(None);
+        let owner = Owner { present, stop: stop.clone() };
+        tasks.spawn(async move {
+            while !stop.is_cancelled() {
+                look(&observer, &seen).await?;
+                // Without an owner it has not waited for anything.
+                pause(rest.max(Duration::from_millis(1))).await;
+            }
+            _ = observer.close(SOON).await;
+            Ok(())
+        });
+        Ok(Self { tasks, owner })
     }
 
     pub(crate) async fn finish(mut self) -> Result<()> {
-        self.stop.cancel();
+        self.owner.stop.cancel();
         while let Some(ended) = self.tasks.join_next().await {
             ended??;
         }
@@ -50,58 +56,62 @@ impl Present {
     }
 }
 
-/// Makes the node again in each session that comes after a lost one.
-async fn own(
-    client: Client,
-    path: Arc<str>,
-    present: watch::Sender<Option<SessionView>>,
-    stop: CancellationToken,
-) -> Result<()> {
-    while !stop.is_cancelled() {
-        let session = client.session();
-        let created = client.create(&path).mode(CreateMode::Ephemeral).await;
-        let session = match created {
-            Ok(_) => session.filter(|session| client.session().is_some_and(|now| now.id() == session.id())),
-            Err(Error::NodeExists { .. }) => None,
-            Err(error) => {
-                tracing::info!(%error, "a client is not present yet");
-                None
-            }
-        };
-        let Some(session) = session else {
-            // It may be of the session before.
-            _ = client.delete(&path).await;
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-            continue;
-        };
-        present.send_replace(Some(session.clone()));
-        tokio::select! {
-            _ = session.lost() => {}
-            () = stop.cancelled() => {}
-        }
-        present.send_replace(None);
+impl Owner {
+    pub(super) async fn run(self, client: Client) -> Result<()> {
+        self.stop.run_until_cancelled(self.stay_present(&client)).await;
+        self.present.send_replace(None);
+        _ = client.close(SOON).await;
+        Ok(())
     }
-    _ = client.close(SOON).await;
-    Ok(())
+
+    /// Makes the node again in each session that comes after a lost one.
+    async fn stay_present(&self, client: &Client) {
+        loop {
+            match appear(client).await {
+                Ok(Some(session)) => {
+                    self.present.send_replace(Some(session.clone()));
+                    session.lost().await;
+                }
+                Ok(None) => {}
+                Err(error) => tracing::info!(%error, "a client is not present yet"),
+            }
+            pause(Duration::from_millis(50)).await;
+        }
+    }
+}
+
+/// Gives the session that owns the node. If that is an earlier one, it waits until the ensemble has deleted the node.
+async fn appear(client: &Client) -> Result<Option<SessionView>, Error> {
+    let stat = match client.create(PATH).mode(CreateMode::Ephemeral).await {
+        Ok(created) => Some(created.stat),
+        Err(Error::NodeExists { .. }) => client.exists(PATH).linearizable().await?,
+        Err(error) => return Err(error),
+    };
+    let owner = stat.and_then(|stat| stat.ephemeral_owner);
+    let session = client.session().filter(|session| Some(session.id()) == owner);
+    if session.is_none() {
+        client.watch(PATH).once_deleted().await?;
+    }
+    Ok(session)
 }
 
 /// Whoever asks the whole ensemble finds a client that believes in its session.
-async fn look(observer: &Client, path: &str, present: &watch::Receiver<Option<SessionView>>) -> Result<()> {
+async fn look(observer: &Client, present: &watch::Receiver<Option<SessionView>>) -> Result<()> {
     let Some(session) = present.borrow().clone() else { return Ok(()) };
-    let found = observer.exists(path).linearizable().await;
+    let found = observer.exists(PATH).linearizable().await;
     // After the answer: a session that is over does not come back, and one that its owner closes is over for it before.
     let is_present = present.borrow().as_ref().is_some_and(|present| present.id() == session.id());
     let believes = is_present && session.is_live() && session.lost_reason().is_none();
     match found {
         Ok(None) if believes => {
             bail!(
-                "{path} is gone, and its session {} believes to live for {:?}",
+                "{PATH} is gone, and its session {} believes to live for {:?}",
                 session.id(),
                 session.lease_remaining()
             )
         }
         Ok(Some(stat)) if believes && stat.ephemeral_owner != Some(session.id()) => {
-            bail!("{path} belongs to {:?}, and its session {} believes to live", stat.ephemeral_owner, session.id())
+            bail!("{PATH} belongs to {:?}, and its session {} believes to live", stat.ephemeral_owner, session.id())
         }
         Ok(_) | Err(_) => Ok(()),
     }

@@ -23,8 +23,6 @@ use crate::{
 
 const PATH: &str = "/watched";
 
-const READERS_MAX: usize = 2;
-
 /// A writer, watchers and readers.
 pub(crate) struct Watchers {
     /// Of watchers and readers.
@@ -47,7 +45,9 @@ impl Watchers {
             watchers.spawn(watch(client, last, stop.clone()));
         }
         let acknowledged = Arc::<AtomicU64>::default();
-        for endpoint in ensemble.endpoints().into_iter().rev().take(READERS_MAX) {
+        // The first member usually leads, and the last one does not.
+        let mut endpoints = ensemble.endpoints().into_iter();
+        for endpoint in [endpoints.next(), endpoints.next_back()].into_iter().flatten() {
             let client = connect(vec![endpoint], ensemble.tick() * 20).await?;
             watchers.spawn(read(client, acknowledged.clone(), ensemble.rest(), stop.clone()));
         }

@@ -201,6 +201,11 @@ impl Host {
         state().hosts[self.0].is_paused = is_paused;
     }
 
+    /// Whether all that runs there is stopped.
+    pub(crate) fn is_paused(self) -> bool {
+        state().hosts[self.0].is_paused
+    }
+
     /// Sets its clocks.
     pub(crate) fn set_clock(self, change: impl FnOnce(&mut Clock)) {
         let state = state();
@@ -214,10 +219,22 @@ impl Host {
         state.network.cut(&cuts, state.now);
     }
 
-    /// Ends all cuts around it.
-    pub(crate) fn heal(self) {
+    /// From now on nothing gets through between it and these hosts, in either direction.
+    pub(crate) fn cut_both_ways(self, others: &[Self]) {
+        self.cut(others);
+        others.iter().for_each(|other| other.cut(&[self]));
+    }
+
+    /// Ends the cuts between it and these hosts.
+    pub(crate) fn heal(self, others: &[Self]) {
         let state = state();
-        state.network.heal(self, state.now);
+        state.network.heal(self, others, state.now);
+    }
+
+    /// Breaks its connections. New ones can be made at once.
+    pub(crate) fn reset_connections(self) {
+        let state = state();
+        state.network.reset(self, state.now);
     }
 
     /// How its disk fails from now on; see [`Damage`].

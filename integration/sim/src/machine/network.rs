@@ -162,9 +162,20 @@ impl Network {
         self.find_blocked(now);
     }
 
-    pub(super) fn heal(&mut self, host: Host, now: u64) {
-        self.cuts.retain(|(from, to)| *from != host && *to != host);
+    pub(super) fn heal(&mut self, host: Host, others: &[Host], now: u64) {
+        self.cuts.retain(|(from, to)| !(*from == host && others.contains(to) || *to == host && others.contains(from)));
         self.find_blocked(now);
+    }
+
+    /// Breaks the open connections of a host. What is on its way is lost.
+    pub(super) fn reset(&mut self, host: Host, now: u64) {
+        for link in self.links.values_mut() {
+            let open = || link.ends.iter().flatten().filter(|end| end.fd.is_some());
+            if open().count() == 2 && open().any(|end| end.host == host) {
+                let due = now + self.random.u64(LATENCY_MIN_NS..self.latency_max_ns);
+                link.flows = [(); 2].map(|()| VecDeque::from([(due, Packet::Reset)]));
+            }
+        }
     }
 
     fn find_blocked(&mut self, now: u64) {

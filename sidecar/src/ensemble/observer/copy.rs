@@ -26,6 +26,7 @@ use crate::{
             store::{SnapshotPoint, StoredSnapshot, Unwritten},
         },
     },
+    planted::planted,
     replica::Replica,
     storage::{EntryId, LogEntry},
 };
@@ -126,6 +127,9 @@ impl Copy {
             EntryPayload::Normal(BatchBytes(batch)) => decode_batch(batch).map_err(unreadable)?.commands,
         };
         let mut left = &commands[..];
+        if planted("skip-an-entry-in-an-observer") && id.index == 60 && self.view.set_aside.lock().is_none() {
+            left = &[];
+        }
         loop {
             left = &left[self.replica.apply(id.index, left, &mut |of| self.lane.take(of)).applied..];
             if left.is_empty() {

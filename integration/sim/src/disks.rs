@@ -1,0 +1,51 @@
+//! What faults do to a data directory as a whole.
+
+use std::{
+    fs, io,
+    os::unix::fs::FileExt,
+    path::{Path, PathBuf},
+};
+
+use tracing::info;
+
+use crate::machine;
+
+/// Where a copy of a member's disk is kept.
+pub(crate) fn old(id: u8) -> PathBuf {
+    format!("old-{id}").into()
+}
+
+/// Copies a directory with all that is in it.
+pub(crate) fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    fs::create_dir_all(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let to = to.join(entry.file_name());
+        if entry.file_type()?.is_dir() { copy(&entry.path(), &to)? } else { fs::copy(entry.path(), &to).map(drop)? }
+    }
+    Ok(())
+}
+
+/// In the part of a file that is likely to be written.
+pub(crate) fn flip_a_bit(disk: &Path) -> io::Result<()> {
+    let mut files: Vec<PathBuf> = Vec::new();
+    let mut dirs = vec![disk.to_owned()];
+    while let Some(dir) = dirs.pop() {
+        for entry in fs::read_dir(dir)? {
+            let entry = entry?;
+            if entry.file_type()?.is_dir() { dirs.push(entry.path()) } else { files.push(entry.path()) }
+        }
+    }
+    files.sort();
+    let mut random = machine::random();
+    let path = &files[random.usize(..files.len())];
+    let file = fs::File::options().read(true).write(true).open(path)?;
+    let length = file.metadata()?.len();
+    if length > 0 {
+        let (offset, mut byte) = (random.u64(..length.min(64 << 10)), [0]);
+        file.read_exact_at(&mut byte, offset)?;
+        info!(file = %path.display(), offset, "a bit flips");
+        file.write_all_at(&[byte[0] ^ 1 << random.u8(..8)], offset)?;
+    }
+    Ok(())
+}
