@@ -25,6 +25,8 @@ const SNAPSHOT_LOG_BYTES: u64 = 64 << 10;
 /// Members of an ensemble, from 1, and its observers after them. Member N is on host N.
 pub(crate) struct Members {
     members: BTreeMap<u8, Member>,
+    /// Those among which clients choose.
+    serving: Vec<u8>,
     rest: Duration,
 }
 
@@ -67,7 +69,9 @@ impl Members {
             (config.tick, config.election_timeout) = (plan.tick, plan.election_timeout);
             (id, Member { config, options, run: None })
         };
-        Self { members: (1..=count + plan.observers).map(member).collect(), rest: plan.rest }
+        let ids = 1..=count + plan.observers;
+        let serving = ids.clone().skip(plan.first_serves_only_a_reader.into()).collect();
+        Self { members: ids.map(member).collect(), serving, rest: plan.rest }
     }
 
     fn member(&mut self, id: u8) -> Result<&mut Member> {
@@ -100,9 +104,9 @@ impl Members {
         ended
     }
 
-    /// Where ZooKeeper's clients find all members.
+    /// Where ZooKeeper's clients look for members.
     pub(crate) fn zookeeper_doors(&self) -> String {
-        let doors: Vec<String> = self.members.keys().map(|id| format!("127.0.0.1:{}", 7400 + u16::from(*id))).collect();
+        let doors: Vec<String> = self.serving.iter().map(|id| format!("127.0.0.1:{}", 7400 + u16::from(*id))).collect();
         doors.join(",")
     }
 
@@ -141,8 +145,8 @@ impl Members {
 
     /// Fails while a change of members is under way.
     pub(crate) async fn are_settled(&self) -> Result<()> {
-        for endpoint in self.endpoints() {
-            let seats = quorate::Admin::new([endpoint])?.members().await?.seats;
+        for id in self.ids() {
+            let seats = quorate::Admin::new([self.endpoint(id)])?.members().await?.seats;
             let settled = seats.iter().filter(|seat| seat.waits_for.is_none());
             ensure!(settled.count() == self.voters().count(), "the members are {seats:?}");
         }
@@ -211,6 +215,10 @@ impl Ensemble for Members {
 
     fn endpoint(&self, id: u8) -> String {
         format!("http://127.0.0.1:{}", 7100 + u16::from(id))
+    }
+
+    fn endpoints(&self) -> Vec<String> {
+        self.serving.iter().map(|id| self.endpoint(*id)).collect()
     }
 
     fn admin_door(&self, id: u8) -> SocketAddr {

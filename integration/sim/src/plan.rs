@@ -21,6 +21,8 @@ pub(crate) struct Plan {
     pub(crate) clocks: Vec<i64>,
     /// How long each client rests after a request.
     pub(crate) rest: Duration,
+    /// Whether member 1 has no client but one that reads.
+    pub(crate) first_serves_only_a_reader: bool,
     /// The faults begin within this time.
     pub(crate) trouble: Duration,
     /// In the order in which they begin.
@@ -68,8 +70,18 @@ impl Plan {
         let latency_max = Duration::from_micros([300, 1_000, 5_000, 20_000][random.usize(..4)]);
         let drifts = random.bool();
         let clocks = (0..=members).map(|_| drift(drifts, random)).collect();
-        let (observers, trouble, faults) = (0, TROUBLE, Vec::new());
-        let mut plan = Self { members, observers, tick, election_timeout, latency_max, clocks, rest, trouble, faults };
+        let mut plan = Self {
+            members,
+            observers: 0,
+            tick,
+            election_timeout,
+            latency_max,
+            clocks,
+            rest,
+            first_serves_only_a_reader: false,
+            trouble: TROUBLE,
+            faults: Vec::new(),
+        };
 
         plan.harm_members(random);
         if members >= 3 && !plan.loses_data() && random.u8(..3) == 0 {
@@ -92,7 +104,7 @@ impl Plan {
         if random.bool() {
             plan.harm_clients(random);
         }
-        if members >= 3 && random.u8(..4) == 0 {
+        if members >= 3 && random.u8(..5) == 0 {
             plan.let_the_leader_sleep(random);
         }
         plan.faults.sort_by_key(|fault| fault.at);
@@ -177,8 +189,9 @@ impl Plan {
     }
 
     /// The first leader sleeps through an election, and wakes up without a way to the others: only its clock can tell it that
-    /// its lease is over.
+    /// its lease is over. Nobody writes through it, for reads would wait behind that write.
     fn let_the_leader_sleep(&mut self, random: &mut Rng) {
+        self.first_serves_only_a_reader = true;
         let (at, lasts) = (random.u64(..1_500), self.election_timeout.as_millis() as u64 + random.u64(..1_000));
         self.add(at, 1, Kind::Pause, lasts);
         self.add(at, 1, Kind::CutOff, lasts + 500);

@@ -76,13 +76,15 @@ impl Work {
     /// Stops them, and judges what they saw.
     pub async fn finish(mut self, ensemble: &impl Ensemble) -> Result<Done> {
         drop(self.stop_owners);
-        let registers = self.registers.finish().await.context("registers")?;
-        let created = self.creators.finish().await.context("numbered nodes")?;
-        let grants = self.contenders.finish().await.context("locks")?;
-        self.present.finish().await.context("presence")?;
-        self.watchers.finish().await.context("watches")?;
-        let numbered = self.numbered.finish().await?;
-        let ordered = self.ordered.finish().await.context("order of events and replies")?;
+        let (registers, created, grants, (), (), numbered, ordered) = tokio::try_join!(
+            async { self.registers.finish().await.context("registers") },
+            async { self.creators.finish().await.context("numbered nodes") },
+            async { self.contenders.finish().await.context("locks") },
+            async { self.present.finish().await.context("presence") },
+            async { self.watchers.finish().await.context("watches") },
+            self.numbered.finish(),
+            async { self.ordered.finish().await.context("order of events and replies") },
+        )?;
         self.owners.join_next().await.transpose()?.transpose().context("owners")?;
         self.listener.finish(ensemble).await.context("events")?;
         registers.check()?;

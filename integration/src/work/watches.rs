@@ -46,9 +46,9 @@ impl Watchers {
         }
         let acknowledged = Arc::<AtomicU64>::default();
         // The first member usually leads, and the last one does not.
-        let mut endpoints = ensemble.endpoints().into_iter();
-        for endpoint in [endpoints.next(), endpoints.next_back()].into_iter().flatten() {
-            let client = connect(vec![endpoint], ensemble.tick() * 20).await?;
+        let mut ids = ensemble.ids().into_iter();
+        for id in [ids.next(), ids.next_back()].into_iter().flatten() {
+            let client = connect(vec![ensemble.endpoint(id)], ensemble.tick() * 20).await?;
             watchers.spawn(read(client, acknowledged.clone(), ensemble.rest(), stop.clone()));
         }
         let (client, stopped, rest) = (writer.clone(), stop.clone(), ensemble.rest() * 5);
@@ -61,7 +61,7 @@ impl Watchers {
                 if client.set(PATH, value.to_string()).await.is_ok() {
                     acknowledged.store(value, Ordering::SeqCst);
                 }
-                pause(rest).await;
+                stopped.run_until_cancelled(pause(rest)).await;
             }
         });
         Ok(Self { watchers, seen, writer, writing, stop })
