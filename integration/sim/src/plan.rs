@@ -107,6 +107,9 @@ impl Plan {
         if members >= 3 && random.u8(..5) == 0 {
             plan.let_the_leader_sleep(random);
         }
+        if members >= 3 && random.u8(..6) == 0 {
+            plan.outlast_sessions(random);
+        }
         plan.faults.sort_by_key(|fault| fault.at);
         plan
     }
@@ -186,6 +189,12 @@ impl Plan {
             let kind = [Kind::Kill, Kind::PowerLoss, Kind::Pause, Kind::Pause, Kind::CutOff][random.usize(..5)];
             self.add(random.u64(..3_000), self.clients_host(), kind, random.u64(1..session_ms * 3 / 2));
         }
+    }
+
+    /// A member is cut off until the others have ended the sessions that stay with it.
+    fn outlast_sessions(&mut self, random: &mut Rng) {
+        let lasts = (self.election_timeout + self.tick * (Owners::SESSION_TICKS_MAX + 2)).as_millis() as u64;
+        self.add(random.u64(..1_000), random.u8(1..=self.members), Kind::CutOff, lasts);
     }
 
     /// The first leader sleeps through an election, and wakes up without a way to the others: only its clock can tell it that

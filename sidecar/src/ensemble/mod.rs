@@ -31,6 +31,7 @@ use tracing::{Instrument, error, warn};
 
 use crate::{
     net::Door,
+    planted::planted,
     replica::{Completion, Replica, Settled},
     storage::{DataDir, DiskSpace},
 };
@@ -291,7 +292,7 @@ impl Ensemble {
     pub(crate) fn catch_up(&self) -> impl Future<Output = Result<(), Stopped>> + Send + 'static + use<> {
         let (barrier, mut applied) = (self.barrier(), self.parts.replica.applied());
         async move {
-            let index = barrier.await?;
+            let index = if planted("read-without-the-leader") { 0 } else { barrier.await? };
             applied.wait_for(|applied| applied.log_index >= index).await.map(drop).map_err(|_ended| Stopped)
         }
     }

@@ -14,7 +14,6 @@ use tokio::sync::{Notify, oneshot};
 use crate::{
     clock::{Clock, Moment},
     ensemble::{Stopped, peers::distance::Distance},
-    planted::planted,
 };
 
 /// Barriers on their way to a leader that is far away, and back.
@@ -63,9 +62,7 @@ impl BarrierBook {
     pub(crate) fn wait(&self) -> impl Future<Output = Result<u64, Stopped>> + Send + 'static + use<> {
         let (ticket, answer) = oneshot::channel();
         let mut barriers = self.barriers.lock();
-        if planted("read-without-the-leader") {
-            _ = ticket.send(0);
-        } else if !barriers.closed {
+        if !barriers.closed {
             barriers.waiting.push(ticket);
         }
         drop(barriers);
