@@ -1,11 +1,16 @@
 //! Connections to a peer that are made during an election, for the streams that follow it. Afterwards the first write would wait for
 //! their round trips and handshakes.
+//!
+//! Task: one for each connection, until it is taken or its time is over.
 
 use std::{io, time::Duration};
 
 use parking_lot::Mutex;
 use quorate_tls::Stream;
-use tokio::time::Instant;
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout_at},
+};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::socket::{PeerConnector, PeerIo};
@@ -18,14 +23,22 @@ pub(super) struct EarlyConnections(Mutex<Vec<Early>>);
 struct Early {
     /// Later the peer may have closed it.
     good_until: Instant,
+    /// Dropped to take it.
+    untaken: oneshot::Sender<()>,
     connecting: AbortOnDropHandle<io::Result<PeerIo<Stream>>>,
 }
 
 impl EarlyConnections {
     pub(super) fn begin(&self, connector: &PeerConnector, count: usize, good_for: Duration) {
-        let begin = |connector: PeerConnector| Early {
-            good_until: Instant::now() + good_for,
-            connecting: AbortOnDropHandle::new(tokio::spawn(async move { connector.connect().await })),
+        let good_until = Instant::now() + good_for;
+        let begin = |connector: PeerConnector| {
+            let (untaken, taken) = oneshot::channel();
+            let connecting = tokio::spawn(async move {
+                let connection = connector.connect().await?;
+                _ = timeout_at(good_until, taken).await?;
+                Ok(connection)
+            });
+            Early { good_until, untaken, connecting: AbortOnDropHandle::new(connecting) }
         };
         *self.0.lock() = std::iter::repeat_n(connector.clone(), count).map(begin).collect();
     }
@@ -37,10 +50,11 @@ impl EarlyConnections {
     /// One of them, or else a new one. Cancel safe: it is closed.
     pub(super) async fn take_or_connect(&self, connector: &PeerConnector) -> io::Result<PeerIo<Stream>> {
         let early = self.0.lock().pop().filter(|early| Instant::now() < early.good_until);
-        if let Some(early) = early
-            && let Ok(Ok(connection)) = early.connecting.await
-        {
-            return Ok(connection);
+        if let Some(Early { untaken, connecting, .. }) = early {
+            drop(untaken);
+            if let Ok(Ok(connection)) = connecting.await {
+                return Ok(connection);
+            }
         }
         connector.connect().await
     }
@@ -49,7 +63,7 @@ impl EarlyConnections {
 #[cfg(test)]
 mod tests {
     use quorate_tree::MemberId;
-    use tokio::net::TcpListener;
+    use tokio::{io::AsyncReadExt, net::TcpListener, time::timeout};
 
     use super::*;
     use crate::ensemble::{config::Timing, peers::socket::PeerSockets};
@@ -67,5 +81,18 @@ mod tests {
             assert_eq!(early.take_or_connect(&nowhere).await.is_ok(), good_for == long);
             assert!(early.take_or_connect(&nowhere).await.is_err());
         }
+    }
+
+    #[tokio::test]
+    async fn a_connection_that_nobody_takes_is_closed_when_its_time_is_over() {
+        let long = Duration::from_secs(60);
+        let (listener, early) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), EarlyConnections::default());
+        let sockets = PeerSockets::new(Default::default(), None, Timing::of(long), None);
+        let connector = sockets.connector(MemberId(2), &[listener.local_addr().unwrap().to_string()]);
+
+        early.begin(&connector, 1, Duration::from_millis(1));
+
+        let (mut accepted, _) = listener.accept().await.unwrap();
+        assert_eq!(timeout(long, accepted.read(&mut [0])).await.unwrap().unwrap(), 0);
     }
 }

@@ -394,13 +394,13 @@ pub(crate) fn cut(text: &str) -> &str {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::time::Duration;
 
     use super::*;
     use crate::telemetry::metrics::Metrics;
 
-    fn identity(member: u8, list: &[(u8, &str)], ensemble_id: u64) -> MemberIdentity {
+    pub(crate) fn identity(member: u8, list: &[(u8, &str)], ensemble_id: u64) -> MemberIdentity {
         let config = EnsembleConfig {
             member: MemberId(member),
             peers: list.iter().map(|(member, address)| (MemberId(*member), (*address).to_owned())).collect(),

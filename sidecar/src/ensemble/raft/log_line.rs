@@ -92,3 +92,89 @@ impl fmt::Debug for LogLine {
         f.debug_struct("LogLine").finish_non_exhaustive()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use futures_util::FutureExt;
+    use quorate_proto::peer::{LogId, Matched};
+    use quorate_tree::MemberId;
+    use tokio::{
+        net::{TcpListener, TcpStream},
+        time::timeout,
+    };
+
+    use super::*;
+    use crate::ensemble::{
+        config::Timing,
+        membership::registered_disks::RegisteredDisks,
+        peers::{identity::tests::identity, socket::PeerSockets, stream::Caller},
+    };
+
+    const PATIENCE: Duration = Duration::from_secs(60);
+
+    /// A link to a follower whose log is empty. Its replies have the number of their connection in place of a promise.
+    async fn link() -> PeerLink {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        tokio::spawn(async move {
+            for number in 1..=u32::MAX {
+                tokio::spawn(follow(listener.accept().await.unwrap().0, number));
+            }
+        });
+        let (identity, timing) = (Arc::new(identity(1, &[(1, "a:1"), (2, &address)], 0)), Timing::of(PATIENCE * 2));
+        let disks = Arc::new(RegisteredDisks::new(identity.known().clone()));
+        let sockets = PeerSockets::new(Default::default(), None, timing, None);
+        PeerLink::new(MemberId(2), &[address], identity, disks, &sockets, timing)
+    }
+
+    async fn follow(socket: TcpStream, number: u32) -> std::io::Result<()> {
+        let (replies, requests) = Caller::read(socket, PATIENCE).await?.accept::<AppendReply, AppendRequest>().await?;
+        let reply = |request: AppendRequest| {
+            let matched = append_reply::Result::Matched(Matched::default());
+            AppendReply {
+                result: Some(request.prev.map_or(matched, append_reply::Result::Conflict)),
+                promise_ms: number,
+            }
+        };
+        requests.map(|request| request.map(reply)).forward(replies).await
+    }
+
+    /// The connections on which two requests that match are answered.
+    async fn connections(line: &LogLine, link: &PeerLink, disk_id: u64) -> Vec<u32> {
+        let requests = stream::repeat(AppendRequest::default()).take(2);
+        let replies = line.exchange(link, disk_id, requests).await.unwrap();
+        timeout(PATIENCE, replies.map(|reply| reply.unwrap().promise_ms).collect()).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_stream_that_was_answered_to_its_end_leaves_its_connection_to_the_next() {
+        let (line, link) = (LogLine::default(), link().await);
+
+        assert_eq!(connections(&line, &link, 7).await, [1, 1]);
+        assert_eq!(connections(&line, &link, 7).await, [1, 1]);
+    }
+
+    #[tokio::test]
+    async fn another_disk_gets_another_connection() {
+        let (line, link) = (LogLine::default(), link().await);
+
+        assert_eq!(connections(&line, &link, 7).await, [1, 1]);
+        assert_eq!(connections(&line, &link, 8).await, [2, 2]);
+    }
+
+    #[tokio::test]
+    async fn a_connection_is_not_kept_after_a_conflict() {
+        let (line, link) = (LogLine::default(), link().await);
+        let request = AppendRequest { prev: Some(LogId::default()), ..Default::default() };
+        let mut replies = line.exchange(&link, 7, stream::iter([request])).await.unwrap();
+
+        let reply = timeout(PATIENCE, replies.next()).await.unwrap().unwrap().unwrap();
+
+        assert!(matches!(reply.result, Some(append_reply::Result::Conflict(_))));
+        assert!(replies.next().now_or_never().is_none(), "it is for the follower to end the stream");
+        drop(replies);
+        assert_eq!(connections(&line, &link, 7).await, [2, 2]);
+    }
+}
