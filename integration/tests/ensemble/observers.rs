@@ -9,12 +9,14 @@ use quorate_integration::{
     admin,
     ensemble::Ensemble,
     eventually::{SOON, eventually, never},
+    holders::Holders,
     load::{Creators, close, connect},
     local::{Local, in_process_with},
     raw::{self, RawSession},
     work::Work,
 };
 use quorate_proto::v1::server_item::Item;
+use quorate_recipes::Mutex;
 use quorate_sidecar::testing::TestEnsembleBuilder;
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use tokio::time::Instant;
@@ -96,6 +98,31 @@ fn heartbeats_are_not_answered_below_a_relay_that_is_cut_off() {
         }
         Ok(())
     });
+}
+
+#[test]
+fn a_holder_below_a_relay_that_is_cut_off_loses_its_lock_before_another_gets_it() {
+    in_process_with(
+        |builder| chain(builder).observers(2).tick(Duration::from_secs(1)),
+        async |local| {
+            let (deepest, _) = deepest(local).await?;
+            let holder = connect(vec![local.endpoint(deepest)], Duration::from_secs(2)).await?;
+            let (below, above) = (Mutex::new(&holder, "/lock")?, Mutex::new(&client_of(local, 1).await?, "/lock")?);
+            let holders = Holders::default();
+            // A slow machine may cost so short a session.
+            let first = eventually("the lock is taken", SOON, || below.lock().into_future()).await?.share();
+            holders.granted(&first)?;
+
+            // No observer finds another way to it.
+            local.cut_off(1).await?;
+
+            let second = above.lock().timeout(SOON).await?.share();
+            holders.granted(&second)?;
+            ensure!(second.is_held() && !first.is_held());
+            // So that the holder need not wait in vain to close.
+            local.heal(1).await
+        },
+    );
 }
 
 #[test]
@@ -215,7 +242,7 @@ fn a_lock_is_kept_while_its_client_falls_back_to_a_member_and_returns_to_its_obs
         async |local| {
             let builder = Client::builder(local.endpoint(2)).fallback(local.endpoint(1));
             let client = builder.session_timeout(Duration::from_secs(40)).connect().await?;
-            let guard = quorate_recipes::Mutex::new(&client, "/lock")?.lock().await?;
+            let guard = Mutex::new(&client, "/lock")?.lock().await?;
             let admin = quorate::Admin::new(local.endpoint(1))?;
             let is_at = async |member: u32| {
                 eventually(format!("the session is at {member}"), SOON, || async {

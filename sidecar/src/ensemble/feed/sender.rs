@@ -94,6 +94,7 @@ impl LogSender<'_> {
                     sleep_until(next_at).await;
                 }
                 self.pace.turn().await;
+                held_at(self.ensemble.parts.process, "at-turn").await;
             };
             tokio::select! {
                 biased;

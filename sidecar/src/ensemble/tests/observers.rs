@@ -153,6 +153,26 @@ async fn who_joins_misses_nothing_at_whichever_moment_its_feeder_is_held() {
     }
 }
 
+/// The turn of its stream never comes. The election timeout is so long that it does not give its upstream up within the test.
+#[tokio::test]
+async fn an_observer_that_waits_for_a_write_or_a_read_does_not_wait_for_its_turn() {
+    let builder = TestEnsemble::builder().members(1).observers(1).tick(Duration::from_secs(20));
+    let kit = builder.election_timeout(Duration::from_secs(4)).start().await.unwrap();
+    let [member, observer] = [1, 2].map(|id| kit.parts(id).0.ensemble().clone());
+    let point = |moment| format!("{}:{moment}", member.parts.process);
+    let (tell, mut held) = tokio::sync::mpsc::channel(1);
+    fail::cfg_callback(point("held"), move || _ = tell.try_send(())).unwrap();
+    fail::cfg(point("at-turn"), "return").unwrap();
+
+    open_session(&observer).await;
+
+    open_session(&member).await;
+    timeout(PATIENCE, held.recv()).await.unwrap();
+    let index = timeout(PATIENCE, observer.barrier()).await.unwrap().unwrap();
+    until(|| observer.parts.replica.applied().borrow().log_index >= index).await;
+    assert_eq!(kit.status(2).unwrap().sessions, 2);
+}
+
 /// If one waited at each hop for the answer to the one before, the longest wait would double from hop to hop.
 #[tokio::test]
 async fn heartbeats_and_reads_pass_three_hops_while_earlier_ones_are_unanswered() {
