@@ -218,27 +218,31 @@ async fn work_beside_the_server_ends_before_the_client_is_closed() {
 }
 
 #[tokio::test]
-async fn services_find_each_other_while_their_sidecar_is_away_and_when_it_is_back() {
-    let mut ensemble = ensemble(3).await;
-    let near = Client::builder(ensemble.endpoint(1)).fallback(ensemble.endpoints()).session_timeout(PATIENCE);
+async fn services_find_each_other_while_their_observer_is_away_and_when_it_is_back() {
+    /// What the list of sessions says of those at any observer.
+    const OBSERVER: u32 = 255;
+    let builder = TestEnsemble::builder().members(1).observers(1);
+    let mut ensemble = builder.tick(Duration::from_secs(10)).start().await.unwrap();
+    let admin = quorate::Admin::new(ensemble.endpoint(1)).unwrap();
+    let at_the_observer = async |count| {
+        while admin.sessions().await.unwrap().iter().filter(|session| session.member == OBSERVER).count() < count {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let near = Client::builder(ensemble.endpoint(2)).fallback(ensemble.endpoints()).session_timeout(PATIENCE);
     let caller = near.clone().await.unwrap();
     let view = view(&caller).await;
     let first = Service::start(near.clone().await.unwrap(), orders("10.0.0.1")).await;
     listed(&view, vec!["10.0.0.1"]).await;
     let registered = caller.exists("/services/orders/orders-1").await.unwrap().unwrap().czxid;
+    soon("the arrival of both", at_the_observer(2)).await;
 
-    ensemble.kill(1);
+    ensemble.kill(2);
     let second = Service::start(near.await.unwrap(), orders("10.0.0.2").id("orders-2")).await;
     listed(&view, vec!["10.0.0.1", "10.0.0.2"]).await;
 
-    ensemble.restart(1).await.unwrap();
-    let admin = quorate::Admin::new(ensemble.endpoint(2)).unwrap();
-    soon("the return of all three", async {
-        while admin.sessions().await.unwrap().iter().filter(|session| session.member == 1).count() < 3 {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    })
-    .await;
+    ensemble.restart(2).await.unwrap();
+    soon("the return of all three", at_the_observer(3)).await;
     second.end().await;
     listed(&view, vec!["10.0.0.1"]).await;
     assert_eq!(caller.exists("/services/orders/orders-1").await.unwrap().unwrap().czxid, registered);
