@@ -75,35 +75,40 @@ fn ensemble_moves_to_tls_and_back_while_it_is_used() {
     });
 }
 
-/// It takes several steps to find out how much of a long log a follower has.
+/// No handshake between members succeeds any more, so an election must do with the connections that are there.
 #[test]
-fn a_new_leader_shakes_hands_once_for_the_log_of_a_follower() {
-    on_processes(Options { election_timeout_ms: 3_000, ..Options::default() }, async |cluster| {
-        let pki = Pki::new().await?;
+fn a_new_leader_needs_no_handshake() {
+    on_processes(Options { election_timeout_ms: 3_000, tick_ms: 2_000, ..Options::default() }, async |cluster| {
+        let (pki, other) = (Pki::new().await?, Pki::new().await?);
+        fs::copy(pki.path("ca.pem"), pki.path("trusted.pem"))?;
         cluster.kill_all().await?;
-        cluster.set_arguments(pki.member_arguments());
+        let trusted = ["--tls-peer-ca".into(), pki.path("trusted.pem").display().to_string()];
+        cluster.set_arguments(pki.member_arguments().into_iter().chain(trusted).collect());
         cluster.start_all().await?;
         cluster.all_ready().await?;
         let leader = cluster.leader().await?;
-        let (next, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-        let client = Client::builder(cluster.endpoint(other)).connect().await?;
-        // A step carries 1 MiB at most.
-        for _ in 0..100 {
-            client.set("/", vec![7; 200_000]).await?;
+        let left = [leader % 3 + 1, (leader + 1) % 3 + 1];
+        let client = Client::builder(cluster.endpoint(left[0])).request_timeout(SOON).connect().await?;
+        cluster.converged().await?;
+        for id in left {
+            // Each other member has one for calls and two that are ready, and the leader its two streams.
+            eventually("the connections are made", SOON, async || {
+                let (_, metrics) = admin::get(cluster.admin_door(id), "/metrics").await?;
+                let open = metrics.lines().find_map(|line| line.strip_prefix("quorate_connections{door=\"peer\"} "));
+                ensure!(open.context("no such metric")?.parse::<u32>()? >= 8, "{open:?}");
+                Ok(())
+            })
+            .await?;
         }
-        let handshakes = async || {
-            let (_, metrics) = admin::get(cluster.admin_door(other), "/metrics").await?;
-            let lines = metrics.lines().filter(|line| line.starts_with("quorate_tls_handshakes_total"));
-            anyhow::Ok(lines.filter_map(|line| line.rsplit(' ').next()?.parse::<u32>().ok()).sum::<u32>())
-        };
-        let before = handshakes().await?;
 
-        Admin::new(cluster.endpoints())?.transfer(next.into()).await?;
+        fs::copy(other.path("ca.pem"), pki.path("trusted.pem"))?;
+        for id in left {
+            let is_read = async || cluster.log(id).find("new certificates are used").context("not yet");
+            eventually("no member is trusted any more", SOON, is_read).await?;
+        }
+        Admin::new(cluster.endpoints())?.transfer(left[0].into()).await?;
+
         client.set("/", "").await?;
-
-        // For the log, for heartbeats, and perhaps for calls.
-        let made = handshakes().await? - before;
-        ensure!((1..=3).contains(&made), "{made} handshakes");
         close(client).await
     });
 }

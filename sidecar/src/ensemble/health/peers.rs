@@ -104,6 +104,7 @@ async fn watch_peer(link: Arc<PeerLink>, view: Arc<StatusView>) {
         match link.greet(None).await {
             Ok(greeting) => {
                 health.answered(peer, greeting);
+                link.keep_connections_ready();
                 if std::mem::take(&mut told) {
                     info!(%peer, silent_s = heard.elapsed().as_secs(), "a member answers again");
                 }

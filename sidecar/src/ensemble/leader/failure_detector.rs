@@ -17,7 +17,7 @@ use tracing::{debug, info};
 
 use crate::ensemble::{
     config::Timing,
-    peers::{identity::MemberIdentity, links::Links},
+    peers::{identity::MemberIdentity, link::STREAMS_OF_A_LEADER, links::Links},
     raft::{state_machine::Raft, types::Vote},
 };
 
@@ -94,7 +94,7 @@ impl FailureDetector {
         let links = self.links.all();
         let left = links.values().filter(|link| link.peer() != gone);
         if turn.place == 0 {
-            left.for_each(|link| link.expect_streams(2));
+            left.for_each(|link| link.expect_streams(STREAMS_OF_A_LEADER));
         } else if let Some(first) = left.min_by_key(|link| link.peer()) {
             first.expect_streams(1);
         }

@@ -1,46 +1,39 @@
-//! Connections to a peer that are made during an election, for the streams that follow it. Afterwards the first write would wait for
-//! their round trips and handshakes.
+//! Connections to a peer that are made before the streams that follow an election. Afterwards the first write would wait for them.
 //!
-//! Task: one for each connection, until it is taken or its time is over.
+//! In plain text they are made during the election. Handshakes would hold the votes up, so with TLS they are kept ready all the time.
+//!
+//! Task: one for each connection, until it is taken, closed by the peer, or its time is over.
 
 use std::{io, time::Duration};
 
 use parking_lot::Mutex;
 use quorate_tls::Stream;
-use tokio::{
-    sync::oneshot,
-    time::{Instant, timeout_at},
-};
+use tokio::{io::AsyncReadExt as _, sync::oneshot, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::socket::{PeerConnector, PeerIo};
 
-/// Those of the last election that nobody has taken.
+/// Those that nobody has taken.
 #[derive(Debug, Default)]
 pub(super) struct EarlyConnections(Mutex<Vec<Early>>);
 
 #[derive(Debug)]
 struct Early {
-    /// Later the peer may have closed it.
-    good_until: Instant,
     /// Dropped to take it.
     untaken: oneshot::Sender<()>,
     connecting: AbortOnDropHandle<io::Result<PeerIo<Stream>>>,
 }
 
 impl EarlyConnections {
-    pub(super) fn begin(&self, connector: &PeerConnector, count: usize, good_for: Duration) {
-        let good_until = Instant::now() + good_for;
-        let begin = |connector: PeerConnector| {
+    /// Begins those that are missing of so many.
+    pub(super) fn fill(&self, connector: &PeerConnector, count: usize, good_for: Duration) {
+        let mut all = self.0.lock();
+        all.retain(|early| !early.connecting.is_finished());
+        while all.len() < count {
             let (untaken, taken) = oneshot::channel();
-            let connecting = tokio::spawn(async move {
-                let connection = connector.connect().await?;
-                _ = timeout_at(good_until, taken).await?;
-                Ok(connection)
-            });
-            Early { good_until, untaken, connecting: AbortOnDropHandle::new(connecting) }
-        };
-        *self.0.lock() = std::iter::repeat_n(connector.clone(), count).map(begin).collect();
+            let connecting = tokio::spawn(hold(connector.clone(), taken, good_for));
+            all.push(Early { untaken, connecting: AbortOnDropHandle::new(connecting) });
+        }
     }
 
     pub(super) fn close(&self) {
@@ -49,8 +42,8 @@ impl EarlyConnections {
 
     /// One of them, or else a new one. Cancel safe: it is closed.
     pub(super) async fn take_or_connect(&self, connector: &PeerConnector) -> io::Result<PeerIo<Stream>> {
-        let early = self.0.lock().pop().filter(|early| Instant::now() < early.good_until);
-        if let Some(Early { untaken, connecting, .. }) = early {
+        let early = std::iter::from_fn(|| self.0.lock().pop()).find(|early| !early.connecting.is_finished());
+        if let Some(Early { untaken, connecting }) = early {
             drop(untaken);
             if let Ok(Ok(connection)) = connecting.await {
                 return Ok(connection);
@@ -60,26 +53,48 @@ impl EarlyConnections {
     }
 }
 
+async fn hold(
+    connector: PeerConnector,
+    taken: oneshot::Receiver<()>,
+    good_for: Duration,
+) -> io::Result<PeerIo<Stream>> {
+    let mut connection = connector.connect().await?;
+    tokio::select! {
+        biased;
+        // The peer says nothing before it is spoken to.
+        _ = connection.read_u8() => return Err(io::ErrorKind::ConnectionAborted.into()),
+        taken = timeout(good_for, taken) => drop(taken?),
+    }
+    Ok(connection)
+}
+
 #[cfg(test)]
 mod tests {
     use quorate_tree::MemberId;
-    use tokio::{io::AsyncReadExt, net::TcpListener, time::timeout};
+    use tokio::net::TcpListener;
 
     use super::*;
     use crate::ensemble::{config::Timing, peers::socket::PeerSockets};
 
     #[tokio::test]
-    async fn an_early_connection_is_taken_once_and_only_in_its_time() {
+    async fn only_what_was_taken_or_closed_is_made_again() {
         let long = Duration::from_secs(120);
-        for good_for in [long, Duration::ZERO] {
-            let (listener, early) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), EarlyConnections::default());
-            let sockets = PeerSockets::new(Default::default(), None, Timing::of(long), None);
-            early.begin(&sockets.connector(MemberId(2), &[listener.local_addr().unwrap().to_string()]), 1, good_for);
-            let _accepted = listener.accept().await.unwrap();
-            let nowhere = sockets.connector(MemberId(2), &["127.0.0.1:0".into()]);
+        let (listener, early) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), EarlyConnections::default());
+        let sockets = PeerSockets::new(Default::default(), None, Timing::of(long), None);
+        let connector = sockets.connector(MemberId(2), &[listener.local_addr().unwrap().to_string()]);
+        let nowhere = sockets.connector(MemberId(2), &["127.0.0.1:0".into()]);
+        early.fill(&connector, 2, Duration::MAX);
+        let (_kept, closed) = (listener.accept().await.unwrap(), listener.accept().await.unwrap());
 
-            assert_eq!(early.take_or_connect(&nowhere).await.is_ok(), good_for == long);
-            assert!(early.take_or_connect(&nowhere).await.is_err());
+        drop(closed);
+        while early.0.lock().iter().all(|early| !early.connecting.is_finished()) {
+            tokio::task::yield_now().await;
+        }
+        early.fill(&connector, 2, Duration::MAX);
+        early.fill(&nowhere, 2, Duration::MAX);
+
+        for is_left in [true, true, false] {
+            assert_eq!(early.take_or_connect(&nowhere).await.is_ok(), is_left);
         }
     }
 
@@ -90,7 +105,7 @@ mod tests {
         let sockets = PeerSockets::new(Default::default(), None, Timing::of(long), None);
         let connector = sockets.connector(MemberId(2), &[listener.local_addr().unwrap().to_string()]);
 
-        early.begin(&connector, 1, Duration::from_millis(1));
+        early.fill(&connector, 1, Duration::from_millis(1));
 
         let (mut accepted, _) = listener.accept().await.unwrap();
         assert_eq!(timeout(long, accepted.read(&mut [0])).await.unwrap().unwrap(), 0);

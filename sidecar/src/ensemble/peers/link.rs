@@ -4,7 +4,7 @@
 //! greetings), `bulk` for snapshots. Each is made when it is first used, and again whenever it broke or led to somebody
 //! else. The log, heartbeats, and what goes to the leader are streams with a connection each ([`stream`]).
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures_util::Stream;
 use parking_lot::Mutex;
@@ -29,6 +29,9 @@ use crate::ensemble::{config::Timing, membership::registered_disks::RegisteredDi
 /// HTTP/2 windows: wide enough that a snapshot never waits for them on a fast network.
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
+
+/// To each follower: the log, and heartbeats.
+pub(crate) const STREAMS_OF_A_LEADER: usize = 2;
 
 /// The connections to one peer.
 #[derive(Debug)]
@@ -277,7 +280,14 @@ impl PeerLink {
 
     /// Begins to connect for so many streams that will be opened in a moment.
     pub(crate) fn expect_streams(&self, count: usize) {
-        self.early.begin(&self.connector, count, self.timing.lease());
+        self.early.fill(&self.connector, count, self.timing.lease());
+    }
+
+    /// With TLS, has the connections made that this member would need as a leader.
+    pub(crate) fn keep_connections_ready(&self) {
+        if self.connector.speaks_only_tls() {
+            self.early.fill(&self.connector, STREAMS_OF_A_LEADER, Duration::MAX);
+        }
     }
 
     /// Opens a stream of `kind` to the disk the peer is believed to have; says why if that fails.

@@ -1,6 +1,6 @@
 //! The door for peers: calls come over HTTP/2 and streams do not; the first byte tells them apart.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures_util::StreamExt;
 use quorate_proto::peer::peer_server::PeerServer;
@@ -82,10 +82,12 @@ async fn take_in(
     service: Arc<PeerService>,
     callers: mpsc::Sender<Connection>,
 ) {
+    // Members keep connections ready. They have no place yet, so those who come push them out if there are too many.
+    let patience = if connection.is_secured() { Duration::MAX } else { limits::CONNECTION_OPENING_MAX };
     let first_byte = tokio::select! {
         biased;
         () = service.stop.cancelled() => return,
-        first_byte = tokio::time::timeout(limits::CONNECTION_OPENING_MAX, connection.first_byte()) => first_byte,
+        first_byte = tokio::time::timeout(patience, connection.first_byte()) => first_byte,
     };
     match first_byte {
         Ok(Ok(Some(byte))) if byte == MAGIC[0] => {

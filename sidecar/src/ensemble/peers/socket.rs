@@ -390,6 +390,11 @@ impl PeerConnector {
         moves_on
     }
 
+    /// Whether no connection is made without it.
+    pub(crate) fn speaks_only_tls(&self) -> bool {
+        self.sockets.security.as_ref().is_some_and(|security| !security.speaks_plain)
+    }
+
     /// The address in use.
     pub(crate) fn address(&self) -> Arc<str> {
         self.place().address
