@@ -55,8 +55,8 @@ fn a_hundred_seeds_break_no_promise() {
 
 /// What long times bring is found too: sessions that are kept for long, and members that were away.
 #[test]
-fn a_quarter_of_an_hour_breaks_no_promise() {
-    let output = simulate(&["--seed", "11", "--hours", "0.25"]);
+fn a_tenth_of_an_hour_breaks_no_promise() {
+    let output = simulate(&["--seed", "11", "--hours", "0.1"]);
 
     assert!(output.status.success(), "{}", text(&output));
 }

@@ -34,7 +34,7 @@ impl Cache {
         if self.payloads.is_empty() {
             self.first = index;
         }
-        debug_assert_eq!(index, self.first + self.payloads.len() as u64);
+        assert_eq!(index, self.first + self.payloads.len() as u64);
         self.bytes += cost(&payload);
         self.payloads.push_back(payload);
     }
