@@ -568,15 +568,14 @@ mod tests {
     #[tokio::test]
     async fn from_now_on_only_what_is_new_is_a_change() {
         let mut endpoints = Endpoints::default();
-        let mut snapshot = |ids: &[&str]| {
-            let instance = |id: &str| Instance::builder("orders").id(id).address("10.0.0.7").port(80).build().unwrap();
-            let all: Listed = ids.iter().map(|id| (id.to_string(), Arc::new(instance(id)))).collect();
-            Snapshot::of(all, &mut endpoints, |_| true)
-        };
-        let (publisher, view) = ServiceView::new("orders".into(), snapshot(&["a"]), None);
+        // Each once: an instance has the time at which it was built.
+        let instance = |id: &str| Instance::builder("orders").id(id).address("10.0.0.7").port(80).build().unwrap();
+        let [a, b] = ["a", "b"].map(|id| (id.to_owned(), Arc::new(instance(id))));
+        let mut snapshot = |all: Listed| Snapshot::of(all, &mut endpoints, |_| true);
+        let (publisher, view) = ServiceView::new("orders".into(), snapshot([a.clone()].into()), None);
         let (mut all, mut new) = (view.changes(), view.changes_from_now());
 
-        publisher.publish(snapshot(&["a", "b"]));
+        publisher.publish(snapshot([a, b].into()));
 
         let is_added = |change: &Change, id| matches!(change, Change::Added(instance) if instance.id() == id);
         assert!(is_added(&all.next().await.unwrap(), "a") && is_added(&all.next().await.unwrap(), "b"));
