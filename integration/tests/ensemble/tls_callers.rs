@@ -146,7 +146,13 @@ fn the_audit_log_tells_who_was_kept_out_and_what_became_of_a_call() {
         let (_, metrics) = admin::get(cluster.admin_door(1), "/metrics").await?;
         ensure!(metrics.contains("\nquorate_access_refused_total{mode=\"trial\"} 1\n"), "{metrics}");
 
+        cluster.kill(1).await?;
+        cluster.start(1).await?;
+        cluster.all_ready().await?;
         admin.set_access("mode = \"on\"\n", None).await?;
+        written(&pki, &[r#""op":"set_access""#, r#""about":"access_mode_on""#]).await?;
+        let log = fs::read_to_string(pki.path("audit.log"))?;
+        ensure!(log.matches("/other").count() == 1, "what a start applies again was done once: {log}");
         ensure!(admin::get(cluster.admin_door(1), "/api/v1/sessions").await?.0 == 403);
         close(web).await
     });

@@ -94,9 +94,8 @@ impl Tls {
     /// What is probably not meant, a sentence each. Looks at the files of keys.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
-        let is_name = |who: &&String| ["x509:", "spiffe:", "token:", "jwt:"].iter().any(|kind| who.starts_with(kind));
-        let nobody = self.operators.iter().filter(|who| !is_name(who) || who.starts_with("spiffe://")).map(|who| {
-            format!("--operators {who:?} is nobody: write x509:CN=ann, spiffe:DOMAIN/PATH, token:NAME or jwt:SUBJECT")
+        let nobody = self.operators.iter().filter(|who| !is_a_name(who)).map(|who| {
+            format!("--operators {who:?} is nobody: write x509:CN=ann, spiffe:DOMAIN/PATH, token:NAME or jwt:SUBJECT, with ; between them")
         });
         let unused = [
             ("--tls-crl", self.crl.is_some()),
@@ -115,6 +114,20 @@ impl Tls {
     pub fn is_on(&self) -> bool {
         self.authority.is_some() || self.certificate.is_some()
     }
+}
+
+/// Whether a certificate or a token could prove it.
+fn is_a_name(who: &str) -> bool {
+    let Some((kind, name)) = who.split_once(':') else { return false };
+    let is_several =
+        ["x509", "spiffe", "token", "jwt"].iter().any(|kind| name.replace(", ", ",").contains(&format!(",{kind}:")));
+    let fits = match kind {
+        "x509" => name.split_once('=').is_some_and(|(attribute, _)| !attribute.contains(char::is_lowercase)),
+        "spiffe" => !name.starts_with("//"),
+        "token" | "jwt" => true,
+        _ => false,
+    };
+    fits && !is_several && !name.is_empty() && !name.starts_with(' ')
 }
 
 fn is_open_to_all(file: &Path) -> bool {
@@ -136,6 +149,9 @@ mod tests {
         let key = tempfile::NamedTempFile::new().unwrap();
         let secured = Tls { authority: Some(key.path().into()), crl: Some("crl".into()), ..Tls::default() };
 
+        for mistyped in ["x509:ann", "x509:cn=ann", "token:", "token: ops", "x509:CN=operator,token:ops"] {
+            assert!(!is_a_name(mistyped), "{mistyped}");
+        }
         assert_eq!(Tls { operators, ..Tls::default() }.warnings().len(), 2);
         assert_eq!(Tls { client_auth: ClientAuth::Certificate, ..Tls::default() }.warnings().len(), 1);
         assert_eq!(secured.warnings(), [""; 0]);

@@ -228,8 +228,8 @@ impl Replica {
             let its_turn =
                 own && tree.next_in_lane(command.lane.member, command.lane.incarnation) == Some(command.lane.seq);
             let completion = if its_turn { completion(&command.lane) } else { None };
-            // All observers have one id.
-            let is_from_here = completion.is_some() || its_turn && self.me != MemberId::OBSERVER;
+            // Not what an earlier process has proposed: it is applied again at each start.
+            let is_from_here = completion.is_some();
             // Behind a write that waits for the end of the session nothing runs before that.
             if let Some(Completion::Write { queue, slot, .. }) = &completion
                 && !tree.is_ending(queue.session)

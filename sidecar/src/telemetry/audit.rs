@@ -397,8 +397,7 @@ mod tests {
 
     /// One whose entries stay with the test.
     fn held() -> (Audit, std::sync::mpsc::Receiver<(SystemTime, Entry)>) {
-        let mut config = config::Audit::default();
-        config.what = Some(Audited::Writes);
+        let config = config::Audit { what: Some(Audited::Writes), ..Default::default() };
         let audit = Audit::start(MemberId(1), &config, true, Metrics::new(MemberId(1)).audit).unwrap();
         let (entries, written) = sync_channel(100);
         audit.0.as_ref().unwrap().entries.set(entries).unwrap();
