@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use futures_util::{StreamExt, TryStreamExt, future::try_join_all, stream};
 use quorate::{Admin, Client, CreateMode};
 use quorate_integration::{
@@ -12,6 +12,7 @@ use quorate_integration::{
     eventually::{SOON, eventually},
     load::close,
     pki::Pki,
+    process,
 };
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::TcpStream;
@@ -28,12 +29,25 @@ async fn secure(cluster: &mut Cluster) -> Result<Pki> {
     Ok(pki)
 }
 
+/// The door for ZooKeeper's clients would take half of the open files.
+fn start_for_grpc_alone(cluster: &mut Cluster, id: u8) -> Result<()> {
+    let mut arguments = cluster.arguments(id);
+    let door = arguments.iter().position(|flag| flag == "--zookeeper-addr").context("it has that door")?;
+    arguments.drain(door..door + 2);
+    let mut command = process::command()?;
+    command.args(arguments);
+    cluster.start_with(id, command)
+}
+
 /// All are at member 1 when it is killed, and know no other one than the leader.
 fn comes_back(crowd: usize, election_timeout_ms: u64) {
     on_processes(Options { tick_ms: 2_000, election_timeout_ms, ..Options::default() }, async |cluster| {
         let pki = secure(cluster).await?;
         let (web, endpoints) =
             (pki.issue("web").await?, [1, 2].map(|id| format!("https://{}", cluster.client_door(id))));
+        cluster.stop(1).await?;
+        start_for_grpc_alone(cluster, 1)?;
+        cluster.all_ready().await?;
         cluster.stop(2).await?;
         let connect = async |_| {
             let builder = Client::builder(endpoints.to_vec()).tls(web.clone()).session_timeout(Duration::from_secs(40));
@@ -44,7 +58,7 @@ fn comes_back(crowd: usize, election_timeout_ms: u64) {
         let clients: Vec<_> = stream::iter(0..crowd).map(connect).buffer_unordered(32).try_collect().await?;
         let sessions = || clients.iter().map(|client| Some(client.session()?.id())).collect::<Vec<_>>();
         let opened = sessions();
-        cluster.start(2).await?;
+        start_for_grpc_alone(cluster, 2)?;
         cluster.all_ready().await?;
         let operator = Admin::new(cluster.endpoints())?;
         eventually("member 2 leads", SOON, || operator.transfer(2)).await?;
