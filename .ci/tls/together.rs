@@ -60,7 +60,7 @@ async fn member_with_tls() -> anyhow::Result<()> {
 
     let client = Client::builder(format!("https://{client}")).tls(quorate::Tls::new().ca(ca)).connect().await?;
     client.create("/secured").await?;
-    client.close().await?;
+    ensure!(client.close(std::time::Duration::from_secs(30)).await?.is_complete());
     member.shutdown().await;
     Ok(())
 }
