@@ -1,9 +1,18 @@
 //! Very many handshakes at once. The slow tests have the full numbers, and print their times.
 
-use std::time::{Duration, Instant};
+use std::{
+    net::SocketAddr,
+    sync::Arc,
+    thread,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context, Result, ensure};
-use futures_util::{StreamExt, TryStreamExt, future::try_join_all, stream};
+use futures_util::{
+    StreamExt, TryStreamExt,
+    future::{join_all, try_join_all},
+    stream,
+};
 use quorate::{Admin, Client, CreateMode};
 use quorate_integration::{
     admin,
@@ -14,8 +23,14 @@ use quorate_integration::{
     pki::Pki,
     process,
 };
+use quorate_tls::{Certificates, Connector, HTTP2, Own, Sources};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tokio::net::TcpStream;
+use tokio::{
+    io::AsyncReadExt as _,
+    net::{TcpSocket, TcpStream},
+    runtime,
+};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 async fn secure(cluster: &mut Cluster) -> Result<Pki> {
     let most = getrlimit(Resource::Nofile).maximum;
@@ -77,13 +92,42 @@ fn comes_back(crowd: usize, election_timeout_ms: u64) {
     });
 }
 
+/// So many callers from another address, who come again as soon as they are refused, on a thread of their own until the guard is
+/// dropped. `None` where this machine has no second address.
+fn strangers(crowd: usize, door: SocketAddr, connector: Connector) -> Result<Option<DropGuard>> {
+    let from = SocketAddr::from(([127, 0, 0, 2], 0));
+    if TcpSocket::new_v4()?.bind(from).is_err() {
+        eprintln!("SKIPPED: 127.0.0.2 is no address of this machine");
+        return Ok(None);
+    }
+    let (runtime, stop) = (runtime::Builder::new_current_thread().enable_all().build()?, CancellationToken::new());
+    let guard = stop.clone().drop_guard();
+    thread::spawn(move || {
+        let call = async || {
+            let socket = TcpSocket::new_v4()?;
+            socket.set_reuseaddr(true)?;
+            socket.bind(from)?;
+            connector.connect(socket.connect(door).await?, "127.0.0.1").await?.read_u8().await
+        };
+        let insist = async |_| {
+            while call().await.is_err() {
+                tokio::task::yield_now().await;
+            }
+        };
+        runtime.block_on(stop.run_until_cancelled(join_all((0..crowd).map(insist))));
+    });
+    Ok(Some(guard))
+}
+
 /// So many callers say nothing, and as many come again and again with a certificate that nobody accepts.
 fn others_get_in(crowd: usize) {
     on_processes(Options::default(), async |cluster| {
         let (pki, others) = (secure(cluster).await?, Pki::new().await?);
-        let (web, unknown) = (pki.issue("web").await?, others.issue("web").await?.ca(pki.path("ca.pem")));
+        let web = pki.issue("web").await?;
+        others.issue("web").await?;
+        let own = Some(Own::Files { certificate: others.path("web.pem"), key: others.path("web-key.pem") });
+        let unknown = Certificates::load(Sources { own, authorities: Some(pki.path("ca.pem")), ..Sources::default() })?;
         let (door, mut silent) = (cluster.client_door(1), Vec::new());
-        let builder = || Client::builder(format!("https://{door}"));
         let failed = async || {
             let (_, metrics) = admin::get(cluster.admin_door(1), "/metrics").await?;
             let lines = metrics
@@ -91,7 +135,9 @@ fn others_get_in(crowd: usize) {
                 .filter(|line| line.starts_with("quorate_tls_handshakes_total") && line.contains("failed"));
             anyhow::Ok(lines.filter_map(|line| line.rsplit(' ').next()?.parse::<usize>().ok()).sum::<usize>())
         };
-        let _strangers = (0..crowd).map(|_| builder().tls(unknown.clone()).build()).collect::<Result<Vec<_>, _>>()?;
+        let Some(_strangers) = strangers(crowd, door, Connector::new(Arc::new(unknown), &[HTTP2]))? else {
+            return Ok(());
+        };
         let (began, mut times) = (Instant::now(), Vec::new());
         for _ in 0..crowd {
             silent.push(TcpStream::connect(door).await?);
@@ -99,8 +145,7 @@ fn others_get_in(crowd: usize) {
 
         while times.len() < crowd || failed().await? < 3 * crowd {
             let asked = Instant::now();
-            // Not on the threads that the strangers keep busy.
-            let client = builder().tls(web.clone()).runtime(tokio::runtime::Handle::current()).connect().await?;
+            let client = Client::builder(format!("https://{door}")).tls(web.clone()).connect().await?;
             times.push(asked.elapsed());
             close(client).await?;
         }

@@ -83,7 +83,7 @@ impl DoorSecurity {
             return None;
         }
         let acceptor = self.acceptor.clone();
-        let accepted = self.handshakes.run(async move { acceptor.accept_or_give_back(socket).await }).await;
+        let accepted = self.handshakes.run(caller, async move { acceptor.accept_or_give_back(socket).await }).await;
         match accepted.unwrap_or_else(|error| Err((error, None))) {
             Ok(stream) => {
                 metrics.shook_hands(Handshake::Made);
