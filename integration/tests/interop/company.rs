@@ -1,6 +1,11 @@
 //! A company's certificates, made by OpenSSL and mounted as Kubernetes does it, and the tools that come with them.
 
-use std::{fs, os::unix::fs::symlink, process::Command, time::UNIX_EPOCH};
+use std::{
+    fs,
+    os::unix::fs::symlink,
+    process::Command,
+    time::{Instant, UNIX_EPOCH},
+};
 
 use anyhow::{Result, ensure};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
@@ -120,6 +125,7 @@ fn new_certificates_are_used_by_every_door_and_every_link() {
 
         company.mount("second").await?;
 
+        let mounted = Instant::now();
         for id in cluster.ids() {
             for door in
                 [cluster.client_door(id), cluster.peer_door(id), cluster.admin_door(id), cluster.zookeeper_door(id)]
@@ -128,6 +134,7 @@ fn new_certificates_are_used_by_every_door_and_every_link() {
                 eventually("the door shows the new one", SOON, || company.says(&show, "CN=second")).await?;
             }
         }
+        println!("all doors show it after {:.1?}", mounted.elapsed());
         // It knows only the second authority, and the leader calls it.
         let follower = cluster.follower().await?;
         cluster.kill(follower).await?;

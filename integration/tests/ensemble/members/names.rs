@@ -1,8 +1,9 @@
 //! Names that come late, and lead elsewhere later. Each member has a mount namespace in which a file of the test is its only resolver.
 
-use std::{fs, path::PathBuf, process::Command};
+use std::{fs, path::PathBuf, process::Command, time::Duration};
 
-use quorate_integration::process;
+use quorate_integration::{pki::Pki, process};
+use quorate_tls::authority::{Authority, Request};
 
 use super::*;
 
@@ -26,10 +27,9 @@ impl Names {
             return Ok(None);
         }
         cluster.kill_all().await?;
-        let list: Vec<_> = cluster.ids().into_iter().map(|id| format!("{id}={}", address(cluster, id))).collect();
         for id in cluster.ids() {
             cluster.wipe(id).await?;
-            cluster.finds_by(id, &["--ensemble", &list.join(","), "--insecure"]);
+            cluster.finds_by(id, &["--ensemble", &list(cluster), "--insecure"]);
         }
         Ok(Some(names))
     }
@@ -43,7 +43,8 @@ impl Names {
 
     /// The last bytes of the addresses of members 1, 2, ...
     fn lead_to(&self, addresses: &[u8]) -> Result<()> {
-        let lines: Vec<_> = (1..).zip(addresses).map(|(id, last)| format!("127.0.1.{last} q{id}.test\n")).collect();
+        let lines: Vec<_> =
+            (1..).zip(addresses).map(|(id, last)| format!("127.0.1.{last} q{id}.acme.test\n")).collect();
         Ok(fs::write(&self.hosts, lines.concat())?)
     }
 
@@ -57,7 +58,35 @@ impl Names {
 }
 
 fn address(cluster: &Cluster, id: u8) -> String {
-    format!("q{id}.test:{}", cluster.peer_door(id).port())
+    format!("q{id}.acme.test:{}", cluster.peer_door(id).port())
+}
+
+fn list(cluster: &Cluster) -> String {
+    cluster.ids().into_iter().map(|id| format!("{id}={}", address(cluster, id))).collect::<Vec<_>>().join(",")
+}
+
+/// As a StatefulSet gets it from cert-manager. Without `--insecure`, members speak no plain text with each other.
+#[test]
+fn members_share_one_certificate_with_a_wildcard() {
+    on_processes(founders(3), async |cluster| {
+        let Some(names) = Names::of(cluster).await? else { return Ok(()) };
+        names.lead_to(&[1, 2, 3])?;
+        let pki = Pki::new().await?;
+        let authority = Authority::parse(&pki.path("authority.pem"), &fs::read(pki.path("authority.pem"))?)?;
+        let (hosts, lasts) = (vec!["*.acme.test".into()], Duration::from_secs(3_600));
+        let issued = authority.issue(&Request { name: "members".into(), hosts, member: None, lasts })?;
+        fs::write(pki.path("key.pem"), issued.key_pem())?;
+        fs::write(pki.path("cert.pem"), issued.certificate_pem())?;
+        let flag = |name| format!("--tls-{name}={}", pki.path(&format!("{name}.pem")).display());
+        cluster.set_arguments(["cert", "key", "ca"].map(flag).to_vec());
+
+        for id in cluster.ids() {
+            cluster.finds_by(id, &["--ensemble", &list(cluster)]);
+            names.start(cluster, id)?;
+        }
+
+        settled(cluster, &[1, 2, 3]).await
+    });
 }
 
 /// ZOOKEEPER-1576, cp-helm-charts 205.
@@ -69,7 +98,7 @@ fn a_name_that_does_not_resolve_neither_stops_a_start_nor_is_cached() {
         logs(cluster, 1, "waits for its name").await?;
         // Nobody will be at the address of the second.
         names.lead_to(&[1, 99])?;
-        logs(cluster, 1, "the name q3.test has no address").await?;
+        logs(cluster, 1, "the name q3.acme.test has no address").await?;
 
         names.lead_to(&[1, 2, 3])?;
         names.start(cluster, 2)?;

@@ -290,12 +290,17 @@ impl Key {
 #[cfg(test)]
 mod tests {
     use ring::{
+        hmac,
         rand::SystemRandom,
         signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _},
     };
     use serde_json::json;
 
     use super::*;
+    use crate::{
+        replica::Replica,
+        session::{Credential, Identifier, Shown, Superusers},
+    };
 
     const NOW: Duration = Duration::from_secs(2_000_000_000);
 
@@ -367,6 +372,23 @@ mod tests {
     }
 
     #[test]
+    fn a_token_in_plain_text_counts_only_from_this_machine() {
+        let (signer, mut claims) = (Signer::new(), claims());
+        claims["exp"] = json!(UNIX_EPOCH.elapsed().unwrap().as_secs() + 3_600);
+        let secret = signer.sign(&json!({"alg": "EdDSA"}), &claims).into_bytes();
+        let token = Credential { scheme: "token".into(), secret };
+        let replica = Arc::new(Replica::empty(quorate_tree::MemberId(1)));
+        let identifier = Identifier::new(Superusers::default(), Some(Arc::new(signer.keys())), replica);
+
+        for (from, is_secured, counts) in
+            [("127.0.0.1", false, true), ("10.0.0.1", true, true), ("10.0.0.1", false, false)]
+        {
+            let shown = Shown { address: from.parse().ok(), is_secured, certificate: None };
+            assert_eq!(identifier.of_credential(&token, &shown).is_some(), counts, "{shown:?}");
+        }
+    }
+
+    #[test]
     fn what_does_not_hold_is_refused() {
         let (signer, other) = (Signer::new(), Signer::new());
         let keys = signer.keys();
@@ -386,6 +408,18 @@ mod tests {
             let forged = format!("{}.{}.{signature}", encoded(&json!({ "alg": alg })), encoded(&claims()));
             assert_eq!(check(&forged), JwtError::Signature, "{alg}");
         }
+        // Whoever lets the header choose the algorithm takes a public key for a shared secret.
+        for (kid, public) in [("ed", signer.ed25519.public_key().as_ref()), ("x", signer.p256.public_key().as_ref())] {
+            let message = format!("{}.{}", encoded(&json!({"alg": "HS256", "kid": kid})), encoded(&claims()));
+            for secret in [public, URL_SAFE_NO_PAD.encode(public).as_bytes(), signer.set().to_string().as_bytes()] {
+                let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), message.as_bytes());
+                assert_eq!(check(&format!("{message}.{}", URL_SAFE_NO_PAD.encode(tag))), JwtError::Signature);
+            }
+        }
+        assert_eq!(
+            check(&format!("{}.{}.", encoded(&json!({"alg": "none"})), encoded(&claims()))),
+            JwtError::Signature
+        );
         assert_eq!(check(&format!("{message}.")), JwtError::Signature);
         assert_eq!(check(&signer.sign(&json!({"alg": "EdDSA", "crit": ["b64"]}), &claims())), JwtError::Malformed);
         assert_eq!(with("iss", json!("https://other")), JwtError::Issuer("https://other".into()));
