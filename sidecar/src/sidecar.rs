@@ -45,6 +45,7 @@ pub struct BuildOptions {
     reconfig: bool,
     zookeeper_request_bytes_max: Option<usize>,
     snapshot_log_bytes_min: Option<u64>,
+    segment_bytes: Option<u32>,
     tls: Tls,
     audit: config::Audit,
     join: Vec<Address>,
@@ -93,6 +94,13 @@ impl BuildOptions {
     #[doc(hidden)]
     pub fn snapshot_log_bytes(mut self, bytes: u64) -> Self {
         self.snapshot_log_bytes_min = Some(bytes);
+        self
+    }
+
+    /// For tests: so many bytes of log fill a file.
+    #[doc(hidden)]
+    pub fn segment_bytes(mut self, bytes: u32) -> Self {
+        self.segment_bytes = Some(bytes);
         self
     }
 }
@@ -155,6 +163,8 @@ pub(crate) struct Hooks {
     pub(crate) unsynced: bool,
     /// So many bytes of log make a snapshot due, instead of those of a member in production.
     pub(crate) snapshot_log_bytes_min: Option<u64>,
+    /// The size of the log's files, if not the usual one.
+    pub(crate) segment_bytes: Option<u32>,
     /// The longest request of a client of ZooKeeper, instead of ZooKeeper's own.
     pub(crate) zookeeper_request_bytes_max: Option<usize>,
     /// Whether clients of ZooKeeper may change the members.
@@ -186,8 +196,16 @@ impl Sidecar {
     /// # Cancel safety
     /// Not cancel safe, as [`Sidecar::build`].
     pub async fn build_with(config: Config, options: BuildOptions) -> Result<Running, SidecarError> {
-        let BuildOptions { reconfig, zookeeper_request_bytes_max, snapshot_log_bytes_min, tls, audit, join, feed } =
-            options;
+        let BuildOptions {
+            reconfig,
+            zookeeper_request_bytes_max,
+            snapshot_log_bytes_min,
+            segment_bytes,
+            tls,
+            audit,
+            join,
+            feed,
+        } = options;
         let doors = Doors::bind(&config, &tls, feed.as_ref()).await?;
         doors
             .build(
@@ -196,6 +214,7 @@ impl Sidecar {
                     reconfig,
                     zookeeper_request_bytes_max,
                     snapshot_log_bytes_min,
+                    segment_bytes,
                     tls,
                     audit,
                     join,
@@ -295,8 +314,12 @@ impl Doors {
         replica.audit(audit.clone());
         let storage_metrics = self.metrics.storage.clone();
         let on_flush: FlushObserver = Arc::new(move |flush| storage_metrics.flushed(flush));
-        let disk_options =
-            DiskOptions { unsynced: hooks.unsynced, from_backup: config.from_backup.clone(), on_flush: Some(on_flush) };
+        let disk_options = DiskOptions {
+            unsynced: hooks.unsynced,
+            from_backup: config.from_backup.clone(),
+            on_flush: Some(on_flush),
+            segment_bytes: hooks.segment_bytes,
+        };
         let mut ensemble_config = ensemble_config(&config, &addresses, &hooks, self.metrics.ensemble.clone());
         ensemble_config.security = security.as_ref().map(|security| security.between_peers());
         let feed_address = self.feed.as_ref().map(Door::address);

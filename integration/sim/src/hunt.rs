@@ -1,9 +1,7 @@
 //! Runs many seeds, each in a process of its own, and finds out which faults it takes to make one fail.
 
 use std::{
-    fs,
-    path::Path,
-    process::{Command, Stdio},
+    io::{Read, Seek},
     sync::{
         Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -14,19 +12,15 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 
-use crate::plan::Plan;
+use crate::case::{Case, Told};
 
 /// Many seeds.
 pub(crate) struct Hunt {
-    pub(crate) first: u64,
+    /// The others differ by their seeds alone.
+    pub(crate) first: Case,
     /// How many at most.
     pub(crate) seeds: Option<u64>,
     pub(crate) until_failure: bool,
-    /// So many hours that each is spread over.
-    pub(crate) hours: Option<f64>,
-    pub(crate) chance: u64,
-    /// An error that is planted in the members.
-    pub(crate) plant: Option<String>,
 }
 
 /// What seeds came to.
@@ -41,16 +35,8 @@ struct Total {
 impl Hunt {
     /// Runs all, and tells which failed and why.
     pub(crate) fn run(&self, jobs: Option<usize>) -> Result<()> {
-        let dir = std::env::temp_dir().join(format!("quorate-hunt-{}", std::process::id()));
-        fs::create_dir_all(&dir)?;
-        let outcome = self.run_in(&dir, jobs);
-        fs::remove_dir_all(&dir)?;
-        outcome
-    }
-
-    fn run_in(&self, dir: &Path, jobs: Option<usize>) -> Result<()> {
-        let (next, stop, total) = (AtomicU64::new(self.first), AtomicBool::new(false), Mutex::<Total>::default());
-        let until = self.seeds.map_or(u64::MAX, |seeds| self.first.saturating_add(seeds));
+        let (next, stop, total) = (AtomicU64::new(self.first.seed), AtomicBool::new(false), Mutex::<Total>::default());
+        let until = self.seeds.map_or(u64::MAX, |seeds| self.first.seed.saturating_add(seeds));
         let jobs = jobs.or_else(|| thread::available_parallelism().ok().map(usize::from)).unwrap_or(1);
         let begun = Instant::now();
         let work = |job| {
@@ -59,7 +45,7 @@ impl Hunt {
                 if seed >= until {
                     return;
                 }
-                let ended = self.run_one(seed, None, dir, job);
+                let ended = run(&Case { seed, ..self.first.clone() }, job);
                 let mut total = total.lock().expect("nothing panics with it");
                 total.seeds += 1;
                 match ended {
@@ -88,63 +74,38 @@ impl Hunt {
             failed.len()
         );
         let Some(seed) = failed.iter().min() else { return Ok(()) };
-        let faults = self.shrink(*seed, dir);
-        println!("seed {seed} fails with these faults alone: {}", self.arguments(*seed, Some(&faults)).join(" "));
-        let mut plan = Plan::new(*seed);
-        if let Some(hours) = self.hours {
-            plan.stretch(hours);
-        }
-        for fault in faults {
-            println!("  {}", plan.faults[fault]);
+        let case = shrink(Case { seed: *seed, ..self.first.clone() });
+        println!("seed {seed} fails with these faults alone: {}", case.arguments().join(" "));
+        for fault in case.plan()?.faults {
+            println!("  {fault}");
         }
         bail!("these seeds fail: {failed:?}")
     }
+}
 
-    /// Leaves out one fault after the other, as long as the seed still fails.
-    fn shrink(&self, seed: u64, dir: &Path) -> Vec<usize> {
-        let mut faults: Vec<usize> = (0..Plan::new(seed).faults.len()).collect();
-        let mut nth = 0;
-        while nth < faults.len() {
-            let mut fewer = faults.clone();
-            fewer.remove(nth);
-            if self.run_one(seed, Some(&fewer), dir, 0).is_err() { faults = fewer } else { nth += 1 }
+/// Leaves out one fault after the other, as long as it still fails.
+fn shrink(mut case: Case) -> Case {
+    for left_out in case.faults() {
+        let only = Some(case.faults().into_iter().filter(|nth| *nth != left_out).collect());
+        let fewer = Case { only, ..case.clone() };
+        if run(&fewer, 0).is_err() {
+            case = fewer;
         }
-        faults
     }
+    case
+}
 
-    /// What runs one seed as this hunt does.
-    fn arguments(&self, seed: u64, only: Option<&[usize]>) -> Vec<String> {
-        let mut arguments = vec!["--seed".to_owned(), seed.to_string()];
-        let mut add = |flag: &str, value: Option<String>| {
-            arguments.extend(value.into_iter().flat_map(|value| [flag.to_owned(), value]));
-        };
-        add("--hours", self.hours.map(|hours| hours.to_string()));
-        add("--chance", (self.chance != 0).then(|| self.chance.to_string()));
-        add("--plant", self.plant.clone());
-        match only {
-            None => {}
-            Some([]) => arguments.push("--no-faults".to_owned()),
-            Some(only) => add("--only", Some(only.iter().map(ToString::to_string).collect::<Vec<_>>().join(","))),
-        }
-        arguments
+/// An error is the last line that it printed.
+fn run(case: &Case, job: usize) -> Result<Fine> {
+    let (mut log, mut text, seed) = (tempfile::tempfile()?, Vec::new(), case.seed);
+    let status = case.run(job, Told::In(log.try_clone()?))?;
+    log.rewind().and_then(|()| log.read_to_end(&mut text)).context("reading what a run has printed")?;
+    let text = String::from_utf8_lossy(&text);
+    let told = text.lines().last().unwrap_or_default();
+    if status.success() {
+        return Fine::of(told).with_context(|| format!("seed {seed} says {told:?}"));
     }
-
-    /// Runs one seed. An error is the last line that it printed.
-    fn run_one(&self, seed: u64, only: Option<&[usize]>, dir: &Path, job: usize) -> Result<Fine> {
-        let dir = dir.join(job.to_string());
-        fs::create_dir_all(&dir)?;
-        let log = dir.join("log");
-        let mut command = Command::new(std::env::current_exe()?);
-        command.args(self.arguments(seed, only)).args(["--processor", &job.to_string()]).env("TMPDIR", &dir);
-        let output = fs::File::create(&log)?;
-        let status = command.stdout(output.try_clone()?).stderr(output).stdin(Stdio::null()).status()?;
-        let told = last_line(&log)?;
-        fs::remove_dir_all(&dir)?;
-        if status.success() {
-            return Fine::of(&told).with_context(|| format!("seed {seed} says {told:?}"));
-        }
-        bail!("{told} (seed {seed}, {status})")
-    }
+    bail!("{told} (seed {seed}, {status})")
 }
 
 /// What a run says of itself that came to its end.
@@ -160,9 +121,4 @@ impl Fine {
         let numbers: Vec<f64> = numbers.filter_map(|number| number.parse().ok()).collect();
         Some(Self { seconds: *numbers.get(1)?, terms: *numbers.last()? })
     }
-}
-
-fn last_line(log: &Path) -> Result<String> {
-    let text = fs::read(log).context("reading what a run has printed")?;
-    Ok(String::from_utf8_lossy(&text).lines().last().unwrap_or_default().to_owned())
 }

@@ -4,16 +4,13 @@
 
 #![cfg(target_os = "linux")]
 
-use std::{
-    fs::File,
-    panic,
-    path::{Path, PathBuf},
-};
+use std::{fs::File, panic, path::PathBuf};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result};
 use clap::{ArgGroup, Parser};
 use tokio::runtime;
 
+mod case;
 mod causes;
 mod clients;
 mod disks;
@@ -25,7 +22,11 @@ mod plan;
 mod run;
 mod trouble;
 
-use crate::{hunt::Hunt, plan::Plan, run::Report};
+use crate::{
+    case::{Case, Told},
+    hunt::Hunt,
+    run::Report,
+};
 
 /// Runs an ensemble with its clients in this process, and what a seed has go wrong with it.
 #[derive(Debug, Parser)]
@@ -58,15 +59,15 @@ struct Arguments {
     /// Plant an error in the members, to see that it is noticed (see sidecar/src/planted.rs)
     #[arg(long)]
     plant: Option<String>,
-    /// What to log, as in RUST_LOG
-    #[arg(long, default_value = "info,openraft=error", conflicts_with = "many")]
+    /// What to log, as in RUST_LOG; another filter gives another run
+    #[arg(long, default_value = case::LOG, conflicts_with = "many")]
     log: String,
     /// Write down whose turn it was when, to find out where two runs part
     #[arg(long, value_name = "FILE", conflicts_with = "many")]
     turns: Option<PathBuf>,
-    /// The processor to run on; any number will do
-    #[arg(long, default_value_t = 0, hide = true)]
-    processor: usize,
+    /// This is the process that was made for a run
+    #[arg(long, hide = true)]
+    here: bool,
 }
 
 /// The time of the simulation and the host, before each line.
@@ -83,56 +84,51 @@ impl tracing_subscriber::fmt::time::FormatTime for Stamp {
 /// # Errors
 /// A seed fails, or the system does not let it run.
 pub fn main() -> Result<()> {
-    let arguments = Arguments::parse();
-    machine::fix_addresses()?;
-    if arguments.seeds.is_some() || arguments.until_failure {
-        let Arguments { seed: first, seeds, until_failure, hours, chance, plant, jobs, .. } = arguments;
-        return Hunt { first, seeds, until_failure, hours, chance, plant }.run(jobs);
+    let Arguments { seed, seeds, until_failure, jobs, only, no_faults, hours, chance, plant, log, turns, here } =
+        Arguments::parse();
+    let case = Case { seed, only: only.or(no_faults.then(Vec::new)), hours, chance, plant };
+    if here {
+        return simulate(&case, &log);
     }
-    let mut plan = Plan::new(arguments.seed);
-    if let Some(only) = arguments.only.or(arguments.no_faults.then(Vec::new)) {
-        let count = plan.faults.len();
-        ensure!(only.iter().all(|nth| *nth < count), "this seed has {count} faults, numbered from 0");
-        let mut nth = 0..;
-        plan.faults.retain(|_| only.contains(&nth.next().expect("it has no end")));
+    if !machine::fix_addresses() {
+        println!("this system does not fix addresses: two runs of a seed may differ");
     }
-    if let Some(hours) = arguments.hours {
-        plan.stretch(hours);
+    if seeds.is_some() || until_failure {
+        return Hunt { first: case, seeds, until_failure }.run(jobs);
     }
-    let turns = arguments.turns.map(File::create).transpose()?;
-    let dir = std::env::temp_dir().join(format!("quorate-sim-{}", std::process::id()));
-    std::fs::create_dir_all(dir.join("removed"))?;
-    std::env::set_current_dir(&dir)?;
-    tracing_subscriber::fmt().with_env_filter(&arguments.log).with_timer(Stamp).with_ansi(false).init();
+    let status = case.run(std::process::id() as usize, Told::Aloud { log: &log, turns: turns.as_deref() })?;
+    std::process::exit(status.code().with_context(|| format!("seed {seed} has ended with {status}"))?)
+}
 
-    if let Some(error) = arguments.plant {
+fn simulate(case: &Case, log: &str) -> Result<()> {
+    let (plan, seed) = (case.plan()?, case.seed);
+    let turns = File::options().write(true).open(case::TURNS).ok();
+    std::fs::create_dir("removed")?;
+    tracing_subscriber::fmt().with_env_filter(log).with_timer(Stamp).with_ansi(false).init();
+    if let Some(error) = &case.plant {
         fail::cfg(error, "return").map_err(anyhow::Error::msg)?;
     }
 
-    let hours = arguments.hours.unwrap_or(0.0);
-    machine::begin(arguments.seed ^ arguments.chance << 32, hours, plan.clocks.len(), arguments.processor, turns);
-    fail_at_a_panic(arguments.seed, dir.clone());
+    machine::begin(seed ^ case.chance << 32, case.hours.unwrap_or(0.0), plan.clocks.len(), turns);
+    fail_at_a_panic(seed);
     println!("{plan:#?}");
     let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
-    end(arguments.seed, &runtime.block_on(run::run(&plan)), &dir)
+    end(seed, &runtime.block_on(run::run(&plan)))
 }
 
 /// A runtime catches the panic of a task, and whoever has started the task may never ask how it ended.
-fn fail_at_a_panic(seed: u64, dir: PathBuf) {
+fn fail_at_a_panic(seed: u64) {
     let print = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
         print(panic);
         let panic = panic.to_string().replace('\n', " ");
-        end(seed, &Err(anyhow::anyhow!("a thread of host {} {panic}", machine::here().0)), &dir)
+        end(seed, &Err(anyhow::anyhow!("a thread of host {} {panic}", machine::here().0)))
     }));
 }
 
 /// Says in the last line what a run came to. What still runs is not waited for.
-fn end(seed: u64, outcome: &Result<Report>, dir: &Path) -> ! {
+fn end(seed: u64, outcome: &Result<Report>) -> ! {
     let seconds = machine::now().as_secs_f64();
-    if let Err(error) = std::fs::remove_dir_all(dir) {
-        println!("{} is left behind: {error}", dir.display());
-    }
     match outcome {
         Ok(Report { requests, grants, terms }) => println!(
             "seed {seed} is fine after {seconds:.3} s: {requests} requests, {grants} grants of a lock, {terms} terms"

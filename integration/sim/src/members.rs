@@ -19,9 +19,6 @@ use crate::{
     plan::Plan,
 };
 
-/// Small enough for members that were away to get a snapshot.
-const SNAPSHOT_LOG_BYTES: u64 = 64 << 10;
-
 /// Members of an ensemble, from 1, and its observers after them. Member N is on host N.
 pub(crate) struct Members {
     members: BTreeMap<u8, Member>,
@@ -56,7 +53,8 @@ impl Members {
             let mut feed = Feed::new(address(7500, id));
             feed.observers_max = 1;
             let mut options = BuildOptions::default()
-                .snapshot_log_bytes(SNAPSHOT_LOG_BYTES)
+                .snapshot_log_bytes(plan.snapshot_log_bytes)
+                .segment_bytes(plan.segment_bytes)
                 .feed((plan.observers > 0).then_some(feed));
             if id > count {
                 config = Config::observer(format!("observer-{id}"));

@@ -21,6 +21,10 @@ pub(crate) struct Plan {
     pub(crate) clocks: Vec<i64>,
     /// How long each client rests after a request.
     pub(crate) rest: Duration,
+    /// So much log makes a snapshot due. A run writes some ten kilobytes.
+    pub(crate) snapshot_log_bytes: u64,
+    /// The size of the log's files.
+    pub(crate) segment_bytes: u32,
     /// Whether member 1 has no client but one that reads.
     pub(crate) first_serves_only_a_reader: bool,
     /// The faults begin within this time.
@@ -50,7 +54,11 @@ const KINDS: [Kind; 16] = [
 ];
 
 /// The faults begin within this time, unless a run is to last longer.
-const TROUBLE: Duration = Duration::from_secs(5);
+const TROUBLE_MS: u64 = 2_500;
+const TROUBLE: Duration = Duration::from_millis(TROUBLE_MS);
+
+/// So long a member with an empty disk waits for those that do not answer.
+const ALL_CALL_MS: u64 = 2_500;
 
 /// No clock is faster or slower than this, in millionths: two are at most 1 % apart.
 const DRIFT_PPM_MAX: i64 = 5_000;
@@ -66,7 +74,7 @@ impl Plan {
             _ => 3,
         };
         let mut millis = |range: Range<u64>| Duration::from_millis(random.u64(range));
-        let (tick, election_timeout, rest) = (millis(150..500), millis(300..1_500), millis(30..250));
+        let (tick, election_timeout, rest) = (millis(150..500), millis(300..1_500), millis(50..250));
         let latency_max = Duration::from_micros([300, 1_000, 5_000, 20_000][random.usize(..4)]);
         let drifts = random.bool();
         let clocks = (0..=members).map(|_| drift(drifts, random)).collect();
@@ -78,6 +86,8 @@ impl Plan {
             latency_max,
             clocks,
             rest,
+            snapshot_log_bytes: [4 << 10, 16 << 10, 64 << 10][random.usize(..3)],
+            segment_bytes: [8 << 10, 32 << 10, 256 << 10][random.usize(..3)],
             first_serves_only_a_reader: false,
             trouble: TROUBLE,
             faults: Vec::new(),
@@ -89,7 +99,7 @@ impl Plan {
         }
         // The two that are left of three cannot replace a disk.
         if members >= 3 && !plan.loses_data() && random.bool() {
-            let [at, lasts] = [0..4_000, 1..3_000].map(|range| random.u64(range));
+            let [at, lasts] = [0..TROUBLE_MS, 1..3_000].map(|range| random.u64(range));
             plan.add(at, random.u8(1..=members), Kind::Removed, lasts);
         }
         if random.u8(..4) == 0 {
@@ -138,7 +148,7 @@ impl Plan {
                 continue;
             }
             let kind = kind.with_numbers(random);
-            self.add(random.u64(..TROUBLE.as_millis() as u64), random.u8(1..=self.members), kind, random.u64(1..3_000));
+            self.add(random.u64(..TROUBLE_MS), random.u8(1..=self.members), kind, random.u64(1..3_000));
         }
     }
 
@@ -147,11 +157,16 @@ impl Plan {
         let members = self.members;
         let (lags, loses) = (random.u8(1..=members), random.u8(1..members));
         let loses = (lags + loses - 1) % members + 1;
-        let (at, kind) = (random.u64(1_000..4_000), [Kind::EmptyDisk, Kind::OtherDisk][random.usize(..2)]);
-        self.add(at - 1_000, lags, Kind::CutOff, 1_000 + random.u64(..300));
-        self.add(at, loses, kind, random.u64(1..3_000));
+        // Time for the others to elect a leader and go on, and later for the two to do so.
+        let election = 2 * self.election_timeout.as_millis() as u64;
+        let (at, away) = (random.u64(..500) + election, ALL_CALL_MS + election + random.u64(..1_000));
+        self.add(at - election, lags, Kind::CutOff, election + random.u64(..300));
+        match random.bool() {
+            true => self.add(at, loses, Kind::EmptyDisk, random.u64(1..500)),
+            false => self.add(at, loses, Kind::OtherDisk, random.u64(1..away + 1_000)),
+        }
         for member in (1..=members).filter(|member| ![lags, loses].contains(member)) {
-            self.add(at + 20, member, Kind::Pause, random.u64(1_000..3_000));
+            self.add(at + 20, member, [Kind::Pause, Kind::Kill, Kind::Kill][random.usize(..3)], away);
         }
     }
 
@@ -161,7 +176,7 @@ impl Plan {
         let kinds: Vec<Kind> =
             KINDS.into_iter().filter(|kind| ![Kind::OldDisk, Kind::Blackout].contains(kind)).collect();
         for _ in 0..random.u8(..=2 * self.observers) {
-            let [at, lasts] = [0..5_000, 1..3_000].map(|range| random.u64(range));
+            let [at, lasts] = [0..TROUBLE_MS, 1..3_000].map(|range| random.u64(range));
             let (host, kind) = (self.members + random.u8(1..=self.observers), kinds[random.usize(..kinds.len())]);
             let swaps_twice = |fault: &Fault| fault.host == host && fault.kind.loses_data() && kind.loses_data();
             if !self.faults.iter().any(swaps_twice) {
@@ -178,7 +193,7 @@ impl Plan {
             let other = (host + random.u8(1..hosts) - 1) % hosts + 1;
             let (kind, lasts) =
                 if random.bool() { (Kind::Reset, 1) } else { (Kind::CutFrom(other), random.u64(1..3_000)) };
-            self.add(random.u64(..5_000), host, kind, lasts);
+            self.add(random.u64(..TROUBLE_MS), host, kind, lasts);
         }
     }
 
@@ -187,7 +202,7 @@ impl Plan {
         let session_ms = (self.tick * Owners::SESSION_TICKS_MAX).as_millis() as u64;
         for _ in 0..random.u8(1..=2) {
             let kind = [Kind::Kill, Kind::PowerLoss, Kind::Pause, Kind::Pause, Kind::CutOff][random.usize(..5)];
-            self.add(random.u64(..3_000), self.clients_host(), kind, random.u64(1..session_ms * 3 / 2));
+            self.add(random.u64(..TROUBLE_MS), self.clients_host(), kind, random.u64(1..session_ms * 3 / 2));
         }
     }
 

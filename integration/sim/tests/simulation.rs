@@ -31,8 +31,13 @@ fn text(output: &Output) -> String {
 }
 
 #[test]
-fn a_seed_gives_the_same_run_line_by_line() {
-    let runs = [(); 2].map(|()| text(&simulate(&["--seed", "7", "--log", "debug"])));
+fn a_seed_gives_the_same_run_line_by_line_however_it_is_asked_for() {
+    let elsewhere = tempfile::tempdir().unwrap();
+    let mut other = Command::new(example("sim").unwrap());
+    other.args(["--log=debug", "--chance", "0", "--seed=7", "--turns"]).arg(elsewhere.path().join("turns"));
+    other.env("TMPDIR", elsewhere.path()).env("QUORATE_TOKEN", "of somebody's shell");
+
+    let runs = [simulate(&["--seed", "7", "--log", "debug"]), other.output().unwrap()].map(|output| text(&output));
 
     if runs[0].contains("does not fix addresses") {
         println!("SKIPPED: this system does not fix addresses");

@@ -92,6 +92,13 @@ pub(super) unsafe extern "C" fn getrandom(bytes: *mut c_void, length: usize, fla
     length.cast_signed()
 }
 
+/// All processes have one number: programs write it into their files and messages.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn getpid() -> libc::pid_t {
+    // SAFETY: it takes nothing.
+    try_state().map_or_else(|| unsafe { raw::call(libc::SYS_getpid, [0; 6]) as libc::pid_t }, |_| 1_000)
+}
+
 /// All machines have two processors.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn sched_getaffinity(process: libc::pid_t, length: usize, set: *mut libc::cpu_set_t) -> c_int {

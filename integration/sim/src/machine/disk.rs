@@ -259,6 +259,10 @@ unsafe extern "C" fn open64(name: *const c_char, flags: c_int, mode: libc::mode_
     };
     // SAFETY: the caller's.
     let path = unsafe { path(name) };
+    // They tell of the real machine. A descriptor's own file is opened in this module.
+    if (path.starts_with("/proc") || path.starts_with("/sys")) && !path.starts_with("/proc/self/fd") {
+        return fail(libc::ENOENT);
+    }
     let is_new = flags & libc::O_CREAT != 0 && !path.exists();
     if is_new && let Err(error) = begin(host, true) {
         return fail(error);

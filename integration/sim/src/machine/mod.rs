@@ -13,10 +13,7 @@
 //! This is the only place with `unsafe`: the functions have the C library's signatures. Whatever they share is used only
 //! by the thread whose turn it is.
 
-use std::{
-    cell::UnsafeCell, collections::BTreeSet, fs::File, io, os::unix::process::CommandExt, process::Command,
-    time::Duration,
-};
+use std::{cell::UnsafeCell, collections::BTreeSet, fs::File, time::Duration};
 
 mod clocks;
 mod disk;
@@ -24,7 +21,7 @@ mod network;
 mod raw;
 mod threads;
 
-pub(crate) use self::{clocks::Clock, disk::Damage};
+pub(crate) use self::{clocks::Clock, disk::Damage, threads::stay_on};
 use self::{disk::Disks, network::Network, threads::Thread};
 
 /// A run that takes longer has a thread that never waits: most take a second or two, and a long one half a minute for each
@@ -98,31 +95,21 @@ fn state() -> &'static mut State {
     try_state().expect("the simulation has begun")
 }
 
-/// Has the system put everything at the same addresses in each run, for some programs take them for random. To be called
-/// first: this process begins anew. Where the system does not allow it, two runs may differ.
-pub(crate) fn fix_addresses() -> io::Result<()> {
+/// Has the system put everything at the same addresses in the processes that this one starts. Says whether it does.
+pub(crate) fn fix_addresses() -> bool {
     const ASK: libc::c_ulong = 0xffff_ffff;
     let fixed = libc::ADDR_NO_RANDOMIZE;
     // SAFETY: it takes numbers.
-    let (now, is_set) = unsafe {
+    unsafe {
+        libc::personality((libc::personality(ASK) | fixed) as libc::c_ulong);
+        // Some systems answer that they have, and have not.
         let now = libc::personality(ASK);
-        (now, now & fixed == 0 && libc::personality((now | fixed) as libc::c_ulong) != -1)
-    };
-    // Some systems answer that they have, and have not.
-    // SAFETY: it takes a number.
-    if !is_set || unsafe { libc::personality(ASK) } == now {
-        if now & fixed == 0 {
-            println!("this system does not fix addresses: two runs of a seed may differ");
-        }
-        return Ok(());
+        now != -1 && now & fixed != 0
     }
-    Err(Command::new(std::env::current_exe()?).args(std::env::args_os().skip(1)).exec())
 }
 
-/// From here on this process is a simulation. To be called once, while there is one thread. All of it runs on one
-/// processor: turns change faster there.
-pub(crate) fn begin(seed: u64, hours: f64, hosts: usize, processor: usize, turns: Option<File>) {
-    threads::stay_on(processor);
+/// From here on this process is a simulation. To be called once, while there is one thread.
+pub(crate) fn begin(seed: u64, hours: f64, hosts: usize, turns: Option<File>) {
     // SAFETY: it takes a number.
     unsafe { libc::alarm((REAL_SECONDS_MAX * (1.0 + 5.0 * hours)) as u32) };
     let mut random = fastrand::Rng::with_seed(seed);

@@ -6,6 +6,7 @@
 use std::{
     cell::Cell,
     ffi::{c_int, c_long, c_uint, c_void},
+    io::{Cursor, Write as _},
     os::fd::AsRawFd,
     ptr,
     sync::atomic::{AtomicU32, Ordering},
@@ -64,8 +65,8 @@ impl Thread {
     }
 }
 
-/// Keeps this process on one of the processors that it may use.
-pub(super) fn stay_on(processor: usize) {
+/// Keeps this thread, and what it starts, on one of the processors that it may use.
+pub(crate) fn stay_on(processor: usize) {
     let length = size_of::<libc::cpu_set_t>();
     // SAFETY: zeros are an empty set, which lives until the calls return.
     unsafe {
@@ -75,6 +76,8 @@ pub(super) fn stay_on(processor: usize) {
         libc::CPU_ZERO(&mut set);
         libc::CPU_SET(allowed[processor % allowed.len()], &mut set);
         system_call(libc::SYS_sched_setaffinity, [0, length, &raw const set as usize, 0, 0, 0]);
+        // A thread that is given the turn then waits until the giver sleeps, instead of pushing it aside.
+        system_call(libc::SYS_sched_setscheduler, [0, libc::SCHED_BATCH as usize, [0_i32].as_ptr() as usize, 0, 0, 0]);
     }
 }
 
@@ -132,7 +135,10 @@ impl State {
 
     fn note_turn(&self, next: usize) {
         let Some(turns) = &self.turns else { return };
-        let line = format!("{} {next}\n", self.now);
+        // Not on the heap, whose addresses would be others than in a run that writes nothing down.
+        let mut line = Cursor::new([0; 48]);
+        writeln!(line, "{} {next}", self.now).expect("there is room for two numbers");
+        let line = &line.get_ref()[..line.position() as usize];
         // SAFETY: the bytes are there. It is no write of the program whose turn it is.
         unsafe {
             let arguments = [turns.as_raw_fd() as usize, line.as_ptr() as usize, line.len(), 0, 0, 0];

@@ -23,18 +23,15 @@ use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use crate::{
-    ensemble::{
-        config::Timing,
-        leader::leadership::Leadership,
-        peers::{
-            identity::MemberIdentity,
-            link::{LinkError, PeerLink},
-            links::Links,
-        },
-        raft::state_machine::Raft,
+use crate::ensemble::{
+    config::Timing,
+    leader::leadership::Leadership,
+    peers::{
+        identity::MemberIdentity,
+        link::{LinkError, PeerLink},
+        links::Links,
     },
-    planted::planted,
+    raft::state_machine::Raft,
 };
 
 /// So long after its own start a member waits for one that has taken a connection and has not said who it is: it may read what it has
@@ -130,7 +127,7 @@ impl Bootstrap {
                 Ok(greeting) => {
                     // What stands for a lost disk was a member's too.
                     let has_joined = greeting.joined || greeting.awaits_members;
-                    known.answered(*member, has_joined && !planted("let-an-empty-disk-vote"));
+                    known.answered(*member, has_joined);
                     present.push(*member);
                 }
                 Err(LinkError::Unreachable { .. }) => silent.push(link),

@@ -52,17 +52,20 @@ pub(crate) struct DiskOptions {
     pub(crate) from_backup: Option<String>,
     /// Told of every flush of the log.
     pub(crate) on_flush: Option<FlushObserver>,
+    /// For tests: segments of the log that are smaller than usual.
+    pub(crate) segment_bytes: Option<u32>,
 }
 
 impl EnsembleDisk {
     /// Opens, or makes, a member's data directory, and counts this start. Refuses what is not this member's, and what
     /// cannot be read. Takes as long as reading the log takes.
     pub(crate) async fn open(path: &Path, member: MemberId, options: DiskOptions) -> Result<Self, EnsembleError> {
-        let (sync, on_flush, from_backup) = (!options.unsynced, options.on_flush, options.from_backup);
+        let DiskOptions { unsynced, from_backup, on_flush, segment_bytes } = options;
         let patience = Instant::now() + ENDING_WITHIN;
         loop {
             let (path, backup) = (path.to_owned(), from_backup.clone());
-            let opening = tokio::task::spawn_blocking(move || DataDir::open(&path, member, sync, backup.as_deref()));
+            let opening =
+                tokio::task::spawn_blocking(move || DataDir::open(&path, member, !unsynced, backup.as_deref()));
             let dir = match opening.await? {
                 // The start before this one may be about to end.
                 Err(DataDirError::InUse { .. }) if Instant::now() < patience => {
@@ -71,7 +74,7 @@ impl EnsembleDisk {
                 }
                 opened => opened?,
             };
-            let disk = tokio::task::spawn_blocking(move || Self::open_parts(dir, on_flush)).await??;
+            let disk = tokio::task::spawn_blocking(move || Self::open_parts(dir, on_flush, segment_bytes)).await??;
             return match from_backup {
                 Some(backup) => disk.go_on_from(backup, member).await,
                 None => Ok(disk),
@@ -101,10 +104,15 @@ impl EnsembleDisk {
         store.save_vote(&Vote::new(vote.leader_id.term + TERMS_SINCE_BACKUP_MAX, member.0.into())).await
     }
 
-    fn open_parts(dir: DataDir, on_flush: Option<FlushObserver>) -> Result<Self, EnsembleError> {
+    fn open_parts(
+        dir: DataDir,
+        on_flush: Option<FlushObserver>,
+        segment_bytes: Option<u32>,
+    ) -> Result<Self, EnsembleError> {
         let sizes =
             if dir.identity().member_id == MemberId::OBSERVER { LogOptions::of_cache() } else { LogOptions::default() };
-        let log = dir.open_log(LogOptions { on_flush, ..sizes })?;
+        let segment_bytes = segment_bytes.unwrap_or(sizes.segment_bytes);
+        let log = dir.open_log(LogOptions { on_flush, segment_bytes, ..sizes })?;
         let snapshots = dir.open_snapshots().map_err(SnapshotStoreError::from)?;
         let space = DiskSpace::new(dir.path(), DiskSpace::RESERVE_BYTES_DEFAULT);
         Ok(Self { dir, log, snapshots, space })

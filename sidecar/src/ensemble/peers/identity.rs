@@ -19,15 +19,18 @@ use super::{
     refusal_log::{RefusalLog, Side},
     sightings::Sightings,
 };
-use crate::ensemble::{
-    config::{self, EnsembleConfig},
-    membership::{
-        disk::Credentials,
-        known::{Known, KnownMembers},
-        list::{self, Addresses},
-        stale_disk::StaleDiskCheck,
+use crate::{
+    ensemble::{
+        config::{self, EnsembleConfig},
+        membership::{
+            disk::Credentials,
+            known::{Known, KnownMembers},
+            list::{self, Addresses},
+            stale_disk::StaleDiskCheck,
+        },
+        raft::command_codec,
     },
-    raft::command_codec,
+    planted::planted,
 };
 
 /// The version of what members say to each other. 2: the log and what goes to the leader are streams without HTTP/2.
@@ -95,7 +98,7 @@ impl MemberIdentity {
             sightings: Sightings::default(),
             removed: watch::Sender::default(),
             level: AtomicU32::new(0),
-            may_vote: watch::Sender::new(credentials.joined),
+            may_vote: watch::Sender::new(credentials.joined || planted("let-an-empty-disk-vote")),
             stale_disk: OnceLock::new(),
             refusals: RefusalLog::new(config.member),
         }

@@ -165,7 +165,8 @@ impl Cluster {
         let replica = Arc::new(replica(id));
         let bounds = Bounds { connections_max: 100, connections_per_address_max: 0 };
         let door = Door::bind("peer", &address, bounds, Metrics::new(id).doors.of("peer")).await.unwrap().with_proof();
-        let options = DiskOptions { unsynced: !self.synced, from_backup: self.from_backup.clone(), on_flush: None };
+        let options =
+            DiskOptions { unsynced: !self.synced, from_backup: self.from_backup.clone(), ..DiskOptions::default() };
         let disk = EnsembleDisk::open(place.data_dir.path(), id, options).await.unwrap();
         if self.disks_low {
             disk.space.set_nearly_full(true).unwrap();
