@@ -47,7 +47,7 @@ pub(crate) enum Kind {
     SlowDisk(u64),
     /// Its machine loses power and comes back with an empty disk.
     EmptyDisk,
-    /// Its machine loses power and comes back with a copy of its disk as it was at this fault's begin.
+    /// After all other faults, its machine loses power and comes back with its disk as it was at this fault's begin.
     OldDisk,
     /// Its machine loses power and runs on another, empty disk, until the first one is put back.
     OtherDisk,

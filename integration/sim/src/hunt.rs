@@ -23,12 +23,18 @@ pub(crate) struct Hunt {
     pub(crate) until_failure: bool,
 }
 
+/// What must not become rare unnoticed, as logs tell of it.
+const EVENTS: [&str; 4] =
+    ["send a snapshot peer", "send a snapshot to an observer", "an old copy of a disk is put back", "a bit flips"];
+
 /// What seeds came to.
 #[derive(Default)]
 struct Total {
     seeds: u64,
     seconds: f64,
     elections: f64,
+    /// In how many seeds each of [`EVENTS`] has happened.
+    events: [u64; EVENTS.len()],
     failed: Vec<u64>,
 }
 
@@ -49,7 +55,8 @@ impl Hunt {
                 let mut total = total.lock().expect("nothing panics with it");
                 total.seeds += 1;
                 match ended {
-                    Ok(Fine { seconds, terms }) => {
+                    Ok(Fine { seconds, terms, events }) => {
+                        total.events.iter_mut().zip(events).for_each(|(total, happened)| *total += u64::from(happened));
                         total.seconds += seconds;
                         total.elections += terms;
                     }
@@ -67,17 +74,23 @@ impl Hunt {
                 scope.spawn(move || work(job));
             }
         });
-        let Total { seeds, seconds, elections, failed } = total.into_inner().expect("nothing panics with it");
+        let Total { seeds, seconds, elections, events, failed } = total.into_inner().expect("nothing panics with it");
         let (hours, took) = (seconds / 3600.0, begun.elapsed());
         println!(
             "{seeds} seeds with {hours:.1} hours and {elections} elections in {took:.0?}: {} failed",
             failed.len()
         );
+        for (event, seeds) in EVENTS.iter().zip(events) {
+            println!("  in {seeds} seeds: {event}");
+        }
         let Some(seed) = failed.iter().min() else { return Ok(()) };
         let case = shrink(Case { seed: *seed, ..self.first.clone() });
         println!("seed {seed} fails with these faults alone: {}", case.arguments().join(" "));
         for fault in case.plan()?.faults {
             println!("  {fault}");
+        }
+        if let Err(error) = run(&case, 0) {
+            println!("and then says: {error:#}");
         }
         bail!("these seeds fail: {failed:?}")
     }
@@ -103,7 +116,7 @@ fn run(case: &Case, job: usize) -> Result<Fine> {
     let text = String::from_utf8_lossy(&text);
     let told = text.lines().last().unwrap_or_default();
     if status.success() {
-        return Fine::of(told).with_context(|| format!("seed {seed} says {told:?}"));
+        return Fine::of(told, &text).with_context(|| format!("seed {seed} says {told:?}"));
     }
     bail!("{told} (seed {seed}, {status})")
 }
@@ -112,13 +125,18 @@ fn run(case: &Case, job: usize) -> Result<Fine> {
 struct Fine {
     seconds: f64,
     terms: f64,
+    events: [bool; EVENTS.len()],
 }
 
 impl Fine {
     /// From its last line, which begins with the seed and the seconds and ends with the terms.
-    fn of(told: &str) -> Option<Self> {
+    fn of(told: &str, log: &str) -> Option<Self> {
         let numbers = told.split(|char: char| !char.is_ascii_digit() && char != '.');
         let numbers: Vec<f64> = numbers.filter_map(|number| number.parse().ok()).collect();
-        Some(Self { seconds: *numbers.get(1)?, terms: *numbers.last()? })
+        Some(Self {
+            seconds: *numbers.get(1)?,
+            terms: *numbers.last()?,
+            events: EVENTS.map(|event| log.contains(event)),
+        })
     }
 }

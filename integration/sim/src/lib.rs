@@ -19,6 +19,7 @@ mod hunt;
 mod machine;
 mod members;
 mod plan;
+pub mod planted;
 mod run;
 mod trouble;
 
@@ -56,8 +57,8 @@ struct Arguments {
     /// Another number has the same plan with other delays and turns
     #[arg(long, default_value_t = 0)]
     chance: u64,
-    /// Plant an error in the members, to see that it is noticed (see sidecar/src/planted.rs)
-    #[arg(long)]
+    /// Plant an error in the members, to see that it is noticed
+    #[arg(long, value_parser = [&planted::IN_THE_PRODUCT[..], &planted::IN_THE_PROCESS].concat())]
     plant: Option<String>,
     /// What to log, as in RUST_LOG; another filter gives another run
     #[arg(long, default_value = case::LOG, conflicts_with = "many")]

@@ -83,12 +83,6 @@ impl Members {
         Ok(())
     }
 
-    /// Whether a member has ended by itself.
-    pub(crate) fn has_ended(&self, id: u8) -> bool {
-        let run = self.members[&id].run.as_ref();
-        run.is_none_or(|run| run.ended.lock().expect("nothing panics with it").is_some())
-    }
-
     /// Notices members that have ended by themselves, and says how.
     pub(crate) fn ended(&mut self) -> BTreeMap<u8, Ended> {
         let mut ended = BTreeMap::new();

@@ -3,7 +3,12 @@
 use std::{collections::BTreeMap, fs, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};
-use quorate_integration::{admin, ensemble::Ensemble, eventually::SOON};
+use quorate_integration::{
+    admin,
+    ensemble::Ensemble,
+    eventually::{SOON, eventually},
+    load::{close, connect},
+};
 use quorate_sidecar::SidecarError;
 use tokio::time::{Instant, sleep_until};
 use tracing::info;
@@ -23,10 +28,10 @@ pub(crate) struct Trouble {
     steps: BTreeMap<(Duration, usize), Step>,
     causes: Causes,
     clients_host: u8,
-    /// How many faults of sidecars have begun and not ended.
-    open: usize,
     /// Whether a member may be removed, and not added again yet.
     one_is_out: bool,
+    /// The member whose old disk waits for a moment at which it can be put back.
+    old_disk: Option<u8>,
     lasts: Duration,
 }
 
@@ -45,8 +50,8 @@ impl Trouble {
             steps: steps.collect(),
             causes: Causes::default(),
             clients_host: plan.clients_host(),
-            open: 0,
             one_is_out: false,
+            old_disk: None,
             lasts: plan.trouble,
         }
     }
@@ -66,13 +71,11 @@ impl Trouble {
                 Step::Begin(fault) => {
                     self.causes.check_copies_before(fault, members).await?;
                     self.causes.note(fault);
-                    self.open += 1;
                     Self::begin(fault, members).await?;
                 }
                 Step::End(fault) => {
-                    self.open -= 1;
                     if fault.kind == Kind::OldDisk {
-                        self.put_old_disk_back(fault.host, members).await?;
+                        self.old_disk = Some(fault.host);
                     } else if fault.kind == Kind::Removed {
                         self.one_is_out = members.want_all_but(None).await.is_err();
                     } else {
@@ -83,6 +86,15 @@ impl Trouble {
         }
         self.wait_until(begun + self.lasts, members).await?;
         info!("the trouble is over");
+        self.make_whole(members).await?;
+        if let Some(id) = self.old_disk.filter(|id| old(*id).exists()) {
+            put_old_disk_back(id, members).await?;
+            self.make_whole(members).await?;
+        }
+        Ok(self.causes)
+    }
+
+    async fn make_whole(&mut self, members: &mut Members) -> Result<()> {
         let patience = Instant::now() + SOON;
         loop {
             self.look_after(members).await?;
@@ -97,37 +109,11 @@ impl Trouble {
                 all_serve(members).await
             };
             match is_whole.await {
-                Ok(()) => return Ok(self.causes),
+                Ok(()) => return Ok(()),
                 Err(error) if Instant::now() > patience => return Err(error.context("the trouble is long over")),
                 Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
             }
         }
-    }
-
-    /// Only a leader knows what a member of its has acknowledged, so this happens while there is one and nothing else goes
-    /// wrong. It is over when the member has found out, or has caught up.
-    async fn put_old_disk_back(&self, id: u8, members: &mut Members) -> Result<()> {
-        members.notice_power_loss();
-        let others: Vec<u8> = members.running().into_iter().filter(|other| *other != id).collect();
-        let mut leads_another = self.open == 0 && others.len() + 1 == members.ids().len() && old(id).exists();
-        for other in &others {
-            let leader = members.status(*other).await.ok().and_then(|status| status.leader);
-            leads_another &= leader.is_some_and(|leader| leader != id);
-        }
-        if leads_another {
-            if members.running().contains(&id) {
-                members.end(id, End::PowerLost)?;
-            }
-            members.wipe(id).await?;
-            fs::rename(old(id), members.disk(id)).context("putting a disk back")?;
-            members.start(id).await?;
-            while !members.has_ended(id) && all_serve(members).await.is_err() {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        } else if !members.running().contains(&id) {
-            members.start(id).await?;
-        }
-        Ok(())
     }
 
     async fn wait_until(&self, at: Instant, members: &mut Members) -> Result<()> {
@@ -203,6 +189,27 @@ impl Trouble {
         }
         Ok(())
     }
+}
+
+/// Only a leader knows what a member of its has acknowledged, so another one must lead, and nothing else may go wrong.
+async fn put_old_disk_back(id: u8, members: &mut Members) -> Result<()> {
+    eventually("another member leads", SOON, async || {
+        let leader = members.leader().await?;
+        if leader == id {
+            let next = if id == 1 { 2 } else { 1 };
+            quorate::Admin::new([members.endpoint(id)])?.transfer(next).await?;
+        }
+        ensure!(leader != id, "member {id} leads");
+        // Writes through the member, so that it has followed this leader.
+        let client = connect(vec![members.endpoint(id)], SOON).await?;
+        close(client).await
+    })
+    .await?;
+    info!(member = id, "an old copy of a disk is put back");
+    members.end(id, End::PowerLost)?;
+    members.wipe(id).await?;
+    fs::rename(old(id), members.disk(id)).context("putting a disk back")?;
+    members.start(id).await
 }
 
 fn begin_for_clients(fault: Fault, members: &Members, clients: &mut Clients) -> Result<()> {

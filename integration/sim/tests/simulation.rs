@@ -5,21 +5,7 @@
 use std::process::{Command, Output};
 
 use quorate_integration::process::example;
-
-/// What the product promises is broken by each of these (see `sidecar/src/planted.rs`).
-const PLANTED: [&str; 11] = [
-    "acknowledge-before-sync",
-    "answer-before-events",
-    "forget-the-vote",
-    "apply-twice",
-    "read-without-the-leader",
-    "vouch-without-the-leader",
-    "forget-watches",
-    "let-an-empty-disk-vote",
-    "drop-the-lane",
-    "trust-an-expired-lease",
-    "skip-an-entry-in-an-observer",
-];
+use quorate_sim::planted::IN_THE_PRODUCT;
 
 fn simulate(arguments: &[&str]) -> Output {
     let mut command = Command::new(example("sim").expect("the simulation can be built"));
@@ -56,6 +42,7 @@ fn a_hundred_seeds_break_no_promise() {
     let output = simulate(&["--seeds", "100"]);
 
     assert!(output.status.success(), "{}", text(&output));
+    assert!(!text(&output).contains(" in 0 seeds"), "something happens no more: {}", text(&output));
 }
 
 /// What long times bring is found too: sessions that are kept for long, and members that were away.
@@ -94,13 +81,20 @@ fn what_concerns_one_seed_is_refused_with_many() {
 }
 
 #[test]
+fn an_error_that_nobody_knows_cannot_be_planted() {
+    assert_eq!(simulate(&["--plant", "aply-twice"]).status.code(), Some(2));
+}
+
+#[test]
 #[ignore = "slow"]
 fn planted_errors_are_found() {
-    for error in PLANTED {
+    for error in IN_THE_PRODUCT {
         let output = simulate(&["--until-failure", "--seeds", "500", "--plant", error]);
         println!("== {error}\n{}", text(&output));
 
         assert!(!output.status.success(), "{error} is not noticed");
-        assert!(text(&output).contains("fails with these faults alone"), "{}", text(&output));
+        // By a check, and not by the end of a run that took too long.
+        let verdict = |line: &str| line.starts_with("and then says: seed ") && line.contains(" fails after ");
+        assert!(text(&output).lines().any(verdict), "{}", text(&output));
     }
 }

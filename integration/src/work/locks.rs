@@ -88,7 +88,7 @@ impl Contender {
             };
             self.holders.granted(&guard)?;
             self.grants.fetch_add(1, Ordering::Relaxed);
-            pause(self.rest).await;
+            self.stop.run_until_cancelled(pause(self.rest)).await;
             self.holders.lets_go(&guard);
             if let Some(guard) = guard.into_inner() {
                 // Lost or not, it is over.
