@@ -93,7 +93,13 @@ impl Plan {
             faults: Vec::new(),
         };
 
-        plan.harm_members(random);
+        if members >= 3 && random.u8(..7) == 0 {
+            // What a follower makes of its first disk shows only if nothing starts it again afterwards.
+            let [at, lasts] = [0..TROUBLE_MS / 2, 100..1_500].map(|range| random.u64(range));
+            plan.add(at, random.u8(2..=members), Kind::OtherDisk, lasts);
+        } else {
+            plan.harm_members(random);
+        }
         if members >= 3 && !plan.loses_data() && random.u8(..3) == 0 {
             plan.leave_one_whole_copy(random);
         }
