@@ -164,3 +164,20 @@ tests:
             exp_annotations:
               summary: >-
                 The certificate of a ends in 3d 0h 0m 0s, and nobody can connect then. Put a new one in its place; no restart is needed.
+
+  - name: an observer that discards its copy, and one that does not
+    interval: 1m
+    input_series:
+      - series: quorate_copies_discarded_total{job="o", instance="a"}
+        values: 0x5 1x10
+      - series: quorate_copies_discarded_total{job="o", instance="b"}
+        values: 0x15
+    alert_rule_test:
+      - alertname: QuorateObserverDiscardsCopy
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: o, instance: a }
+            exp_annotations:
+              summary: >-
+                The observer a has fetched a new copy of the tree, and its log says why. Unless the ensemble was restored, keep its
+                set-aside/ and report it.

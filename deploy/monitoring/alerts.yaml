@@ -87,3 +87,12 @@ groups:
           summary: >-
             The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}, and nobody can connect then. Put a new one
             in its place; no restart is needed.
+
+      - alert: QuorateObserverDiscardsCopy
+        expr: increase(quorate_copies_discarded_total[1h]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            The observer {{ $labels.instance }} has fetched a new copy of the tree, and its log says why. Unless the ensemble was
+            restored, keep its set-aside/ and report it.

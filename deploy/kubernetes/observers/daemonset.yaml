@@ -32,6 +32,8 @@ spec:
         - name: quorate
           image: quorate:0.1.0
           args: [serve]
+          ports:
+            - { name: admin, containerPort: 7301 }
           env:
             - name: QUORATE_JOIN
               value: quorate-members:7501

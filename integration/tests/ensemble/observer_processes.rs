@@ -123,6 +123,32 @@ fn an_observer_says_what_is_wrong_and_replaces_a_damaged_directory_but_nobody_el
 }
 
 #[test]
+fn an_observer_waits_for_a_place_in_its_own_ensemble_although_another_has_one() {
+    on_processes(alone(), async |cluster| {
+        let join = open_feeds(cluster, "--feed-max 1").await?;
+        let mut observer = Observer::start(&join)?;
+        observer.client().await?.create("/ours").await?;
+        observer.process = None;
+        let in_its_place = Observer::start(&join)?;
+        in_its_place.says("\nready\n").await?;
+        let (peer, feed) = (free_address(), free_address());
+        let other = Observer::start(&format!("--id 1 --ensemble 1={peer} --peer-addr {peer} --feed-addr {feed}"))?;
+        other.says("\nready\n").await?;
+
+        observer.restart(&format!("{join},{feed}"))?;
+
+        observer.says("it is of another ensemble").await?;
+        drop(in_its_place);
+        eventually("it serves its own tree", SOON, async || {
+            observer.client().await?.exists("/ours").await?.context("it has another one")
+        })
+        .await?;
+        ensure!(!observer.data().join("set-aside").exists());
+        Ok(())
+    });
+}
+
+#[test]
 fn forced_recovery_from_an_observer_has_all_that_it_was_sent() {
     on_processes(alone(), async |cluster| {
         let join = open_feeds(cluster, "").await?;
