@@ -24,7 +24,12 @@ fn end(op: &Op) -> (u8, bool) {
         Op::SetData(_) => (6, true),
         Op::SetAcl(_) => (7, true),
         Op::Delete(_) => (8, true),
-        Op::Transaction(_) => (9, true),
+        Op::Transaction(transaction) => match transaction.ops[0].op.as_ref().unwrap() {
+            transaction_op::Op::Create(_) => (9, true),
+            transaction_op::Op::SetData(_) => (16, true),
+            transaction_op::Op::Delete(_) => (17, true),
+            transaction_op::Op::Check(_) => (18, true),
+        },
         Op::Watch(_) => (10, true),
         Op::Unwatch(_) => (11, false),
         Op::Rearm(_) => (12, false),
@@ -136,7 +141,7 @@ async fn a_stranger_gets_nothing_by_any_request() {
         let refused = matches!(&answer, Answer::Refused(refused) if refused.reason() == Refusal::NoAuth);
         assert_eq!(refused, is_refused, "{op:?}: {answer:?}");
     }
-    assert_eq!(asked.len(), 16, "every request is asked: {asked:?}");
+    assert_eq!(asked.len(), 19, "every request is asked: {asked:?}");
 }
 
 /// Of each call that concerns the ensemble, whether whoever may open a session may make it.

@@ -27,8 +27,6 @@ use tonic::{
     transport::{Server, server::TcpIncoming},
 };
 
-use crate::tls::by_tls;
-
 #[derive(Clone, Default)]
 struct Collector(Arc<Mutex<Vec<u8>>>);
 
@@ -45,23 +43,31 @@ impl TraceService for Collector {
 
 #[test]
 fn secrets_are_in_no_log_no_trace_and_on_no_disk() {
-    on_processes(Options { members: 1, tick_ms: 2_000, ..Options::default() }, async |cluster| {
+    on_processes(Options { election_timeout_ms: 3_000, tick_ms: 2_000, ..Options::default() }, async |cluster| {
         let (pki, traces, incoming) =
             (Pki::new().await?, Collector::default(), TcpIncoming::bind("127.0.0.1:0".parse()?)?);
-        let audit = pki.path("audit.log");
-        let mut member = process::command()?;
-        member.args(cluster.arguments(1)).args(pki.member_arguments()).arg("--audit-file").arg(&audit);
-        // SHA-1 of root:root-password.
-        member.args(["--super-digest=root:7wq3G+UOAIDBUobXftJEC1Xm5vM=", "--audit=all", "--log-level=trace,h2=debug"]);
-        member.env("OTEL_EXPORTER_OTLP_ENDPOINT", format!("http://{}", incoming.local_addr()?));
-        member.env("OTEL_TRACES_SAMPLER", "always_on").env("OTEL_BSP_SCHEDULE_DELAY", "200");
+        let audit = |id| pki.path(&format!("audit-{id}.log"));
+        cluster.kill_all().await?;
+        for id in cluster.ids() {
+            let mut member = process::command()?;
+            member.args(cluster.arguments(id)).args(pki.member_arguments()).arg("--audit-file").arg(audit(id));
+            // SHA-1 of root:root-password.
+            member.args([
+                "--super-digest=root:7wq3G+UOAIDBUobXftJEC1Xm5vM=",
+                "--audit=all",
+                "--log-level=trace,h2=debug",
+            ]);
+            member.env("OTEL_EXPORTER_OTLP_ENDPOINT", format!("http://{}", incoming.local_addr()?));
+            member.env("OTEL_TRACES_SAMPLER", "always_on").env("OTEL_BSP_SCHEDULE_DELAY", "200");
+            cluster.start_with(id, member)?;
+        }
         tokio::spawn(
             Server::builder().add_service(TraceServiceServer::new(traces.clone())).serve_with_incoming(incoming),
         );
-        cluster.kill(1).await?;
-        cluster.start_with(1, member)?;
         cluster.all_ready().await?;
-        let (endpoints, operator) = (by_tls(cluster), pki.issue("operator").await?);
+        // All goes through a follower.
+        let at = cluster.follower().await?;
+        let (endpoints, operator) = (cluster.endpoint(at).replace("http:", "https:"), pki.issue("operator").await?);
         let asked = Admin::new(&endpoints)?.tls(operator);
         asked.finish_upgrade().await?;
         let token = asked.issue_token("web").await?;
@@ -71,16 +77,16 @@ fn secrets_are_in_no_log_no_trace_and_on_no_disk() {
         let mut printed = format!("{builder:?}");
         let client = builder.connect().await?;
         printed += &format!("{client:?}");
-        let root = Admin::new(cluster.endpoints())?.user(b"root:root-password");
-        let other = zookeeper_client::Client::connect(&cluster.zookeeper_doors()).await?;
+        let root = Admin::new(cluster.endpoint(at))?.user(b"root:root-password");
+        let other = zookeeper_client::Client::connect(&cluster.zookeeper_door(at).to_string()).await?;
         other.auth("digest", b"without-a-user").await?;
         other.auth("digest", b"root:root-password").await?;
         other.auth("token", token.as_bytes()).await?;
         drop(other);
         // In plain text from here, where its password is seen.
-        let raw = RawSession::open(&cluster.endpoint(1), 10_000).await?;
+        let raw = RawSession::open(&cluster.endpoint(at), 10_000).await?;
         let password = raw.key().password;
-        drop(RawSession::resume(&cluster.endpoint(1), &raw.attached).await?);
+        drop(RawSession::resume(&cluster.endpoint(at), &raw.attached).await?);
         printed += &format!("{:?} {root:?} {asked:?}", raw.attached);
         ensure!(Admin::new(&endpoints)?.tls(pki.nobody()).token("qrt_stolen-and-ended").status().await.is_err());
         ensure!(
@@ -96,18 +102,22 @@ fn secrets_are_in_no_log_no_trace_and_on_no_disk() {
         .await?;
         let mut places = vec![("what clients print".to_owned(), printed.into_bytes())];
         for route in ["/metrics", "/api/v1/status", "/api/v1/sessions"] {
-            places.push((route.into(), admin::get(cluster.admin_door(1), route).await?.1.into_bytes()));
+            places.push((route.into(), admin::get(cluster.admin_door(at), route).await?.1.into_bytes()));
         }
         close(client).await?;
-        cluster.stop(1).await?;
+        cluster.stop(at).await?;
+        cluster.kill_all().await?;
 
-        let told = fs::read_to_string(&audit)?;
+        let told = fs::read_to_string(audit(at))?;
         ensure!(told.contains(r#""who":"token:web""#) && told.contains("auth_as_super"), "{told}");
         ensure!(!told.contains("without-a-user"), "{told}");
-        places.extend([("the audit log".into(), told.into_bytes()), ("the log".into(), cluster.log(1).into_bytes())]);
+        for id in cluster.ids() {
+            places.push((format!("the audit log of {id}"), fs::read(audit(id))?));
+            places.push((format!("the log of {id}"), cluster.log(id).into_bytes()));
+            read_all(&cluster.data(id), &mut places)?;
+        }
         places.push(("traces".into(), traces.0.lock().clone()));
-        read_all(&cluster.data(1), &mut places)?;
-        ensure!(places.len() > 9, "the data is there");
+        ensure!(places.len() > 20, "the data is there");
         let authority = fs::read_to_string(pki.path("authority.pem"))?;
         let key = authority.lines().skip_while(|line| !line.contains("PRIVATE KEY")).nth(2).context("it has a key")?;
         let secrets: [&[u8]; 8] = [

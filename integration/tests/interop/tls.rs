@@ -32,7 +32,9 @@ fn kazoo_speaks_tls() {
         let pki = secured(cluster).await?;
         let mut command = Command::new(peer.join("bin/python"));
         command.arg("-u").arg(source("kazoo/tls.py")).arg(cluster.zookeeper_doors());
-        command.args(["ca.pem", "web.pem", "web-key.pem"].map(|name| pki.path(name)));
+        pki.issue("other").await?;
+        Admin::new(cluster.endpoints())?.finish_upgrade().await?;
+        command.args(["ca.pem", "web.pem", "web-key.pem", "other.pem", "other-key.pem"].map(|name| pki.path(name)));
         let said = Program::start("kazoo", command)?.succeeds().await?;
         ensure!(said.iter().any(|line| line == "all passed"), "{said:?}");
         Ok(())

@@ -39,8 +39,16 @@ fn end(request: &Request<'_>) -> (u8, End) {
         Request::GetChildren2(_) => (8, End::Refused),
         Request::Sync { .. } => (9, End::Own),
         Request::Ping => (10, End::Own),
-        Request::Multi(_) => (11, End::Refused),
-        Request::MultiRead(_) => (12, End::Refused),
+        Request::Multi(parts) => match parts[0] {
+            MultiOp::Create(_) => (11, End::Refused),
+            MultiOp::Delete(_) => (25, End::Refused),
+            MultiOp::SetData(_) => (26, End::Refused),
+            MultiOp::Check { .. } => (27, End::Refused),
+        },
+        Request::MultiRead(parts) => match parts[0] {
+            MultiRead::GetData(_) => (12, End::Refused),
+            MultiRead::GetChildren(_) => (28, End::Refused),
+        },
         Request::Reconfig(_) => (13, End::Never),
         Request::CheckWatches { .. } => (14, End::Own),
         Request::RemoveWatches { .. } => (15, End::Own),
@@ -154,7 +162,7 @@ async fn a_stranger_gets_nothing_by_any_operation() {
         }
     }
     // SASL ends a connection, as the end of the session does.
-    assert_eq!(asked.len(), 23, "every operation is asked: {asked:?}");
+    assert_eq!(asked.len(), 27, "every operation is asked: {asked:?}");
 
     // Not even that something happens: events come before the reply that follows them.
     root.ask(create("/secret/child/new", "", 0)).await.unwrap();
