@@ -384,12 +384,14 @@ impl Doors {
             let (stop, metrics) = (stop_admin.clone(), self.metrics.tls.clone());
             tokio::spawn(async move { stop.run_until_cancelled(security.keep_fresh(metrics)).await }.in_current_span());
         }
+        let secure_port = self.zookeeper_tls.as_ref().map(|door| door.address().port());
         let zookeeper_doors: Vec<Door> = self.zookeeper.into_iter().chain(self.zookeeper_tls).collect();
         let zookeeper_server = (!zookeeper_doors.is_empty()).then(|| {
             let door = &zookeeper_doors[0];
             let settings = zookeeper::Settings {
                 words: config.four_letter_words.clone(),
                 address: door.address(),
+                secure_port,
                 connections_per_address: config.connections_per_address,
                 data_dir: config.data_dir.clone(),
                 tick_ms: millis(config.tick),

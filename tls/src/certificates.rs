@@ -66,6 +66,7 @@ pub struct Loaded {
     pub(crate) authorities: Arc<RootCertStore>,
     pub(crate) revoked: Vec<CertificateRevocationListDer<'static>>,
     certificate: Option<Certificate>,
+    first_to_end: Option<Certificate>,
     loaded: SystemTime,
 }
 
@@ -193,6 +194,11 @@ impl Loaded {
         self.certificate.as_ref()
     }
 
+    /// Of that certificate, those of its chain and the trusted authority above them, the one that expires first.
+    pub fn first_to_end(&self) -> Option<&Certificate> {
+        self.first_to_end.as_ref()
+    }
+
     /// Whether a certificate that was issued here should be followed by the next one: halfway through its time.
     fn is_due(&self, sources: &Sources) -> bool {
         #[cfg(feature = "issue")]
@@ -208,6 +214,7 @@ impl Loaded {
         let provider = provider()?;
         let own = content.own(sources)?;
         let certificate = own.as_ref().and_then(|own| Certificate::read(own.0.first()?));
+        let first_to_end = own.as_ref().and_then(|own| content.first_to_end(&own.0));
         let own = match own {
             Some((chain, key)) => Some(Arc::new(certified(sources, chain, key, &provider)?)),
             None => None,
@@ -228,7 +235,7 @@ impl Loaded {
                 reason: format!("{error}; lists must be of version 2 (for `openssl ca`, set crlnumber)"),
             })?;
         }
-        Ok(Self { provider, own, authorities, revoked, certificate, loaded: SystemTime::now() })
+        Ok(Self { provider, own, authorities, revoked, certificate, first_to_end, loaded: SystemTime::now() })
     }
 }
 
@@ -322,6 +329,17 @@ impl Content {
             }
             _ => Ok(None),
         }
+    }
+
+    fn first_to_end(&self, chain: &[CertificateDer<'_>]) -> Option<Certificate> {
+        let chain: Vec<_> = chain.iter().filter_map(Certificate::read).collect();
+        // A file that cannot be read is refused as that of the authorities.
+        let trusted = self.authorities.as_ref().and_then(|text| files::certificates(Path::new(""), text).ok());
+        let top = chain.last()?;
+        let above = trusted.iter().flatten().filter_map(Certificate::read).filter(|one| one.subject == top.issuer);
+        // One that was renewed may stand beside the one before it.
+        let above = above.max_by_key(|one| one.valid_until);
+        chain.into_iter().chain(above).min_by_key(|one| one.valid_until)
     }
 
     fn authorities(&self, sources: &Sources) -> Result<RootCertStore, LoadError> {

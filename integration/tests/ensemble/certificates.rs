@@ -95,6 +95,9 @@ fn an_ensemble_outlives_its_certificates() {
         })
         .await?;
         client.create("/later").await?;
+        for (probe, code) in [("/readyz", 503), ("/livez", 200)] {
+            ensure!(admin::get(cluster.admin_door(1), probe).await?.0 == code, "{probe}");
+        }
         ensure!(cluster.converged().await?.term == term, "members speak on the connections they have");
 
         issue(Duration::from_secs(3_600))?;

@@ -156,6 +156,9 @@ fn others_get_in(crowd: usize) {
         println!(
             "beside {refused} refusals in {took:.1?}, a session takes {p50:.1?}; p99 {p99:.1?}, at most {most:.1?}"
         );
+        // In one line for all, a session would take at least as long as a refusal does.
+        let refusal = took.mul_f64(crowd as f64 / refused as f64);
+        ensure!(crowd < 1_000 || p50 < refusal / 4, "a refusal takes {refusal:.1?}");
         let warnings = cluster.log(1).matches("no TLS with a caller").count() as u64;
         ensure!((1..=1 + took.as_secs() / 30).contains(&warnings), "{warnings} warnings");
         Ok(())

@@ -19,6 +19,10 @@ use quorate_integration::{
 use quorate_sidecar::testing::free_port;
 use serde_json::json;
 use tempfile::TempDir;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+};
 
 use crate::program::Program;
 
@@ -55,7 +59,8 @@ impl Company {
     async fn mount(&self, set: &str) -> Result<()> {
         fs::create_dir(self.path(set))?;
         let new = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
-        self.does(&format!("openssl req -x509 {new} -subj /CN={set} -keyout {set}/ca.key -out {set}/ca.crt")).await?;
+        self.does(&format!("openssl req -x509 -days 20 {new} -subj /CN={set} -keyout {set}/ca.key -out {set}/ca.crt"))
+            .await?;
         for (name, extensions) in [("tls", "subjectAltName=IP:127.0.0.1"), ("ann", ""), ("bob", "")] {
             fs::write(self.path("extensions"), format!("extendedKeyUsage=serverAuth,clientAuth\n{extensions}\n"))?;
             self.does(&format!("openssl req {new} -subj /O=Acme/CN={name} -keyout {set}/{name}.key -out request"))
@@ -154,6 +159,7 @@ fn commands_and_curl_get_in_or_are_told_why_not() {
         let (at, ann, bob, other) = (format!("--endpoint https://{door}"), of("ann"), of("bob"), of("tls"));
         let curl = format!("curl -sS --noproxy * -w %{{http_code}} --cacert ca.crt https://{admin}");
 
+        company.says(&format!("quorate status {at} {ann}"), "authority (CN=first) expires in 19 days").await?;
         for line in ["session list", "create /a", &format!("import zookeepers://{zookeeper}/ --dry-run")] {
             company.does(&format!("quorate {line} {at} {ann}")).await?;
         }
@@ -266,9 +272,23 @@ fn further_doors_take_new_certificates_and_members_may_have_an_authority_of_thei
         let (company, [secure, feed]) = (Company::secure(cluster).await?, [(); 2].map(|()| free_address().to_string()));
         restart_with(
             cluster,
-            &["--zookeeper-tls-addr", &secure, "--feed-addr", &feed, "--tls-peer-ca", &company.path("first/ca.crt")],
+            &[
+                "--four-letter-words=conf",
+                "--zookeeper-tls-addr",
+                &secure,
+                "--feed-addr",
+                &feed,
+                "--tls-peer-ca",
+                &company.path("first/ca.crt"),
+            ],
         )
         .await?;
+
+        let mut conf = TcpStream::connect(cluster.zookeeper_door(1)).await?;
+        let mut said = String::new();
+        conf.write_all(b"conf").await?;
+        conf.read_to_string(&mut said).await?;
+        ensure!(said.contains(&secure.replace("127.0.0.1:", "secureClientPort=")), "{said}");
 
         company.mount("second").await?;
 

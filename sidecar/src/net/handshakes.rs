@@ -1,7 +1,7 @@
 //! Where handshakes are worked out: threads of their own. Thousands of clients that come back at once cost seconds of
 //! computing, which heartbeats must not wait for.
 //!
-//! Those from addresses whose handshakes have failed lately take turns, and the others pass between any two of their steps.
+//! Those from addresses that a door has refused lately take turns, and the others pass between any two of their steps.
 
 use std::{
     collections::HashSet, io, net::IpAddr, num::NonZero, pin::pin, sync::Arc, task::Poll, thread, time::Duration,
@@ -21,11 +21,17 @@ use tokio_util::task::AbortOnDropHandle;
 const REMEMBERED: Duration = Duration::from_secs(10);
 /// Or until so many other addresses have failed.
 const ADDRESSES_MAX: usize = 16_384;
+/// A busy thread comes back to a task that has yielded after so many others.
+const STEPS_PASSING_MAX: u32 = 4;
 
 /// Threads for handshakes: one, and two on large machines.
 #[derive(Debug)]
+pub(crate) struct HandshakeThreads(Option<Runtime>);
+
+/// The handshakes of one door. An application that is refused does not slow the member on its host.
+#[derive(Debug)]
 pub(crate) struct Handshakes {
-    runtime: Option<Runtime>,
+    threads: Arc<HandshakeThreads>,
     order: Arc<Order>,
 }
 
@@ -45,35 +51,47 @@ struct Failed {
     newer_since: Instant,
 }
 
-impl Handshakes {
+impl HandshakeThreads {
     pub(crate) fn new() -> io::Result<Self> {
         let cores = thread::available_parallelism().map_or(1, NonZero::get);
         let threads = if cores < 8 { 1 } else { 2 };
-        let runtime = Builder::new_multi_thread().worker_threads(threads).thread_name("quorate-tls").build()?;
-        Ok(Self { runtime: Some(runtime), order: Arc::new(Order::new()) })
-    }
-
-    /// Works out a handshake with `caller` there. Its socket stays with the runtime it was opened in.
-    ///
-    /// # Cancel safety
-    /// Cancel safe: the handshake ends.
-    pub(crate) async fn run<T: Send + 'static, E: Send + 'static>(
-        &self,
-        caller: IpAddr,
-        handshake: impl Future<Output = Result<T, E>> + Send + 'static,
-    ) -> io::Result<Result<T, E>> {
-        let (runtime, order) = (self.runtime.as_ref().expect("it is taken when this is dropped"), self.order.clone());
-        let task = runtime.spawn(async move { order.run(caller, handshake).await });
-        AbortOnDropHandle::new(task).await.map_err(io::Error::other)
+        let mut builder = Builder::new_multi_thread();
+        builder.worker_threads(threads).event_interval(STEPS_PASSING_MAX).thread_name("quorate-tls");
+        Ok(Self(Some(builder.build()?)))
     }
 }
 
-impl Drop for Handshakes {
+impl Drop for HandshakeThreads {
     fn drop(&mut self) {
-        if let Some(runtime) = self.runtime.take() {
+        if let Some(runtime) = self.0.take() {
             // It may be dropped by a task, which must not wait.
             runtime.shutdown_background();
         }
+    }
+}
+
+impl Handshakes {
+    pub(crate) fn on(threads: Arc<HandshakeThreads>) -> Self {
+        Self { threads, order: Arc::new(Order::new()) }
+    }
+
+    /// Works out a handshake with `caller`. Its socket stays with the runtime it was opened in.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the handshake ends.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        caller: IpAddr,
+        handshake: impl Future<Output = T> + Send + 'static,
+    ) -> io::Result<T> {
+        let (runtime, order) = (self.threads.0.as_ref().expect("it is taken when it is dropped"), self.order.clone());
+        let task = runtime.spawn(async move { order.run(caller, handshake).await });
+        AbortOnDropHandle::new(task).await.map_err(io::Error::other)
+    }
+
+    /// Has `caller` wait for others from now on. Not for one who hangs up: it may have waited too long already.
+    pub(crate) fn note_refusal(&self, caller: IpAddr) {
+        self.order.failed.lock().add(caller);
     }
 }
 
@@ -84,7 +102,7 @@ impl Order {
     }
 
     /// Needs a task of its own: two in one would wake each other without end.
-    async fn run<T, E>(&self, caller: IpAddr, handshake: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+    async fn run<T>(&self, caller: IpAddr, handshake: impl Future<Output = T>) -> T {
         let mut handshake = pin!(handshake);
         loop {
             let mut turn = None;
@@ -94,7 +112,7 @@ impl Order {
                 yield_now().await;
             }
             if let Poll::Ready(outcome) = poll!(&mut handshake) {
-                return outcome.inspect_err(|_| self.failed.lock().add(caller));
+                return outcome;
             }
             drop(turn);
             pending!();
@@ -140,13 +158,10 @@ mod tests {
         let (served, mut tasks) = (Arc::new(Mutex::new(Vec::new())), JoinSet::new());
         for caller in [BAD; 100].into_iter().chain([GOOD]) {
             let (order, served) = (order.clone(), served.clone());
-            let handshake = async move {
-                served.lock().push(caller);
-                Ok::<(), ()>(())
-            };
+            let handshake = async move { served.lock().push(caller) };
             tasks.spawn(async move { order.run(caller, handshake).await });
         }
-        assert_eq!(tasks.join_all().await, [Ok(()); 101]);
+        tasks.join_all().await;
         served.lock().iter().position(|caller| *caller == GOOD).unwrap()
     }
 
@@ -155,7 +170,7 @@ mod tests {
         let order = Arc::new(Order::new());
         assert_eq!(served_before_the_last(&order).await, 100);
 
-        order.run(BAD, async { Err::<(), ()>(()) }).await.unwrap_err();
+        order.failed.lock().add(BAD);
 
         assert!(served_before_the_last(&order).await <= 2);
         tokio::time::advance(2 * REMEMBERED).await;
@@ -171,12 +186,12 @@ mod tests {
             let order = order.clone();
             let slow = async move {
                 tokio::time::sleep(Duration::from_secs(secs)).await;
-                Ok::<u64, ()>(secs)
+                secs
             };
             tasks.spawn(async move { order.run(BAD, slow).await });
         }
 
-        assert_eq!(tasks.join_all().await, [Ok(1), Ok(5)]);
+        assert_eq!(tasks.join_all().await, [1, 5]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -47,7 +47,7 @@ pub(crate) enum PlainFrom {
 pub(crate) struct DoorSecurity {
     pub(crate) acceptor: Arc<Acceptor>,
     pub(crate) plain: PlainFrom,
-    pub(crate) handshakes: Arc<Handshakes>,
+    pub(crate) handshakes: Handshakes,
     /// Whoever comes by TLS without a certificate is let in, and told from others.
     pub(crate) wants_proof: bool,
     pub(crate) warning: OnceAMinute,
@@ -98,6 +98,7 @@ impl DoorSecurity {
                 if is_gone {
                     debug!(%caller, %error, "a caller has left during the handshake");
                 } else {
+                    self.handshakes.note_refusal(caller);
                     self.tell_of(caller, &refused_caller(&error));
                 }
                 _ = tokio::time::timeout(LINGER, hang_up(socket?)).await;

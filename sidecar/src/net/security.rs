@@ -9,13 +9,13 @@ use std::{
 
 use parking_lot::Mutex;
 use quorate_tls::{
-    Acceptor, Certificates, Change, Clients, HTTP2, LoadError, Loaded, Own, Sources, authority::Request,
+    Acceptor, Certificate, Certificates, Change, Clients, HTTP2, LoadError, Loaded, Own, Sources, authority::Request,
     invitation::InvitationError,
 };
 use tracing::{info, warn};
 
 use super::{
-    handshakes::Handshakes,
+    handshakes::{HandshakeThreads, Handshakes},
     secured_door::{DoorSecurity, PlainFrom},
 };
 use crate::{
@@ -30,6 +30,8 @@ const ENROLLED_LASTS: Duration = Duration::from_secs(365 * 24 * 3_600);
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// An operator hears of a certificate that ends this soon, once a day.
 const TOLD_BEFORE: Duration = Duration::from_secs(30 * 24 * 3_600);
+/// Of one that the member should have renewed a day ago.
+const TOLD_BEFORE_IF_ISSUED: Duration = Duration::from_secs(14 * 24 * 3_600);
 const TOLD_EVERY: Duration = Duration::from_secs(24 * 3_600);
 /// What members say to each other when they shake hands: no client gets there by mistake.
 const PEERS: &[u8] = b"quorate-peer";
@@ -71,7 +73,7 @@ pub(crate) struct Security {
     client_auth: ClientAuth,
     plain: PlainFrom,
     peers_plain: bool,
-    handshakes: Arc<Handshakes>,
+    handshakes: Arc<HandshakeThreads>,
     told: Mutex<Option<SystemTime>>,
 }
 
@@ -124,7 +126,7 @@ impl Security {
             (false, true) => PlainFrom::Everywhere,
             (false, false) => PlainFrom::ThisMachine,
         };
-        let handshakes = Arc::new(Handshakes::new()?);
+        let handshakes = Arc::new(HandshakeThreads::new()?);
         let (client_auth, peers_plain) = (tls.client_auth, plain == PlainFrom::Everywhere);
         Ok(Some(Self { clients, peers, client_auth, plain, peers_plain, handshakes, told: Mutex::default() }))
     }
@@ -140,7 +142,7 @@ impl Security {
         DoorSecurity {
             acceptor,
             plain,
-            handshakes: self.handshakes.clone(),
+            handshakes: Handshakes::on(self.handshakes.clone()),
             wants_proof: false,
             warning: Default::default(),
             audit: Audit::default(),
@@ -180,7 +182,7 @@ impl Security {
         DoorSecurity {
             acceptor: Arc::new(acceptor),
             plain,
-            handshakes: self.handshakes.clone(),
+            handshakes: Handshakes::on(self.handshakes.clone()),
             wants_proof: false,
             warning: Default::default(),
             audit: Audit::default(),
@@ -218,7 +220,7 @@ impl Security {
                         warn!(of = name, %error, "the files of certificates have changed and cannot be used: the last good ones stay");
                     }
                 }
-                if let Some(until) = certificates.current().certificate().map(|certificate| certificate.valid_until) {
+                if let Some(until) = certificates.current().first_to_end().map(|certificate| certificate.valid_until) {
                     metrics.expires(name, until.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64());
                 }
             }
@@ -249,16 +251,23 @@ impl Security {
 
     /// What an operator should know of the member's certificate.
     pub(crate) fn warning(&self) -> Option<String> {
-        let until = self.clients.current().certificate()?.valid_until;
-        let days = |time: Duration| time.as_secs() / (24 * 3_600);
-        match until.duration_since(SystemTime::now()) {
-            Ok(left) if left > TOLD_BEFORE || self.clients.renews_itself() => None,
-            Ok(left) => Some(format!("the certificate of this member expires in {} days", days(left))),
-            Err(passed) => Some(format!(
-                "the certificate of this member expired {} days ago: nobody new connects",
-                days(passed.duration())
-            )),
+        warning(self.clients.current().first_to_end()?, self.clients.renews_itself(), SystemTime::now())
+    }
+}
+
+fn warning(certificate: &Certificate, renews_itself: bool, now: SystemTime) -> Option<String> {
+    let (which, told_before) = match (certificate.is_authority, renews_itself) {
+        (true, _) => (format!("the certificate of this member's authority ({})", certificate.subject), TOLD_BEFORE),
+        (false, true) => {
+            ("the certificate of this member was not renewed (see the log), and".into(), TOLD_BEFORE_IF_ISSUED)
         }
+        (false, false) => ("the certificate of this member".into(), TOLD_BEFORE),
+    };
+    let days = |time: Duration| time.as_secs() / (24 * 3_600);
+    match certificate.valid_until.duration_since(now) {
+        Ok(left) if left > told_before => None,
+        Ok(left) => Some(format!("{which} expires in {} days", days(left))),
+        Err(passed) => Some(format!("{which} expired {} days ago: nobody new connects", days(passed.duration()))),
     }
 }
 
@@ -304,4 +313,23 @@ fn host_name() -> Option<String> {
     return rustix::system::uname().nodename().to_str().ok().map(str::to_owned);
     #[cfg(not(unix))]
     return std::env::var("COMPUTERNAME").ok();
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_tls::authority::Authority;
+
+    use super::*;
+
+    #[test]
+    fn a_certificate_that_renews_itself_is_warned_of_once_that_is_overdue() {
+        let request = Request { name: "q1".into(), hosts: Vec::new(), member: Some(1), lasts: ISSUED_LASTS };
+        let own = Certificate::read(&Authority::new("Acme").unwrap().issue(&request).unwrap().chain[0]).unwrap();
+        let before = |days: u32| own.valid_until - TOLD_EVERY * days;
+
+        assert_eq!(warning(&own, true, before(15)), None);
+        let overdue = warning(&own, true, before(13)).unwrap();
+        assert!(overdue.contains("not renewed") && overdue.ends_with("expires in 13 days"), "{overdue}");
+        assert_eq!(warning(&own, false, before(29)).unwrap(), "the certificate of this member expires in 29 days");
+    }
 }

@@ -59,6 +59,8 @@ pub(crate) struct Settings {
     pub(crate) words: FourLetterWords,
     /// Where it listens.
     pub(crate) address: SocketAddr,
+    /// The port at which all speak TLS.
+    pub(crate) secure_port: Option<u16>,
     pub(crate) connections_per_address: usize,
     pub(crate) data_dir: PathBuf,
     pub(crate) tick_ms: u32,

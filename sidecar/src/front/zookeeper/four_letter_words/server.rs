@@ -105,9 +105,10 @@ pub(crate) fn configuration(service: &ZookeeperService) -> String {
     let dir = settings.data_dir.display();
     let _ = write!(
         text,
-        "clientPort={}\nsecureClientPort=-1\ndataDir={dir}\ndataDirSize={}\ndataLogDir={dir}\ndataLogSize={}\n\
+        "clientPort={}\nsecureClientPort={}\ndataDir={dir}\ndataDirSize={}\ndataLogDir={dir}\ndataLogSize={}\n\
          tickTime={}\nmaxClientCnxns={}\nminSessionTimeout={}\nmaxSessionTimeout={}\nserverId={}\n",
         settings.address.port(),
+        settings.secure_port.map_or(-1, i32::from),
         size_of(&settings.data_dir.join("snapshots")),
         size_of(&settings.data_dir.join("log")),
         settings.tick_ms,
