@@ -181,7 +181,7 @@ fn serve(config: Config, options: BuildOptions, stop: oneshot::Receiver<()>, end
                 Ok(())
             }
             failure = running.failed() => Err(failure),
-            () = tokio::time::sleep(Duration::from_secs(4)), if planted("end-without-a-fault") => {
+            () = tokio::time::sleep(Duration::from_secs(2)), if planted("end-without-a-fault") => {
                 Err(SidecarError::Ensemble("this is planted".into()))
             }
         }
