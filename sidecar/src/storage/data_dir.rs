@@ -461,11 +461,13 @@ pub(super) fn refuse_all_content(dir: &Path) -> Result<(), DataDirError> {
     }
 }
 
-/// Whether the file is one that [`DirLock`] makes: empty, or with the id of a process.
+/// Whether the file is one that [`DirLock`] makes: empty, or with the id of a process. It is not synced, so after a loss of
+/// power zeros may stand for any part of that.
 pub(super) fn is_own_lock(file: &Path) -> bool {
     // A pipe would not end, and the longest id has far fewer digits.
     let is_small = fs::metadata(file).is_ok_and(|file| file.is_file() && file.len() < 32);
-    is_small && fs::read(file).is_ok_and(|text| text.trim_ascii_end().iter().all(u8::is_ascii_digit))
+    is_small
+        && fs::read(file).is_ok_and(|text| text.trim_ascii_end().iter().all(|byte| matches!(byte, 0 | b'0'..=b'9')))
 }
 
 /// Whether a tool was copying a file of ours when it ended: some write `.identity.Xy12Zz` first.
@@ -605,7 +607,7 @@ mod tests {
 
     #[test]
     fn start_cut_short_after_its_lock_begins_anew() {
-        for left in ["", "4711\n"] {
+        for left in ["", "4711\n", "\0\0\0\0\n", "\0\0\0\0\0"] {
             let dir = tempfile::tempdir().unwrap();
             fs::write(dir.path().join(LOCK), left).unwrap();
 
