@@ -5,7 +5,6 @@ use std::{
     env,
     fs::{self, File},
     io::Write,
-    net::TcpListener,
     os::unix::process::CommandExt,
     path::{Path, PathBuf},
     process::{self, Child, Command, Stdio},
@@ -13,6 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use quorate_sidecar::testing::is_free;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 const PAGE: &str = include_str!("../../docs/tutorial.md");
@@ -127,7 +127,6 @@ impl Drop for Reader {
 
 /// The base of a block of ports whose doors for three members are free.
 fn free_block() -> u16 {
-    let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
     let first = 10_240 + (process::id() % 20_000) as u16;
     (first..60_000)
         .step_by(400)

@@ -40,16 +40,21 @@ use crate::{
     config::{Address, Audit, Audited, Config, Feed, Voters, limits},
     ensemble::{Faults, Readiness},
     front::Member,
+    net::BindError,
     sidecar::{Doors, Hooks, SidecarError},
     status::{Role, StatusSource as _},
 };
 
 mod ports;
 
-pub use ports::free_port;
+pub use ports::{free_port, is_free};
 
 /// How long anything of the kit may take before it gives up with an error.
 const PATIENCE: Duration = Duration::from_secs(60);
+
+/// How long a port of the kit's own choice may stay taken. A child process that a test starts has a copy of the sockets of a member
+/// that is killed meanwhile, until it runs its program.
+const PORT_RETURNS_WITHIN: Duration = Duration::from_secs(10);
 
 /// An ensemble of real members in this process.
 ///
@@ -145,6 +150,8 @@ struct Place {
     config: Config,
     hooks: Hooks,
     leave_within: Duration,
+    /// How long a start waits for a port that is taken.
+    ports_within: Duration,
     running: Option<RunningMember>,
 }
 
@@ -286,6 +293,7 @@ impl TestEnsembleBuilder {
                 config: self.config(id, &root),
                 hooks: self.hooks(id),
                 leave_within: self.leave_within,
+                ports_within: if self.port_base.is_none() { PORT_RETURNS_WITHIN } else { Duration::ZERO },
                 running: None,
             };
             ensemble.members.insert(id, place);
@@ -511,7 +519,7 @@ impl TestEnsemble {
     pub async fn restart(&mut self, member: u8) -> Result<(), TestError> {
         let place = self.members.get_mut(&member).ok_or(TestError::NotRunning { member })?;
         if place.running.is_none() {
-            place.running = Some(start_member(member, place.config.clone(), place.hooks.clone()).await?);
+            place.running = Some(start_member(member, place).await?);
         }
         Ok(())
     }
@@ -693,16 +701,17 @@ impl RunningMember {
 }
 
 /// Starts a member on a thread of its own and waits until its doors are open.
-async fn start_member(id: u8, config: Config, hooks: Hooks) -> Result<RunningMember, TestError> {
+async fn start_member(id: u8, place: &Place) -> Result<RunningMember, TestError> {
     let (commands, orders) = async_mpsc::channel(1);
     let (started, start) = oneshot::channel();
     let faults = Arc::new(Faults::default());
     // Tests show what they log themselves.
     let audit = Audit { what: Some(Audited::Off), file: None };
-    let hooks = Hooks { faults: Some(faults.clone()), audit, ..hooks };
+    let hooks = Hooks { faults: Some(faults.clone()), audit, ..place.hooks.clone() };
+    let (config, ports_within) = (place.config.clone(), place.ports_within);
     let thread = std::thread::Builder::new()
         .name(format!("member {id}"))
-        .spawn(move || run_member(config, hooks, started, orders))
+        .spawn(move || run_member(config, hooks, ports_within, started, orders))
         .map_err(|source| TestError::Machine { what: "a member's thread cannot be started", source })?;
     let (member, readiness) =
         start.await.map_err(|_gone| TestError::NotRunning { member: id })?.map_err(|source| failed(id, source))?;
@@ -715,12 +724,13 @@ type Started = Result<(Arc<Member>, watch::Receiver<Readiness>), SidecarError>;
 fn run_member(
     config: Config,
     hooks: Hooks,
+    ports_within: Duration,
     started: oneshot::Sender<Started>,
     mut orders: async_mpsc::Receiver<Order>,
 ) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime can be made");
     runtime.block_on(async {
-        let built = match Doors::bind(&config, &hooks.tls, hooks.feed.as_ref()).await {
+        let built = match open_doors(&config, &hooks, ports_within).await {
             Ok(doors) => doors.build(config, hooks).await,
             Err(error) => Err(error.into()),
         };
@@ -744,6 +754,16 @@ fn run_member(
         }
     });
     runtime.shutdown_background();
+}
+
+async fn open_doors(config: &Config, hooks: &Hooks, within: Duration) -> Result<Doors, BindError> {
+    let deadline = Instant::now() + within;
+    loop {
+        match Doors::bind(config, &hooks.tls, hooks.feed.as_ref()).await {
+            Err(BindError::InUse { .. }) if Instant::now() < deadline => tokio::time::sleep(within / 500).await,
+            opened => return opened,
+        }
+    }
 }
 
 fn http(address: Option<&Address>) -> String {

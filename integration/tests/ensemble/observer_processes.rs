@@ -14,7 +14,7 @@ use quorate_integration::{
     pki::Pki,
     process::{self, Process},
 };
-use quorate_sidecar::testing::free_port;
+use quorate_sidecar::testing::{free_port, is_free};
 use tempfile::TempDir;
 
 struct Observer {
@@ -135,7 +135,8 @@ fn an_observer_waits_for_a_place_in_its_own_ensemble_although_another_has_one() 
         let other = Observer::start(&format!("--id 1 --ensemble 1={peer} --peer-addr {peer} --feed-addr {feed}"))?;
         other.says("\nready\n").await?;
 
-        observer.restart(&format!("{join},{feed}"))?;
+        // It would take a slow answer of its own ensemble for none.
+        observer.restart(&format!("{join},{feed} --election-timeout-ms 3000"))?;
 
         observer.says("it is of another ensemble").await?;
         drop(in_its_place);
@@ -301,7 +302,6 @@ fn three_hundred_observers_start_and_write_at_once() {
 #[tokio::test]
 async fn dev_starts_observers() -> Result<()> {
     let dir = TempDir::new()?;
-    let is_free = |port| std::net::TcpListener::bind(("127.0.0.1", port)).is_ok();
     // Below the ports that other tests draw.
     let base =
         (2_000..6_000).step_by(500).find(|base| (*base..base + 410).all(is_free)).context("no ports are free")?;

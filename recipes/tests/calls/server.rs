@@ -72,7 +72,9 @@ impl Server {
     pub(crate) fn start(protocol: Protocol, manner: Manner, id: &str, endpoint: &str, processed: &Path) -> Self {
         let mut command = Command::new(env::current_exe().unwrap());
         command.args(["server::serves", "--exact", "--ignored", "--nocapture"]);
-        command.env(ARGUMENTS, format!("{protocol:?} {manner:?} {id} {endpoint} {}", processed.display()));
+        // Calls still go to a server that was killed: no other one may get its port.
+        let port = quorate_sidecar::testing::free_port();
+        command.env(ARGUMENTS, format!("{protocol:?} {manner:?} {id} {port} {endpoint} {}", processed.display()));
         let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
         let output = BufReader::new(child.stdout.take().unwrap());
         Self { child, output }
@@ -187,12 +189,12 @@ impl FromStr for Manner {
 #[ignore = "a part of another test"]
 async fn serves() {
     let arguments = env::var(ARGUMENTS).expect("this is not a test but a part of one");
-    let [protocol, manner, id, endpoint, processed] = arguments.splitn(5, ' ').collect::<Vec<_>>()[..] else {
+    let [protocol, manner, id, port, endpoint, processed] = arguments.splitn(6, ' ').collect::<Vec<_>>()[..] else {
         panic!("{arguments}")
     };
     let processed = OpenOptions::new().create(true).append(true).open(processed).unwrap();
     let handler = Arc::new(Handler { manner: manner.parse().unwrap(), processed, calls: AtomicUsize::new(0) });
-    let listener = TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0))).await.unwrap();
+    let listener = TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], port.parse().unwrap()))).await.unwrap();
     let address = listener.local_addr().unwrap();
     let client = Client::builder([endpoint]).session_timeout(Duration::from_secs(30)).connect().await.unwrap();
     let app = App::new(&client, Instance::builder(SERVICE).id(id).http(address)).drain_for(Duration::from_millis(100));

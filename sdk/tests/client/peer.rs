@@ -50,15 +50,8 @@ pub(crate) struct Peer {
 impl Peer {
     pub(crate) async fn start() -> Self {
         // A client of another test may still call a port whose peer is gone.
-        static USED: std::sync::Mutex<Vec<SocketAddr>> = std::sync::Mutex::new(Vec::new());
-        let (listener, address) = loop {
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let (address, mut used) = (listener.local_addr().unwrap(), USED.lock().unwrap());
-            if !used.contains(&address) {
-                used.push(address);
-                break (listener, address);
-            }
-        };
+        let address = SocketAddr::from(([127, 0, 0, 1], quorate_sidecar::testing::free_port()));
+        let listener = TcpListener::bind(address).await.unwrap();
         // Full: attaching waits, as with a slow member.
         let (taken, streams) = mpsc::channel(16);
         let service = session_server::SessionServer::new(Service { taken });

@@ -240,10 +240,7 @@ async fn a_member_that_leaves_is_tried_last() {
 
 #[tokio::test]
 async fn a_dead_address_among_others_does_no_harm() {
-    let dead = {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        format!("http://{}", listener.local_addr().unwrap())
-    };
+    let dead = format!("http://127.0.0.1:{}", quorate_sidecar::testing::free_port());
 
     // The order is random.
     for _ in 0..5 {
@@ -255,10 +252,7 @@ async fn a_dead_address_among_others_does_no_harm() {
 
 #[tokio::test]
 async fn connecting_to_nobody_says_what_was_met() {
-    let dead = {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        format!("http://{}", listener.local_addr().unwrap())
-    };
+    let dead = format!("http://127.0.0.1:{}", quorate_sidecar::testing::free_port());
     let client = Client::builder(dead.as_str()).build().unwrap();
 
     let error = client.ready(Duration::from_millis(300)).await.unwrap_err();

@@ -11,10 +11,14 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use tokio::net::TcpSocket;
 
 const FIRST: u16 = 10_240;
 const BLOCK: u16 = 64;
 const BLOCKS: u16 = 350;
+
+/// The block that is left out: the members in the sample of released data listen there.
+const OF_RELEASED_DATA: u16 = 24_192;
 
 /// The ports this process may give out, and the block they are from.
 struct Ports {
@@ -34,11 +38,25 @@ pub fn free_port() -> u16 {
     let mut ports = PORTS.lock();
     loop {
         match ports.rest.next() {
-            Some(port) if listen(port).is_some() => return port,
+            Some(port) if is_free(port) => return port,
             Some(_) => {}
             None => ports.take_block(),
         }
     }
+}
+
+/// Whether a port of the loopback address can be listened on.
+///
+/// It does not listen to find out. A child process that another thread starts meanwhile has a copy of every socket until it runs its
+/// program, and a copy that listens keeps the port taken.
+#[must_use]
+pub fn is_free(port: u16) -> bool {
+    let bound = TcpSocket::new_v4().and_then(|socket| {
+        // On Windows this would allow a port that is taken.
+        socket.set_reuseaddr(cfg!(unix))?;
+        socket.bind((Ipv4Addr::LOCALHOST, port).into())
+    });
+    bound.is_ok()
 }
 
 impl Ports {
@@ -47,7 +65,9 @@ impl Ports {
         let start = rand::random_range(0..BLOCKS);
         for offset in 0..BLOCKS {
             let first = FIRST + (start + offset) % BLOCKS * BLOCK;
-            if let Some(listener) = listen(first) {
+            if first != OF_RELEASED_DATA
+                && let Ok(listener) = TcpListener::bind((Ipv4Addr::LOCALHOST, first))
+            {
                 self.held.push(listener);
                 self.rest = first + 1..first + BLOCK;
                 return;
@@ -55,10 +75,6 @@ impl Ports {
         }
         panic!("no port from {FIRST} to {} is free", FIRST + BLOCK * BLOCKS);
     }
-}
-
-fn listen(port: u16) -> Option<TcpListener> {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok()
 }
 
 #[cfg(test)]
@@ -73,5 +89,19 @@ mod tests {
 
         assert_eq!(ports.len(), 200);
         assert!(ports.iter().all(|port| (FIRST..32_768).contains(port)));
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_port_is_free_beside_the_copy_of_a_socket_that_asked() {
+        let port = free_port();
+        let copy = TcpSocket::new_v4().unwrap();
+        copy.set_reuseaddr(true).unwrap();
+        copy.bind((Ipv4Addr::LOCALHOST, port).into()).unwrap();
+        assert!(is_free(port));
+
+        let _listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
+
+        assert!(!is_free(port));
     }
 }

@@ -1,10 +1,10 @@
 //! An ensemble of three processes.
 
-use std::{net::TcpListener, process::Command};
+use std::process::Command;
 
 use tempfile::TempDir;
 
-use crate::process::{Running, free_ports, http_get, quorate, start};
+use crate::process::{Running, free_ports, http_get, is_free, quorate, start};
 
 /// Three members as processes, each with ports of its own.
 pub(crate) struct Members {
@@ -17,8 +17,7 @@ impl Members {
     /// Returns when all serve.
     pub(crate) fn started() -> Self {
         let data = tempfile::tempdir().unwrap();
-        let first_port =
-            free_ports(12, |first| (first..first + 12).all(|p| TcpListener::bind(("127.0.0.1", p)).is_ok()));
+        let first_port = free_ports(12, |first| (first..first + 12).all(is_free));
         let mut members = Self { running: [None, None, None], first_port, data };
         (1..=3).for_each(|id| members.start(id));
         members.running.iter_mut().flatten().for_each(|member| _ = member.err("ready"));

@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub(crate) use quorate_sidecar::testing::free_port;
+pub(crate) use quorate_sidecar::testing::{free_port, is_free};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -232,14 +232,14 @@ pub(crate) fn http_get(address: &str, path: &str) -> std::io::Result<(u16, Strin
     Ok((status, body.to_owned()))
 }
 
-/// The first of `count` ports of which `is_free` is true, given to no other test of this process, and below those of [`free_port`].
-pub(crate) fn free_ports(count: u16, is_free: impl Fn(u16) -> bool) -> u16 {
+/// The first of `count` ports of which `fits` is true, given to no other test of this process, and below those of [`free_port`].
+pub(crate) fn free_ports(count: u16, fits: impl Fn(u16) -> bool) -> u16 {
     const FIRST: u16 = 2_000;
     const COUNT: u16 = 7_500;
     static NEXT: LazyLock<AtomicU16> = LazyLock::new(|| AtomicU16::new((std::process::id() % u32::from(COUNT)) as u16));
     loop {
         let port = FIRST + NEXT.fetch_add(count, Ordering::Relaxed) % COUNT;
-        if is_free(port) {
+        if fits(port) {
             return port;
         }
     }

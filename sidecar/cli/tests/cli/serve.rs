@@ -21,7 +21,9 @@ use tonic::{
     transport::{Identity, Server, ServerTlsConfig, server::TcpIncoming},
 };
 
-use crate::process::{Running, eventually, free_port, free_ports, http_get, quorate, run, start, start_unheard};
+use crate::process::{
+    Running, eventually, free_port, free_ports, http_get, is_free, quorate, run, start, start_unheard,
+};
 
 /// A member that is an ensemble of its own, on free ports.
 fn serve_alone(data_dir: &Path) -> Command {
@@ -559,7 +561,6 @@ fn dev(temporary: &Path, port_base: u16) -> Command {
 
 /// The base of a block of ports whose doors for three members are free.
 fn free_block() -> u16 {
-    let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
     free_ports(400, |base| {
         let mut doors = [0, 100, 200].into_iter().flat_map(|door| (1..=3).map(move |member| base + door + member));
         doors.all(is_free)

@@ -1,6 +1,6 @@
 //! Ensembles that begin with a backup.
 
-use std::{fs, io::Read, path::PathBuf};
+use std::{fs, io::Read, net::TcpListener, path::PathBuf};
 
 use super::*;
 use crate::ensemble::backup::{self, BackupError, Begun, FirstMember};

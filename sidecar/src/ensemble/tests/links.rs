@@ -31,7 +31,7 @@ async fn carry(listener: TcpListener, leads_to: watch::Receiver<String>) {
 async fn member_is_found_once_its_address_leads_to_it_and_no_longer_to_another() {
     let cluster = Cluster::started(3).await;
     let (lead, leads_to) = watch::channel(cluster.peers[&MemberId(2)].clone());
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let carrying = tokio::spawn(carry(listener, leads_to));
     let parts = cluster.member(1).ensemble.voter().unwrap();

@@ -1,14 +1,6 @@
 //! Several members in this process, over real sockets and on real directories.
 
-use std::{
-    collections::BTreeMap,
-    net::{Ipv4Addr, TcpListener},
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicU16, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use quorate_tree::{
     Acl, Author, Create, CreateMode, Limits, MemberId, Op, Reply, SessionId, SetData, Tree, WriteNumber,
@@ -30,6 +22,7 @@ use crate::{
     status::Role,
     storage::DataDirError,
     telemetry::metrics::Metrics,
+    testing::free_port,
 };
 
 mod backups;
@@ -363,17 +356,4 @@ fn create_as(path: &str, mode: CreateMode) -> Op {
 
 fn set(path: &str, bytes: usize) -> Op {
     Op::SetData(SetData { path: path.into(), data: Some(vec![7; bytes].into()), version: -1 })
-}
-
-/// A port nobody listens on, not from the range the system gives to outgoing connections: a member that was killed
-/// finds it free when it comes back.
-fn free_port() -> u16 {
-    static NEXT: OnceLock<AtomicU16> = OnceLock::new();
-    let next = NEXT.get_or_init(|| AtomicU16::new(rand::random_range(0..20_000)));
-    loop {
-        let port = 10_240 + next.fetch_add(1, Ordering::Relaxed) % 20_000;
-        if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
-            return port;
-        }
-    }
 }
