@@ -52,8 +52,17 @@ pub(crate) struct DataDir {
 /// Keeps other processes out; shared by everything that may still write.
 #[derive(Clone, Debug)]
 pub(super) struct DirLock {
-    // Closing the file gives the lock back.
-    file: Arc<File>,
+    file: Arc<Locked>,
+}
+
+#[derive(Debug)]
+struct Locked(File);
+
+impl Drop for Locked {
+    fn drop(&mut self) {
+        // Closing is not enough while a child process that is being started has a copy of the file.
+        _ = rustix::fs::flock(&self.0, FlockOperation::Unlock);
+    }
 }
 
 /// Why a data directory is not opened.
@@ -321,7 +330,7 @@ impl DirLock {
         let opened = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(&path);
         let lock = Self::of(dir, opened.map_err(failed)?)?;
         // Only for the message of whoever comes next.
-        let mut file = &*lock.file;
+        let mut file = &lock.file.0;
         file.set_len(0).map_err(failed)?;
         writeln!(file, "{}", std::process::id()).map_err(failed)?;
         Ok(lock)
@@ -339,7 +348,7 @@ impl DirLock {
 
     fn of(dir: &Path, mut file: File) -> Result<Self, DataDirError> {
         match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => Ok(Self { file: Arc::new(file) }),
+            Ok(()) => Ok(Self { file: Arc::new(Locked(file)) }),
             Err(rustix::io::Errno::WOULDBLOCK) => {
                 let mut holder = String::new();
                 let known = file.read_to_string(&mut holder).is_ok() && !holder.is_empty();
@@ -781,5 +790,16 @@ mod tests {
         let error = DataDir::open(dir.path(), MEMBER, false, Some("monday")).unwrap_err();
 
         assert!(matches!(error, DataDirError::Diverged { .. }), "{error}");
+    }
+
+    #[test]
+    fn the_lock_is_given_back_although_a_child_process_has_a_copy_of_its_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let lock = DirLock::take(dir.path()).unwrap();
+        let _copy = lock.file.0.try_clone().unwrap();
+
+        drop(lock);
+
+        DirLock::take(dir.path()).unwrap();
     }
 }
