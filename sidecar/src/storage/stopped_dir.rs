@@ -52,28 +52,11 @@ impl StoppedDir {
 
     /// Takes back what [`StoppedDir::replace`] had begun when it was cut short by the end of `command`.
     pub(crate) fn take_back(path: &Path, command: &str) -> Result<(), DataDirError> {
-        let mark = path.join(UNFINISHED);
-        if data_dir::read_text(&mark)?.as_deref() != Some(command) {
+        if data_dir::read_text(&path.join(UNFINISHED))?.as_deref() != Some(command) {
             return Ok(());
         }
         let _lock = DirLock::take(path)?;
-        let take_back = || {
-            if let Some(replaced) = numbers(path)?.into_iter().max().map(|number| replaced(path, number)) {
-                // It was the last to go: whatever is there now is new.
-                if replaced.join(IDENTITY).exists() {
-                    PARTS.into_iter().try_for_each(|part| remove(&path.join(part)))?;
-                }
-                for part in PARTS {
-                    if replaced.join(part).exists() {
-                        fs::rename(replaced.join(part), path.join(part))?;
-                    }
-                }
-                fs::remove_dir(&replaced)?;
-            }
-            durable::sync_dir(path)?;
-            fs::remove_file(&mark)
-        };
-        take_back().map_err(|source| DataDirError::Io {
+        take_back(path, || Ok(())).map_err(|source| DataDirError::Io {
             action: "taking back what was begun in",
             path: path.to_owned(),
             source,
@@ -114,14 +97,12 @@ impl StoppedDir {
             let replaced = replaced(path, numbers(path)?.into_iter().max().unwrap_or_default() + 1);
             durable::make_private_dir(&replaced, true)?;
             durable::replace(&path.join(UNFINISHED), command.as_bytes(), true)?;
-            for part in PARTS.into_iter().filter(|part| path.join(part).exists()) {
-                fs::rename(path.join(part), replaced.join(part))?;
+            for part in PARTS {
+                move_part(part, path, &replaced)?;
             }
-            durable::sync_dir(&replaced)?;
-            for part in PARTS.into_iter().filter(|part| path.join(RECOVERED).join(part).exists()) {
-                fs::rename(path.join(RECOVERED).join(part), path.join(part))?;
+            for part in PARTS {
+                move_part(part, &path.join(RECOVERED), path)?;
             }
-            durable::sync_dir(path)?;
             fs::remove_file(path.join(UNFINISHED))?;
             fs::remove_dir_all(path.join(RECOVERED))?;
             durable::sync_dir(path)?;
@@ -129,6 +110,41 @@ impl StoppedDir {
         };
         replace().map_err(|source| DataDirError::Io { action: "replacing the files in", path: path.clone(), source })
     }
+}
+
+/// Can itself be cut short, and begun again. `goes_on` is asked before each step.
+fn take_back(path: &Path, mut goes_on: impl FnMut() -> io::Result<()>) -> io::Result<()> {
+    let replaced = numbers(path)?.into_iter().max().map(|number| replaced(path, number));
+    if let Some(replaced) = &replaced {
+        // It is the last to go and the first to come back: while it is away, whatever is here is new.
+        if replaced.join(IDENTITY).exists() {
+            for part in PARTS {
+                goes_on()?;
+                remove(&path.join(part))?;
+            }
+            durable::sync_dir(path)?;
+        }
+        for part in PARTS.into_iter().rev() {
+            goes_on()?;
+            move_part(part, replaced, path)?;
+        }
+    }
+    goes_on()?;
+    // While the mark is there, the newest that was replaced must not be that of an earlier time.
+    fs::remove_file(path.join(UNFINISHED))?;
+    durable::sync_dir(path)?;
+    goes_on()?;
+    replaced.map_or(Ok(()), fs::remove_dir)
+}
+
+/// If it is there. On disk when it returns, so that parts move in order also across a loss of power.
+fn move_part(part: &str, from: &Path, to: &Path) -> io::Result<()> {
+    if from.join(part).exists() {
+        fs::rename(from.join(part), to.join(part))?;
+        durable::sync_dir(to)?;
+        durable::sync_dir(from)?;
+    }
+    Ok(())
 }
 
 fn replaced(path: &Path, number: u32) -> PathBuf {
@@ -232,6 +248,35 @@ mod tests {
             StoppedDir::take_back(path, COMMAND).unwrap();
 
             assert_eq!(own(), expected, "{moved} moved, {come} come");
+        }
+    }
+
+    #[tokio::test]
+    async fn taking_back_is_finished_wherever_it_was_cut_short_itself() {
+        for steps in 0.. {
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path();
+            stopped(path).await;
+            fs::create_dir(replaced(path, 1)).unwrap();
+            fs::write(replaced(path, 1).join(IDENTITY), "of an earlier time").unwrap();
+            let own = || files(path).into_iter().filter(|(file, _)| !file.ends_with("lock")).collect::<Vec<_>>();
+            let expected = own();
+            fs::create_dir(replaced(path, 2)).unwrap();
+            fs::write(path.join(UNFINISHED), COMMAND).unwrap();
+            for part in PARTS {
+                move_part(part, path, &replaced(path, 2)).unwrap();
+            }
+            fs::write(path.join(LOG), "new").unwrap();
+            let mut left = 0..steps;
+            let first = take_back(path, || left.next().map(drop).ok_or(io::ErrorKind::Interrupted.into()));
+
+            StoppedDir::take_back(path, COMMAND).unwrap();
+
+            assert_eq!(own(), expected, "after {steps} steps");
+            if first.is_ok() {
+                break;
+            }
+            assert!(steps < 100, "{first:?}");
         }
     }
 
