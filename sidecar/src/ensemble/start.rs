@@ -112,6 +112,8 @@ struct Found {
     disks: Arc<RegisteredDisks>,
     /// The newest lanes in the log.
     foreseen: BTreeMap<MemberId, Lane>,
+    /// The ensemble in which the snapshot has this disk registered.
+    registered_in: Option<u64>,
 }
 
 /// This member while its parts are put together.
@@ -189,7 +191,12 @@ impl Found {
             // It may have acknowledged writes before it applied its registration, and stopped in between.
             identity.let_vote();
         }
-        Ok(Self { dir: Arc::new(dir), log, space, snapshots, identity, disks, foreseen })
+        let own = (config.member, identity.disk_id());
+        let registered_in = replica.read(|tree| tree.ensemble_id().filter(|_| tree.disks().any(|disk| disk == own)));
+        if let Some(ensemble_id) = registered_in.filter(|_| !identity.joined()) {
+            identity.belongs_to(ensemble_id);
+        }
+        Ok(Self { dir: Arc::new(dir), log, space, snapshots, identity, disks, foreseen, registered_in })
     }
 }
 
@@ -421,6 +428,8 @@ impl Member {
             links: self.links.clone(),
             leadership: self.leadership.clone(),
             timing: self.timing,
+            dir: self.found.dir.clone(),
+            registered_in: self.found.registered_in,
         };
         self.spawn("bootstrap", bootstrap.run(self.stop.clone()).boxed());
         let keeper = MembershipKeeper {

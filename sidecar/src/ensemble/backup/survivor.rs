@@ -19,7 +19,7 @@ use crate::{
             list::{self, Addresses},
         },
         raft::{command_codec::decode_batch, log_store::LogStore, types::BatchBytes},
-        snapshots::store::SnapshotStoreError,
+        snapshots::store::{SnapshotPoint, SnapshotStoreError},
     },
     storage::{EntryId, Log, StoppedDir},
 };
@@ -41,9 +41,9 @@ pub(super) struct LastState {
 pub(super) async fn load(dir: &StoppedDir) -> Result<LastState, BackupError> {
     let log = dir.look_at_log().map_err(EnsembleError::from)?;
     let purged = log.as_ref().and_then(|log| log.state().purged);
-    let (mut tree, mut last) = match newest_snapshot(dir, purged).await? {
-        Some((tree, id)) => (tree, Some(id)),
-        None => (Tree::new(Limits::DEFAULT), None),
+    let (mut tree, mut last, in_snapshot) = match newest_snapshot(dir, purged).await? {
+        Some(Loaded { tree, id, members }) => (tree, Some(id), members),
+        None => (Tree::new(Limits::DEFAULT), None, Addresses::new()),
     };
     let mut at_ms = tree.last_written_ms();
     let mut voters = None;
@@ -71,7 +71,9 @@ pub(super) async fn load(dir: &StoppedDir) -> Result<LastState, BackupError> {
     let last = last.ok_or_else(|| BackupError::Refused("this member had nothing yet".into()))?;
     let members = match tree.roster() {
         Some(roster) => voters.unwrap_or_else(|| roster.members.clone()),
-        None => list::parse(&dir.identity().list).unwrap_or_default(),
+        None if dir.identity().joined => list::parse(&dir.identity().list).unwrap_or_default(),
+        // Its identity has no list yet.
+        None => voters.unwrap_or(in_snapshot),
     };
     Ok(LastState { tree, last, at_ms, members })
 }
@@ -81,16 +83,24 @@ fn goes_on(log: &Log, snapshot: Option<EntryId>) -> bool {
     snapshot.is_none_or(|id| log.term(id.index) == Some(id.term) || log.state().purged == Some(id))
 }
 
-async fn newest_snapshot(dir: &StoppedDir, purged: Option<EntryId>) -> Result<Option<(Tree, EntryId)>, BackupError> {
+/// What a snapshot has.
+struct Loaded {
+    tree: Tree,
+    id: EntryId,
+    members: Addresses,
+}
+
+async fn newest_snapshot(dir: &StoppedDir, purged: Option<EntryId>) -> Result<Option<Loaded>, BackupError> {
     let snapshots = dir.look_at_snapshots();
     let ids = snapshots.ids().map_err(SnapshotStoreError::from)?;
     for id in ids.into_iter().take_while(|id| purged.is_none_or(|purged| purged.index <= id.index)) {
-        let loaded = match snapshots.read(id) {
-            Ok(reader) => file::load_from(reader).await,
-            Err(error) => Err(SnapshotStoreError::from(error).into()),
+        let load = async {
+            let reader = snapshots.read(id).map_err(SnapshotStoreError::from)?;
+            let members = addresses_of(SnapshotPoint::read(&reader)?.membership.membership());
+            Ok(Loaded { tree: file::load_from(reader).await?, id, members })
         };
-        match loaded {
-            Ok(tree) => return Ok(Some((tree, id))),
+        match load.await {
+            Ok(loaded) => return Ok(Some(loaded)),
             Err(error @ BackupError::Damaged(_)) => warn!(%error, "an older snapshot may do"),
             Err(error) => return Err(error),
         }

@@ -23,15 +23,18 @@ use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use crate::ensemble::{
-    config::Timing,
-    leader::leadership::Leadership,
-    peers::{
-        identity::MemberIdentity,
-        link::{LinkError, PeerLink},
-        links::Links,
+use crate::{
+    ensemble::{
+        config::Timing,
+        leader::leadership::Leadership,
+        peers::{
+            identity::MemberIdentity,
+            link::{LinkError, PeerLink},
+            links::Links,
+        },
+        raft::state_machine::Raft,
     },
-    raft::state_machine::Raft,
+    storage::DataDir,
 };
 
 /// So long after its own start a member waits for one that has taken a connection and has not said who it is: it may read what it has
@@ -41,6 +44,9 @@ const STARTING_MAX: Duration = Duration::from_secs(30);
 /// Within this time every member that runs has called every other one.
 const ALL_CALL_WITHIN: Duration = Duration::from_millis(2_500);
 
+/// The pause after the identity file could not be written.
+const NOTED_AGAIN_AFTER: Duration = Duration::from_secs(5);
+
 /// Finds out whether this member may vote.
 pub(crate) struct Bootstrap {
     pub(crate) raft: Raft,
@@ -48,6 +54,9 @@ pub(crate) struct Bootstrap {
     pub(crate) links: Links,
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) timing: Timing,
+    pub(crate) dir: Arc<DataDir>,
+    /// The ensemble in which this disk is registered by the snapshot that it started from. Nothing that is applied will say so again.
+    pub(crate) registered_in: Option<u64>,
 }
 
 /// Members that may have all there is, also if they are away since.
@@ -101,6 +110,10 @@ impl Bootstrap {
                     );
                     told = true;
                 }
+                if let Err(error) = self.join_by_snapshot().await {
+                    warn!(%error, "cannot note on disk that this member has joined: it tries again");
+                    tokio::time::sleep(NOTED_AGAIN_AFTER).await;
+                }
                 // One that waits to be added may do so for days.
                 let pause = if self.identity.may_found() { self.timing.retry() } else { self.timing.call_timeout() };
                 tokio::time::sleep(pause).await;
@@ -115,6 +128,18 @@ impl Bootstrap {
             biased;
             () = stop.cancelled() => {}
             _ = futures_util::future::join(begin, allow) => {}
+        }
+    }
+
+    /// For a member that ended between storing a snapshot and joining. It waits for the answer of one that has joined, which has the
+    /// list of the members: its own settings may have another one.
+    async fn join_by_snapshot(&self) -> std::io::Result<()> {
+        let has_the_list = self.links.all().values().any(|link| link.known().is_some_and(|greeting| greeting.joined));
+        match self.registered_in {
+            Some(ensemble_id) if has_the_list && !self.identity.joined() => {
+                self.identity.join(self.dir.clone(), ensemble_id).await
+            }
+            _ => Ok(()),
         }
     }
 

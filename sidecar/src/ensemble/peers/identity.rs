@@ -1,8 +1,11 @@
 //! Who this member is, what others must know of it, and whom it speaks with.
 
-use std::sync::{
-    Arc, OnceLock,
-    atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
+use std::{
+    io,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
+    },
 };
 
 use prost::Message;
@@ -13,6 +16,7 @@ use tonic::{
     Status,
     metadata::{BinaryMetadataValue, MetadataMap},
 };
+use tracing::info;
 
 use super::{
     refusal::PeerRefusal,
@@ -31,6 +35,7 @@ use crate::{
         raft::command_codec,
     },
     planted::planted,
+    storage::DataDir,
 };
 
 /// The version of what members say to each other. 2: the log and what goes to the leader are streams without HTTP/2.
@@ -159,11 +164,22 @@ impl MemberIdentity {
         &self.zookeeper_address
     }
 
-    /// The disk was accepted into an ensemble; the identity file says so already.
-    pub(crate) fn set_joined(&self, ensemble_id: u64) {
+    /// The disk has the data of this ensemble, whether it has joined or not: it speaks with no other one.
+    pub(crate) fn belongs_to(&self, ensemble_id: u64) {
         self.ensemble_id.store(ensemble_id, Ordering::Relaxed);
+    }
+
+    /// The disk was accepted into an ensemble, whose members are those that are known now.
+    pub(crate) async fn join(&self, dir: Arc<DataDir>, ensemble_id: u64) -> io::Result<()> {
+        // On disk before it is told: a vote that was given counts.
+        let list = self.known.now().text.clone();
+        let recorded = tokio::task::spawn_blocking(move || dir.set_joined(ensemble_id, &list)).await;
+        recorded.map_err(io::Error::other)?.map_err(io::Error::other)?;
+        self.belongs_to(ensemble_id);
         self.joined.store(true, Ordering::Relaxed);
         self.may_vote.send_replace(true);
+        info!(member = %self.member, ensemble = format_args!("{ensemble_id:016x}"), "joined the ensemble");
+        Ok(())
     }
 
     /// The ensemble follows this level of the rules: members that do not know it are refused.

@@ -174,13 +174,7 @@ impl StateMachine {
         let own = disks.registered(identity.member()) == Some(identity.disk_id());
         let Some(ensemble_id) = ensemble_id.filter(|_| own && !identity.joined()) else { return Ok(()) };
         let Some(dir) = dir.upgrade() else { return Ok(()) };
-        // On disk before it is told: a vote that was given counts.
-        let list = identity.known().now().text.clone();
-        let recorded = tokio::task::spawn_blocking(move || dir.set_joined(ensemble_id, &list)).await;
-        recorded.map_err(io::Error::other)?.map_err(io::Error::other)?;
-        identity.set_joined(ensemble_id);
-        info!(member = %identity.member(), ensemble = format_args!("{ensemble_id:016x}"), "joined the ensemble");
-        Ok(())
+        identity.join(dir, ensemble_id).await
     }
 }
 

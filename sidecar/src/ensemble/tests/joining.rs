@@ -1,7 +1,7 @@
 //! Disks that are empty, wiped or of somebody else.
 
 use super::*;
-use crate::ensemble::peers::refusal::PeerRefusal;
+use crate::ensemble::{backup, peers::refusal::PeerRefusal};
 
 fn is_voter(cluster: &Cluster, seen_by: u8, member: u8) -> bool {
     cluster.member(seen_by).status().members.iter().any(|status| status.id.0 == member && status.voter)
@@ -204,5 +204,40 @@ async fn data_of_another_ensemble_is_refused_and_costs_the_others_nothing() {
         .await;
     assert!(cluster.member(1).has_session(session), "{told}");
     assert!(!cluster.member(3).ensemble.readiness().borrow().is_ready());
+    cluster.stop().await;
+}
+
+/// Makes a disk what it is when its member ends between storing a snapshot and joining.
+fn forget_that_it_joined(dir: &std::path::Path) {
+    let file = dir.join("identity");
+    let before = std::fs::read_to_string(&file).unwrap();
+    let (start, _) = before.split_once("joined true").unwrap();
+    let text = format!("{start}joined false\nensemble {:016x}\nlist \n", 0);
+    std::fs::write(file, format!("{text}checksum {:08x}\n", crc32fast::hash(text.as_bytes()))).unwrap();
+}
+
+/// Nothing is written meanwhile, and its settings name only one of the others.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_whose_registration_is_only_in_its_snapshot_joins_and_is_no_last_survivor() {
+    let mut cluster = Cluster::started(3).await;
+    let leader = cluster.leader().await;
+    let [ended, other] = cluster.followers(leader)[..] else { panic!() };
+    cluster.member(ended).ensemble.take_snapshot().await.unwrap();
+    cluster.kill(ended).await;
+    let dir = cluster.places[&ended].data_dir.path().to_owned();
+    let list = || std::fs::read_to_string(dir.join("identity")).unwrap().lines().nth(6).unwrap().to_owned();
+    let before = list();
+    forget_that_it_joined(&dir);
+    let first = backup::FirstMember { member: MemberId(ended), peers: cluster.peers.clone() };
+    let refused = backup::recover(&dir, &first).await.map(drop).unwrap_err();
+    assert!(refused.to_string().contains("enough for a majority"), "{refused}");
+    let mut fewer = cluster.peers.clone();
+    fewer.remove(&MemberId(other));
+
+    cluster.try_start(ended, fewer).await.unwrap();
+
+    cluster.ready().await;
+    assert!(before.starts_with("list 1="), "{before}");
+    assert_eq!(list(), before);
     cluster.stop().await;
 }
