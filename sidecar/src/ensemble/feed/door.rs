@@ -138,7 +138,7 @@ impl Service {
         placed();
         info!(%from, "feed an observer");
         let state_every = Duration::from_millis(observer.state_every_ms.into()).max(STATE_EVERY_MIN);
-        let relay = Relay::new(&self.ensemble, &place);
+        let relay = Relay::new(&self.ensemble, &place, &self.pace);
         place.end.run_until_cancelled(relay.run(up, down, state_every)).await.unwrap_or(Ok(()))
     }
 

@@ -21,11 +21,12 @@ const SAVED: Duration = Duration::from_millis(128);
 pub(super) struct Pace {
     queue: Semaphore,
     last_due: Mutex<Option<Instant>>,
+    one_by_one: Semaphore,
 }
 
 impl Default for Pace {
     fn default() -> Self {
-        Self { queue: Semaphore::new(1), last_due: Mutex::default() }
+        Self { queue: Semaphore::new(1), last_due: Mutex::default(), one_by_one: Semaphore::new(1) }
     }
 }
 
@@ -41,6 +42,13 @@ impl Pace {
             yield_now().await;
         }
         *self.last_due.lock() = Some(due);
+    }
+
+    /// For what is due for all at the same moment, and must not wait for a turn: between two callers the runtime looks at its sockets.
+    /// Cancel safe.
+    pub(super) async fn one_by_one(&self) {
+        let _first = self.one_by_one.acquire().await;
+        yield_now().await;
     }
 }
 
@@ -62,5 +70,25 @@ mod tests {
             join_all((0..1_000).map(|_| pace.turn())).await;
             assert!((1_000..=1_001).contains(&began.elapsed().as_millis()), "{:?}", began.elapsed());
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn other_work_is_done_between_those_that_are_due_together() {
+        let (pace, order) = (Pace::default(), Mutex::new(String::new()));
+        let due = (0..32).map(|_| async {
+            pace.one_by_one().await;
+            order.lock().push('d');
+        });
+        let other = async {
+            for _ in 0..100 {
+                order.lock().push('o');
+                yield_now().await;
+            }
+        };
+
+        tokio::join!(join_all(due), other);
+
+        let order = order.into_inner();
+        assert!(order.matches('d').count() == 32 && !order.contains("ddd"), "{order}");
     }
 }

@@ -8,7 +8,7 @@ use futures_util::{FutureExt, Sink, SinkExt, Stream, StreamExt, future::BoxFutur
 use quorate_proto::peer;
 use quorate_tree::{MemberId, Op, SessionId};
 
-use super::places::Place;
+use super::{pace::Pace, places::Place};
 use crate::{
     clock::sleep_with_others,
     ensemble::{
@@ -28,6 +28,7 @@ const UNANSWERED_SIGNS_MAX: u32 = 6;
 pub(super) struct Relay<'a> {
     ensemble: &'a Ensemble,
     place: &'a Place,
+    pace: &'a Pace,
     intake: Intake,
     /// Of its proposals that are not applied here.
     held_bytes: usize,
@@ -35,10 +36,11 @@ pub(super) struct Relay<'a> {
 }
 
 impl<'a> Relay<'a> {
-    pub(super) fn new(ensemble: &'a Ensemble, place: &'a Place) -> Self {
+    pub(super) fn new(ensemble: &'a Ensemble, place: &'a Place, pace: &'a Pace) -> Self {
         Self {
             ensemble,
             place,
+            pace,
             intake: ensemble.parts.carried.open(),
             held_bytes: 0,
             questions: FuturesUnordered::new(),
@@ -71,6 +73,7 @@ impl<'a> Relay<'a> {
                     }
                     unanswered_signs += 1;
                     sign_of_life.set(sleep_with_others(state_every));
+                    self.pace.one_by_one().await;
                     down.send(state()).await?;
                 }
                 Ok(()) = readiness.changed() => down.send(state()).await?,

@@ -197,6 +197,8 @@ async fn send_entries(
         if digest.is_some() {
             return Ok(last);
         }
+        // Neither a log in memory nor a fast socket would let this member answer its leader meanwhile.
+        tokio::task::yield_now().await;
     }
 }
 
