@@ -96,16 +96,21 @@ impl Hunt {
     }
 }
 
-/// Leaves out one fault after the other, as long as it still fails.
+/// Leaves out one fault after the other, until each of the rest is needed. It may then fail in another way.
 fn shrink(mut case: Case) -> Case {
-    for left_out in case.faults() {
-        let only = Some(case.faults().into_iter().filter(|nth| *nth != left_out).collect());
-        let fewer = Case { only, ..case.clone() };
-        if run(&fewer, 0).is_err() {
-            case = fewer;
+    loop {
+        let before = case.faults();
+        for left_out in &before {
+            let only = Some(case.faults().into_iter().filter(|nth| nth != left_out).collect());
+            let fewer = Case { only, ..case.clone() };
+            if run(&fewer, 0).is_err() {
+                case = fewer;
+            }
+        }
+        if case.faults() == before {
+            return case;
         }
     }
-    case
 }
 
 /// An error is the last line that it printed.

@@ -18,7 +18,7 @@ use crate::{
     clients::Clients,
     disks::{copy, flip_a_bit, old},
     fault::{Fault, Kind},
-    machine::{Damage, End, Host},
+    machine::{End, Host},
     members::Members,
     plan::Plan,
 };
@@ -146,7 +146,7 @@ impl Trouble {
         match fault.kind {
             Kind::Kill if runs => members.end(id, End::Killed)?,
             Kind::PowerLoss if runs => members.end(id, End::PowerLost)?,
-            Kind::PowerLossAtWrite(writes) => host.damage(Damage { power_for: Some(writes), ..Damage::default() }),
+            Kind::PowerLossAtWrite(writes) => host.damage(|disk| disk.power_for = Some(writes)),
             Kind::Blackout => {
                 for id in members.running() {
                     members.end(id, End::PowerLost)?;
@@ -159,10 +159,8 @@ impl Trouble {
             Kind::Reset => host.reset_connections(),
             Kind::Mute => host.cut(&others),
             Kind::Deaf => others.iter().for_each(|other| other.cut(&[host])),
-            Kind::FullDisk => host.damage(Damage { is_full: true, ..Damage::default() }),
-            Kind::SlowDisk(millis) => {
-                host.damage(Damage { sync_max: Duration::from_millis(millis), ..Damage::default() });
-            }
+            Kind::FullDisk => host.damage(|disk| disk.is_full = true),
+            Kind::SlowDisk(millis) => host.damage(|disk| disk.sync_max = Duration::from_millis(millis)),
             Kind::EmptyDisk if runs => {
                 members.end(id, End::PowerLost)?;
                 members.wipe(id).await?;
@@ -252,7 +250,9 @@ async fn end(fault: Fault, members: &mut Members) -> Result<()> {
         Kind::CutFrom(other) => host.heal(&[Host(other.into())]),
         // It takes no time, and starts nobody who is to stay away.
         Kind::Reset => return Ok(()),
-        Kind::FullDisk | Kind::SlowDisk(_) | Kind::PowerLossAtWrite(_) => host.damage(Damage::default()),
+        Kind::FullDisk => host.damage(|disk| disk.is_full = false),
+        Kind::SlowDisk(_) => host.damage(|disk| disk.sync_max = Duration::ZERO),
+        Kind::PowerLossAtWrite(_) => host.damage(|disk| disk.power_for = None),
         Kind::OtherDisk if old(id).exists() => {
             if members.running().contains(&id) {
                 members.end(id, End::PowerLost)?;

@@ -113,8 +113,8 @@ impl Disks {
         Self { random, synced: BTreeSet::new(), hosts: BTreeMap::new(), set_aside: 0 }
     }
 
-    pub(super) fn damage(&mut self, host: Host, damage: Damage) {
-        self.hosts.entry(host).or_default().damage = damage;
+    pub(super) fn damage(&mut self, host: Host) -> &mut Damage {
+        &mut self.hosts.entry(host).or_default().damage
     }
 
     pub(super) fn lose_power(&mut self, host: Host) {

@@ -224,9 +224,9 @@ impl Host {
         state.network.reset(self, state.now);
     }
 
-    /// How its disk fails from now on; see [`Damage`].
-    pub(crate) fn damage(self, damage: Damage) {
-        state().disks.damage(self, damage);
+    /// Changes how its disk fails; see [`Damage`].
+    pub(crate) fn damage(self, change: impl FnOnce(&mut Damage)) {
+        change(state().disks.damage(self));
     }
 }
 
