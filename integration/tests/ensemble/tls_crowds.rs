@@ -76,8 +76,13 @@ fn comes_back(crowd: usize, election_timeout_ms: u64) {
         start_for_grpc_alone(cluster, 2)?;
         cluster.all_ready().await?;
         let operator = Admin::new(cluster.endpoints())?;
-        eventually("member 2 leads", SOON, || operator.transfer(2)).await?;
-        let term = cluster.converged().await?.term;
+        eventually("all know that member 2 leads", SOON, async || {
+            operator.transfer(2).await?;
+            ensure!(cluster.leader().await? == 2, "they have not heard of it");
+            Ok(())
+        })
+        .await?;
+        let term = cluster.status(2).await?.term;
 
         let killed = Instant::now();
         cluster.kill(1).await?;
