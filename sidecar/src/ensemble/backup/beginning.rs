@@ -3,7 +3,10 @@
 //! It has joined, alone has a vote, and has nothing in its log but that all before is in its snapshot. The other members start with
 //! empty directories: it takes them in as it does with any lost disk. Until a majority of the list has a vote, it takes no writes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use openraft::{BasicNode, StoredMembership, storage::RaftLogStorage};
 use quorate_tree::{Beginning, Limits, Tree, Zxid};
@@ -56,6 +59,15 @@ fn seconds(now_ms: i64) -> u64 {
     now_ms.cast_unsigned() / 1000
 }
 
+/// Waits for the next second of the wall clock, and gives it in milliseconds: an earlier ensemble may have begun in this one.
+async fn next_second() -> i64 {
+    let now_ms = Clock::wall_ms();
+    let left_ms = 1000 - now_ms.rem_euclid(1000);
+    // The caller's runtime may have no timers.
+    _ = tokio::task::spawn_blocking(move || std::thread::sleep(Duration::from_millis(left_ms.cast_unsigned()))).await;
+    now_ms + left_ms
+}
+
 /// Makes it.
 ///
 /// # Cancel safety
@@ -63,7 +75,7 @@ fn seconds(now_ms: i64) -> u64 {
 pub(super) async fn begin(dir: NewDir, mut tree: Tree, first: &FirstMember) -> Result<Begun, BackupError> {
     let FirstMember { member, peers } = first;
     let ensemble_id = rand::random_range(1..=u64::MAX);
-    let now_ms = Clock::wall_ms();
+    let now_ms = next_second().await;
     let (zxid, before) = (first_zxid(&tree, now_ms)?, last_entry(now_ms));
     tree.begin(&Beginning { zxid, ensemble_id, member: *member, disk_id: dir.disk_id() });
 

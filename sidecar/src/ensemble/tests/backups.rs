@@ -128,3 +128,16 @@ async fn two_ensembles_from_one_backup_share_no_id_and_no_zxid() {
     assert_ne!(one.ensemble_id, other.ensemble_id);
     assert!(other.zxid >= one.zxid + (1 << 20));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ensembles_that_begin_right_after_each_other_have_zxids_of_their_own() {
+    let (_folder, file, cluster) = backed_up().await;
+    let first = FirstMember { member: MemberId(1), peers: cluster.peers.clone() };
+    let (dir, other) = (cluster.places[&1].data_dir.path(), cluster.places[&2].data_dir.path());
+
+    let restored = backup::restore(&file, other, &first).await.unwrap();
+    let again = backup::restore(&file, dir, &first).await.unwrap();
+    let (recovered, _) = backup::recover(dir, &first).await.unwrap();
+
+    assert!(restored.zxid < again.zxid && again.zxid < recovered.zxid, "{restored:?} {again:?} {recovered:?}");
+}
