@@ -60,10 +60,10 @@ fn seconds(now_ms: i64) -> u64 {
 }
 
 /// Waits for the next second of the wall clock, and gives it in milliseconds: an earlier ensemble may have begun in this one.
+#[expect(clippy::disallowed_methods, reason = "on a blocking thread: the caller's runtime may have no timers")]
 async fn next_second() -> i64 {
     let now_ms = Clock::wall_ms();
     let left_ms = 1000 - now_ms.rem_euclid(1000);
-    // The caller's runtime may have no timers.
     _ = tokio::task::spawn_blocking(move || std::thread::sleep(Duration::from_millis(left_ms.cast_unsigned()))).await;
     now_ms + left_ms
 }
