@@ -63,7 +63,7 @@ struct Arguments {
     /// What to log, as in RUST_LOG; another filter gives another run
     #[arg(long, default_value = case::LOG, conflicts_with = "many")]
     log: String,
-    /// Write down whose turn it was when, to find out where two runs part
+    /// Write down whose turn it was when, and a digest of the addresses so far, to find out where two runs part
     #[arg(long, value_name = "FILE", conflicts_with = "many")]
     turns: Option<PathBuf>,
     /// This is the process that was made for a run
@@ -104,13 +104,12 @@ pub fn main() -> Result<()> {
 fn simulate(case: &Case, log: &str) -> Result<()> {
     let (plan, seed) = (case.plan()?, case.seed);
     let turns = File::options().write(true).open(case::TURNS).ok();
+    machine::begin(seed ^ case.chance << 32, case.hours.unwrap_or(0.0), plan.clocks.len(), turns);
     std::fs::create_dir("removed")?;
     tracing_subscriber::fmt().with_env_filter(log).with_timer(Stamp).with_ansi(false).init();
     if let Some(error) = &case.plant {
         fail::cfg(error, "return").map_err(anyhow::Error::msg)?;
     }
-
-    machine::begin(seed ^ case.chance << 32, case.hours.unwrap_or(0.0), plan.clocks.len(), turns);
     fail_at_a_panic(seed);
     println!("{plan:#?}");
     let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
@@ -130,6 +129,7 @@ fn fail_at_a_panic(seed: u64) {
 /// Says in the last line what a run came to. What still runs is not waited for.
 fn end(seed: u64, outcome: &Result<Report>) -> ! {
     let seconds = machine::now().as_secs_f64();
+    println!("the digest of its addresses is {:016x}", machine::addresses());
     match outcome {
         Ok(Report { requests, grants, terms }) => println!(
             "seed {seed} is fine after {seconds:.3} s: {requests} requests, {grants} grants of a lock, {terms} terms"

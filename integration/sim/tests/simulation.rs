@@ -31,6 +31,8 @@ fn a_seed_gives_the_same_run_line_by_line_however_it_is_asked_for() {
     }
     let lines = runs[0].lines().count();
     assert!(lines > 1_000, "{lines} lines");
+    // Most lines are the same for a long time also in runs that have parted. This one is not.
+    assert!(runs[0].contains("the digest of its addresses is "));
     // The first difference says more than two whole logs.
     let differs = runs[0].lines().zip(runs[1].lines()).find(|(one, other)| one != other);
     assert_eq!(differs, None);

@@ -18,6 +18,7 @@ use std::{
 
 use super::{
     End, Host, State, end,
+    listings::is_hidden,
     raw::{self, fail, system_call},
     threads::{self, rest},
     try_state,
@@ -241,7 +242,13 @@ fn sync_time(host: Host) {
 unsafe fn path(path: *const c_char) -> PathBuf {
     // SAFETY: the caller's.
     let path = Path::new(OsStr::from_bytes(unsafe { CStr::from_ptr(path) }.to_bytes()));
-    std::path::absolute(path).expect("it is not empty")
+    absolute(path)
+}
+
+/// The memory that this takes depends on the length of the whole. That of `std::path::absolute` depends on the length of each part, and
+/// so on where the directory for temporary files is.
+fn absolute(path: &Path) -> PathBuf {
+    std::env::current_dir().expect("nobody removes it").join(path)
 }
 
 fn to_c(path: &Path) -> CString {
@@ -251,6 +258,10 @@ fn to_c(path: &Path) -> CString {
 #[unsafe(no_mangle)]
 unsafe extern "C" fn open64(name: *const c_char, flags: c_int, mode: libc::mode_t) -> c_int {
     let at = libc::AT_FDCWD as usize;
+    // SAFETY: the caller's.
+    if try_state().is_some() && is_hidden(unsafe { CStr::from_ptr(name) }) {
+        return fail(libc::ENOENT);
+    }
     let Some((state, host)) = try_state().and_then(|state| host(state).map(|host| (state, host))) else {
         // SAFETY: the arguments are the caller's.
         return unsafe {
@@ -259,10 +270,6 @@ unsafe extern "C" fn open64(name: *const c_char, flags: c_int, mode: libc::mode_
     };
     // SAFETY: the caller's.
     let path = unsafe { path(name) };
-    // They tell of the real machine. A descriptor's own file is opened in this module.
-    if (path.starts_with("/proc") || path.starts_with("/sys")) && !path.starts_with("/proc/self/fd") {
-        return fail(libc::ENOENT);
-    }
     let is_new = flags & libc::O_CREAT != 0 && !path.exists();
     if is_new && let Err(error) = begin(host, true) {
         return fail(error);
@@ -371,7 +378,7 @@ unsafe extern "C" fn rename(from: *const c_char, to: *const c_char) -> c_int {
             return fail(error);
         }
         if new.exists() {
-            let aside = std::path::absolute(super::state().disks.aside(host)).expect("it is not empty");
+            let aside = absolute(&super::state().disks.aside(host));
             let kept = to_c(&aside);
             // SAFETY: the paths live until it returns.
             unsafe { system_call(libc::SYS_renameat, [at, to as usize, at, kept.as_ptr() as usize, 0, 0]) };
@@ -399,7 +406,7 @@ unsafe extern "C" fn unlink(name: *const c_char) -> c_int {
     }
     // SAFETY: the caller's.
     let path = unsafe { path(name) };
-    let kept = std::path::absolute(super::state().disks.aside(host)).expect("it is not empty");
+    let kept = absolute(&super::state().disks.aside(host));
     let to = to_c(&kept);
     // SAFETY: the arguments are the caller's, and the other path lives until it returns.
     let moved = unsafe { raw::call(libc::SYS_renameat, [at, name as usize, at, to.as_ptr() as usize, 0, 0]) as c_int };

@@ -7,8 +7,10 @@
 //!
 //! - `threads`: whose turn it is, and what the others wait for;
 //! - `clocks`: time and randomness;
+//! - `heap`: whether two runs have the same addresses;
 //! - `network`: connections between hosts, with delays and cuts;
-//! - `disk`: what is on a disk after a crash.
+//! - `disk`: what is on a disk after a crash;
+//! - `listings`: what a directory lists.
 //!
 //! This is the only place with `unsafe`: the functions have the C library's signatures. Whatever they share is used only
 //! by the thread whose turn it is.
@@ -17,12 +19,14 @@ use std::{cell::UnsafeCell, collections::BTreeSet, fs::File, time::Duration};
 
 mod clocks;
 mod disk;
+mod heap;
+mod listings;
 mod network;
 mod raw;
 mod threads;
 
-pub(crate) use self::{clocks::Clock, disk::Damage, threads::stay_on};
-use self::{disk::Disks, network::Network, threads::Thread};
+pub(crate) use self::{clocks::Clock, disk::Damage, heap::addresses, threads::stay_on};
+use self::{disk::Disks, listings::Listings, network::Network, threads::Thread};
 
 /// A run that takes longer has a thread that never waits: most take a second or two, and a long one half a minute for each
 /// hour. The system ends it then.
@@ -62,6 +66,7 @@ struct State {
     starting: Option<Process>,
     network: Network,
     disks: Disks,
+    listings: Listings,
     /// Where each turn is written down.
     turns: Option<File>,
 }
@@ -108,7 +113,8 @@ pub(crate) fn fix_addresses() -> bool {
     }
 }
 
-/// From here on this process is a simulation. To be called once, while there is one thread.
+/// From here on this process is a simulation. To be called once, while there is one thread, and before that one has made a
+/// `HashMap`: a thread asks for random keys only for its first.
 pub(crate) fn begin(seed: u64, hours: f64, hosts: usize, turns: Option<File>) {
     // SAFETY: it takes a number.
     unsafe { libc::alarm((REAL_SECONDS_MAX * (1.0 + 5.0 * hours)) as u32) };
@@ -124,6 +130,7 @@ pub(crate) fn begin(seed: u64, hours: f64, hosts: usize, turns: Option<File>) {
         starting: None,
         network: Network::new(random.fork()),
         disks: Disks::new(random.fork()),
+        listings: Listings::default(),
         turns,
         random,
     };

@@ -71,3 +71,16 @@ pub(super) fn fail(error: c_int) -> c_int {
     unsafe { *libc::__errno_location() = error };
     -1
 }
+
+/// The real function of the C library.
+///
+/// # Safety
+/// `F` must be its type.
+pub(super) unsafe fn real<F: Copy>(name: &core::ffi::CStr) -> F {
+    // SAFETY: the name ends, and the caller knows the type.
+    unsafe {
+        let found = libc::dlsym(libc::RTLD_NEXT, name.as_ptr());
+        assert!(!found.is_null(), "{name:?} is not in the C library");
+        std::mem::transmute_copy(&found)
+    }
+}

@@ -14,9 +14,9 @@ use std::{
 };
 
 use super::{
-    Process, State,
+    Process, State, addresses,
     clocks::getrandom,
-    raw::{self, fail, system_call},
+    raw::{self, fail, real, system_call},
     state, try_state,
 };
 
@@ -136,8 +136,8 @@ impl State {
     fn note_turn(&self, next: usize) {
         let Some(turns) = &self.turns else { return };
         // Not on the heap, whose addresses would be others than in a run that writes nothing down.
-        let mut line = Cursor::new([0; 48]);
-        writeln!(line, "{} {next}", self.now).expect("there is room for two numbers");
+        let mut line = Cursor::new([0; 64]);
+        writeln!(line, "{} {next} {:016x}", self.now, addresses()).expect("there is room for three numbers");
         let line = &line.get_ref()[..line.position() as usize];
         // SAFETY: the bytes are there. It is no write of the program whose turn it is.
         unsafe {
@@ -228,19 +228,6 @@ fn take(turn: &'static AtomicU32) {
 
 const PRIVATE: usize = libc::FUTEX_PRIVATE_FLAG as usize;
 
-/// The real function of the C library.
-///
-/// # Safety
-/// `F` must be its type.
-unsafe fn real<F: Copy>(name: &core::ffi::CStr) -> F {
-    // SAFETY: the name ends, and the caller knows the type.
-    unsafe {
-        let found = libc::dlsym(libc::RTLD_NEXT, name.as_ptr());
-        assert!(!found.is_null(), "{name:?} is not in the C library");
-        std::mem::transmute_copy(&found)
-    }
-}
-
 type Start = extern "C" fn(*mut c_void) -> *mut c_void;
 type PthreadCreate =
     unsafe extern "C" fn(*mut libc::pthread_t, *const libc::pthread_attr_t, Start, *mut c_void) -> c_int;
@@ -248,6 +235,8 @@ type PthreadJoin = unsafe extern "C" fn(libc::pthread_t, *mut *mut c_void) -> c_
 
 struct Begin {
     thread: usize,
+    /// Before it has its turn, a thread may not look into what all share.
+    turn: &'static AtomicU32,
     start: Start,
     argument: *mut c_void,
 }
@@ -256,8 +245,7 @@ extern "C" fn run(begin: *mut c_void) -> *mut c_void {
     // SAFETY: `pthread_create` made it for this thread alone.
     let begin = unsafe { Box::from_raw(begin.cast::<Begin>()) };
     ME.set(begin.thread);
-    // Written before this thread was started.
-    take(state().threads[begin.thread].turn);
+    take(begin.turn);
     let result = (begin.start)(begin.argument);
 
     let state = state();
@@ -292,7 +280,7 @@ unsafe extern "C" fn pthread_create(
         let process = state.starting.take().unwrap_or(state.threads[me()].process);
         state.threads.push(Thread::new(process));
         state.running.push(thread);
-        let begin = Box::into_raw(Box::new(Begin { thread, start, argument }));
+        let begin = Box::into_raw(Box::new(Begin { thread, turn: state.threads[thread].turn, start, argument }));
         let created = create(handle, attributes, run, begin.cast());
         assert_eq!(created, 0, "a simulation needs all of its threads");
         state.threads[thread].handle = *handle;

@@ -1,0 +1,81 @@
+//! What a directory lists: the same on every file system, and nothing of the real machine.
+
+use std::{
+    collections::BTreeMap,
+    ffi::{CStr, c_char, c_int},
+    ptr,
+};
+
+use super::{
+    raw::{fail, real},
+    try_state,
+};
+
+/// The directories that are being read, by the address of the C library's handle.
+#[derive(Default)]
+pub(super) struct Listings(BTreeMap<usize, Listing>);
+
+struct Listing {
+    entries: Vec<libc::dirent64>,
+    read: usize,
+}
+
+type Open = unsafe extern "C" fn(*const c_char) -> *mut libc::DIR;
+type Read = unsafe extern "C" fn(*mut libc::DIR) -> *mut libc::dirent64;
+type Close = unsafe extern "C" fn(*mut libc::DIR) -> c_int;
+
+/// Whether a path tells of the real machine. The simulation itself opens a descriptor's file, and a backtrace the program's.
+pub(super) fn is_hidden(path: &CStr) -> bool {
+    let is_below = |dirs: &[&str]| dirs.iter().any(|dir| path.to_bytes().starts_with(dir.as_bytes()));
+    is_below(&["/proc/", "/sys/"]) && !is_below(&["/proc/self/fd/", "/proc/self/exe", "/proc/self/maps"])
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn opendir(path: *const c_char) -> *mut libc::DIR {
+    // SAFETY: the caller's.
+    if try_state().is_some() && is_hidden(unsafe { CStr::from_ptr(path) }) {
+        fail(libc::ENOENT);
+        return ptr::null_mut();
+    }
+    // SAFETY: this is its type, and the argument is the caller's.
+    unsafe { real::<Open>(c"opendir")(path) }
+}
+
+/// By names.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn readdir64(dir: *mut libc::DIR) -> *mut libc::dirent64 {
+    // SAFETY: this is its type, and the argument is the caller's.
+    let read = || unsafe { real::<Read>(c"readdir64")(dir) };
+    let Some(state) = try_state() else { return read() };
+    let listing = state.listings.0.entry(dir as usize).or_insert_with(|| {
+        // SAFETY: an entry is there until the next one is read.
+        let next = || ptr::NonNull::new(read()).map(|entry| unsafe { copy(entry.as_ptr()) });
+        let mut entries: Vec<_> = std::iter::from_fn(next).collect();
+        entries.sort_unstable_by_key(|entry| entry.d_name);
+        Listing { entries, read: 0 }
+    });
+    listing.read += 1;
+    listing.entries.get_mut(listing.read - 1).map_or(ptr::null_mut(), ptr::from_mut)
+}
+
+/// # Safety
+/// It is an entry of the C library, which may end with its name.
+unsafe fn copy(entry: *const libc::dirent64) -> libc::dirent64 {
+    // SAFETY: zeros are valid, and both have room up to the end of the name.
+    unsafe {
+        let mut copy: libc::dirent64 = std::mem::zeroed();
+        let name = CStr::from_ptr((&raw const (*entry).d_name).cast());
+        let bytes = std::mem::offset_of!(libc::dirent64, d_name) + name.count_bytes();
+        ptr::copy_nonoverlapping(entry.cast::<u8>(), (&raw mut copy).cast(), bytes);
+        copy
+    }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn closedir(dir: *mut libc::DIR) -> c_int {
+    if let Some(state) = try_state() {
+        state.listings.0.remove(&(dir as usize));
+    }
+    // SAFETY: this is its type, and the argument is the caller's.
+    unsafe { real::<Close>(c"closedir")(dir) }
+}
