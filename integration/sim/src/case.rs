@@ -4,13 +4,14 @@
 //! whoever asks for it: without an environment, with its arguments in one form, and in a directory whose path has one length.
 
 use std::{
-    fs::{self, File},
+    fs::File,
     os::unix::{fs::symlink, process::CommandExt},
-    path::{self, Path, PathBuf},
+    path::{self, Path},
     process::{Command, ExitStatus, Stdio},
 };
 
 use anyhow::{Context, Result, ensure};
+use tempfile::TempDir;
 
 use crate::{machine, plan::Plan};
 
@@ -88,7 +89,7 @@ impl Case {
     /// Runs it. It and the calling thread stay on the processor of `job`: turns change faster on one.
     pub(crate) fn run(&self, job: usize, told: Told<'_>) -> Result<ExitStatus> {
         self.plan()?;
-        let dir = directory(job)?;
+        let dir = directory()?;
         let mut command = Command::new("/proc/self/exe");
         command.arg0("sim").arg("--here").args(self.arguments()).current_dir(&dir).stdin(Stdio::null());
         command.env_clear().envs([("GLIBC_TUNABLES", ALLOCATOR), ("RUST_BACKTRACE", "1"), ("RUST_LIB_BACKTRACE", "0")]);
@@ -97,22 +98,21 @@ impl Case {
                 command.args(["--log", log]);
                 if let Some(turns) = turns {
                     File::create(turns).with_context(|| format!("making {}", turns.display()))?;
-                    symlink(path::absolute(turns)?, dir.join(TURNS))?;
+                    symlink(path::absolute(turns)?, dir.path().join(TURNS))?;
                 }
             }
             Told::In(file) => _ = command.args(["--log", LOG]).stdout(file.try_clone()?).stderr(file),
         }
         machine::stay_on(job);
         let status = command.status();
-        fs::remove_dir_all(&dir)?;
+        dir.close()?;
         Ok(status?)
     }
 }
 
-fn directory(job: usize) -> Result<PathBuf> {
+fn directory() -> Result<TempDir> {
     let temporary = std::env::temp_dir().canonicalize().context("finding the directory for temporary files")?;
     let width = PATH_BYTES.saturating_sub(temporary.as_os_str().len());
-    let dir = temporary.join(format!("{:_<width$}", format!("quorate-sim-{}-{job}", std::process::id())));
-    fs::create_dir(&dir).with_context(|| format!("making {}", dir.display()))?;
-    Ok(dir)
+    let made = TempDir::with_prefix_in(format!("{:_<width$}", "quorate-sim"), &temporary);
+    made.with_context(|| format!("making a directory in {}", temporary.display()))
 }

@@ -23,7 +23,11 @@ fn a_seed_gives_the_same_run_line_by_line_however_it_is_asked_for() {
     other.args(["--log=debug", "--chance", "0", "--seed=7", "--turns"]).arg(elsewhere.path().join("turns"));
     other.env("TMPDIR", elsewhere.path()).env("QUORATE_TOKEN", "of somebody's shell");
 
-    let runs = [simulate(&["--seed", "7", "--log", "debug"]), other.output().unwrap()].map(|output| text(&output));
+    let runs = [simulate(&["--seed", "7", "--log", "debug"]), other.output().unwrap()].map(|output| {
+        let (text, errors) = (text(&output), String::from_utf8_lossy(&output.stderr));
+        assert!(output.status.success(), "{:?} {errors}", text.lines().last());
+        text
+    });
 
     if runs[0].contains("does not fix addresses") {
         println!("SKIPPED: this system does not fix addresses");

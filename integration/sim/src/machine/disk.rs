@@ -55,8 +55,8 @@ struct Disk {
     /// What was not synced, in order.
     writes: Vec<Write>,
     names: Vec<Name>,
-    /// To change files with whose writes are not synced, by inode.
-    files: BTreeMap<u64, File>,
+    /// To change files with whose writes are not synced, with their inodes. The memory that a map takes would depend on those numbers.
+    files: Vec<(u64, File)>,
 }
 
 struct Write {
@@ -122,8 +122,9 @@ impl Disks {
         let Some(disk) = self.hosts.get_mut(&host) else { return };
         disk.damage.power_for = None;
         let (writes, files) = (std::mem::take(&mut disk.writes), std::mem::take(&mut disk.files));
+        let file_of = |write: &Write| &files.iter().find(|(inode, _)| *inode == write.inode).expect("it was kept").1;
         for write in writes.iter().rev() {
-            let file = &files[&write.inode];
+            let file = file_of(write);
             file.write_all_at(&write.before, write.offset).expect("it could be written before");
             file.set_len(write.length_before).expect("it had this length");
         }
@@ -134,7 +135,7 @@ impl Disks {
                 let is_whole = nth != last;
                 if self.random.bool() || is_whole && sector > 0 {
                     let offset = write.offset + (sector * SECTOR_BYTES) as u64;
-                    files[&write.inode].write_all_at(bytes, offset).expect("it could be written before");
+                    file_of(write).write_all_at(bytes, offset).expect("it could be written before");
                 } else if is_whole {
                     break;
                 }
@@ -172,12 +173,14 @@ impl Disk {
             readable.read_exact_at(&mut before, offset).expect("it is as long");
         }
         self.writes.push(Write { inode, offset, before, length_before: length, bytes: bytes.to_vec() });
-        self.files.entry(inode).or_insert(file);
+        if self.files.iter().all(|(kept, _)| *kept != inode) {
+            self.files.push((inode, file));
+        }
     }
 
     fn synced(&mut self, inode: u64) {
         self.writes.retain(|write| write.inode != inode);
-        self.files.remove(&inode);
+        self.files.retain(|(kept, _)| *kept != inode);
     }
 }
 

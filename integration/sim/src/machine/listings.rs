@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     ffi::{CStr, c_char, c_int},
-    ptr,
+    io, ptr,
 };
 
 use super::{
@@ -48,9 +48,14 @@ unsafe extern "C" fn readdir64(dir: *mut libc::DIR) -> *mut libc::dirent64 {
     let read = || unsafe { real::<Read>(c"readdir64")(dir) };
     let Some(state) = try_state() else { return read() };
     let listing = state.listings.0.entry(dir as usize).or_insert_with(|| {
-        // SAFETY: an entry is there until the next one is read.
-        let next = || ptr::NonNull::new(read()).map(|entry| unsafe { copy(entry.as_ptr()) });
+        let next = || {
+            // The end and an error differ only in this number.
+            fail(0);
+            // SAFETY: an entry is there until the next one is read.
+            ptr::NonNull::new(read()).map(|entry| unsafe { copy(entry.as_ptr()) })
+        };
         let mut entries: Vec<_> = std::iter::from_fn(next).collect();
+        assert_eq!(io::Error::last_os_error().raw_os_error(), Some(0), "a simulation needs all of its listings");
         entries.sort_unstable_by_key(|entry| entry.d_name);
         Listing { entries, read: 0 }
     });

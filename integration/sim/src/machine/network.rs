@@ -340,9 +340,9 @@ impl Network {
             Packet::Accepted => {
                 let end = self.links.get_mut(&id).and_then(|link| link.ends[to].as_mut());
                 if let Some(Side { fd: Some(fd), stuffed, .. }) = end {
-                    let mut bytes = vec![0; *stuffed];
                     while *stuffed > 0 {
-                        *stuffed -= receive(*fd, &mut bytes[..*stuffed]).expect("it was put there");
+                        *stuffed -=
+                            receive(*fd, &mut self.buffer[..CHUNK_BYTES.min(*stuffed)]).expect("it was put there");
                     }
                     watch(self.ends, *fd, id, to);
                 }
