@@ -75,6 +75,12 @@ impl BarrierBook {
         self.barriers.lock().unanswered.len()
     }
 
+    /// How many share the next one.
+    #[cfg(test)]
+    pub(crate) fn waiting(&self) -> usize {
+        self.barriers.lock().waiting.len()
+    }
+
     /// Whether a barrier can be sent for somebody.
     pub(crate) fn is_due(&self) -> bool {
         let barriers = self.barriers.lock();

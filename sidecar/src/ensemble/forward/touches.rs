@@ -86,6 +86,12 @@ impl TouchBook {
         self.touches.lock().unanswered.len()
     }
 
+    /// How many share the next one.
+    #[cfg(test)]
+    pub(crate) fn waiting(&self) -> usize {
+        self.touches.lock().waiting.len()
+    }
+
     /// Whether a touch can be sent that tells something.
     pub(crate) fn is_due(&self) -> bool {
         let touches = self.touches.lock();

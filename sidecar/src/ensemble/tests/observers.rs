@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use futures_util::{
-    StreamExt,
+    FutureExt, StreamExt,
     future::{join_all, try_join_all},
     stream,
 };
 use openraft::EntryPayload;
 use quorate_proto::peer;
-use quorate_tree::{Author, Command, LEVEL_MAX, Lane, MemberId, OBSERVER_LANES_MAX, Op};
+use quorate_tree::{Author, Command, LEVEL_MAX, Lane, MemberId, OBSERVER_LANES_MAX, Op, SessionId};
 use tokio::{net::TcpStream, time::timeout};
 
 use super::{PATIENCE, set};
 use crate::{
     ensemble::{
-        Ensemble, peers,
+        Ensemble, TouchError, peers,
         raft::{codec, command_codec::encode_proposal, types::Entry},
     },
     storage::{EntryId, LogEntry},
@@ -173,25 +173,59 @@ async fn an_observer_that_waits_for_a_write_or_a_read_does_not_wait_for_its_turn
     assert_eq!(kit.status(2).unwrap().sessions, 2);
 }
 
-/// If one waited at each hop for the answer to the one before, the longest wait would double from hop to hop.
-#[tokio::test]
-async fn heartbeats_and_reads_pass_three_hops_while_earlier_ones_are_unanswered() {
+/// Three observers in a row whose member is cut off, with the first and the last of them.
+async fn three_hops_without_answers() -> (TestEnsemble, Ensemble, Ensemble) {
     let builder = TestEnsemble::builder().members(1).observers(3).feed_max(1).tick(Duration::from_secs(20));
     let kit = builder.election_timeout(Duration::from_secs(12)).start().await.unwrap();
     let at = |hops| kit.observers().find(|id| kit.status(*id).unwrap().hops == hops);
     until(|| at(3).is_some()).await;
     let [top, deepest] = [1, 3].map(|hops| kit.parts(at(hops).unwrap()).0.ensemble().clone());
     kit.cut_off(1).unwrap();
+    (kit, top, deepest)
+}
+
+/// If one waited at each hop for the answer to the one before, the longest wait would double from hop to hop.
+#[tokio::test]
+async fn heartbeats_and_reads_pass_three_hops_while_earlier_ones_are_unanswered() {
+    let (kit, top, deepest) = three_hops_without_answers().await;
 
     let mut reads = Vec::new();
     for nth in 1..=5 {
         reads.push(deepest.barrier());
-        drop(deepest.touch(quorate_tree::SessionId(7)));
+        drop(deepest.touch(SessionId(7)));
         until(|| top.parts.barriers.unanswered() >= nth && top.parts.touches.unanswered() >= nth).await;
     }
 
     kit.reconnect(1).unwrap();
     timeout(PATIENCE, try_join_all(reads)).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn heartbeats_and_reads_from_below_share_the_next_question_of_a_relay_and_wait_for_its_answer() {
+    let (kit, top, deepest) = three_hops_without_answers().await;
+    let (barriers, touches) = (&top.parts.barriers, &top.parts.touches);
+    let (mut reads, mut heartbeats) = (Vec::new(), Vec::new());
+    // So many may be on their way.
+    for nth in 1..=16 {
+        reads.push(top.barrier().boxed());
+        drop(top.touch(SessionId(7)));
+        until(|| barriers.unanswered() >= nth && touches.unanswered() >= nth).await;
+    }
+    let before = (barriers.waiting(), touches.waiting());
+
+    for nth in 1..=5 {
+        reads.push(deepest.barrier().boxed());
+        heartbeats.push(deepest.touch(SessionId(100 + nth as u64)).boxed());
+        until(|| barriers.waiting() >= before.0 + nth && touches.waiting() >= before.1 + nth).await;
+    }
+
+    assert_eq!((barriers.unanswered(), touches.unanswered()), (16, 16));
+    assert!(reads.iter_mut().all(|read| read.now_or_never().is_none()));
+    assert!(heartbeats.iter_mut().all(|heartbeat| heartbeat.now_or_never().is_none()));
+    kit.reconnect(1).unwrap();
+    timeout(PATIENCE, try_join_all(reads)).await.unwrap().unwrap();
+    let answers = timeout(PATIENCE, join_all(heartbeats)).await.unwrap();
+    assert!(!answers.contains(&Err(TouchError::Stopped)), "{answers:?}");
 }
 
 async fn until(holds: impl Fn() -> bool) {
