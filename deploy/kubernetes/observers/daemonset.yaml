@@ -48,6 +48,9 @@ spec:
               value: /etc/quorate/observer.pem
             - name: QUORATE_SERVE_TLS_KEY
               value: /etc/quorate/observer-key.pem
+            # As the members have it.
+            - name: QUORATE_OPERATORS
+              value: x509:CN=operator
           startupProbe:
             httpGet: { path: /livez, port: 7301, scheme: HTTPS }
             periodSeconds: 1
