@@ -118,6 +118,15 @@ fn an_observer_says_what_is_wrong_and_replaces_a_damaged_directory_but_nobody_el
         observer.restart(&join)?;
         observer.says("its identity is gone").await?;
         ensure!(!observer.data().join("set-aside").exists());
+
+        // As after a --join in place of a member's --id.
+        observer.process = None;
+        cluster.kill_all().await?;
+        fs::remove_dir_all(observer.data())?;
+        fs::rename(cluster.data(1), observer.data())?;
+        observer.restart(&join)?;
+        observer.says("belongs to member 1").await?;
+        ensure!(!observer.data().join("set-aside").exists());
         Ok(())
     });
 }
@@ -196,19 +205,24 @@ fn by_tls_only_observers_and_those_who_are_named_may_follow() {
         let file = |name: &str| pki.path(name).display().to_string();
         let authority = file("authority.pem");
         let join = open_feeds(cluster, &format!("--tls-authority {authority} --feed-to x509:CN=named")).await?;
-        let start = async |name: &str, kind: &str| {
+        let start = async |name: &str, kind: &str, join: &str| {
             pki.run(&["issue", name, kind, "--authority", &authority]).await?;
             let (certificate, key) = (file(&format!("{name}.pem")), file(&format!("{name}-key.pem")));
             Observer::start(&format!("{join} --tls-cert {certificate} --tls-key {key} --tls-ca {}", file("ca.pem")))
         };
-        let (web, plain) = (start("web", "--host=localhost").await?, Observer::start(&join)?);
-        let (observer, named) = (start("sidecars", "--observer").await?, start("named", "--host=localhost").await?);
+        let (web, plain) = (start("web", "--host=localhost", &join).await?, Observer::start(&join)?);
+        let relay = free_address();
+        let observer = start("sidecars", "--observer", &format!("{join} --feed-addr {relay}")).await?;
+        let named = start("named", "--host=localhost", &join).await?;
 
         observer.says("\nready\n").await?;
         let client =
             Client::builder(format!("https://{}", observer.client)).tls(pki.issue("app").await?).connect().await?;
         client.create("/secret").await?;
         named.client().await?.get("/secret").await?;
+        let below = start("further", "--observer", &format!("--join {relay}")).await?;
+        below.client().await?.get("/secret").await?;
+        ensure!(admin::status(below.admin).await?.hops == 2);
         let local = quorate::Admin::new(format!("http://{}", observer.client))?.sessions().await;
         ensure!(matches!(local, Err(quorate::Error::NotPermitted { .. })), "an application is no operator: {local:?}");
         web.says("this certificate is not an observer's").await?;

@@ -21,6 +21,8 @@ use quorate_sidecar::testing::TestEnsembleBuilder;
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use tokio::time::Instant;
 
+const STRANDED: &str = "/stranded";
+
 /// Member 1 feeds 2, which feeds 3, which feeds 4.
 fn chain(builder: TestEnsembleBuilder) -> TestEnsembleBuilder {
     builder.members(1).observers(3).feed_max(1).tick(Duration::from_secs(2))
@@ -48,6 +50,36 @@ async fn no_copy_differed(local: &Local, id: u8) -> Result<()> {
     Ok(())
 }
 
+/// Until its observer sends it away.
+async fn is_not_vouched_for(session: &mut RawSession) -> Result<()> {
+    // It may have been sent away already.
+    _ = session.send(raw::heartbeat()).await;
+    while let Ok(Some(item)) = session.next().await {
+        ensure!(!matches!(item, Item::Reply(_)), "nobody has vouched for this: {item:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn room_on_the_disks_of_observers_makes_no_majority() {
+    in_process_with(
+        |builder| builder.observers(3),
+        async |local| {
+            let client = client_of(local, 4).await?;
+            let leader = local.kit().leader().await?;
+
+            (1..=3).filter(|voter| *voter != leader).try_for_each(|voter| local.kit().fill_disk(voter))?;
+
+            let declined = eventually("writes are declined", SOON, || async {
+                let written = client.set("/", "more").await;
+                ensure!(matches!(written, Err(quorate::Error::DiskFull)), "{written:?}");
+                Ok(())
+            });
+            Ok(declined.await?)
+        },
+    );
+}
+
 #[test]
 fn observers_are_not_elected_nor_counted_in_a_quorum() {
     in_process_with(
@@ -56,11 +88,13 @@ fn observers_are_not_elected_nor_counted_in_a_quorum() {
             let client = client_of(local, 4).await?;
             client.create("/before").await?;
             let leader = local.kit().leader().await?;
+            let mut session = RawSession::open(&local.endpoint(6), 10_000).await?;
 
             for voter in (1..=3).filter(|voter| *voter != leader) {
                 local.kill(voter).await?;
             }
 
+            is_not_vouched_for(&mut session).await?;
             for id in 4..=8 {
                 eventually("an observer knows that there is no leader", SOON, || async {
                     let status = local.status(id).await?;
@@ -92,11 +126,7 @@ fn heartbeats_are_not_answered_below_a_relay_that_is_cut_off() {
 
         local.cut_off(1).await?;
 
-        session.send(raw::heartbeat()).await?;
-        while let Ok(Some(item)) = session.next().await {
-            ensure!(!matches!(item, Item::Reply(_)), "nobody has vouched for this: {item:?}");
-        }
-        Ok(())
+        is_not_vouched_for(&mut session).await
     });
 }
 
@@ -289,17 +319,40 @@ fn without_a_majority_only_an_observer_that_has_a_copy_lets_clients_read() {
     );
 }
 
-/// Kills, pauses and cuts off one or two sidecars at a time while all kinds of clients work through observers.
+/// Holds a lock through one observer, and knows no other.
+async fn hold_only_through(local: &Local, id: u8, holders: &Holders) -> Result<Client> {
+    let client = connect(vec![local.endpoint(id)], local.tick() * 4).await?;
+    let lock = Mutex::new(&client, STRANDED)?;
+    // A slow machine may cost so short a session.
+    holders.granted(&eventually("the lock is taken", SOON, || lock.lock().into_future()).await?.share())?;
+    Ok(client)
+}
+
+/// Takes that lock at a member, once the session of its holder is over.
+async fn take_over(local: &Local, member: u8, holders: &Holders) -> Result<()> {
+    let client = client_of(local, member).await?;
+    let guard = Mutex::new(&client, STRANDED)?.lock().timeout(SOON).await?.share();
+    holders.granted(&guard)?;
+    close(client).await
+}
+
+/// Kills, pauses and cuts off one or two sidecars at a time while all kinds of clients work through observers. Every fourth fault that
+/// hits an observer lasts until a holder there has lost its lock.
 async fn disturb(seed: u64, faults_min: u32, lasts: Duration) -> Result<()> {
     let mut local = Local::with(|builder| builder.observers(6).feed_max(1).snapshot_log_bytes(1 << 20)).await?;
     local.rest = Duration::from_millis(20);
     let doors: Vec<_> = (4..=9).map(|id| local.kit().zookeeper_endpoint(id)).collect();
     let work = Work::start(&local, &doors.join(",")).await?;
     let (mut random, began, mut faults) = (StdRng::seed_from_u64(seed), Instant::now(), 0);
+    let (holders, mut taken_over) = (Holders::default(), 0);
     while faults < faults_min || began.elapsed() < lasts {
         let all: Vec<u8> = (4..=9).chain([random.random_range(1..=3)]).collect();
         let count = random.random_range(1..=2);
         let victims: Vec<_> = all.choose_multiple(&mut random, count).copied().zip(faults..).collect();
+        let mut stranded = None;
+        if let Some((id, _)) = victims.iter().find(|(id, nth)| *id > 3 && nth % 4 == 0) {
+            stranded = Some(hold_only_through(&local, *id, &holders).await?);
+        }
         for (id, nth) in &victims {
             no_copy_differed(&local, *id).await?;
             match nth % 3 {
@@ -307,6 +360,11 @@ async fn disturb(seed: u64, faults_min: u32, lasts: Duration) -> Result<()> {
                 1 => local.pause(*id).await?,
                 _ => local.cut_off(*id).await?,
             }
+        }
+        if stranded.is_some() {
+            let spared = (1..=3).find(|member| victims.iter().all(|(id, _)| id != member));
+            take_over(&local, spared.context("two are")?, &holders).await?;
+            taken_over += 1;
         }
         work.registers.more(random.random_range(5..150)).await?;
         for (id, nth) in &victims {
@@ -318,9 +376,14 @@ async fn disturb(seed: u64, faults_min: u32, lasts: Duration) -> Result<()> {
         }
         faults += count as u32;
         local.all_ready().await?;
+        if let Some(client) = stranded {
+            // Its session is over.
+            _ = client.close(SOON).await;
+        }
     }
+    ensure!(taken_over > 0, "no holder was hit");
     let done = work.finish(&local).await?;
-    println!("seed {seed}: {faults} faults, {done:?}");
+    println!("seed {seed}: {faults} faults, {taken_over} locks taken over, {done:?}");
     try_join_all((4..=9).map(|id| no_copy_differed(&local, id))).await.map(drop)
 }
 

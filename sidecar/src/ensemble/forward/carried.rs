@@ -85,6 +85,11 @@ impl Carried {
         Intake { carried: self.clone(), id: queues.last_id }
     }
 
+    #[cfg(test)]
+    pub(crate) fn bytes(&self) -> usize {
+        self.queues.lock().by_id.values().map(|queue| queue.window.bytes).sum()
+    }
+
     pub(crate) fn has_unsent(&self) -> bool {
         !self.queues.lock().due.is_empty()
     }

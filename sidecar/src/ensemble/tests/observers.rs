@@ -15,7 +15,9 @@ use tokio::{net::TcpStream, time::timeout};
 use super::{PATIENCE, set};
 use crate::{
     ensemble::{
-        Ensemble, TouchError, peers,
+        Ensemble, TouchError,
+        forward::{carried::WINDOW_BYTES, lane::FRAME_BYTES_MAX},
+        peers,
         raft::{codec, command_codec::encode_proposal, types::Entry},
     },
     storage::{EntryId, LogEntry},
@@ -180,6 +182,8 @@ async fn three_hops_without_answers() -> (TestEnsemble, Ensemble, Ensemble) {
     let at = |hops| kit.observers().find(|id| kit.status(*id).unwrap().hops == hops);
     until(|| at(3).is_some()).await;
     let [top, deepest] = [1, 3].map(|hops| kit.parts(at(hops).unwrap()).0.ensemble().clone());
+    // It has a lane then.
+    open_session(&deepest).await;
     kit.cut_off(1).unwrap();
     (kit, top, deepest)
 }
@@ -226,6 +230,25 @@ async fn heartbeats_and_reads_from_below_share_the_next_question_of_a_relay_and_
     timeout(PATIENCE, try_join_all(reads)).await.unwrap().unwrap();
     let answers = timeout(PATIENCE, join_all(heartbeats)).await.unwrap();
     assert!(!answers.contains(&Err(TouchError::Stopped)), "{answers:?}");
+}
+
+#[tokio::test]
+async fn writes_wait_at_their_observer_and_heartbeats_and_reads_pass_them() {
+    let (kit, top, deepest) = three_hops_without_answers().await;
+    let mut writes = try_join_all((0..20).map(|_| deepest.ask(set("/", WINDOW_BYTES)))).boxed();
+    assert!((&mut writes).now_or_never().is_none());
+    until(|| top.parts.carried.bytes() >= WINDOW_BYTES).await;
+
+    let mut reads = Vec::new();
+    for nth in 1..=5 {
+        reads.push(deepest.barrier());
+        drop(deepest.touch(SessionId(7)));
+        until(|| top.parts.barriers.unanswered() >= nth && top.parts.touches.unanswered() >= nth).await;
+    }
+
+    assert!(top.parts.carried.bytes() <= WINDOW_BYTES + FRAME_BYTES_MAX);
+    kit.reconnect(1).unwrap();
+    timeout(PATIENCE, writes).await.unwrap().unwrap();
 }
 
 async fn until(holds: impl Fn() -> bool) {
