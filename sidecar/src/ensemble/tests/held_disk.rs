@@ -95,22 +95,24 @@ async fn member_that_is_always_slower_than_the_writes_is_sent_a_snapshot_and_the
     let session = cluster.member(leader).open_session(40_000).await;
     cluster.member(leader).write(session, create("/big")).await;
     let point = log_write(&cluster, slow);
-    let purged_beyond_it = || {
-        let status = cluster.member(leader).status();
-        let acknowledged = status.members.iter().find(|of| of.id.0 == slow).and_then(|of| of.matched_index);
-        Some(status.purged_index) > acknowledged
-    };
+    let (let_one_pass, passes) = mpsc::channel::<()>();
+    let passes = parking_lot::Mutex::new(passes);
+    fail::cfg_callback(&point, move || _ = passes.lock().recv()).unwrap();
+    let status = || cluster.member(leader).status();
 
-    let mut written = 0;
-    while !purged_beyond_it() {
-        assert!(written < 300, "the log of the leader has {} bytes", cluster.member(leader).status().log_bytes);
-        // Lets one write of 4 MiB at most pass, and holds the next.
-        fail::cfg(&point, "pause").unwrap();
+    // One write of its log has 4 MiB at most. What it has acknowledged would not do: a snapshot raises that at any moment.
+    let (mut written, mut on_its_disk_max) = (0, status().last_log_index + 4);
+    while status().purged_index <= on_its_disk_max {
+        assert!(written < 300, "the log of the leader has {} bytes", status().log_bytes);
+        let_one_pass.send(()).unwrap();
+        on_its_disk_max += 4;
         for _ in 0..10 {
             cluster.member(leader).write(session, set("/big", MIB)).await;
             written += 1;
         }
+        cluster.member(leader).ensemble.take_snapshot().await.unwrap();
     }
+    drop(let_one_pass);
     fail::remove(&point);
 
     cluster.agreed("/").await;
