@@ -115,13 +115,21 @@ impl DigestMarks {
         doubtful.iter().map(|(member, zxid)| (*member, *zxid, marks[zxid][&self.me])).collect()
     }
 
-    /// A member answered what it has at a mark.
-    fn answered(&self, member: MemberId, zxid: Zxid, answer: &peer::DigestMark) {
-        let mut doubtful = self.doubtful.lock();
-        if doubtful.get(&member) == Some(&zxid) {
-            doubtful.remove(&member);
+    /// Hears what a member has at a mark. That settles a doubt from before the question, and none that comes meanwhile: the member may
+    /// get to the mark, and tell of it, while its answer that it has not been there is on the way.
+    async fn ask(&self, member: MemberId, zxid: Zxid, question: impl Future<Output = Option<peer::DigestMark>>) {
+        let was_doubted = {
+            let mut doubtful = self.doubtful.lock();
+            doubtful.get(&member) == Some(&zxid) && doubtful.remove(&member).is_some()
+        };
+        match question.await {
+            Some(answer) => self.answered(member, zxid, &answer),
+            None if was_doubted => _ = self.doubtful.lock().entry(member).or_insert(zxid),
+            None => {}
         }
-        drop(doubtful);
+    }
+
+    fn answered(&self, member: MemberId, zxid: Zxid, answer: &peer::DigestMark) {
         if answer.known {
             self.note(member, zxid, answer.digest);
         } else {
@@ -227,18 +235,17 @@ impl DigestExchange {
 
     /// Tells members what this one has at marks, and hears what they have there.
     async fn compare(&self, marks: Vec<(MemberId, Zxid, u64)>) {
-        let asked = marks.into_iter().map(|(member, zxid, digest)| async move {
-            let link = self.links.get(member)?;
-            let disk_id = link.disk_id().await.ok()?;
-            let mark = peer::DigestMark { zxid: zxid.0, digest, known: true };
-            let mut request = link.request(mark, disk_id);
-            request.set_timeout(self.timing.call_timeout());
-            let answer = link.prompt().compare_digest(request).await.map_err(|status| link.failed(status)).ok()?;
-            Some((member, zxid, answer.into_inner()))
-        });
-        for (member, zxid, answer) in join_all(asked).await.into_iter().flatten() {
-            self.marks.answered(member, zxid, &answer);
-        }
+        let ask = |(member, zxid, digest)| self.marks.ask(member, zxid, self.call(member, zxid, digest));
+        join_all(marks.into_iter().map(ask)).await;
+    }
+
+    async fn call(&self, member: MemberId, zxid: Zxid, digest: u64) -> Option<peer::DigestMark> {
+        let link = self.links.get(member)?;
+        let disk_id = link.disk_id().await.ok()?;
+        let mut request = link.request(peer::DigestMark { zxid: zxid.0, digest, known: true }, disk_id);
+        request.set_timeout(self.timing.call_timeout());
+        let answer = link.prompt().compare_digest(request).await.map_err(|status| link.failed(status)).ok()?;
+        Some(answer.into_inner())
     }
 
     async fn end(self) {
@@ -287,8 +294,27 @@ mod tests {
         assert!(!*disputed.borrow());
     }
 
-    #[test]
-    fn callers_that_contradict_are_asked_back_and_count_for_nothing() {
+    #[tokio::test]
+    async fn who_contradicts_while_its_answer_is_on_the_way_is_asked_again() {
+        let (marks, other, zxid) = (DigestMarks::new(MemberId(1)), MemberId(2), Zxid(4096));
+        let not_there = peer::DigestMark { zxid: zxid.0, digest: 0, known: false };
+        marks.reached(&[(zxid, 7)]);
+
+        let overtaken = async {
+            marks.told(other, zxid, 8);
+            Some(not_there)
+        };
+        marks.ask(other, zxid, overtaken).await;
+        assert_eq!(marks.doubtful(), [(other, zxid, 7)]);
+
+        marks.ask(other, zxid, async { None }).await;
+        assert_eq!(marks.doubtful(), [(other, zxid, 7)], "there was no answer");
+        marks.ask(other, zxid, async { Some(not_there) }).await;
+        assert!(marks.doubtful().is_empty(), "somebody else has called in its name");
+    }
+
+    #[tokio::test]
+    async fn callers_that_contradict_are_asked_back_and_count_for_nothing() {
         let marks = DigestMarks::new(MemberId(1));
         let (disputed, zxid) = (marks.disputed(), Zxid(4096));
         marks.reached(&[(zxid, 7)]);
@@ -299,10 +325,10 @@ mod tests {
         assert!(!*disputed.borrow() && marks.wrong.lock().is_none());
         assert_eq!(marks.doubtful(), [(MemberId(2), zxid, 7), (MemberId(3), zxid, 7)]);
 
-        let answer = |digest| peer::DigestMark { zxid: zxid.0, digest, known: true };
-        marks.answered(MemberId(2), zxid, &answer(7));
+        let answer = |digest| std::future::ready(Some(peer::DigestMark { zxid: zxid.0, digest, known: true }));
+        marks.ask(MemberId(2), zxid, answer(7)).await;
         assert_eq!(marks.doubtful(), [(MemberId(3), zxid, 7)]);
-        marks.answered(MemberId(3), zxid, &answer(8));
+        marks.ask(MemberId(3), zxid, answer(8)).await;
         assert!(marks.doubtful().is_empty() && !*disputed.borrow());
         // As it has said itself: nothing is asked again.
         marks.told(MemberId(3), zxid, 8);
