@@ -1,252 +1,381 @@
-//! Wakes the callers of a runtime together.
+//! Carries wake-ups between the application and one thread of this crate, many at a time.
 //!
-//! Replies arrive on a thread of this crate. Waking a task of another runtime from there costs a system call each time, and
-//! many replies arrive at once. So the first of them starts a task in that runtime, which wakes all who have their answer
-//! by then. It ends at once.
+//! Waking a task on another thread costs more than a call does, and a thread that is woken for the first of many calls sends
+//! a frame for it alone. So each side first does all that it has to do, and wakes the other one then:
 //!
-//! That runtime must be running. It is while it polls a task, so only tasks are woken like this. Whatever else waits, such as
-//! a thread that blocks, is woken directly. In case a runtime stands still all the same, a timer of this crate wakes who is
-//! left.
+//! - Answers that arrive together start one task in the runtime of their callers, which wakes them there.
+//! - While answers come that way, a new call lets the rest of its runtime run before it has its request sent.
+//!
+//! Both count on the application's runtime, which may stand still. So they are only done while a timer of this crate runs, which
+//! wakes whoever is left after [`LATE`]. A lone call waits for nothing.
 
 use std::{
-    cell::RefCell,
-    future::{poll_fn, ready},
-    ptr,
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicBool, Ordering},
-    },
-    task::{Context, Poll, RawWakerVTable, Wake, Waker},
+    future::poll_fn,
+    mem,
+    pin::pin,
+    sync::{Arc, Weak},
+    task::{Context, Poll, Wake, Waker},
     time::Duration,
 };
 
 use parking_lot::Mutex;
-use tokio::{runtime::Handle, task};
+use tokio::{
+    runtime::{self, Handle},
+    task,
+    time::{Instant, sleep},
+};
 
-thread_local! {
-    /// That of the runtime whose tasks this thread polled last.
-    static LAST: RefCell<Option<Arc<Courier>>> = const { RefCell::new(None) };
-}
+/// So long a request or an answer waits at most for a runtime that is busy with something else.
+const LATE: Duration = Duration::from_millis(4);
 
-/// What the wakers of tokio's tasks have in common; see [`learn`].
-static OF_TASKS: OnceLock<&'static RawWakerVTable> = OnceLock::new();
-
-/// A runtime that has not woken its tasks by then may be driven by nobody.
-const LATE: Duration = Duration::from_millis(50);
-
-/// Finds out how the wakers of tokio's tasks are told from others. To be run as a task.
-pub(crate) async fn learn() {
-    let waker = poll_fn(|cx| Poll::Ready(cx.waker().vtable())).await;
-    let _ = OF_TASKS.set(waker);
-}
-
+/// The courier of one thread of this crate.
 #[derive(Debug)]
-struct Courier {
-    runtime: Handle,
-    /// Where replies arrive, and timers run.
-    keeper: Handle,
-    /// Whether a timer looks after those who are left.
-    is_watched: AtomicBool,
-    /// Who has an answer and was not woken yet: at most all who wait.
-    answered: Mutex<Vec<Waker>>,
+pub(crate) struct Courier {
+    keeper: runtime::Id,
+    state: Mutex<State>,
 }
 
-/// Wakes one task by way of its runtime's courier.
-struct Relay {
-    courier: Arc<Courier>,
-    task: Waker,
-}
-
-/// The tasks that are woken when this is dropped: in their runtime, or here if that has ended.
-struct Round(Arc<Courier>);
-
-/// The waker that a call leaves with its request.
 #[derive(Debug, Default)]
-pub(crate) struct CallWaker {
-    /// The task that polled the call last, and how it is woken.
-    last: Option<(Waker, Waker)>,
+struct State {
+    /// Who has an answer and was not woken yet: at most all who wait.
+    answered: Vec<Arc<Caller>>,
+    /// Streams that have a request and were not woken yet: at most one for each client.
+    streams: Vec<Waker>,
+    /// Whether they are to be woken now.
+    are_released: bool,
+    /// Of the courier's task, while it sleeps.
+    task: Option<Waker>,
+    /// Whether its timer runs.
+    is_watching: bool,
 }
 
-impl CallWaker {
-    /// How to wake the task that polls the call now. `keeper` is the runtime on which replies arrive.
-    pub(crate) fn of(&mut self, cx: &Context<'_>, keeper: &Handle) -> &Waker {
-        let task = cx.waker();
-        if self.last.as_ref().is_none_or(|(last, _)| !last.will_wake(task)) {
-            let is_task = OF_TASKS.get().is_some_and(|of_tasks| ptr::eq(*of_tasks, task.vtable()));
-            let courier = is_task.then(|| Courier::here(keeper)).flatten();
-            let relay = courier.map(|courier| Waker::from(Arc::new(Relay { courier, task: task.clone() })));
-            self.last = Some((task.clone(), relay.unwrap_or_else(|| task.clone())));
-        }
-        &self.last.as_ref().expect("it was set").1
-    }
+/// Whoever polls a call in a task of the application.
+#[derive(Debug)]
+struct Caller {
+    courier: &'static Courier,
+    runtime: Handle,
+    waker: Waker,
 }
+
+/// Callers of one runtime. They are woken when this is dropped: in their runtime, or wherever it is found to have ended.
+struct Round(Mutex<Vec<Arc<Caller>>>);
 
 impl Courier {
-    fn new(runtime: Handle, keeper: Handle) -> Self {
-        Self { runtime, keeper, is_watched: AtomicBool::new(false), answered: Mutex::default() }
+    /// Starts it on a runtime that never ends.
+    pub(crate) fn start(keeper: &Handle) -> &'static Self {
+        let courier: &'static Self = Box::leak(Box::new(Self { keeper: keeper.id(), state: Mutex::default() }));
+        keeper.spawn(courier.run());
+        courier
     }
 
-    /// Wakes those who are left after a while, whatever their runtime does.
-    fn watch(self: &Arc<Self>) {
-        if !self.is_watched.swap(true, Ordering::Relaxed) {
-            let left = self.clone();
-            self.keeper.spawn(async move {
-                tokio::time::sleep(LATE).await;
-                left.is_watched.store(false, Ordering::Relaxed);
-                drop(Round(left));
-            });
+    async fn run(&self) {
+        let mut timer = pin!(sleep(LATE));
+        // Those that were begun since the timer was set.
+        let mut rounds = Vec::<Weak<Round>>::new();
+        let mut is_watching = false;
+        loop {
+            tokio::select! {
+                biased;
+                () = &mut timer, if is_watching => {
+                    is_watching = !rounds.is_empty();
+                    self.state.lock().is_watching = is_watching;
+                    self.release_streams();
+                    rounds.drain(..).filter_map(|round| round.upgrade()).for_each(|round| round.wake());
+                    timer.as_mut().reset(Instant::now() + LATE);
+                }
+                (streams, answered) = self.next() => {
+                    streams.into_iter().for_each(Waker::wake);
+                    deliver(answered, &mut rounds);
+                    if !is_watching && !rounds.is_empty() {
+                        is_watching = true;
+                        self.state.lock().is_watching = true;
+                        timer.as_mut().reset(Instant::now() + LATE);
+                    }
+                }
+            }
         }
     }
 
-    /// That of the runtime around, if it polls a task now: then it also polls the one that is started in it. A runtime
-    /// that was only entered may be driven by nobody.
-    fn here(keeper: &Handle) -> Option<Arc<Self>> {
-        task::try_id()?;
-        let runtime = Handle::try_current().ok().filter(|runtime| runtime.id() != keeper.id())?;
-        LAST.with_borrow_mut(|last| {
-            if last.as_ref().is_none_or(|last| last.runtime.id() != runtime.id()) {
-                *last = Some(Arc::new(Self::new(runtime, keeper.clone())));
+    /// Streams that are released, or who has an answer once the other sessions of this thread have had their turn. Cancel safe.
+    fn next(&self) -> impl Future<Output = (Vec<Waker>, Vec<Arc<Caller>>)> {
+        let mut has_yielded = false;
+        poll_fn(move |cx| {
+            let mut state = self.state.lock();
+            if mem::take(&mut state.are_released) {
+                return Poll::Ready((mem::take(&mut state.streams), Vec::new()));
             }
-            last.clone()
+            if state.answered.is_empty() {
+                state.task = Some(cx.waker().clone());
+            } else if mem::replace(&mut has_yielded, true) {
+                return Poll::Ready((Vec::new(), mem::take(&mut state.answered)));
+            } else {
+                // Not `yield_now`, which asks the system for more first.
+                cx.waker().wake_by_ref();
+            }
+            Poll::Pending
         })
+    }
+
+    /// Keeps the waker of a stream until [`Courier::release_streams`]. Gives it back if no timer runs.
+    fn hold(&self, stream: Waker) -> Result<(), Waker> {
+        let mut state = self.state.lock();
+        if !state.is_watching {
+            return Err(stream);
+        }
+        state.streams.push(stream);
+        Ok(())
+    }
+
+    fn release_streams(&self) {
+        let mut state = self.state.lock();
+        state.are_released = !state.streams.is_empty();
+        let task = if state.are_released { state.task.take() } else { None };
+        drop(state);
+        if let Some(task) = task {
+            task.wake();
+        }
     }
 }
 
-impl Wake for Relay {
-    fn wake(self: Arc<Self>) {
-        self.wake_by_ref();
-    }
-
-    fn wake_by_ref(self: &Arc<Self>) {
-        let mut answered = self.courier.answered.lock();
-        answered.push(self.task.clone());
-        let is_first = answered.len() == 1;
-        drop(answered);
-        if is_first {
-            self.courier.watch();
-            let round = Round(self.courier.clone());
-            self.courier.runtime.spawn(async move {
-                ready(()).await;
-                drop(round);
-            });
+/// Wakes the callers, those of one runtime together.
+fn deliver(mut answered: Vec<Arc<Caller>>, rounds: &mut Vec<Weak<Round>>) {
+    while let Some(first) = answered.first().cloned() {
+        let callers: Vec<_> = answered.extract_if(.., |caller| caller.runtime.id() == first.runtime.id()).collect();
+        if callers.len() == 1 {
+            first.waker.wake_by_ref();
+        } else {
+            let round = Arc::new(Round(Mutex::new(callers)));
+            rounds.push(Arc::downgrade(&round));
+            first.runtime.spawn(async move { round.wake() });
         }
+    }
+}
+
+impl Wake for Caller {
+    fn wake(self: Arc<Self>) {
+        let mut state = self.courier.state.lock();
+        state.answered.push(self);
+        let task = state.task.take();
+        drop(state);
+        if let Some(task) = task {
+            task.wake();
+        }
+    }
+}
+
+impl Round {
+    fn wake(&self) {
+        let callers = mem::take(&mut *self.0.lock());
+        callers.iter().for_each(|caller| caller.waker.wake_by_ref());
     }
 }
 
 impl Drop for Round {
     fn drop(&mut self) {
-        let answered = std::mem::take(&mut *self.0.answered.lock());
-        answered.into_iter().for_each(Waker::wake);
+        self.wake();
+    }
+}
+
+/// How one call wakes its stream, and is woken by its answer.
+#[derive(Debug)]
+pub(crate) struct CallWaker {
+    /// None where the user has named the runtime.
+    courier: Option<&'static Courier>,
+    /// Who polled the call last, and how that is woken.
+    last: Option<(Waker, Waker)>,
+    /// Whether the courier holds the stream for this call.
+    is_holding: bool,
+}
+
+impl CallWaker {
+    pub(crate) fn new(courier: Option<&'static Courier>) -> Self {
+        Self { courier, last: None, is_holding: false }
+    }
+
+    /// The courier, and the runtime around if it is the application's and polls a task now. One that was only entered may be
+    /// driven by nobody.
+    fn way(&self) -> Option<(&'static Courier, Handle)> {
+        let courier = self.courier?;
+        task::try_id()?;
+        Some((courier, Handle::try_current().ok().filter(|runtime| runtime.id() != courier.keeper)?))
+    }
+
+    /// Wakes the stream that is to send the request: now, or with the next poll, which is asked for.
+    pub(crate) fn wake_stream(&mut self, stream: Waker, cx: &Context<'_>) {
+        let Some((courier, _)) = self.way() else { return stream.wake() };
+        match courier.hold(stream) {
+            Ok(()) => {
+                self.is_holding = true;
+                cx.waker().wake_by_ref();
+            }
+            Err(stream) => stream.wake(),
+        }
+    }
+
+    /// Others have had their turn.
+    pub(crate) fn release(&mut self) {
+        if let Some(courier) = self.courier.filter(|_| mem::take(&mut self.is_holding)) {
+            courier.release_streams();
+        }
+    }
+
+    /// How to wake whoever polls the call now.
+    pub(crate) fn of(&mut self, cx: &Context<'_>) -> &Waker {
+        let waker = cx.waker();
+        if self.last.as_ref().is_none_or(|(last, _)| !last.will_wake(waker)) {
+            let relay = match self.way() {
+                Some((courier, runtime)) => Arc::new(Caller { courier, runtime, waker: waker.clone() }).into(),
+                None => waker.clone(),
+            };
+            self.last = Some((waker.clone(), relay));
+        }
+        &self.last.as_ref().expect("it was set").1
+    }
+}
+
+impl Drop for CallWaker {
+    fn drop(&mut self) {
+        self.release();
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use tokio::{
-        runtime::{Builder, Runtime},
-        sync::oneshot,
-        time::timeout,
-    };
+    use tokio::runtime::{Builder, Runtime};
 
     use super::*;
 
-    /// Waits for an answer as a call does.
-    async fn call(mut answer: oneshot::Receiver<usize>, keeper: Handle) -> usize {
-        let mut waker = CallWaker::default();
-        std::future::poll_fn(|cx| {
-            let mut cx = Context::from_waker(waker.of(cx, &keeper));
-            std::pin::Pin::new(&mut answer).poll(&mut cx)
-        })
-        .await
-        .unwrap()
+    /// Counts how often it is woken.
+    #[derive(Default)]
+    struct Count(AtomicUsize);
+
+    impl Wake for Count {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
     }
 
-    /// A thread of this crate, in the tests' own hands.
-    fn keeper() -> Runtime {
-        let keeper = Builder::new_multi_thread().worker_threads(1).enable_time().build().unwrap();
-        keeper.block_on(async { tokio::spawn(learn()).await.unwrap() });
-        keeper
+    fn counted() -> (Waker, impl Fn() -> usize) {
+        let count = Arc::new(Count::default());
+        (count.clone().into(), move || count.0.load(Ordering::Relaxed))
     }
 
-    #[test]
-    fn all_who_have_an_answer_are_woken_in_whatever_runtime_they_wait() {
-        let keeper = keeper();
-        for mut callers in [Builder::new_current_thread(), Builder::new_multi_thread()] {
-            let callers = callers.enable_time().build().unwrap();
-            let (replies, answers): (Vec<_>, Vec<_>) = (0..100).map(|_| oneshot::channel()).unzip();
-            let handle = keeper.handle();
-            let calls =
-                answers.into_iter().map(|answer| callers.spawn(call(answer, handle.clone()))).collect::<Vec<_>>();
-            let reply = async move {
-                for (nth, reply) in replies.into_iter().enumerate() {
-                    task::yield_now().await;
-                    reply.send(nth).unwrap();
-                }
-            };
+    /// It runs only when the test says so, and its time stands still.
+    fn runtime() -> Runtime {
+        Builder::new_current_thread().enable_time().start_paused(true).build().unwrap()
+    }
 
-            callers.block_on(async {
+    fn run(runtime: &Runtime, time: Duration) {
+        runtime.block_on(async {
+            tokio::time::advance(time).await;
+            for _ in 0..10 {
                 task::yield_now().await;
-                keeper.spawn(reply);
-                for (nth, call) in calls.into_iter().enumerate() {
-                    assert_eq!(timeout(Duration::from_secs(60), call).await.unwrap().unwrap(), nth);
-                }
-            });
-        }
-    }
-
-    #[test]
-    fn a_thread_that_blocks_in_a_task_is_woken() {
-        let (keeper, callers) = (keeper(), Builder::new_current_thread().build().unwrap());
-        let (reply, answer) = oneshot::channel();
-        let handle = keeper.handle().clone();
-        keeper.spawn(async move {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-            reply.send(7).unwrap();
+            }
         });
-
-        let answer = callers.block_on(async { tokio::spawn(async { block_on(call(answer, handle)) }).await });
-
-        assert_eq!(answer.unwrap(), 7);
     }
 
-    /// Blocks the thread, as executors do that know nothing of tokio.
-    fn block_on<T>(future: impl Future<Output = T>) -> T {
-        struct Unpark(std::thread::Thread);
-        impl Wake for Unpark {
-            fn wake(self: Arc<Self>) {
-                self.0.unpark();
-            }
+    fn in_task<T: Send + 'static>(runtime: &Runtime, work: impl FnOnce() -> T + Send + 'static) -> T {
+        runtime.block_on(runtime.spawn(async { work() })).unwrap()
+    }
+
+    struct Keeper {
+        runtime: Runtime,
+        courier: &'static Courier,
+    }
+
+    impl Keeper {
+        fn start() -> Self {
+            let runtime = runtime();
+            Self { courier: Courier::start(runtime.handle()), runtime }
         }
-        let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
-        let mut future = std::pin::pin!(future);
-        loop {
-            match future.as_mut().poll(&mut Context::from_waker(&waker)) {
-                Poll::Ready(output) => return output,
-                Poll::Pending => std::thread::park(),
-            }
+
+        /// What so many calls leave with their requests, and how many of them were woken.
+        fn calls(&self, callers: &Runtime, calls: usize) -> (Vec<Waker>, impl Fn() -> usize + use<>) {
+            let ((waker, woken), courier) = (counted(), Some(self.courier));
+            let call = move |_| CallWaker::new(courier).of(&Context::from_waker(&waker)).clone();
+            (in_task(callers, move || (0..calls).map(call).collect()), woken)
+        }
+
+        fn answer(&self, calls: Vec<Waker>) {
+            calls.into_iter().for_each(Waker::wake);
+            run(&self.runtime, Duration::ZERO);
+        }
+
+        /// A call that was polled once, and how often its stream was woken.
+        fn request(&self, callers: &Runtime) -> (CallWaker, impl Fn() -> usize + use<>) {
+            let ((stream, woken), mut call) = (counted(), CallWaker::new(Some(self.courier)));
+            let call = in_task(callers, move || {
+                call.wake_stream(stream, &Context::from_waker(Waker::noop()));
+                call
+            });
+            run(&self.runtime, Duration::ZERO);
+            (call, woken)
         }
     }
 
     #[test]
-    fn a_runtime_that_stands_still_or_has_ended_keeps_nobody_waiting() {
-        struct Flag(std::sync::mpsc::Sender<()>);
-        impl Wake for Flag {
-            fn wake(self: Arc<Self>) {
-                self.0.send(()).unwrap();
+    fn callers_are_woken_together_in_their_runtime_and_a_lone_one_at_once() {
+        let (keeper, first, second) = (Keeper::start(), runtime(), runtime());
+        let ((mut calls, many), (other, lone)) = (keeper.calls(&first, 100), keeper.calls(&second, 1));
+        calls.splice(50..50, other);
+
+        keeper.answer(calls);
+
+        assert_eq!((many(), lone(), first.metrics().num_alive_tasks()), (0, 1, 1));
+        run(&first, Duration::ZERO);
+        assert_eq!(many(), 100);
+    }
+
+    #[test]
+    fn a_runtime_that_stands_still_or_has_ended_keeps_no_answer_back() {
+        let (keeper, callers) = (Keeper::start(), runtime());
+        // While the timer runs, and after it has stopped.
+        for _ in 0..2 {
+            for _ in 0..3 {
+                let (calls, woken) = keeper.calls(&callers, 2);
+                keeper.answer(calls);
+                run(&keeper.runtime, LATE * 2);
+                assert_eq!(woken(), 2);
             }
+            run(&keeper.runtime, LATE * 2);
         }
-        let keeper = keeper();
-        for has_ended in [false, true] {
-            let runtime = Builder::new_current_thread().build().unwrap();
-            let courier = Arc::new(Courier::new(runtime.handle().clone(), keeper.handle().clone()));
-            let _runtime = (!has_ended).then_some(runtime);
-            let (woken, wakes) = std::sync::mpsc::channel();
 
-            Waker::from(Arc::new(Relay { courier, task: Arc::new(Flag(woken)).into() })).wake();
+        let (calls, woken) = keeper.calls(&callers, 2);
+        drop(callers);
+        keeper.answer(calls);
+        assert_eq!(woken(), 2);
+    }
 
-            wakes.recv_timeout(Duration::from_secs(60)).unwrap();
+    #[test]
+    fn a_request_waits_for_company_only_while_answers_come_together_and_never_for_long() {
+        let (keeper, callers) = (Keeper::start(), runtime());
+        keeper.answer(keeper.calls(&callers, 1).0);
+        let (_call, sent) = keeper.request(&callers);
+        assert_eq!(sent(), 1, "it is alone");
+
+        keeper.answer(keeper.calls(&callers, 2).0);
+        for is_polled in [true, false] {
+            let (mut call, sent) = keeper.request(&callers);
+            assert_eq!(sent(), 0);
+            if is_polled {
+                call.release()
+            } else {
+                drop(call)
+            };
+            run(&keeper.runtime, Duration::ZERO);
+            assert_eq!(sent(), 1);
         }
+
+        // Its task computes, also when the timer stops.
+        for _ in 0..2 {
+            let (_call, sent) = keeper.request(&callers);
+            assert_eq!(sent(), 0);
+            run(&keeper.runtime, LATE * 2);
+            assert_eq!(sent(), 1);
+        }
+        let (_call, sent) = keeper.request(&callers);
+        assert_eq!(sent(), 1, "it is alone again");
     }
 }

@@ -200,18 +200,20 @@ impl Outbox {
 
     /// Puts a request at the end.
     pub(crate) fn push(&self, entry: Entry) -> Result<()> {
-        let waker = {
-            let mut waiting = self.waiting.lock();
-            if let Some(shut) = waiting.shut {
-                return Err(shut.error(false));
-            }
-            waiting.entries.push_back(entry);
-            waiting.waker.take()
-        };
-        if let Some(waker) = waker {
-            waker.wake();
+        if let Some(stream) = self.leave(entry)? {
+            stream.wake();
         }
         Ok(())
+    }
+
+    /// The same, and gives the stream that the caller has to wake, if that sleeps.
+    pub(crate) fn leave(&self, entry: Entry) -> Result<Option<Waker>> {
+        let mut waiting = self.waiting.lock();
+        if let Some(shut) = waiting.shut {
+            return Err(shut.error(false));
+        }
+        waiting.entries.push_back(entry);
+        Ok(waiting.waker.take())
     }
 
     /// Lets the stream send a heartbeat before anything else.

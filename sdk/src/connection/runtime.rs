@@ -24,7 +24,7 @@ use tokio::{
 };
 use tokio_util::{context::TokioContext, task::TaskTracker};
 
-use super::courier;
+use super::courier::Courier;
 use crate::error::{Error, Result};
 
 /// One thread serves a few hundred thousand calls a second.
@@ -35,29 +35,31 @@ static THREADS: LazyLock<usize> = LazyLock::new(|| available_parallelism().map_o
 
 static SHARED: Mutex<Vec<Shared>> = Mutex::new(Vec::new());
 
+#[derive(Clone, Copy)]
 struct Shared {
     process: u32,
     runtime: &'static Runtime,
+    courier: &'static Courier,
 }
 
 /// The runtime for a client that is the n-th of this process; started if it is not there yet.
-fn shared(client: usize) -> Result<Handle> {
+fn shared(client: usize) -> Result<Shared> {
     let mut shared = SHARED.lock();
     let process = std::process::id();
     // A process that was forked has the memory of its parent and none of its threads.
     shared.retain(|shared| shared.process == process);
     if let Some(shared) = shared.get(client % *THREADS) {
-        return Ok(shared.runtime.handle().clone());
+        return Ok(*shared);
     }
     let started = Builder::new_multi_thread().worker_threads(1).thread_name("quorate-client").enable_all().build();
     match (started, shared.first()) {
         (Ok(runtime), _) => {
-            runtime.spawn(courier::learn());
-            let runtime: &'static Runtime = Box::leak(Box::new(runtime));
-            shared.push(Shared { process, runtime });
-            Ok(runtime.handle().clone())
+            let courier = Courier::start(runtime.handle());
+            let started = Shared { process, runtime: Box::leak(Box::new(runtime)), courier };
+            shared.push(started);
+            Ok(started)
         }
-        (Err(_), Some(first)) => Ok(first.runtime.handle().clone()),
+        (Err(_), Some(first)) => Ok(*first),
         (Err(error), None) => {
             Err(Error::Config { message: format!("no threads can be started for sessions: {error}") })
         }
@@ -72,7 +74,7 @@ fn is_shared(runtime: &Handle) -> bool {
 /// A future of this crate that needs timers and sockets, for the application to poll, whatever its runtime has.
 pub(crate) async fn within_shared<F: Future>(future: F) -> F::Output {
     match shared(0) {
-        Ok(runtime) => TokioContext::new(future, runtime).await,
+        Ok(shared) => TokioContext::new(future, shared.runtime.handle().clone()).await,
         // Without threads of our own there is the runtime around the call, if that has what it takes.
         Err(_) => future.await,
     }
@@ -85,6 +87,7 @@ pub(crate) async fn within_shared<F: Future>(future: F) -> F::Output {
 #[derive(Debug)]
 pub(crate) struct ClientRuntime {
     shared: Handle,
+    courier: &'static Courier,
     /// The one that the user wants in its place.
     named: Option<Handle>,
     process: u32,
@@ -93,8 +96,8 @@ pub(crate) struct ClientRuntime {
 impl ClientRuntime {
     pub(crate) fn new(named: Option<Handle>) -> Result<Self> {
         static CLIENTS: AtomicUsize = AtomicUsize::new(0);
-        let shared = shared(CLIENTS.fetch_add(1, Ordering::Relaxed))?;
-        Ok(Self { shared, named, process: std::process::id() })
+        let Shared { runtime, courier, process } = shared(CLIENTS.fetch_add(1, Ordering::Relaxed))?;
+        Ok(Self { shared: runtime.handle().clone(), courier, named, process })
     }
 
     /// Where sessions are kept when nobody says otherwise.
@@ -105,6 +108,11 @@ impl ClientRuntime {
     /// Where this client's session is kept.
     pub(crate) fn own(&self) -> &Handle {
         self.named.as_ref().unwrap_or(&self.shared)
+    }
+
+    /// What carries wake-ups to and from the thread that keeps the session, if that is one of this crate.
+    pub(crate) fn courier(&self) -> Option<&'static Courier> {
+        self.named.is_none().then_some(self.courier)
     }
 
     pub(crate) fn is_named(&self) -> bool {
@@ -161,6 +169,7 @@ mod tests {
         for keeper in &clients {
             let others = clients.iter().map(|client| ClientRuntime {
                 shared: client.shared.clone(),
+                courier: client.courier,
                 named: None,
                 process: client.process,
             });

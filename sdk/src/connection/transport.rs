@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use bytes::{BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 use futures_util::{StreamExt, stream};
 use hyper_util::rt::TokioIo;
 use prost::Message;
@@ -336,7 +336,8 @@ impl Decoder for FrameCodec {
     type Error = Status;
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<v1::ServerFrame>, Status> {
-        match v1::ServerFrame::decode(buffer) {
+        // The same memory, which is quicker to read as `Bytes`.
+        match v1::ServerFrame::decode(buffer.copy_to_bytes(buffer.remaining())) {
             Ok(frame) => Ok(Some(frame)),
             Err(error) => Err(Status::internal(error.to_string())),
         }

@@ -38,41 +38,45 @@ enum Stage {
 
 impl Ticket {
     pub(crate) fn new(core: &Arc<Core>, op: Op) -> Self {
-        Self { core: core.clone(), stage: Stage::New(op), waker: CallWaker::default(), span: Span::none() }
+        let waker = CallWaker::new(core.runtime.courier());
+        Self { core: core.clone(), stage: Stage::New(op), waker, span: Span::none() }
     }
 
     /// Hands the request over, whether there is room for it now or not: so its place is that of the first poll, whatever
     /// is polled when after that.
-    fn send(&self, op: Op) -> Result<Stage> {
+    fn send(&mut self, op: Op, cx: &Context<'_>) -> Result<Stage> {
         let (reply, answer) = oneshot::channel();
         let mut entry = Entry::new(op, Waiter::Caller(reply));
         if let Some(traceparent) = trace::current() {
             entry.request.traceparent = traceparent;
         }
-        self.core.outbox.push(entry)?;
+        if let Some(stream) = self.core.outbox.leave(entry)? {
+            self.waker.wake_stream(stream, cx);
+        }
         self.core.budget.deposit();
         Ok(Stage::Sent(answer))
     }
 
     fn step(&mut self, cx: &mut Context<'_>) -> Poll<Result<v1::Reply>> {
+        self.waker.release();
         loop {
             self.stage = match std::mem::replace(&mut self.stage, Stage::Done) {
                 Stage::New(op) => {
                     self.span = trace::request_span(&op);
-                    self.send(op)?
+                    self.send(op, cx)?
                 }
-                Stage::Sent(mut answer) => match Pin::new(&mut answer)
-                    .poll(&mut Context::from_waker(self.waker.of(cx, self.core.runtime.own())))
-                {
-                    Poll::Pending => {
-                        self.stage = Stage::Sent(answer);
-                        return Poll::Pending;
+                Stage::Sent(mut answer) => {
+                    match Pin::new(&mut answer).poll(&mut Context::from_waker(self.waker.of(cx))) {
+                        Poll::Pending => {
+                            self.stage = Stage::Sent(answer);
+                            return Poll::Pending;
+                        }
+                        // Only a runtime that is torn down drops an entry without an answer.
+                        Poll::Ready(answer) => {
+                            return Poll::Ready(answer.unwrap_or_else(|_| Err(Shut::Closed.error(true))));
+                        }
                     }
-                    // Only a runtime that is torn down drops an entry without an answer.
-                    Poll::Ready(answer) => {
-                        return Poll::Ready(answer.unwrap_or_else(|_| Err(Shut::Closed.error(true))));
-                    }
-                },
+                }
                 Stage::Done => unreachable!("a future is not polled after it is ready"),
             };
         }

@@ -6,11 +6,12 @@ use std::{
         atomic::{AtomicBool, Ordering},
         mpsc,
     },
+    task::{Context, Poll, Wake, Waker},
     thread,
     time::{Duration, Instant},
 };
 
-use futures_util::StreamExt;
+use futures_util::{StreamExt, future::try_join_all};
 use quorate::{Client, DataEvent, Error, SessionState};
 use quorate_proto::v1::request::Op;
 use quorate_sidecar::testing::TestEnsemble;
@@ -51,6 +52,41 @@ fn a_session_is_kept_while_its_runtime_computes() {
         let other = client.clone();
         client.spawn(async move { compute_until_the_lease_grows(&other) }).await.unwrap();
     });
+}
+
+#[test]
+fn calls_are_sent_and_answered_while_their_task_blocks_its_runtime() {
+    let (_members, ensemble) = ensemble();
+    let service = current_thread();
+    let client = service.block_on(Client::builder(ensemble.endpoints()).connect()).unwrap();
+
+    let blocks = service.spawn(async move {
+        for _ in 0..10 {
+            // Many at once, so that they are woken together.
+            let calls = try_join_all((0..16).map(|_| client.get("/").into_future()));
+            block_on(tokio::task::unconstrained(calls)).unwrap();
+        }
+    });
+
+    service.block_on(blocks).unwrap();
+}
+
+/// Blocks the thread, as executors do that know nothing of tokio.
+fn block_on<T>(future: impl Future<Output = T>) -> T {
+    struct Tell(mpsc::Sender<()>);
+    impl Wake for Tell {
+        fn wake(self: Arc<Self>) {
+            _ = self.0.send(());
+        }
+    }
+    let (tell, told) = mpsc::channel();
+    let (waker, mut future) = (Waker::from(Arc::new(Tell(tell))), std::pin::pin!(future));
+    loop {
+        match future.as_mut().poll(&mut Context::from_waker(&waker)) {
+            Poll::Ready(output) => return output,
+            Poll::Pending => told.recv_timeout(PATIENCE).expect("nobody wakes it"),
+        }
+    }
 }
 
 #[test]
