@@ -14,7 +14,10 @@ use std::{
 };
 
 use futures_util::FutureExt;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::{
+    sync::oneshot,
+    time::{MissedTickBehavior, interval},
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::{ensemble::raft::state_machine::Raft, replica::Replica, storage::Log};
@@ -87,24 +90,32 @@ impl LivenessCheck {
                 std::future::pending().await
             }
         });
-        // After a start it may apply for long before it gets to the question.
-        let applier = liveness.feel(Part::Applier, CHECK_EVERY, || async {
-            let mut applied = replica.applied();
-            tokio::select! {
-                answer = raft.with_state_machine(|_machine| async {}.boxed()) => match answer {
-                    Ok(()) => {}
-                    Err(_ended) => std::future::pending().await,
-                },
-                // The sender is the replica.
-                _ = applied.changed() => {}
-            }
-        });
+        let applier = liveness.feel(Part::Applier, CHECK_EVERY, || applier_moves(raft, replica));
         let log = liveness.feel(Part::Log, CHECK_EVERY, || log.sign_of_life());
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
             _ = futures_util::future::join3(agreement, applier, log) => {}
         }
+    }
+}
+
+/// Resolves when the applier has answered a question, or has applied something: after a start it may do so for long before it
+/// gets to the question. Cancel safe.
+pub(crate) async fn applier_moves(raft: &Raft, replica: &Replica) {
+    let mut applied = replica.applied();
+    // Not `with_state_machine`, which logs an error when nobody waits for its answer any more.
+    let (answer, answered) = oneshot::channel();
+    let asked = async {
+        let asked = raft.external_state_machine_request(|_machine| async { _ = answer.send(()) }.boxed());
+        if asked.await.is_err() || answered.await.is_err() {
+            std::future::pending().await
+        }
+    };
+    tokio::select! {
+        () = asked => {}
+        // The sender is the replica.
+        _ = applied.changed() => {}
     }
 }
 

@@ -2,12 +2,13 @@
 
 use std::sync::mpsc;
 
-use futures_util::{StreamExt, stream};
+use futures_util::{FutureExt, StreamExt, stream};
 use quorate_proto::peer;
 use tokio::net::TcpStream;
 
 use super::*;
 use crate::ensemble::{
+    health::liveness::applier_moves,
     peers,
     raft::{codec, types::Vote},
 };
@@ -116,5 +117,27 @@ async fn member_that_is_always_slower_than_the_writes_is_sent_a_snapshot_and_the
     fail::remove(&point);
 
     cluster.agreed("/").await;
+    cluster.stop().await;
+}
+
+/// On one thread, whose log this hears.
+#[tokio::test]
+async fn question_to_a_busy_applier_that_is_given_up_is_no_error() {
+    let cluster = Cluster::started(1).await;
+    let ensemble = &cluster.member(1).ensemble;
+    let raft = &ensemble.voter().unwrap().raft;
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let errors = tracing_subscriber::fmt().with_max_level(tracing::Level::ERROR).with_writer(log.reopen().unwrap());
+    let heard = tracing::subscriber::set_default(errors.finish());
+    let (go_on, told) = tokio::sync::oneshot::channel::<()>();
+    raft.external_state_machine_request(|_machine| told.map(drop).boxed()).await.unwrap();
+
+    let asked = tokio::task::unconstrained(applier_moves(raft, &ensemble.parts.replica));
+    assert_eq!(asked.now_or_never(), None);
+    drop(go_on);
+
+    applier_moves(raft, &ensemble.parts.replica).await;
+    drop(heard);
+    assert_eq!(std::fs::read_to_string(&log).unwrap(), "");
     cluster.stop().await;
 }
