@@ -115,6 +115,19 @@ impl DigestMarks {
         doubtful.iter().map(|(member, zxid)| (*member, *zxid, marks[zxid][&self.me])).collect()
     }
 
+    /// The same, and in a dispute those of `others` who could settle it: a member that does not serve may see no next mark.
+    fn to_ask_again(&self, others: impl Iterator<Item = MemberId>) -> Vec<(MemberId, Zxid, u64)> {
+        let mut asked = self.doubtful();
+        if let Some((zxid, digest)) = self.newest_own().filter(|_| *self.disputed.borrow()) {
+            let marks = self.marks.lock();
+            let unheard = others.filter(|other| marks.get(&zxid).is_some_and(|heard| !heard.contains_key(other)));
+            asked.extend(unheard.map(|other| (other, zxid, digest)));
+        }
+        asked.sort_unstable();
+        asked.dedup();
+        asked
+    }
+
     /// Hears what a member has at a mark. That settles a doubt from before the question, and none that comes meanwhile: the member may
     /// get to the mark, and tell of it, while its answer that it has not been there is on the way.
     async fn ask(&self, member: MemberId, zxid: Zxid, question: impl Future<Output = Option<peer::DigestMark>>) {
@@ -213,8 +226,8 @@ impl DigestExchange {
     /// Runs until stopped, or until this member is found to be wrong.
     pub(crate) async fn run(self, stop: CancellationToken) {
         loop {
-            // A caller that cannot be asked back yet is asked again.
-            let any_doubt = !self.marks.doubtful().is_empty();
+            let to_ask_again = || self.marks.to_ask_again(self.links.all().keys().copied());
+            let any_doubt = !to_ask_again().is_empty();
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
@@ -226,9 +239,7 @@ impl DigestExchange {
                     }
                 }
                 () = self.marks.doubted.notified() => self.compare(self.marks.doubtful()).await,
-                () = tokio::time::sleep(self.timing.reconcile_every()), if any_doubt => {
-                    self.compare(self.marks.doubtful()).await;
-                }
+                () = tokio::time::sleep(self.timing.reconcile_every()), if any_doubt => self.compare(to_ask_again()).await,
             }
         }
     }
@@ -349,5 +360,19 @@ mod tests {
         assert_eq!(marks.told(MemberId(2), Zxid(4096), 1), None);
         assert_eq!(marks.told(MemberId(2), Zxid(99 * 4096), 99), Some(99));
         assert_eq!(marks.marks.lock().len(), MARKS_MAX);
+    }
+
+    #[test]
+    fn in_a_dispute_whoever_was_not_heard_is_asked_again() {
+        let (marks, zxid) = (DigestMarks::new(MemberId(1)), Zxid(8));
+        let asked = || marks.to_ask_again([2, 3].map(MemberId).into_iter());
+        marks.reached(&[(zxid, 7)]);
+        assert_eq!(asked(), []);
+
+        marks.note(MemberId(2), zxid, 9);
+        assert_eq!(asked(), [(MemberId(3), zxid, 7)]);
+
+        marks.note(MemberId(3), zxid, 7);
+        assert_eq!(asked(), []);
     }
 }
