@@ -58,7 +58,7 @@ pub(super) struct Dev {
     tls: bool,
 
     /// What to log: a level, or filters like `info,quorate_sidecar=debug` (RUST_LOG too)
-    #[arg(long, env = "QUORATE_LOG_LEVEL", value_name = "FILTER")]
+    #[arg(long, env = "QUORATE_LOG_LEVEL", value_parser = crate::config::typed::<String>(), value_name = "FILTER")]
     log_level: Option<String>,
 }
 

@@ -19,7 +19,7 @@ use super::{
     output::Format,
     signals::{LEAVING_MAX, Stop},
 };
-use crate::config::path;
+use crate::config::{path, typed};
 
 /// How long the end of a command waits for its session to be closed; otherwise it goes with its timeout.
 const CLOSE_MAX: Duration = Duration::from_secs(2);
@@ -41,7 +41,14 @@ pub(super) struct Ensemble {
     endpoint: Vec<String>,
 
     /// Log in as this user, for nodes with an access list
-    #[arg(long, env = "QUORATE_AUTH", value_name = "USER:PASSWORD", hide_env_values = true, help_heading = "Ensemble")]
+    #[arg(
+        long,
+        env = "QUORATE_AUTH",
+        value_parser = typed::<String>(),
+        value_name = "USER:PASSWORD",
+        hide_env_values = true,
+        help_heading = "Ensemble"
+    )]
     auth: Option<String>,
 
     /// The same from a file of one line, so that `ps` does not show it; it wins over --auth

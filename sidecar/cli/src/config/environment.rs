@@ -4,6 +4,7 @@
 //! end, the line end of Windows. What a flag says is taken as it is.
 
 use std::{
+    env,
     ffi::{OsStr, OsString},
     path::{Path, PathBuf},
     str::FromStr,
@@ -16,7 +17,7 @@ use clap::{
 };
 
 /// Reads a value, which may come from the environment.
-pub(super) fn typed<T>() -> impl TypedValueParser<Value = T>
+pub(crate) fn typed<T>() -> impl TypedValueParser<Value = T>
 where
     T: FromStr<Err: std::error::Error + Send + Sync> + Clone + Send + Sync + 'static,
 {
@@ -24,7 +25,7 @@ where
 }
 
 /// The same for one that has a parser of its own.
-pub(super) fn bare<P: TypedValueParser>(parser: P) -> impl TypedValueParser<Value = P::Value> {
+pub(crate) fn bare<P: TypedValueParser>(parser: P) -> impl TypedValueParser<Value = P::Value> {
     Bare { parser, kept: |_| false }
 }
 
@@ -56,6 +57,8 @@ impl<P: TypedValueParser> TypedValueParser for Bare<P> {
     ) -> Result<P::Value, clap::Error> {
         match value.to_str() {
             Some(text) if source == ValueSource::EnvVariable && !(self.kept)(value) => {
+                let list = arg.and_then(|arg| Some((env::var(arg.get_env()?).ok()?, arg.get_value_delimiter()?)));
+                let text = list.as_ref().map_or(text, |(list, delimiter)| item_of(list, *delimiter, text));
                 self.parser.parse_ref(command, arg, content(text).as_ref())
             }
             _ => self.parser.parse_ref(command, arg, value),
@@ -84,9 +87,30 @@ fn content(text: &str) -> &str {
     quoted('"').or_else(|| quoted('\'')).unwrap_or(text)
 }
 
+/// Without a quote that stands around the whole list: clap has split that before.
+fn item_of<'a>(list: &'a str, delimiter: char, item: &'a str) -> &'a str {
+    let has_its_own = content(item).len() < item.trim_start_matches('\u{feff}').trim().len();
+    let mut items = list.split(delimiter).zip(content(list).split(delimiter));
+    items.find(|(typed, _)| *typed == item && !has_its_own).map_or(item, |(_, meant)| meant)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn quotes_stand_around_a_list_or_around_its_items() {
+        for (list, expected) in [
+            ("\"a;b;c\"\r", &["a", "b", "c"][..]),
+            ("'a; a'", &["a", "a"]),
+            ("\"a\";b;\"c\"", &["a", "b", "c"]),
+            ("\"a\"", &["a"]),
+            ("x509:CN=Jones';x509:CN=\"a, b\"", &["x509:CN=Jones'", "x509:CN=\"a, b\""]),
+        ] {
+            let items: Vec<_> = list.split(';').map(|item| content(item_of(list, ';', item))).collect();
+            assert_eq!(items, expected, "{list:?}");
+        }
+    }
 
     #[test]
     fn what_a_file_puts_around_a_value_is_no_part_of_it() {

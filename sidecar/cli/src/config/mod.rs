@@ -17,7 +17,7 @@ mod secret;
 mod text;
 mod zoo_cfg;
 
-pub(crate) use environment::path;
+pub(crate) use environment::{bare, path, typed};
 use file::FileError;
 pub(crate) use layer::Layer;
 pub(crate) use secret::secret;

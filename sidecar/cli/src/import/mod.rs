@@ -11,7 +11,7 @@ use super::{
     exit::{Exit, Failure},
     output::{self, Format},
 };
-use crate::config::secret;
+use crate::config::{bare, secret};
 
 mod access;
 mod copy;
@@ -60,7 +60,7 @@ pub(super) struct Import {
         env = "QUORATE_SOURCE_AUTH",
         value_name = "digest:USER:PASSWORD",
         hide_env_values = true,
-        value_parser = secret::<Credential>()
+        value_parser = bare(secret::<Credential>())
     )]
     source_auth: Vec<Credential>,
 

@@ -123,6 +123,15 @@ fn quotes_and_line_ends_of_a_file_are_no_part_of_a_setting() {
 }
 
 #[test]
+fn quotes_around_a_list_are_no_part_of_its_items() {
+    let mut command = quorate(["serve"]);
+    command.env("QUORATE_JOIN", "\"127.0.0.1:1,127.0.0.1:2\"\r");
+
+    // It gets as far as what is missing.
+    run(&mut command).refused(2, "--data-dir");
+}
+
+#[test]
 fn when_nobody_answers_the_next_step_is_said() {
     for command in [&["status"][..], &["session", "list"], &["get", "/a"], &["watch", "/a"], &["rm", "/a"]] {
         let said = run(quorate(command).args(["--endpoint", NOBODY]));
