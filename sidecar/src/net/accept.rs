@@ -32,6 +32,7 @@ use super::{
     secured_door::{DoorSecurity, notice_tls},
 };
 use crate::{
+    clock::OnceAMinute,
     config::{Address, limits},
     telemetry::metrics::DoorMetrics,
 };
@@ -57,6 +58,7 @@ struct Entrance {
     address: SocketAddr,
     places: ConnectionLimit,
     per_address: PerAddress,
+    address_warning: OnceAMinute,
     metrics: DoorMetrics,
     pause: Pause,
     /// Who waits for the place of somebody who is pushed out.
@@ -142,6 +144,7 @@ impl Door {
             address: local,
             places: ConnectionLimit::new(name, bounds.connections_max, metrics.clone()),
             per_address: PerAddress::new(bounds.connections_per_address_max),
+            address_warning: OnceAMinute::default(),
             metrics,
             pause: Pause::default(),
             waiting: None,
@@ -246,7 +249,11 @@ impl Entrance {
         let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
         let Some(address_place) = self.per_address.take(peer.ip()) else {
             self.metrics.refused();
-            tracing::debug!(door = self.name, %peer, "too many connections from this address");
+            if self.address_warning.is_due() {
+                tracing::warn!(door = self.name, %peer, "too many connections from one address: further ones are closed");
+            } else {
+                tracing::debug!(door = self.name, %peer, "too many connections from this address");
+            }
             return None;
         };
         Some((stream, peer, address_place))

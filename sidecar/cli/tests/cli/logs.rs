@@ -61,3 +61,12 @@ fn ordinary_restarts_are_no_errors() {
         members.running[usize::from(id) - 1].as_mut().unwrap().err("ready");
     }
 }
+
+#[test]
+fn an_address_that_has_used_up_its_share_of_a_door_is_warned_of() {
+    let mut members = Members::started();
+
+    let _crowd: Vec<_> = (0..64).map(|_| std::net::TcpStream::connect(members.admin(1)).unwrap()).collect();
+
+    members.running[0].as_mut().unwrap().logged("too many connections from one address");
+}
