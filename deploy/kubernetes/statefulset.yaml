@@ -39,7 +39,7 @@ spec:
       containers:
         - name: quorate
           image: quorate
-          args: [serve]
+          args: [serve, --log-format=json]
           env:
             - name: QUORATE_ID
               valueFrom:

@@ -31,7 +31,7 @@ spec:
       containers:
         - name: quorate
           image: quorate:0.1.0
-          args: [serve]
+          args: [serve, --log-format=json]
           ports:
             - { name: admin, containerPort: 7301 }
           env:

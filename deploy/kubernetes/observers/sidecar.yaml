@@ -18,7 +18,7 @@ spec:
       initContainers:
         - name: quorate
           image: quorate:0.1.0
-          args: [serve]
+          args: [serve, --log-format=json]
           # It starts before the application, and ends after it.
           restartPolicy: Always
           env:
