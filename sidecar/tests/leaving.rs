@@ -37,13 +37,27 @@ async fn stopped(stopping: JoinHandle<TestEnsemble>) -> TestEnsemble {
 
 #[tokio::test]
 async fn a_service_that_knows_only_its_own_member_says_farewell_while_that_ends() {
-    let ensemble = patient().await;
-    let service = connect(vec![ensemble.endpoint(1)]).await;
+    let ensemble = says_farewell_while_its_sidecar_ends(patient().await, 1).await;
+
+    assert_ne!(ensemble.leader().await.unwrap(), 1);
+}
+
+#[tokio::test]
+async fn a_service_that_knows_only_its_own_observer_says_farewell_while_that_ends() {
+    let builder = TestEnsemble::builder().members(3).observers(1).tick(Duration::from_secs(1));
+    let ensemble = builder.leave_within(Duration::from_secs(3600)).start().await.unwrap();
+    let observer = ensemble.observers().next().unwrap();
+
+    says_farewell_while_its_sidecar_ends(ensemble, observer).await;
+}
+
+async fn says_farewell_while_its_sidecar_ends(ensemble: TestEnsemble, sidecar: u8) -> TestEnsemble {
+    let service = connect(vec![ensemble.endpoint(sidecar)]).await;
     let others = connect(vec![ensemble.endpoint(2), ensemble.endpoint(3)]).await;
     own(&service, "/instance").await;
     let mut states = service.states();
 
-    let stopping = stop(ensemble, 1);
+    let stopping = stop(ensemble, sidecar);
     let back = async {
         while let Some(change) = states.next().await {
             if change.reason == ChangeReason::Resumed {
@@ -58,7 +72,7 @@ async fn a_service_that_knows_only_its_own_member_says_farewell_while_that_ends(
 
     let ensemble = stopped(stopping).await;
     assert_eq!(others.exists("/instance").linearizable().await.unwrap(), None);
-    assert_ne!(ensemble.leader().await.unwrap(), 1);
+    ensemble
 }
 
 #[tokio::test]

@@ -150,7 +150,8 @@ impl ConfigSnapshot {
     }
 
     /// The settings include every change up to this revision, and no later one. It is a zxid, so it is the same for all
-    /// processes.
+    /// processes. It never falls: a client that has moved to another ensemble follows the settings there, and keeps its last
+    /// revision until that ensemble has passed it.
     pub fn revision(&self) -> u64 {
         self.revision
     }
