@@ -264,6 +264,9 @@ fn sentences(rows: &[Row]) -> Vec<String> {
         .map(|may_fail| format!("{may_fail} more of {voters} voters may fail"))
         .into_iter()
         .collect();
+    if best.status.id == MemberId::OBSERVER {
+        said.push("observers do not know how the members are: name a member as the endpoint to see that".into());
+    }
     for Row { endpoint, report, .. } in rows {
         let Some(status::Status { upstream, hops, fed, .. }) = report.as_ref().map(|report| &report.status) else {
             continue;

@@ -1,11 +1,12 @@
 //! `quorate status`, and what members tell of each other.
 
+use quorate_sidecar::testing::TestEnsemble;
 use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::{
     members::Members,
-    process::{eventually, quorate, run},
+    process::{eventually, http_get, quorate, run},
 };
 
 #[test]
@@ -63,4 +64,33 @@ fn a_member_that_hangs_keeps_nobody_from_hearing_of_the_others() {
     assert!(roles.len() == 3 && roles[2].contains("unreachable"), "{told:?}");
     assert!(told.err.contains("no answer, 2s after that of another member"), "{told:?}");
     members.running[2].as_ref().unwrap().signal(Signal::CONT);
+}
+
+/// The only test that listens to the log of this process.
+#[test]
+fn a_disk_that_is_nearly_full_is_told_of_wherever_an_operator_looks() {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let lines =
+        tracing_subscriber::fmt().json().with_max_level(tracing::Level::ERROR).with_writer(log.reopen().unwrap());
+    tracing::subscriber::set_global_default(lines.finish()).unwrap();
+    let logged = |what: &str| eventually(what, || std::fs::read_to_string(&log).unwrap().contains(what).then_some(()));
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let ensemble = runtime.block_on(TestEnsemble::builder().members(3).observers(1).start()).unwrap();
+    let status = |sidecar| run(&mut quorate(["status", "--endpoint", &ensemble.endpoint(sidecar)]));
+    let observer = ensemble.observers().next().unwrap();
+
+    ensemble.fill_disk(2).unwrap();
+    ensemble.fill_disk(observer).unwrap();
+
+    logged(r#"nearly full: it does not lead, and ends when it is full","member":"2""#);
+    logged(r#"the disks of members are nearly full","members":"2""#);
+    logged("the disk of this observer is nearly full");
+    let warning = "the disk of member 2 is nearly full: ";
+    let told = eventually("a warning", || Some(status(2)).filter(|told| told.err.contains(warning)));
+    let free: Vec<_> = told.out.lines().take(2).filter_map(|line| line.split_whitespace().last()).collect();
+    assert!(free[0] == "DISK-FREE" && free[1].trim_end_matches('M').parse::<u64>().is_ok(), "{told:?}");
+    let admin = ensemble.config(2).admin_addr.as_ref().unwrap().to_string();
+    let is_ready_and_warns = |(code, checks): &(u16, String)| *code == 200 && checks.contains(warning);
+    eventually("a detail of readiness", || http_get(&admin, "/readyz?verbose").ok().filter(is_ready_and_warns));
+    assert!(status(observer).err.contains("name a member as the endpoint"));
 }

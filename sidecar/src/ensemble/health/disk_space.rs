@@ -84,12 +84,46 @@ pub(crate) struct FreeSpaceMonitor {
 /// How soon a disk is looked at again that has plenty of room.
 const PLENTY_PAUSE: Duration = Duration::from_secs(1);
 
+/// How soon that of an observer is.
+const OBSERVER_PAUSE: Duration = Duration::from_secs(5);
+
 /// What was told of this member's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Told {
     Plenty,
     Scarce,
     Low,
+}
+
+impl Told {
+    /// What is to be told now: each level once, until there is plenty again.
+    fn news(&mut self, space: Space) -> Option<Self> {
+        let now = match space {
+            Space { low: true, .. } => Self::Low,
+            Space { scarce: true, .. } => Self::Scarce,
+            Space { plenty: true, .. } => Self::Plenty,
+            _ => return None,
+        };
+        (now > *self || now == Self::Plenty && now < *self).then(|| *self = now).map(|()| now)
+    }
+}
+
+/// Tells of the disk of an observer, whose being full concerns nobody else. Never resolves.
+pub(crate) async fn tell_of_observer(disk: &DiskSpace) {
+    let mut told = Told::Plenty;
+    loop {
+        if let Ok(space @ Space { free_bytes, .. }) = disk.measure() {
+            match told.news(space) {
+                Some(Told::Low) => {
+                    error!(free_bytes, "the disk of this observer is nearly full: it ends when it is full")
+                }
+                Some(Told::Scarce) => warn!(free_bytes, "the disk of this observer fills up"),
+                Some(Told::Plenty) => info!(free_bytes, "the disk of this observer has room again"),
+                None => {}
+            }
+        }
+        sleep_with_others(OBSERVER_PAUSE).await;
+    }
 }
 
 impl FreeSpaceMonitor {
@@ -104,7 +138,7 @@ impl FreeSpaceMonitor {
                 let is_low = space.is_some_and(|space| space.low);
                 self.free_space.is_low.send_if_modified(|known| std::mem::replace(known, is_low) != is_low);
                 if let Some(space) = space {
-                    told = self.tell(told, space);
+                    self.tell(&mut told, space);
                 }
                 let mut pause = self.timing.reconcile_every();
                 if self.leadership.borrow().leads {
@@ -123,24 +157,16 @@ impl FreeSpaceMonitor {
         stop.run_until_cancelled(keep).await;
     }
 
-    /// Each level once, until there is plenty again.
-    fn tell(&self, told: Told, space: Space) -> Told {
+    fn tell(&self, told: &mut Told, space: Space) {
         let (member, free_bytes) = (self.member, space.free_bytes);
-        let now = match space {
-            Space { low: true, .. } => Told::Low,
-            Space { scarce: true, .. } => Told::Scarce,
-            Space { plenty: true, .. } => Told::Plenty,
-            _ => return told,
-        };
-        match now {
-            Told::Low if told < now => {
+        match told.news(space) {
+            Some(Told::Low) => {
                 error!(%member, free_bytes, "the disk of this member is nearly full: it does not lead, and ends when it is full");
             }
-            Told::Scarce if told < now => warn!(%member, free_bytes, "the disk of this member fills up"),
-            Told::Plenty if told > now => info!(%member, free_bytes, "the disk of this member has room again"),
-            _ => return told,
+            Some(Told::Scarce) => warn!(%member, free_bytes, "the disk of this member fills up"),
+            Some(Told::Plenty) => info!(%member, free_bytes, "the disk of this member has room again"),
+            None => {}
         }
-        now
     }
 
     /// Whoever reads one log only reads that of the leader.
@@ -184,5 +210,28 @@ impl FreeSpaceMonitor {
             .into_iter()
             .filter(|member| *member != self.member)
             .max_by_key(|member| matched(member).map(|log| log.index))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_is_told_of_long_before_it_is_low_and_not_again_until_it_has_had_plenty() {
+        // In reserves.
+        let space = |free: u64| Space {
+            free_bytes: free,
+            low: free < 1,
+            exhausted: false,
+            scarce: free < 4,
+            plenty: free >= 5,
+        };
+        let mut told = Told::Plenty;
+
+        let news = [9, 3, 2, 4, 3, 0, 2, 0, 5, 9, 3].map(|free| told.news(space(free)));
+
+        let [plenty, scarce, low] = [Told::Plenty, Told::Scarce, Told::Low].map(Some);
+        assert_eq!(news, [None, scarce, None, None, None, low, None, None, plenty, None, scarce]);
     }
 }

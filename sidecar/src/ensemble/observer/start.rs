@@ -19,7 +19,7 @@ use crate::{
         Ensemble, EnsembleConfig, EnsembleError, Faults, Kind, NotReady, Part, Parts, Readiness,
         feed::source::Source,
         forward::{barriers::BarrierBook, lane::OpenLane, touches::TouchBook},
-        health::liveness::CHECK_EVERY,
+        health::{disk_space::tell_of_observer, liveness::CHECK_EVERY},
         peers::socket::PeerSockets,
     },
     replica::Replica,
@@ -101,6 +101,8 @@ async fn check_health(
             _ = async { (follower.send(ask).await, answer.await) } => {}
         }
     });
-    parts.stop.run_until_cancelled(async { tokio::join!(liveness, view.watch_readiness(&parts, &readiness)) }).await;
+    let all =
+        async { tokio::join!(liveness, view.watch_readiness(&parts, &readiness), tell_of_observer(&parts.space)) };
+    parts.stop.run_until_cancelled(all).await;
     readiness.send_replace(Readiness { missing: vec![NotReady::NoLeader, NotReady::NotJoined] });
 }
