@@ -7,11 +7,12 @@
 //! - While answers come that way, a new call lets the rest of its runtime run before it has its request sent.
 //!
 //! Both count on the application's runtime, which may stand still. So they are only done while a timer of this crate runs, which
-//! wakes whoever is left after [`LATE`]. A lone call waits for nothing.
+//! wakes whoever is left after [`LATE`]. Where calls come one at a time, it does not run and nothing waits.
 
 use std::{
     future::poll_fn,
     mem,
+    panic::{AssertUnwindSafe, catch_unwind},
     pin::pin,
     sync::{Arc, Weak},
     task::{Context, Poll, Wake, Waker},
@@ -60,6 +61,15 @@ struct Caller {
 /// Callers of one runtime. They are woken when this is dropped: in their runtime, or wherever it is found to have ended.
 struct Round(Mutex<Vec<Arc<Caller>>>);
 
+/// Those that were left to runtimes of the application.
+#[derive(Default)]
+struct Rounds {
+    /// Since the timer was set.
+    begun: Vec<(runtime::Id, Weak<Round>)>,
+    /// The timer came first. Their runtimes get no further ones until they have run these.
+    late: Vec<(runtime::Id, Weak<Round>)>,
+}
+
 impl Courier {
     /// Starts it on a runtime that never ends.
     pub(crate) fn start(keeper: &Handle) -> &'static Self {
@@ -70,23 +80,21 @@ impl Courier {
 
     async fn run(&self) {
         let mut timer = pin!(sleep(LATE));
-        // Those that were begun since the timer was set.
-        let mut rounds = Vec::<Weak<Round>>::new();
+        let mut rounds = Rounds::default();
         let mut is_watching = false;
         loop {
             tokio::select! {
                 biased;
                 () = &mut timer, if is_watching => {
-                    is_watching = !rounds.is_empty();
+                    is_watching = rounds.wake_the_late();
                     self.state.lock().is_watching = is_watching;
                     self.release_streams();
-                    rounds.drain(..).filter_map(|round| round.upgrade()).for_each(|round| round.wake());
                     timer.as_mut().reset(Instant::now() + LATE);
                 }
                 (streams, answered) = self.next() => {
                     streams.into_iter().for_each(Waker::wake);
-                    deliver(answered, &mut rounds);
-                    if !is_watching && !rounds.is_empty() {
+                    rounds.deliver(answered);
+                    if !is_watching && !rounds.begun.is_empty() {
                         is_watching = true;
                         self.state.lock().is_watching = true;
                         timer.as_mut().reset(Instant::now() + LATE);
@@ -96,13 +104,14 @@ impl Courier {
         }
     }
 
-    /// Streams that are released, or who has an answer once the other sessions of this thread have had their turn. Cancel safe.
+    /// Streams that are released, and who has an answer. For answers alone it lets the other sessions of this thread have their
+    /// turn first. Cancel safe.
     fn next(&self) -> impl Future<Output = (Vec<Waker>, Vec<Arc<Caller>>)> {
         let mut has_yielded = false;
         poll_fn(move |cx| {
             let mut state = self.state.lock();
             if mem::take(&mut state.are_released) {
-                return Poll::Ready((mem::take(&mut state.streams), Vec::new()));
+                return Poll::Ready((mem::take(&mut state.streams), mem::take(&mut state.answered)));
             }
             if state.answered.is_empty() {
                 state.task = Some(cx.waker().clone());
@@ -137,17 +146,39 @@ impl Courier {
     }
 }
 
-/// Wakes the callers, those of one runtime together.
-fn deliver(mut answered: Vec<Arc<Caller>>, rounds: &mut Vec<Weak<Round>>) {
-    while let Some(first) = answered.first().cloned() {
-        let callers: Vec<_> = answered.extract_if(.., |caller| caller.runtime.id() == first.runtime.id()).collect();
-        if callers.len() == 1 {
-            first.waker.wake_by_ref();
-        } else {
-            let round = Arc::new(Round(Mutex::new(callers)));
-            rounds.push(Arc::downgrade(&round));
-            first.runtime.spawn(async move { round.wake() });
+impl Rounds {
+    /// Wakes the callers, those of one runtime together.
+    fn deliver(&mut self, mut answered: Vec<Arc<Caller>>) {
+        self.late.retain(|(_, round)| round.strong_count() > 0);
+        while let Some(runtime) = answered.first().map(|first| first.runtime.clone()) {
+            let callers: Vec<_> = answered.extract_if(.., |caller| caller.runtime.id() == runtime.id()).collect();
+            if callers.len() == 1 || self.late.iter().any(|(late, _)| *late == runtime.id()) {
+                wake(&callers);
+            } else {
+                let round = Arc::new(Round(Mutex::new(callers)));
+                self.begun.push((runtime.id(), Arc::downgrade(&round)));
+                runtime.spawn(async move { round.wake() });
+            }
         }
+    }
+
+    /// Says whether any were begun since the last time.
+    fn wake_the_late(&mut self) -> bool {
+        let any = !self.begun.is_empty();
+        for (runtime, round) in self.begun.drain(..) {
+            if let Some(late) = round.upgrade() {
+                late.wake();
+                self.late.push((runtime, round));
+            }
+        }
+        any
+    }
+}
+
+fn wake(callers: &[Arc<Caller>]) {
+    for caller in callers {
+        // A waker may be code of the application. Its panic has been told, and must not end what all clients need.
+        _ = catch_unwind(AssertUnwindSafe(|| caller.waker.wake_by_ref()));
     }
 }
 
@@ -166,7 +197,7 @@ impl Wake for Caller {
 impl Round {
     fn wake(&self) {
         let callers = mem::take(&mut *self.0.lock());
-        callers.iter().for_each(|caller| caller.waker.wake_by_ref());
+        wake(&callers);
     }
 }
 
@@ -192,8 +223,8 @@ impl CallWaker {
         Self { courier, last: None, is_holding: false }
     }
 
-    /// The courier, and the runtime around if it is the application's and polls a task now. One that was only entered may be
-    /// driven by nobody.
+    /// The courier, and the runtime around if it is the application's and this is a task of it. One that was only entered is
+    /// likely driven by nobody.
     fn way(&self) -> Option<(&'static Courier, Handle)> {
         let courier = self.courier?;
         task::try_id()?;
@@ -331,14 +362,16 @@ mod tests {
     #[test]
     fn a_runtime_that_stands_still_or_has_ended_keeps_no_answer_back() {
         let (keeper, callers) = (Keeper::start(), runtime());
-        // While the timer runs, and after it has stopped.
+        // The second time the timer has stopped and begins again.
         for _ in 0..2 {
-            for _ in 0..3 {
-                let (calls, woken) = keeper.calls(&callers, 2);
-                keeper.answer(calls);
-                run(&keeper.runtime, LATE * 2);
-                assert_eq!(woken(), 2);
-            }
+            let [(first, late), (second, at_once)] = [2, 2].map(|calls| keeper.calls(&callers, calls));
+            keeper.answer(first);
+            run(&keeper.runtime, LATE * 2);
+            assert_eq!(late(), 2);
+
+            keeper.answer(second);
+            assert_eq!((at_once(), callers.metrics().num_alive_tasks()), (2, 1));
+            run(&callers, Duration::ZERO);
             run(&keeper.runtime, LATE * 2);
         }
 
@@ -346,6 +379,24 @@ mod tests {
         drop(callers);
         keeper.answer(calls);
         assert_eq!(woken(), 2);
+    }
+
+    #[test]
+    fn a_waker_that_panics_keeps_nobody_else_waiting() {
+        struct Broken;
+        impl Wake for Broken {
+            fn wake(self: Arc<Self>) {
+                panic!("its executor has gone");
+            }
+        }
+        let (keeper, callers) = (Keeper::start(), runtime());
+        let (mut call, broken) = (CallWaker::new(Some(keeper.courier)), Waker::from(Arc::new(Broken)));
+        keeper.answer(in_task(&callers, move || vec![call.of(&Context::from_waker(&broken)).clone()]));
+
+        let (calls, woken) = keeper.calls(&callers, 1);
+        keeper.answer(calls);
+
+        assert_eq!(woken(), 1);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::{
 };
 
 use quorate_proto::v1::{self, request::Op};
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, task::unconstrained};
 use tracing::Span;
 
 use super::path::Namespace;
@@ -65,8 +65,9 @@ impl Ticket {
                     self.span = trace::request_span(&op);
                     self.send(op, cx)?
                 }
+                // Outside of tokio's budget: a task that blocks on its calls would wait for ever once that is used up.
                 Stage::Sent(mut answer) => {
-                    match Pin::new(&mut answer).poll(&mut Context::from_waker(self.waker.of(cx))) {
+                    match Pin::new(&mut unconstrained(&mut answer)).poll(&mut Context::from_waker(self.waker.of(cx))) {
                         Poll::Pending => {
                             self.stage = Stage::Sent(answer);
                             return Poll::Pending;

@@ -62,9 +62,9 @@ fn calls_are_sent_and_answered_while_their_task_blocks_its_runtime() {
 
     let blocks = service.spawn(async move {
         for _ in 0..10 {
-            // Many at once, so that they are woken together.
+            // Many at once, so that they are woken together, and more in all than tokio lets a task do in one turn.
             let calls = try_join_all((0..16).map(|_| client.get("/").into_future()));
-            block_on(tokio::task::unconstrained(calls)).unwrap();
+            block_on(calls).unwrap();
         }
     });
 

@@ -8,7 +8,7 @@
 //! Against this member counts only what another one answers at its address in the list. Whoever calls may be anybody: a
 //! caller that contradicts is asked back.
 //!
-//! Bounds: the last [`MARKS_MAX`] marks; one call to each peer at a time, skipping marks that came meanwhile; one mark of
+//! Bounds: the last [`MARKS_MAX`] marks; at most two calls to each peer at a time, skipping marks that came meanwhile; one mark of
 //! each peer that it is to be asked about.
 
 use std::{
