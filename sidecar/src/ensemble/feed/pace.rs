@@ -1,5 +1,5 @@
-//! Turns for frames of the log that no observer waits for. All observers of a follower are due after the same entry, and the next
-//! write would wait until it has served the last of them.
+//! Turns for frames that no observer waits for: of the log, and signs of life. All observers of a follower are due at the same
+//! moment, and the next write would wait until it has served the last of them.
 
 use std::time::Duration;
 
@@ -7,8 +7,10 @@ use parking_lot::Mutex;
 use tokio::{
     sync::Semaphore,
     task::yield_now,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep_until, timeout},
 };
+
+use crate::clock::sleep_with_others;
 
 /// Between two turns while writes go on.
 const GAP: Duration = Duration::from_millis(1);
@@ -21,12 +23,11 @@ const SAVED: Duration = Duration::from_millis(128);
 pub(super) struct Pace {
     queue: Semaphore,
     last_due: Mutex<Option<Instant>>,
-    one_by_one: Semaphore,
 }
 
 impl Default for Pace {
     fn default() -> Self {
-        Self { queue: Semaphore::new(1), last_due: Mutex::default(), one_by_one: Semaphore::new(1) }
+        Self { queue: Semaphore::new(1), last_due: Mutex::default() }
     }
 }
 
@@ -44,17 +45,19 @@ impl Pace {
         *self.last_due.lock() = Some(due);
     }
 
-    /// For what is due for all at the same moment, and must not wait for a turn: between two callers the runtime looks at its sockets.
-    /// Cancel safe.
-    pub(super) async fn one_by_one(&self) {
-        let _first = self.one_by_one.acquire().await;
-        yield_now().await;
+    /// When the next sign of life is due. An idle feeder wakes once for all of them; while writes go on they take turns, for at most half
+    /// a period. Cancel safe.
+    pub(super) async fn next_sign(&self, period: Duration) {
+        sleep_with_others(period).await;
+        _ = timeout(period / 2, self.turn()).await;
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use futures_util::future::join_all;
+    use std::collections::BTreeSet;
+
+    use futures_util::{FutureExt, future::join_all};
 
     use super::*;
 
@@ -73,10 +76,32 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn signs_of_life_go_together_when_idle_and_apart_under_load_but_never_late() {
+        let (pace, period) = (Pace::default(), Duration::from_millis(300));
+        let moments = async |streams: usize| {
+            let began = Instant::now();
+            let signs = join_all((0..32).map(|_| pace.next_sign(period).map(|()| began.elapsed())));
+            let load = join_all((0..streams).map(|_| async {
+                loop {
+                    pace.turn().await;
+                }
+            }));
+            tokio::select! {
+                signs = signs => BTreeSet::from_iter(signs),
+                _ = load, if streams > 0 => unreachable!("it never ends"),
+            }
+        };
+
+        assert_eq!(moments(0).await.len(), 1);
+        assert_eq!(moments(32).await.len(), 32);
+        assert!(*moments(1_000).await.last().unwrap() < period * 2);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn other_work_is_done_between_those_that_are_due_together() {
         let (pace, order) = (Pace::default(), Mutex::new(String::new()));
         let due = (0..32).map(|_| async {
-            pace.one_by_one().await;
+            pace.turn().await;
             order.lock().push('d');
         });
         let other = async {

@@ -7,15 +7,13 @@ use std::{io, time::Duration};
 use futures_util::{FutureExt, Sink, SinkExt, Stream, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use quorate_proto::peer;
 use quorate_tree::{MemberId, Op, SessionId};
+use tokio::sync::Notify;
 
 use super::{pace::Pace, places::Place};
-use crate::{
-    clock::sleep_with_others,
-    ensemble::{
-        Ensemble, Stopped, TouchError,
-        forward::carried::{Intake, WINDOW_BYTES},
-        raft::command_codec::{ProposalReader, decode_head},
-    },
+use crate::ensemble::{
+    Ensemble, Stopped, TouchError,
+    forward::carried::{Intake, WINDOW_BYTES},
+    raft::command_codec::{ProposalReader, decode_head},
 };
 
 /// More than an observer leaves unanswered. Beyond it, it is not read.
@@ -49,15 +47,35 @@ impl<'a> Relay<'a> {
 
     /// Until the connection ends. Cancel safe: the observer asks again elsewhere.
     pub(super) async fn run(
+        self,
+        up: impl Stream<Item = io::Result<peer::UpFrame>> + Unpin,
+        down: impl Sink<peer::DownFrame, Error = io::Error> + Unpin,
+        state_every: Duration,
+    ) -> io::Result<()> {
+        let (pace, sign_is_due) = (self.pace, Notify::new());
+        // Apart from the rest, or an observer that takes nothing would keep its turn from all others.
+        let signs = async {
+            loop {
+                pace.next_sign(state_every).await;
+                sign_is_due.notify_one();
+            }
+        };
+        tokio::select! {
+            biased;
+            never = signs => never,
+            ended = self.serve(up, down, &sign_is_due) => ended,
+        }
+    }
+
+    async fn serve(
         mut self,
         mut up: impl Stream<Item = io::Result<peer::UpFrame>> + Unpin,
         mut down: impl Sink<peer::DownFrame, Error = io::Error> + Unpin,
-        state_every: Duration,
+        sign_is_due: &Notify,
     ) -> io::Result<()> {
         let ensemble = self.ensemble;
         let (mut readiness, mut reached) = (ensemble.readiness(), ensemble.parts.source.reached());
         let state = || peer::DownFrame { state: Some(ensemble.feed_state()), ..Default::default() };
-        let mut sign_of_life = std::pin::pin!(sleep_with_others(state_every));
         // Set by who does not keep to its window, or is ahead of this sidecar.
         let mut is_overfull = false;
         let mut unanswered_signs = 0;
@@ -67,13 +85,11 @@ impl<'a> Relay<'a> {
             let may_read = !is_overfull && self.questions.len() < QUESTIONS_MAX;
             tokio::select! {
                 biased;
-                () = &mut sign_of_life => {
+                () = sign_is_due.notified() => {
                     if unanswered_signs >= UNANSWERED_SIGNS_MAX {
                         return Err(io::ErrorKind::TimedOut.into());
                     }
                     unanswered_signs += 1;
-                    sign_of_life.set(sleep_with_others(state_every));
-                    self.pace.one_by_one().await;
                     down.send(state()).await?;
                 }
                 Ok(()) = readiness.changed() => down.send(state()).await?,
