@@ -1,0 +1,1 @@
+//! The HTTP API for services, locks and settings, built on the SDK and the recipes.
