@@ -1,7 +1,7 @@
-//! What zxids tell beyond single objects: one order of all changes, which real time never contradicts.
+//! Checks that zxids form one total order of changes that is consistent with real time.
 //!
-//! `linearizable` judges each node by itself and believes no zxid. This check believes them and sees across nodes:
-//! together they leave little room for a fault to hide.
+//! `linearizable` checks each node separately and ignores zxids. This check complements it by comparing zxids across
+//! nodes.
 
 use std::collections::HashMap;
 

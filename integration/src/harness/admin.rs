@@ -1,4 +1,4 @@
-//! Asks a member's operators' door: plain HTTP by hand, one connection a question.
+//! A minimal HTTP client for the admin port of a member. Each request uses a new connection.
 
 use std::{net::SocketAddr, time::Duration};
 

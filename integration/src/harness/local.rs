@@ -1,4 +1,4 @@
-//! An ensemble inside this process: the test kit of the sidecar, behind the same seam as real processes.
+//! An in-process ensemble: the sidecar's test kit, behind the same interface as real processes.
 
 use std::{net::SocketAddr, time::Duration};
 

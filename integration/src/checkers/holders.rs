@@ -1,4 +1,4 @@
-//! Watches over those who hold the same thing: two never do at the same time, and tokens only grow.
+//! Checks mutual exclusion: holders of one lock never overlap, and their fencing tokens increase.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -1,12 +1,12 @@
-//! A TCP proxy in front of every door of a cluster, whose links can be cut, slowed down and reset.
+//! A TCP proxy in front of every listener of a cluster, whose links can be cut, slowed down and reset.
 //!
-//! A link goes from one side to one member and has both directions of the connections that the side opened. All
-//! members must be given the same list, so there is one proxy a member and not one a pair: who opened a connection is
-//! found out from the system (which process owns its other end). That works on Linux only.
+//! A link carries both directions of the connections that one side opens to one member. All members need the same member
+//! list, so there is one proxy per member rather than per pair. The proxy identifies the caller by the process that owns
+//! the other end of the connection, which works only on Linux.
 //!
-//! A cut link is silent, as a broken network is: connections stay open, nothing arrives, and what was sent arrives
-//! after the link is healed if the connection still lives. Each connection has a task, each listener one; all end
-//! when the proxy is dropped. A connection holds at most one buffer of each direction.
+//! A cut link behaves like a network partition: connections stay open, and pending data arrives after the link heals.
+//! Each listener and connection has a task that stops when the proxy is dropped. A connection holds at most one buffer
+//! per direction.
 
 use std::{
     collections::BTreeMap,

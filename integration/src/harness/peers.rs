@@ -1,5 +1,5 @@
-//! Other people's servers and clients, fetched by `.ci/peers`. Where one is missing, its test says so and passes, or
-//! fails if `QUORATE_PEERS_REQUIRED` is set.
+//! Locates the third-party servers and clients that `.ci/peers` fetches. If one is missing, its test is skipped with a
+//! message, or fails if `QUORATE_PEERS_REQUIRED` is set.
 
 use std::{
     env,

@@ -1,7 +1,7 @@
-//! What one copy that nobody shares would answer: the yardstick of histories.
+//! Sequential models, against which histories are checked.
 //!
-//! Pure and small on purpose. A model is not the tree: it knows only what the tests ask, and each is written from
-//! the promises, not from the code it judges.
+//! Each model is pure and covers only the operations that the tests use. It is written from the guarantees, independently
+//! of the code under test.
 
 use std::{fmt::Debug, hash::Hash};
 

@@ -1,11 +1,10 @@
-//! An ensemble of real `quorate serve` processes on this machine, and everything that may happen to it.
+//! An ensemble of real `quorate serve` processes on this machine, with fault injection.
 //!
-//! Each member has its doors on free ports, its data in a directory of the cluster, and one file with the output of
-//! all its starts. When a test fails the ends of these files are printed and the directory stays. Dropping the
-//! cluster kills what still runs.
+//! Each member listens on free ports, stores its data in the cluster's directory, and appends the output of all its runs
+//! to one file. If a test fails, the tails of these files are printed and the directory is kept. Dropping the cluster
+//! kills the remaining processes.
 //!
-//! One cluster runs at a time in a process ([`on_processes`]): tests that count on a share of the machine would
-//! disturb each other.
+//! A test process runs one cluster at a time ([`on_processes`]), because concurrent clusters would compete for CPU time.
 
 use std::{
     collections::BTreeMap,

@@ -1,7 +1,7 @@
-//! One `quorate serve` process, and what can be done to it from outside.
+//! Starts and controls one `quorate serve` process.
 //!
-//! The tests are those of the package that has the binary, so cargo builds it whenever it builds them, with the same
-//! settings. `QUORATE_BINARY` names another one to test, for instance a release build.
+//! The tests belong to the package of the binary, so Cargo builds both with the same settings. `QUORATE_BINARY` selects
+//! another binary, such as a release build.
 
 use std::{
     env,

@@ -1,4 +1,4 @@
-//! What a scenario needs of an ensemble, whether its members are processes or live in this one.
+//! The interface that scenarios use to control an ensemble, whether it runs in separate processes or in this one.
 
 use std::{net::SocketAddr, time::Duration};
 

@@ -1,8 +1,7 @@
-//! Clients at work: writers and readers over the SDK, whose answers are kept to be judged afterwards.
+//! Readers and writers that use the SDK and record their responses for the checkers.
 //!
-//! Each worker is one client with one session and asks one thing at a time. Workers run until they are told to stop;
-//! an error that a client must expect (a lost session, a request that took too long) is part of their history, any
-//! other ends the test.
+//! Each worker has one session and one request in flight, and runs until it is stopped. Expected errors, such as a lost
+//! session or a timeout, become part of the history. Any other error fails the test.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},

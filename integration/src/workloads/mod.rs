@@ -16,6 +16,7 @@ use crate::{
 mod events;
 mod evictions;
 mod jobs;
+pub mod load;
 mod locks;
 mod order;
 mod owners;

@@ -1,4 +1,4 @@
-//! A session spoken by hand: for what the SDK, which is careful, does not let one do, and for promises about single
+//! A low-level session client, for sending requests that the SDK prevents and for checking guarantees about individual
 //! frames.
 
 use std::{collections::VecDeque, time::Duration};

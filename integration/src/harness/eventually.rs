@@ -1,7 +1,7 @@
-//! Waits for a condition, with a deadline, and says what it waited for.
+//! Waits for a condition with a deadline, and names the condition on timeout.
 //!
-//! The condition is looked at again and again: it must be one that stays true (a level), not one that passes by (an
-//! edge). Deadlines are for what will never happen, so they are generous: a slow machine must not fail a test.
+//! The condition is polled, so it must stay true once it holds. Deadlines are generous, so that a slow machine does not
+//! fail a test.
 
 use std::{fmt, future::Future, time::Duration};
 

@@ -1,4 +1,4 @@
-//! An authority and its certificates, as `quorate tls` makes them.
+//! A certificate authority and its certificates, created with `quorate tls`.
 
 use std::path::PathBuf;
 

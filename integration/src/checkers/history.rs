@@ -1,8 +1,7 @@
-//! What clients asked and what they were told, with the times of both.
+//! Records the requests and responses of clients with their timestamps. The models interpret the responses.
 //!
-//! Knows nothing of what the answers mean: that is the models' work. Every stamp errs to the outside (an invocation
-//! is stamped before the request leaves, a return after the reply has arrived), so two operations that are ordered
-//! here were ordered in truth. Grows with the number of operations: a history belongs to one test.
+//! An invocation is stamped before the request is sent, and a return after the response has arrived, so operations that
+//! are ordered in the history were also ordered in real time. A history grows without limit, and belongs to one test.
 
 use std::{
     collections::BTreeMap,

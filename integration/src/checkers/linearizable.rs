@@ -1,19 +1,18 @@
-//! Decides whether a history is linearizable: whether each operation can be given one moment between its invocation
-//! and its return, so that one copy that nobody shares would have answered the same in that order.
+//! Checks whether a history is linearizable: whether each operation can be assigned an instant between its invocation and
+//! its return, so that a sequential model gives the same responses in that order.
 //!
-//! The search is Wing and Gong's with Lowe's memory of configurations already seen, as in porcupine, with three
-//! additions that keep real histories cheap:
+//! The search is Wing and Gong's algorithm with Lowe's memoization, as in Porcupine. Three additions keep real histories
+//! cheap:
 //!
-//! - an operation that fits now and changes nothing (a read) is taken at once, without alternatives: whatever order
-//!   explains the rest explains it with that operation here;
-//! - an operation that was never answered need not be placed at all. It is tried last, and only where it changes
-//!   something;
-//! - of two ways to the same state with the same answered operations placed, the one that needed fewer of the
-//!   unanswered ones is enough.
+//! - An operation that matches the current state and does not change it (a read) is placed immediately, without
+//!   backtracking. Any order that explains the other operations also does so with the read in this position.
+//! - An operation without a response need not be placed. It is tried last, and only where it changes the state.
+//! - Of two paths to the same state with the same completed operations, only the one that placed fewer operations
+//!   without a response is kept.
 //!
-//! The problem is NP-complete, so the search has bounds and an answer for having met them. They count steps and
-//! configurations, not seconds: the same history has the same verdict on every machine. Each object is searched by
-//! itself, which is enough: linearizability is local.
+//! The problem is NP-complete, so the search has limits and a verdict for reaching them. The limits count steps and
+//! configurations rather than time, so a history has the same verdict on every machine. Linearizability is a local
+//! property, so each object is checked separately.
 
 use std::{collections::HashMap, fmt, sync::Arc};
 
