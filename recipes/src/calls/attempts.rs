@@ -122,6 +122,28 @@ pub(super) struct Calls {
     pub(super) attempt_within: Option<Duration>,
 }
 
+/// Defines the builder methods that every transport has, for a type with a field `calls`.
+macro_rules! call_options {
+    () => {
+        /// Sets how long a call waits for an instance if none is available. By default, it fails immediately.
+        #[must_use]
+        pub fn wait_up_to(mut self, time: Duration) -> Self {
+            self.calls.wait_up_to = time;
+            self
+        }
+
+        /// Sets a per-attempt timeout. An [idempotent](crate::calls#retries) call without a response after this time is
+        /// also sent to another instance, and the first successful response is used. By default, this happens only
+        /// after 5 s, and only if the instance has been ejected.
+        #[must_use]
+        pub fn attempt_within(mut self, time: Duration) -> Self {
+            self.calls.attempt_within = Some(time);
+            self
+        }
+    };
+}
+pub(super) use call_options;
+
 impl fmt::Debug for Calls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Calls")

@@ -25,7 +25,9 @@ pub enum DiscoveryError {
         owner: Option<SessionId>,
     },
     /// The instance was deregistered, or the client was closed.
-    #[error("the registration is no longer active; register the instance again with an open client")]
+    #[error(
+        "cannot change the registration: the instance was deregistered or its client was closed; register it again with an open client"
+    )]
     Ended,
     /// The operation timed out. Each method documents whether the operation can still take effect.
     #[error("timed out after {within:?} waiting for {path} to be {what}; check that the ensemble is reachable")]

@@ -45,37 +45,26 @@
 //! This module does not connect to instances or check their health. [`App`](crate::App) runs health checks in the
 //! service, and the `calls` module (features `grpc` and `http`) calls a service by name and ejects failing instances.
 
-mod actor;
-mod address;
-mod advertise;
-mod balancer;
+// Each module imports only those before it: instance, error, endpoints, registration and view, balancing.
+mod balancing;
+mod endpoints;
 mod error;
 mod instance;
-mod json;
-mod payload;
-mod pool;
-mod protection;
 mod registration;
-mod registry;
-mod stats;
-mod strategy;
-mod uri;
 mod view;
 
 use std::sync::Arc;
 
-pub use advertise::Listener;
-pub use balancer::{Balancer, Pick};
-pub use error::{DiscoveryError, NoInstances};
-pub use instance::{Instance, InstanceBuilder, InstanceError, ServiceType, Status};
-pub use payload::{Payload, PayloadProfile};
-use quorate::Client;
-pub use registration::{Registration, RegistrationState};
-pub use registry::{OnConflict, Registry};
+pub use balancing::{Balancer, Candidates, LeastBusy, Pick, Random, RoundRobin, Strategy};
 #[cfg(any(feature = "grpc", feature = "http"))]
-pub(crate) use stats::{EndpointStats, backoff};
-pub use strategy::{Candidates, LeastBusy, Random, RoundRobin, Strategy};
-pub use uri::{UriSpec, UriSpecError};
+pub(crate) use endpoints::stats::{EndpointStats, backoff};
+pub use error::{DiscoveryError, NoInstances};
+pub use instance::{
+    Instance, InstanceBuilder, InstanceError, Listener, Payload, PayloadProfile, ServiceType, Status, UriSpec,
+    UriSpecError,
+};
+use quorate::Client;
+pub use registration::{OnConflict, Registration, RegistrationState, Registry};
 pub use view::{Change, ServiceBuilder, ServiceView};
 
 pub use crate::mirror::Freshness;

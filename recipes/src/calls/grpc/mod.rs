@@ -26,7 +26,7 @@ use tonic::{
 
 use super::{
     Idempotent,
-    attempts::{Attempt, Call, Calls, Limits, Outcome},
+    attempts::{Attempt, Call, Calls, Limits, Outcome, call_options},
     body::{InFlightBody, PrefetchedBody, ReplayableBody},
     chain, trace,
 };
@@ -35,7 +35,8 @@ use crate::discovery::{Balancer, Strategy};
 /// A channel for tonic clients that balances calls over the instances of a service. Created by [`Balancer::grpc`].
 ///
 /// It is cheap to clone and to create, because all channels of a view share one connection to each instance. The
-/// [`calls`](crate::calls) module describes retries and ejection.
+/// [`calls`](crate::calls) module describes retries and ejection. If no instance is available, a call fails with
+/// [`Code::Unavailable`].
 ///
 /// ```
 /// # async fn example(payments: quorate_recipes::discovery::ServiceView) -> Result<(), tonic::Status> {
@@ -66,27 +67,15 @@ impl fmt::Debug for Grpc {
     }
 }
 
+impl<S: Strategy> Balancer<S> {
+    /// Returns a channel for tonic clients that sends each call to an instance picked by this balancer.
+    pub fn grpc(&self) -> Grpc {
+        Grpc { calls: Calls::new(self.erased()), settings: Settings::shared_default() }
+    }
+}
+
 impl Grpc {
-    pub(crate) fn new(balancer: Balancer<dyn Strategy>) -> Self {
-        Self { calls: Calls::new(balancer), settings: Settings::shared_default() }
-    }
-
-    /// Sets how long a call waits for an instance if none is available. By default, it fails immediately with
-    /// [`Code::Unavailable`].
-    #[must_use]
-    pub fn wait_up_to(mut self, time: Duration) -> Self {
-        self.calls.wait_up_to = time;
-        self
-    }
-
-    /// Sets a per-attempt timeout. A call that is marked as [`Idempotent`] and has no response after this time is also
-    /// sent to another instance, and the first successful response is used. By default, this happens only after 5 s, and
-    /// only if the instance has been ejected.
-    #[must_use]
-    pub fn attempt_within(mut self, time: Duration) -> Self {
-        self.calls.attempt_within = Some(time);
-        self
-    }
+    call_options!();
 
     /// Customizes the endpoint of each instance, for example with a TLS configuration. A customized channel has its own
     /// connections, so create it once and clone it.

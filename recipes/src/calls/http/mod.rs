@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::{
     Idempotent,
-    attempts::{Attempt, Call, Calls, Limits, Outcome},
+    attempts::{Attempt, Call, Calls, Limits, Outcome, call_options},
     body::{InFlightBody, PrefetchedBody, ReplayableBody},
     trace,
 };
@@ -60,26 +60,16 @@ pub struct Http {
     proxy_check: Arc<Once>,
 }
 
+impl<S: Strategy> Balancer<S> {
+    /// Returns a reqwest middleware that sends each request for `http://<service>/...` to an instance picked by this
+    /// balancer.
+    pub fn http(&self) -> Http {
+        Http { calls: Calls::new(self.erased()), client: None, proxy_check: Arc::new(Once::new()) }
+    }
+}
+
 impl Http {
-    pub(crate) fn new(balancer: Balancer<dyn Strategy>) -> Self {
-        Self { calls: Calls::new(balancer), client: None, proxy_check: Arc::new(Once::new()) }
-    }
-
-    /// Sets how long a request waits for an instance if none is available. By default, it fails immediately.
-    #[must_use]
-    pub fn wait_up_to(mut self, time: Duration) -> Self {
-        self.calls.wait_up_to = time;
-        self
-    }
-
-    /// Sets a per-attempt timeout. An idempotent request without a response after this time is also sent to another
-    /// instance, and the first successful response is used. By default, this happens only after 5 s, and only if the
-    /// instance has been ejected.
-    #[must_use]
-    pub fn attempt_within(mut self, time: Duration) -> Self {
-        self.calls.attempt_within = Some(time);
-        self
-    }
+    call_options!();
 
     /// Sends the requests for this service with a separate client, for example to bypass a proxy or to trust another
     /// certificate authority. These requests skip any middleware that was added after this one.

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use super::{
+use crate::discovery::{
     Instance,
-    pool::{Drawn, Pool, Weights},
+    endpoints::pool::{Drawn, Pool, Weights},
 };
 
 /// Chooses one of several instances.
@@ -31,8 +31,8 @@ impl<'a> Candidates<'a> {
     }
 
     /// Returns the number of calls in flight to the instance at this index, counted over all balancers of the view.
-    pub fn under_way(&self, place: usize) -> usize {
-        self.pool.among.stats[place].in_flight()
+    pub fn under_way(&self, index: usize) -> usize {
+        self.pool.among.stats[index].in_flight()
     }
 
     /// Returns the instances that are up but ejected because they have failed recently.
@@ -105,7 +105,7 @@ impl Strategy for LeastBusy {
             .zone
             .as_deref()
             .map(|zone| Weights::of(candidates.iter().enumerate().filter(|(_, instance)| is_near(instance, zone))));
-        near.filter(|near| near.len() > 0).unwrap_or(all).at(self.part(turn)).place
+        near.filter(|near| near.len() > 0).unwrap_or(all).at(self.part(turn)).index
     }
 
     fn choose_among(&self, turn: usize, candidates: &Candidates<'_>) -> usize {
@@ -115,17 +115,15 @@ impl Strategy for LeastBusy {
         let weights = zone.map_or_else(|| pool.weights(), |zone| &zone.weights);
         let (first, second) = (weights.at(self.part(turn)), weights.at(fastrand::f64()));
         // Compares load per weight without dividing.
-        let busy = |one: Drawn, other: Drawn| candidates.under_way(one.place) as u64 * other.weight;
-        if busy(second, first) < busy(first, second) { second.place } else { first.place }
+        let busy = |one: Drawn, other: Drawn| candidates.under_way(one.index) as u64 * other.weight;
+        if busy(second, first) < busy(first, second) { second.index } else { first.index }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{
-        super::{pool::Usable, stats::EndpointStats},
-        *,
-    };
+    use super::*;
+    use crate::discovery::endpoints::{pool::Usable, stats::EndpointStats};
 
     /// Instances by id, weight and zone.
     fn instances(all: &[(&str, u32, &str)]) -> Vec<Arc<Instance>> {

@@ -4,33 +4,14 @@ use std::{sync::Arc, time::Duration};
 
 use quorate::Client;
 
-use super::{
-    DiscoveryError, Instance, InstanceBuilder, InstanceError, PayloadProfile, Registration, SPRING_ROOT,
-    actor::{self, Desired},
-    instance::{key, process_nonce},
-    registration::Timeouts,
+use super::{OnConflict, Registration, Timeouts, state::Desired, task::PROCESS_NONCE};
+use crate::{
+    discovery::{DiscoveryError, Instance, InstanceBuilder, InstanceError, PayloadProfile, SPRING_ROOT, instance::key},
+    mirror::join,
 };
-use crate::mirror::join;
 
 /// Must fit into the 30 s that Kubernetes allows for a shutdown.
 const LEAVE_WITHIN: Duration = Duration::from_secs(10);
-
-/// What to do when another owner holds the node of an instance. This can happen only with explicit ids, because the
-/// default ids are unique.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[non_exhaustive]
-pub enum OnConflict {
-    /// Wait until the node is removed. The node of a crashed process is removed when its session expires. A running
-    /// process can hold the node indefinitely, so set a timeout with [`Registry::within`].
-    #[default]
-    WaitForExpiry,
-    /// Fail with [`DiscoveryError::Conflict`]. As an exception, if the node has the same address and is left over from
-    /// an earlier session of this process, wait for that session to expire.
-    Fail,
-    /// Replace the node when the instance first registers. If another owner replaces it later, wait until that node is
-    /// removed.
-    Steal,
-}
 
 /// Registers instances under one root path.
 #[derive(Debug, Clone)]
@@ -107,7 +88,7 @@ impl Registry {
 
     /// Starts to register an instance in the background.
     pub(crate) fn start(&self, mut instance: Instance) -> Registration {
-        instance.set_metadata(key::NONCE, Some(&process_nonce()));
+        instance.set_metadata(key::NONCE, Some(&PROCESS_NONCE));
         let path = join(&join(&self.base, instance.name()), instance.id());
         let timeouts =
             Timeouts { update: self.within.or(self.client.retry_policy().max_elapsed()), leave: self.leave_within };
@@ -115,7 +96,7 @@ impl Registry {
             &self.client,
             path,
             self.profile.clone(),
-            actor::Options { on_conflict: self.on_conflict },
+            self.on_conflict,
             timeouts,
             Desired::first(instance),
         )

@@ -2,6 +2,8 @@
 //!
 //! Instances that have failed recently are ejected, unless no others remain. See [`EndpointStats`].
 
+mod strategy;
+
 use std::sync::{
     Arc,
     atomic::{AtomicUsize, Ordering},
@@ -9,10 +11,13 @@ use std::sync::{
 
 use tokio::time::Instant;
 
+pub use self::strategy::{Candidates, LeastBusy, Random, RoundRobin, Strategy};
 use super::{
-    Candidates, Instance, NoInstances, ServiceView, Strategy,
-    pool::{Pool, Usable},
-    stats::EndpointStats,
+    Instance, NoInstances, ServiceView,
+    endpoints::{
+        pool::{Pool, Usable},
+        stats::EndpointStats,
+    },
 };
 
 /// Draws from the whole pool before the untried instances are collected, which takes linear time.
@@ -35,28 +40,18 @@ impl<S: ?Sized> Clone for Balancer<S> {
     }
 }
 
-impl<S: Strategy> Balancer<S> {
-    pub(super) fn new(view: ServiceView, strategy: S) -> Self {
-        Self { view, turn: Arc::default(), strategy: Arc::new(strategy) }
+impl ServiceView {
+    /// Creates a balancer that picks instances with this strategy.
+    pub fn balancer<S: Strategy>(&self, strategy: S) -> Balancer<S> {
+        Balancer { view: self.clone(), turn: Arc::default(), strategy: Arc::new(strategy) }
     }
+}
 
+impl<S: Strategy> Balancer<S> {
     /// The same balancer, with the type of its strategy erased.
     #[cfg(any(feature = "grpc", feature = "http"))]
     pub(crate) fn erased(&self) -> Balancer<dyn Strategy> {
         Balancer { view: self.view.clone(), turn: self.turn.clone(), strategy: self.strategy.clone() }
-    }
-
-    /// Returns a channel for tonic clients that sends each call to an instance picked by this balancer.
-    #[cfg(feature = "grpc")]
-    pub fn grpc(&self) -> crate::calls::Grpc {
-        crate::calls::Grpc::new(self.erased())
-    }
-
-    /// Returns a reqwest middleware that sends each request for `http://<service>/...` to an instance picked by this
-    /// balancer.
-    #[cfg(feature = "http")]
-    pub fn http(&self) -> crate::calls::Http {
-        crate::calls::Http::new(self.erased())
     }
 }
 
@@ -115,9 +110,9 @@ impl<S: Strategy + ?Sized> Balancer<S> {
         let is_tried = |stats: &Arc<EndpointStats>| tried.iter().any(|tried| Arc::ptr_eq(tried, stats));
         if !pool.among.instances.is_empty() {
             for _ in 0..DRAWS_MAX {
-                let place = self.choose(&pool);
-                if !is_tried(&pool.among.stats[place]) {
-                    return Ok(Pick::new(&pool, place, tried));
+                let index = self.choose(&pool);
+                if !is_tried(&pool.among.stats[index]) {
+                    return Ok(Pick::new(&pool, index, tried));
                 }
             }
         }
@@ -132,8 +127,8 @@ impl<S: Strategy + ?Sized> Balancer<S> {
             let (service, listed) = (self.view.service().to_owned(), self.view.all().len());
             return Err(NoInstances { service, listed, tried: tried.len() });
         }
-        let place = self.choose(&untried);
-        Ok(Pick::new(&untried, place, tried))
+        let index = self.choose(&untried);
+        Ok(Pick::new(&untried, index, tried))
     }
 
     fn choose(&self, pool: &Pool) -> usize {
@@ -157,8 +152,8 @@ pub struct Pick {
 }
 
 impl Pick {
-    fn new(pool: &Pool, place: usize, tried: Vec<Arc<EndpointStats>>) -> Self {
-        Self::of(&pool.among.instances[place], &pool.among.stats[place], tried)
+    fn new(pool: &Pool, index: usize, tried: Vec<Arc<EndpointStats>>) -> Self {
+        Self::of(&pool.among.instances[index], &pool.among.stats[index], tried)
     }
 
     fn of(instance: &Arc<Instance>, stats: &Arc<EndpointStats>, tried: Vec<Arc<EndpointStats>>) -> Self {

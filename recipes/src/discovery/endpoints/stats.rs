@@ -1,4 +1,4 @@
-//! What this process knows about an instance from its own calls. All balancers of a view share it.
+//! The statistics of this process's calls to one instance. All balancers of a view share them.
 //!
 //! A caller that picks instances manually reports failures. An instance that fails twice is ejected for 30 s, as in
 //! Curator, because a crashed instance stays registered until its session expires.
@@ -26,17 +26,17 @@ mod limits {
     use std::time::Duration;
 
     /// Consecutive errors after which an instance is ejected.
-    pub(super) const ERRORS_MAX: u32 = 5;
+    pub(crate) const ERRORS_MAX: u32 = 5;
     /// Consecutive unanswered calls after which an instance is ejected.
-    pub(super) const UNANSWERED_MAX: u32 = 3;
+    pub(crate) const UNANSWERED_MAX: u32 = 3;
     /// The interval between trial calls that a healthy instance backs up.
-    pub(super) const HEDGED_TRIAL_INTERVAL: Duration = Duration::from_secs(2);
+    pub(crate) const HEDGED_TRIAL_INTERVAL: Duration = Duration::from_secs(2);
     /// The interval between trial calls that fail if the instance has not recovered.
-    pub(super) const TRIAL_INTERVAL: Duration = Duration::from_secs(30);
+    pub(crate) const TRIAL_INTERVAL: Duration = Duration::from_secs(30);
     /// A connection attempt that fails after this long has timed out rather than been refused.
-    pub(super) const SLOW_CONNECT: Duration = Duration::from_millis(500);
+    pub(crate) const SLOW_CONNECT: Duration = Duration::from_millis(500);
     /// How long further connection attempts are suppressed then. Longer than one attempt takes.
-    pub(super) const CONNECT_BACKOFF: Duration = Duration::from_millis(1500);
+    pub(crate) const CONNECT_BACKOFF: Duration = Duration::from_millis(1500);
 }
 
 /// One second, doubled for each earlier failure.
@@ -64,7 +64,7 @@ pub(crate) struct EndpointStats {
 
 /// Whether an instance receives calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Health {
+pub(crate) enum Health {
     Healthy,
     /// It returns errors, which the calls themselves may cause.
     Failing {
@@ -118,23 +118,23 @@ impl Record {
 }
 
 impl EndpointStats {
-    pub(super) fn new(changes: Arc<AtomicU64>) -> Self {
+    pub(crate) fn new(changes: Arc<AtomicU64>) -> Self {
         Self { changes, ..Self::default() }
     }
 
-    pub(super) fn begin(&self) {
+    pub(crate) fn begin(&self) {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn end(&self) {
+    pub(crate) fn end(&self) {
         self.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 
-    pub(super) fn in_flight(&self) -> usize {
+    pub(crate) fn in_flight(&self) -> usize {
         self.in_flight.load(Ordering::Relaxed)
     }
 
-    pub(super) fn health(&self, now: Instant) -> Health {
+    pub(crate) fn health(&self, now: Instant) -> Health {
         if self.has_record.load(Ordering::Acquire) { self.record.lock().health(now) } else { Health::Healthy }
     }
 
@@ -149,7 +149,7 @@ impl EndpointStats {
         result
     }
 
-    pub(super) fn failed(&self, now: Instant) {
+    pub(crate) fn failed(&self, now: Instant) {
         self.update(now, |record| {
             let counted = record.failures.filter(|failures| now.duration_since(failures.since) < EJECT_FOR);
             let (count, since) = counted.map_or((0, now), |failures| (failures.count, failures.since));
@@ -210,7 +210,7 @@ impl EndpointStats {
     }
 
     /// Claims the next trial call to an unresponsive instance, if one is due.
-    pub(super) fn begin_trial(&self, now: Instant, is_hedged: bool) -> bool {
+    pub(crate) fn begin_trial(&self, now: Instant, is_hedged: bool) -> bool {
         let interval = if is_hedged { limits::HEDGED_TRIAL_INTERVAL } else { limits::TRIAL_INTERVAL };
         let mut record = self.record.lock();
         let is_due = record.last_trial.is_some_and(|at| now.duration_since(at) >= interval);

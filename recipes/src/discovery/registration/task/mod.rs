@@ -4,145 +4,83 @@
 //! flight, so a delayed request cannot recreate a removed node. It recognizes its own node by the creation zxid.
 //!
 //! When the owner drops the registration, the task drops whatever it is doing and removes the node if it may exist
-//! ([`Actor::leave`]).
+//! ([`Task::remove`]).
 //!
 //! There is one task per registration. It stops when the instance has been removed, when its session is lost during
 //! removal, or when the client closes.
 
+mod removal;
+
 use std::{sync::Arc, time::Duration};
 
 use futures_util::StreamExt;
-use quorate::{
-    Client, CreateMode, DataEvent, Error, LostReason, Node, RetryPolicy, SessionId, Stat, TxnOp, retry::Delays,
-};
+use quorate::{Client, CreateMode, DataEvent, Error, Node, RetryPolicy, SessionId, Stat, TxnOp, retry::Delays};
 use tokio::{
     sync::watch,
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep_until},
 };
 use tokio_util::sync::CancellationToken;
+use uuid::Uuid;
 
 use super::{
-    DiscoveryError, Instance, OnConflict, RegistrationState, Status,
-    instance::{key, process_nonce},
-    json,
+    edits::{merge, requested_status},
+    state::{Desired, OnConflict, RegistrationState, Report},
 };
-use crate::line::next_change;
+use crate::{
+    discovery::{
+        DiscoveryError, Instance,
+        instance::{json, key},
+    },
+    line::next_change,
+};
+
+/// A random value that marks all instances of this process, so that it recognizes nodes from its earlier sessions.
+pub(super) static PROCESS_NONCE: std::sync::LazyLock<String> = std::sync::LazyLock::new(|| Uuid::new_v4().to_string());
 
 /// The minimum interval between updates, each of which makes every caller read the node again.
-const UPDATES_APART: Duration = Duration::from_secs(1);
+const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 /// A node that another client deleted is recreated after this delay.
-const DELETED_FOR: Duration = Duration::from_secs(1);
+const RECREATE_DELAY: Duration = Duration::from_secs(1);
 /// After a session loss, re-registration is spread over this period, because other instances have probably lost their
 /// sessions too.
-const RETURN_WITHIN: Duration = Duration::from_secs(2);
+const REREGISTER_JITTER: Duration = Duration::from_secs(2);
 /// How long the node of a dead session may outlive the session timeout.
 const EXPIRY_SLACK: Duration = Duration::from_secs(2);
 
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Options {
-    pub(super) on_conflict: OnConflict,
-}
-
-/// The state that the owner wants.
-#[derive(Debug, Clone)]
-pub(super) struct Desired {
-    /// Counts the owner's changes.
-    pub(super) revision: u64,
-    pub(super) instance: Instance,
-    /// Whether the next update skips batching.
-    pub(super) urgent: bool,
-    /// Whether an operator has edited the node since the owner last checked.
-    pub(super) is_edited: bool,
-    /// The status that those edits ask for.
-    pub(super) operator_status: Option<Status>,
-}
-
-impl Desired {
-    pub(super) fn first(instance: Instance) -> Self {
-        Self { revision: 1, instance, urgent: false, is_edited: false, operator_status: None }
-    }
-}
-
-/// The progress that the task reports to the owner.
-#[derive(Debug, Clone)]
-pub(super) struct Report {
-    pub(super) state: RegistrationState,
-    /// The latest revision that has been written.
-    pub(super) written: u64,
-    pub(super) error: Option<DiscoveryError>,
-    /// The latest revision that was rejected and is not retried.
-    failed: u64,
-    /// The result of the removal, once it is known.
-    pub(super) left: Option<Result<(), DiscoveryError>>,
-}
-
-impl Default for Report {
-    fn default() -> Self {
-        Self { state: RegistrationState::Pending, written: 0, error: None, failed: 0, left: None }
-    }
-}
-
-impl Report {
-    /// Whether this revision can no longer be written.
-    pub(super) fn is_final(&self, revision: u64) -> bool {
-        match self.state {
-            RegistrationState::Deregistered => true,
-            RegistrationState::Failed => self.failed >= revision,
-            _ => false,
-        }
-    }
-
-    /// The result of a change, once it is known.
-    pub(super) fn outcome(&self, path: &str, revision: u64) -> Option<Result<(), DiscoveryError>> {
-        if self.written >= revision {
-            return Some(Ok(()));
-        }
-        if self.failed >= revision || self.is_final(revision) {
-            return Some(Err(self.error.clone().unwrap_or(DiscoveryError::Ended)));
-        }
-        match self.state {
-            RegistrationState::Waiting { owner } => {
-                Some(Err(DiscoveryError::Conflict { path: path.to_owned(), owner }))
-            }
-            _ => None,
-        }
-    }
-}
-
-pub(super) struct Actor {
+pub(super) struct Task {
     client: Client,
     path: Arc<str>,
-    options: Options,
+    on_conflict: OnConflict,
     desired: Arc<watch::Sender<Desired>>,
     report: watch::Sender<Report>,
     /// Cancelled when the owner drops the registration.
     released: CancellationToken,
-    seen: Seen,
-    own: Option<Own>,
+    observed: Observed,
+    own: Option<OwnNode>,
     /// A creation that may have happened.
-    doubt: Option<Doubt>,
+    pending_create: Option<PendingCreate>,
     /// Whether the instance has ever been registered.
     established: bool,
     /// When a missing node is to be recreated.
-    return_at: Option<Instant>,
-    /// The creation zxid of the conflicting node, and when it was first seen.
+    recreate_at: Option<Instant>,
+    /// The creation zxid of the conflicting node, and when it was first observed.
     conflict: Option<(u64, Instant)>,
     written_at: Option<Instant>,
     delays: Delays,
     /// Whether the node was just created, which makes earlier watch events obsolete.
-    made: bool,
+    was_created: bool,
 }
 
 /// A create request that is in flight or whose response was lost.
-struct Doubt {
+struct PendingCreate {
     wanted: Desired,
     /// The data that the node has if the request succeeded.
     sent: Vec<u8>,
 }
 
-/// The node as it was seen last.
-enum Seen {
-    Nothing,
+/// The node as it was observed last.
+enum Observed {
+    Unknown,
     Absent {
         /// Whether this was read after everything this task has done.
         certain: bool,
@@ -151,7 +89,7 @@ enum Seen {
 }
 
 /// The node this task has made.
-struct Own {
+struct OwnNode {
     session: Option<SessionId>,
     czxid: u64,
     mzxid: u64,
@@ -162,7 +100,7 @@ struct Own {
     instance: Instance,
 }
 
-impl Own {
+impl OwnNode {
     fn new(stat: &Stat, instance: Instance, data: Vec<u8>) -> Self {
         let Stat { ephemeral_owner: session, czxid, mzxid, version, .. } = *stat;
         Self { session, czxid, mzxid, version, data, instance }
@@ -175,7 +113,7 @@ impl Own {
 }
 
 /// What to do next.
-enum Turn {
+enum Next {
     Again,
     /// Wait for an event, or until the given time.
     Wait(Option<Instant>),
@@ -183,11 +121,11 @@ enum Turn {
     End,
 }
 
-impl Actor {
+impl Task {
     pub(super) fn new(
         client: Client,
         path: Arc<str>,
-        options: Options,
+        on_conflict: OnConflict,
         desired: Arc<watch::Sender<Desired>>,
         report: watch::Sender<Report>,
         released: CancellationToken,
@@ -195,19 +133,19 @@ impl Actor {
         Self {
             client,
             path,
-            options,
+            on_conflict,
             desired,
             report,
             released,
-            seen: Seen::Nothing,
+            observed: Observed::Unknown,
             own: None,
-            doubt: None,
+            pending_create: None,
             established: false,
-            return_at: None,
+            recreate_at: None,
             conflict: None,
             written_at: None,
             delays: RetryPolicy::background().delays(),
-            made: false,
+            was_created: false,
         }
     }
 
@@ -217,35 +155,35 @@ impl Actor {
             biased;
             () = shutdown.cancelled() => {}
             () = released.cancelled() => {}
-            () = self.stay() => return,
+            () = self.maintain() => return,
         }
-        let left = self.leave().await;
-        if let Err(error) = &left {
+        let removal = self.remove().await;
+        if let Err(error) = &removal {
             tracing::warn!(path = %self.path, %error, "failed to deregister the instance");
         }
         self.report.send_modify(|report| {
-            if !matches!(left, Err(DiscoveryError::Client(_) | DiscoveryError::Ended)) {
+            if !matches!(removal, Err(DiscoveryError::Client(_) | DiscoveryError::Ended)) {
                 report.state = RegistrationState::Deregistered;
             }
-            report.left = Some(left);
+            report.removal = Some(removal);
         });
     }
 
-    /// Registers the instance and maintains it until the client closes. Cancel safe, because `own` and `doubt` record
+    /// Registers the instance and maintains it until the client closes. Cancel safe, because `own` and `pending_create` record
     /// what it has started.
-    async fn stay(&mut self) {
+    async fn maintain(&mut self) {
         let (path, client) = (self.path.clone(), self.client.clone());
         let mut node = client.watch(&path).data();
         let mut states = client.states();
-        let mut trouble = None;
+        let mut last_error = None;
         let mut desired = self.desired.subscribe();
         loop {
             let wake_at = match self.act().await {
-                Turn::Again => continue,
-                Turn::Wait(at) => at,
-                Turn::End => return,
+                Next::Again => continue,
+                Next::Wait(at) => at,
+                Next::End => return,
             };
-            if std::mem::take(&mut self.made) {
+            if std::mem::take(&mut self.was_created) {
                 // A new watch reports the current state, even if the node is absent again.
                 node = client.watch(&path).data();
             }
@@ -254,16 +192,16 @@ impl Actor {
                 // This task holds the sender.
                 _ = desired.changed() => {}
                 item = node.next() => match item {
-                    Some(Ok(DataEvent::Value(node))) => self.see(Some(node)),
-                    Some(Ok(_)) => self.see(None),
+                    Some(Ok(DataEvent::Value(node))) => self.observe(Some(node)),
+                    Some(Ok(_)) => self.observe(None),
                     // The stream continues, or closes if the error was permanent.
                     Some(Err(error)) => {
                         tracing::debug!(path = %self.path, %error, "failed to watch the instance node");
-                        trouble = Some(error);
+                        last_error = Some(error);
                     }
                     None => {
-                        let trouble = trouble.filter(|error| !error.is_retryable()).map(DiscoveryError::from);
-                        self.give_up(trouble.unwrap_or(DiscoveryError::Ended));
+                        let last_error = last_error.filter(|error| !error.is_retryable()).map(DiscoveryError::from);
+                        self.give_up(last_error.unwrap_or(DiscoveryError::Ended));
                         return;
                     }
                 },
@@ -276,33 +214,33 @@ impl Actor {
         }
     }
 
-    fn see(&mut self, node: Option<Node>) {
-        self.seen = match node {
+    fn observe(&mut self, node: Option<Node>) {
+        self.observed = match node {
             Some(node) if self.own.as_ref().is_some_and(|own| own.is_newer_than(&node.stat)) => return,
-            Some(node) => Seen::Node(node),
+            Some(node) => Observed::Node(node),
             // If a node of ours should be there this may have been read before it was made.
-            None => Seen::Absent { certain: self.own.is_none() },
+            None => Observed::Absent { certain: self.own.is_none() },
         };
     }
 
-    async fn act(&mut self) -> Turn {
-        if self.doubt.is_some() {
-            return match self.settle_doubt().await {
-                Ok(()) => Turn::Again,
+    async fn act(&mut self) -> Next {
+        if self.pending_create.is_some() {
+            return match self.resolve_pending_create().await {
+                Ok(()) => Next::Again,
                 Err(error) => self.failed(error),
             };
         }
         let wanted = self.desired.borrow().clone();
         let failed = self.report.borrow().is_final(wanted.revision);
-        match &self.seen {
-            Seen::Nothing => Turn::Wait(None),
-            Seen::Absent { certain: false } => self.look().await,
-            Seen::Absent { certain: true } => self.restore(wanted).await,
-            Seen::Node(node) => {
+        match &self.observed {
+            Observed::Unknown => Next::Wait(None),
+            Observed::Absent { certain: false } => self.read_node().await,
+            Observed::Absent { certain: true } => self.restore(wanted).await,
+            Observed::Node(node) => {
                 let node = node.clone();
                 match &self.own {
-                    Some(own) if own.czxid == node.stat.czxid => self.keep(&node).await,
-                    _ if failed => Turn::Wait(None),
+                    Some(own) if own.czxid == node.stat.czxid => self.update(&node).await,
+                    _ if failed => Next::Wait(None),
                     _ => self.contend(wanted, &node).await,
                 }
             }
@@ -310,10 +248,10 @@ impl Actor {
     }
 
     /// The node is not there and should be.
-    async fn restore(&mut self, wanted: Desired) -> Turn {
+    async fn restore(&mut self, wanted: Desired) -> Next {
         // A node that existed is recreated, even if an update to it was rejected.
         if self.own.is_none() && self.report.borrow().is_final(wanted.revision) {
-            return Turn::Wait(None);
+            return Next::Wait(None);
         }
         if let Some(own) = &self.own {
             let state = self.report.borrow().state;
@@ -321,26 +259,26 @@ impl Actor {
             if deleted && !wanted.instance.enabled {
                 // Other changes are written when it is enabled again.
                 self.done(wanted.revision, RegistrationState::Evicted);
-                return Turn::Wait(None);
+                return Next::Wait(None);
             }
             let now = Instant::now();
-            let return_at = *self.return_at.get_or_insert_with(|| {
-                let after = if deleted { DELETED_FOR } else { RETURN_WITHIN.mul_f64(fastrand::f64()) };
+            let recreate_at = *self.recreate_at.get_or_insert_with(|| {
+                let after = if deleted { RECREATE_DELAY } else { REREGISTER_JITTER.mul_f64(fastrand::f64()) };
                 tracing::info!(path = %self.path, deleted, ?after, "instance node is missing; registering again");
                 now + after
             });
-            if now < return_at {
-                self.tell(RegistrationState::Pending);
-                return Turn::Wait(Some(return_at));
+            if now < recreate_at {
+                self.report_state(RegistrationState::Pending);
+                return Next::Wait(Some(recreate_at));
             }
         }
         let data = json::write(&wanted.instance);
-        self.doubt = Some(Doubt { wanted: wanted.clone(), sent: data.clone() });
+        self.pending_create = Some(PendingCreate { wanted: wanted.clone(), sent: data.clone() });
         let created = self.client.create(&self.path).data(data.clone()).ephemeral().parents().await;
-        self.doubt.take_if(|_| !created.as_ref().is_err_and(Error::is_unknown_outcome));
+        self.pending_create.take_if(|_| !created.as_ref().is_err_and(Error::is_unknown_outcome));
         match created {
             Ok(created) => self.created(&wanted, created.stat, data),
-            Err(Error::NodeExists { .. }) => self.look().await,
+            Err(Error::NodeExists { .. }) => self.read_node().await,
             Err(error) if error.is_unknown_outcome() => self.failed(error),
             // An update that was never written prevents the re-registration.
             Err(error)
@@ -348,55 +286,55 @@ impl Actor {
                     && self.report.borrow().failed < wanted.revision
                     && self.own.as_ref().is_some_and(|own| own.data != data) =>
             {
-                self.refused(wanted.revision, error)
+                self.revert(wanted.revision, error)
             }
             Err(error) => self.failed(error),
         }
     }
 
     /// The node is there and ours.
-    async fn keep(&mut self, node: &Node) -> Turn {
-        self.return_at = None;
+    async fn update(&mut self, node: &Node) -> Next {
+        self.recreate_at = None;
         self.adopt(node);
         let wanted = self.desired.borrow().clone();
         let Report { written, failed, .. } = *self.report.borrow();
         if written > 0 && written.max(failed) >= wanted.revision {
-            self.tell(RegistrationState::Registered);
-            return Turn::Wait(None);
+            self.report_state(RegistrationState::Registered);
+            return Next::Wait(None);
         }
         if self.report.borrow().is_final(wanted.revision) {
-            return Turn::Wait(None);
+            return Next::Wait(None);
         }
-        let (now, due) = (Instant::now(), self.written_at.map(|at| at + UPDATES_APART));
+        let (now, due) = (Instant::now(), self.written_at.map(|at| at + UPDATE_INTERVAL));
         if let Some(due) = due.filter(|due| now < *due && !wanted.urgent) {
-            self.tell(RegistrationState::Registered);
-            return Turn::Wait(Some(due));
+            self.report_state(RegistrationState::Registered);
+            return Next::Wait(Some(due));
         }
         let data = json::write(&wanted.instance);
-        let own = self.own.as_ref().expect("only what is ours is kept");
+        let own = self.own.as_ref().expect("the caller checked that the node is ours");
         let set = self.client.set(&self.path, data.clone()).version(own.version);
         match self.within_session(own.session, set).await {
-            None => self.look().await,
+            None => self.read_node().await,
             Some(Ok(stat)) => {
-                self.own = Some(Own::new(&stat, wanted.instance, data));
+                self.own = Some(OwnNode::new(&stat, wanted.instance, data));
                 self.done(wanted.revision, RegistrationState::Registered);
-                self.look_later()
+                self.await_event()
             }
             // Read the concurrent change first.
-            Some(Err(Error::NoNode { .. } | Error::BadVersion { .. })) => self.look().await,
+            Some(Err(Error::NoNode { .. } | Error::BadVersion { .. })) => self.read_node().await,
             Some(Err(error)) if error.is_unknown_outcome() => {
-                self.seen = Seen::Absent { certain: false };
+                self.observed = Observed::Absent { certain: false };
                 self.failed(error)
             }
             // The node holds only foreign data, so there is nothing to revert to.
             Some(Err(error)) if is_outage(&error) || written == 0 => self.failed(error),
-            Some(Err(error)) => self.refused(wanted.revision, error),
+            Some(Err(error)) => self.revert(wanted.revision, error),
         }
     }
 
     /// Reverts a rejected update to the instance that is in the node.
-    fn refused(&mut self, revision: u64, error: Error) -> Turn {
-        let own = self.own.as_ref().expect("there was one before the change");
+    fn revert(&mut self, revision: u64, error: Error) -> Next {
+        let own = self.own.as_ref().expect("an update follows a creation");
         let mut newer = false;
         self.desired.send_if_modified(|desired| {
             newer = desired.revision > revision;
@@ -408,18 +346,18 @@ impl Actor {
         });
         if newer {
             // The newer revision includes this change and may be accepted.
-            return Turn::Again;
+            return Next::Again;
         }
         tracing::warn!(path = %self.path, %error, "instance update was rejected; keeping the previous values");
         self.report.send_modify(|report| {
             report.error = Some(error.into());
             report.failed = revision;
         });
-        Turn::Again
+        Next::Again
     }
 
     /// Handles a node that belongs to another owner.
-    async fn contend(&mut self, wanted: Desired, node: &Node) -> Turn {
+    async fn contend(&mut self, wanted: Desired, node: &Node) -> Next {
         // If there was one of ours, it is gone.
         self.own = None;
         let owner = node.stat.ephemeral_owner;
@@ -427,7 +365,7 @@ impl Actor {
         let since = match self.conflict {
             Some((czxid, since)) if czxid == node.stat.czxid => since,
             _ => {
-                tracing::warn!(path = %self.path, ?owner, policy = ?self.options.on_conflict, "instance node is held by another owner");
+                tracing::warn!(path = %self.path, ?owner, policy = ?self.on_conflict, "instance node is held by another owner");
                 self.conflict = Some((node.stat.czxid, now));
                 now
             }
@@ -436,27 +374,27 @@ impl Actor {
             let timeout = self.client.session().map_or(Duration::ZERO, |session| session.negotiated_timeout());
             let until = since + timeout + EXPIRY_SLACK;
             if now < until {
-                self.tell(RegistrationState::Waiting { owner });
-                return Turn::Wait(Some(until));
+                self.report_state(RegistrationState::Waiting { owner });
+                return Next::Wait(Some(until));
             }
         }
-        match self.options.on_conflict {
+        match self.on_conflict {
             OnConflict::Fail => {
                 let path = self.path.to_string();
                 self.give_up(DiscoveryError::Conflict { path, owner })
             }
             OnConflict::Steal if !self.established => self.steal(wanted, node).await,
             OnConflict::Steal | OnConflict::WaitForExpiry => {
-                self.tell(RegistrationState::Waiting { owner });
-                Turn::Wait(None)
+                self.report_state(RegistrationState::Waiting { owner });
+                Next::Wait(None)
             }
         }
     }
 
-    async fn steal(&mut self, wanted: Desired, node: &Node) -> Turn {
+    async fn steal(&mut self, wanted: Desired, node: &Node) -> Next {
         let data = json::write(&wanted.instance);
         let path = &*self.path;
-        self.doubt = Some(Doubt { wanted: wanted.clone(), sent: data.clone() });
+        self.pending_create = Some(PendingCreate { wanted: wanted.clone(), sent: data.clone() });
         let stolen = self
             .client
             .txn()
@@ -465,132 +403,63 @@ impl Actor {
             .commit()
             .await
             .and_then(|results| results.stat(1));
-        self.doubt.take_if(|_| !stolen.as_ref().is_err_and(Error::is_unknown_outcome));
+        self.pending_create.take_if(|_| !stolen.as_ref().is_err_and(Error::is_unknown_outcome));
         match stolen {
             Ok(stat) => self.created(&wanted, stat, data),
             Err(error) if error.is_unknown_outcome() => self.failed(error),
             // It has changed, or is gone.
             Err(Error::Txn { source, .. }) if matches!(*source, Error::BadVersion { .. } | Error::NoNode { .. }) => {
-                self.look().await
+                self.read_node().await
             }
             Err(error) => self.failed(error),
         }
     }
 
-    /// Removes the node if it may exist. Returns no later than when its session is lost.
-    async fn leave(&mut self) -> Result<(), DiscoveryError> {
-        let session = match (&self.doubt, &self.own) {
-            // It was sent in this session, or never will be.
-            (Some(_), _) => self.session(),
-            (None, Some(own)) => own.session,
-            (None, None) => None,
-        };
-        let Some(session) = session else { return Ok(()) };
-        let mut delays = RetryPolicy::forever().delays();
-        loop {
-            let error = match self.try_to_leave(session).await {
-                None => return self.over(session),
-                Some(Ok(true)) => return Ok(()),
-                Some(Ok(false)) => continue,
-                Some(Err(error)) => error,
-            };
-            if matches!(error, Error::Closed) {
-                return Err(DiscoveryError::Ended);
-            }
-            if is_final(&error) {
-                return Err(error.into());
-            }
-            tracing::debug!(path = %self.path, %error, "failed to deregister the instance; retrying");
-            let delay = delays.next_delay().expect("the policy has no limit");
-            let pause = async {
-                sleep(delay).await;
-                Ok(())
-            };
-            let _ = self.within_session(Some(session), pause).await;
-        }
-    }
-
-    /// Whether our node is gone, or `None` if the session was lost.
-    async fn try_to_leave(&self, session: SessionId) -> Option<quorate::Result<bool>> {
-        let node = match self.within_session(Some(session), self.client.get(&self.path).opt()).await? {
-            // Another owner may have replaced the node, and versions do not distinguish the two.
-            Ok(Some(node)) if self.is_ours(&node, session) => node,
-            Ok(_) => return Some(Ok(true)),
-            Err(error) => return Some(Err(error)),
-        };
-        let delete = self.client.delete(&self.path).version(node.stat.version);
-        Some(match self.within_session(Some(session), delete).await? {
-            Ok(()) | Err(Error::NoNode { .. }) => Ok(true),
-            Err(Error::BadVersion { .. }) => Ok(false),
-            Err(error) if error.is_unknown_outcome() => Ok(false),
-            Err(error) => Err(error),
-        })
-    }
-
-    fn is_ours(&self, node: &Node, session: SessionId) -> bool {
-        match (&self.doubt, &self.own) {
-            (Some(doubt), _) => node.stat.ephemeral_owner == Some(session) && node.data == doubt.sent,
-            (None, Some(own)) => node.stat.czxid == own.czxid,
-            (None, None) => false,
-        }
-    }
-
-    /// The result of the removal after the session was lost.
-    fn over(&self, session: SessionId) -> Result<(), DiscoveryError> {
-        let lost = self.client.session().filter(|view| view.id() == session).and_then(|view| view.lost_reason());
-        match lost {
-            // The ensemble has confirmed the expiry, directly or by opening the next session.
-            None | Some(LostReason::SessionExpired) => Ok(()),
-            Some(LostReason::ClientClosed) => Err(DiscoveryError::Ended),
-            Some(_) => Err(DiscoveryError::LeftToSession { path: self.path.to_string() }),
-        }
-    }
-
     /// Reads the node: a read comes after everything this task has done before.
-    async fn look(&mut self) -> Turn {
-        self.seen = Seen::Nothing;
+    async fn read_node(&mut self) -> Next {
+        self.observed = Observed::Unknown;
         match self.client.get(&self.path).opt().await {
-            Ok(Some(node)) => self.seen = Seen::Node(node),
-            Ok(None) => self.seen = Seen::Absent { certain: true },
+            Ok(Some(node)) => self.observed = Observed::Node(node),
+            Ok(None) => self.observed = Observed::Absent { certain: true },
             Err(error) => {
                 // The next read may return the same state.
-                self.seen = Seen::Absent { certain: false };
+                self.observed = Observed::Absent { certain: false };
                 return self.failed(error);
             }
         }
-        Turn::Again
+        Next::Again
     }
 
     /// Finds out whether a creation has happened. Either it has when this reads, or it never will.
-    async fn settle_doubt(&mut self) -> quorate::Result<()> {
+    async fn resolve_pending_create(&mut self) -> quorate::Result<()> {
         let found = self.client.get(&self.path).opt().await?;
         let is_ours = |node: &&Node| self.session().is_some_and(|session| self.is_ours(node, session));
         let ours = found.as_ref().filter(is_ours).map(|node| node.stat);
-        if let Some(doubt) = self.doubt.take()
+        if let Some(pending_create) = self.pending_create.take()
             && let Some(stat) = ours
         {
-            self.own = Some(Own::new(&stat, doubt.wanted.instance, doubt.sent));
-            (self.established, self.made) = (true, true);
-            self.done(doubt.wanted.revision, RegistrationState::Registered);
+            self.own = Some(OwnNode::new(&stat, pending_create.wanted.instance, pending_create.sent));
+            (self.established, self.was_created) = (true, true);
+            self.done(pending_create.wanted.revision, RegistrationState::Registered);
         }
-        self.see(found);
+        self.observe(found);
         Ok(())
     }
 
-    fn created(&mut self, wanted: &Desired, stat: Stat, data: Vec<u8>) -> Turn {
+    fn created(&mut self, wanted: &Desired, stat: Stat, data: Vec<u8>) -> Next {
         tracing::info!(path = %self.path, czxid = stat.czxid, "instance registered");
-        self.own = Some(Own::new(&stat, wanted.instance.clone(), data));
-        (self.established, self.made) = (true, true);
-        self.return_at = None;
+        self.own = Some(OwnNode::new(&stat, wanted.instance.clone(), data));
+        (self.established, self.was_created) = (true, true);
+        self.recreate_at = None;
         self.conflict = None;
         self.done(wanted.revision, RegistrationState::Registered);
-        self.look_later()
+        self.await_event()
     }
 
     /// The node is up to date until the watch reports a change.
-    fn look_later(&mut self) -> Turn {
-        self.seen = Seen::Nothing;
-        Turn::Wait(None)
+    fn await_event(&mut self) -> Next {
+        self.observed = Observed::Unknown;
+        Next::Wait(None)
     }
 
     /// Reports that `revision` is in effect.
@@ -611,31 +480,33 @@ impl Actor {
         });
     }
 
-    fn tell(&self, state: RegistrationState) {
+    fn report_state(&self, state: RegistrationState) {
         self.report.send_if_modified(|report| std::mem::replace(&mut report.state, state) != state);
     }
 
-    fn failed(&mut self, error: Error) -> Turn {
+    fn failed(&mut self, error: Error) -> Next {
         match error {
-            Error::Closed => Turn::End,
+            Error::Closed => Next::End,
             error if is_final(&error) => self.give_up(error.into()),
             // A first registration reports a quota, a limit or a full disk to the caller instead of retrying.
-            error if !is_outage(&error) && !self.established && self.doubt.is_none() => self.give_up(error.into()),
+            error if !is_outage(&error) && !self.established && self.pending_create.is_none() => {
+                self.give_up(error.into())
+            }
             error => {
-                let delay = self.delays.next_delay().unwrap_or(RETURN_WITHIN);
+                let delay = self.delays.next_delay().unwrap_or(REREGISTER_JITTER);
                 tracing::debug!(path = %self.path, %error, ?delay, "registration request failed; retrying");
                 if !is_outage(&error) {
-                    self.complain(error.into());
+                    self.report_error(error.into());
                 }
-                Turn::Wait(Some(Instant::now() + delay))
+                Next::Wait(Some(Instant::now() + delay))
             }
         }
     }
 
     /// Reports an error once while the request is retried.
-    fn complain(&self, error: DiscoveryError) {
+    fn report_error(&self, error: DiscoveryError) {
         let message = error.to_string();
-        if self.report.borrow().error.as_ref().is_some_and(|told| told.to_string() == message) {
+        if self.report.borrow().error.as_ref().is_some_and(|reported| reported.to_string() == message) {
             return;
         }
         tracing::warn!(path = %self.path, %error, "registration was rejected; retrying");
@@ -643,7 +514,7 @@ impl Actor {
     }
 
     /// Stops trying until the owner changes the instance.
-    fn give_up(&self, error: DiscoveryError) -> Turn {
+    fn give_up(&self, error: DiscoveryError) -> Next {
         let revision = self.desired.borrow().revision;
         tracing::warn!(
             path = %self.path, %error,
@@ -654,7 +525,7 @@ impl Actor {
             report.error = Some(error);
             report.failed = revision;
         });
-        Turn::Wait(None)
+        Next::Wait(None)
     }
 
     fn session(&self) -> Option<SessionId> {
@@ -678,7 +549,7 @@ impl Actor {
 
     /// Adopts changes by operators.
     fn adopt(&mut self, node: &Node) {
-        let own = self.own.as_mut().expect("only what is ours is adopted");
+        let own = self.own.as_mut().expect("the caller checked that the node is ours");
         (own.version, own.mzxid) = (node.stat.version, node.stat.mzxid);
         if own.data == node.data {
             return;
@@ -700,7 +571,7 @@ impl Actor {
                     is_changed
                 });
                 // It was disabled or enabled in a form that Spring ignores, so the status must follow.
-                if own.instance.for_all().status() != after.status() {
+                if own.instance.as_stored().status() != after.status() {
                     self.write_again();
                 }
             }
@@ -737,76 +608,10 @@ fn is_outage(error: &Error) -> bool {
     matches!(error, Error::Timeout { .. } | Error::SessionLost { .. } | Error::Unreachable { .. })
 }
 
-/// Applies the changes from `before` to `after` in the fields that operators may edit. Returns whether there were any.
-pub(super) fn merge(ours: &mut Instance, before: &Instance, after: &Instance) -> bool {
-    let mut changed = false;
-    if before.enabled != after.enabled {
-        ours.enabled = after.enabled;
-        changed = true;
-    }
-    for key in [key::STATUS, key::WEIGHT] {
-        if before.metadata(key) != after.metadata(key) {
-            ours.set_metadata(key, after.metadata(key));
-            changed = true;
-        }
-    }
-    changed
-}
-
-/// The status that an operator asks for by changing the node from `before` to `after`.
-fn requested_status(before: &Instance, after: &Instance) -> Option<Status> {
-    if after.is_switched_off() {
-        (!before.is_switched_off()).then_some(Status::OutOfService)
-    } else if before.status() == after.status() {
-        before.is_switched_off().then_some(Status::Up)
-    } else {
-        // `DOWN` with failed checks is our own earlier status, written back from an outdated copy of the node.
-        (!after.is_failing_checks()).then(|| after.parsed_status())
-    }
-}
-
 /// Whether the node is left over from an earlier session of this process.
 fn is_predecessor(ours: &Instance, node: &Node) -> bool {
     json::read("", "", &node.data).is_ok_and(|theirs| {
-        theirs.metadata(key::NONCE) == Some(&*process_nonce())
+        theirs.metadata(key::NONCE) == Some(PROCESS_NONCE.as_str())
             && (theirs.address(), theirs.port()) == (ours.address(), ours.port())
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn instance() -> Instance {
-        Instance::builder("orders").address("10.0.0.7").port(8080).weight(10).zone("eu-1").build().unwrap()
-    }
-
-    #[test]
-    fn only_what_an_operator_changed_is_taken_over() {
-        let before = instance();
-        let mut after = before.clone();
-        after.set_metadata(key::WEIGHT, Some("1"));
-        after.set_metadata(key::ZONE, Some("us-1"));
-        let mut ours = before.clone();
-        ours.set_status(Status::OutOfService);
-
-        assert!(merge(&mut ours, &before, &after));
-
-        assert_eq!((ours.weight(), ours.zone(), ours.status()), (1, Some("eu-1"), Some("OUT_OF_SERVICE")));
-    }
-
-    #[test]
-    fn an_operator_can_switch_off_and_unset() {
-        let before = instance();
-        let mut after = before.clone();
-        after.enabled = false;
-        after.set_metadata(key::WEIGHT, None);
-        let mut ours = before.clone();
-
-        assert!(merge(&mut ours, &before, &after));
-
-        assert!(!ours.is_enabled());
-        assert_eq!(ours.metadata(key::WEIGHT), None);
-        assert!(!merge(&mut ours, &after, &after));
-    }
 }

@@ -3,6 +3,8 @@
 //! One task per view maintains a [`Mirror`] of the service and publishes the result. It stops when the last clone of
 //! the view is dropped or the client closes.
 
+mod protection;
+
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     fmt,
@@ -23,11 +25,11 @@ use tokio::{
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use self::protection::{Listed, Protection};
 use super::{
-    Balancer, DiscoveryError, Instance, Strategy, json,
-    pool::Listing,
-    protection::{Listed, Protection},
-    stats::EndpointStats,
+    DiscoveryError, Instance,
+    endpoints::{pool::Listing, stats::EndpointStats},
+    instance::json,
 };
 use crate::{
     Freshness,
@@ -360,11 +362,6 @@ impl ServiceView {
         &self.inner.budget
     }
 
-    /// Creates a balancer that picks instances with this strategy.
-    pub fn balancer<S: Strategy>(&self, strategy: S) -> Balancer<S> {
-        Balancer::new(self.clone(), strategy)
-    }
-
     fn snapshot(&self) -> Arc<Snapshot> {
         self.inner.snapshot.borrow().clone()
     }
@@ -483,7 +480,7 @@ impl Watcher {
         for (path, node) in self.mirror.nodes().flatten().filter(|(path, _)| **path != self.path) {
             let fault = match json::read(&self.service, name(path), &node.data) {
                 Ok(instance) => {
-                    let fault = instance.fault();
+                    let fault = instance.address_error();
                     listed.insert(name(path).to_owned(), Arc::new(instance));
                     fault.map(|fault| fault.to_string())
                 }
@@ -534,7 +531,7 @@ impl Snapshot {
             by_node.entry(node.clone()).or_insert_with(|| Endpoint::of(instance, changes));
         }
         let select = |has_status: fn(&Instance) -> bool| -> BTreeMap<_, _> {
-            let selected = all.iter().filter(|(_, one)| has_status(one) && one.fault().is_none() && takes(one));
+            let selected = all.iter().filter(|(_, one)| has_status(one) && one.address_error().is_none() && takes(one));
             selected.map(|(node, instance)| (node.clone(), instance.clone())).collect()
         };
         let usable = select(Instance::is_up);

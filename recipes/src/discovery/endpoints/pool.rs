@@ -15,20 +15,18 @@ use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{
-    Instance,
-    stats::{EndpointStats, Health},
-};
+use super::stats::{EndpointStats, Health};
+use crate::discovery::Instance;
 
 /// Instances and their call statistics, in the same order.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Usable {
-    pub(super) instances: Arc<[Arc<Instance>]>,
-    pub(super) stats: Arc<[Arc<EndpointStats>]>,
+pub(crate) struct Usable {
+    pub(crate) instances: Arc<[Arc<Instance>]>,
+    pub(crate) stats: Arc<[Arc<EndpointStats>]>,
 }
 
 impl Usable {
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&Arc<Instance>, &Arc<EndpointStats>)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Arc<Instance>, &Arc<EndpointStats>)> {
         self.instances.iter().zip(&*self.stats)
     }
 }
@@ -43,8 +41,8 @@ impl<'a> FromIterator<(&'a Arc<Instance>, &'a Arc<EndpointStats>)> for Usable {
 
 /// All instances that a view offers to balancers, and the subset that currently receives calls.
 #[derive(Debug)]
-pub(super) struct Listing {
-    pub(super) usable: Usable,
+pub(crate) struct Listing {
+    pub(crate) usable: Usable,
     /// Counts health changes.
     changes: Arc<AtomicU64>,
     pool: ArcSwap<Pool>,
@@ -53,13 +51,13 @@ pub(super) struct Listing {
 }
 
 impl Listing {
-    pub(super) fn new(usable: Usable, changes: Arc<AtomicU64>) -> Self {
+    pub(crate) fn new(usable: Usable, changes: Arc<AtomicU64>) -> Self {
         let pool = Pool::healthy(&usable, changes.load(Ordering::Acquire), Instant::now());
         Self { usable, changes, pool: ArcSwap::from_pointee(pool), preparing: Mutex::new(()) }
     }
 
     /// The instances that currently receive calls: the healthy ones, or all if none is healthy.
-    pub(super) fn pool(&self) -> Guard<Arc<Pool>> {
+    pub(crate) fn pool(&self) -> Guard<Arc<Pool>> {
         let pool = self.pool.load();
         let changes = self.changes.load(Ordering::Acquire);
         if pool.changes == changes && pool.until.is_none_or(|until| Instant::now() < until) {
@@ -72,12 +70,12 @@ impl Listing {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Pool {
-    pub(super) among: Usable,
-    pub(super) left_out: Arc<[Arc<Instance>]>,
+pub(crate) struct Pool {
+    pub(crate) among: Usable,
+    pub(crate) left_out: Arc<[Arc<Instance>]>,
     /// The ejected instances that receive trial calls.
     #[cfg(any(feature = "grpc", feature = "http"))]
-    pub(super) unresponsive: Usable,
+    pub(crate) unresponsive: Usable,
     weights: OnceLock<Weights>,
     zones: OnceLock<HashMap<String, Zone>>,
     /// The pool is valid for this count of health changes, and until `until`.
@@ -86,7 +84,7 @@ pub(super) struct Pool {
 }
 
 impl Pool {
-    pub(super) fn new(among: Usable, left_out: Arc<[Arc<Instance>]>) -> Self {
+    pub(crate) fn new(among: Usable, left_out: Arc<[Arc<Instance>]>) -> Self {
         Self { among, left_out, ..Self::default() }
     }
 
@@ -127,80 +125,80 @@ impl Pool {
         }
     }
 
-    pub(super) fn weights(&self) -> &Weights {
+    pub(crate) fn weights(&self) -> &Weights {
         self.weights.get_or_init(|| Weights::of(self.among.instances.iter().enumerate()))
     }
 
     /// A zone that has instances here, by its name in lower case.
-    pub(super) fn zone(&self, name: &str) -> Option<&Zone> {
+    pub(crate) fn zone(&self, name: &str) -> Option<&Zone> {
         let zones = self.zones.get_or_init(|| {
-            let mut places: HashMap<_, Vec<_>> = HashMap::new();
-            for (place, instance) in self.among.instances.iter().enumerate() {
+            let mut indexes: HashMap<_, Vec<_>> = HashMap::new();
+            for (index, instance) in self.among.instances.iter().enumerate() {
                 if let Some(zone) = instance.zone() {
-                    places.entry(zone.to_ascii_lowercase()).or_default().push((place, instance));
+                    indexes.entry(zone.to_ascii_lowercase()).or_default().push((index, instance));
                 }
             }
-            let zone = |(name, places): (String, Vec<_>)| {
+            let zone = |(name, indexes): (String, Vec<_>)| {
                 let is_in =
                     |instance: &&Arc<Instance>| instance.zone().is_some_and(|its| its.eq_ignore_ascii_case(&name));
                 let left_out = self.left_out.iter().filter(is_in).count();
-                let zone = Zone { weights: Weights::of(places.into_iter()), left_out };
+                let zone = Zone { weights: Weights::of(indexes.into_iter()), left_out };
                 (name, zone)
             };
-            places.into_iter().map(zone).collect()
+            indexes.into_iter().map(zone).collect()
         });
         zones.get(name)
     }
 }
 
 #[derive(Debug)]
-pub(super) struct Zone {
-    pub(super) weights: Weights,
+pub(crate) struct Zone {
+    pub(crate) weights: Weights,
     /// How many of its instances are ejected.
-    pub(super) left_out: usize,
+    pub(crate) left_out: usize,
 }
 
 /// Indexes of instances, for weighted draws.
 #[derive(Debug)]
-pub(super) struct Weights {
-    places: Vec<usize>,
+pub(crate) struct Weights {
+    indexes: Vec<usize>,
     /// The inclusive prefix sums of the weights.
     up_to: Vec<u64>,
 }
 
 /// A drawn index and its weight.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Drawn {
-    pub(super) place: usize,
-    pub(super) weight: u64,
+pub(crate) struct Drawn {
+    pub(crate) index: usize,
+    pub(crate) weight: u64,
 }
 
 impl Weights {
-    pub(super) fn of<'a>(instances: impl Iterator<Item = (usize, &'a Arc<Instance>)>) -> Self {
+    pub(crate) fn of<'a>(instances: impl Iterator<Item = (usize, &'a Arc<Instance>)>) -> Self {
         let mut sum = 0;
-        let sums = instances.map(|(place, instance)| {
+        let sums = instances.map(|(index, instance)| {
             sum += u64::from(instance.weight());
-            (place, sum)
+            (index, sum)
         });
-        let (places, up_to) = sums.unzip();
-        Self { places, up_to }
+        let (indexes, up_to) = sums.unzip();
+        Self { indexes, up_to }
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.places.len()
+    pub(crate) fn len(&self) -> usize {
+        self.indexes.len()
     }
 
     /// The instance at this fraction, from 0 to 1, of the total weight.
-    pub(super) fn at(&self, part: f64) -> Drawn {
+    pub(crate) fn at(&self, part: f64) -> Drawn {
         let last = self.len() - 1;
         let total = self.up_to[last];
         if total == 0 {
-            return Drawn { place: self.places[((part * self.len() as f64) as usize).min(last)], weight: 0 };
+            return Drawn { index: self.indexes[((part * self.len() as f64) as usize).min(last)], weight: 0 };
         }
         let at = (part * total as f64) as u64;
         let found = self.up_to.partition_point(|up_to| *up_to <= at).min(last);
         let before = found.checked_sub(1).map_or(0, |before| self.up_to[before]);
-        Drawn { place: self.places[found], weight: self.up_to[found] - before }
+        Drawn { index: self.indexes[found], weight: self.up_to[found] - before }
     }
 }
 
@@ -225,7 +223,7 @@ mod tests {
     #[test]
     fn those_that_fail_are_left_out_unless_all_do() {
         let listing = listing(3);
-        let fail = |place: usize| (0..2).for_each(|_| listing.usable.stats[place].failed(Instant::now()));
+        let fail = |index: usize| (0..2).for_each(|_| listing.usable.stats[index].failed(Instant::now()));
 
         fail(1);
         assert_eq!((ids(&listing), listing.pool().left_out.len()), ("02".into(), 1));
@@ -253,7 +251,7 @@ mod tests {
     #[test]
     fn at_most_half_are_left_out_for_bad_answers() {
         let listing = listing(4);
-        let fail = |place: usize| (0..5).for_each(|_| _ = listing.usable.stats[place].errored(Instant::now()));
+        let fail = |index: usize| (0..5).for_each(|_| _ = listing.usable.stats[index].errored(Instant::now()));
 
         fail(0);
         fail(1);
@@ -263,7 +261,7 @@ mod tests {
         assert_eq!(ids(&listing), "0123");
 
         // Any number of unreachable instances is ejected.
-        (0..3).for_each(|place| assert!(listing.usable.stats[place].unreachable(Instant::now(), Duration::ZERO)));
+        (0..3).for_each(|index| assert!(listing.usable.stats[index].unreachable(Instant::now(), Duration::ZERO)));
         assert_eq!(ids(&listing), "3");
     }
 }

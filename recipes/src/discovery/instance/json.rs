@@ -1,4 +1,4 @@
-//! The bytes of an instance's node: one JSON object, fields in Curator's order.
+//! Encodes an instance as one JSON object, with the fields in Curator's order.
 //!
 //! When writing: nulls are included, and `enabled` only if it is false, because old Java readers do not know it. When
 //! reading: every field may be missing, unknown ones are ignored, and the payload may have any shape.
@@ -9,10 +9,10 @@ use serde_json::{Map, Value};
 use super::{Instance, Payload, ServiceType, UriSpec};
 
 /// Why the data of a node is not a valid instance.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum BadInstance {
-    #[error("expected a JSON object: {0}")]
-    Json(String),
+    #[error("expected a JSON object: {0}; fix or delete the node")]
+    Json(serde_json::Error),
     #[error("invalid value for field {0}; fix or delete the node")]
     Field(&'static str),
 }
@@ -45,7 +45,7 @@ impl Serialize for ServiceType {
 }
 
 pub(crate) fn write(instance: &Instance) -> Vec<u8> {
-    let instance = &instance.for_all();
+    let instance = &instance.as_stored();
     let written = Written {
         name: &instance.name,
         id: &instance.id,
@@ -63,8 +63,7 @@ pub(crate) fn write(instance: &Instance) -> Vec<u8> {
 
 /// Parses a node. `service` and `node` are the defaults for a missing name and id.
 pub(crate) fn read(service: &str, node: &str, data: &[u8]) -> Result<Instance, BadInstance> {
-    let mut fields: Map<String, Value> =
-        serde_json::from_slice(data).map_err(|error| BadInstance::Json(error.to_string()))?;
+    let mut fields: Map<String, Value> = serde_json::from_slice(data).map_err(BadInstance::Json)?;
     let mut take = |key: &'static str| fields.remove(key).filter(|value| !value.is_null());
     Ok(Instance {
         name: text("name", take("name"))?.unwrap_or_else(|| service.to_owned()),

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 
-use super::Instance;
+use crate::discovery::Instance;
 
 /// Instances by the names of their nodes.
 pub(super) type Listed = BTreeMap<String, Arc<Instance>>;
@@ -74,7 +74,8 @@ impl Protection {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::Status, *};
+    use super::*;
+    use crate::discovery::Status;
 
     const GRACE: Duration = Duration::from_secs(10);
 

@@ -1,51 +1,42 @@
-//! The handle to a registered instance.
+//! Registers instances and keeps them registered.
+//!
+//! A [`Registration`] is the owner's handle. It records the desired state, and a background task writes that to the node.
+
+mod edits;
+mod registry;
+mod state;
+mod task;
 
 use std::{sync::Arc, time::Duration};
 
 use futures_core::Stream;
 use parking_lot::Mutex;
-use quorate::{Client, Declared, SessionId};
+use quorate::{Client, Declared};
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::{
-    DiscoveryError, Instance, InstanceBuilder, InstanceError, PayloadProfile, Status,
-    actor::{Actor, Desired, Options, Report, merge},
+use self::{
+    edits::merge,
+    state::{Desired, Report},
+    task::Task,
 };
+pub use self::{
+    registry::Registry,
+    state::{OnConflict, RegistrationState},
+};
+use super::{DiscoveryError, Instance, InstanceBuilder, InstanceError, PayloadProfile, Status};
 
 /// The minimum time that draining waits for an unavailable ensemble.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the owner waits for an unavailable ensemble.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Timeouts {
+struct Timeouts {
     /// The timeout of an update, if there is one.
-    pub(super) update: Option<Duration>,
+    update: Option<Duration>,
     /// The timeout of deregistration.
-    pub(super) leave: Duration,
-}
-
-/// The state of a registration.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum RegistrationState {
-    /// The instance is not registered at the moment, and the client is working on it.
-    Pending,
-    /// The instance is registered, as far as the client knows.
-    Registered,
-    /// Another owner holds the node of the instance. The registration waits until that node is removed.
-    Waiting {
-        /// The session that owns the node, or `None` if the node is persistent.
-        owner: Option<SessionId>,
-    },
-    /// An operator has disabled the instance and then deleted its node. It stays unregistered until
-    /// [`Registration::update`] enables it. Other updates are kept until then.
-    Evicted,
-    /// Registration failed; [`Registration::error`] returns the reason. The next update tries again.
-    Failed,
-    /// The instance was removed, or will be removed with its session ([`DiscoveryError::LeftToSession`]).
-    Deregistered,
+    leave: Duration,
 }
 
 /// A registered instance. Dropping this handle removes the instance in the background, and [`Registration::deregister`]
@@ -74,11 +65,11 @@ pub struct Registration {
 }
 
 impl Registration {
-    pub(super) fn start(
+    fn start(
         client: &Client,
         path: String,
         profile: Arc<PayloadProfile>,
-        options: Options,
+        on_conflict: OnConflict,
         timeouts: Timeouts,
         desired: Desired,
     ) -> Self {
@@ -88,8 +79,8 @@ impl Registration {
         let desired = Arc::new(watch::Sender::new(desired));
         let (reporter, report) = watch::channel(Report::default());
         let released = CancellationToken::new();
-        let actor = Actor::new(client.unowned(), path.clone(), options, desired.clone(), reporter, released.clone());
-        client.spawn_keeper(actor.run());
+        let task = Task::new(client.unowned(), path.clone(), on_conflict, desired.clone(), reporter, released.clone());
+        client.spawn_keeper(task.run());
         let (client, released) = (client.clone(), released.drop_guard());
         Self {
             path,
@@ -125,8 +116,8 @@ impl Registration {
         let mut last = None;
         let reports = WatchStream::new(self.report.clone());
         futures_util::StreamExt::filter_map(reports, move |report| {
-            let news = (last.replace(report.state) != Some(report.state)).then_some(report.state);
-            std::future::ready(news)
+            let changed = (last.replace(report.state) != Some(report.state)).then_some(report.state);
+            std::future::ready(changed)
         })
     }
 
@@ -155,7 +146,7 @@ impl Registration {
 
     /// Waits for the first registration. Without an explicit timeout, it keeps waiting while the client is connected
     /// and another owner holds the node.
-    pub(super) async fn established(&self, within: Option<Duration>) -> Result<(), DiscoveryError> {
+    async fn established(&self, within: Option<Duration>) -> Result<(), DiscoveryError> {
         let Some(bound) = within.or(self.client.retry_policy().max_elapsed()) else { return self.registered().await };
         loop {
             if let Some(registered) = self.client.within(bound, self.registered()).await {
@@ -201,7 +192,7 @@ impl Registration {
     /// Fails, and leaves the instance unchanged, if the result is invalid, has another name or id, or is rejected by
     /// the ensemble. Also fails if the registration has failed or is no longer active. Returns
     /// [`DiscoveryError::Conflict`] if another owner holds the node. Returns [`DiscoveryError::Timeout`] after the time
-    /// set with [`Registry::within`](super::Registry::within); the change is then kept and written as soon as possible.
+    /// set with [`Registry::within`]; the change is then kept and written as soon as possible.
     ///
     /// # Cancel safety
     /// If the future is dropped after its first poll, the change is still applied.
@@ -211,7 +202,7 @@ impl Registration {
     }
 
     fn change(&self, change: impl FnOnce(InstanceBuilder) -> InstanceBuilder) -> Result<u64, InstanceError> {
-        let _alone = self.updating.lock();
+        let _serialized = self.updating.lock();
         // Works on a copy, so that `change` does not block readers.
         let before = self.instance();
         let after = change(before.clone().into()).build_for(&self.profile)?;
@@ -253,7 +244,7 @@ impl Registration {
     }
 
     /// Removes the instance and waits for the result, for at most the time set with
-    /// [`Registry::leave_within`](super::Registry::leave_within), which defaults to 10 s. During an outage of the
+    /// [`Registry::leave_within`], which defaults to 10 s. During an outage of the
     /// ensemble, it returns no later than when the session is lost.
     ///
     /// # Errors
@@ -269,13 +260,13 @@ impl Registration {
         let timeout = self.timeout("deregistered", within);
         let Self { client, mut report, released, .. } = self;
         drop(released);
-        let left = async move {
-            match report.wait_for(|report| report.left.is_some()).await {
-                Ok(report) => report.left.clone().expect("the wait condition ensures it"),
+        let removal = async move {
+            match report.wait_for(|report| report.removal.is_some()).await {
+                Ok(report) => report.removal.clone().expect("the wait condition ensures it"),
                 Err(_) => Err(DiscoveryError::Ended),
             }
         };
-        client.within(within, left).await.unwrap_or(Err(timeout))
+        client.within(within, removal).await.unwrap_or(Err(timeout))
     }
 
     /// Lets the owner adjust the instance, given the status that an operator has written to the node since the last

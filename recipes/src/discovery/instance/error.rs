@@ -1,0 +1,69 @@
+//! The reasons why an instance is invalid.
+
+/// Why an instance cannot be registered.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum InstanceError {
+    /// The id, or a part of the service name, is empty, or the id has a slash.
+    #[error("invalid {what} {value:?}: path segments must not be empty, and an id must not contain a slash")]
+    Name {
+        /// Which of the two is wrong.
+        what: &'static str,
+        /// The value given.
+        value: String,
+    },
+    /// The instance has no address.
+    #[error("the instance has no address; set one with InstanceBuilder::address or InstanceBuilder::listener")]
+    NoAddress,
+    /// The address is a wildcard such as `0.0.0.0`, which callers cannot connect to. [`listener`](super::InstanceBuilder::listener)
+    /// finds a connectable address in most environments.
+    #[error(
+        "cannot register the wildcard address {address}; use InstanceBuilder::listener, or set a connectable address \
+         such as POD_IP (status.podIP in Kubernetes)"
+    )]
+    Unspecified {
+        /// The address given.
+        address: String,
+    },
+    /// The address is neither an IP address nor a host name that is allowed in a URI.
+    #[error("invalid instance address {address:?}: {reason}")]
+    #[non_exhaustive]
+    Address {
+        /// The address given.
+        address: String,
+        /// What is wrong with it.
+        reason: &'static str,
+    },
+    /// The service listens on all addresses, and the machine has several, or none.
+    #[error("cannot determine the address to register (found: {found}); set QUORATE_ADVERTISE or POD_IP")]
+    #[non_exhaustive]
+    Unclear {
+        /// The possible addresses, with their network interfaces.
+        found: String,
+    },
+    /// The local address of the listener could not be read.
+    #[error("failed to read the local address of the listener: {message}; set the address and port explicitly")]
+    #[non_exhaustive]
+    Listener {
+        /// The error of the operating system.
+        message: String,
+    },
+    /// The instance has no port, which would make Java clients fail.
+    #[error("the instance has no port; set one with InstanceBuilder::port or InstanceBuilder::tls_port")]
+    NoPort,
+    /// The tag is empty or has a comma. Tags are stored as a comma-separated list.
+    #[error("invalid tag {tag:?}: a tag must not be empty or contain a comma")]
+    Tag {
+        /// The tag given.
+        tag: String,
+    },
+    /// The payload of this registry cannot hold metadata.
+    #[error("cannot set {key}: the registry's payload format has no metadata; use PayloadProfile::Spring")]
+    NoMetadata {
+        /// The metadata key given.
+        key: String,
+    },
+    /// An update would change the name or the id. Both are part of the node's path, so they cannot change.
+    #[error("an update cannot change the service name or the instance id; register a new instance instead")]
+    Renamed,
+}

@@ -1,0 +1,311 @@
+//! The description of a service instance, and its encoding in a node.
+
+mod address;
+mod advertise;
+mod builder;
+mod error;
+pub(super) mod json;
+mod payload;
+mod uri;
+
+use std::borrow::Cow;
+
+pub use advertise::Listener;
+pub use builder::InstanceBuilder;
+pub use error::InstanceError;
+pub use payload::{Payload, PayloadProfile};
+pub use uri::{UriSpec, UriSpecError};
+
+/// Known metadata keys. Spring's load balancer reads `zone` and `weight`.
+pub(crate) mod key {
+    pub(crate) const STATUS: &str = "instance_status";
+    pub(crate) const ZONE: &str = "zone";
+    pub(crate) const REGION: &str = "region";
+    pub(crate) const WEIGHT: &str = "weight";
+    pub(crate) const VERSION: &str = "version";
+    pub(crate) const TAGS: &str = "tags";
+    pub(crate) const PROTOCOL: &str = "protocol";
+    pub(crate) const FAILED_CHECKS: &str = "failed_checks";
+    pub(crate) const NONCE: &str = "nonce";
+}
+
+/// One instance of a service.
+///
+/// Created with [`Instance::builder`] in order to register it, or read by a [`ServiceView`](super::ServiceView).
+#[derive(Debug, Clone, PartialEq)]
+pub struct Instance {
+    pub(crate) name: String,
+    pub(crate) id: String,
+    pub(crate) address: Option<String>,
+    pub(crate) port: Option<u16>,
+    pub(crate) tls_port: Option<u16>,
+    pub(crate) payload: Payload,
+    pub(crate) registered_at_ms: i64,
+    pub(crate) service_type: ServiceType,
+    pub(crate) uri_spec: Option<UriSpec>,
+    pub(crate) enabled: bool,
+}
+
+/// How long the node of an instance lives.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub enum ServiceType {
+    /// The node exists for as long as the session that registered it. This crate registers only this type.
+    #[default]
+    Dynamic,
+    /// The node exists until a cleanup task considers it too old.
+    Static,
+    /// The node exists until it is deleted explicitly.
+    Permanent,
+    /// Like [`ServiceType::Dynamic`], with a sequence number appended to the node's name.
+    DynamicSequential,
+}
+
+impl ServiceType {
+    /// The name of the type as it is stored.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Dynamic => "DYNAMIC",
+            Self::Static => "STATIC",
+            Self::Permanent => "PERMANENT",
+            Self::DynamicSequential => "DYNAMIC_SEQUENTIAL",
+        }
+    }
+
+    pub(crate) fn read(text: &str) -> Option<Self> {
+        [Self::Dynamic, Self::Static, Self::Permanent, Self::DynamicSequential].into_iter().find(|t| t.as_str() == text)
+    }
+}
+
+/// Whether an instance accepts requests. Balancers, including Spring's, skip instances that are not up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub enum Status {
+    /// The instance accepts requests.
+    #[default]
+    Up,
+    /// The instance is shutting down, or an operator has taken it out of service.
+    OutOfService,
+    /// The instance is still starting or warming up.
+    Starting,
+    /// The instance is unhealthy.
+    Down,
+}
+
+impl Status {
+    /// The name of the status as it is stored.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Up => "UP",
+            Self::OutOfService => "OUT_OF_SERVICE",
+            Self::Starting => "STARTING",
+            Self::Down => "DOWN",
+        }
+    }
+
+    /// Parses a stored status. Balancers skip an instance with an unknown status, so that counts as out of service.
+    pub(crate) fn parse(text: &str) -> Self {
+        let known = [Self::Up, Self::Starting, Self::Down];
+        known.into_iter().find(|status| text.eq_ignore_ascii_case(status.as_str())).unwrap_or(Self::OutOfService)
+    }
+}
+
+impl Instance {
+    /// The name of the service.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The id of this instance within the service.
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// The host name or IP address.
+    pub fn address(&self) -> Option<&str> {
+        self.address.as_deref()
+    }
+
+    /// The port. If the instance has only a TLS port, this is the TLS port.
+    pub fn port(&self) -> Option<u16> {
+        self.port
+    }
+
+    /// The TLS port.
+    pub fn tls_port(&self) -> Option<u16> {
+        self.tls_port
+    }
+
+    /// The data that the instance carries besides its address.
+    pub fn payload(&self) -> &Payload {
+        &self.payload
+    }
+
+    /// When the instance was first registered, by its own clock, in milliseconds since 1970.
+    pub fn registered_at_ms(&self) -> i64 {
+        self.registered_at_ms
+    }
+
+    /// The lifetime of the instance's node.
+    pub fn service_type(&self) -> ServiceType {
+        self.service_type
+    }
+
+    /// The URI template of the instance, if it has one.
+    pub fn uri_spec(&self) -> Option<&UriSpec> {
+        self.uri_spec.as_ref()
+    }
+
+    /// Whether the instance is enabled, as stored in Curator's `enabled` field.
+    pub fn is_enabled(&self) -> bool {
+        self.enabled
+    }
+
+    /// The value of one metadata key.
+    pub fn metadata(&self, key: &str) -> Option<&str> {
+        self.payload.metadata(key)
+    }
+
+    /// The stored status. A missing status counts as `UP`.
+    pub fn status(&self) -> Option<&str> {
+        self.metadata(key::STATUS).filter(|status| !status.is_empty())
+    }
+
+    /// Whether the instance accepts requests: it is enabled, its weight is not 0, and its status is `UP` or missing.
+    pub fn is_up(&self) -> bool {
+        !self.is_switched_off() && self.has_status_up()
+    }
+
+    /// The stored status. A payload without metadata stores it in `enabled`.
+    pub(crate) fn parsed_status(&self) -> Status {
+        match self.status() {
+            Some(status) => Status::parse(status),
+            None if self.enabled => Status::Up,
+            None => Status::OutOfService,
+        }
+    }
+
+    /// Whether failing health checks are the only reason why the instance is not up.
+    pub(crate) fn is_failing_checks(&self) -> bool {
+        self.parsed_status() == Status::Down && self.metadata(key::FAILED_CHECKS).is_some() && !self.is_switched_off()
+    }
+
+    pub(crate) fn set_failed_checks(&mut self, checks: Option<&[String]>) {
+        self.set_metadata(key::FAILED_CHECKS, checks.map(|checks| checks.join(",")).as_deref());
+    }
+
+    /// Whether it is disabled or has weight 0. Spring's load balancer ignores both.
+    pub(crate) fn is_switched_off(&self) -> bool {
+        !self.enabled || self.weight() == 0
+    }
+
+    /// The instance as it is written to its node. Spring's load balancer reads only the status, so a disabled instance
+    /// is also marked out of service.
+    pub(crate) fn as_stored(&self) -> Cow<'_, Self> {
+        if !self.is_switched_off() || !self.has_status_up() {
+            return Cow::Borrowed(self);
+        }
+        let mut off = self.clone();
+        off.set_metadata(key::STATUS, Some(Status::OutOfService.as_str()));
+        Cow::Owned(off)
+    }
+
+    fn has_status_up(&self) -> bool {
+        self.status().is_none_or(|status| status.eq_ignore_ascii_case(Status::Up.as_str()))
+    }
+
+    /// The zone of the instance.
+    pub fn zone(&self) -> Option<&str> {
+        self.metadata(key::ZONE)
+    }
+
+    /// The instance's share of requests relative to other instances. Weight 0 takes it out of service, and a missing or
+    /// malformed weight counts as 1.
+    pub fn weight(&self) -> u32 {
+        self.metadata(key::WEIGHT).and_then(|weight| weight.trim().parse().ok()).unwrap_or(1)
+    }
+
+    /// The version of the instance.
+    pub fn version(&self) -> Option<&str> {
+        self.metadata(key::VERSION)
+    }
+
+    /// The tags of the instance.
+    pub fn tags(&self) -> impl Iterator<Item = &str> {
+        let tags = self.metadata(key::TAGS).unwrap_or_default();
+        tags.split(',').map(str::trim).filter(|tag| !tag.is_empty())
+    }
+
+    /// Whether the instance has this tag.
+    pub fn has_tag(&self, tag: &str) -> bool {
+        self.tags().any(|has| has == tag)
+    }
+
+    /// Why the instance cannot be called, if so. Other clients can register arbitrary addresses.
+    pub(crate) fn address_error(&self) -> Option<InstanceError> {
+        let is_needed = self.uri_spec.as_ref().is_none_or(|spec| spec.has_variable("address"));
+        is_needed.then(|| address::check(self.address.as_deref().unwrap_or_default()).err()).flatten()
+    }
+
+    /// The base URI of the instance, rendered from its template or from Spring's default template.
+    ///
+    /// If the instance has a TLS port, an `https` URI uses that port, as Spring's load balancer does, even if the
+    /// template names the plaintext port. Other clients may register an address that is not valid in a URI;
+    /// [`ServiceView::instances`](super::ServiceView::instances) excludes such instances.
+    pub fn uri(&self) -> String {
+        let uri = self.render_uri(self.port);
+        let is_tls_only = self.port.is_none_or(|port| Some(port) == self.tls_port);
+        let uses_tls = uri.starts_with("https://") || is_tls_only && uri.starts_with("http://");
+        if self.tls_port.is_some() && uses_tls { self.tls_uri() } else { uri }
+    }
+
+    /// The base URI for a caller that requires TLS. Without a TLS port, it uses `https` on the only port, as Spring does.
+    pub(crate) fn tls_uri(&self) -> String {
+        let uri = self.render_uri(self.tls_port.or(self.port));
+        match uri.split_once("://") {
+            Some((_, rest)) => format!("https://{rest}"),
+            None => format!("https://{uri}"),
+        }
+    }
+
+    fn render_uri(&self, port: Option<u16>) -> String {
+        let port = |variable: &str| port.filter(|_| variable == "port").map(|port| port.to_string().into());
+        match &self.uri_spec {
+            Some(spec) => spec.render_with(self, port),
+            None => UriSpec::plain().render_with(self, port),
+        }
+    }
+
+    /// Host and port of its URI.
+    #[cfg(any(feature = "grpc", feature = "http"))]
+    pub(crate) fn destination(&self) -> Option<(String, u16)> {
+        let uri: http::Uri = self.uri().parse().ok()?;
+        let port = uri.port_u16().or_else(|| match uri.scheme_str() {
+            Some("https") => Some(443),
+            Some("http") => Some(80),
+            _ => None,
+        });
+        // An IPv6 address has brackets there.
+        Some((uri.host()?.trim_matches(['[', ']']).to_owned(), port?))
+    }
+
+    pub(crate) fn set_metadata(&mut self, key: &str, value: Option<&str>) {
+        if let Payload::Spring { metadata, .. } = &mut self.payload {
+            match value {
+                Some(value) => metadata.insert(key.to_owned(), value.to_owned()),
+                None => metadata.remove(key),
+            };
+        }
+    }
+
+    /// Stores the status in the metadata, or in `enabled` if the payload has no metadata.
+    pub(crate) fn set_status(&mut self, status: Status) {
+        match &self.payload {
+            Payload::Spring { .. } => self.set_metadata(key::STATUS, Some(status.as_str())),
+            _ => self.enabled = status == Status::Up,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

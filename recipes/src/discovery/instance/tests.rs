@@ -1,0 +1,126 @@
+
+use std::net::SocketAddr;
+
+use super::*;
+
+fn orders() -> InstanceBuilder {
+    Instance::builder("orders").address("10.0.0.7").port(8080)
+}
+
+#[test]
+fn an_instance_without_any_port_is_refused() {
+    assert_eq!(Instance::builder("orders").address("10.0.0.7").build(), Err(InstanceError::NoPort));
+    assert_eq!(orders().port(0).build(), Err(InstanceError::NoPort));
+}
+
+#[test]
+fn an_address_to_listen_on_is_refused() {
+    let any: SocketAddr = "0.0.0.0:8080".parse().unwrap();
+
+    let refused = Instance::builder("orders").http(any).build();
+
+    assert_eq!(refused, Err(InstanceError::Unspecified { address: "0.0.0.0".into() }));
+}
+
+#[test]
+fn a_zone_is_not_dropped_without_a_word() {
+    let at: SocketAddr = "[fe80::7%2]:80".parse().unwrap();
+
+    let refused = Instance::builder("orders").http(at).build();
+
+    assert!(matches!(&refused, Err(InstanceError::Address { address, .. }) if address == "fe80::7%2"), "{refused:?}");
+}
+
+#[test]
+fn what_is_given_goes_before_where_it_listens() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let builder = Instance::builder("orders").address("orders.example").listener(&listener);
+
+    assert_eq!(builder.clone().build().unwrap().port(), Some(listener.local_addr().unwrap().port()));
+    assert_eq!(builder.port(80).build().unwrap().uri(), "http://orders.example:80");
+}
+
+#[test]
+fn names_that_are_no_part_of_a_path_are_refused() {
+    assert!(matches!(Instance::builder("").address("a").port(1).build(), Err(InstanceError::Name { .. })));
+    assert!(matches!(Instance::builder("a//b").address("a").port(1).build(), Err(InstanceError::Name { .. })));
+    assert!(matches!(orders().id("a/b").build(), Err(InstanceError::Name { .. })));
+    assert_eq!(Instance::builder("/shop/orders").address("a").port(1).build().unwrap().name(), "shop/orders");
+}
+
+#[test]
+fn with_nothing_but_tls_the_plain_port_is_the_same() {
+    let secure = Instance::builder("orders").address("10.0.0.7").tls_port(8443).build().unwrap();
+
+    assert_eq!((secure.port(), secure.tls_port()), (Some(8443), Some(8443)));
+    assert_eq!(secure.uri(), "https://10.0.0.7:8443");
+}
+
+#[test]
+fn with_both_ports_the_address_is_the_secure_one() {
+    let secure = orders().tls_port(8443).build().unwrap();
+
+    assert_eq!((secure.port(), secure.tls_port()), (Some(8080), Some(8443)));
+    assert_eq!(secure.uri(), "https://10.0.0.7:8443");
+}
+
+#[test]
+fn what_is_said_can_be_asked() {
+    let at: SocketAddr = "10.0.0.7:8080".parse().unwrap();
+    let instance = Instance::builder("orders")
+        .http(at)
+        .zone("eu-1")
+        .weight(10)
+        .tag("canary")
+        .tag("blue")
+        .version("1.4")
+        .build()
+        .unwrap();
+
+    assert_eq!(instance.zone(), Some("eu-1"));
+    assert_eq!(instance.weight(), 10);
+    assert_eq!(instance.tags().collect::<Vec<_>>(), ["canary", "blue"]);
+    assert!(instance.has_tag("blue") && !instance.has_tag("green"));
+    assert_eq!(instance.version(), Some("1.4"));
+    assert_eq!(instance.metadata("protocol"), Some("http"));
+    assert_eq!(instance.status(), Some("UP"));
+    assert!(instance.is_up());
+}
+
+#[test]
+fn a_tag_with_a_comma_is_refused() {
+    assert_eq!(orders().tag("a,b").build(), Err(InstanceError::Tag { tag: "a,b".into() }));
+}
+
+#[test]
+fn metadata_without_a_place_for_it_is_refused() {
+    let refused = orders().zone("eu-1").build_for(&PayloadProfile::None);
+
+    assert_eq!(refused, Err(InstanceError::NoMetadata { key: "zone".into() }));
+}
+
+#[test]
+fn without_metadata_an_instance_is_taken_out_by_switching_it_off() {
+    let mut instance = orders().build_for(&PayloadProfile::None).unwrap();
+
+    instance.set_status(Status::OutOfService);
+    assert!(!instance.is_up());
+
+    instance.set_status(Status::Up);
+    assert!(instance.is_up());
+}
+
+#[test]
+fn only_up_and_enabled_instances_are_up() {
+    assert!(!orders().status(Status::Starting).build().unwrap().is_up());
+    assert!(!orders().enabled(false).build().unwrap().is_up());
+    assert!(orders().meta("instance_status", "up").build().unwrap().is_up());
+    assert!(orders().meta("instance_status", "").build().unwrap().is_up());
+}
+
+#[test]
+fn an_instance_made_into_a_builder_is_built_the_same() {
+    for instance in [orders().tag("a").build().unwrap(), orders().tls_port(8443).build().unwrap()] {
+        assert_eq!(InstanceBuilder::from(instance.clone()).build().unwrap(), instance);
+    }
+}

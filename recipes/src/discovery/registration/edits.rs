@@ -1,0 +1,69 @@
+//! Interprets the changes that an operator makes to the node of an instance.
+
+use crate::discovery::{Instance, Status, instance::key};
+
+/// Applies the changes from `before` to `after` in the fields that operators may edit. Returns whether there were any.
+pub(super) fn merge(ours: &mut Instance, before: &Instance, after: &Instance) -> bool {
+    let mut changed = false;
+    if before.enabled != after.enabled {
+        ours.enabled = after.enabled;
+        changed = true;
+    }
+    for key in [key::STATUS, key::WEIGHT] {
+        if before.metadata(key) != after.metadata(key) {
+            ours.set_metadata(key, after.metadata(key));
+            changed = true;
+        }
+    }
+    changed
+}
+
+/// The status that an operator asks for by changing the node from `before` to `after`.
+pub(super) fn requested_status(before: &Instance, after: &Instance) -> Option<Status> {
+    if after.is_switched_off() {
+        (!before.is_switched_off()).then_some(Status::OutOfService)
+    } else if before.status() == after.status() {
+        before.is_switched_off().then_some(Status::Up)
+    } else {
+        // `DOWN` with failed checks is our own earlier status, written back from an outdated copy of the node.
+        (!after.is_failing_checks()).then(|| after.parsed_status())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn instance() -> Instance {
+        Instance::builder("orders").address("10.0.0.7").port(8080).weight(10).zone("eu-1").build().unwrap()
+    }
+
+    #[test]
+    fn only_what_an_operator_changed_is_taken_over() {
+        let before = instance();
+        let mut after = before.clone();
+        after.set_metadata(key::WEIGHT, Some("1"));
+        after.set_metadata(key::ZONE, Some("us-1"));
+        let mut ours = before.clone();
+        ours.set_status(Status::OutOfService);
+
+        assert!(merge(&mut ours, &before, &after));
+
+        assert_eq!((ours.weight(), ours.zone(), ours.status()), (1, Some("eu-1"), Some("OUT_OF_SERVICE")));
+    }
+
+    #[test]
+    fn an_operator_can_switch_off_and_unset() {
+        let before = instance();
+        let mut after = before.clone();
+        after.enabled = false;
+        after.set_metadata(key::WEIGHT, None);
+        let mut ours = before.clone();
+
+        assert!(merge(&mut ours, &before, &after));
+
+        assert!(!ours.is_enabled());
+        assert_eq!(ours.metadata(key::WEIGHT), None);
+        assert!(!merge(&mut ours, &after, &after));
+    }
+}
