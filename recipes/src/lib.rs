@@ -19,6 +19,7 @@
 //! such a loss, and [`fence`] describes how to reject the writes of a holder that detects it too late.
 
 #![deny(missing_docs)]
+#![warn(unnameable_types)]
 
 pub mod app;
 #[cfg(any(feature = "grpc", feature = "http"))]

@@ -2,41 +2,50 @@
 
 use std::{
     future::IntoFuture,
+    io,
     path::PathBuf,
     pin::Pin,
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use tokio::runtime::Handle;
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    runtime::Handle,
+};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    authorization::Authorization,
     client::Client,
     clock::Clock,
     connection::{
+        cleanup,
         core::Core,
-        janitor,
         link::{self, Credential, LinkOptions},
         outbox::Outbox,
-        runtime::ClientRuntime,
         state::StateLog,
         watches::WatchTable,
     },
-    endpoints::{Endpoints, IntoSeeds},
     error::{Error, Result},
     holdings::Holdings,
     metrics::{Metrics, Recorder},
-    operations::{acl::Acl, create, path::Namespace},
+    model::{acl::Acl, path::Namespace},
+    operations::create,
     retry::{RetryBudget, RetryPolicy},
-    tls::Tls,
+    runtime::ClientRuntime,
+    transport::{
+        authorization::Authorization,
+        connector::StreamConnector,
+        endpoints::{Endpoints, IntoSeeds},
+        tls::Tls,
+    },
 };
 
 /// The default limit for [`ClientBuilder::connect`], so that a starting service fails promptly if the ensemble is down.
 const CONNECT_WITHIN: Duration = Duration::from_secs(15);
 
-/// A builder for a [`Client`], created by [`Client::builder`] or [`Client::from_env`].
+/// A builder for a [`Client`], created by [`Client::builder`], [`Client::from_env`] or
+/// [`Client::with_connector`].
 ///
 /// Awaiting the builder is the same as calling [`ClientBuilder::connect`].
 #[derive(Debug, Clone)]
@@ -44,6 +53,8 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(15);
 pub struct ClientBuilder {
     seeds: Vec<String>,
     fallback: Vec<String>,
+    /// Replaces `seeds` and `fallback`.
+    connector: Option<StreamConnector>,
     /// An invalid value from the environment is reported by `build`.
     pub(crate) follow_members: Result<bool, String>,
     session_timeout: Duration,
@@ -68,11 +79,53 @@ pub struct ClientBuilder {
     authorization: Option<Authorization>,
 }
 
+impl Client {
+    /// Returns a builder for a client of the given endpoints.
+    ///
+    /// `seeds` lists one or more members as `http://host:port` or `https://host:port`, in a comma-separated string or a
+    /// collection. The client connects only to the listed members, unless you enable [`ClientBuilder::follow_members`].
+    pub fn builder(seeds: impl IntoSeeds) -> ClientBuilder {
+        ClientBuilder::new(seeds)
+    }
+
+    /// Returns a builder for a client that gets its connections from `connect` instead of opening TCP connections.
+    ///
+    /// Use this to reach a server in the same process, or through a tunnel. `connect` is called for each connection
+    /// attempt and must return a new byte stream to a member's client port. If it fails, the client retries with
+    /// backoff. It runs on the runtime that sends the heartbeats, so it must not block.
+    ///
+    /// The client speaks plaintext HTTP/2 on the stream, and sends a [token](ClientBuilder::token) if you set one, so
+    /// the connector is responsible for any encryption. No environment variable is read, and
+    /// [`ClientBuilder::tls`], [`ClientBuilder::fallback`] and [`ClientBuilder::follow_members`] have no effect.
+    ///
+    /// ```no_run
+    /// # async fn example() -> quorate::Result<()> {
+    /// use tokio::net::UnixStream;
+    ///
+    /// let client = quorate::Client::with_connector(|| UnixStream::connect("/run/tunnel.sock")).connect().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn with_connector<F, Fut, S>(connect: F) -> ClientBuilder
+    where
+        F: Fn() -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = io::Result<S>> + Send + 'static,
+        S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    {
+        ClientBuilder {
+            connector: Some(StreamConnector::new(connect)),
+            tls: Some(Tls::new()),
+            authorization: Some(Authorization::Nothing),
+            ..ClientBuilder::new("")
+        }
+    }
+}
+
 impl ClientBuilder {
     pub(crate) fn new(seeds: impl IntoSeeds) -> Self {
         Self {
             seeds: seeds.into_seeds(),
             fallback: Vec::new(),
+            connector: None,
             follow_members: Ok(false),
             session_timeout: Duration::from_secs(10),
             connect_timeout: Duration::from_secs(3),
@@ -88,7 +141,7 @@ impl ClientBuilder {
             single_session: false,
             one_ensemble: false,
             in_flight_max: 1024,
-            janitor_slots: janitor::SLOTS_MAX,
+            janitor_slots: cleanup::SLOTS_MAX,
             clock: Clock::system(),
             runtime: None,
             metrics: Metrics::default(),
@@ -272,6 +325,9 @@ impl ClientBuilder {
     /// The runtime must keep running until [`Client::close`] returns. While it is blocked, the client sends no
     /// heartbeats and may lose its session. If it shuts down, the client is closed and the session expires after its
     /// timeout.
+    ///
+    /// A client with a [connector](Client::with_connector) also uses this runtime's timers, and starts no thread. It
+    /// must not be used after the runtime has shut down.
     pub fn runtime(mut self, runtime: Handle) -> Self {
         self.runtime = Some(runtime);
         self
@@ -310,13 +366,21 @@ impl ClientBuilder {
     /// Creates the client and returns immediately. The client connects in the background, and requests wait until it
     /// has a session. This method does not require a Tokio runtime.
     ///
+    /// The client keeps trying for as long as no member is available. Use [`Client::ready`] to wait for a limited time,
+    /// and continue without the ensemble if it fails. [`ClientBuilder::create_chroot`] does not apply.
+    ///
     /// # Errors
     ///
     /// Returns [`Error::Config`] if an endpoint or option is invalid or the TLS files cannot be loaded, and
     /// [`Error::InvalidPath`] if the namespace is invalid.
     pub fn build(self) -> Result<Client> {
         let config = |message: &str| Error::Config { message: message.into() };
-        let endpoints = Endpoints::parse(&self.seeds)?.with_fallback(&self.fallback)?;
+        let follow_members = self.follow_members.map_err(|message| Error::Config { message })?;
+        let has_connector = self.connector.is_some();
+        let endpoints = match self.connector {
+            Some(connector) => Endpoints::with_connector(connector),
+            None => Endpoints::parse(&self.seeds)?.with_fallback(&self.fallback)?,
+        };
         if self.session_timeout < Duration::from_millis(10) || self.session_timeout.as_millis() > u32::MAX.into() {
             return Err(config(&format!(
                 "session_timeout is {:?}, but must be between 10 ms and 49 days",
@@ -324,13 +388,16 @@ impl ClientBuilder {
             )));
         }
         if self.in_flight_max == 0 || self.janitor_slots == 0 {
-            return Err(config("in_flight_max and janitor_slots must be at least 1"));
+            let option = if self.in_flight_max == 0 { "in_flight_max" } else { "janitor_slots" };
+            return Err(config(&format!("{option} is 0, but must be at least 1")));
         }
-        let follow_members = self.follow_members.map_err(|message| Error::Config { message })?;
         let tls = self.tls.unwrap_or_else(Tls::from_env);
-        let connector = endpoints.connector(&tls)?;
+        let connector = endpoints.tls_connector(&tls)?;
         let authorization = self.authorization.unwrap_or_else(Authorization::from_env);
-        let runtime = ClientRuntime::new(self.runtime)?;
+        let runtime = match self.runtime {
+            Some(runtime) if has_connector => ClientRuntime::embedded(runtime),
+            runtime => ClientRuntime::new(runtime)?,
+        };
         let mut ns = Namespace::default();
         for name in &self.namespaces {
             ns = ns.below(name)?;
@@ -348,7 +415,7 @@ impl ClientBuilder {
             retry: self.retry.unwrap_or_default(),
             budget: runtime.inside(RetryBudget::default),
             request_timeout: self.request_timeout,
-            trouble: Default::default(),
+            last_failure: Default::default(),
             tls,
             authorization: authorization.clone(),
             shutdown: CancellationToken::new(),
@@ -364,12 +431,12 @@ impl ClientBuilder {
             client_name: self.client_name.unwrap_or_else(default_name),
             single_session: self.single_session,
             one_ensemble: self.one_ensemble,
-            follow_members,
+            follow_members: follow_members && !has_connector,
             tls: connector,
             authorization,
         };
         link::start(&core, options);
-        let janitor = janitor::start(&core, self.janitor_slots);
+        let janitor = cleanup::start(&core, self.janitor_slots);
         Ok(Client::new(core, janitor, ns, self.acl, self.close_timeout))
     }
 

@@ -2,37 +2,23 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bytes::Bytes;
-use quorate_proto::v1::{self, request::Op};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     admin::Admin,
-    builder::ClientBuilder,
     connection::{
+        cleanup::Janitor,
         closing::{self, Drained, Owner},
         core::Core,
-        janitor::Janitor,
         session::SessionView,
         state::{SessionState, StateStream},
-        transport::Failure,
     },
-    endpoints::IntoSeeds,
-    environment,
     error::{Error, Result},
     holdings::{Declared, Holding},
     metrics::Metrics,
-    operations::{
-        acl::Acl,
-        call::Call,
-        create::Create,
-        delete::Delete,
-        nodes::{Children, Exists, Get, GetAcl, Set, SetAcl, finish_done},
-        path::Namespace,
-        txn::Txn,
-        watch::WatchBuilder,
-    },
+    model::{acl::Acl, path::Namespace},
     retry::{RetryPolicy, Verdict, retry_on},
+    transport::failure::Failure,
 };
 
 /// How long `ready` waits when TLS or authorization fails, since retrying is unlikely to help.
@@ -42,7 +28,7 @@ const TLS_PATIENCE: Duration = Duration::from_secs(5);
 ///
 /// Cloning a client is cheap, and clones share one session. Background threads owned by this crate send the heartbeats,
 /// so the session survives a blocked application runtime, and even the shutdown of the runtime that created the client.
-/// Use [`ClientBuilder::runtime`] to run them elsewhere.
+/// Use [`ClientBuilder::runtime`](crate::ClientBuilder::runtime) to run them elsewhere.
 ///
 /// # Ordering
 ///
@@ -71,40 +57,6 @@ pub struct Client {
 }
 
 impl Client {
-    /// Returns a builder for a client of the given endpoints.
-    ///
-    /// `seeds` lists one or more members as `http://host:port` or `https://host:port`, in a comma-separated string or a
-    /// collection. The client connects only to the listed members, unless you enable [`ClientBuilder::follow_members`].
-    pub fn builder(seeds: impl IntoSeeds) -> ClientBuilder {
-        ClientBuilder::new(seeds)
-    }
-
-    /// Returns a builder configured from environment variables.
-    ///
-    /// | Variable | Sets | Default |
-    /// |---|---|---|
-    /// | `QUORATE_ENDPOINT` | the endpoints, as for [`Client::builder`] | `http://127.0.0.1:7101` |
-    /// | `QUORATE_FALLBACK` | [`ClientBuilder::fallback`] | none |
-    /// | `QUORATE_FOLLOW_MEMBERS` | [`ClientBuilder::follow_members`]: `true`, `false`, `1` or `0` | `false` |
-    /// | `QUORATE_NAMESPACE` | [`ClientBuilder::namespace`] | none |
-    /// | `QUORATE_CLIENT_NAME` | [`ClientBuilder::client_name`] | the program name and process ID |
-    /// | `QUORATE_AUTH` | [`ClientBuilder::auth`] with the `digest` scheme, as `USER:PASSWORD` | none |
-    ///
-    /// Empty variables are ignored. The variables for [`Tls`](crate::Tls) and [`ClientBuilder::token`] apply to every
-    /// builder.
-    ///
-    /// ```no_run
-    /// # async fn example() -> quorate::Result<()> {
-    /// use quorate::Client;
-    ///
-    /// let client = Client::from_env().await?; // waits for a session
-    /// let client = Client::from_env().build()?; // connects in the background
-    /// # Ok(()) }
-    /// ```
-    pub fn from_env() -> ClientBuilder {
-        environment::builder()
-    }
-
     pub(crate) fn new(
         core: Arc<Core>,
         janitor: Janitor,
@@ -191,7 +143,7 @@ impl Client {
         };
         let mut waited = ready(within.min(TLS_PATIENCE)).await;
         // Certificate and permission problems need an operator, so waiting longer does not help.
-        let is_hopeless = matches!(&*self.core.trouble.read(), Some(Failure::Tls(_) | Failure::NotPermitted(_)));
+        let is_hopeless = matches!(&*self.core.last_failure.read(), Some(Failure::Tls(_) | Failure::NotPermitted(_)));
         if waited.is_err() && within > TLS_PATIENCE && !is_hopeless {
             waited = ready(within - TLS_PATIENCE).await;
         }
@@ -200,146 +152,11 @@ impl Client {
         }
         match waited {
             Ok(_) => Ok(()),
-            Err(_) => Err(match &*self.core.trouble.read() {
+            Err(_) => Err(match &*self.core.last_failure.read() {
                 Some(failure) => failure.clone().into(),
                 None => Error::Timeout { op: "ready", after: within, ambiguous: false },
             }),
         }
-    }
-
-    /// Creates a node. See [`Create`] for options and errors.
-    ///
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let ensemble = quorate_sidecar::testing::TestEnsemble::start(1).await?;
-    /// # let client = quorate::Client::builder(ensemble.endpoints()).connect().await?;
-    /// use quorate::CreateMode;
-    ///
-    /// client.create("/plain").data("x").await?;
-    /// client.create("/deep/down").parents().await?;
-    /// let first = client.create("/deep/item-").mode(CreateMode::EphemeralSequential).protected().await?;
-    /// assert_eq!(first.stat.ephemeral_owner, client.session().map(|session| session.id()));
-    /// # ensemble.shutdown().await;
-    /// # Ok(()) }
-    /// ```
-    pub fn create<'a>(&'a self, path: &'a str) -> Create<'a> {
-        Create::new(self, path)
-    }
-
-    /// Reads the data and metadata of a node. See [`Get`] for options and errors.
-    ///
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let ensemble = quorate_sidecar::testing::TestEnsemble::start(1).await?;
-    /// # let client = quorate::Client::builder(ensemble.endpoints()).connect().await?;
-    /// assert_eq!(client.get("/missing").opt().await?, None);
-    /// client.create("/a").data("x").await?;
-    /// assert_eq!(client.get("/a").linearizable().await?.data, "x");
-    /// # ensemble.shutdown().await;
-    /// # Ok(()) }
-    /// ```
-    pub fn get<'a>(&'a self, path: &'a str) -> Get<'a> {
-        Get::new(self, path)
-    }
-
-    /// Replaces the data of a node. See [`Set`] for options and errors.
-    ///
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let ensemble = quorate_sidecar::testing::TestEnsemble::start(1).await?;
-    /// # let client = quorate::Client::builder(ensemble.endpoints()).connect().await?;
-    /// let stat = client.set("/settings/color", "red").or_create().await?;
-    /// client.set("/settings/color", "blue").version(stat.version).await?;
-    /// # ensemble.shutdown().await;
-    /// # Ok(()) }
-    /// ```
-    pub fn set<'a>(&'a self, path: &'a str, data: impl Into<Bytes>) -> Set<'a> {
-        Set::new(self, path, data.into())
-    }
-
-    /// Deletes a node. See [`Delete`] for options and errors.
-    ///
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let ensemble = quorate_sidecar::testing::TestEnsemble::start(1).await?;
-    /// # let client = quorate::Client::builder(ensemble.endpoints()).connect().await?;
-    /// client.create("/a/b/c").parents().await?;
-    /// client.delete("/a").recursive().await?;
-    /// assert_eq!(client.exists("/a").await?, None);
-    /// # ensemble.shutdown().await;
-    /// # Ok(()) }
-    /// ```
-    pub fn delete<'a>(&'a self, path: &'a str) -> Delete<'a> {
-        Delete::new(self, path)
-    }
-
-    /// Returns the metadata of a node, or `None` if the node does not exist.
-    pub fn exists<'a>(&'a self, path: &'a str) -> Exists<'a> {
-        Exists::new(self, path)
-    }
-
-    /// Lists the children of a node.
-    pub fn children<'a>(&'a self, path: &'a str) -> Children<'a> {
-        Children::new(self, path)
-    }
-
-    /// Reads the ACL of a node.
-    pub fn get_acl<'a>(&'a self, path: &'a str) -> GetAcl<'a> {
-        GetAcl::new(self, path)
-    }
-
-    /// Replaces the ACL of a node.
-    pub fn set_acl<'a>(&'a self, path: &'a str, acl: impl Into<Vec<Acl>>) -> SetAcl<'a> {
-        SetAcl::new(self, path, acl.into())
-    }
-
-    /// Waits until the connected member has applied everything that was committed before this call.
-    ///
-    /// A read that follows reflects every write acknowledged before the call. `path` exists for parity with ZooKeeper
-    /// and can be any valid path.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`Error::InvalidPath`] for an invalid path, and [`Error::Timeout`] if the request times out, for example
-    /// because there is no quorum.
-    ///
-    /// # Cancel safety
-    ///
-    /// This method is cancel safe.
-    pub async fn sync(&self, path: &str) -> Result<()> {
-        let op = self.ns.full(path).map(|_| Op::Sync(v1::SyncRequest {}));
-        Call::single(&self.core, &self.ns, op, finish_done).await
-    }
-
-    /// Watches a node, its children or its whole subtree. See [`WatchBuilder`].
-    ///
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let ensemble = quorate_sidecar::testing::TestEnsemble::start(1).await?;
-    /// # let client = quorate::Client::builder(ensemble.endpoints()).connect().await?;
-    /// use futures_util::StreamExt;
-    /// use quorate::DataEvent;
-    ///
-    /// let mut color = client.watch("/color").data();
-    /// assert_eq!(color.next().await.expect("the stream is open")?, DataEvent::Absent);
-    /// client.create("/color").data("red").await?;
-    /// let Some(Ok(DataEvent::Value(node))) = color.next().await else { panic!("the node was created") };
-    /// assert_eq!(node.data, "red");
-    /// # ensemble.shutdown().await;
-    /// # Ok(()) }
-    /// ```
-    pub fn watch<'a>(&'a self, path: &'a str) -> WatchBuilder<'a> {
-        WatchBuilder::new(self, path)
-    }
-
-    /// Starts building an atomic transaction. See [`Txn`].
-    pub fn txn(&self) -> Txn {
-        Txn::new(self.clone())
     }
 
     /// Runs `op`, and retries it while its error is [retryable](Error::is_retryable), within the client's retry policy
@@ -374,7 +191,7 @@ impl Client {
         &self.janitor
     }
 
-    /// Returns an administration client with the same endpoints, TLS configuration and token.
+    /// Returns an administration client with the same endpoints or connector, TLS configuration and token.
     pub fn admin(&self) -> Admin {
         Admin::over(self.core.endpoints.clone(), self.core.tls.clone(), self.core.authorization.clone())
     }
@@ -390,7 +207,7 @@ impl Client {
         self.core.holdings.add(kind, path, detail.into())
     }
 
-    /// Returns a handle to the client's [recorder](ClientBuilder::recorder), if any. Intended for recipe authors.
+    /// Returns a handle to the client's [recorder](crate::ClientBuilder::recorder), if any. Intended for recipe authors.
     pub fn metrics(&self) -> &Metrics {
         &self.core.metrics
     }
@@ -411,7 +228,7 @@ impl Client {
     /// Spawns an application task that [`Client::close`] waits for. The task should finish when
     /// [`Client::shutdown_token`] is cancelled.
     ///
-    /// The task runs on the runtime passed to [`ClientBuilder::runtime`] if there is one, and otherwise on the current
+    /// The task runs on the runtime passed to [`ClientBuilder::runtime`](crate::ClientBuilder::runtime) if there is one, and otherwise on the current
     /// runtime. Outside a runtime, it runs on this crate's threads, where it cannot delay heartbeats.
     pub fn spawn<T: Send + 'static>(
         &self,
@@ -471,5 +288,27 @@ impl Client {
     /// clone to finish.
     pub async fn close(self, within: Duration) -> Result<Drained> {
         Ok(closing::close(&self.core, &self.janitor, within).await)
+    }
+
+    /// Stops the client immediately, without deleting its nodes or closing its session. This does not block.
+    ///
+    /// To the ensemble, this looks like a crash: locks, registrations and other ephemeral nodes remain until the
+    /// session times out. Use it when another process takes them over, so that they do not disappear in between. Call
+    /// it before dropping the guards, which would otherwise delete their nodes.
+    ///
+    /// All clones are closed, and [`Client::shutdown_token`] is cancelled. Holders observe
+    /// [`LostReason::ClientClosed`](crate::LostReason::ClientClosed). Pending and later calls fail, and a write that
+    /// was already sent may still be applied.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
+    /// client.create("/worker-1").ephemeral().await?;
+    /// client.abandon(); // the node remains for one session timeout
+    /// # Ok(()) }
+    /// ```
+    pub fn abandon(self) {
+        // Reject requests first, so that the tasks that react to the token cannot release anything.
+        self.core.finish();
+        self.core.shutdown.cancel();
     }
 }

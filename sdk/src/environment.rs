@@ -2,14 +2,37 @@
 
 use std::env;
 
-use crate::builder::ClientBuilder;
+use crate::{builder::ClientBuilder, client::Client};
 
 /// The default client endpoint of a local server.
 const NEAREST: &str = "http://127.0.0.1:7101";
 
-/// The builder behind [`Client::from_env`](crate::Client::from_env).
-pub(crate) fn builder() -> ClientBuilder {
-    set_up(|name| env::var(name).ok())
+impl Client {
+    /// Returns a builder configured from environment variables.
+    ///
+    /// | Variable | Sets | Default |
+    /// |---|---|---|
+    /// | `QUORATE_ENDPOINT` | the endpoints, as for [`Client::builder`] | `http://127.0.0.1:7101` |
+    /// | `QUORATE_FALLBACK` | [`ClientBuilder::fallback`] | none |
+    /// | `QUORATE_FOLLOW_MEMBERS` | [`ClientBuilder::follow_members`]: `true`, `false`, `1` or `0` | `false` |
+    /// | `QUORATE_NAMESPACE` | [`ClientBuilder::namespace`] | none |
+    /// | `QUORATE_CLIENT_NAME` | [`ClientBuilder::client_name`] | the program name and process ID |
+    /// | `QUORATE_AUTH` | [`ClientBuilder::auth`] with the `digest` scheme, as `USER:PASSWORD` | none |
+    ///
+    /// Empty variables are ignored. The variables for [`Tls`](crate::Tls) and [`ClientBuilder::token`] also apply to
+    /// [`Client::builder`].
+    ///
+    /// ```no_run
+    /// # async fn example() -> quorate::Result<()> {
+    /// use quorate::Client;
+    ///
+    /// let client = Client::from_env().await?; // waits for a session
+    /// let client = Client::from_env().build()?; // connects in the background
+    /// # Ok(()) }
+    /// ```
+    pub fn from_env() -> ClientBuilder {
+        set_up(|name| env::var(name).ok())
+    }
 }
 
 fn set_up(variable: impl Fn(&str) -> Option<String>) -> ClientBuilder {

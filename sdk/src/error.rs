@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use quorate_proto::v1;
+pub use quorate_tls::Problem as TlsProblem;
 
-use crate::tls::TlsProblem;
-
-const MAYBE_APPLIED: &str = "the write may have been applied, so check before retrying";
+const MAYBE_APPLIED: &str = "the write may have been applied, so read the node before retrying";
 const CHECK_QUORUM: &str = "check that the ensemble is reachable and has a quorum";
 
 /// A result whose error type defaults to [`Error`].
@@ -23,19 +22,19 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 #[non_exhaustive]
 pub enum Error {
     /// The node, or the parent of the node to create, does not exist.
-    #[error("node {path} does not exist; check the path")]
+    #[error("cannot access node {path}: it or its parent does not exist; check the path, or create the missing nodes")]
     NoNode {
         /// The requested path.
         path: String,
     },
     /// A node with this path already exists.
-    #[error("node {path} already exists; use another path, or update the node instead")]
+    #[error("cannot create node {path}: it already exists; use another path, or update the node instead")]
     NodeExists {
         /// The path of the node to create.
         path: String,
     },
     /// The node does not have the expected version.
-    #[error("version mismatch on node {path}; read it again and retry with its current version")]
+    #[error("conditional write to node {path} failed: version mismatch; read the node and retry with its version")]
     BadVersion {
         /// The path of the node.
         path: String,
@@ -53,13 +52,15 @@ pub enum Error {
         path: String,
     },
     /// The node's ACL or the access policy does not grant the required permission to this client.
-    #[error("permission denied for node {path}; check the client's credentials, the ACL and the access policy")]
+    #[error("cannot access node {path}: permission denied; check the credentials, the ACL and the access policy")]
     NoAuth {
         /// The path of the protected node.
         path: String,
     },
     /// The ACL is empty or has a malformed entry.
-    #[error("invalid ACL for node {path}: expected at least one entry, each with a known scheme and a valid id")]
+    #[error(
+        "cannot set the ACL of node {path}: invalid ACL; pass at least one entry, each with a known scheme and a valid id"
+    )]
     InvalidAcl {
         /// The path of the node whose ACL was being set.
         path: String,
@@ -97,7 +98,7 @@ pub enum Error {
         message: String,
     },
     /// The members' disks are nearly full, so writes are rejected. Reads still work.
-    #[error("write rejected: the ensemble's disks are nearly full; free disk space on the members and retry")]
+    #[error("cannot write to the ensemble: its disks are nearly full; free disk space on the members, then retry")]
     DiskFull,
     /// The response would exceed the maximum frame size.
     #[error("cannot read node {path}: the response exceeds the maximum frame size; spread the data over more nodes")]
@@ -106,7 +107,7 @@ pub enum Error {
         path: String,
     },
     /// The request exceeds the maximum frame size. It was not sent.
-    #[error("request of {bytes} bytes exceeds the maximum of {bytes_max} bytes; split it into smaller requests")]
+    #[error("cannot send a request of {bytes} bytes: the maximum is {bytes_max} bytes; split it into smaller requests")]
     RequestTooLarge {
         /// The size of the request in bytes.
         bytes: usize,
@@ -139,8 +140,8 @@ pub enum Error {
     /// Writes fail even if they had not been sent yet, because they may depend on a lock that was lost with the
     /// session. Reads fail only if the client does not open a new session.
     #[error(
-        "session lost: {reason}; {}",
-        if *ambiguous { MAYBE_APPLIED } else { "the request was not applied; retry it in a new session" }
+        "cannot complete the request: session lost because {reason}; {}",
+        if *ambiguous { MAYBE_APPLIED } else { "it was not applied, so retry it in a new session" }
     )]
     SessionLost {
         /// Why the session was lost.
@@ -150,7 +151,7 @@ pub enum Error {
         ambiguous: bool,
     },
     /// No member could be reached, or none was ready to serve the client.
-    #[error("no member is available: {message}")]
+    #[error("no member is available: {message}; check the endpoints, and retry when a member is ready")]
     Unreachable {
         /// The error of the last connection attempt.
         message: String,
@@ -175,8 +176,10 @@ pub enum Error {
         /// A description that names the member and suggests a fix.
         message: String,
     },
-    /// The client has been closed.
-    #[error("cannot complete the call: the client is closed; connect a new client")]
+    /// The client has been closed or abandoned.
+    #[error(
+        "cannot complete the request: the client is closed; finish requests before closing it, or connect a new one"
+    )]
     Closed,
     /// The client's configuration is invalid.
     #[error("invalid client configuration: {message}")]
@@ -243,8 +246,12 @@ impl Error {
         }
     }
 
-    /// Converts a rejection by the server. `path` is the node that the request addressed.
-    pub(crate) fn from_refusal(path: &str, refused: v1::RefusedReply) -> Self {
+    /// Converts a rejection by the server. `op` names the request, and `path` is its node or empty.
+    pub(crate) fn from_refusal(op: &str, path: &str, refused: v1::RefusedReply) -> Self {
+        let request = || if path.is_empty() { format!("{op} request") } else { format!("{op} request for {path}") };
+        // `BadArguments` displays the same prefix as the server.
+        let message =
+            || format!("{} was rejected: {}", request(), refused.message.trim_start_matches("invalid argument: "));
         let path = || path.to_owned();
         match refused.reason() {
             v1::Refusal::NoNode => Self::NoNode { path: path() },
@@ -255,10 +262,12 @@ impl Error {
             v1::Refusal::NoAuth => Self::NoAuth { path: path() },
             v1::Refusal::InvalidAcl => Self::InvalidAcl { path: path() },
             v1::Refusal::QuotaExceeded => Self::QuotaExceeded { path: path() },
-            v1::Refusal::BadArguments => Self::BadArguments { message: refused.message },
+            v1::Refusal::BadArguments => {
+                Self::BadArguments { message: format!("{}; check the path and options", message()) }
+            }
             // Older servers do not distinguish transient limits from permanent ones.
-            v1::Refusal::LimitExceeded if refused.passing != Some(false) => Self::Busy { message: refused.message },
-            v1::Refusal::LimitExceeded => Self::LimitExceeded { message: refused.message },
+            v1::Refusal::LimitExceeded if refused.passing != Some(false) => Self::Busy { message: message() },
+            v1::Refusal::LimitExceeded => Self::LimitExceeded { message: message() },
             v1::Refusal::DiskFull => Self::DiskFull,
             v1::Refusal::ReplyTooLarge => Self::ResponseTooLarge { path: path() },
             v1::Refusal::AuthFailed => Self::AuthFailed,
@@ -268,9 +277,11 @@ impl Error {
             | v1::Refusal::SessionMoved
             | v1::Refusal::WrongPassword
             | v1::Refusal::Gap
-            | v1::Refusal::NoWatch => {
-                Self::Protocol(format!("unexpected error code {} for this request", refused.reason().as_str_name()))
-            }
+            | v1::Refusal::NoWatch => Self::Protocol(format!(
+                "unexpected error code {} for the {}",
+                refused.reason().as_str_name(),
+                request()
+            )),
         }
     }
 
@@ -378,7 +389,7 @@ mod tests {
     fn what_is_too_large_is_not_tried_again_and_what_finds_no_room_is() {
         let refused = |passing| {
             let reason = v1::Refusal::LimitExceeded.into();
-            Error::from_refusal("/a", v1::RefusedReply { reason, passing, ..v1::RefusedReply::default() })
+            Error::from_refusal("set", "/a", v1::RefusedReply { reason, passing, ..v1::RefusedReply::default() })
         };
 
         assert!(!refused(Some(false)).is_retryable());

@@ -52,56 +52,60 @@
 //! - `otel`: adds `metrics::OtelRecorder`, which exports [`metrics`] through OpenTelemetry.
 
 #![deny(missing_docs)]
+#![warn(unnameable_types)]
 
 mod admin;
-mod authorization;
-mod backup;
 mod builder;
 mod client;
 pub mod clock;
 mod connection;
-mod endpoints;
 mod environment;
 mod error;
 mod holdings;
-mod members;
 pub mod metrics;
+mod model;
+mod op;
 mod operations;
 pub mod retry;
-mod tls;
+mod runtime;
 mod trace;
+mod transport;
 
 pub use tokio_util::sync::CancellationToken;
 
 pub use crate::{
     admin::{
-        AccessInfo, AccessMode, Admin, FinishedUpgrade, MemberInfo, MemberStatus, Role, SessionInfo, SnapshotInfo,
-        TokenInfo,
+        Admin, FinishedUpgrade, SessionInfo, SnapshotInfo,
+        access::{AccessInfo, AccessMode, TokenInfo},
+        backup::Backup,
+        members::{Seat, Seats},
+        status::{DoorInfo, ListenerInfo, MemberInfo, MemberStatus, Role},
     },
-    backup::Backup,
     builder::ClientBuilder,
     client::Client,
     connection::{
+        children::ChildList,
+        cleanup::{Janitor, Release, ReleaseOnDrop, ReleaseSlot},
         closing::Drained,
-        janitor::{Janitor, Release, ReleaseOnDrop, ReleaseSlot},
         session::SessionView,
         state::{ChangeReason, SessionState, StateChange, StateStream},
     },
-    endpoints::IntoSeeds,
-    error::{Error, LostReason, Result},
+    error::{Error, LostReason, Result, TlsProblem},
     holdings::{Declared, Holding},
-    members::{Seat, Seats},
-    operations::{
+    model::{
         acl::{Acl, Permissions},
+        stat::{SessionId, Stat},
+    },
+    operations::{
         call::Call,
+        children::{Children, ChildrenOpt},
         create::{Create, CreateMode, Created},
         delete::Delete,
-        nodes::{AclList, ChildList, Children, ChildrenOpt, Exists, Get, GetAcl, GetOpt, Node, Set, SetAcl},
-        stat::{SessionId, Stat},
+        nodes::{AclList, Exists, Get, GetAcl, GetOpt, Node, Set, SetAcl},
         txn::{Transaction, Txn, TxnOp, TxnResult, TxnResults},
         watch::{ChildrenEvent, DataEvent, TreeEvent, WatchBuilder, WatchStream},
     },
     retry::RetryPolicy,
-    tls::{Tls, TlsProblem},
     trace::with_traceparent,
+    transport::{endpoints::IntoSeeds, tls::Tls},
 };

@@ -17,7 +17,7 @@ use backoff::{ExponentialBackoff, backoff::Backoff};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use crate::{connection::runtime::ClientRuntime, error::Error};
+use crate::{error::Error, runtime::ClientRuntime};
 
 /// Exponential backoff with jitter, optionally limited by elapsed time or number of attempts.
 ///
@@ -155,25 +155,33 @@ impl RetryPolicyBuilder {
     /// Returns [`Error::Config`] if `initial` or `max_attempts` is zero, `max` is less than `initial`, `multiplier` is
     /// outside 1 to 100, `jitter` is outside 0 to 1, or `max_elapsed` is less than 1.5 times `initial`.
     pub fn build(self) -> Result<RetryPolicy, Error> {
-        let refuse = |message: &str| Err(Error::Config { message: format!("retry policy: {message}") });
+        let refuse = |option: &str, value: &dyn std::fmt::Debug, rule: &str| {
+            Err(Error::Config {
+                message: format!("cannot build the retry policy: {option} is {value:?}, but must be {rule}"),
+            })
+        };
         let policy = self.policy;
         if policy.initial.is_zero() {
-            return refuse("initial must not be zero");
+            return refuse("initial", &policy.initial, "greater than zero");
         }
         if policy.max < policy.initial {
-            return refuse("max must not be less than initial");
+            return refuse("max", &policy.max, &format!("at least initial ({:?})", policy.initial));
         }
         if !(1.0..=100.0).contains(&policy.multiplier) {
-            return refuse("multiplier must be between 1 and 100");
+            return refuse("multiplier", &policy.multiplier, "between 1 and 100");
         }
         if !(0.0..=1.0).contains(&policy.jitter) {
-            return refuse("jitter must be between 0 and 1");
+            return refuse("jitter", &policy.jitter, "between 0 and 1");
         }
-        if policy.max_elapsed.is_some_and(|max| max < policy.initial.mul_f64(1.5)) {
-            return refuse("max_elapsed must be at least 1.5 times initial to allow a retry");
+        if let Some(max) = policy.max_elapsed.filter(|max| *max < policy.initial.mul_f64(1.5)) {
+            return refuse(
+                "max_elapsed",
+                &max,
+                &format!("at least 1.5 times initial ({:?}) to allow a retry", policy.initial),
+            );
         }
         if policy.max_attempts == Some(0) {
-            return refuse("max_attempts includes the first attempt, so it must be at least 1");
+            return refuse("max_attempts", &0, "at least 1, because it includes the first attempt");
         }
         Ok(policy)
     }

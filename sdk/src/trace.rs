@@ -10,7 +10,7 @@ use tracing::{Span, field::Empty};
 
 use crate::{
     error::{Error, Result},
-    operations::op,
+    op,
 };
 
 tokio::task_local! {
@@ -46,7 +46,8 @@ pub async fn with_traceparent<F: Future>(traceparent: impl Into<String>, calls: 
     if !is_traceparent(&traceparent) {
         return Err(Error::BadArguments {
             message: format!(
-                "{traceparent:?} is not a valid W3C traceparent: expected 00-TRACE_ID-SPAN_ID-FLAGS in lowercase hex"
+                "cannot propagate the trace context {traceparent:?}: expected a W3C traceparent, \
+                 00-TRACE_ID-SPAN_ID-FLAGS in lowercase hex"
             ),
         });
     }
@@ -70,11 +71,11 @@ pub(crate) fn request_span(op: &Op) -> Span {
     tracing::debug_span!("quorate.request", op = op::name(op), path = op::path(op), code = Empty, zxid = Empty)
 }
 
-pub(crate) fn record(span: &Span, answer: &Result<v1::Reply>) {
+pub(crate) fn record(span: &Span, result: &Result<v1::Reply>) {
     if span.is_none() {
         return;
     }
-    match answer {
+    match result {
         Ok(reply) => span.record("code", 0).record("zxid", reply.zxid),
         Err(error) => span.record("code", error.code()),
     };

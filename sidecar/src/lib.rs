@@ -5,6 +5,8 @@
 //! The internal layers are, from top to bottom: the composition root, `front`, `session`, `ensemble`, `replica` and
 //! `storage`. A layer imports only from the layers below it. See ARCHITECTURE.md.
 
+#![warn(unnameable_types)]
+
 mod clock;
 mod config;
 mod ensemble;

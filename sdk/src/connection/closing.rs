@@ -14,7 +14,7 @@ use std::{
 
 use tokio::runtime::Handle;
 
-use super::{core::Core, janitor::Janitor, state::SessionState};
+use super::{cleanup::Janitor, core::Core, state::SessionState};
 
 /// How long a drop may block an async thread, and how long it waits while disconnected.
 const BRIEFLY: Duration = Duration::from_millis(200);

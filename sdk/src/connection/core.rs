@@ -9,22 +9,18 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
     outbox::{Entry, Outbox, Shut, Waiter},
-    runtime::ClientRuntime,
     session::SessionView,
     state::{ChangeReason, SessionState, StateLog},
-    transport::Failure,
     watches::WatchTable,
 };
 use crate::{
-    authorization::Authorization,
     clock::Clock,
-    endpoints::Endpoints,
     error::{Error, LostReason, Result},
     holdings::Holdings,
     metrics::Metrics,
-    operations::call::Ticket,
     retry::{RetryBudget, RetryPolicy},
-    tls::Tls,
+    runtime::ClientRuntime,
+    transport::{authorization::Authorization, endpoints::Endpoints, failure::Failure, tls::Tls},
 };
 
 #[derive(Debug)]
@@ -41,7 +37,7 @@ pub(crate) struct Core {
     pub(crate) budget: RetryBudget,
     pub(crate) request_timeout: Duration,
     /// The error of the last failed connection attempt.
-    pub(crate) trouble: RwLock<Option<Failure>>,
+    pub(crate) last_failure: RwLock<Option<Failure>>,
     pub(crate) tls: Tls,
     pub(crate) authorization: Authorization,
     /// Cancelled when closing begins, so that holders release their resources.
@@ -50,16 +46,12 @@ pub(crate) struct Core {
     pub(crate) stop: CancellationToken,
     /// The tasks that release resources when `shutdown` is cancelled.
     pub(crate) tasks: TaskTracker,
-    /// The link and the janitor.
+    /// The link task and the cleanup task.
     pub(crate) own_tasks: TaskTracker,
     pub(crate) runtime: ClientRuntime,
 }
 
 impl Core {
-    pub(crate) fn ticket(self: &Arc<Self>, op: Op) -> Ticket {
-        Ticket::new(self, op)
-    }
-
     pub(crate) fn session(&self) -> Option<SessionView> {
         self.session.read().clone()
     }
@@ -89,6 +81,9 @@ impl Core {
                     session.lose(LostReason::ClientClosed);
                 }
             });
+        } else if let Some(session) = self.session() {
+            // The link task may have opened this session while the client was being abandoned.
+            session.lose(LostReason::ClientClosed);
         }
         self.stop.cancel();
         if is_first {
@@ -101,14 +96,14 @@ impl Core {
         if matches!(self.states.state(), SessionState::Connecting | SessionState::Lost { .. }) {
             return Ok(());
         }
-        let (reply, answer) = oneshot::channel();
+        let (reply, result) = oneshot::channel();
         let entry = Entry::new(Op::Close(v1::CloseRequest {}), Waiter::Caller(reply));
         match self.outbox.push(entry) {
             Ok(()) => {}
             Err(Error::SessionLost { .. } | Error::Closed) => return Ok(()),
             Err(error) => return Err(error),
         }
-        match answer.await {
+        match result.await {
             Ok(Ok(_) | Err(Error::SessionLost { .. } | Error::Closed)) => Ok(()),
             Ok(Err(error)) => Err(error),
             Err(_) => Err(Shut::Closed.error(false)),

@@ -4,18 +4,20 @@
 //! `GetMembers` or a watch on `/zookeeper/config`, that needs no permission, and a client of an observer puts no load on
 //! the voters. There is no task: the link polls the tracker.
 
-use std::{convert::Infallible, net::SocketAddr, time::Duration};
+use std::{convert::Infallible, time::Duration};
 
 use tokio::time::{sleep, timeout};
 
-use super::transport::Connection;
-use crate::endpoints::Endpoints;
+use crate::transport::{
+    endpoints::{Address, Endpoints},
+    grpc::Connection,
+};
 
 /// Fetches the member list from one server.
 pub(super) struct MemberTracker<'a> {
     endpoints: &'a Endpoints,
     connection: Connection,
-    address: SocketAddr,
+    address: Address,
     session_timeout: Duration,
 }
 
@@ -23,7 +25,7 @@ impl<'a> MemberTracker<'a> {
     pub(super) fn new(
         endpoints: &'a Endpoints,
         connection: &Connection,
-        address: SocketAddr,
+        address: Address,
         session_timeout: Duration,
     ) -> Self {
         Self { endpoints, connection: connection.clone(), address, session_timeout }

@@ -4,7 +4,7 @@
 //! a stream closes, its unanswered requests return to the front of `waiting`. A write gets its number when it is first
 //! sent and keeps it when resent.
 //!
-//! At most `under_way_max` requests are in flight, where every 16 KiB of data counts as one more. `waiting` holds one
+//! At most `in_flight_max` requests are in flight, where every 16 KiB of data counts as one more. `waiting` holds one
 //! request per waiting caller; [`Outbox::sweep`] removes those of cancelled callers. The client's own requests are
 //! bounded by its watches and credentials.
 //!
@@ -31,7 +31,7 @@ use tokio::sync::oneshot;
 use crate::{
     clock::{BootInstant, Clock},
     error::{Error, LostReason, Result},
-    operations::op,
+    op,
 };
 
 /// Larger batches are no cheaper, and a member starts on a frame only once it has received all of it.
@@ -84,10 +84,10 @@ impl Entry {
         !self.is_numbered() && matches!(&self.waiter, Waiter::Caller(caller) if caller.is_closed())
     }
 
-    pub(crate) fn answer(self, answer: Result<v1::Reply>) {
+    pub(crate) fn complete(self, result: Result<v1::Reply>) {
         if let Waiter::Caller(caller) = self.waiter {
             // The caller may have cancelled.
-            let _ = caller.send(answer);
+            let _ = caller.send(result);
         }
     }
 }
@@ -134,8 +134,8 @@ pub(crate) struct Flight {
     open: bool,
     sent: VecDeque<Entry>,
     /// The total cost of `sent`.
-    under_way: u64,
-    under_way_max: u64,
+    in_flight: u64,
+    in_flight_max: u64,
     /// The sequence number and send time of each unanswered heartbeat. Their replies arrive out of order.
     heartbeats: Vec<(u64, BootInstant)>,
     heartbeat_due: bool,
@@ -155,10 +155,10 @@ pub(crate) struct Flight {
 
 /// The classification of a reply.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "`Answer` is the common case and is destructured immediately")]
+#[expect(clippy::large_enum_variant, reason = "`Reply` is the common case and is destructured immediately")]
 pub(crate) enum Settled {
     /// The reply to the oldest request.
-    Answer(Entry, v1::Reply),
+    Reply(Entry, v1::Reply),
     /// The reply to a heartbeat sent at this time.
     Heartbeat(BootInstant),
     /// The session moved or a write number was skipped, so attach again.
@@ -170,14 +170,14 @@ pub(crate) enum Settled {
 }
 
 impl Outbox {
-    pub(crate) fn new(under_way_max: u32, clock: Clock) -> Self {
+    pub(crate) fn new(in_flight_max: u32, clock: Clock) -> Self {
         Self {
             flight: Mutex::new(Flight {
                 stream: 0,
                 open: false,
                 sent: VecDeque::new(),
-                under_way: 0,
-                under_way_max: under_way_max.into(),
+                in_flight: 0,
+                in_flight_max: in_flight_max.into(),
                 heartbeats: Vec::new(),
                 heartbeat_due: false,
                 waker: None,
@@ -285,7 +285,7 @@ impl Outbox {
         flight.heartbeats.clear();
         waiting.entries.retain(|entry| !matches!(entry.waiter, Waiter::Stream));
         let sent = std::mem::take(&mut flight.sent);
-        flight.under_way = 0;
+        flight.in_flight = 0;
         for entry in sent.into_iter().rev() {
             if !matches!(entry.waiter, Waiter::Stream) && !entry.is_abandoned() {
                 waiting.entries.push_front(entry);
@@ -299,15 +299,15 @@ impl Outbox {
     /// holds. Writes that were sent have an unknown outcome. Reads continue in the next session, or fail if there is
     /// none.
     ///
-    /// `tell` notifies the holders. It runs under the queue's lock, so a write made in response belongs to the next
+    /// `notify` notifies the holders. It runs under the queue's lock, so a write made in response belongs to the next
     /// session.
-    pub(crate) fn lose_session(&self, reason: LostReason, shut: Option<Shut>, tell: impl FnOnce()) {
+    pub(crate) fn lose_session(&self, reason: LostReason, shut: Option<Shut>, notify: impl FnOnce()) {
         self.end_stream();
         let mut failed = Vec::new();
         {
             let mut flight = self.flight.lock();
             let mut waiting = self.waiting.lock();
-            tell();
+            notify();
             (flight.next_write, flight.answered) = (1, 0);
             waiting.shut = waiting.shut.or(shut);
             let all = std::mem::take(&mut waiting.entries);
@@ -326,7 +326,7 @@ impl Outbox {
                 Some(shut) => shut.error(ambiguous),
                 None => Error::SessionLost { reason, ambiguous },
             };
-            entry.answer(Err(error));
+            entry.complete(Err(error));
         }
     }
 
@@ -337,7 +337,7 @@ impl Outbox {
         let late =
             |entry: &Entry| !matches!(entry.waiter, Waiter::Stream) && now.duration_since(entry.submitted) >= timeout;
         let mut gone = Vec::new();
-        let mut told = Vec::new();
+        let mut timed_out = Vec::new();
         {
             let mut flight = self.flight.lock();
             let mut waiting = self.waiting.lock();
@@ -348,7 +348,7 @@ impl Outbox {
                     if let Waiter::Caller(caller) = &mut entry.waiter {
                         let (closed, _) = oneshot::channel();
                         let caller = std::mem::replace(caller, closed);
-                        told.push((caller, op::name(entry.op()), entry.is_numbered()));
+                        timed_out.push((caller, op::name(entry.op()), entry.is_numbered()));
                     }
                 }
                 let all = std::mem::take(&mut waiting.entries);
@@ -361,12 +361,12 @@ impl Outbox {
                 }
             }
         }
-        for (caller, op, ambiguous) in told {
+        for (caller, op, ambiguous) in timed_out {
             let _ = caller.send(Err(Error::Timeout { op, after: timeout, ambiguous }));
         }
         for entry in gone {
             let op = op::name(entry.op());
-            entry.answer(Err(Error::Timeout { op, after: timeout, ambiguous: false }));
+            entry.complete(Err(Error::Timeout { op, after: timeout, ambiguous: false }));
         }
     }
 
@@ -421,7 +421,7 @@ impl Outbox {
         drop(flight);
         for (entry, error) in refused {
             match error {
-                Some(error) => entry.answer(Err(error)),
+                Some(error) => entry.complete(Err(error)),
                 None => drop(entry),
             }
         }
@@ -476,7 +476,7 @@ impl Flight {
             entry.request.answered = self.answered;
             self.next_seq += 1;
             put(&mut frame, &entry.request);
-            self.under_way += entry.cost();
+            self.in_flight += entry.cost();
             self.sent.push_back(entry);
         }
         self.frame_bytes = frame.len();
@@ -510,7 +510,7 @@ impl Flight {
         let declined = matches!(&reply.result, Some(reply::Result::Refused(refused))
             if refused.reason() == v1::Refusal::DiskFull);
         let entry = self.sent.pop_front().expect("it has a front");
-        self.under_way -= entry.cost();
+        self.in_flight -= entry.cost();
         if entry.is_numbered() {
             if declined {
                 self.declined.get_or_insert(entry.request.write);
@@ -524,7 +524,7 @@ impl Flight {
             self.next_write = first;
             self.declined = None;
         }
-        Settled::Answer(entry, reply)
+        Settled::Reply(entry, reply)
     }
 
     /// Takes the waker of a stream that is waiting for capacity, if there is capacity now.
@@ -534,13 +534,13 @@ impl Flight {
 
     /// How many requests may be sent now.
     fn room(&self) -> usize {
-        let may_send = self.open && self.declined.is_none() && self.under_way < self.under_way_max;
+        let may_send = self.open && self.declined.is_none() && self.in_flight < self.in_flight_max;
         if may_send { self.window.saturating_sub(self.sent.len()) } else { 0 }
     }
 
     /// Whether `next` fits within the in-flight limit. A request that exceeds the whole limit is sent alone.
     fn takes(&self, next: &Entry) -> bool {
-        self.sent.is_empty() || self.under_way + next.cost() <= self.under_way_max
+        self.sent.is_empty() || self.in_flight + next.cost() <= self.in_flight_max
     }
 }
 
@@ -633,12 +633,12 @@ mod tests {
     #[test]
     fn what_was_in_flight_behind_a_declined_write_is_numbered_anew_on_the_next_stream() {
         let (outbox, mut stream) = outbox();
-        let mut answers = Vec::new();
+        let mut replies = Vec::new();
         for _ in 0..3 {
             let op = Op::SetData(v1::SetDataRequest { path: "/a".into(), ..v1::SetDataRequest::default() });
-            let (caller, answer) = oneshot::channel();
+            let (caller, reply) = oneshot::channel();
             outbox.push(Entry::new(op, Waiter::Caller(caller))).unwrap();
-            answers.push(answer);
+            replies.push(reply);
         }
         assert_eq!(writes(&next_frame(&mut stream)), [1, 2, 3]);
         drop(outbox.flight().settle(disk_full(1)));

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     clock::{BootInstant, Clock},
     error::LostReason,
-    operations::stat::SessionId,
+    model::stat::SessionId,
 };
 
 /// A view of one session, returned by [`Client::session`](crate::Client::session). It continues to describe that

@@ -15,7 +15,7 @@ use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::{clock::BootInstant, error::LostReason, operations::stat::SessionId};
+use crate::{clock::BootInstant, error::LostReason, model::stat::SessionId};
 
 /// The state of a client and its session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -17,7 +17,7 @@ use quorate_proto::v1::{self, reply, request::Op, unwatch_request::Kind as Unwat
 use tokio::sync::{broadcast, watch};
 
 use super::outbox::{Entry, Outbox, Waiter};
-use crate::operations::path;
+use crate::model::path;
 
 /// How many events a recursive watcher may fall behind.
 const TREE_EVENTS_MAX: usize = 1024;
@@ -103,10 +103,10 @@ impl Tables {
     }
 
     fn fire(&mut self, kind: Kind, path: &str, deletion: bool) {
-        self.tell(kind, path, deletion, None);
+        self.notify(kind, path, deletion, None);
     }
 
-    fn tell(&mut self, kind: Kind, path: &str, deletion: bool, siblings: Option<Vec<String>>) {
+    fn notify(&mut self, kind: Kind, path: &str, deletion: bool, siblings: Option<Vec<String>>) {
         if let Some(shared) = self.of(kind).get_mut(path) {
             shared.armed = Armed::No;
             shared.fired.send_modify(|fired| {
@@ -171,7 +171,7 @@ impl WatchTable {
     }
 
     /// Records the watch that a reply has armed, if any.
-    pub(crate) fn answered(&self, op: &Op, reply: &v1::Reply) {
+    pub(crate) fn on_reply(&self, op: &Op, reply: &v1::Reply) {
         let (kind, path, armed) = match (op, &reply.result) {
             (Op::Get(r), Some(reply::Result::Get(_))) if r.watch => (Kind::Data, &r.path, Armed::Yes),
             (Op::Exists(r), Some(reply::Result::Exists(found))) if r.watch => {
@@ -208,7 +208,7 @@ impl WatchTable {
             v1::EventKind::ChildrenChanged => tables.fire(Kind::Children, &event.path, false),
             v1::EventKind::Deleted => {
                 let siblings = event.siblings.map(|siblings| siblings.names);
-                tables.tell(Kind::Data, &event.path, deletion, siblings);
+                tables.notify(Kind::Data, &event.path, deletion, siblings);
                 tables.fire(Kind::Children, &event.path, deletion);
             }
             v1::EventKind::Resync | v1::EventKind::Unspecified => {}
@@ -353,7 +353,7 @@ mod tests {
         let _b = table.join(Kind::Data, "/b");
         for path in ["/a", "/b"] {
             let (op, reply) = get(path);
-            table.answered(&op, &reply);
+            table.on_reply(&op, &reply);
         }
 
         table.event(event(v1::EventKind::DataChanged, "/a"));
@@ -366,7 +366,7 @@ mod tests {
         let table = table();
         let _a = table.join(Kind::Data, "/a");
         let (op, reply) = get("/a");
-        table.answered(&op, &reply);
+        table.on_reply(&op, &reply);
         table.seen(reply.zxid);
         let entries = table.rearm();
         let Op::Rearm(request) = entries[0].op() else { panic!("{entries:?}") };
@@ -416,7 +416,7 @@ mod tests {
         let first = table.join(Kind::Data, "/a");
         let second = table.join(Kind::Data, "/a");
         let (op, reply) = get("/a");
-        table.answered(&op, &reply);
+        table.on_reply(&op, &reply);
 
         drop(first);
         assert_eq!(rearmed_data(&table), ["/a"]);
@@ -433,7 +433,7 @@ mod tests {
                 let path = format!("/{n:0100}");
                 let (op, reply) = get(&path);
                 let watcher = table.join(Kind::Data, &path);
-                table.answered(&op, &reply);
+                table.on_reply(&op, &reply);
                 watcher
             })
             .collect();

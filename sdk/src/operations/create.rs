@@ -6,17 +6,17 @@ use bytes::Bytes;
 use quorate_proto::v1::{self, reply, request::Op};
 use uuid::Uuid;
 
-use super::{
-    acl::Acl,
-    call::{Call, mismatch},
-    nodes::{ROUNDS_MAX, stat_of},
-    path::{self, Namespace},
-    stat::Stat,
-};
+use super::{call::Call, nodes::ROUNDS_MAX};
 use crate::{
     client::Client,
-    connection::janitor::{Release, ReleaseOnDrop, ReleaseSlot},
+    connection::cleanup::{Release, ReleaseOnDrop, ReleaseSlot},
     error::{Error, Result},
+    model::{
+        acl::Acl,
+        path::{self, Namespace},
+        stat::{Stat, stat_of},
+    },
+    op::mismatch,
 };
 
 /// Determines how a node is named and when it is deleted.
@@ -96,7 +96,8 @@ pub(crate) struct CreateOptions {
 impl CreateOptions {
     /// Builds the request for a path relative to the namespace.
     pub(crate) fn request(&self, ns: &Namespace, path: &str) -> Result<v1::CreateRequest> {
-        let refuse = |message: &str| Err(Error::BadArguments { message: message.into() });
+        let refuse =
+            |reason: &str| Err(Error::BadArguments { message: format!("cannot create node {path}: {reason}") });
         let mode = match (self.sequential, self.mode.sequential()) {
             (false, _) => self.mode,
             (true, Some(mode)) => mode,

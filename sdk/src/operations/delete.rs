@@ -8,12 +8,12 @@ use quorate_proto::v1::{self, request::Op};
 use super::{
     call::Call,
     nodes::{ROUNDS_MAX, finish_done},
-    path,
 };
 use crate::{
     client::Client,
-    connection::janitor::Release,
+    connection::cleanup::Release,
     error::{Error, Result},
+    model::path,
 };
 
 /// The maximum number of requests in flight for one recursive delete.
@@ -74,7 +74,10 @@ impl<'a> Delete<'a> {
 
     async fn delete_guaranteed(self) -> Result<()> {
         if self.recursive {
-            let message = "`recursive` and `guaranteed` cannot be combined in a delete; use only one of them".into();
+            let message = format!(
+                "cannot delete node {} with both `recursive` and `guaranteed`; use only one of them",
+                self.path
+            );
             return Err(Error::BadArguments { message });
         }
         // Validate the path first, so that no useless release is queued.
@@ -82,15 +85,15 @@ impl<'a> Delete<'a> {
         let slot = self.client.janitor().reserve().await?;
         let release = Release::node(self.path).version(self.version);
         let guard = slot.on_drop(release);
-        let answer = self.call(self.path, self.version).await;
-        let settled = match &answer {
+        let result = self.call(self.path, self.version).await;
+        let settled = match &result {
             Ok(()) => true,
             Err(error) => error.definitely_not_applied() && !error.is_retryable(),
         };
         if settled {
             guard.disarm();
         }
-        answer
+        result
     }
 
     async fn delete_recursive(self) -> Result<()> {
@@ -119,9 +122,9 @@ impl<'a> Delete<'a> {
                 in_this_session()?;
                 self.call(&path, -1).await
             };
-            let mut answers = stream::iter(below.into_iter().rev()).map(delete).buffered(CONCURRENCY_MAX);
-            while let Some(answer) = answers.next().await {
-                match answer {
+            let mut results = stream::iter(below.into_iter().rev()).map(delete).buffered(CONCURRENCY_MAX);
+            while let Some(result) = results.next().await {
+                match result {
                     Ok(()) | Err(Error::NoNode { .. } | Error::NotEmpty { .. }) => {}
                     Err(error) => return Err(error),
                 }

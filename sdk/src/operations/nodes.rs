@@ -5,21 +5,17 @@ use std::future::IntoFuture;
 use bytes::Bytes;
 use quorate_proto::v1::{self, reply, request::Op};
 
-use super::{
-    acl::Acl,
-    call::{Call, mismatch},
-    path::Namespace,
-    stat::Stat,
-};
+use super::call::Call;
 use crate::{
     client::Client,
     error::{Error, Result},
+    model::{
+        acl::Acl,
+        path::Namespace,
+        stat::{Stat, stat_of},
+    },
+    op::{mismatch, optional},
 };
-
-mod children;
-
-pub(crate) use children::{Asked, list as list_children};
-pub use children::{ChildList, Children, ChildrenOpt};
 
 /// The maximum number of attempts for a multi-request operation that races with other clients.
 pub(crate) const ROUNDS_MAX: usize = 8;
@@ -45,10 +41,6 @@ pub struct AclList {
     pub acl: Vec<Acl>,
     /// The node's metadata.
     pub stat: Stat,
-}
-
-pub(crate) fn stat_of(stat: Option<v1::Stat>) -> Result<Stat> {
-    stat.map(Stat::from).ok_or_else(|| Error::Protocol("the reply has no stat".into()))
 }
 
 pub(crate) fn finish_get(reply: Result<v1::Reply>, _: &Namespace) -> Result<Node> {
@@ -90,15 +82,6 @@ pub(crate) fn finish_done(reply: Result<v1::Reply>, _: &Namespace) -> Result<()>
     match reply.result {
         Some(reply::Result::Done(_)) => Ok(()),
         _ => mismatch(reply),
-    }
-}
-
-/// Converts `NoNode` into `None`.
-pub(crate) fn optional<T>(answer: Result<T>) -> Result<Option<T>> {
-    match answer {
-        Ok(value) => Ok(Some(value)),
-        Err(Error::NoNode { .. }) => Ok(None),
-        Err(error) => Err(error),
     }
 }
 
@@ -291,7 +274,8 @@ impl<'a> Set<'a> {
 
     async fn set_or_create(self) -> Result<Stat> {
         if self.version != -1 {
-            let message = "`version` and `or_create` cannot be combined in a set; use only one of them".into();
+            let message =
+                format!("cannot set node {} with both `version` and `or_create`; use only one of them", self.path);
             return Err(Error::BadArguments { message });
         }
         let in_this_session = self.client.core.in_this_session();

@@ -6,15 +6,14 @@ use bytes::Bytes;
 use quorate_proto::v1::{self, reply, request, transaction_op, transaction_result};
 
 use super::{
-    acl::Acl,
-    call::{Call, mismatch},
+    call::Call,
     create::{CreateMode, CreateOptions, Created, created_of},
-    path::Namespace,
-    stat::Stat,
 };
 use crate::{
     client::Client,
     error::{Error, Result},
+    model::{acl::Acl, path::Namespace, stat::Stat},
+    op::mismatch,
 };
 
 /// One operation of a transaction.
@@ -98,7 +97,9 @@ impl TxnOp {
 
     fn wire(self, client: &Client) -> Result<v1::TransactionOp> {
         if let Some(misfit) = self.misfit {
-            return Err(Error::BadArguments { message: misfit.into() });
+            return Err(Error::BadArguments {
+                message: format!("cannot commit the transaction operation on {}: {misfit}", self.path),
+            });
         }
         let ns = &client.ns;
         let op = match self.action {
@@ -245,7 +246,10 @@ impl Txn {
     pub async fn commit(self) -> Result<TxnResults> {
         if self.stray {
             return Err(Error::BadArguments {
-                message: "`version`, `mode`, `acl` and `ttl` must follow the operation that they modify".into(),
+                message:
+                    "cannot commit the transaction: `version`, `mode`, `acl` or `ttl` was called before the first \
+                          operation; call it after the operation that it modifies"
+                        .into(),
             });
         }
         let client = self.client;

@@ -20,18 +20,18 @@ use futures_util::{StreamExt, stream};
 use quorate_proto::v1::{self, reply, request::Op};
 use tokio::sync::broadcast::error::RecvError;
 
-use super::{
-    call::mismatch,
-    nodes::{Asked, ChildList, Node, list_children, stat_of},
-};
+use super::nodes::Node;
 use crate::{
     client::Client,
     connection::{
+        children::{ChildList, ListOptions, list_children},
         core::Core,
         outbox::Shut,
         watches::{Kind, Watcher},
     },
     error::{Error, Result},
+    model::stat::stat_of,
+    op::mismatch,
     retry::{Delays, RetryPolicy},
 };
 
@@ -321,7 +321,7 @@ impl State for DataEvent {
     const KIND: Kind = Kind::Data;
 
     async fn read(core: &Arc<Core>, path: String) -> Result<Self> {
-        let reply = core.ticket(Op::Get(v1::GetRequest { path, watch: true, linearizable: false })).await?;
+        let reply = core.request(Op::Get(v1::GetRequest { path, watch: true, linearizable: false })).await?;
         match reply.result {
             Some(reply::Result::Get(get)) => {
                 // Copy, because the value may be kept for long and the receive buffer is larger.
@@ -350,7 +350,7 @@ impl State for ChildrenEvent {
     const KIND: Kind = Kind::Children;
 
     async fn read(core: &Arc<Core>, path: String) -> Result<Self> {
-        list_children(core, path, Asked { watch: true, linearizable: false }).await.map(Self::Set)
+        list_children(core, path, ListOptions { watch: true, linearizable: false }).await.map(Self::Set)
     }
 
     fn absent() -> Self {
@@ -440,7 +440,7 @@ impl<T: State> States<T> {
             let appearance = self.appearance.get_or_insert_with(|| core.watches.join(Kind::Data, &self.path));
             appearance.fired.borrow_and_update();
             let exists = v1::ExistsRequest { path: self.path.clone(), watch: true, linearizable: false };
-            match core.ticket(Op::Exists(exists)).await? {
+            match core.request(Op::Exists(exists)).await? {
                 v1::Reply { result: Some(reply::Result::Exists(found)), .. } if found.stat.is_none() => {
                     return Ok(T::absent());
                 }
@@ -475,7 +475,7 @@ impl Tree {
                 *tree = tree.resubscribe();
                 let mode = v1::WatchMode::PersistentRecursive.into();
                 let watch = Op::Watch(v1::WatchRequest { path: self.path.clone(), mode });
-                if let Err(error) = core.ticket(watch).await {
+                if let Err(error) = core.request(watch).await {
                     return Err(self.rest.after(error.map_path(&strip)));
                 }
                 self.rest.over();

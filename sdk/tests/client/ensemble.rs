@@ -95,6 +95,31 @@ async fn sequential_names_count_up_and_ephemerals_go_with_their_session() {
 }
 
 #[tokio::test]
+async fn abandoned_client_leaves_its_nodes_until_the_session_expires() {
+    let (ensemble, observer) = one().await;
+    let builder = Client::builder(ensemble.endpoints()).session_timeout(Duration::from_secs(3));
+    let client = builder.connect().await.unwrap();
+    let session = client.session().unwrap();
+    let slot = client.janitor().reserve().await.unwrap();
+    let (guarded, guard) = client.create("/guarded").guarded(slot).await.unwrap();
+    client.create("/ephemeral").ephemeral().await.unwrap();
+    let holder = client.unowned();
+    let release = client.spawn_keeper(async move {
+        holder.shutdown_token().cancelled().await;
+        holder.delete("/ephemeral").await
+    });
+
+    client.abandon();
+    drop(guard);
+
+    assert_eq!(session.lost_reason(), Some(LostReason::ClientClosed));
+    assert!(matches!(soon("the task's exit", release).await.unwrap(), Err(Error::Closed)));
+    soon("the expiry", observer.watch("/ephemeral").once_deleted()).await.unwrap();
+    assert_eq!(session.lease_remaining(), Duration::ZERO, "the session was closed before its timeout");
+    assert!(observer.exists(&guarded.path).await.unwrap().is_some());
+}
+
+#[tokio::test]
 async fn a_namespace_is_a_world_of_its_own() {
     let (ensemble, client) = one().await;
     let app = Client::builder(ensemble.endpoints()).namespace("teams/app").create_chroot(true).connect().await.unwrap();

@@ -1,6 +1,7 @@
 //! The SDK, on real members and on a scripted one.
 
 mod calls;
+mod connector;
 mod ensemble;
 mod other_ensemble;
 mod peer;

@@ -92,7 +92,7 @@ fn what_is_created_is_read_set_listed_and_deleted() {
     assert_eq!(ensemble.out(&["rm", "/app/new", "--version", "0"]), "");
     assert_eq!(ensemble.out(&["rm", "-r", "/app"]), "");
 
-    ensemble.run(&["get", "/app"]).refused(3, "error: node /app does not exist; check the path\n  run `quorate ls /`");
+    ensemble.run(&["get", "/app"]).refused(3, "error: cannot access node /app: it or its parent does not exist; check the path, or create the missing nodes\n  run `quorate ls /`");
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn refusals_have_their_codes_and_say_what_to_do_next() {
 
     ensemble.run(&["create", "/a"]).refused(
         1,
-        "error: node /a already exists; use another path, or update the node instead\n  run `quorate set /a DATA`",
+        "error: cannot create node /a: it already exists; use another path, or update the node instead\n  run `quorate set /a DATA`",
     );
     ensemble.run(&["rm", "/a"]).refused(1, "run `quorate rm -r /a`");
     ensemble.run(&["set", "/a", "y", "--version", "7"]).refused(1, "run `quorate stat /a`");
@@ -112,8 +112,8 @@ fn refusals_have_their_codes_and_say_what_to_do_next() {
         .refused(3, "cannot create /no/parent: its parent does not exist\n  run `quorate create --parents`");
     ensemble.run(&["get", "a"]).refused(2, "invalid path \"a\"");
     ensemble.run(&["set", "/a"]).refused(2, "missing DATA argument");
-    ensemble.run(&["stat", "/none"]).refused(3, "node /none does not exist");
-    ensemble.run(&["tree", "/none"]).refused(3, "node /none does not exist");
+    ensemble.run(&["stat", "/none"]).refused(3, "node /none: it or its parent does not exist");
+    ensemble.run(&["tree", "/none"]).refused(3, "node /none: it or its parent does not exist");
     let error: Value = serde_json::from_str(&ensemble.run(&["get", "/none", "-o", "json"]).err).unwrap();
     assert_eq!((&error["code"], &error["name"]), (&json!(3), &json!("not_found")));
 }
@@ -167,7 +167,7 @@ fn an_ephemeral_node_lives_as_long_as_its_command() {
 
     holder.signal(Signal::INT);
     assert_eq!(holder.end().code, Some(0));
-    ensemble.run(&["stat", "/e"]).refused(3, "node /e does not exist");
+    ensemble.run(&["stat", "/e"]).refused(3, "node /e: it or its parent does not exist");
 }
 
 #[test]

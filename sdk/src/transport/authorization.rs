@@ -51,8 +51,8 @@ impl Authorization {
             Self::User(user) => return Ok(Some(format!("Basic {}", STANDARD.encode(user)))),
             Self::Token(token) => token.to_string(),
             Self::TokenFile(path) => {
-                let place = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
-                std::fs::read_to_string(&**path).map_err(place)?.trim().to_owned()
+                let with_path = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+                std::fs::read_to_string(&**path).map_err(with_path)?.trim().to_owned()
             }
         };
         let is_token =

@@ -4,7 +4,7 @@
 //! closes. Callers reserve a queue slot in advance, so that sending from `Drop` cannot fail, block or require a
 //! runtime.
 //!
-//! The queue has [`SLOTS_MAX`] slots by default, and further reservations wait. At most [`RELEASES_UNDER_WAY_MAX`]
+//! The queue has [`SLOTS_MAX`] slots by default, and further reservations wait. At most [`RELEASES_IN_FLIGHT_MAX`]
 //! deletions run concurrently.
 
 use std::{sync::Arc, time::Duration};
@@ -14,22 +14,21 @@ use quorate_proto::v1::{self, request::Op};
 use tokio::sync::{mpsc, watch};
 
 use super::{
+    children::{ListOptions, list_children},
     core::Core,
     outbox::{Outbox, Shut},
 };
 use crate::{
     error::{Error, Result},
-    operations::{
-        nodes::{Asked, list_children, optional},
-        path::{self, Namespace},
-    },
+    model::path::{self, Namespace},
+    op::optional,
     retry::RetryPolicy,
 };
 
 /// The default number of slots, which limits live guards and waiting contenders. It is generous because exhaustion can
 /// deadlock: a holder that needs a second lock would wait for slots taken by the waiters for its first.
 pub(crate) const SLOTS_MAX: usize = 65_536;
-const RELEASES_UNDER_WAY_MAX: usize = 256;
+const RELEASES_IN_FLIGHT_MAX: usize = 256;
 
 /// A description of nodes for the [`Janitor`] to delete.
 ///
@@ -38,11 +37,11 @@ const RELEASES_UNDER_WAY_MAX: usize = 256;
 #[must_use]
 pub struct Release {
     /// Deleted concurrently. All parts are retried until all have succeeded.
-    what: Vec<What>,
+    targets: Vec<Target>,
 }
 
 #[derive(Debug, Clone)]
-enum What {
+enum Target {
     Node { path: String, version: i32 },
     Protected { parent: String, prefix: String },
 }
@@ -50,12 +49,12 @@ enum What {
 impl Release {
     /// Deletes the node at `path`. The path must not be reused, or a retry may delete a newer node.
     pub fn node(path: impl Into<String>) -> Self {
-        Self { what: vec![What::Node { path: path.into(), version: -1 }] }
+        Self { targets: vec![Target::Node { path: path.into(), version: -1 }] }
     }
 
     /// Deletes the most recently added node only if it has this version. Has no effect on [`Release::protected`].
     pub fn version(mut self, at: i32) -> Self {
-        if let Some(What::Node { version, .. }) = self.what.last_mut() {
+        if let Some(Target::Node { version, .. }) = self.targets.last_mut() {
             *version = at;
         }
         self
@@ -64,12 +63,12 @@ impl Release {
     /// Deletes every child of `parent` whose name starts with `prefix`. Use this to clean up after a protected create
     /// whose outcome is unknown.
     pub fn protected(parent: impl Into<String>, prefix: impl Into<String>) -> Self {
-        Self { what: vec![What::Protected { parent: parent.into(), prefix: prefix.into() }] }
+        Self { targets: vec![Target::Protected { parent: parent.into(), prefix: prefix.into() }] }
     }
 
     /// Combines two releases so that they share one slot.
     pub fn and(mut self, other: Self) -> Self {
-        self.what.extend(other.what);
+        self.targets.extend(other.targets);
         self
     }
 }
@@ -109,7 +108,7 @@ pub struct Janitor {
 #[derive(Debug)]
 #[must_use = "dropping the slot cancels the reservation"]
 pub struct ReleaseSlot {
-    place: mpsc::OwnedPermit<Job>,
+    permit: mpsc::OwnedPermit<Job>,
     pending: watch::Sender<usize>,
     ns: Namespace,
 }
@@ -132,7 +131,7 @@ impl Janitor {
     /// This method is cancel safe. If the future is dropped, no slot is reserved.
     pub async fn reserve(&self) -> Result<ReleaseSlot> {
         match self.releases.clone().reserve_owned().await {
-            Ok(place) => Ok(ReleaseSlot { place, pending: self.pending.clone(), ns: self.ns.clone() }),
+            Ok(permit) => Ok(ReleaseSlot { permit, pending: self.pending.clone(), ns: self.ns.clone() }),
             Err(_) => Err(self.outbox.shut().unwrap_or(Shut::Closed).error(false)),
         }
     }
@@ -163,7 +162,7 @@ impl ReleaseSlot {
     /// If the client's runtime has shut down, nothing is deleted, and ephemeral nodes remain until the session expires.
     pub fn send(self, release: Release) {
         self.pending.send_modify(|pending| *pending += 1);
-        self.place.send(Job { release, ns: self.ns });
+        self.permit.send(Job { release, ns: self.ns });
     }
 
     /// Returns a guard that sends `release` when it is dropped, unless it is disarmed first.
@@ -212,15 +211,15 @@ pub(crate) fn start(core: &Arc<Core>, slots_max: usize) -> Janitor {
 }
 
 async fn run(core: Arc<Core>, mut jobs: mpsc::Receiver<Job>, pending: watch::Sender<usize>) {
-    let mut under_way = FuturesUnordered::new();
+    let mut in_flight = FuturesUnordered::new();
     loop {
         tokio::select! {
             biased;
             () = core.stop.cancelled() => return,
-            Some(()) = under_way.next() => pending.send_modify(|pending| *pending -= 1),
+            Some(()) = in_flight.next() => pending.send_modify(|pending| *pending -= 1),
             // The channel stays open while the client is alive, because the client holds a sender.
-            Some(job) = jobs.recv(), if under_way.len() < RELEASES_UNDER_WAY_MAX => {
-                under_way.push(release(&core, job));
+            Some(job) = jobs.recv(), if in_flight.len() < RELEASES_IN_FLIGHT_MAX => {
+                in_flight.push(release(&core, job));
             }
         }
     }
@@ -253,16 +252,16 @@ async fn release(core: &Arc<Core>, job: Job) {
 }
 
 async fn try_release(core: &Arc<Core>, job: &Job) -> Result<()> {
-    try_join_all(job.release.what.iter().map(|what| try_part(core, &job.ns, what))).await.map(drop)
+    try_join_all(job.release.targets.iter().map(|target| try_part(core, &job.ns, target))).await.map(drop)
 }
 
-async fn try_part(core: &Arc<Core>, ns: &Namespace, what: &What) -> Result<()> {
-    match what {
-        What::Node { path, version } => delete(core, ns.full(path)?, *version).await,
-        What::Protected { parent, prefix } => {
+async fn try_part(core: &Arc<Core>, ns: &Namespace, target: &Target) -> Result<()> {
+    match target {
+        Target::Node { path, version } => delete(core, ns.full(path)?, *version).await,
+        Target::Protected { parent, prefix } => {
             let parent = ns.full(parent)?;
-            let asked = Asked { watch: false, linearizable: true };
-            let Some(list) = optional(list_children(core, parent.clone(), asked).await)? else { return Ok(()) };
+            let options = ListOptions { watch: false, linearizable: true };
+            let Some(list) = optional(list_children(core, parent.clone(), options).await)? else { return Ok(()) };
             for name in list.names.iter().filter(|name| name.starts_with(prefix.as_str())) {
                 delete(core, path::join(&parent, name), -1).await?;
             }
@@ -272,7 +271,7 @@ async fn try_part(core: &Arc<Core>, ns: &Namespace, what: &What) -> Result<()> {
 }
 
 async fn delete(core: &Arc<Core>, path: String, version: i32) -> Result<()> {
-    match core.ticket(Op::Delete(v1::DeleteRequest { path, version })).await {
+    match core.request(Op::Delete(v1::DeleteRequest { path, version })).await {
         Ok(_) | Err(Error::NoNode { .. }) => Ok(()),
         Err(error) => Err(error),
     }

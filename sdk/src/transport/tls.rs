@@ -6,7 +6,6 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-pub use quorate_tls::Problem as TlsProblem;
 use quorate_tls::{Certificates, Connector, HTTP2, Own, Sources};
 
 use crate::error::{Error, Result};
@@ -79,7 +78,9 @@ impl Tls {
             (Some(certificate), Some(key)) => Some(Own::Files { certificate: certificate.clone(), key: key.clone() }),
             _ => {
                 return Err(Error::Config {
-                    message: "incomplete client certificate: set both QUORATE_TLS_CERT and QUORATE_TLS_KEY".into(),
+                    message: "cannot load the client certificate: only one of its two files is given; \
+                              set both QUORATE_TLS_CERT and QUORATE_TLS_KEY"
+                        .into(),
                 });
             }
         };

@@ -32,20 +32,20 @@ const LATE: Duration = Duration::from_millis(4);
 
 /// The wake-up batcher of one of this crate's threads.
 #[derive(Debug)]
-pub(crate) struct Courier {
-    keeper: runtime::Id,
+pub(crate) struct WakeBatcher {
+    thread: runtime::Id,
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     /// Callers that have a response and have not been woken yet.
-    answered: Vec<Arc<Caller>>,
+    ready: Vec<Arc<Caller>>,
     /// Streams that have a request and have not been woken yet, at most one per client.
     streams: Vec<Waker>,
     /// Whether `streams` should be woken now.
     are_released: bool,
-    /// The waker of the courier's task, while it is idle.
+    /// The waker of the batcher's task, while it is idle.
     task: Option<Waker>,
     /// Whether the timer is running.
     is_watching: bool,
@@ -54,48 +54,48 @@ struct State {
 /// An application task that polls a call.
 #[derive(Debug)]
 struct Caller {
-    courier: &'static Courier,
+    batcher: &'static WakeBatcher,
     runtime: Handle,
     waker: Waker,
 }
 
 /// A batch of callers on one runtime. Dropping it wakes them, so they are woken even if the runtime shuts down.
-struct Round(Mutex<Vec<Arc<Caller>>>);
+struct Batch(Mutex<Vec<Arc<Caller>>>);
 
 /// The batches that were handed to application runtimes.
 #[derive(Default)]
-struct Rounds {
+struct Batches {
     /// Batches spawned since the timer was set.
-    begun: Vec<(runtime::Id, Weak<Round>)>,
+    begun: Vec<(runtime::Id, Weak<Batch>)>,
     /// Batches that missed the timer. Their runtimes get no further batches until they have run these.
-    late: Vec<(runtime::Id, Weak<Round>)>,
+    late: Vec<(runtime::Id, Weak<Batch>)>,
 }
 
-impl Courier {
-    /// Starts the courier on a runtime that never shuts down.
-    pub(crate) fn start(keeper: &Handle) -> &'static Self {
-        let courier: &'static Self = Box::leak(Box::new(Self { keeper: keeper.id(), state: Mutex::default() }));
-        keeper.spawn(courier.run());
-        courier
+impl WakeBatcher {
+    /// Starts the batcher on a runtime that never shuts down.
+    pub(crate) fn start(thread: &Handle) -> &'static Self {
+        let batcher: &'static Self = Box::leak(Box::new(Self { thread: thread.id(), state: Mutex::default() }));
+        thread.spawn(batcher.run());
+        batcher
     }
 
     async fn run(&self) {
         let mut timer = pin!(sleep(LATE));
-        let mut rounds = Rounds::default();
+        let mut batches = Batches::default();
         let mut is_watching = false;
         loop {
             tokio::select! {
                 biased;
                 () = &mut timer, if is_watching => {
-                    is_watching = rounds.wake_the_late();
+                    is_watching = batches.wake_overdue();
                     self.state.lock().is_watching = is_watching;
                     self.release_streams();
                     timer.as_mut().reset(Instant::now() + LATE);
                 }
-                (streams, answered) = self.next() => {
+                (streams, ready) = self.next() => {
                     streams.into_iter().for_each(Waker::wake);
-                    rounds.deliver(answered);
-                    if !is_watching && !rounds.begun.is_empty() {
+                    batches.deliver(ready);
+                    if !is_watching && !batches.begun.is_empty() {
                         is_watching = true;
                         self.state.lock().is_watching = true;
                         timer.as_mut().reset(Instant::now() + LATE);
@@ -112,12 +112,12 @@ impl Courier {
         poll_fn(move |cx| {
             let mut state = self.state.lock();
             if mem::take(&mut state.are_released) {
-                return Poll::Ready((mem::take(&mut state.streams), mem::take(&mut state.answered)));
+                return Poll::Ready((mem::take(&mut state.streams), mem::take(&mut state.ready)));
             }
-            if state.answered.is_empty() {
+            if state.ready.is_empty() {
                 state.task = Some(cx.waker().clone());
             } else if mem::replace(&mut has_yielded, true) {
-                return Poll::Ready((Vec::new(), mem::take(&mut state.answered)));
+                return Poll::Ready((Vec::new(), mem::take(&mut state.ready)));
             } else {
                 // Not `yield_now`, which polls the I/O driver first.
                 cx.waker().wake_by_ref();
@@ -126,7 +126,7 @@ impl Courier {
         })
     }
 
-    /// Holds a stream's waker until [`Courier::release_streams`]. Returns it if the timer is not running.
+    /// Holds a stream's waker until [`WakeBatcher::release_streams`]. Returns it if the timer is not running.
     fn hold(&self, stream: Waker) -> Result<(), Waker> {
         let mut state = self.state.lock();
         if !state.is_watching {
@@ -147,29 +147,29 @@ impl Courier {
     }
 }
 
-impl Rounds {
+impl Batches {
     /// Wakes the callers, batched by runtime.
-    fn deliver(&mut self, mut answered: Vec<Arc<Caller>>) {
-        self.late.retain(|(_, round)| round.strong_count() > 0);
-        while let Some(runtime) = answered.first().map(|first| first.runtime.clone()) {
-            let callers: Vec<_> = answered.extract_if(.., |caller| caller.runtime.id() == runtime.id()).collect();
+    fn deliver(&mut self, mut ready: Vec<Arc<Caller>>) {
+        self.late.retain(|(_, batch)| batch.strong_count() > 0);
+        while let Some(runtime) = ready.first().map(|first| first.runtime.clone()) {
+            let callers: Vec<_> = ready.extract_if(.., |caller| caller.runtime.id() == runtime.id()).collect();
             if callers.len() == 1 || self.late.iter().any(|(late, _)| *late == runtime.id()) {
                 wake(&callers);
             } else {
-                let round = Arc::new(Round(Mutex::new(callers)));
-                self.begun.push((runtime.id(), Arc::downgrade(&round)));
-                runtime.spawn(async move { round.wake() });
+                let batch = Arc::new(Batch(Mutex::new(callers)));
+                self.begun.push((runtime.id(), Arc::downgrade(&batch)));
+                runtime.spawn(async move { batch.wake() });
             }
         }
     }
 
     /// Wakes overdue batches. Returns whether any batch was spawned since the last call.
-    fn wake_the_late(&mut self) -> bool {
+    fn wake_overdue(&mut self) -> bool {
         let any = !self.begun.is_empty();
-        for (runtime, round) in self.begun.drain(..) {
-            if let Some(late) = round.upgrade() {
+        for (runtime, batch) in self.begun.drain(..) {
+            if let Some(late) = batch.upgrade() {
                 late.wake();
-                self.late.push((runtime, round));
+                self.late.push((runtime, batch));
             }
         }
         any
@@ -186,8 +186,8 @@ fn wake(callers: &[Arc<Caller>]) {
 
 impl Wake for Caller {
     fn wake(self: Arc<Self>) {
-        let mut state = self.courier.state.lock();
-        state.answered.push(self);
+        let mut state = self.batcher.state.lock();
+        state.ready.push(self);
         let task = state.task.take();
         drop(state);
         if let Some(task) = task {
@@ -196,14 +196,14 @@ impl Wake for Caller {
     }
 }
 
-impl Round {
+impl Batch {
     fn wake(&self) {
         let callers = mem::take(&mut *self.0.lock());
         wake(&callers);
     }
 }
 
-impl Drop for Round {
+impl Drop for Batch {
     fn drop(&mut self) {
         self.wake();
     }
@@ -213,30 +213,30 @@ impl Drop for Round {
 #[derive(Debug)]
 pub(crate) struct CallWaker {
     /// `None` if the user supplied the runtime.
-    courier: Option<&'static Courier>,
+    batcher: Option<&'static WakeBatcher>,
     /// The waker of the last poll, and the waker that relays to it.
     last: Option<(Waker, Waker)>,
-    /// Whether the courier holds the stream for this call.
+    /// Whether the batcher holds the stream for this call.
     is_holding: bool,
 }
 
 impl CallWaker {
-    pub(crate) fn new(courier: Option<&'static Courier>) -> Self {
-        Self { courier, last: None, is_holding: false }
+    pub(crate) fn new(batcher: Option<&'static WakeBatcher>) -> Self {
+        Self { batcher, last: None, is_holding: false }
     }
 
-    /// Returns the courier and the current runtime, if called from a task on an application runtime. A runtime that was
+    /// Returns the batcher and the current runtime, if called from a task on an application runtime. A runtime that was
     /// merely entered may not be driven at all.
-    fn way(&self) -> Option<(&'static Courier, Handle)> {
-        let courier = self.courier?;
+    fn route(&self) -> Option<(&'static WakeBatcher, Handle)> {
+        let batcher = self.batcher?;
         task::try_id()?;
-        Some((courier, Handle::try_current().ok().filter(|runtime| runtime.id() != courier.keeper)?))
+        Some((batcher, Handle::try_current().ok().filter(|runtime| runtime.id() != batcher.thread)?))
     }
 
     /// Wakes the stream that sends the request, either now or on the next poll, which this schedules.
     pub(crate) fn wake_stream(&mut self, stream: Waker, cx: &Context<'_>) {
-        let Some((courier, _)) = self.way() else { return stream.wake() };
-        match courier.hold(stream) {
+        let Some((batcher, _)) = self.route() else { return stream.wake() };
+        match batcher.hold(stream) {
             Ok(()) => {
                 self.is_holding = true;
                 cx.waker().wake_by_ref();
@@ -247,8 +247,8 @@ impl CallWaker {
 
     /// Releases the held stream, now that other tasks have had a chance to run.
     pub(crate) fn release(&mut self) {
-        if let Some(courier) = self.courier.filter(|_| mem::take(&mut self.is_holding)) {
-            courier.release_streams();
+        if let Some(batcher) = self.batcher.filter(|_| mem::take(&mut self.is_holding)) {
+            batcher.release_streams();
         }
     }
 
@@ -256,8 +256,8 @@ impl CallWaker {
     pub(crate) fn of(&mut self, cx: &Context<'_>) -> &Waker {
         let waker = cx.waker();
         if self.last.as_ref().is_none_or(|(last, _)| !last.will_wake(waker)) {
-            let relay = match self.way() {
-                Some((courier, runtime)) => Arc::new(Caller { courier, runtime, waker: waker.clone() }).into(),
+            let relay = match self.route() {
+                Some((batcher, runtime)) => Arc::new(Caller { batcher, runtime, waker: waker.clone() }).into(),
                 None => waker.clone(),
             };
             self.last = Some((waker.clone(), relay));
@@ -313,32 +313,32 @@ mod tests {
         runtime.block_on(runtime.spawn(async { work() })).unwrap()
     }
 
-    struct Keeper {
+    struct ClientThread {
         runtime: Runtime,
-        courier: &'static Courier,
+        batcher: &'static WakeBatcher,
     }
 
-    impl Keeper {
+    impl ClientThread {
         fn start() -> Self {
             let runtime = runtime();
-            Self { courier: Courier::start(runtime.handle()), runtime }
+            Self { batcher: WakeBatcher::start(runtime.handle()), runtime }
         }
 
         /// What so many calls leave with their requests, and how many of them were woken.
         fn calls(&self, callers: &Runtime, calls: usize) -> (Vec<Waker>, impl Fn() -> usize + use<>) {
-            let ((waker, woken), courier) = (counted(), Some(self.courier));
-            let call = move |_| CallWaker::new(courier).of(&Context::from_waker(&waker)).clone();
+            let ((waker, woken), batcher) = (counted(), Some(self.batcher));
+            let call = move |_| CallWaker::new(batcher).of(&Context::from_waker(&waker)).clone();
             (in_task(callers, move || (0..calls).map(call).collect()), woken)
         }
 
-        fn answer(&self, calls: Vec<Waker>) {
+        fn reply(&self, calls: Vec<Waker>) {
             calls.into_iter().for_each(Waker::wake);
             run(&self.runtime, Duration::ZERO);
         }
 
         /// A call that was polled once, and how often its stream was woken.
         fn request(&self, callers: &Runtime) -> (CallWaker, impl Fn() -> usize + use<>) {
-            let ((stream, woken), mut call) = (counted(), CallWaker::new(Some(self.courier)));
+            let ((stream, woken), mut call) = (counted(), CallWaker::new(Some(self.batcher)));
             let call = in_task(callers, move || {
                 call.wake_stream(stream, &Context::from_waker(Waker::noop()));
                 call
@@ -350,11 +350,11 @@ mod tests {
 
     #[test]
     fn callers_are_woken_together_in_their_runtime_and_a_lone_one_at_once() {
-        let (keeper, first, second) = (Keeper::start(), runtime(), runtime());
-        let ((mut calls, many), (other, lone)) = (keeper.calls(&first, 100), keeper.calls(&second, 1));
+        let (thread, first, second) = (ClientThread::start(), runtime(), runtime());
+        let ((mut calls, many), (other, lone)) = (thread.calls(&first, 100), thread.calls(&second, 1));
         calls.splice(50..50, other);
 
-        keeper.answer(calls);
+        thread.reply(calls);
 
         assert_eq!((many(), lone(), first.metrics().num_alive_tasks()), (0, 1, 1));
         run(&first, Duration::ZERO);
@@ -363,23 +363,23 @@ mod tests {
 
     #[test]
     fn a_runtime_that_stands_still_or_has_ended_keeps_no_answer_back() {
-        let (keeper, callers) = (Keeper::start(), runtime());
+        let (thread, callers) = (ClientThread::start(), runtime());
         // The second time the timer has stopped and begins again.
         for _ in 0..2 {
-            let [(first, late), (second, at_once)] = [2, 2].map(|calls| keeper.calls(&callers, calls));
-            keeper.answer(first);
-            run(&keeper.runtime, LATE * 2);
+            let [(first, late), (second, at_once)] = [2, 2].map(|calls| thread.calls(&callers, calls));
+            thread.reply(first);
+            run(&thread.runtime, LATE * 2);
             assert_eq!(late(), 2);
 
-            keeper.answer(second);
+            thread.reply(second);
             assert_eq!((at_once(), callers.metrics().num_alive_tasks()), (2, 1));
             run(&callers, Duration::ZERO);
-            run(&keeper.runtime, LATE * 2);
+            run(&thread.runtime, LATE * 2);
         }
 
-        let (calls, woken) = keeper.calls(&callers, 2);
+        let (calls, woken) = thread.calls(&callers, 2);
         drop(callers);
-        keeper.answer(calls);
+        thread.reply(calls);
         assert_eq!(woken(), 2);
     }
 
@@ -391,44 +391,44 @@ mod tests {
                 panic!("its executor has gone");
             }
         }
-        let (keeper, callers) = (Keeper::start(), runtime());
-        let (mut call, broken) = (CallWaker::new(Some(keeper.courier)), Waker::from(Arc::new(Broken)));
-        keeper.answer(in_task(&callers, move || vec![call.of(&Context::from_waker(&broken)).clone()]));
+        let (thread, callers) = (ClientThread::start(), runtime());
+        let (mut call, broken) = (CallWaker::new(Some(thread.batcher)), Waker::from(Arc::new(Broken)));
+        thread.reply(in_task(&callers, move || vec![call.of(&Context::from_waker(&broken)).clone()]));
 
-        let (calls, woken) = keeper.calls(&callers, 1);
-        keeper.answer(calls);
+        let (calls, woken) = thread.calls(&callers, 1);
+        thread.reply(calls);
 
         assert_eq!(woken(), 1);
     }
 
     #[test]
     fn a_request_waits_for_company_only_while_answers_come_together_and_never_for_long() {
-        let (keeper, callers) = (Keeper::start(), runtime());
-        keeper.answer(keeper.calls(&callers, 1).0);
-        let (_call, sent) = keeper.request(&callers);
+        let (thread, callers) = (ClientThread::start(), runtime());
+        thread.reply(thread.calls(&callers, 1).0);
+        let (_call, sent) = thread.request(&callers);
         assert_eq!(sent(), 1, "it is alone");
 
-        keeper.answer(keeper.calls(&callers, 2).0);
+        thread.reply(thread.calls(&callers, 2).0);
         for is_polled in [true, false] {
-            let (mut call, sent) = keeper.request(&callers);
+            let (mut call, sent) = thread.request(&callers);
             assert_eq!(sent(), 0);
             if is_polled {
                 call.release()
             } else {
                 drop(call)
             };
-            run(&keeper.runtime, Duration::ZERO);
+            run(&thread.runtime, Duration::ZERO);
             assert_eq!(sent(), 1);
         }
 
         // Its task computes, also when the timer stops.
         for _ in 0..2 {
-            let (_call, sent) = keeper.request(&callers);
+            let (_call, sent) = thread.request(&callers);
             assert_eq!(sent(), 0);
-            run(&keeper.runtime, LATE * 2);
+            run(&thread.runtime, LATE * 2);
             assert_eq!(sent(), 1);
         }
-        let (_call, sent) = keeper.request(&callers);
+        let (_call, sent) = thread.request(&callers);
         assert_eq!(sent(), 1, "it is alone again");
     }
 }

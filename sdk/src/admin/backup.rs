@@ -6,11 +6,9 @@ use bytes::Bytes;
 use quorate_proto::v1::BackupPart;
 
 use crate::{
-    connection::{
-        runtime::within_shared,
-        transport::{Failure, Streaming},
-    },
     error::{Error, Result},
+    runtime::within_shared,
+    transport::{failure::Failure, grpc::Streaming},
 };
 
 /// The idle timeout of a download. The member sends keepalives while it writes the snapshot.
@@ -33,7 +31,7 @@ impl Backup {
     /// Waits until the member has written the snapshot.
     pub(crate) async fn begin(mut parts: Streaming<BackupPart>) -> Result<Self> {
         loop {
-            let part = next(&mut parts).await?.ok_or_else(cut_short)?;
+            let part = next(&mut parts).await?.ok_or_else(truncated)?;
             if let Some(head) = part.head {
                 return Ok(Self { parts, zxid: head.zxid, bytes: head.bytes, first: Some(part.data), received: 0 });
             }
@@ -61,12 +59,12 @@ impl Backup {
     ///
     /// This method is cancel safe. No chunk is lost if the future is dropped.
     pub async fn next(&mut self) -> Result<Option<Bytes>> {
-        let piece = match self.first.take() {
+        let chunk = match self.first.take() {
             Some(first) => Some(first),
             None => next(&mut self.parts).await?.map(|part| part.data),
         };
-        self.received += piece.as_ref().map_or(0, |piece| piece.len() as u64);
-        if piece.is_none() && self.received != self.bytes { Err(cut_short()) } else { Ok(piece) }
+        self.received += chunk.as_ref().map_or(0, |chunk| chunk.len() as u64);
+        if chunk.is_none() && self.received != self.bytes { Err(truncated()) } else { Ok(chunk) }
     }
 }
 
@@ -83,17 +81,14 @@ impl fmt::Debug for Backup {
 
 async fn next(parts: &mut Streaming<BackupPart>) -> Result<Option<BackupPart>> {
     let part = within_shared(async { tokio::time::timeout(SILENCE_MAX, parts.message()).await }).await;
-    let silent =
-        || Error::Unreachable { message: format!("backup download stalled for {SILENCE_MAX:?}; retry the backup") };
+    let silent = || Error::Unreachable { message: format!("backup download stalled for {SILENCE_MAX:?}") };
     part.map_err(|_elapsed| silent())?.map_err(|status| match Failure::from(status) {
         Failure::Refused(_, message) => Error::Refused { message },
-        Failure::Unreachable(message) => {
-            Error::Unreachable { message: format!("backup download failed: {message}; retry the backup") }
-        }
+        Failure::Unreachable(message) => Error::Unreachable { message: format!("backup download failed: {message}") },
         failure => failure.into(),
     })
 }
 
-fn cut_short() -> Error {
-    Error::Unreachable { message: "backup download is truncated; retry the backup".into() }
+fn truncated() -> Error {
+    Error::Unreachable { message: "backup download is truncated".into() }
 }

@@ -25,8 +25,10 @@ use tokio::{
 };
 use tokio_util::{context::TokioContext, task::TaskTracker};
 
-use super::courier::Courier;
+use self::wake_batcher::WakeBatcher;
 use crate::error::{Error, Result};
+
+pub(crate) mod wake_batcher;
 
 /// One thread serves a few hundred thousand calls a second.
 const THREADS_MAX: usize = 4;
@@ -40,7 +42,7 @@ static SHARED: Mutex<Vec<Shared>> = Mutex::new(Vec::new());
 struct Shared {
     process: u32,
     runtime: &'static Runtime,
-    courier: &'static Courier,
+    batcher: &'static WakeBatcher,
 }
 
 /// Returns the runtime for the n-th client of this process, starting it if necessary.
@@ -55,8 +57,8 @@ fn shared(client: usize) -> Result<Shared> {
     let started = Builder::new_multi_thread().worker_threads(1).thread_name("quorate-client").enable_all().build();
     match (started, shared.first()) {
         (Ok(runtime), _) => {
-            let courier = Courier::start(runtime.handle());
-            let started = Shared { process, runtime: Box::leak(Box::new(runtime)), courier };
+            let batcher = WakeBatcher::start(runtime.handle());
+            let started = Shared { process, runtime: Box::leak(Box::new(runtime)), batcher };
             shared.push(started);
             Ok(started)
         }
@@ -88,7 +90,8 @@ pub(crate) async fn within_shared<F: Future>(future: F) -> F::Output {
 #[derive(Debug)]
 pub(crate) struct ClientRuntime {
     shared: Handle,
-    courier: &'static Courier,
+    /// `None` if the user supplied the runtime.
+    batcher: Option<&'static WakeBatcher>,
     /// The user-supplied runtime, which replaces `shared` for the session.
     named: Option<Handle>,
     process: u32,
@@ -97,8 +100,13 @@ pub(crate) struct ClientRuntime {
 impl ClientRuntime {
     pub(crate) fn new(named: Option<Handle>) -> Result<Self> {
         static CLIENTS: AtomicUsize = AtomicUsize::new(0);
-        let Shared { runtime, courier, process } = shared(CLIENTS.fetch_add(1, Ordering::Relaxed))?;
-        Ok(Self { shared: runtime.handle().clone(), courier, named, process })
+        let Shared { runtime, batcher, process } = shared(CLIENTS.fetch_add(1, Ordering::Relaxed))?;
+        Ok(Self { shared: runtime.handle().clone(), batcher: named.is_none().then_some(batcher), named, process })
+    }
+
+    /// Uses `runtime` for everything, including timers, and starts no thread.
+    pub(crate) fn embedded(runtime: Handle) -> Self {
+        Self { shared: runtime.clone(), batcher: None, named: Some(runtime), process: std::process::id() }
     }
 
     /// The shared runtime assigned to this client.
@@ -112,12 +120,13 @@ impl ClientRuntime {
     }
 
     /// The wake-up batcher, unless the user supplied the runtime.
-    pub(crate) fn courier(&self) -> Option<&'static Courier> {
-        self.named.is_none().then_some(self.courier)
+    pub(crate) fn batcher(&self) -> Option<&'static WakeBatcher> {
+        self.batcher
     }
 
-    pub(crate) fn is_named(&self) -> bool {
-        self.named.is_some()
+    /// Whether the timers run on another runtime than the session.
+    pub(crate) fn has_separate_timers(&self) -> bool {
+        self.shared.id() != self.own().id()
     }
 
     /// Whether this thread may block on the client's work. It may not if it is itself a session thread, or if the
@@ -167,15 +176,15 @@ mod tests {
         let clients: Vec<_> = (0..=THREADS_MAX).map(|_| ClientRuntime::new(None).unwrap()).collect();
 
         assert!(clients[0].may_wait());
-        for keeper in &clients {
+        for client_runtime in &clients {
             let others = clients.iter().map(|client| ClientRuntime {
                 shared: client.shared.clone(),
-                courier: client.courier,
+                batcher: client.batcher,
                 named: None,
                 process: client.process,
             });
             let others: Vec<_> = others.collect();
-            let may_wait = keeper.shared().spawn(async move { others.iter().any(ClientRuntime::may_wait) });
+            let may_wait = client_runtime.shared().spawn(async move { others.iter().any(ClientRuntime::may_wait) });
             assert!(!may_wait.await.unwrap());
         }
     }

@@ -2,6 +2,8 @@
 
 use quorate_proto::v1;
 
+use crate::error::{Error, Result};
+
 /// The ID of a session, unique within its ensemble.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId(pub u64);
@@ -57,4 +59,8 @@ impl From<v1::Stat> for Stat {
             num_children: stat.num_children,
         }
     }
+}
+
+pub(crate) fn stat_of(stat: Option<v1::Stat>) -> Result<Stat> {
+    stat.map(Stat::from).ok_or_else(|| Error::Protocol("the reply has no stat".into()))
 }

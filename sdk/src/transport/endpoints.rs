@@ -10,10 +10,8 @@ use parking_lot::Mutex;
 use quorate_proto::v1;
 use quorate_tls::Connector;
 
-use crate::{
-    error::{Error, Result},
-    tls::Tls,
-};
+use super::{connector::StreamConnector, tls::Tls};
+use crate::error::{Error, Result};
 
 /// A list of endpoints, as accepted by [`Client::builder`](crate::Client::builder): a string or a collection of
 /// strings.
@@ -80,13 +78,42 @@ pub(crate) struct Seed {
     is_secured: bool,
     host: String,
     port: u16,
+    /// If set, it supplies the streams, and the host and port are only the HTTP/2 authority.
+    connector: Option<StreamConnector>,
+}
+
+/// The target of one connection attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Address {
+    Tcp(SocketAddr),
+    /// The connector of the seed.
+    Connector,
+}
+
+impl Address {
+    /// Whether traffic to this address stays on this machine. A connector is trusted to protect its streams.
+    pub(crate) fn is_local(self) -> bool {
+        match self {
+            Self::Tcp(address) => address.ip().is_loopback(),
+            Self::Connector => true,
+        }
+    }
+}
+
+impl std::fmt::Display for Address {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Tcp(address) => address.fmt(f),
+            Self::Connector => f.write_str("custom connector"),
+        }
+    }
 }
 
 impl Seed {
     fn parse(given: &str) -> Result<Self> {
         // Strip user information, which may contain a password, before the endpoint appears in an error.
-        let told = given.rsplit_once('@').map_or(given, |(_, address)| address);
-        let refuse = |reason: &str| Err(Error::Config { message: format!("invalid endpoint {told:?}: {reason}") });
+        let printable = given.rsplit_once('@').map_or(given, |(_, address)| address);
+        let refuse = |reason: &str| Err(Error::Config { message: format!("invalid endpoint {printable:?}: {reason}") });
         let (scheme, address) = given.split_once("://").unwrap_or(("http", given));
         let is_secured = match scheme.to_ascii_lowercase().as_str() {
             "http" => false,
@@ -133,7 +160,7 @@ impl Seed {
                 ));
             }
         }
-        Ok(Self { is_secured, host: host.to_ascii_lowercase(), port })
+        Ok(Self { is_secured, host: host.to_ascii_lowercase(), port, connector: None })
     }
 
     /// The client endpoint of `member`, with this seed's scheme and, unless the member reports one, its port.
@@ -146,7 +173,7 @@ impl Seed {
         let port = listener.as_ref().map_or(self.port, |listener| listener.port);
         let is_on_this_machine = is_local && peer.is_loopback();
         let host = listener.filter(|listener| !listener.is_wildcard()).unwrap_or(peer).host;
-        let seed = Self { is_secured: self.is_secured, host, port };
+        let seed = Self { is_secured: self.is_secured, host, port, connector: None };
         (!seed.is_wildcard() && (is_on_this_machine || !seed.is_loopback())).then_some(seed)
     }
 
@@ -164,9 +191,18 @@ impl Seed {
     }
 
     /// The host and port, for messages.
-    pub(crate) fn place(&self) -> String {
-        let text = self.to_string();
-        text.split_once("://").map_or(text.as_str(), |(_, place)| place).to_owned()
+    pub(crate) fn authority(&self) -> String {
+        let Self { host, port, .. } = self;
+        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    }
+
+    /// The scheme, host and port.
+    pub(super) fn origin(&self) -> String {
+        format!("{}://{}", if self.is_secured { "https" } else { "http" }, self.authority())
+    }
+
+    pub(super) fn connector(&self) -> Option<&StreamConnector> {
+        self.connector.as_ref()
     }
 
     /// The host name or IP address.
@@ -175,8 +211,12 @@ impl Seed {
     }
 
     /// Resolves the host, and returns its addresses in random order.
-    pub(crate) async fn resolve(&self) -> std::io::Result<Vec<SocketAddr>> {
-        let mut addresses: Vec<_> = tokio::net::lookup_host((self.host.as_str(), self.port)).await?.collect();
+    pub(crate) async fn resolve(&self) -> std::io::Result<Vec<Address>> {
+        if self.connector.is_some() {
+            return Ok(vec![Address::Connector]);
+        }
+        let mut addresses: Vec<_> =
+            tokio::net::lookup_host((self.host.as_str(), self.port)).await?.map(Address::Tcp).collect();
         fastrand::shuffle(&mut addresses);
         Ok(addresses)
     }
@@ -184,12 +224,7 @@ impl Seed {
 
 impl std::fmt::Display for Seed {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let scheme = if self.is_secured { "https" } else { "http" };
-        if self.host.contains(':') {
-            write!(f, "{scheme}://[{}]:{}", self.host, self.port)
-        } else {
-            write!(f, "{scheme}://{}:{}", self.host, self.port)
-        }
+        if self.connector.is_some() { Address::Connector.fmt(f) } else { f.write_str(&self.origin()) }
     }
 }
 
@@ -212,6 +247,11 @@ impl Endpoints {
         }
         let seeds = seeds.iter().map(|seed| Seed::parse(seed)).collect::<Result<_>>()?;
         Ok(Self { seeds, preferred: 0, discovered: Arc::default() })
+    }
+
+    /// The single endpoint behind `connector`.
+    pub(crate) fn with_connector(connector: StreamConnector) -> Self {
+        Self::one(Seed { is_secured: false, host: "localhost".into(), port: 80, connector: Some(connector) })
     }
 
     /// Appends fallback endpoints, which makes the existing ones preferred.
@@ -242,7 +282,7 @@ impl Endpoints {
 
     /// Replaces the discovered endpoints with those of `members`, as reported by the server at `source`. Returns them if
     /// they changed.
-    pub(crate) fn discover(&self, members: &[v1::Member], source: SocketAddr) -> Option<Vec<String>> {
+    pub(crate) fn discover(&self, members: &[v1::Member], source: Address) -> Option<Vec<String>> {
         // The scheme comes from the configuration, so that a server cannot downgrade the client to plaintext.
         let remote = &self.seeds[self.preferred..];
         let template = remote.iter().find(|seed| seed.is_secured).or(remote.first())?;
@@ -250,7 +290,7 @@ impl Endpoints {
         let endpoint = |member: &v1::Member| {
             // An address that was reported earlier is better than an assumed port.
             let known = discovered.get(&member.peer_address).filter(|_| member.client_address.is_empty());
-            let seed = known.cloned().or_else(|| template.of_member(member, source.ip().is_loopback()))?;
+            let seed = known.cloned().or_else(|| template.of_member(member, source.is_local()))?;
             Some((member.peer_address.clone(), seed))
         };
         let current: BTreeMap<_, _> = members.iter().filter_map(endpoint).collect();
@@ -262,7 +302,7 @@ impl Endpoints {
     }
 
     /// The TLS connector, if any endpoint uses TLS.
-    pub(crate) fn connector(&self, tls: &Tls) -> Result<Option<Arc<Connector>>> {
+    pub(crate) fn tls_connector(&self, tls: &Tls) -> Result<Option<Arc<Connector>>> {
         if !self.seeds.iter().any(Seed::is_secured) {
             return Ok(None);
         }
@@ -302,7 +342,7 @@ mod tests {
             client_address: (*client).into(),
             ..v1::Member::default()
         };
-        endpoints.discover(&members.iter().map(member).collect::<Vec<_>>(), source.parse().unwrap());
+        endpoints.discover(&members.iter().map(member).collect::<Vec<_>>(), Address::Tcp(source.parse().unwrap()));
         endpoints.shuffled().iter().map(Seed::to_string).collect()
     }
 

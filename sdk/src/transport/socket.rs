@@ -18,15 +18,14 @@ use tokio::{
     net::TcpStream,
 };
 
-use super::transport::Failure;
-use crate::endpoints::Seed;
+use super::{endpoints::Seed, failure::Failure};
 
 /// A socket that records why the server rejected it.
 #[derive(Debug)]
 pub(super) struct Socket {
     stream: Stream,
     refusal: Arc<OnceLock<TlsError>>,
-    place: String,
+    authority: String,
     tls: Option<Arc<Connector>>,
     has_read: bool,
 }
@@ -42,7 +41,7 @@ impl Socket {
             Some(connector) => secure(socket, seed, connector).await.map_err(Failure::Tls)?,
             None => socket.into(),
         };
-        Ok(Self { stream, refusal: Arc::default(), place: seed.place(), tls, has_read: false })
+        Ok(Self { stream, refusal: Arc::default(), authority: seed.authority(), tls, has_read: false })
     }
 
     /// Returns the cell in which a rejection will be recorded.
@@ -50,14 +49,14 @@ impl Socket {
         self.refusal.clone()
     }
 
-    fn look(&self, read: &io::Result<()>, bytes: &[u8]) {
+    fn record_refusal(&self, read: &io::Result<()>, bytes: &[u8]) {
         let refusal = match (&self.tls, read) {
             (Some(connector), Err(error)) => {
                 let Some(error) = error.get_ref().and_then(|error| error.downcast_ref()) else { return };
                 let current = connector.certificates().current();
-                TlsError::of_server(error, &self.place, current.certificate())
+                TlsError::of_server(error, &self.authority, current.certificate())
             }
-            (None, Ok(())) if !self.has_read && is_http2_refusal(bytes) => TlsError::tls_there(&self.place),
+            (None, Ok(())) if !self.has_read && is_http2_refusal(bytes) => TlsError::tls_there(&self.authority),
             _ => return,
         };
         // The first error is the cause.
@@ -72,7 +71,7 @@ async fn secure(socket: TcpStream, seed: &Seed, connector: &Arc<Connector>) -> R
     _ = tokio::task::spawn_blocking(move || certificates.refresh_in_time()).await;
     connector.connect(socket, seed.host()).await.map_err(|error| {
         let current = connector.certificates().current();
-        TlsError::with_server(&error, &seed.place(), current.certificate())
+        TlsError::with_server(&error, &seed.authority(), current.certificate())
     })
 }
 
@@ -81,7 +80,7 @@ impl AsyncRead for Socket {
         let filled = buf.filled().len();
         let read = ready!(Pin::new(&mut self.stream).poll_read(cx, buf));
         if read.is_err() || !self.has_read {
-            self.look(&read, &buf.filled()[filled..]);
+            self.record_refusal(&read, &buf.filled()[filled..]);
             self.has_read = true;
         }
         Poll::Ready(read)

@@ -1,8 +1,8 @@
-//! Helpers for inspecting requests of the session protocol.
+//! Helpers for inspecting the requests and replies of the session protocol.
 
 use quorate_proto::v1::{self, request::Op, transaction_op};
 
-use crate::error::Error;
+use crate::error::{Error, Result};
 
 /// Whether the request gets a write number, so that it is applied once.
 pub(crate) fn is_write(op: &Op) -> bool {
@@ -67,8 +67,8 @@ pub(crate) fn data_bytes(op: &Op) -> usize {
 
 /// Converts a rejection into an error.
 pub(crate) fn refused(op: &Op, refused: v1::RefusedReply) -> Error {
-    let Op::Transaction(txn) = op else { return Error::from_refusal(path(op), refused) };
-    let Some(index) = refused.failed_op else { return Error::from_refusal("", refused) };
+    let Op::Transaction(txn) = op else { return Error::from_refusal(name(op), path(op), refused) };
+    let Some(index) = refused.failed_op else { return Error::from_refusal(name(op), "", refused) };
     let path = match txn.ops.get(index as usize).and_then(|op| op.op.as_ref()) {
         Some(transaction_op::Op::Create(r)) => &r.path,
         Some(transaction_op::Op::SetData(r)) => &r.path,
@@ -76,5 +76,19 @@ pub(crate) fn refused(op: &Op, refused: v1::RefusedReply) -> Error {
         Some(transaction_op::Op::Check(r)) => &r.path,
         None => return Error::Protocol(format!("the reply blames operation {index}, which is not in the transaction")),
     };
-    Error::Txn { index: index as usize, source: Box::new(Error::from_refusal(path, refused)) }
+    Error::Txn { index: index as usize, source: Box::new(Error::from_refusal(name(op), path, refused)) }
+}
+
+/// Returns the error for a reply whose type does not match its request.
+pub(crate) fn mismatch<T>(reply: v1::Reply) -> Result<T> {
+    Err(Error::Protocol(format!("unexpected reply {:?} to this request", reply.result)))
+}
+
+/// Converts `NoNode` into `None`.
+pub(crate) fn optional<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(Error::NoNode { .. }) => Ok(None),
+        Err(error) => Err(error),
+    }
 }

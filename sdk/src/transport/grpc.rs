@@ -1,14 +1,11 @@
-//! The gRPC transport: connections to members and the framing of the session stream. No other module uses tonic.
+//! gRPC connections to members, and the framing of the session stream.
 //!
-//! A connection never reconnects. When it fails, the link task opens a new one.
-//!
-//! The outbox encodes frames and this module only copies them, so requests are never cloned for sending.
+//! A connection never reconnects. When it fails, its owner opens a new one. Frames arrive here already encoded, so
+//! requests are never cloned for sending.
 
 use std::{
-    fmt,
     future::{Ready, ready},
     io,
-    net::SocketAddr,
     sync::{Arc, OnceLock},
     task::{Context, Poll},
     time::Duration,
@@ -20,8 +17,8 @@ use hyper_util::rt::TokioIo;
 use prost::Message;
 use quorate_proto::v1;
 use quorate_tls::{Connector, TlsError};
+pub(crate) use tonic::{Response, Status, codec::Streaming};
 use tonic::{
-    Code,
     client::Grpc,
     codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
     codegen::{
@@ -32,10 +29,14 @@ use tonic::{
     service::{Interceptor, interceptor::InterceptedService},
     transport::{Channel, Endpoint},
 };
-pub(crate) use tonic::{Response, Status, codec::Streaming};
 
-use super::{outbox::Outgoing, socket::Socket};
-use crate::{authorization::Authorization, endpoints::Seed, error::Error};
+use super::{
+    authorization::Authorization,
+    connector::Io,
+    endpoints::{Address, Seed},
+    failure::Failure,
+    socket::Socket,
+};
 
 /// The largest frame accepted from a member. The server's limit on replies is much lower.
 const REPLY_FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -64,87 +65,6 @@ impl Header {
     }
 }
 
-/// Why communication with a member failed.
-#[derive(Clone, Debug)]
-pub(crate) enum Failure {
-    /// The connection could not be established, or was lost.
-    Unreachable(String),
-    /// The TLS handshake failed.
-    Tls(TlsError),
-    /// The session to resume does not exist, or its password is wrong.
-    NoSession(String),
-    /// The client is not authorized.
-    NotPermitted(String),
-    /// The member rejected the request for another reason.
-    Refused(Code, String),
-    /// The member violated the protocol.
-    Protocol(String),
-}
-
-impl Failure {
-    /// Whether the member belongs to another ensemble than the one this client has seen.
-    pub(crate) fn is_other_ensemble(&self) -> bool {
-        matches!(self, Self::Refused(Code::FailedPrecondition, _))
-    }
-
-    /// Whether every other member would return the same error.
-    pub(crate) fn is_final(&self) -> bool {
-        match self {
-            Self::Refused(code, _) => {
-                matches!(code, Code::InvalidArgument | Code::Unimplemented)
-            }
-            Self::NoSession(_) | Self::NotPermitted(_) => true,
-            Self::Unreachable(_) | Self::Tls(_) | Self::Protocol(_) => false,
-        }
-    }
-}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unreachable(message)
-            | Self::NoSession(message)
-            | Self::NotPermitted(message)
-            | Self::Protocol(message) => f.write_str(message),
-            Self::Tls(error) => error.fmt(f),
-            Self::Refused(code, message) => write!(f, "{message} ({code:?})"),
-        }
-    }
-}
-
-impl From<Status> for Failure {
-    fn from(status: Status) -> Self {
-        let message = status.message().to_owned();
-        match status.code() {
-            Code::NotFound | Code::Unauthenticated => Self::NoSession(message),
-            Code::PermissionDenied => Self::NotPermitted(message),
-            // tonic reports a broken connection with one of these codes.
-            Code::Unavailable | Code::Cancelled | Code::Unknown => Self::Unreachable(message),
-            // A server without this service sends no useful message.
-            Code::Unimplemented => Self::Refused(
-                Code::Unimplemented,
-                "the server does not implement this request; check that the endpoint is a Quorate client port \
-                 (7101 by default) and that the server is up to date"
-                    .into(),
-            ),
-            code => Self::Refused(code, message),
-        }
-    }
-}
-
-impl From<Failure> for Error {
-    fn from(failure: Failure) -> Self {
-        match failure {
-            Failure::Refused(Code::Unimplemented, message) => Self::Config { message },
-            Failure::NotPermitted(message) => Self::NotPermitted { message },
-            Failure::Refused(_, message) | Failure::NoSession(message) => Self::BadArguments { message },
-            Failure::Unreachable(message) => Self::Unreachable { message },
-            Failure::Tls(TlsError { problem, message, .. }) => Self::Tls { problem, message },
-            Failure::Protocol(message) => Self::Protocol(message),
-        }
-    }
-}
-
 /// A connection to a member.
 #[derive(Clone, Debug)]
 pub(crate) struct Connection {
@@ -154,10 +74,10 @@ pub(crate) struct Connection {
 }
 
 /// A connector that hands tonic one already connected socket.
-struct Once(Option<Socket>);
+struct Once(Option<Box<dyn Io>>);
 
 impl Service<Uri> for Once {
-    type Response = TokioIo<Socket>;
+    type Response = TokioIo<Box<dyn Io>>;
     type Error = io::Error;
     type Future = Ready<io::Result<Self::Response>>;
 
@@ -166,8 +86,8 @@ impl Service<Uri> for Once {
     }
 
     fn call(&mut self, _uri: Uri) -> Self::Future {
-        let ended = || io::Error::new(io::ErrorKind::NotConnected, "connection closed");
-        ready(self.0.take().map(TokioIo::new).ok_or_else(ended))
+        let closed = || io::Error::new(io::ErrorKind::NotConnected, "connection closed");
+        ready(self.0.take().map(TokioIo::new).ok_or_else(closed))
     }
 }
 
@@ -175,16 +95,15 @@ impl Connection {
     /// Connects to one address of a seed. `tls` is required if the seed uses TLS.
     pub(crate) async fn open(
         seed: &Seed,
-        address: SocketAddr,
+        address: Address,
         tls: Option<&Arc<Connector>>,
         authorization: &Authorization,
         within: Duration,
     ) -> Result<Self, Failure> {
         let header = header(seed, address, authorization).await?;
-        let opened = tokio::time::timeout(within, Socket::open(seed, address, tls)).await;
-        let socket =
+        let opened = tokio::time::timeout(within, open_stream(seed, address, tls)).await;
+        let (socket, refusal) =
             opened.map_err(|_| Failure::Unreachable(format!("{address}: connection timed out after {within:?}")))??;
-        let refusal = socket.refusal();
         let unreachable = |error: tonic::transport::Error| {
             // The root cause is more informative than its wrappers.
             let mut cause: &dyn std::error::Error = &error;
@@ -193,9 +112,9 @@ impl Connection {
             }
             Failure::Unreachable(format!("{address}: {cause}"))
         };
-        let channel = Endpoint::from_shared(format!("http://{address}"))
-            .map_err(unreachable)?
-            .origin(seed.to_string().parse().expect("a seed was parsed from an address"))
+        // The stream is already open, so only the origin is used.
+        let channel = Endpoint::from_static("http://localhost")
+            .origin(seed.origin().parse().expect("a seed was parsed from an address"))
             .initial_stream_window_size(HTTP2_WINDOW_BYTES)
             .initial_connection_window_size(HTTP2_WINDOW_BYTES)
             .max_frame_size(HTTP2_FRAME_BYTES_MAX)
@@ -222,12 +141,32 @@ impl Connection {
     }
 }
 
-/// Builds the `authorization` header. Credentials are sent only over TLS or to a loopback address.
-async fn header(seed: &Seed, address: SocketAddr, authorization: &Authorization) -> Result<Header, Failure> {
+/// Opens the byte stream of a connection. Also returns the cell in which a TLS rejection will be recorded.
+async fn open_stream(
+    seed: &Seed,
+    address: Address,
+    tls: Option<&Arc<Connector>>,
+) -> Result<(Box<dyn Io>, Arc<OnceLock<TlsError>>), Failure> {
+    match address {
+        Address::Tcp(address) => {
+            let socket = Socket::open(seed, address, tls).await?;
+            let refusal = socket.refusal();
+            Ok((Box::new(socket), refusal))
+        }
+        Address::Connector => {
+            let connector = seed.connector().expect("only a seed with a connector resolves to this address");
+            let stream = connector.connect().await.map_err(|error| Failure::Unreachable(error.to_string()))?;
+            Ok((stream, Arc::default()))
+        }
+    }
+}
+
+/// Builds the `authorization` header. Credentials are sent only over TLS, to a loopback address or to a connector.
+async fn header(seed: &Seed, address: Address, authorization: &Authorization) -> Result<Header, Failure> {
     if authorization.is_nothing() {
         return Ok(Header(None));
     }
-    if !seed.is_secured() && !address.ip().is_loopback() {
+    if !seed.is_secured() && !address.is_local() {
         if authorization.is_user() {
             // As in ZooKeeper, digest credentials are sent in the session even over plaintext. The header is optional.
             return Ok(Header(None));
@@ -287,18 +226,14 @@ impl Incoming {
     }
 }
 
-/// Opens a session stream. Returns when the member has accepted it.
-pub(crate) async fn attach(connection: &Connection, outgoing: Outgoing) -> Result<Incoming, Failure> {
-    open(connection, outgoing).await
-}
-
 /// Opens a stream that carries one frame and stays open.
 pub(crate) async fn attach_for(connection: &Connection, frame: v1::ClientFrame) -> Result<Incoming, Failure> {
     let frame = Bytes::from(frame.encode_to_vec());
-    open(connection, stream::iter([frame]).chain(stream::pending())).await
+    attach(connection, stream::iter([frame]).chain(stream::pending())).await
 }
 
-async fn open(
+/// Opens a session stream. Returns when the member has accepted it.
+pub(crate) async fn attach(
     connection: &Connection,
     frames: impl futures_core::Stream<Item = Bytes> + Send + 'static,
 ) -> Result<Incoming, Failure> {

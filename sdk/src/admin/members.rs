@@ -2,7 +2,8 @@
 
 use quorate_proto::v1;
 
-use crate::{Admin, error::Result};
+use super::Admin;
+use crate::error::Result;
 
 /// The membership of an ensemble, as one member reports it. Returned by [`Admin::members`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,7 +66,7 @@ impl Admin {
     /// Cancel safe.
     pub async fn members(&self) -> Result<Seats> {
         let request = v1::GetMembersRequest {};
-        let reply = self.ask(|mut admin| async move { admin.get_members(request).await }).await?;
+        let reply = self.call("get members", |mut admin| async move { admin.get_members(request).await }).await?;
         let seat = |seat: v1::Seat| Seat {
             id: seat.id,
             peer_address: seat.peer_address,
@@ -126,7 +127,7 @@ impl Admin {
     ) -> Result<u64> {
         let members = members.into_iter().map(|(id, peer_address)| v1::MemberPlace { id, peer_address }).collect();
         let request = v1::ChangeMembersRequest { members, version, confirmed_removals: removals.to_vec() };
-        let reply = self.ask(|mut admin| {
+        let reply = self.call("change members", |mut admin| {
             let request = request.clone();
             async move { admin.change_members(request).await }
         });

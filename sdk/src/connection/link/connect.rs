@@ -1,0 +1,313 @@
+//! Finds a member that accepts the session, and attaches to it.
+
+use std::time::Duration;
+
+use quorate_proto::v1::{self, goodbye, reply, request::Op, server_item::Item};
+use tokio::time::Instant;
+
+use super::{Attached, Link, Responders, Stream, StreamEnd};
+use crate::{
+    clock::BootInstant,
+    connection::{
+        outbox::{Entry, Waiter},
+        probe::Probe,
+        session::SessionView,
+        state::{ChangeReason, SessionState},
+    },
+    error::LostReason,
+    model::stat::SessionId,
+    transport::{
+        endpoints::{Address, Seed},
+        failure::Failure,
+        grpc::{self, Connection, Incoming},
+    },
+};
+
+/// The minimum interval between warnings about failed connection attempts.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A member that is shutting down assumes that a returning client has no other endpoint, and waits for it. A client
+/// with a fallback therefore avoids it for this long, which is less than the member waits for clients to return.
+const AVOID_LEAVING_MEMBER_FOR: Duration = Duration::from_secs(1);
+
+impl Link {
+    /// Attaches the current session, or a new one, to any member.
+    pub(super) async fn open(&mut self) -> Result<Stream, StreamEnd> {
+        if self.is_unconfirmed {
+            self.pause().await?;
+        }
+        loop {
+            if let Some(stream) = self.try_all().await? {
+                return Ok(stream);
+            }
+            self.redirected_at.take_if(|at| at.elapsed() >= AVOID_LEAVING_MEMBER_FOR);
+            // One member of another ensemble is no reason to give up a session that other members may still accept.
+            let responders = std::mem::take(&mut self.responders);
+            if responders.others && !(responders.ours && self.attached.is_some()) {
+                return Err(StreamEnd::Lost(LostReason::OtherEnsemble));
+            }
+            self.pause().await?;
+        }
+    }
+
+    /// Makes one round of attempts, in this order: a preferred member that reports ready, the non-preferred members,
+    /// the remaining preferred members, and the member that was abandoned last.
+    async fn try_all(&mut self) -> Result<Option<Stream>, StreamEnd> {
+        let core = self.core.clone();
+        let mut tried = None;
+        if core.endpoints.has_fallback()
+            && let Some((seed, address)) = self.supervise(self.probe().find(&core.endpoints, self.avoided)).await?
+        {
+            tried = Some(address);
+            if let Some(stream) = self.try_member(&seed, address).await? {
+                return Ok(Some(stream));
+            }
+        }
+        let mut seeds = core.endpoints.shuffled();
+        seeds.sort_by_key(|seed| core.endpoints.is_preferred(seed));
+        let mut last = None;
+        for seed in seeds {
+            for address in self.resolve(&seed).await? {
+                if Some(address) == self.avoided {
+                    last = Some((seed.clone(), address));
+                } else if Some(address) != tried
+                    && let Some(stream) = self.try_if_promising(&seed, address).await?
+                {
+                    return Ok(Some(stream));
+                }
+            }
+        }
+        match last {
+            Some((seed, address)) => self.try_if_promising(&seed, address).await,
+            None => Ok(None),
+        }
+    }
+
+    /// Returns no addresses if the name cannot be resolved.
+    async fn resolve(&mut self, seed: &Seed) -> Result<Vec<Address>, StreamEnd> {
+        let resolve = tokio::time::timeout(self.options.connect_timeout, seed.resolve());
+        let reason = match self.supervise(resolve).await? {
+            Ok(Ok(addresses)) => return Ok(addresses),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "DNS resolution timed out".into(),
+        };
+        self.failed(&seed.to_string(), Failure::Unreachable(reason));
+        Ok(Vec::new())
+    }
+
+    /// With a fallback, probes first. That skips a member that is shutting down, under any of its addresses, and an
+    /// unresponsive preferred member that would use up the lease.
+    async fn try_if_promising(&mut self, seed: &Seed, address: Address) -> Result<Option<Stream>, StreamEnd> {
+        let must_be_ready = self.redirected_at.is_some();
+        if self.attached.is_some() && (must_be_ready || self.core.endpoints.is_preferred(seed)) {
+            let is_ready = self.supervise(self.probe().is_ready(seed, address)).await?;
+            if is_ready.is_none_or(|is_ready| must_be_ready && !is_ready) {
+                self.responders.ours |= is_ready.is_some();
+                self.failed(
+                    &address.to_string(),
+                    Failure::Unreachable("the member is not ready or did not respond".into()),
+                );
+                return Ok(None);
+            }
+        }
+        self.try_member(seed, address).await
+    }
+
+    fn probe(&self) -> Probe<'_> {
+        Probe::new(self.options.tls.as_ref(), &self.options.authorization, self.timeout())
+    }
+
+    async fn pause(&mut self) -> Result<(), StreamEnd> {
+        let delay = self.delays.next_delay().expect("these delays do not end");
+        self.supervise(tokio::time::sleep(delay)).await
+    }
+
+    fn failed(&mut self, member: &str, failure: Failure) {
+        let message = failure.to_string();
+        // A single failed attempt is routine, so warnings are rate-limited.
+        if self.warned_at.is_some_and(|at| at.elapsed() < WARNING_INTERVAL) {
+            tracing::debug!(member, reason = message, "failed to connect to a member");
+        } else {
+            tracing::warn!(member, reason = message, "failed to connect to a member");
+            self.warned_at = Some(Instant::now());
+        }
+        let last_failure = match failure {
+            Failure::Tls(_) | Failure::NotPermitted(_) => failure,
+            _ => Failure::Unreachable(format!("{member}: cannot attach a session: {message}")),
+        };
+        *self.core.last_failure.write() = Some(last_failure);
+    }
+
+    /// Makes one attempt at one address. Returns `None` if it failed and other addresses should be tried.
+    async fn try_member(&mut self, seed: &Seed, address: Address) -> Result<Option<Stream>, StreamEnd> {
+        let within = (self.timeout() / 3).max(Duration::from_millis(500));
+        let connect_within = self.options.connect_timeout.min(within);
+        let mut is_there = false;
+        let attempt = async {
+            let tls = self.options.tls.as_ref();
+            let authorization = &self.options.authorization;
+            let connection = Connection::open(seed, address, tls, authorization, connect_within).await?;
+            is_there = true;
+            if let Some(key) = &self.lost_session {
+                self.close_lost_session(&connection, key.clone()).await?;
+            }
+            self.attach(&connection).await
+        };
+        let has_lost_session = self.lost_session.is_some();
+        let is_preferred = self.core.endpoints.is_preferred(seed);
+        // Leave enough of the lease to return to the fallback.
+        let attempt = tokio::time::timeout(if is_preferred { within } else { within + connect_within }, attempt);
+        let failure = match self.supervise(attempt).await? {
+            Ok(Ok((incoming, asked_at, attached, rest))) => {
+                if has_lost_session {
+                    self.lost_session = None;
+                }
+                let is_fallback = self.core.endpoints.has_fallback() && !is_preferred;
+                let stream = Stream { incoming, address, is_fallback, heartbeat_at: asked_at, proven_at: asked_at };
+                return self.attached(stream, attached, rest).map(Some);
+            }
+            Ok(Err(failure)) => failure,
+            Err(_) => Failure::Unreachable("timed out attaching the session".into()),
+        };
+        self.core.outbox.end_stream();
+        if failure.is_other_ensemble() {
+            self.responders.others = true;
+        } else {
+            self.responders.ours |= is_there;
+        }
+        if matches!(failure, Failure::NoSession(_)) && self.attached.is_some() {
+            return Err(StreamEnd::Lost(LostReason::SessionExpired));
+        }
+        self.failed(&address.to_string(), failure);
+        Ok(None)
+    }
+
+    /// Resumes the current session, or opens a new one.
+    async fn attach(
+        &self,
+        connection: &Connection,
+    ) -> Result<(Incoming, BootInstant, v1::Attached, Vec<v1::ServerItem>), Failure> {
+        let request = v1::AttachRequest {
+            resume: self.attached.as_ref().map(|attached| attached.key.clone()),
+            timeout_ms: self.options.session_timeout.as_millis() as u32,
+            last_zxid: self.seen_zxid,
+            client_name: self.options.client_name.clone(),
+            ensemble_id: self.ensemble_id,
+        };
+        // Read before sending, so that the lease never starts too late.
+        let asked_at = self.core.clock.now();
+        let outgoing = self.core.outbox.begin_stream(request);
+        let mut incoming = grpc::attach(connection, outgoing).await?;
+        let first = incoming.next().await?;
+        let mut items = first.map(|frame| frame.items).unwrap_or_default().into_iter();
+        match items.next().and_then(|item| item.item) {
+            Some(Item::Attached(attached)) => Ok((incoming, asked_at, attached, items.collect())),
+            Some(Item::Goodbye(goodbye)) => Err(match goodbye.reason() {
+                goodbye::Reason::Expired | goodbye::Reason::Closed => Failure::NoSession(goodbye.message),
+                _ => Failure::Unreachable(goodbye.message),
+            }),
+            Some(_) => Err(Failure::Protocol("expected `attached` as the first item of the stream".into())),
+            None => Err(Failure::Unreachable("the member closed the stream".into())),
+        }
+    }
+
+    /// Closes a session that the client declared lost, so that none of its requests can still take effect.
+    async fn close_lost_session(&self, connection: &Connection, key: v1::SessionKey) -> Result<(), Failure> {
+        let attach = v1::AttachRequest {
+            resume: Some(key),
+            timeout_ms: self.options.session_timeout.as_millis() as u32,
+            last_zxid: self.seen_zxid,
+            client_name: self.options.client_name.clone(),
+            ensemble_id: self.ensemble_id,
+        };
+        let close = v1::Request { seq: 1, op: Some(Op::Close(v1::CloseRequest {})), ..v1::Request::default() };
+        let frame = v1::ClientFrame { attach: Some(attach), requests: vec![close] };
+        let mut incoming = match grpc::attach_for(connection, frame).await {
+            Ok(incoming) => incoming,
+            Err(Failure::NoSession(_)) => return Ok(()),
+            Err(failure) => return Err(failure),
+        };
+        loop {
+            let frame = match incoming.next().await {
+                Ok(Some(frame)) => frame,
+                Ok(None) => return Err(Failure::Unreachable("the member closed the stream".into())),
+                Err(Failure::NoSession(_)) => return Ok(()),
+                Err(failure) => return Err(failure),
+            };
+            for item in frame.items {
+                match item.item {
+                    Some(Item::Reply(reply)) if matches!(reply.result, Some(reply::Result::Done(_))) => return Ok(()),
+                    Some(Item::Reply(v1::Reply { result: Some(reply::Result::Refused(refused)), .. })) => {
+                        return match refused.reason() {
+                            v1::Refusal::SessionExpired => Ok(()),
+                            _ => Err(Failure::Unreachable(refused.message)),
+                        };
+                    }
+                    Some(Item::Goodbye(goodbye)) => {
+                        return match goodbye.reason() {
+                            goodbye::Reason::Closed | goodbye::Reason::Expired => Ok(()),
+                            _ => Err(Failure::Unreachable(goodbye.message)),
+                        };
+                    }
+                    _ => {}
+                }
+            }
+        }
+    }
+
+    /// Completes the attachment after the member has accepted the session.
+    fn attached(
+        &mut self,
+        stream: Stream,
+        attached: v1::Attached,
+        rest: Vec<v1::ServerItem>,
+    ) -> Result<Stream, StreamEnd> {
+        let key = attached.key.clone().unwrap_or_default();
+        let session = SessionId(key.session_id);
+        // Older servers send no ensemble ID. If one resumed the session, the known ID is still correct.
+        if attached.ensemble_id != 0 || self.attached.is_none() {
+            self.ensemble_id = attached.ensemble_id;
+        }
+        let reason = match &self.attached {
+            Some(resumed) => {
+                if resumed.view.id() != session {
+                    return Err(StreamEnd::Lost(LostReason::Protocol));
+                }
+                if !resumed.view.prove(stream.proven_at) {
+                    return Err(StreamEnd::Lost(LostReason::LocalDeadline));
+                }
+                ChangeReason::Resumed
+            }
+            None => {
+                let timeout = Duration::from_millis(attached.timeout_ms.into());
+                let epoch = self.core.states.epoch() + 1;
+                let view = SessionView::new(session, epoch, timeout, self.core.clock.clone(), stream.proven_at);
+                *self.core.session.write() = Some(view.clone());
+                self.attached = Some(Attached { key, view });
+                ChangeReason::Opened
+            }
+        };
+        tracing::info!(%session, member = attached.member_id, address = %stream.address, ?reason, "session attached");
+        let mut setup: Vec<Entry> = self
+            .options
+            .credentials
+            .iter()
+            .map(|credential| {
+                let credential =
+                    v1::AuthRequest { scheme: credential.scheme.clone(), credential: credential.secret.clone().into() };
+                Entry::new(Op::Auth(credential), Waiter::Stream)
+            })
+            .collect();
+        setup.extend(self.core.watches.rearm());
+        self.core.outbox.open(&attached, setup).map_err(StreamEnd::Lost)?;
+        *self.core.last_failure.write() = None;
+        self.is_unconfirmed = true;
+        (self.avoided, self.redirected_at, self.responders) = (None, None, Responders::default());
+        self.core.states.push(SessionState::Connected { session }, reason);
+        let mut stream = stream;
+        match self.take(&mut stream, rest) {
+            Some(end) => Err(end),
+            None => Ok(stream),
+        }
+    }
+}

@@ -1,0 +1,276 @@
+//! The task that maintains a client's session: it finds a member, attaches, dispatches what the member sends, and
+//! renews the lease.
+//!
+//! There is one task per client. It handles items in stream order and never waits for a consumer. It exits when the
+//! client is closed, or when the session is lost and no new one may be opened.
+//!
+//! Only replies to heartbeats and attach requests renew the lease, so a heartbeat is sent every fifth of the session
+//! timeout, even on a busy stream. That leaves more than half of the timeout for an election when a member fails. The
+//! client abandons a member that has not renewed the lease for two thirds of the timeout. If the lease runs out, the
+//! client declares the session lost, and closes it before opening the next so that none of its requests can still take
+//! effect.
+
+use std::{sync::Arc, time::Duration};
+
+use quorate_proto::v1;
+use quorate_tls::Connector;
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
+
+use super::{
+    core::Core,
+    outbox::{Entry, Shut},
+    probe::PROBE_INTERVAL,
+    session::SessionView,
+    state::{ChangeReason, SessionState},
+};
+use crate::{
+    clock::BootInstant,
+    error::LostReason,
+    retry::Delays,
+    transport::{authorization::Authorization, endpoints::Address, grpc::Incoming},
+};
+
+mod connect;
+mod serve;
+
+/// A credential, resent on every stream.
+#[derive(Clone)]
+pub(crate) struct Credential {
+    pub(crate) scheme: String,
+    pub(crate) secret: Vec<u8>,
+}
+
+impl std::fmt::Debug for Credential {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Credential").field("scheme", &self.scheme).finish_non_exhaustive()
+    }
+}
+
+/// The settings that only the link task uses.
+#[derive(Debug, Clone)]
+pub(crate) struct LinkOptions {
+    pub(crate) session_timeout: Duration,
+    pub(crate) connect_timeout: Duration,
+    pub(crate) credentials: Vec<Credential>,
+    pub(crate) client_name: String,
+    pub(crate) single_session: bool,
+    pub(crate) one_ensemble: bool,
+    pub(crate) follow_members: bool,
+    /// Set if any endpoint uses TLS.
+    pub(crate) tls: Option<Arc<Connector>>,
+    pub(crate) authorization: Authorization,
+}
+
+/// Starts the task.
+pub(crate) fn start(core: &Arc<Core>, options: LinkOptions) {
+    let session_timeout = options.session_timeout;
+    let delays = core.retry.endless(options.session_timeout / 8).delays();
+    let link = Link {
+        core: core.clone(),
+        options,
+        attached: None,
+        lost_session: None,
+        seen_zxid: 0,
+        ensemble_id: 0,
+        responders: Responders::default(),
+        avoided: None,
+        redirected_at: None,
+        return_after: PROBE_INTERVAL,
+        is_unconfirmed: false,
+        delays,
+        warned_at: None,
+        replies: Vec::new(),
+    };
+    core.own_tasks.spawn_on(link.run(), core.runtime.own());
+    if core.runtime.has_separate_timers() {
+        core.own_tasks.spawn_on(enforce_timeouts(core.clone(), session_timeout), core.runtime.shared());
+    }
+}
+
+/// Enforces request timeouts even if the user-supplied runtime is not being driven.
+async fn enforce_timeouts(core: Arc<Core>, session_timeout: Duration) {
+    let mut ticks = ticks(session_timeout);
+    while core.stop.run_until_cancelled(ticks.tick()).await.is_some() {
+        core.outbox.sweep(core.request_timeout);
+    }
+}
+
+/// The timer for checking timeouts and the lease.
+fn ticks(session_timeout: Duration) -> Interval {
+    let period = (session_timeout / 12).clamp(Duration::from_millis(1), Duration::from_millis(500));
+    let mut ticks = interval_at(Instant::now() + period, period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
+}
+
+struct Link {
+    core: Arc<Core>,
+    options: LinkOptions,
+    /// The current session, whether or not a stream is open.
+    attached: Option<Attached>,
+    /// A session that the client declared lost and that may still exist in the ensemble.
+    lost_session: Option<v1::SessionKey>,
+    /// The highest zxid that this client has seen in this ensemble, across all sessions.
+    seen_zxid: u64,
+    /// The ID of that ensemble, or 0 until a member reports it.
+    ensemble_id: u64,
+    /// Which ensembles responded in the current round of attempts.
+    responders: Responders,
+    /// The member that was abandoned last. It is tried after the others.
+    avoided: Option<Address>,
+    /// When a member asked this client to move, while that is recent. Only set with a fallback.
+    redirected_at: Option<Instant>,
+    /// The minimum time that the session stays on a fallback endpoint.
+    return_after: Duration,
+    /// Whether the last stream closed before its first heartbeat reply. If so, the next attempt backs off.
+    is_unconfirmed: bool,
+    delays: Delays,
+    /// When the last warning about a failed connection attempt was logged.
+    warned_at: Option<Instant>,
+    /// Reused to avoid allocating.
+    replies: Vec<(Entry, v1::Reply)>,
+}
+
+/// Members that responded but did not accept the session.
+#[derive(Debug, Default)]
+struct Responders {
+    /// A member of another ensemble responded.
+    others: bool,
+    /// A member that may belong to this client's ensemble responded.
+    ours: bool,
+}
+
+struct Attached {
+    key: v1::SessionKey,
+    view: SessionView,
+}
+
+/// A stream on which the session is attached.
+struct Stream {
+    incoming: Incoming,
+    address: Address,
+    /// Whether this member is a fallback endpoint.
+    is_fallback: bool,
+    /// The last time a heartbeat was due.
+    heartbeat_at: BootInstant,
+    /// When the last acknowledged heartbeat was sent.
+    proven_at: BootInstant,
+}
+
+/// Why a stream closed or could not be opened.
+#[derive(Debug)]
+enum StreamEnd {
+    /// The session may still be alive, so reconnect.
+    Broken(ChangeReason, String),
+    Lost(LostReason),
+    /// The client closed the session.
+    Closed,
+    /// The client is stopping, even with requests in flight.
+    Stop,
+}
+
+/// Closes the client however the task exits: normally, by panic, or because a user-supplied runtime shut down.
+impl Drop for Link {
+    fn drop(&mut self) {
+        self.core.finish();
+    }
+}
+
+impl Link {
+    async fn run(mut self) {
+        loop {
+            let end = match self.open().await {
+                Ok(stream) => self.serve(stream).await,
+                Err(end) => end,
+            };
+            match end {
+                // An abandoned client must not reconnect to close its session.
+                _ if self.core.is_shut() => return,
+                StreamEnd::Broken(reason, message) => self.suspend(reason, &message),
+                StreamEnd::Lost(reason) => {
+                    if !self.lose(reason) {
+                        return;
+                    }
+                }
+                StreamEnd::Closed | StreamEnd::Stop => return,
+            }
+        }
+    }
+
+    /// Handles the loss of the stream while the session is still alive.
+    fn suspend(&mut self, reason: ChangeReason, message: &str) {
+        self.core.outbox.end_stream();
+        let Some(attached) = &self.attached else { return };
+        let session = attached.view.id();
+        if reason == ChangeReason::Returning {
+            tracing::info!(%session, reason = message, "moving the session to a preferred endpoint");
+        } else {
+            tracing::warn!(%session, reason = message, "session suspended; reconnecting");
+        }
+        if reason == ChangeReason::MemberLeft && self.core.endpoints.has_fallback() {
+            self.redirected_at = Some(Instant::now());
+        }
+        let since = self.core.clock.now();
+        self.core.states.push(SessionState::Suspended { session, since }, reason);
+    }
+
+    /// Handles the loss of the session. Returns whether to open a new one.
+    fn lose(&mut self, reason: LostReason) -> bool {
+        let other_ensemble = reason == LostReason::OtherEnsemble;
+        let last =
+            self.options.single_session || reason == LostReason::Auth || other_ensemble && self.options.one_ensemble;
+        self.end_session(reason, last.then_some(Shut::Lost(reason)));
+        if let Some(attached) = self.attached.take() {
+            tracing::warn!(session = %attached.view.id(), %reason, "session lost");
+            if reason != LostReason::SessionExpired {
+                self.lost_session = Some(attached.key);
+            }
+        }
+        if other_ensemble {
+            tracing::warn!(
+                was = format_args!("{:016x}", self.ensemble_id),
+                "the endpoints now lead to another ensemble"
+            );
+            (self.lost_session, self.seen_zxid, self.ensemble_id) = (None, 0, 0);
+            self.core.watches.forget();
+        }
+        self.core.states.push(SessionState::Lost { reason }, ChangeReason::Lost(reason));
+        self.core.metrics.count("quorate.session.lost", &[("reason", reason.name())]);
+        if !last {
+            self.core.states.push(SessionState::Connecting, ChangeReason::Reopening);
+        }
+        !last
+    }
+
+    /// Notifies holders first, then pending requests. State subscribers are notified afterwards.
+    fn end_session(&self, reason: LostReason, shut: Option<Shut>) {
+        self.core.outbox.lose_session(reason, shut, || {
+            if let Some(attached) = &self.attached {
+                attached.view.lose(reason);
+            }
+        });
+    }
+
+    /// Waits for `work` while enforcing request timeouts and checking the lease.
+    async fn supervise<T>(&self, work: impl Future<Output = T>) -> Result<T, StreamEnd> {
+        let mut work = std::pin::pin!(work);
+        let mut tick = ticks(self.timeout());
+        loop {
+            tokio::select! {
+                biased;
+                () = self.core.stop.cancelled() => return Err(StreamEnd::Stop),
+                done = &mut work => return Ok(done),
+                _ = tick.tick() => {
+                    self.core.outbox.sweep(self.core.request_timeout);
+                    if self.attached.as_ref().is_some_and(|attached| !attached.view.is_live()) {
+                        return Err(StreamEnd::Lost(LostReason::LocalDeadline));
+                    }
+                }
+            }
+        }
+    }
+
+    fn timeout(&self) -> Duration {
+        self.attached.as_ref().map_or(self.options.session_timeout, |attached| attached.view.negotiated_timeout())
+    }
+}

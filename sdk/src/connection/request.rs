@@ -1,0 +1,95 @@
+//! Sends one request through the outbox and waits for its reply. The request is queued when it is first polled.
+
+use std::{
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+};
+
+use quorate_proto::v1::{self, request::Op};
+use tokio::{sync::oneshot, task::unconstrained};
+use tracing::Span;
+
+use super::{
+    core::Core,
+    outbox::{Entry, Shut, Waiter},
+};
+use crate::{error::Result, runtime::wake_batcher::CallWaker, trace};
+
+/// A request and its raw reply.
+pub(crate) struct ReplyFuture {
+    core: Arc<Core>,
+    stage: Stage,
+    waker: CallWaker,
+    span: Span,
+}
+
+enum Stage {
+    New(Op),
+    Sent(oneshot::Receiver<Result<v1::Reply>>),
+    Done,
+}
+
+impl Core {
+    pub(crate) fn request(self: &Arc<Self>, op: Op) -> ReplyFuture {
+        let waker = CallWaker::new(self.runtime.batcher());
+        ReplyFuture { core: self.clone(), stage: Stage::New(op), waker, span: Span::none() }
+    }
+}
+
+impl ReplyFuture {
+    /// Queues the request regardless of the in-flight limit, so that the first poll alone determines its order.
+    fn send(&mut self, op: Op, cx: &Context<'_>) -> Result<Stage> {
+        let (reply, result) = oneshot::channel();
+        let mut entry = Entry::new(op, Waiter::Caller(reply));
+        if let Some(traceparent) = trace::current() {
+            entry.request.traceparent = traceparent;
+        }
+        if let Some(stream) = self.core.outbox.leave(entry)? {
+            self.waker.wake_stream(stream, cx);
+        }
+        self.core.budget.deposit();
+        Ok(Stage::Sent(result))
+    }
+
+    fn step(&mut self, cx: &mut Context<'_>) -> Poll<Result<v1::Reply>> {
+        self.waker.release();
+        loop {
+            self.stage = match std::mem::replace(&mut self.stage, Stage::Done) {
+                Stage::New(op) => {
+                    self.span = trace::request_span(&op);
+                    self.send(op, cx)?
+                }
+                // Bypass Tokio's cooperative budget. A task that blocks on its calls would hang once the budget ran
+                // out.
+                Stage::Sent(mut result) => {
+                    match Pin::new(&mut unconstrained(&mut result)).poll(&mut Context::from_waker(self.waker.of(cx))) {
+                        Poll::Pending => {
+                            self.stage = Stage::Sent(result);
+                            return Poll::Pending;
+                        }
+                        // An entry is dropped unanswered only when its runtime shuts down.
+                        Poll::Ready(result) => {
+                            return Poll::Ready(result.unwrap_or_else(|_| Err(Shut::Closed.error(true))));
+                        }
+                    }
+                }
+                Stage::Done => unreachable!("a future is not polled after it is ready"),
+            };
+        }
+    }
+}
+
+impl Future for ReplyFuture {
+    type Output = Result<v1::Reply>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let span = self.span.clone();
+        let result = {
+            let _inside = span.enter();
+            ready!(self.step(cx))
+        };
+        trace::record(&self.span, &result);
+        Poll::Ready(result)
+    }
+}

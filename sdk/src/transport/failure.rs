@@ -1,0 +1,89 @@
+//! Classifies transport failures and gRPC statuses, and converts them into public errors.
+
+use std::fmt;
+
+use quorate_tls::TlsError;
+use tonic::{Code, Status};
+
+use crate::error::Error;
+
+/// Why communication with a member failed.
+#[derive(Clone, Debug)]
+pub(crate) enum Failure {
+    /// The connection could not be established, or was lost.
+    Unreachable(String),
+    /// The TLS handshake failed.
+    Tls(TlsError),
+    /// The session to resume does not exist, or its password is wrong.
+    NoSession(String),
+    /// The client is not authorized.
+    NotPermitted(String),
+    /// The member rejected the request for another reason.
+    Refused(Code, String),
+    /// The member violated the protocol.
+    Protocol(String),
+}
+
+impl Failure {
+    /// Whether the member belongs to another ensemble than the one this client has seen.
+    pub(crate) fn is_other_ensemble(&self) -> bool {
+        matches!(self, Self::Refused(Code::FailedPrecondition, _))
+    }
+
+    /// Whether every other member would return the same error.
+    pub(crate) fn is_final(&self) -> bool {
+        match self {
+            Self::Refused(code, _) => {
+                matches!(code, Code::InvalidArgument | Code::Unimplemented)
+            }
+            Self::NoSession(_) | Self::NotPermitted(_) => true,
+            Self::Unreachable(_) | Self::Tls(_) | Self::Protocol(_) => false,
+        }
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unreachable(message)
+            | Self::NoSession(message)
+            | Self::NotPermitted(message)
+            | Self::Protocol(message) => f.write_str(message),
+            Self::Tls(error) => error.fmt(f),
+            Self::Refused(code, message) => write!(f, "{message} ({code:?})"),
+        }
+    }
+}
+
+impl From<Status> for Failure {
+    fn from(status: Status) -> Self {
+        let message = status.message().to_owned();
+        match status.code() {
+            Code::NotFound | Code::Unauthenticated => Self::NoSession(message),
+            Code::PermissionDenied => Self::NotPermitted(message),
+            // tonic reports a broken connection with one of these codes.
+            Code::Unavailable | Code::Cancelled | Code::Unknown => Self::Unreachable(message),
+            // A server without this service sends no useful message.
+            Code::Unimplemented => Self::Refused(
+                Code::Unimplemented,
+                "the server does not implement this request; check that the endpoint is a Quorate client port \
+                 (7101 by default) and that the server is up to date"
+                    .into(),
+            ),
+            code => Self::Refused(code, message),
+        }
+    }
+}
+
+impl From<Failure> for Error {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Refused(Code::Unimplemented, message) => Self::Config { message },
+            Failure::NotPermitted(message) => Self::NotPermitted { message },
+            Failure::Refused(_, message) | Failure::NoSession(message) => Self::BadArguments { message },
+            Failure::Unreachable(message) => Self::Unreachable { message },
+            Failure::Tls(TlsError { problem, message, .. }) => Self::Tls { problem, message },
+            Failure::Protocol(message) => Self::Protocol(message),
+        }
+    }
+}
