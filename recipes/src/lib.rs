@@ -31,9 +31,18 @@ mod error;
 pub mod fence;
 #[cfg(feature = "schedule")]
 pub mod job;
-mod line;
+mod line {
+    pub(crate) use crate::{process::host, session::next_change};
+}
 pub mod lock;
 mod mirror;
+#[allow(dead_code, reason = "the other recipes still have their own copies")]
+mod paths;
+mod process;
+mod queue;
+mod retry;
+mod session;
+mod task;
 
 pub use app::App;
 pub use config::{Config, Live};
@@ -43,8 +52,8 @@ pub use error::{Error, Result};
 pub use fence::{FencedClient, FencingToken};
 #[cfg(feature = "schedule")]
 pub use job::Job;
-pub use line::{Hold, HoldState, HolderInfo, Participant};
 pub use lock::{LockGuard, Mutex, SharedGuard};
 pub use mirror::Freshness;
+pub use queue::{Hold, HoldState, HolderInfo, Participant};
 pub use quorate::LostReason;
 pub use tokio_util::sync::CancellationToken;

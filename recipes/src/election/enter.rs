@@ -1,13 +1,11 @@
 //! A single campaign with a timeout or cancellation.
 
-use std::{fmt, future::IntoFuture, pin::Pin, time::Duration};
-
-use tokio_util::sync::CancellationToken;
+use std::{fmt, future::IntoFuture, pin::Pin};
 
 use super::{Campaign, CandidateState, Election, Leadership};
 use crate::{
     Error, Result,
-    line::{Patience, WaitEvent, acquire},
+    queue::{WaitEvent, WaitOptions, acquire, wait_options_methods},
 };
 
 /// A campaign for leadership, returned by [`Election::enter`]. Await it to get a [`Leadership`].
@@ -44,83 +42,39 @@ use crate::{
 #[must_use = "the campaign does not start unless you `.await` this"]
 pub struct Enter<'a> {
     election: &'a Election,
-    timeout: Option<Duration>,
-    cancel: Option<CancellationToken>,
-    listeners: Vec<Box<dyn FnMut(WaitEvent) + Send>>,
+    options: WaitOptions,
 }
 
 impl fmt::Debug for Enter<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Enter")
-            .field("path", &self.election.path())
-            .field("timeout", &self.timeout)
-            .finish_non_exhaustive()
+        f.debug_struct("Enter").field("path", &self.election.path()).finish_non_exhaustive()
     }
 }
 
 impl<'a> Enter<'a> {
     pub(super) fn new(election: &'a Election) -> Self {
-        Self { election, timeout: None, cancel: None, listeners: Vec::new() }
+        Self { election, options: WaitOptions::default() }
     }
 
-    /// Fails with [`Error::Timeout`] if the candidate is not elected within `timeout`, including any time spent
-    /// disconnected. By default, there is no timeout.
-    pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = Some(timeout);
-        self
-    }
-
-    /// Fails with [`Error::Cancelled`] if `token` is cancelled before the candidate is elected.
-    pub fn cancel_on(mut self, token: &CancellationToken) -> Self {
-        self.cancel = Some(token.clone());
-        self
-    }
-
-    /// Registers a callback that receives the number of candidates ahead of this one. See [`WaitEvent::Queued`].
-    pub fn on_position(self, mut tell: impl FnMut(usize) + Send + 'static) -> Self {
-        self.on_event(move |event| {
-            if let WaitEvent::Queued { position } = event {
-                tell(position);
-            }
-        })
-    }
-
-    /// Registers a callback that receives every [`WaitEvent`]. The callback must not block.
-    pub fn on_event(mut self, tell: impl FnMut(WaitEvent) + Send + 'static) -> Self {
-        self.listeners.push(Box::new(tell));
-        self
-    }
+    wait_options_methods!();
 
     async fn run(self) -> Result<Leadership> {
-        let Self { election, timeout, cancel, mut listeners } = self;
+        let Self { election, mut options } = self;
         let shared = &election.shared;
         // Resets the state to idle if the campaign is dropped.
         let _campaign = Campaign { state: &shared.state };
         shared.state.send_replace(CandidateState::Waiting { position: None });
-        let mut tell = |event| {
+        let state = shared.state.clone();
+        let publish_position = move |event| {
             if let WaitEvent::Queued { position } = event {
-                shared.state.send_replace(CandidateState::Waiting { position: Some(position) });
-            }
-            listeners.iter_mut().for_each(|listener| listener(event));
-        };
-        let path = || election.path().to_owned();
-        let granted = async {
-            let acquired = acquire(&shared.line, shared.id.clone(), Patience::UntilGranted, &mut tell);
-            let held = match timeout {
-                Some(after) => {
-                    let late = Error::Timeout { path: path(), after };
-                    shared.line.client().within(after, acquired).await.unwrap_or(Err(late))?
-                }
-                None => acquired.await?,
-            };
-            Ok(held.expect("`UntilGranted` returns a hold or an error"))
-        };
-        let held = match &cancel {
-            None => granted.await,
-            Some(token) => {
-                token.run_until_cancelled(granted).await.unwrap_or_else(|| Err(Error::Cancelled { path: path() }))
+                state.send_replace(CandidateState::Waiting { position: Some(position) });
             }
         };
+        // First, so that the application's callbacks see the new state.
+        options.listeners.0.insert(0, Box::new(publish_position));
+        let (queue, id) = (&shared.queue, shared.id.clone());
+        let acquire = |mode, mut listeners| async move { acquire(queue, id, mode, &mut listeners).await };
+        let held = options.run(queue, "leader", acquire).await;
         match held {
             Ok(held) => {
                 held.keep_data(shared.id.clone());

@@ -5,7 +5,7 @@ use std::{ops::Deref, sync::Arc};
 use bytes::Bytes;
 
 use super::{CandidateState, Election};
-use crate::{Hold, Result, line::Held};
+use crate::{Hold, Result, queue::OwnedHold};
 
 /// A guard for one term of leadership, returned by [`Election::campaign`] or passed to the closure of
 /// [`Election::run`]. It dereferences to [`Hold`], which provides the fencing token and the ways to detect loss.
@@ -15,27 +15,27 @@ use crate::{Hold, Result, line::Held};
 #[derive(Debug)]
 #[must_use = "dropping the guard resigns the leadership"]
 pub struct Leadership {
-    seat: Arc<Seat>,
+    term: Arc<Term>,
 }
 
 /// The hold of a term, and the candidate that owns it.
 #[derive(Debug)]
-struct Seat {
-    held: Held,
+struct Term {
+    held: OwnedHold,
     election: Election,
 }
 
 impl Leadership {
-    pub(super) fn new(held: Held, election: Election) -> Self {
+    pub(super) fn new(held: OwnedHold, election: Election) -> Self {
         let token = held.token();
         *election.shared.term.lock() = Some(held.handle());
         election.shared.state.send_replace(CandidateState::Leading { token });
-        Self { seat: Arc::new(Seat { held, election }) }
+        Self { term: Arc::new(Term { held, election }) }
     }
 
     /// Returns another guard for the same term, which lasts until the last guard is dropped.
-    pub(super) fn another(&self) -> Self {
-        Self { seat: self.seat.clone() }
+    pub(super) fn clone_guard(&self) -> Self {
+        Self { term: self.term.clone() }
     }
 
     /// Resigns and waits for the ensemble to confirm it.
@@ -49,8 +49,8 @@ impl Leadership {
     ///
     /// This method is cancel safe. If the future is dropped, the resignation continues in the background.
     pub async fn resign(self) -> Result<()> {
-        let resigned = self.seat.held.release().await;
-        self.seat.vacated();
+        let resigned = self.term.held.release().await;
+        self.term.mark_idle();
         resigned
     }
 
@@ -66,7 +66,7 @@ impl Leadership {
     /// This method is not cancel safe. If the future is dropped after its first poll, the change may or may not take
     /// effect.
     pub async fn proclaim(&self, id: impl Into<String>) -> Result<()> {
-        let held = &self.seat.held;
+        let held = &self.term.held;
         held.check()?;
         let id = Bytes::from(id.into());
         held.keep_data(id.clone());
@@ -74,8 +74,8 @@ impl Leadership {
     }
 
     /// Resigns now, even if other guards for the term exist.
-    pub(super) fn give_up(&self) {
-        self.seat.held.give_up();
+    pub(super) fn release_in_background(&self) {
+        self.term.held.release_in_background();
     }
 }
 
@@ -83,13 +83,13 @@ impl Deref for Leadership {
     type Target = Hold;
 
     fn deref(&self) -> &Hold {
-        &self.seat.held
+        &self.term.held
     }
 }
 
-impl Seat {
+impl Term {
     /// Marks the candidate as idle, unless it has already started another term.
-    fn vacated(&self) {
+    fn mark_idle(&self) {
         let token = self.held.token();
         let shared = &self.election.shared;
         shared.term.lock().take_if(|term| term.token() == token);
@@ -103,9 +103,9 @@ impl Seat {
     }
 }
 
-impl Drop for Seat {
+impl Drop for Term {
     fn drop(&mut self) {
-        self.held.give_up();
-        self.vacated();
+        self.held.release_in_background();
+        self.mark_idle();
     }
 }

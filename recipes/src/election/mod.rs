@@ -61,7 +61,7 @@ mod run;
 
 use std::sync::Arc;
 
-pub use crate::line::OnOverrun;
+pub use crate::task::OnOverrun;
 use bytes::Bytes;
 pub use enter::Enter;
 use futures_core::Stream;
@@ -74,8 +74,9 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 
 use crate::{
-    FencingToken, Participant, Result,
-    line::{Bounds, Hold, Line},
+    Result,
+    queue::{FencingToken, Hold, Participant, WaitQueue},
+    task::StopPolicy,
 };
 
 /// A candidate in a leader election. Clones represent the same candidate.
@@ -88,9 +89,9 @@ pub struct Election {
 
 #[derive(Debug)]
 struct Shared {
-    line: Line,
+    queue: WaitQueue,
     id: Bytes,
-    bounds: Bounds,
+    stop_policy: StopPolicy,
     pause: RetryPolicy,
     state: watch::Sender<CandidateState>,
     /// The most recent term.
@@ -129,7 +130,7 @@ impl Election {
 
     /// Returns the path of the election.
     pub fn path(&self) -> &str {
-        self.shared.line.path()
+        self.shared.queue.path()
     }
 
     /// Like [`Election::campaign`], but returns a request on which you can set a timeout, a cancellation token and
@@ -186,7 +187,7 @@ impl Election {
     ///
     /// This method is cancel safe.
     pub async fn leader(&self) -> Result<Option<Participant>> {
-        self.shared.line.first().await
+        self.shared.queue.first().await
     }
 
     /// Returns the leader followed by the waiting candidates, in queue order. The read is linearizable.
@@ -199,7 +200,7 @@ impl Election {
     ///
     /// This method is cancel safe.
     pub async fn participants(&self) -> Result<Vec<Participant>> {
-        self.shared.line.participants().await
+        self.shared.queue.participants().await
     }
 
     /// Asks a leader to resign.
@@ -216,7 +217,7 @@ impl Election {
     ///
     /// If the future is dropped after its first poll, the request may or may not reach the leader.
     pub async fn revoke(&self, leader: &Participant) -> Result<()> {
-        self.shared.line.revoke(leader).await
+        self.shared.queue.revoke(leader).await
     }
 
     /// Returns a stream that reports the current leader, or that there is none, and then each change. Observing does
@@ -245,7 +246,7 @@ impl Election {
     /// # }
     /// ```
     pub fn observe(&self) -> LeaderStream {
-        LeaderStream::new(self.shared.line.clone())
+        LeaderStream::new(self.shared.queue.clone())
     }
 }
 

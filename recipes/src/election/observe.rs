@@ -12,8 +12,10 @@ use futures_util::{StreamExt, stream};
 use quorate::{ChangeReason, ChildrenEvent, DataEvent, StateStream, WatchStream};
 
 use crate::{
-    Error, FencingToken, Result,
-    line::{Label, Line, id_of, lasting, next_change},
+    Error, Result,
+    queue::{FencingToken, Label, WaitQueue, id_of},
+    retry::retry_through_outages,
+    session::next_change,
 };
 
 /// An item of a [`LeaderStream`].
@@ -68,32 +70,32 @@ impl Stream for LeaderStream {
 }
 
 impl LeaderStream {
-    pub(super) fn new(line: Line) -> Self {
-        let states = line.client().states();
+    pub(super) fn new(queue: WaitQueue) -> Self {
+        let states = queue.client().states();
         // Opening the first session is not a gap.
-        let session_epoch = line.client().session().map(|session| session.epoch());
-        let observer = Observer { line, states, session_epoch, seat: Seat::Unknown, last: None };
+        let session_epoch = queue.client().session().map(|session| session.epoch());
+        let observer = Observer { queue, states, session_epoch, head: Head::Unknown, last: None };
         let events = stream::unfold(Some(observer), |observer| async {
             let mut observer = observer?;
             let event = observer.next().await;
-            let goes_on = event.is_ok();
-            Some((event, goes_on.then_some(observer)))
+            let continues = event.is_ok();
+            Some((event, continues.then_some(observer)))
         });
         Self { events: Box::pin(events.fuse()) }
     }
 }
 
 struct Observer {
-    line: Line,
+    queue: WaitQueue,
     states: StateStream,
     /// The epoch of the session in which the current state was observed.
     session_epoch: Option<u64>,
-    seat: Seat,
+    head: Head,
     last: Option<LeaderEvent>,
 }
 
 /// What the observer knows about the head of the queue.
-enum Seat {
+enum Head {
     Unknown,
     /// There is a leader, and this watches its node.
     Taken(WatchStream<DataEvent>),
@@ -113,10 +115,10 @@ impl Observer {
                     if self.session_epoch.replace(change.epoch).is_none_or(|epoch| epoch == change.epoch) {
                         continue;
                     }
-                    self.seat = Seat::Unknown;
+                    self.head = Head::Unknown;
                     LeaderEvent::Resync
                 }
-                event = look(&self.line, &mut self.seat) => event?,
+                event = next_event(&self.queue, &mut self.head) => event?,
             };
             if self.last.as_ref() != Some(&event) {
                 self.last = Some(event.clone());
@@ -126,38 +128,39 @@ impl Observer {
     }
 }
 
-/// Waits for the next event at the head of the queue. Cancel safe, because its progress is kept in `seat`.
-async fn look(line: &Line, seat: &mut Seat) -> Result<LeaderEvent> {
-    let client = line.client();
+/// Waits for the next event at the head of the queue. Cancel safe, because its progress is kept in `head`.
+async fn next_event(queue: &WaitQueue, head: &mut Head) -> Result<LeaderEvent> {
+    let client = queue.client();
     loop {
-        match seat {
-            Seat::Unknown => {
-                let names = lasting(client, || async { line.names().await.map_err(Error::from) }).await?;
+        match head {
+            Head::Unknown => {
+                let names =
+                    retry_through_outages(client, || async { queue.names().await.map_err(Error::from) }).await?;
                 match names.first() {
-                    Some(first) => *seat = Seat::Taken(client.watch(&line.child(first)).data()),
+                    Some(first) => *head = Head::Taken(client.watch(&queue.child(first)).data()),
                     None => {
-                        *seat = Seat::Empty(client.watch(line.path()).children());
+                        *head = Head::Empty(client.watch(queue.path()).children());
                         return Ok(LeaderEvent::NoLeader);
                     }
                 }
             }
-            Seat::Taken(watch) => match watch.next().await {
+            Head::Taken(watch) => match watch.next().await {
                 Some(Ok(DataEvent::Value(node))) => {
                     let token = FencingToken(node.stat.czxid);
                     return Ok(LeaderEvent::Leader { id: id_of(&node.data), token });
                 }
-                Some(Ok(_)) => *seat = Seat::Unknown,
-                Some(Err(error)) => passing(error)?,
+                Some(Ok(_)) => *head = Head::Unknown,
+                Some(Err(error)) => ignore_transient(error)?,
                 None => return Err(quorate::Error::Closed.into()),
             },
-            Seat::Empty(watch) => match watch.next().await {
+            Head::Empty(watch) => match watch.next().await {
                 Some(Ok(ChildrenEvent::Set(list))) => {
                     if !Label::in_order(list.names).is_empty() {
-                        *seat = Seat::Unknown;
+                        *head = Head::Unknown;
                     }
                 }
                 Some(Ok(_)) => {}
-                Some(Err(error)) => passing(error)?,
+                Some(Err(error)) => ignore_transient(error)?,
                 None => return Err(quorate::Error::Closed.into()),
             },
         }
@@ -165,6 +168,6 @@ async fn look(line: &Line, seat: &mut Seat) -> Result<LeaderEvent> {
 }
 
 /// Ignores transient errors, which the watch retries.
-fn passing(error: quorate::Error) -> Result<()> {
+fn ignore_transient(error: quorate::Error) -> Result<()> {
     if error.is_retryable() { Ok(()) } else { Err(error.into()) }
 }

@@ -8,8 +8,9 @@ use tokio::sync::watch;
 
 use super::{CandidateState, Election, Shared};
 use crate::{
-    Result,
-    line::{Bounds, Label, Line, OnOverrun, host},
+    Result, process,
+    queue::{Label, WaitQueue},
+    task::{OnOverrun, StopPolicy},
 };
 
 /// The node layout of an election, which determines the libraries it interoperates with. All candidates at a path must
@@ -97,19 +98,16 @@ impl ElectionBuilder {
     ///
     /// Fails if the path is not a valid absolute path.
     pub fn build(self) -> Result<Election> {
-        let id = self.id.unwrap_or_else(|| {
-            let host = host().unwrap_or("unknown host");
-            format!("{host}[{}]", std::process::id()).into()
-        });
+        let id = self.id.unwrap_or_else(|| process::id().into());
         let label = match self.layout {
             Layout::Latch => Label::LATCH,
             Layout::Selector => Label::LOCK,
         };
         Ok(Election {
             shared: Arc::new(Shared {
-                line: Line::new(&self.client, self.path, label, "leader")?,
+                queue: WaitQueue::new(&self.client, self.path, label, "leader")?,
                 id,
-                bounds: Bounds { grace: self.grace, on_overrun: self.on_overrun },
+                stop_policy: StopPolicy { grace: self.grace, on_overrun: self.on_overrun },
                 pause: self.pause,
                 state: watch::Sender::new(CandidateState::Idle),
                 term: Default::default(),

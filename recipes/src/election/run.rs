@@ -12,11 +12,12 @@ use tokio_util::sync::CancellationToken;
 use super::{CandidateState, Election, Leadership};
 use crate::{
     Result,
-    line::{Work, may_pass, message},
+    retry::is_transient,
+    task::{HolderTask, panic_message},
 };
 
 /// A campaign and term that last longer than this reset the backoff.
-const CALM: Duration = Duration::from_secs(5);
+const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(5);
 
 impl Election {
     /// Campaigns repeatedly and runs a leader task in each term, until `shutdown` is cancelled.
@@ -49,7 +50,7 @@ impl Election {
         Fut: Future + Send + 'static,
         Fut::Output: Send + 'static,
     {
-        let client = self.shared.line.client();
+        let client = self.shared.queue.client();
         let clock = client.clock().clone();
         let mut pauses = self.shared.pause.delays();
         loop {
@@ -58,15 +59,15 @@ impl Election {
             match campaign.await {
                 None => return Ok(()),
                 Some(Ok(leadership)) => self.term(leadership, &shutdown, &mut lead).await,
-                Some(Err(error)) if may_pass(&error) => {
+                Some(Err(error)) if is_transient(&error) => {
                     tracing::warn!(path = self.path(), %error, "campaign failed; retrying");
                 }
                 Some(Err(error)) => return Err(error),
             }
-            if clock.now().saturating_duration_since(began) > CALM {
+            if clock.now().saturating_duration_since(began) > BACKOFF_RESET_AFTER {
                 pauses.reset();
             }
-            let pause = pauses.next_delay().unwrap_or(CALM);
+            let pause = pauses.next_delay().unwrap_or(BACKOFF_RESET_AFTER);
             if shutdown.run_until_cancelled(client.sleep(pause)).await.is_none() {
                 return Ok(());
             }
@@ -81,15 +82,15 @@ impl Election {
         Fut::Output: Send + 'static,
     {
         // Keep a guard here, because the leader task may drop its own.
-        let hold = leadership.another();
-        let term = Term(leadership.another());
+        let hold = leadership.clone_guard();
+        let term = ResignOnDrop(leadership.clone_guard());
         tracing::info!(path = self.path(), token = %hold.token(), "elected leader");
         let work = match catch_unwind(AssertUnwindSafe(|| lead(leadership))) {
             Ok(work) => work,
             Err(panic) => return self.panicked(&*panic),
         };
-        match Work::start(hold.handle(), term, async move { drop(work.await) }).end(shutdown, self.shared.bounds).await
-        {
+        let task = HolderTask::start(hold.handle(), term, async move { drop(work.await) });
+        match task.finish(shutdown, self.shared.stop_policy).await {
             Ok(Ok(_)) => tracing::info!(path = self.path(), token = %hold.token(), "leader task finished"),
             Ok(Err(lost)) => {
                 tracing::info!(path = self.path(), token = %hold.token(), %lost, "leadership lost; leader task aborted")
@@ -100,7 +101,7 @@ impl Election {
     }
 
     fn panicked(&self, panic: &(dyn Any + Send)) {
-        let message = message(panic);
+        let message = panic_message(panic);
         tracing::error!(path = self.path(), panic = message, "leader task panicked");
         let message = format!("leader task panicked: {message}");
         self.shared.state.send_replace(CandidateState::Failed { message });
@@ -109,10 +110,10 @@ impl Election {
 
 /// Keeps the term for as long as the leader task exists. Dropping it resigns, even if the task has stored its own guard
 /// elsewhere.
-struct Term(Leadership);
+struct ResignOnDrop(Leadership);
 
-impl Drop for Term {
+impl Drop for ResignOnDrop {
     fn drop(&mut self) {
-        self.0.give_up();
+        self.0.release_in_background();
     }
 }

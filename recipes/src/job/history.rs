@@ -25,16 +25,16 @@ impl Job {
     /// # Cancel safety
     /// This method only reads, so it is cancel safe.
     pub async fn history(&self) -> Result<Vec<RunRecord>> {
-        let line = &self.settings.line;
+        let queue = &self.settings.queue;
         let read = || async {
-            let node = line.client().get(line.path()).linearizable().opt().await?;
+            let node = queue.client().get(queue.path()).linearizable().opt().await?;
             Ok::<_, quorate::Error>(node.map_or_else(Vec::new, |node| Record::parse(&node).history()))
         };
         let runs = read().await?;
         let Some(token) = runs.first().filter(|run| run.outcome == Outcome::Running).map(|run| run.token) else {
             return Ok(runs);
         };
-        if line.participants().await?.iter().any(|contender| contender.token == token) {
+        if queue.participants().await?.iter().any(|contender| contender.token == token) {
             return Ok(runs);
         }
         // The run no longer holds the lock. Read again, because it may have finished since the first read.

@@ -46,13 +46,13 @@
 //! **The last ten runs are recorded** as JSON in the node at the job's path, and [`Job::history`] returns them. The
 //! lock is a [`Mutex`](crate::Mutex) at the same path, so Curator clients can contend for it.
 
+mod decision;
 mod history;
 mod record;
 mod run;
 mod schedule;
 mod shedlock;
 mod spring_cron;
-mod turn;
 
 use std::{
     fmt,
@@ -68,8 +68,9 @@ use schedule::Schedule;
 use shedlock::ShedLock;
 
 use crate::{
-    Error, Result,
-    line::{Bounds, Label, Line, OnOverrun},
+    Error, Result, paths,
+    queue::{Label, WaitQueue},
+    task::{OnOverrun, StopPolicy},
 };
 
 /// How to handle due times that passed while no replica was running or the ensemble was unavailable.
@@ -92,12 +93,12 @@ pub struct Job {
 
 #[derive(Debug)]
 struct Settings {
-    line: Line,
+    queue: WaitQueue,
     schedule: Schedule,
     missed: Missed,
     until_done: bool,
     shedlock: Option<ShedLock>,
-    bounds: Bounds,
+    stop_policy: StopPolicy,
     clock: Clock,
 }
 
@@ -136,7 +137,7 @@ impl Job {
 
     /// The path of the job.
     pub fn path(&self) -> &str {
-        self.settings.line.path()
+        self.settings.queue.path()
     }
 
     /// Returns the first due time after `after`, or `None` if the schedule has no more. Does not contact the ensemble.
@@ -239,17 +240,16 @@ impl JobBuilder {
         let none =
             || Error::Schedule { schedule: String::new(), reason: "call `cron` or `every` before `build`".into() };
         if let Some(shedlock) = &self.shedlock {
-            // Validates the path.
-            Line::new(&self.client, &shedlock.path, Label::LOCK, "lock")?;
+            paths::validate(&self.client, &shedlock.path)?;
         }
         Ok(Job {
             settings: Arc::new(Settings {
-                line: Line::new(&self.client, self.path, Label::LOCK, "lock")?,
+                queue: WaitQueue::new(&self.client, self.path, Label::LOCK, "lock")?,
                 schedule: self.schedule.ok_or_else(none)??,
                 missed: self.missed,
                 until_done: self.until_done,
                 shedlock: self.shedlock,
-                bounds: Bounds { grace: self.grace, on_overrun: OnOverrun::Warn },
+                stop_policy: StopPolicy { grace: self.grace, on_overrun: OnOverrun::Warn },
                 clock: self.clock,
             }),
         })

@@ -13,12 +13,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     Job, Settings,
+    decision::{Decision, Start},
     record::{Finished, Outcome, Record, system_time},
-    turn::{Start, Turn},
 };
 use crate::{
     Error, Hold, HolderInfo, Result,
-    line::{Held, Patience, Work, acquire, may_pass, message},
+    queue::{Listeners, OwnedHold, WaitMode, acquire},
+    retry::is_transient,
+    task::{HolderTask, panic_message},
 };
 
 /// How often the wall clock is checked. Timers stop while the machine is suspended, and the clock can be adjusted.
@@ -78,27 +80,27 @@ impl Job {
         let mut is_starting = record.has_other_schedule(&settings.schedule);
         let mut is_unrecorded = record.unfinished_run().is_some();
         loop {
-            let turn = async {
+            let decision = async {
                 if !is_starting && !is_unrecorded {
                     settings.until_due_after(known).await;
                 }
                 let held = settings.lock().await?;
-                let turn = settings.decide(&held, known, is_starting).await?;
+                let decision = settings.decide(&held, known, is_starting).await?;
                 (is_starting, is_unrecorded) = (false, false);
-                Ok((held, turn))
+                Ok((held, decision))
             };
-            let delay = match shutdown.run_until_cancelled(turn).await {
+            let delay = match shutdown.run_until_cancelled(decision).await {
                 None => return Ok(()),
-                Some(Ok((held, Turn::Taken(until)))) => {
+                Some(Ok((held, Decision::Taken(until)))) => {
                     settings.unlock(&held).await;
                     known = until;
                     continue;
                 }
-                Some(Ok((held, Turn::Early(wait)))) => {
+                Some(Ok((held, Decision::Early(wait)))) => {
                     settings.unlock(&held).await;
                     wait.clamp(SHORTEST_DELAY, CLOCK_CHECK_INTERVAL)
                 }
-                Some(Ok((held, Turn::Due { mut record, due, now }))) => {
+                Some(Ok((held, Decision::Due { mut record, due, now }))) => {
                     match settings.start(&held, &mut record, (due, now), &shutdown).await {
                         Ok(Start::Now) => {
                             let handled = settings.perform(held, *record, due, &shutdown, &mut work).await;
@@ -124,13 +126,13 @@ impl Job {
                     tracing::debug!(path, %error, "lost the job lock before starting a run; retrying");
                     RETRY_DELAY
                 }
-                Some(Err(error)) if may_pass(&error) => {
+                Some(Err(error)) if is_transient(&error) => {
                     tracing::warn!(path, %error, "failed to check whether the job is due; retrying");
                     RETRY_DELAY
                 }
                 Some(Err(error)) => return Err(error),
             };
-            if shutdown.run_until_cancelled(settings.line.client().sleep(delay)).await.is_none() {
+            if shutdown.run_until_cancelled(settings.queue.client().sleep(delay)).await.is_none() {
                 return Ok(());
             }
         }
@@ -143,23 +145,23 @@ impl Settings {
         let Some(due) = self.schedule.next(taken) else { return std::future::pending().await };
         loop {
             match Duration::try_from(due.duration_since(self.now())) {
-                Ok(left) if !left.is_zero() => self.line.client().sleep(left.min(CLOCK_CHECK_INTERVAL)).await,
+                Ok(left) if !left.is_zero() => self.queue.client().sleep(left.min(CLOCK_CHECK_INTERVAL)).await,
                 _ => return,
             }
         }
     }
 
-    async fn lock(&self) -> Result<Held> {
+    async fn lock(&self) -> Result<OwnedHold> {
         // Restores the persistent node if an operator has deleted it.
         self.read().await?;
-        let data = HolderInfo::current().task(self.line.path());
-        let held = acquire(&self.line, data.into(), Patience::UntilGranted, &mut |_| {}).await?;
+        let data = HolderInfo::current().task(self.queue.path());
+        let held = acquire(&self.queue, data.into(), WaitMode::UntilGranted, &mut Listeners::default()).await?;
         Ok(held.expect("waiting without a limit returns the lock or an error"))
     }
 
     async fn unlock(&self, held: &Hold) {
         if let Err(error) = held.release().await {
-            tracing::debug!(path = self.line.path(), %error, "releasing the job lock in the background");
+            tracing::debug!(path = self.queue.path(), %error, "releasing the job lock in the background");
         }
     }
 
@@ -167,7 +169,7 @@ impl Settings {
     /// result could not be recorded.
     async fn perform<F, Fut, T, E>(
         &self,
-        held: Held,
+        held: OwnedHold,
         record: Record,
         due: Timestamp,
         shutdown: &CancellationToken,
@@ -179,23 +181,24 @@ impl Settings {
         T: Send + 'static,
         E: Display + Send + 'static,
     {
-        let (path, token, clock) = (self.line.path(), held.token(), self.line.client().clock());
+        let (path, token, clock) = (self.queue.path(), held.token(), self.queue.client().clock());
         tracing::info!(path, %due, %token, "running job");
         let (started, timer) = (self.now(), clock.now());
         let held = Arc::new(held);
         let run = Run { hold: held.handle(), due: system_time(due) };
         let panicked = |message: &str| (Outcome::Failed, Some(format!("panicked: {message}")));
-        let (outcome, error) = match catch_unwind(AssertUnwindSafe(|| work(run))) {
-            Err(panic) => panicked(message(&*panic)),
-            Ok(code) => match Work::start(held.handle(), held.clone(), code).end(shutdown, self.bounds).await {
+        let start = |code| HolderTask::start(held.handle(), held.clone(), code);
+        let (outcome, error) = match catch_unwind(AssertUnwindSafe(|| work(run))).map(start) {
+            Err(panic) => panicked(panic_message(&*panic)),
+            Ok(task) => match task.finish(shutdown, self.stop_policy).await {
                 Ok(Ok(Ok(_))) => (Outcome::Succeeded, None),
                 Ok(Ok(Err(error))) => (Outcome::Failed, Some(format!("{error:#}"))),
-                Err(error) if error.is_panic() => panicked(message(&*error.into_panic())),
+                Err(error) if error.is_panic() => panicked(panic_message(&*error.into_panic())),
                 Err(_) if held.is_held() => {
                     tracing::error!(
                         path, %due,
                         "job run was cancelled: it did not stop within the grace period; \
-                         make the job return when asked to stop"
+                     make the job return when asked to stop"
                     );
                     (Outcome::Cancelled, None)
                 }

@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use quorate::{Client, Error, TxnOp};
 
 use super::record::{Record, timestamp};
-use crate::{Result, line::lasting};
+use crate::{Result, retry::retry_through_outages};
 
 /// The ShedLock lock of one job.
 #[derive(Clone, Debug)]
@@ -66,7 +66,7 @@ impl ShedLock {
 
     /// Returns the data and version of the node. A missing node is created unlocked.
     async fn read(&self, client: &Client) -> Result<(Bytes, i32)> {
-        lasting(client, || async {
+        retry_through_outages(client, || async {
             if client.exists(&self.path).await?.is_none() {
                 match client.create(&self.path).data(format(Timestamp::UNIX_EPOCH)).parents().await {
                     Ok(_) | Err(Error::NodeExists { .. }) => {}

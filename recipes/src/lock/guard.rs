@@ -2,7 +2,7 @@
 
 use std::{ops::Deref, sync::Arc};
 
-use crate::{Hold, Result, line::Held};
+use crate::{Hold, Result, queue::OwnedHold};
 
 /// A guard for an acquired lock, returned by [`Mutex::lock`](crate::Mutex::lock). It dereferences to [`Hold`], which
 /// provides the fencing token and the ways to detect loss.
@@ -13,11 +13,11 @@ use crate::{Hold, Result, line::Held};
 #[derive(Debug)]
 #[must_use = "dropping the guard releases the lock"]
 pub struct LockGuard {
-    held: Held,
+    held: OwnedHold,
 }
 
 impl LockGuard {
-    pub(super) fn new(held: Held) -> Self {
+    pub(super) fn new(held: OwnedHold) -> Self {
         Self { held }
     }
 

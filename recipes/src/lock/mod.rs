@@ -54,10 +54,10 @@ pub use acquire::Lock;
 pub use guard::{LockGuard, SharedGuard};
 use quorate::Client;
 
-pub use crate::line::WaitEvent;
+pub use crate::queue::WaitEvent;
 use crate::{
     Participant, Result,
-    line::{Label, Line},
+    queue::{Label, WaitQueue},
 };
 
 /// A fair distributed lock.
@@ -66,7 +66,7 @@ use crate::{
 /// example.
 #[derive(Debug, Clone)]
 pub struct Mutex {
-    line: Line,
+    queue: WaitQueue,
 }
 
 impl Mutex {
@@ -79,12 +79,12 @@ impl Mutex {
     ///
     /// Fails if `path` is not a valid absolute path.
     pub fn new(client: &Client, path: impl Into<String>) -> Result<Self> {
-        Ok(Self { line: Line::new(client, path, Label::LOCK, "lock")? })
+        Ok(Self { queue: WaitQueue::new(client, path, Label::LOCK, "lock")? })
     }
 
     /// Returns the path of the lock.
     pub fn path(&self) -> &str {
-        self.line.path()
+        self.queue.path()
     }
 
     /// Requests the lock. Await the result to wait for a [`LockGuard`].
@@ -92,7 +92,7 @@ impl Mutex {
     /// The wait continues through lost connections, member failures and lost sessions. See [`Lock`] for timeouts,
     /// errors and cancel safety.
     pub fn lock(&self) -> Lock {
-        Lock::new(self.line.clone())
+        Lock::new(self.queue.clone())
     }
 
     /// Acquires the lock if it has no holder and no waiters, and returns `None` otherwise.
@@ -118,7 +118,7 @@ impl Mutex {
     ///
     /// This method is cancel safe.
     pub async fn queue(&self) -> Result<Vec<Participant>> {
-        self.line.participants().await
+        self.queue.participants().await
     }
 
     /// Returns the current holder, if any. The read is linearizable.
@@ -131,7 +131,7 @@ impl Mutex {
     ///
     /// This method is cancel safe.
     pub async fn holder(&self) -> Result<Option<Participant>> {
-        self.line.first().await
+        self.queue.first().await
     }
 
     /// Asks a holder to release the lock, like Curator's `Revoker`.
@@ -148,6 +148,6 @@ impl Mutex {
     ///
     /// If the future is dropped after its first poll, the request may or may not reach the holder.
     pub async fn revoke(&self, holder: &Participant) -> Result<()> {
-        self.line.revoke(holder).await
+        self.queue.revoke(holder).await
     }
 }

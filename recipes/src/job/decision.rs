@@ -15,16 +15,13 @@ use super::{
     record::{Finished, Outcome, Record, timestamp},
     schedule::Schedule,
 };
-use crate::{
-    Error, Hold, Result,
-    line::{host, lasting},
-};
+use crate::{Error, Hold, Result, process, retry::retry_through_outages};
 
 /// A due time that is older than this counts as missed.
 const LATE: SignedDuration = SignedDuration::from_mins(1);
 
 /// What a replica does next.
-pub(super) enum Turn {
+pub(super) enum Decision {
     /// Run the job for `due`. `now` is the time by the clock of the ensemble.
     Due { record: Box<Record>, due: Timestamp, now: Timestamp },
     /// Wait for the first due time after this one.
@@ -45,8 +42,8 @@ pub(super) enum Start {
 impl Settings {
     /// Reads the record. Creates the job's node if it is missing, because the lock alone would create a container node.
     pub(super) async fn read(&self) -> Result<Record> {
-        let (client, path) = (self.line.client(), self.line.path());
-        lasting(client, || async {
+        let (client, path) = (self.queue.client(), self.queue.path());
+        retry_through_outages(client, || async {
             if let Some(node) = client.get(path).opt().await? {
                 return Ok(Record::parse(&node));
             }
@@ -60,8 +57,8 @@ impl Settings {
     }
 
     /// Decides what to do. This replica has already handled all due times up to `known`.
-    pub(super) async fn decide(&self, held: &Hold, known: Timestamp, is_starting: bool) -> Result<Turn> {
-        let path = self.line.path();
+    pub(super) async fn decide(&self, held: &Hold, known: Timestamp, is_starting: bool) -> Result<Decision> {
+        let path = self.queue.path();
         let mut record = self.read().await?;
         if let Some(run) = record.unfinished_run() {
             let (due, started) = (timestamp(run.due), timestamp(run.started.unwrap_or(run.due)));
@@ -78,7 +75,7 @@ impl Settings {
         // A failed `until_done` run leaves its due time open for other replicas, but not for this one.
         let taken = record.taken().max(known);
         let Some(next) = self.schedule.next(taken).filter(|next| taken == known && *next <= self.now()) else {
-            return Ok(Turn::Taken(taken));
+            return Ok(Decision::Taken(taken));
         };
         let ensemble_time = self.ensemble_time(held, &record).await?;
         // The earlier clock decides: if the later one is wrong by years, all due times until then would be lost.
@@ -87,15 +84,15 @@ impl Settings {
             None => {
                 let wait = Duration::try_from(next.duration_since(now)).unwrap_or_default();
                 tracing::debug!(path, ?wait, "local clock is ahead of the ensemble; delaying the job");
-                Ok(Turn::Early(wait))
+                Ok(Decision::Early(wait))
             }
             Some(due) if self.missed == Missed::Skip && now.duration_since(due) > LATE && !record.is_begun(due) => {
                 tracing::warn!(path, %due, "skipping a missed job run: no replica could start it within a minute");
                 record.take_up_to(due, &self.schedule);
                 self.write(held, &record, None).await?;
-                Ok(Turn::Taken(due))
+                Ok(Decision::Taken(due))
             }
-            Some(due) => Ok(Turn::Due { record: Box::new(record), due, now: ensemble_time }),
+            Some(due) => Ok(Decision::Due { record: Box::new(record), due, now: ensemble_time }),
         }
     }
 
@@ -109,7 +106,7 @@ impl Settings {
             record.take_up_to(due, &self.schedule);
         }
         self.write(held, record, None).await?;
-        tracing::info!(path = self.line.path(), ?previous, current = ?self.schedule.spec(), "job schedule changed");
+        tracing::info!(path = self.queue.path(), ?previous, current = ?self.schedule.spec(), "job schedule changed");
         Ok(())
     }
 
@@ -124,7 +121,7 @@ impl Settings {
         let previous = record.clone();
         let mut lock = None;
         if let Some(shedlock) = &self.shedlock {
-            lock = shedlock.acquire(self.line.client(), record, due, self.now()).await?;
+            lock = shedlock.acquire(self.queue.client(), record, due, self.now()).await?;
             if lock.is_none() {
                 return self.skip_locked(held, previous, due).await;
             }
@@ -136,8 +133,7 @@ impl Settings {
         } else {
             record.take_up_to(due, &self.schedule);
         }
-        let replica = format!("{}[{}]", host().unwrap_or("unknown host"), std::process::id());
-        record.start_run(due, held.token().get(), replica, now);
+        record.start_run(due, held.token().get(), process::id(), now);
         match self.write(held, record, acquire).await {
             Err(error) if is_lock_conflict(&error) => return self.skip_locked(held, previous, due).await,
             written => written?,
@@ -150,7 +146,7 @@ impl Settings {
     }
 
     async fn skip_locked(&self, held: &Hold, mut record: Record, due: Timestamp) -> Result<Start> {
-        tracing::debug!(path = self.line.path(), %due, "skipping a job run: ShedLock was held at its due time");
+        tracing::debug!(path = self.queue.path(), %due, "skipping a job run: ShedLock was held at its due time");
         record.take_up_to(due, &self.schedule);
         self.write(held, &record, None).await.map(|_| Start::Skipped)
     }
@@ -169,7 +165,7 @@ impl Settings {
         if finished.outcome == Outcome::Succeeded || !self.until_done {
             if let Some(until) = self.schedule.latest(due, now.min(self.now())) {
                 tracing::warn!(
-                    path = self.line.path(), %due, %until,
+                    path = self.queue.path(), %due, %until,
                     "skipping due times that passed during a run; shorten the job or schedule it less often"
                 );
                 handled = until;
@@ -186,7 +182,7 @@ impl Settings {
         if let Some(shedlock) = &self.shedlock {
             let mut released = record.clone();
             let release = async {
-                let lock = shedlock.release(self.line.client(), &mut released, started, self.now()).await?;
+                let lock = shedlock.release(self.queue.client(), &mut released, started, self.now()).await?;
                 self.write(held, &released, lock.map(|lock| lock.op)).await
             };
             match release.await {
@@ -212,13 +208,13 @@ impl Settings {
     /// Writes the record and ShedLock's node atomically, retrying while the job's lock is held. Returns the time of the
     /// write by the clock of the ensemble's leader.
     async fn write(&self, held: &Hold, record: &Record, shedlock: Option<TxnOp>) -> Result<Timestamp> {
-        let (client, path, data) = (self.line.client(), self.line.path(), record.to_json());
+        let (client, path, data) = (self.queue.client(), self.queue.path(), record.to_json());
         let (fenced, set) = (held.fenced(), TxnOp::set(path, data.clone()));
         let ops = || [Some(set.clone()), shedlock.clone()].into_iter().flatten();
-        let results = match lasting(client, || fenced.transact(ops())).await {
+        let results = match retry_through_outages(client, || fenced.transact(ops())).await {
             Err(Error::Client(quorate::Error::Txn { source, .. })) => {
                 // A retry after a timeout conflicts with the first attempt, if that was applied.
-                let node = lasting(client, || async { Ok(client.get(path).await?) }).await?;
+                let node = retry_through_outages(client, || async { Ok(client.get(path).await?) }).await?;
                 if shedlock.is_none() || node.data != data {
                     return Err(Error::Client(*source));
                 }

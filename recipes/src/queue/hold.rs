@@ -1,6 +1,6 @@
 //! An acquired lock or leadership, and the detection of its loss.
 //!
-//! Each hold has one task, [`watch_over`], which exits when the hold is over. It is spawned on the client, so closing
+//! Each hold has one task, [`monitor`], which exits when the hold is over. It is spawned on the client, so closing
 //! the client waits for it. It publishes the state through a watch channel.
 
 use std::{
@@ -23,15 +23,12 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    Error, FencedClient, FencingToken, Result,
-    line::{
-        Line,
-        contend::{lasting, next_change},
-        own_node::{Fate, OwnNode},
-        place::{Nodes, Place},
-    },
+use super::{
+    FencedClient, FencingToken, WaitQueue,
+    entry::{Entry, Nodes},
+    own_node::{NodeState, OwnNode},
 };
+use crate::{Error, Result, retry::retry_through_outages, session::next_change};
 
 /// The state of an acquired lock or leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -116,13 +113,13 @@ struct Inner {
 
 /// The owning handle of a hold. Dropping it releases the hold.
 #[derive(Debug)]
-pub(crate) struct Held {
+pub(crate) struct OwnedHold {
     hold: Hold,
     /// Keeps the client open while the hold is owned. The task and other handles do not.
     _client: Client,
 }
 
-impl std::ops::Deref for Held {
+impl std::ops::Deref for OwnedHold {
     type Target = Hold;
 
     fn deref(&self) -> &Hold {
@@ -130,23 +127,23 @@ impl std::ops::Deref for Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for OwnedHold {
     fn drop(&mut self) {
-        self.hold.give_up();
+        self.hold.release_in_background();
     }
 }
 
 impl Hold {
     /// Turns the entry at the head of the queue into a hold.
-    pub(super) fn grant(line: &Line, place: Place, own: OwnNode, states: StateStream) -> Held {
-        let (client, line) = (line.client().clone(), line.unowned());
-        let recipe = line.recipe();
-        let declared = client.declare(recipe, &place.nodes.path, format!("token {}", place.token));
+    pub(super) fn grant(queue: &WaitQueue, entry: Entry, own: OwnNode, states: StateStream) -> OwnedHold {
+        let (client, queue) = (queue.client().clone(), queue.unowned());
+        let recipe = queue.recipe();
+        let declared = client.declare(recipe, &entry.nodes.path, format!("token {}", entry.token));
         let inner = Arc::new(Inner {
-            client: line.client().clone(),
-            nodes: place.nodes,
-            token: place.token,
-            session: place.session,
+            client: queue.client().clone(),
+            nodes: entry.nodes,
+            token: entry.token,
+            session: entry.session,
             state: watch::Sender::new(HoldState::Held),
             recipe,
             since: client.clock().now(),
@@ -154,7 +151,7 @@ impl Hold {
             cancellation: client.shutdown_token(),
             over: CancellationToken::new(),
             revocation: CancellationToken::new(),
-            release: Mutex::new(Some(place.release)),
+            release: Mutex::new(Some(entry.release)),
             kept_data: Mutex::new(None),
         });
         tracing::debug!(path = inner.nodes.path, token = %inner.token, "granted");
@@ -162,8 +159,8 @@ impl Hold {
         if own.is_revoked() {
             revoked(&hold);
         }
-        client.spawn_keeper(watch_over(hold.handle(), line, own, states));
-        Held { hold, _client: client }
+        client.spawn_keeper(monitor(hold.handle(), queue, own, states));
+        OwnedHold { hold, _client: client }
     }
 
     /// Returns a non-owning handle to the same hold.
@@ -238,7 +235,7 @@ impl Hold {
             poll_fn(move |cx| match told.as_mut().poll(cx) {
                 Poll::Ready(reason) => Poll::Ready(reason),
                 // The lease can expire before the task notices, and the caller must not continue in that case.
-                Poll::Pending => match judge(*seen.borrow(), &session) {
+                Poll::Pending => match effective_state(*seen.borrow(), &session) {
                     HoldState::Lost(reason) => Poll::Ready(reason),
                     _ => Poll::Pending,
                 },
@@ -281,7 +278,7 @@ impl Hold {
     pub async fn verify(&self) -> Result<()> {
         self.check()?;
         let client = self.client();
-        let look = lasting(client, || async { Ok(client.exists(self.path()).linearizable().await?) });
+        let look = retry_through_outages(client, || async { Ok(client.exists(self.path()).linearizable().await?) });
         let found = tokio::select! {
             biased;
             reason = self.lost() => return Err(self.lost_for(reason)),
@@ -289,7 +286,7 @@ impl Hold {
         };
         match found {
             Some(stat) if stat.czxid == self.token().0 => self.check(),
-            _ => Err(self.found_gone()),
+            _ => Err(self.mark_node_gone()),
         }
     }
 
@@ -340,13 +337,15 @@ impl Hold {
     /// lost.
     pub(crate) fn explain(&self, error: quorate::Error) -> Error {
         match error {
-            quorate::Error::NoNode { .. } | quorate::Error::SessionLost { ambiguous: false, .. } => self.found_gone(),
+            quorate::Error::NoNode { .. } | quorate::Error::SessionLost { ambiguous: false, .. } => {
+                self.mark_node_gone()
+            }
             error => error.into(),
         }
     }
 
     /// Records that the node is gone, and returns the matching error.
-    pub(crate) fn found_gone(&self) -> Error {
+    pub(crate) fn mark_node_gone(&self) -> Error {
         if *self.inner.state.borrow() == HoldState::Released {
             return Error::Released { path: self.path().to_owned() };
         }
@@ -355,7 +354,7 @@ impl Hold {
         self.finish(HoldState::Lost(reason));
         match self.check() {
             Err(error) => error,
-            Ok(()) => unreachable!("it was finished"),
+            Ok(()) => unreachable!("a finished hold fails its check"),
         }
     }
 
@@ -373,7 +372,7 @@ impl Hold {
     }
 
     /// Releases the hold, and leaves the deletion to the janitor.
-    pub(crate) fn give_up(&self) {
+    pub(crate) fn release_in_background(&self) {
         self.finish(HoldState::Released);
         drop(self.inner.release.lock().take());
     }
@@ -411,16 +410,16 @@ impl Hold {
     }
 
     fn now(&self) -> HoldState {
-        judge(*self.inner.state.borrow(), &self.inner.session)
+        effective_state(*self.inner.state.borrow(), &self.inner.session)
     }
 
     fn step(&self, to: HoldState) -> bool {
         self.inner.state.send_if_modified(|state| {
-            let is_news = !state.is_over() && *state != to;
-            if is_news {
+            let changed = !state.is_over() && *state != to;
+            if changed {
                 *state = to;
             }
-            is_news
+            changed
         })
     }
 
@@ -449,7 +448,7 @@ impl Hold {
 }
 
 /// Returns the state, or `Lost` if the session lease has expired in the meantime.
-fn judge(state: HoldState, session: &SessionView) -> HoldState {
+fn effective_state(state: HoldState, session: &SessionView) -> HoldState {
     if state.is_over() || session.is_live() {
         return state;
     }
@@ -457,11 +456,11 @@ fn judge(state: HoldState, session: &SessionView) -> HoldState {
 }
 
 /// Updates the hold's state until it is over.
-async fn watch_over(hold: Hold, line: Line, mut own: OwnNode, mut states: StateStream) {
+async fn monitor(hold: Hold, queue: WaitQueue, mut own: OwnNode, mut states: StateStream) {
     let inner = &*hold.inner;
     let shutdown = inner.client.shutdown_token();
     let mut lost = pin!(inner.session.lost());
-    let mut disregarded = pin!(line.disregarded());
+    let mut disregarded = pin!(queue.disregarded());
     loop {
         tokio::select! {
             biased;
@@ -470,12 +469,12 @@ async fn watch_over(hold: Hold, line: Line, mut own: OwnNode, mut states: StateS
             // Closing the client waits for this task, and then for the janitor.
             () = shutdown.cancelled() => {
                 hold.finish(HoldState::Lost(LostReason::ClientClosed));
-                return hold.give_up();
+                return hold.release_in_background();
             }
-            fate = own.next() => match fate {
-                Fate::Stands => {}
-                Fate::Deleted => return hold.finish(HoldState::Lost(LostReason::NodeDeleted)),
-                Fate::Revoked => revoked(&hold),
+            state = own.next() => match state {
+                NodeState::Present => {}
+                NodeState::Deleted => return hold.finish(HoldState::Lost(LostReason::NodeDeleted)),
+                NodeState::Revoked => revoked(&hold),
             },
             other = &mut disregarded => {
                 tracing::error!(path = hold.path(), other, "giving up the lock or leadership because an incompatible \

@@ -8,12 +8,12 @@ use std::{future::pending, time::Duration};
 use futures_util::StreamExt;
 use quorate::ChildrenEvent;
 
-use super::Line;
+use super::WaitQueue;
 
 /// The delay before the first check, and the minimum interval between checks. Shorter holds cost no extra request.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-impl Line {
+impl WaitQueue {
     /// The first of these contenders that ignores this queue's nodes.
     pub(super) fn disregarded_by<'a>(&self, names: &'a [String]) -> Option<&'a String> {
         names.iter().find(|name| self.label.is_disregarded_by(name))
@@ -21,7 +21,7 @@ impl Line {
 
     /// Waits until a contender that ignores this queue's nodes appears, and returns its name. Cancel safe.
     pub(super) async fn disregarded(&self) -> String {
-        self.client.sleep(LOOK_EVERY).await;
+        self.client.sleep(CHECK_INTERVAL).await;
         let mut children = self.client.watch(&self.path).children();
         while let Some(event) = children.next().await {
             if let Ok(ChildrenEvent::Set(list)) = event
@@ -29,7 +29,7 @@ impl Line {
             {
                 return name.clone();
             }
-            self.client.sleep(LOOK_EVERY).await;
+            self.client.sleep(CHECK_INTERVAL).await;
         }
         // The client has stopped. The caller learns that from the session.
         pending().await

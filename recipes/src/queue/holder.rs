@@ -1,12 +1,11 @@
 //! The description that a contender stores in its node. Curator ignores it.
 
-use std::{
-    sync::OnceLock,
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+
+use crate::process::{host, program};
 
 /// A description of a lock's holder or waiter, for operators who inspect the lock.
 ///
@@ -100,24 +99,6 @@ impl From<&HolderInfo> for Bytes {
     fn from(info: &HolderInfo) -> Self {
         info.clone().into()
     }
-}
-
-/// The host name, if it is available without a DNS lookup.
-pub(crate) fn host() -> Option<&'static str> {
-    static HOST: OnceLock<Option<String>> = OnceLock::new();
-    let read = || {
-        let kernel = std::fs::read_to_string("/proc/sys/kernel/hostname").ok();
-        let name = kernel.or_else(|| std::env::var("HOSTNAME").ok())?;
-        let name = name.trim();
-        (!name.is_empty()).then(|| name.to_owned())
-    };
-    HOST.get_or_init(read).as_deref()
-}
-
-fn program() -> Option<String> {
-    let program = std::env::args().next()?;
-    let name = program.rsplit(['/', '\\']).next()?;
-    (!name.is_empty()).then(|| name.to_owned())
 }
 
 #[cfg(test)]

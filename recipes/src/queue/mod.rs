@@ -8,45 +8,44 @@
 //! monotonic, so a predecessor missing from that listing has left for good. The holder knows that it still holds from
 //! the session's lease.
 //!
-//! Each hold has one task, `hold::watch_over`, owned by the client. Waiting needs no task: dropping its future
+//! Each hold has one task, `hold::monitor`, owned by the client. Waiting needs no task: dropping its future
 //! deletes the node through the janitor.
 
-mod company;
-mod contend;
+mod entry;
+mod fenced;
+mod foreign;
 mod hold;
 mod holder;
 mod name;
+mod options;
 mod own_node;
-mod place;
-mod work;
+mod wait;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use entry::Entry;
+pub use fenced::{FencedClient, FencingToken};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use quorate::{Client, SessionId};
-
-pub use contend::WaitEvent;
-pub(crate) use contend::{Patience, acquire, lasting, may_pass, next_change};
-pub(crate) use hold::Held;
+pub(crate) use hold::OwnedHold;
 pub use hold::{Hold, HoldState};
 pub use holder::HolderInfo;
-pub(crate) use holder::host;
 pub(crate) use name::Label;
-use place::Place;
-pub use work::OnOverrun;
-pub(crate) use work::{Bounds, Work, message};
+pub use options::WaitEvent;
+pub(crate) use options::{Listeners, WaitMode, WaitOptions, wait_options_methods};
+use quorate::{Client, SessionId};
+pub(crate) use wait::acquire;
 
-use crate::{FencingToken, Result};
+use crate::{Result, paths};
 
 /// The maximum number of concurrent reads when listing participants.
-const READS_UNDER_WAY_MAX: usize = 64;
+const CONCURRENT_READS_MAX: usize = 64;
 /// The data that Curator's `Revoker` writes to a holder's node to request a release.
 pub(crate) const REVOKE: &[u8] = b"__REVOKE__";
 
 /// A wait queue at one path.
 #[derive(Debug, Clone)]
-pub(crate) struct Line {
+pub(crate) struct WaitQueue {
     client: Client,
     path: Arc<str>,
     label: Label,
@@ -86,15 +85,11 @@ pub(crate) fn id_of(data: &[u8]) -> String {
     if data == REVOKE { String::new() } else { String::from_utf8_lossy(data).into_owned() }
 }
 
-impl Line {
+impl WaitQueue {
     /// `recipe` labels the metrics and holdings of this queue.
     pub(crate) fn new(client: &Client, path: impl Into<String>, label: Label, recipe: &'static str) -> Result<Self> {
         let path = path.into();
-        if !path.starts_with('/') {
-            return Err(quorate::Error::InvalidPath { path, reason: "it must start with a slash" }.into());
-        }
-        // `namespace` validates the path without sending a request.
-        client.namespace(&path)?;
+        paths::validate(client, &path)?;
         Ok(Self { client: client.clone(), path: path.into(), label, recipe })
     }
 
@@ -116,7 +111,7 @@ impl Line {
     }
 
     pub(crate) fn child(&self, name: &str) -> String {
-        if &*self.path == "/" { format!("/{name}") } else { format!("{}/{name}", self.path) }
+        paths::join(&self.path, name)
     }
 
     /// The contenders' node names, in queue order.
@@ -125,22 +120,22 @@ impl Line {
         Ok(list.map(|list| Label::in_order(list.names)).unwrap_or_default())
     }
 
-    /// Like [`Line::names`], with a linearizable read.
-    pub(crate) async fn newest_names(&self) -> quorate::Result<Vec<String>> {
+    /// Like [`WaitQueue::names`], with a linearizable read.
+    pub(crate) async fn linearizable_names(&self) -> quorate::Result<Vec<String>> {
         let list = self.client.children(&self.path).linearizable().opt().await?;
         Ok(list.map(|list| Label::in_order(list.names)).unwrap_or_default())
     }
 
     /// The contenders and their data. Those that leave during the call are omitted.
     pub(crate) async fn participants(&self) -> Result<Vec<Participant>> {
-        let names = self.newest_names().await?;
-        let read = stream::iter(names).map(|name| self.read(name)).buffered(READS_UNDER_WAY_MAX);
+        let names = self.linearizable_names().await?;
+        let read = stream::iter(names).map(|name| self.read(name)).buffered(CONCURRENT_READS_MAX);
         Ok(read.try_filter_map(|participant| async { Ok(participant) }).try_collect().await?)
     }
 
     /// The first contender that still exists when it is read.
     pub(crate) async fn first(&self) -> Result<Option<Participant>> {
-        for name in self.newest_names().await? {
+        for name in self.linearizable_names().await? {
             if let Some(first) = self.read(name).await? {
                 return Ok(Some(first));
             }

@@ -11,8 +11,7 @@ use std::{
 use tokio::task::{JoinError, JoinHandle};
 use tokio_util::sync::CancellationToken;
 
-use super::Hold;
-use crate::Result;
+use crate::{Result, queue::Hold};
 
 /// An aborted task that is still running after this long has overrun.
 const OVERRUN: Duration = Duration::from_secs(1);
@@ -30,28 +29,28 @@ pub enum OnOverrun {
 
 /// How long a task may continue after it is asked to stop, and what happens if it cannot be stopped.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Bounds {
+pub(crate) struct StopPolicy {
     pub(crate) grace: Duration,
     pub(crate) on_overrun: OnOverrun,
 }
 
 /// The outcome of a task: it completed, lost its hold, panicked or was aborted.
-pub(crate) type Ended<T> = std::result::Result<Result<T>, JoinError>;
+pub(crate) type TaskResult<T> = std::result::Result<Result<T>, JoinError>;
 
 /// A running task. Dropping this aborts it.
-pub(crate) struct Work<T> {
+pub(crate) struct HolderTask<T> {
     hold: Hold,
     task: JoinHandle<Result<T>>,
 }
 
-impl<T: Send + 'static> Work<T> {
+impl<T: Send + 'static> HolderTask<T> {
     /// Runs `code` while `hold` is held. `kept` is dropped only after the code has been dropped.
     pub(crate) fn start(hold: Hold, kept: impl Send + 'static, code: impl Future<Output = T> + Send + 'static) -> Self {
         let scope = hold.handle();
         let task = hold.client().spawn(async move {
-            let ended = scope.scope(code).await;
+            let result = scope.scope(code).await;
             drop(kept);
-            ended
+            result
         });
         Self { hold, task }
     }
@@ -60,34 +59,34 @@ impl<T: Send + 'static> Work<T> {
     /// asks it to stop and aborts it after the grace period.
     ///
     /// Dropping the future aborts the task.
-    pub(crate) async fn end(mut self, shutdown: &CancellationToken, bounds: Bounds) -> Ended<T> {
+    pub(crate) async fn finish(mut self, shutdown: &CancellationToken, stop_policy: StopPolicy) -> TaskResult<T> {
         let hold = self.hold.handle();
-        let ended = tokio::select! {
+        let result = tokio::select! {
             biased;
-            ended = &mut self => Some(ended),
+            result = &mut self => Some(result),
             _ = hold.lost() => None,
-            () = shutdown.cancelled() => self.let_end(bounds.grace).await,
-            () = hold.revocation_requested() => self.let_end(bounds.grace).await,
+            () = shutdown.cancelled() => self.request_stop(stop_policy.grace).await,
+            () = hold.revocation_requested() => self.request_stop(stop_policy.grace).await,
         };
-        match ended {
-            Some(ended) => ended,
-            None => self.stop(bounds.on_overrun).await,
+        match result {
+            Some(result) => result,
+            None => self.abort(stop_policy.on_overrun).await,
         }
     }
 
     /// Asks the task to stop and waits for the grace period.
-    async fn let_end(&mut self, grace: Duration) -> Option<Ended<T>> {
+    async fn request_stop(&mut self, grace: Duration) -> Option<TaskResult<T>> {
         let hold = self.hold.handle();
         hold.stop();
         hold.client().within(grace, self).await
     }
 
     /// Aborts the task and waits until it has been dropped.
-    async fn stop(mut self, on_overrun: OnOverrun) -> Ended<T> {
+    async fn abort(mut self, on_overrun: OnOverrun) -> TaskResult<T> {
         let hold = self.hold.handle();
         self.task.abort();
-        if let Some(ended) = hold.client().within(OVERRUN, &mut self).await {
-            return ended;
+        if let Some(result) = hold.client().within(OVERRUN, &mut self).await {
+            return result;
         }
         tracing::error!(
             path = hold.path(),
@@ -100,22 +99,22 @@ impl<T: Send + 'static> Work<T> {
     }
 }
 
-impl<T> Future for Work<T> {
-    type Output = Ended<T>;
+impl<T> Future for HolderTask<T> {
+    type Output = TaskResult<T>;
 
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Ended<T>> {
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<TaskResult<T>> {
         Pin::new(&mut self.task).poll(cx)
     }
 }
 
-impl<T> Drop for Work<T> {
+impl<T> Drop for HolderTask<T> {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
 /// The message of a panic payload.
-pub(crate) fn message(panic: &(dyn Any + Send)) -> &str {
+pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<&str>().copied();
     text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("non-string panic payload")
 }

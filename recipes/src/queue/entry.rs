@@ -6,8 +6,8 @@
 use bytes::Bytes;
 use quorate::{CreateMode, Created, Release, ReleaseOnDrop, SessionView, StateStream, TxnOp};
 
-use super::{Line, name::Mark};
-use crate::{Error, FencingToken, Result};
+use super::{FencingToken, WaitQueue, name::EntryId};
+use crate::{Error, Result, paths};
 
 /// Near `i32::MAX`, the counter wraps and clients disagree about the order. See [`Error::SequenceNearOverflow`].
 const SEQUENCE_MAX: i64 = 2_000_000_000;
@@ -17,7 +17,7 @@ const ROUNDS_MAX: usize = 8;
 
 /// This contender's entry in the queue. Dropping it deletes the nodes.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct Entry {
     pub(super) nodes: Nodes,
     pub(super) token: FencingToken,
     /// The session that owns the nodes.
@@ -35,9 +35,9 @@ pub(super) struct Nodes {
     second: Option<String>,
 }
 
-impl Place {
+impl Entry {
     pub(super) fn name(&self) -> &str {
-        &self.nodes.path[self.nodes.path.rfind('/').map_or(0, |at| at + 1)..]
+        paths::name(&self.nodes.path)
     }
 }
 
@@ -69,19 +69,19 @@ impl Nodes {
     }
 }
 
-impl Line {
+impl WaitQueue {
     /// Joins the back of the queue. Returns the entry and the client's state changes since just before, or `None` if
     /// the entry's session has already been lost.
     ///
     /// Cancel safe: dropping the future leaves no node behind.
-    pub(super) async fn enter(&self, data: Bytes) -> Result<Option<(Place, StateStream)>> {
+    pub(super) async fn enter(&self, data: Bytes) -> Result<Option<(Entry, StateStream)>> {
         let mut delays = self.client.retry_policy().delays();
         loop {
             let error = match self.try_enter(&data).await {
                 Err(Error::Client(error)) => error,
                 settled => return settled,
             };
-            // After an unknown outcome, the janitor cleans up by the attempt's mark, and the retry uses a new one.
+            // After an unknown outcome, the janitor cleans up by the attempt's ID, and the retry uses a new one.
             if !error.is_retryable() && !error.is_unknown_outcome() {
                 return Err(error.into());
             }
@@ -96,11 +96,11 @@ impl Line {
         }
     }
 
-    async fn try_enter(&self, data: &Bytes) -> Result<Option<(Place, StateStream)>> {
+    async fn try_enter(&self, data: &Bytes) -> Result<Option<(Entry, StateStream)>> {
         let slot = self.client.janitor().reserve().await?;
         let states = self.client.states();
-        let mark = Mark::new();
-        let (first, second) = (mark.first(), self.label.is_seen_by_kazoo().then(|| mark.second()));
+        let id = EntryId::new();
+        let (first, second) = (id.first(), self.label.is_seen_by_kazoo().then(|| id.second()));
         let mut left = Release::protected(self.path(), &first);
         if let Some(second) = &second {
             left = left.and(Release::protected(self.path(), second));
@@ -138,9 +138,9 @@ impl Line {
         // The current session may not be the one that created the node.
         let session = self.client.session().filter(|session| first.stat.ephemeral_owner == Some(session.id()));
         Ok(session.map(|session| {
-            let mut place = Place { nodes, token: FencingToken(first.stat.czxid), session, release, seen: None };
-            place.seen = names.ok().filter(|names| names.iter().any(|name| name == place.name()));
-            (place, states)
+            let mut entry = Entry { nodes, token: FencingToken(first.stat.czxid), session, release, seen: None };
+            entry.seen = names.ok().filter(|names| names.iter().any(|name| name == entry.name()));
+            (entry, states)
         }))
     }
 

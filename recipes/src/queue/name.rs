@@ -13,7 +13,7 @@
 //! | `__rlock__` | kazoo's `ReadLock` | `__lock__` |
 //! | `__WRIT__`, `__READ__` | Curator's `InterProcessReadWriteLock` | both of these |
 //!
-//! This crate waits for all labels, and shows that with a [`Mark`] in its names. A lock has a second node with kazoo's
+//! This crate waits for all labels, and shows that with a [`EntryId`] in its names. A lock has a second node with kazoo's
 //! label, so that kazoo waits for it.
 
 use uuid::{Builder, Uuid, Version};
@@ -58,12 +58,12 @@ impl Label {
 
     /// Filters the names to contenders and sorts them into queue order.
     pub(crate) fn in_order(names: Vec<String>) -> Vec<String> {
-        let places = names.into_iter().filter(|name| !is_second(name));
+        let entries = names.into_iter().filter(|name| !is_second(name));
         // Compute each key once, because a long queue needs many comparisons.
-        let mut places: Vec<_> = places.filter_map(|name| Some((Self::of(&name)?.1, name))).collect();
+        let mut entries: Vec<_> = entries.filter_map(|name| Some((Self::of(&name)?.1, name))).collect();
         // A stable sort, as in Curator.
-        places.sort_by(|(one_at, one), (other_at, other)| one[*one_at..].cmp(&other[*other_at..]));
-        places.into_iter().map(|(_, name)| name).collect()
+        entries.sort_by(|(one_at, one), (other_at, other)| one[*one_at..].cmp(&other[*other_at..]));
+        entries.into_iter().map(|(_, name)| name).collect()
     }
 
     /// Whether the contender with this name ignores entries with this label, and so would hold concurrently.
@@ -73,7 +73,7 @@ impl Label {
             Self::KAZOO_LOCK | Self::KAZOO_READ => self.is_seen_by_kazoo(),
             theirs => theirs == self,
         };
-        !counts_us && !Mark::is_in(name) && !is_second(name)
+        !counts_us && !EntryId::is_in(name) && !is_second(name)
     }
 }
 
@@ -88,9 +88,9 @@ const PREFIX: &str = "_c_";
 /// The unique ID in the node names of one entry. Curator treats it like its own UUIDs. Its version field signals that
 /// the creator waits for contenders of every label.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Mark(Uuid);
+pub(super) struct EntryId(Uuid);
 
-impl Mark {
+impl EntryId {
     pub(super) fn new() -> Self {
         let random = Uuid::new_v4().into_bytes();
         Self(Builder::from_bytes(random).with_version(Version::Custom).into_uuid())
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn children_that_do_not_contend_have_no_place() {
-        let second = format!("{}0000000003", Mark::new().second());
+        let second = format!("{}0000000003", EntryId::new().second());
         let names = ["stray", "lock-", "lock-123", "0000000001", "locks", "leases", &second];
 
         assert_eq!(ordered(&names), Vec::<String>::new());
@@ -179,7 +179,7 @@ mod tests {
 
     #[test]
     fn it_is_known_who_takes_no_notice_of_whom() {
-        let ours = Mark::new();
+        let ours = EntryId::new();
         let (lock, latch) = (format!("{}lock-0000000001", ours.first()), format!("{}latch-0000000001", ours.first()));
         let java = "_c_6d4e5121-6c17-4023-8f7b-8922f8b70cae-";
         let (javas_lock, javas_latch) = (format!("{java}lock-0000000001"), format!("{java}latch-0000000001"));

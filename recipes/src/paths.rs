@@ -1,0 +1,42 @@
+//! Helpers for node paths.
+
+use quorate::Client;
+
+/// Returns the parent of a path. The root is its own parent.
+pub(crate) fn parent(path: &str) -> &str {
+    match path.rfind('/') {
+        Some(0) | None => "/",
+        Some(at) => &path[..at],
+    }
+}
+
+/// Returns the last segment of a path.
+pub(crate) fn name(path: &str) -> &str {
+    &path[path.rfind('/').map_or(0, |at| at + 1)..]
+}
+
+/// Returns the path of a child.
+pub(crate) fn join(parent: &str, name: &str) -> String {
+    [if parent == "/" { "" } else { parent }, "/", name].concat()
+}
+
+/// Checks that a path is absolute and valid, without sending a request.
+pub(crate) fn validate(client: &Client, path: &str) -> quorate::Result<()> {
+    if !path.starts_with('/') {
+        return Err(quorate::Error::InvalidPath { path: path.to_owned(), reason: "it must start with a slash" });
+    }
+    client.namespace(path).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parent_and_name_are_the_inverse_of_join() {
+        for (path, above, last) in [("/a/b", "/a", "b"), ("/a", "/", "a"), ("/", "/", "")] {
+            assert_eq!((parent(path), name(path)), (above, last));
+            assert_eq!(join(above, last), path);
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Fencing tokens, and writes that are conditional on a hold.
+
+use std::fmt;
+
+use bytes::Bytes;
+use quorate::{Created, Stat, TxnOp, TxnResult};
+
+use super::Hold;
+use crate::{Error, Result};
+
+/// A number that increases with every acquisition of a lock or leadership, even across restarts of all clients and
+/// members.
+///
+/// It is the zxid of the change that created the holder's node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct FencingToken(pub u64);
+
+impl FencingToken {
+    /// Returns the token as an integer, for example to send it in a header.
+    pub fn get(self) -> u64 {
+        self.0
+    }
+
+    /// Returns the token as a signed integer, for column types such as PostgreSQL's `BIGINT`. The value always fits.
+    ///
+    /// A table that stores the highest token can reject writes from a former holder:
+    ///
+    /// ```sql
+    /// UPDATE report SET body = $1, fence = $2 WHERE id = 7 AND fence <= $2
+    /// ```
+    ///
+    /// Here `$2` is the token. If a later holder has already written, the statement updates no rows.
+    pub fn as_i64(self) -> i64 {
+        i64::try_from(self.0).unwrap_or(i64::MAX)
+    }
+}
+
+impl From<FencingToken> for u64 {
+    fn from(token: FencingToken) -> Self {
+        token.0
+    }
+}
+
+impl fmt::Display for FencingToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// A client whose writes are applied only while a lock or leadership is held. Created by [`Hold::fenced`].
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let ensemble = quorate_sidecar::testing::TestEnsemble::start(1).await?;
+/// # let client = quorate::Client::builder(ensemble.endpoints()).connect().await?;
+/// use quorate_recipes::{Error, Mutex};
+///
+/// client.create("/balance").data("100").await?;
+/// let guard = Mutex::new(&client, "/locks/balance")?.lock().await?;
+/// let fenced = guard.fenced();
+/// fenced.set("/balance", "90").await?;
+///
+/// // An operator breaks the lock. The holder's next write is rejected even if it has not noticed yet.
+/// client.delete(guard.path()).await?;
+/// assert!(matches!(fenced.set("/balance", "0").await, Err(Error::Lost { .. })));
+/// assert_eq!(client.get("/balance").await?.data, "90");
+/// # client.close(std::time::Duration::from_secs(5)).await?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Errors
+///
+/// Every write fails with [`Error::Lost`] or [`Error::Released`], and has no effect, if the lock or leadership is no
+/// longer held. Other failures are returned as [`Error::Client`].
+///
+/// # Cancel safety
+///
+/// The write methods are not cancel safe. If a future is dropped after its first poll, the write may or may not take
+/// effect, but never after the lock or leadership has passed to another client.
+#[derive(Debug)]
+pub struct FencedClient {
+    hold: Hold,
+}
+
+impl Clone for FencedClient {
+    fn clone(&self) -> Self {
+        Self { hold: self.hold.handle() }
+    }
+}
+
+impl FencedClient {
+    pub(crate) fn new(hold: Hold) -> Self {
+        Self { hold }
+    }
+
+    /// Returns the hold that each write is checked against.
+    pub fn hold(&self) -> &Hold {
+        &self.hold
+    }
+
+    /// Creates a node.
+    pub async fn create(&self, path: impl Into<String>, data: impl Into<Bytes>) -> Result<Created> {
+        match self.apply(TxnOp::create(path, data)).await? {
+            TxnResult::Created(created) => Ok(created),
+            other => Err(mismatch(&other)),
+        }
+    }
+
+    /// Sets the data of a node.
+    pub async fn set(&self, path: impl Into<String>, data: impl Into<Bytes>) -> Result<Stat> {
+        match self.apply(TxnOp::set(path, data)).await? {
+            TxnResult::Set(stat) => Ok(stat),
+            other => Err(mismatch(&other)),
+        }
+    }
+
+    /// Deletes a node.
+    pub async fn delete(&self, path: impl Into<String>) -> Result<()> {
+        self.apply(TxnOp::delete(path)).await.map(|_| ())
+    }
+
+    /// Applies one operation. Use this to set options such as the expected version or the create mode.
+    pub async fn apply(&self, op: TxnOp) -> Result<TxnResult> {
+        let mut results = self.transact([op]).await.map_err(|error| match error {
+            // With a single operation, the index adds nothing.
+            Error::Client(quorate::Error::Txn { source, .. }) => Error::Client(*source),
+            error => error,
+        })?;
+        results.pop().ok_or_else(|| quorate::Error::Protocol("the transaction reply has no result".into()).into())
+    }
+
+    /// Applies several operations atomically. The results, and the index of a failed operation, refer to positions in
+    /// `ops`.
+    pub async fn transact(&self, ops: impl IntoIterator<Item = TxnOp>) -> Result<Vec<TxnResult>> {
+        self.hold.check()?;
+        let txn = self.hold.client().txn().op(self.hold.check_op());
+        let txn = ops.into_iter().fold(txn, quorate::Txn::op);
+        match txn.commit().await {
+            Ok(results) => Ok(results.iter().skip(1).cloned().collect()),
+            Err(quorate::Error::Txn { index: 0, source }) => Err(self.hold.explain(*source)),
+            Err(quorate::Error::Txn { index, source }) => Err(quorate::Error::Txn { index: index - 1, source }.into()),
+            Err(error) => Err(self.hold.explain(error)),
+        }
+    }
+}
+
+fn mismatch(result: &TxnResult) -> Error {
+    quorate::Error::Protocol(format!("unexpected result {result:?} for this operation")).into()
+}

@@ -1,0 +1,141 @@
+//! The options of a wait for a lock or leadership: its timeout, cancellation and progress callbacks.
+
+use std::time::Duration;
+
+use quorate::LostReason;
+use tokio_util::sync::CancellationToken;
+use tracing::{Instrument, field};
+
+use super::WaitQueue;
+use crate::{Error, Result};
+
+/// A progress event of a contender that is waiting for a lock or leadership.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum WaitEvent {
+    /// The contender is in the wait queue.
+    Queued {
+        /// The number of contenders ahead. It is reported when the wait begins and whenever the direct predecessor
+        /// leaves, but not when contenders further ahead leave.
+        position: usize,
+    },
+    /// The contender lost its position and is rejoining the queue at the back.
+    Requeued {
+        /// Why it lost its position.
+        reason: LostReason,
+    },
+    /// The client is disconnected. The contender keeps its position as long as its session is alive.
+    Suspended,
+    /// The client has reconnected in the same session.
+    Resumed,
+}
+
+/// Whether to wait for the lock or fail immediately.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WaitMode {
+    /// Wait, through lost connections and lost sessions.
+    UntilGranted,
+    /// Acquire only if the queue is empty.
+    Once,
+}
+
+/// The callbacks that receive the events of a wait.
+#[derive(Default)]
+pub(crate) struct Listeners(pub(crate) Vec<Box<dyn FnMut(WaitEvent) + Send>>);
+
+impl Listeners {
+    pub(crate) fn notify(&mut self, event: WaitEvent) {
+        self.0.iter_mut().for_each(|listener| listener(event));
+    }
+}
+
+/// The options that all requests for a lock or leadership share. [`wait_options_methods`] defines their setters.
+#[derive(Default)]
+pub(crate) struct WaitOptions {
+    pub(crate) timeout: Option<Duration>,
+    pub(crate) cancel: Option<CancellationToken>,
+    pub(crate) listeners: Listeners,
+}
+
+impl WaitOptions {
+    /// Runs `acquire` until it completes, times out or is cancelled. `recipe` labels the span.
+    pub(crate) async fn run<T, Fut>(
+        self,
+        queue: &WaitQueue,
+        recipe: &'static str,
+        acquire: impl FnOnce(WaitMode, Listeners) -> Fut,
+    ) -> Result<T>
+    where
+        Fut: Future<Output = Result<Option<T>>>,
+    {
+        let Self { timeout, cancel, mut listeners } = self;
+        let root = queue.path();
+        let span =
+            tracing::debug_span!("quorate.lock.acquire", recipe, root, position = field::Empty, outcome = field::Empty);
+        let record = span.clone();
+        listeners.0.push(Box::new(move |event| {
+            if let WaitEvent::Queued { position } = event {
+                record.record("position", position);
+            }
+        }));
+        let mode = if timeout == Some(Duration::ZERO) { WaitMode::Once } else { WaitMode::UntilGranted };
+        let timed = async {
+            let acquired = acquire(mode, listeners);
+            let granted = match timeout.filter(|_| mode == WaitMode::UntilGranted) {
+                Some(after) => queue.client().within(after, acquired).await.transpose()?.flatten(),
+                None => acquired.await?,
+            };
+            granted.ok_or_else(|| Error::Timeout { path: root.to_owned(), after: timeout.unwrap_or_default() })
+        };
+        let cancel = cancel.unwrap_or_default();
+        let granted = cancel.run_until_cancelled(timed).instrument(span.clone()).await;
+        let granted = granted.unwrap_or_else(|| Err(Error::Cancelled { path: root.to_owned() }));
+        let outcome = match &granted {
+            Ok(_) => "granted",
+            Err(Error::Timeout { .. }) => "timeout",
+            Err(Error::Cancelled { .. }) => "cancelled",
+            Err(_) => "error",
+        };
+        span.record("outcome", outcome);
+        granted
+    }
+}
+
+/// Defines the setters of a public request type that has a field `options: WaitOptions`.
+macro_rules! wait_options_methods {
+    () => {
+        /// Fails with [`Error::Timeout`](crate::Error::Timeout) if the request is not granted within `timeout`,
+        /// including any time spent disconnected. By default, there is no timeout.
+        ///
+        /// With a zero timeout, the request succeeds only if it does not have to wait, like
+        /// [`Mutex::try_lock`](crate::Mutex::try_lock). That check still needs the ensemble, so during an outage it can
+        /// take up to the client's request timeout.
+        pub fn timeout(mut self, timeout: std::time::Duration) -> Self {
+            self.options.timeout = Some(timeout);
+            self
+        }
+
+        /// Fails with [`Error::Cancelled`](crate::Error::Cancelled) if `token` is cancelled before the request is
+        /// granted.
+        pub fn cancel_on(mut self, token: &tokio_util::sync::CancellationToken) -> Self {
+            self.options.cancel = Some(token.clone());
+            self
+        }
+
+        /// Registers a callback that receives the number of contenders ahead of this one. See [`WaitEvent::Queued`].
+        pub fn on_position(self, mut callback: impl FnMut(usize) + Send + 'static) -> Self {
+            self.on_event(move |event| {
+                if let WaitEvent::Queued { position } = event {
+                    callback(position);
+                }
+            })
+        }
+
+        /// Registers a callback that receives every [`WaitEvent`]. The callback must not block.
+        pub fn on_event(mut self, callback: impl FnMut(WaitEvent) + Send + 'static) -> Self {
+            self.options.listeners.0.push(Box::new(callback));
+            self
+        }
+    };
+}
+pub(crate) use wait_options_methods;

@@ -1,0 +1,49 @@
+//! Retries requests through outages.
+
+use std::time::Duration;
+
+use quorate::{Client, retry::RetryPolicy};
+
+use crate::{Error, Result};
+
+/// Retries through connection and session loss until the client reconnects or closes. Other transient errors are
+/// retried within the client's retry policy.
+///
+/// Cancel safe if `attempt` is.
+pub(crate) async fn retry_through_outages<T, Fut>(client: &Client, mut attempt: impl FnMut() -> Fut) -> Result<T>
+where
+    Fut: Future<Output = Result<T>>,
+{
+    let mut outage_delays = RetryPolicy::forever().delays();
+    let mut refusal_delays = client.retry_policy().delays();
+    loop {
+        let error = match attempt().await {
+            Err(error) => error,
+            settled => return settled,
+        };
+        let delay = if is_outage(&error) {
+            // Fails if the client has stopped permanently.
+            client.ready(Duration::MAX).await?;
+            outage_delays.next_delay()
+        } else if is_transient(&error) {
+            refusal_delays.next_delay()
+        } else {
+            None
+        };
+        match delay {
+            Some(delay) => client.sleep(delay).await,
+            None => return Err(error),
+        }
+    }
+}
+
+/// Whether the error was caused by connection or session loss.
+fn is_outage(error: &Error) -> bool {
+    use quorate::Error as Of;
+    matches!(error, Error::Client(Of::Timeout { .. } | Of::SessionLost { .. } | Of::Unreachable { .. }))
+}
+
+/// Whether the ensemble rejected the request for a transient reason.
+pub(crate) fn is_transient(error: &Error) -> bool {
+    !is_outage(error) && matches!(error, Error::Client(error) if error.is_retryable())
+}
