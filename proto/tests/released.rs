@@ -1,8 +1,7 @@
-//! Programs and members of a released version speak with those of this one: no message, field, value or call that it had
-//! has changed.
+//! Checks that no message, field, enum value or method of a released version has changed.
 //!
-//! `tests/released/COMMIT.txt` has a line for each. To write that of another version, name the folder of its contracts in
-//! `QUORATE_RECORD_PROTO`: the test prints the lines.
+//! `tests/released/COMMIT.txt` has a line for each item that the version added. To record another version, set
+//! `QUORATE_RECORD_PROTO` to the directory of its `.proto` files. The test then prints the new lines.
 
 use std::{collections::BTreeSet, env, path::Path};
 
@@ -11,19 +10,21 @@ use prost_types::{
     DescriptorProto, EnumDescriptorProto, FileDescriptorSet, ServiceDescriptorProto, field_descriptor_proto::Label,
 };
 
-const RELEASED: &str = include_str!("released/80cc9e1.txt");
-const FILES: [&str; 5] = [
+const RELEASED: &str = concat!(include_str!("released/80cc9e1.txt"), include_str!("released/01deaf8.txt"));
+const FILES: [&str; 6] = [
     "quorate/v1/tree.proto",
     "quorate/v1/session.proto",
     "quorate/v1/admin.proto",
     "quorate/peer/v1/command.proto",
     "quorate/peer/v1/peer.proto",
+    "quorate/peer/v1/feed.proto",
 ];
 
 #[test]
 fn nothing_that_a_released_version_speaks_has_changed() {
     if let Some(folder) = env::var_os("QUORATE_RECORD_PROTO") {
-        return spoken(Path::new(&folder)).iter().for_each(|line| println!("{line}"));
+        let is_new = |line: &&String| !RELEASED.lines().any(|released| released == *line);
+        return spoken(Path::new(&folder)).iter().filter(is_new).for_each(|line| println!("{line}"));
     }
     let spoken = spoken(&Path::new(env!("CARGO_MANIFEST_DIR")).join("proto"));
 

@@ -1,7 +1,7 @@
-//! A program that was written for the released version 80cc9e1. It compiles, or the programs of users do not.
+//! Programs written against the released versions. If this crate stops compiling, so do the programs of users.
 //!
-//! Each public function is called with the arguments that it took, and gives what it gave; each field is read, each variant
-//! made, each trait used. There is nothing to run. A later release adds what is new in it.
+//! It calls each public function with its released arguments, and uses each field, variant and trait. There is nothing to
+//! run. The top-level modules cover 0.1.0 (commit 80cc9e1), and each later release has a module for its additions.
 
 #![allow(dead_code, reason = "it is compiled, and that is all")]
 #![allow(deprecated, reason = "what is deprecated goes on to work")]
@@ -10,3 +10,4 @@
 mod recipes;
 mod sdk;
 mod testing;
+mod v0_2;
