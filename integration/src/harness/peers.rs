@@ -18,6 +18,10 @@ pub const CURATOR: &str = "curator";
 pub const KAZOO: &str = "kazoo";
 /// A Python environment with gRPC.
 pub const GRPC: &str = "grpc";
+/// A Python environment with Schemathesis.
+pub const SCHEMATHESIS: &str = "schemathesis";
+/// Consul 1.7.3, in `bin/consul`.
+pub const CONSUL: &str = "consul";
 /// The jars of Spring Boot with Spring Cloud Zookeeper Config.
 pub const SPRING: &str = "spring";
 /// The Spring Boot application of `examples/spring`, packaged.
