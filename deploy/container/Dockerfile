@@ -21,7 +21,7 @@ ENV QUORATE_DATA_DIR=/var/lib/quorate \
     QUORATE_ADMIN_ADDR=0.0.0.0:7301
 VOLUME /var/lib/quorate
 EXPOSE 7101 7201 7301
-# Checks through the client port that the member is ready.
-HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["/quorate", "check"]
+# Reads /readyz from QUORATE_ADMIN_ADDR, which needs no credentials.
+HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["/quorate", "check", "ready"]
 ENTRYPOINT ["/quorate"]
 CMD ["serve"]

@@ -180,6 +180,21 @@ impl ServerCertVerifier for ServerVerifier {
 /// # Cancel safety
 /// Cancel safe.
 pub async fn look(socket: TcpStream, host: &str) -> io::Result<Vec<CertificateDer<'static>>> {
+    let stream = connect_unverified(socket, host).await?;
+    Ok(stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec())
+}
+
+/// Opens a connection without verifying the server, as a health probe does. Never send credentials over it.
+///
+/// # Errors
+/// The connection or the handshake fails.
+///
+/// # Cancel safety
+/// Cancel safe.
+pub async fn connect_unverified(
+    socket: TcpStream,
+    host: &str,
+) -> io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
     let name = ServerName::try_from(host.to_owned()).map_err(|_| io::ErrorKind::InvalidInput)?;
     let provider = provider().map_err(io::Error::other)?;
     let config = ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
@@ -188,11 +203,10 @@ pub async fn look(socket: TcpStream, host: &str) -> io::Result<Vec<CertificateDe
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(AcceptAny(provider)))
         .with_no_client_auth();
-    let stream = TlsConnector::from(Arc::new(config)).connect(name, socket).await?;
-    Ok(stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec())
+    TlsConnector::from(Arc::new(config)).connect(name, socket).await
 }
 
-/// Accepts every certificate. Only for inspecting a chain.
+/// Accepts every certificate. Only for inspecting a chain and for health probes.
 #[derive(Debug)]
 struct AcceptAny(Arc<CryptoProvider>);
 

@@ -48,6 +48,7 @@ pub(super) struct Check {
 enum Of {
     /// Check whether `quorate serve` would start with these settings, without starting it
     Serve(Box<Serve>),
+    Ready(super::ready::Ready),
 }
 
 /// A problem to report to the operator.
@@ -72,6 +73,9 @@ impl Check {
     }
 
     pub(super) async fn run(self: Box<Self>) -> Result<ExitCode, Failure> {
+        if let Some(Of::Ready(ready)) = &self.of {
+            return ready.run().await;
+        }
         if let Some(Of::Serve(serve)) = self.of {
             serve.check().await?.iter().for_each(|note| output::say(format_args!("warning: {note}")));
             output::line("the configuration is valid: the server would start")?;

@@ -25,6 +25,7 @@ mod lock;
 mod member;
 mod nodes;
 mod output;
+mod ready;
 mod recover;
 #[cfg(test)]
 mod reference;
