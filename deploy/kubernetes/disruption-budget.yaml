@@ -1,4 +1,5 @@
-# Keeps a quorum during voluntary disruptions: two of three members.
+# Generated from deploy/helm/quorate by `.ci/deploy --generate`.
+# Keeps a quorum during voluntary disruptions, by evicting one member at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -6,5 +7,4 @@ metadata:
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels:
-      app.kubernetes.io/name: quorate
+    matchLabels: { app.kubernetes.io/name: quorate }

@@ -1,27 +1,27 @@
+# Generated from deploy/helm/quorate by `.ci/deploy --generate`.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: quorate
 spec:
   podSelector:
-    matchLabels:
-      app.kubernetes.io/name: quorate
+    matchLabels: { app.kubernetes.io/name: quorate }
   policyTypes: [Ingress]
   ingress:
     # Peer traffic between members.
     - from:
         - podSelector:
-            matchLabels:
-              app.kubernetes.io/name: quorate
+            matchLabels: { app.kubernetes.io/name: quorate }
       ports:
-        - port: peer
-    # Clients and observers: every pod in this namespace. Allow other namespaces with a namespaceSelector.
+        - port: 7201
+    # Clients and observers.
     - from:
         - podSelector: {}
       ports:
-        - port: client
-        - port: zookeeper
-        - port: feed
+        - port: 7101
+        - port: 2181
+        - port: 7501
+        - port: 7601
     # Probes and Prometheus, from any source.
     - ports:
-        - port: admin
+        - port: 7301

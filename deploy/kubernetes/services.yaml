@@ -1,33 +1,28 @@
-# The Service for clients: https://quorate:7101. The name resolves to every ready member, so a client can fail over when
-# its member shuts down.
+# Generated from deploy/helm/quorate by `.ci/deploy --generate`.
+# The Service for clients. Its name resolves to every ready member, so a client can fail over when its member shuts down.
 apiVersion: v1
 kind: Service
 metadata:
   name: quorate
 spec:
   clusterIP: None
-  selector:
-    app.kubernetes.io/name: quorate
+  selector: { app.kubernetes.io/name: quorate }
   ports:
-    - name: client
-      port: 7101
-    - name: zookeeper
-      port: 2181
+    - { name: client, port: 7101 }
+    - { name: zookeeper, port: 2181 }
+    - { name: http, port: 7601 }
 ---
 # The Service for peers. Members must be able to resolve each other before they are ready.
 apiVersion: v1
 kind: Service
 metadata:
   name: quorate-members
+  labels: { app.kubernetes.io/name: quorate-members }
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector:
-    app.kubernetes.io/name: quorate
+  selector: { app.kubernetes.io/name: quorate }
   ports:
-    - name: peer
-      port: 7201
-    - name: admin
-      port: 7301
-    - name: feed
-      port: 7501
+    - { name: peer, port: 7201 }
+    - { name: admin, port: 7301 }
+    - { name: feed, port: 7501 }

@@ -1,3 +1,4 @@
+# Generated from deploy/helm/quorate by `.ci/deploy --generate`.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -9,36 +10,36 @@ spec:
   # Member ids start at 1, so the pod ordinals do too.
   ordinals:
     start: 1
-  # The first start needs all three pods, so the pods must start in parallel.
+  # The first start needs all initial members, so the pods must start in parallel.
   podManagementPolicy: Parallel
   selector:
-    matchLabels: &labels
-      app.kubernetes.io/name: quorate
+    matchLabels: { app.kubernetes.io/name: quorate }
   template:
     metadata:
-      labels: *labels
+      labels: { app.kubernetes.io/name: quorate }
     spec:
       automountServiceAccountToken: false
       # Service links would inject QUORATE_* variables, which collide with Quorate's own settings.
       enableServiceLinks: false
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile:
-          type: RuntimeDefault
-      # Two members on one node would fail together. Use ScheduleAnyway to try it on a single-node cluster.
+      # Two members on one node would fail together.
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: { app.kubernetes.io/name: quorate }
       topologySpreadConstraints:
         - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: DoNotSchedule
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: ScheduleAnyway
           labelSelector:
-            matchLabels: *labels
+            matchLabels: { app.kubernetes.io/name: quorate }
       containers:
         - name: quorate
-          image: quorate
+          image: quorate:0.3.0
           args: [serve, --log-format=json]
           env:
             - name: QUORATE_ID
@@ -48,71 +49,58 @@ spec:
             - name: QUORATE_ENSEMBLE
               value: 1=quorate-1.quorate-members:7201,2=quorate-2.quorate-members:7201,3=quorate-3.quorate-members:7201
             # Keep this set: it stops pods with empty volumes from bootstrapping a new ensemble while a listed pod is down.
-            - name: QUORATE_JOIN
-              value: quorate-members:7201
-            - name: QUORATE_FEED_ADDR
-              value: 0.0.0.0:7501
-            - name: QUORATE_ZOOKEEPER_ADDR
-              value: 0.0.0.0:2181
-            - name: QUORATE_TLS_AUTHORITY
-              value: /etc/quorate/authority.pem
+            - { name: QUORATE_JOIN, value: "quorate-members:7201" }
+            - { name: QUORATE_FEED_ADDR, value: "0.0.0.0:7501" }
+            - { name: QUORATE_TLS_AUTHORITY, value: /etc/quorate/authority.pem }
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.namespace
             # The host names that clients and Prometheus connect to.
             - name: QUORATE_TLS_NAMES
-              value: quorate,quorate-$(QUORATE_ID).quorate-members
+              value: quorate,quorate.$(POD_NAMESPACE),quorate.$(POD_NAMESPACE).svc,quorate.$(POD_NAMESPACE).svc.cluster.local,quorate-$(QUORATE_ID).quorate-members,quorate-$(QUORATE_ID).quorate-members.$(POD_NAMESPACE),quorate-$(QUORATE_ID).quorate-members.$(POD_NAMESPACE).svc,quorate-$(QUORATE_ID).quorate-members.$(POD_NAMESPACE).svc.cluster.local
+            - { name: QUORATE_ZOOKEEPER_ADDR, value: "0.0.0.0:2181" }
+            - { name: QUORATE_HTTP_ADDR, value: "0.0.0.0:7601" }
           ports:
-            - name: client
-              containerPort: 7101
-            - name: peer
-              containerPort: 7201
-            - name: admin
-              containerPort: 7301
-            - name: feed
-              containerPort: 7501
-            - name: zookeeper
-              containerPort: 2181
-          # A member does not answer probes while it loads a large tree from disk.
+            - { name: client, containerPort: 7101 }
+            - { name: zookeeper, containerPort: 2181 }
+            - { name: http, containerPort: 7601 }
+            - { name: peer, containerPort: 7201 }
+            - { name: admin, containerPort: 7301 }
+            - { name: feed, containerPort: 7501 }
+          # A server does not answer probes while it loads a large tree.
           startupProbe:
-            httpGet: &livez
-              path: /livez
-              port: admin
-              scheme: HTTPS
+            httpGet: { path: /livez, port: 7301, scheme: HTTPS }
             periodSeconds: 2
             failureThreshold: 300
           livenessProbe:
-            httpGet: *livez
-            periodSeconds: 10
+            httpGet: { path: /livez, port: 7301, scheme: HTTPS }
             timeoutSeconds: 5
           readinessProbe:
-            httpGet:
-              path: /readyz
-              port: admin
-              scheme: HTTPS
+            httpGet: { path: /readyz, port: 7301, scheme: HTTPS }
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 2
-          # A million nodes of 100 bytes use 324 MiB.
           resources:
+            limits:
+              memory: 1Gi
             requests:
               cpu: 500m
               memory: 1Gi
-            limits:
-              memory: 1Gi
           securityContext:
+            runAsNonRoot: true
+            runAsUser: 65532
+            runAsGroup: 65532
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
+            capabilities: { drop: [ALL] }
+            seccompProfile: { type: RuntimeDefault }
           volumeMounts:
-            - name: data
-              mountPath: /var/lib/quorate
-            - name: authority
-              mountPath: /etc/quorate
-              readOnly: true
+            - { name: data, mountPath: /var/lib/quorate }
+            - { name: authority, mountPath: /etc/quorate, readOnly: true }
       volumes:
         - name: authority
-          secret:
-            secretName: quorate-authority
-            defaultMode: 0440
+          secret: { secretName: quorate-authority, defaultMode: 0440 }
   volumeClaimTemplates:
     - metadata:
         name: data

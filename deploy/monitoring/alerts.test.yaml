@@ -1,28 +1,30 @@
 # promtool test rules alerts.test.yaml
+#
+# Every alert must fire, and must still fire two hours later.
 rule_files: [alerts.yaml]
-evaluation_interval: 15s
+evaluation_interval: 30s
 
 tests:
   - name: an ensemble without quorum, one that is down, and a healthy one
     interval: 15s
     input_series:
       - series: quorate_has_leader{job="split", instance="a"}
-        values: 1x8 0x20
+        values: 1x8 0x900
       - series: quorate_has_leader{job="split", instance="b"}
-        values: 1x8 0x20
+        values: 1x8 0x900
       - series: quorate_has_leader{job="ended", instance="a"}
         values: 1x8 stale
       - series: quorate_has_leader{job="well", instance="a"}
-        values: 0x28
+        values: 0x900
       - series: quorate_has_leader{job="well", instance="b"}
-        values: 1x28
+        values: 1x900
     alert_rule_test:
       - alertname: QuorateUnavailable
         eval_time: 2m
         exp_alerts: []
       - alertname: QuorateUnavailable
         eval_time: 3m
-        exp_alerts:
+        exp_alerts: &Unavailable
           - exp_labels: { severity: critical, job: split }
             exp_annotations:
               summary: >-
@@ -33,158 +35,287 @@ tests:
               summary: >-
                 Ensemble ended has no leader and cannot accept writes. Start the members that are down, until a majority
                 is running and connected.
+      - { alertname: QuorateUnavailable, eval_time: 2h30m, exp_alerts: *Unavailable }
 
   - name: a member that no peer reaches, and one that only a single peer cannot reach
     interval: 15s
     input_series:
       - series: quorate_peer_up{job="q", instance="a", peer="3"}
-        values: 0x20
+        values: 0x900
       - series: quorate_peer_up{job="q", instance="b", peer="3"}
-        values: 0x20
+        values: 0x900
       - series: quorate_peer_up{job="q", instance="a", peer="2"}
-        values: 0x20
+        values: 0x900
       - series: quorate_peer_up{job="q", instance="c", peer="2"}
-        values: 1x20
+        values: 1x900
     alert_rule_test:
       - alertname: QuorateMemberDown
         eval_time: 1m
         exp_alerts: []
       - alertname: QuorateMemberDown
         eval_time: 3m
-        exp_alerts:
+        exp_alerts: &MemberDown
           - exp_labels: { severity: warning, job: q, peer: "3" }
             exp_annotations:
               summary: >-
                 Member 3 of q is unreachable from all other members. Start it or fix its network; another failure may
                 lose quorum.
+      - { alertname: QuorateMemberDown, eval_time: 2h30m, exp_alerts: *MemberDown }
 
   - name: a member that is not ready despite a leader, and members that only lack a leader
     interval: 1m
     input_series:
       - series: quorate_ready{job="q", instance="a"}
-        values: 0x20
+        values: 0x240
       - series: quorate_has_leader{job="q", instance="b"}
-        values: 1x20
+        values: 1x240
       - series: quorate_ready{job="leaderless", instance="a"}
-        values: 0x20
+        values: 0x240
       - series: quorate_has_leader{job="leaderless", instance="a"}
-        values: 0x20
+        values: 0x240
     alert_rule_test:
       - alertname: QuorateMemberNotReady
         eval_time: 15m
-        exp_alerts:
+        exp_alerts: &MemberNotReady
           - exp_labels: { severity: warning, job: q, instance: a }
             exp_annotations:
               summary: >-
                 a of q is not ready although the ensemble has a leader. See its /readyz?verbose for the reason.
+      - { alertname: QuorateMemberNotReady, eval_time: 2h30m, exp_alerts: *MemberNotReady }
 
   - name: frequent leader changes, and leader changes from a rolling restart
     interval: 1m
     input_series:
       - series: quorate_leader_changes_total{job="q", instance="a"}
-        values: 1+1x20
+        values: 1+1x240
       - series: quorate_leader_changes_total{job="restarted", instance="a"}
-        values: 1x5 2 3 4x13
+        values: 1x5 2 3 4x240
     alert_rule_test:
       - alertname: QuorateLeaderChangesOften
         eval_time: 15m
-        exp_alerts:
+        exp_alerts: &LeaderChangesOften
           - exp_labels: { severity: warning, job: q }
             exp_annotations:
               summary: >-
                 Ensemble q changes its leader frequently, and writes stall each time. Check for slow disks and for
                 network latency between members, or raise election_timeout_ms on all of them.
+      - { alertname: QuorateLeaderChangesOften, eval_time: 2h30m, exp_alerts: *LeaderChangesOften }
 
   - name: a disk with up to 200 ms of fsync latency, and one with 10 ms
     interval: 1m
     input_series:
       - series: quorate_wal_fsync_duration_seconds_bucket{job="q", instance="slow", le="0.1"}
-        values: 0x30
+        values: 0x240
       - series: quorate_wal_fsync_duration_seconds_bucket{job="q", instance="slow", le="0.2"}
-        values: 0+100x30
+        values: 0+100x240
       - series: quorate_wal_fsync_duration_seconds_bucket{job="q", instance="slow", le="+Inf"}
-        values: 0+100x30
+        values: 0+100x240
       - series: quorate_wal_fsync_duration_seconds_bucket{job="q", instance="fast", le="0.01"}
-        values: 0+100x30
+        values: 0+100x240
       - series: quorate_wal_fsync_duration_seconds_bucket{job="q", instance="fast", le="+Inf"}
-        values: 0+100x30
+        values: 0+100x240
     alert_rule_test:
       - alertname: QuorateDiskSlow
         eval_time: 20m
-        exp_alerts:
+        exp_alerts: &DiskSlow
           - exp_labels: { severity: warning, job: q, instance: slow }
             exp_annotations:
               summary: >-
                 The 99th percentile fsync latency of slow is 199ms. Move the data directory to a faster disk, or move
                 other workloads off that disk.
+      - { alertname: QuorateDiskSlow, eval_time: 2h30m, exp_alerts: *DiskSlow }
 
   - name: 0.5 GiB of free disk space, and 2 GiB
     interval: 1m
     input_series:
       - series: quorate_disk_free_bytes{job="q", instance="a"}
-        values: 536870912x5
+        values: 536870912x240
       - series: quorate_disk_free_bytes{job="q", instance="b"}
-        values: 2147483648x5
+        values: 2147483648x240
     alert_rule_test:
       - alertname: QuorateDiskFull
         eval_time: 3m
-        exp_alerts:
+        exp_alerts: &DiskFull
           - exp_labels: { severity: warning, job: q, instance: a }
             exp_annotations:
               summary: >-
                 a has only 512MiB of free disk space and will exit when the disk is full. Free up space.
+      - { alertname: QuorateDiskFull, eval_time: 2h30m, exp_alerts: *DiskFull }
 
   - name: a port that stays at its connection limit, and one that reached it once
     interval: 1m
     input_series:
       - series: quorate_connections_turned_away_total{job="q", instance="a", door="client"}
-        values: 0+5x20
+        values: 0+5x240
       - series: quorate_accept_failures_total{job="q", instance="a", door="client"}
-        values: 0x20
+        values: 0x240
       - series: quorate_connections_turned_away_total{job="q", instance="a", door="peer"}
-        values: 0 3x19
+        values: 0 3x240
       - series: quorate_accept_failures_total{job="q", instance="a", door="peer"}
-        values: 0x20
+        values: 0x240
     alert_rule_test:
       - alertname: QuorateTurnsClientsAway
         eval_time: 12m
-        exp_alerts:
+        exp_alerts: &TurnsClientsAway
           - exp_labels: { severity: warning, job: q, instance: a, door: client }
             exp_annotations:
               summary: >-
                 The client port of a is rejecting connections. Raise the open file limit (LimitNOFILE), or find the
                 clients that open too many connections.
+      - { alertname: QuorateTurnsClientsAway, eval_time: 2h30m, exp_alerts: *TurnsClientsAway }
 
   - name: a certificate that expires in three days, and one that expires in thirty
     interval: 1m
     input_series:
       - series: quorate_tls_certificate_expiry_timestamp_seconds{job="q", instance="a", use="member"}
-        values: 266400x130
+        values: 262800x240
       - series: quorate_tls_certificate_expiry_timestamp_seconds{job="q", instance="b", use="member"}
-        values: 2592000x130
+        values: 2592000x240
     alert_rule_test:
       - alertname: QuorateCertificateExpires
-        eval_time: 2h
+        eval_time: 1h
         exp_alerts:
           - exp_labels: { severity: critical, job: q, instance: a, use: member }
             exp_annotations:
               summary: >-
                 The certificate of a expires in 3d 0h 0m 0s, after which connections will fail. Replace it; no restart
                 is needed.
+      - alertname: QuorateCertificateExpires
+        eval_time: 3h
+        exp_alerts:
+          - exp_labels: { severity: critical, job: q, instance: a, use: member }
+            exp_annotations:
+              summary: >-
+                The certificate of a expires in 2d 22h 0m 0s, after which connections will fail. Replace it; no restart
+                is needed.
 
   - name: an observer that discards its replica, and one that does not
     interval: 1m
     input_series:
       - series: quorate_copies_discarded_total{job="o", instance="a"}
-        values: 0x5 1x10
+        values: 0x5 1x240
       - series: quorate_copies_discarded_total{job="o", instance="b"}
-        values: 0x15
+        values: 0x240
     alert_rule_test:
       - alertname: QuorateObserverDiscardsCopy
         eval_time: 10m
-        exp_alerts:
+        exp_alerts: &ObserverDiscardsCopy
           - exp_labels: { severity: warning, job: o, instance: a }
             exp_annotations:
               summary: >-
                 Observer a discarded its replica and fetched a new one; see its log for the reason. Unless the ensemble
                 was restored from a backup, keep its set-aside/ directory and report a bug.
+      - { alertname: QuorateObserverDiscardsCopy, eval_time: 2h30m, exp_alerts: *ObserverDiscardsCopy }
+
+  - name: a server that stays down, one that restarts, and another program
+    interval: 1m
+    input_series:
+      - series: up{job="quorate", instance="a"}
+        values: 1x1 0x240
+      - series: up{job="quorate", instance="b"}
+        values: 1x1 0x2 1x240
+      - series: up{job="other", instance="a"}
+        values: 0x240
+    alert_rule_test:
+      - alertname: QuorateTargetDown
+        eval_time: 5m
+        exp_alerts: []
+      - alertname: QuorateTargetDown
+        eval_time: 20m
+        exp_alerts: &TargetDown
+          - exp_labels: { severity: warning, job: quorate, instance: a }
+            exp_annotations:
+              summary: >-
+                Prometheus cannot scrape a of quorate. Start the server, or see the target's
+                error in Prometheus.
+      - { alertname: QuorateTargetDown, eval_time: 2h30m, exp_alerts: *TargetDown }
+
+  - name: one of three voters is down, and one of five
+    interval: 1m
+    input_series:
+      - series: quorate_tolerated_failures{job="q", instance="a"}
+        values: 1x1 0x240
+      - series: quorate_voters{job="q", instance="a"}
+        values: 3x240
+      - series: quorate_tolerated_failures{job="five", instance="a"}
+        values: 2x1 1x240
+      - series: quorate_voters{job="five", instance="a"}
+        values: 5x240
+    alert_rule_test:
+      - alertname: QuorateNoFailureTolerance
+        eval_time: 5m
+        exp_alerts: []
+      - alertname: QuorateNoFailureTolerance
+        eval_time: 20m
+        exp_alerts: &NoFailureTolerance
+          - exp_labels: { severity: warning, job: q }
+            exp_annotations:
+              summary: >-
+                Ensemble q loses its quorum if one more voter fails. Run `quorate check`, and start or
+                replace the voters that are down.
+      - { alertname: QuorateNoFailureTolerance, eval_time: 2h30m, exp_alerts: *NoFailureTolerance }
+
+  - name: two voters, and three with a server that waits to be added
+    interval: 1m
+    input_series:
+      - series: quorate_voters{job="q", instance="a"}
+        values: 3x1 2x240
+      - series: quorate_voters{job="three", instance="a"}
+        values: 3x240
+      - series: quorate_voters{job="three", instance="joining"}
+        values: 0x240
+    alert_rule_test:
+      - alertname: QuorateTooFewVoters
+        eval_time: 5m
+        exp_alerts: []
+      - alertname: QuorateTooFewVoters
+        eval_time: 20m
+        exp_alerts: &TooFewVoters
+          - exp_labels: { severity: warning, job: q }
+            exp_annotations:
+              summary: >-
+                Ensemble q has fewer than three voters and cannot tolerate a failure. Add voters with
+                `quorate member add`.
+      - { alertname: QuorateTooFewVoters, eval_time: 2h30m, exp_alerts: *TooFewVoters }
+
+  - name: a membership change that stays pending, and one that completes
+    interval: 1m
+    input_series:
+      - series: quorate_membership_change_pending{job="q", instance="a"}
+        values: 0x1 1x240
+      - series: quorate_membership_change_pending{job="done", instance="a"}
+        values: 0x1 1x5 0x240
+    alert_rule_test:
+      - alertname: QuorateMembershipChangeStuck
+        eval_time: 5m
+        exp_alerts: []
+      - alertname: QuorateMembershipChangeStuck
+        eval_time: 20m
+        exp_alerts: &MembershipChangeStuck
+          - exp_labels: { severity: warning, job: q }
+            exp_annotations:
+              summary: >-
+                A membership change of q is not completing. See `quorate member list` for what it waits
+                for, or run `quorate member cancel`.
+      - { alertname: QuorateMembershipChangeStuck, eval_time: 2h30m, exp_alerts: *MembershipChangeStuck }
+
+  - name: certificate files that stay invalid, and files that are replaced one by one
+    interval: 1m
+    input_series:
+      - series: quorate_tls_reload_failing{job="q", instance="a"}
+        values: 0x1 1x240
+      - series: quorate_tls_reload_failing{job="q", instance="b"}
+        values: 0x1 1 0x240
+    alert_rule_test:
+      - alertname: QuorateCertificateReloadFails
+        eval_time: 5m
+        exp_alerts: []
+      - alertname: QuorateCertificateReloadFails
+        eval_time: 20m
+        exp_alerts: &CertificateReloadFails
+          - exp_labels: { severity: warning, job: q, instance: a }
+            exp_annotations:
+              summary: >-
+                a rejected its new certificate files and may fail to restart with them. See its log
+                for the cause, and fix the files.
+      - { alertname: QuorateCertificateReloadFails, eval_time: 2h30m, exp_alerts: *CertificateReloadFails }

@@ -1,12 +1,18 @@
-# Every alert needs an operator's action and names it. Scrape each ensemble as its own Prometheus job.
+# Every alert needs an operator's action and names it. Scrape each ensemble as its own Prometheus job, with
+# `quorate` in its name.
 groups:
   - name: quorate
     rules:
+      # One series per ensemble, which is cheap to search for a week.
+      - record: job:quorate_has_leader:max
+        expr: max by (job) (quorate_has_leader)
+
       - alert: QuorateUnavailable
-        # The second clause covers an ensemble in which no member can be scraped.
+        # The second clause covers an ensemble in which no member can be scraped, even if its targets have disappeared.
+        # After you decommission an ensemble, silence this alert for a week.
         expr: >-
           max by (job) (quorate_has_leader) == 0
-          or max by (job) (last_over_time(quorate_has_leader[1h])) unless max by (job) (quorate_has_leader)
+          or max by (job) (last_over_time(job:quorate_has_leader:max[7d])) unless max by (job) (quorate_has_leader)
         for: 30s
         labels:
           severity: critical
@@ -25,6 +31,56 @@ groups:
           summary: >-
             Member {{ $labels.peer }} of {{ $labels.job }} is unreachable from all other members. Start it or fix its
             network; another failure may lose quorum.
+
+      - alert: QuorateTargetDown
+        expr: up{job=~".*quorate.*"} == 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            Prometheus cannot scrape {{ $labels.instance }} of {{ $labels.job }}. Start the server, or see the target's
+            error in Prometheus.
+
+      - alert: QuorateNoFailureTolerance
+        expr: max by (job) (quorate_tolerated_failures) < 1 and max by (job) (quorate_voters) >= 3
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            Ensemble {{ $labels.job }} loses its quorum if one more voter fails. Run `quorate check`, and start or
+            replace the voters that are down.
+
+      - alert: QuorateTooFewVoters
+        expr: max by (job) (quorate_voters > 0) < 3
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            Ensemble {{ $labels.job }} has fewer than three voters and cannot tolerate a failure. Add voters with
+            `quorate member add`.
+
+      - alert: QuorateMembershipChangeStuck
+        expr: max by (job) (quorate_membership_change_pending) == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            A membership change of {{ $labels.job }} is not completing. See `quorate member list` for what it waits
+            for, or run `quorate member cancel`.
+
+      - alert: QuorateCertificateReloadFails
+        expr: quorate_tls_reload_failing == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            {{ $labels.instance }} rejected its new certificate files and may fail to restart with them. See its log
+            for the cause, and fix the files.
 
       - alert: QuorateMemberNotReady
         expr: quorate_ready == 0 and on (job) max by (job) (quorate_has_leader) == 1
@@ -91,7 +147,7 @@ groups:
             connections will fail. Replace it; no restart is needed.
 
       - alert: QuorateObserverDiscardsCopy
-        expr: increase(quorate_copies_discarded_total[1h]) > 0
+        expr: increase(quorate_copies_discarded_total[6h]) > 0
         labels:
           severity: warning
         annotations:

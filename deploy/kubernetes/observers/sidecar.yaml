@@ -1,3 +1,4 @@
+# Generated from deploy/helm/quorate by `.ci/deploy --generate`.
 # An application with an observer in its pod, for Kubernetes 1.29 or later. Copy what you need into your own Deployment.
 apiVersion: apps/v1
 kind: Deployment
@@ -5,64 +6,60 @@ metadata:
   name: web
 spec:
   selector:
-    matchLabels: &labels
-      app.kubernetes.io/name: web
+    matchLabels: { app.kubernetes.io/name: web }
   template:
     metadata:
-      labels: *labels
+      labels: { app.kubernetes.io/name: web }
     spec:
       # Service links would inject QUORATE_* variables, which collide with Quorate's own settings.
       enableServiceLinks: false
       securityContext:
         fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
       initContainers:
+        # A native sidecar container: it starts before the application and stops after it. It has no readiness probe,
+        # because an ensemble outage would remove every pod from its Service.
         - name: quorate
+          restartPolicy: Always
           image: quorate:0.3.0
           args: [serve, --log-format=json]
-          # A native sidecar container: it starts before the application and stops after it.
-          restartPolicy: Always
-          env:
-            - name: QUORATE_JOIN
-              value: quorate-members:7501
-            # Every observer is also a relay, so the capacity for observers grows with their number.
-            - name: QUORATE_FEED_ADDR
-              value: 0.0.0.0:7501
-            - name: QUORATE_CLIENT_ADDR
-              value: 127.0.0.1:7101
-            - name: QUORATE_SERVE_TLS_CA
-              value: /etc/quorate/ca.pem
-            - name: QUORATE_SERVE_TLS_CERT
-              value: /etc/quorate/observer.pem
-            - name: QUORATE_SERVE_TLS_KEY
-              value: /etc/quorate/observer-key.pem
-            # Must match the setting of the members.
-            - name: QUORATE_OPERATORS
-              value: x509:CN=operator
+          # A server does not answer probes while it loads a large tree.
           startupProbe:
             httpGet: { path: /livez, port: 7301, scheme: HTTPS }
-            periodSeconds: 1
-            failureThreshold: 600
+            periodSeconds: 2
+            failureThreshold: 300
           livenessProbe:
             httpGet: { path: /livez, port: 7301, scheme: HTTPS }
             timeoutSeconds: 5
-          # There is no readiness probe, because an ensemble outage would remove every pod from its Service. An observer
-          # holds the whole tree, and two copies while it loads a snapshot. This is sized for 100,000 nodes of 100
-          # bytes.
           resources:
-            requests: { cpu: 20m, memory: 64Mi }
-            limits: { memory: 128Mi }
+            limits:
+              memory: 1Gi
+            requests:
+              cpu: 20m
+              memory: 128Mi
           securityContext:
             runAsNonRoot: true
             runAsUser: 65532
+            runAsGroup: 65532
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
-            seccompProfile:
-              type: RuntimeDefault
+            capabilities: { drop: [ALL] }
+            seccompProfile: { type: RuntimeDefault }
           volumeMounts:
             - { name: quorate-data, mountPath: /var/lib/quorate }
             - { name: quorate-certificate, mountPath: /etc/quorate, readOnly: true }
+          env:
+            - { name: QUORATE_JOIN, value: "quorate-members:7501" }
+            # Every observer is also a relay, so the capacity for observers grows with their number.
+            - { name: QUORATE_FEED_ADDR, value: "0.0.0.0:7501" }
+            - { name: QUORATE_CLIENT_ADDR, value: "127.0.0.1:7101" }
+            - { name: QUORATE_SERVE_TLS_CA, value: /etc/quorate/ca.pem }
+            - { name: QUORATE_SERVE_TLS_CERT, value: /etc/quorate/observer.pem }
+            - { name: QUORATE_SERVE_TLS_KEY, value: /etc/quorate/observer-key.pem }
+            - { name: QUORATE_OPERATORS, value: "x509:CN=operator" }
+            - { name: QUORATE_ZOOKEEPER_ADDR, value: "127.0.0.1:2181" }
+            - { name: QUORATE_HTTP_ADDR, value: "127.0.0.1:7601" }
+            - { name: QUORATE_DEREGISTER_ON_STOP, value: "true" }
       containers:
         - name: web
           image: web

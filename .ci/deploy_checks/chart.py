@@ -1,0 +1,205 @@
+"""Renders the chart, generates the files that derive from it, and checks both without starting a server."""
+
+import json
+import re
+import tempfile
+from pathlib import Path
+
+import yaml
+
+from .tools import BIN, DEPLOY, ROOT, Document, output, say
+
+CHART = DEPLOY / "helm/quorate"
+PLAIN = DEPLOY / "kubernetes"
+ALERTS = DEPLOY / "monitoring/alerts.yaml"
+NAMESPACE = "prod"
+KUBERNETES_VERSIONS = ["1.33", "1.37"]
+
+FEATURES = (
+    "observers.enabled=true,observers.sidecarExample=true,monitoring.enabled=true,backup.enabled=true,"
+    "backup.claimName=backups,backup.keep=2,dns.enabled=true,dns.allow={10.0.0.0/8}"
+)
+CERT_MANAGER = f"{FEATURES},tls.source=cert-manager,tls.issuerRef.name=ca,tls.only=true,nameOverride=coord"
+VALUE_SETS = [
+    "",
+    FEATURES,
+    CERT_MANAGER,
+    "members.initial=1,members.antiAffinity=preferred,http.enabled=false,networkPolicy.enabled=false,recovery.member=1",
+    (
+        f"{FEATURES},members.initial=5,members.replicas=7,members.zoneSpread=DoNotSchedule,"
+        "members.storage.className=ssd,members.nodeSelector.pool=a,members.priorityClassName=high,"
+        "observers.tolerations[0].operator=Exists,image.pullSecrets[0].name=registry,dns.tokenSecret=token,"
+        "tls.extraNames={q.example.com},http.checkNetworks={10.0.0.0/8},monitoring.labels.release=prometheus,"
+        "networkPolicy.extraClients[0].namespaceSelector.matchLabels.team=a,extraEnv[0].name=QUORATE_AUDIT,"
+        "extraEnv[0].value=all,extraVolumes[0].name=keys,extraVolumes[0].configMap.name=keys,"
+        "extraVolumeMounts[0].name=keys,extraVolumeMounts[0].mountPath=/keys,recovery.member=7,recovery.backupFile=a"
+    ),
+]
+REJECTED = {
+    "members.initial=2": "initial",
+    "members.replicas=2": "quorate member remove",
+    "member.replicas=5": "member",
+    "dns.enabled=true": "dns.allow is empty",
+    "backup.enabled=true": "backup.claimName is empty",
+    "tls.source=cert-manager": "tls.issuerRef.name is empty",
+    "recovery.member=4": "not in the new ensemble",
+    "nameOverride=a.b": "invalid name",
+}
+CUSTOM_KINDS = {"Certificate", "ServiceMonitor", "PrometheusRule"}
+
+
+def template(values: str) -> str:
+    return output(BIN / "helm", "template", "quorate", CHART, "--namespace", NAMESPACE, f"--set={values}")
+
+
+def parse(text: str) -> list[Document]:
+    return [document for document in yaml.load_all(text, yaml.CSafeLoader) if document]
+
+
+def render(values: str) -> list[Document]:
+    return parse(template(values))
+
+
+def find(documents: list[Document], kind: str, name: str | None = None) -> Document:
+    (found,) = (item for item in documents if item["kind"] == kind and name in (None, item["metadata"]["name"]))
+    return found
+
+
+def kustomize(directory: Path) -> list[Document]:
+    return parse(output(BIN / "kubectl", "kustomize", "--load-restrictor=LoadRestrictionsNone", directory))
+
+
+def generated_files() -> dict[Path, str]:
+    header = "# Generated from {} by `.ci/deploy --generate`.\n"
+    files = {CHART / "files/alerts.yaml": header.format(ALERTS.relative_to(ROOT)) + ALERTS.read_text()}
+    rendered = template("observers.enabled=true,observers.sidecarExample=true")
+    parts = re.split(r"^---\n# Source: quorate/templates/(.*)\n", rendered, flags=re.MULTILINE)
+    for name, text in zip(parts[1::2], parts[2::2], strict=True):
+        before = files[PLAIN / name] + "---\n" if PLAIN / name in files else header.format(CHART.relative_to(ROOT))
+        files[PLAIN / name] = before + text.strip() + "\n"
+    return files
+
+
+def generate() -> None:
+    for path, text in generated_files().items():
+        path.write_text(text)
+
+
+def check() -> None:
+    check_generated_files()
+    check_released_fields()
+    documents = kustomize(PLAIN) + ordered_manifests()
+    for values in VALUE_SETS:
+        output(BIN / "helm", "lint", "--strict", CHART, f"--set={values}")
+        documents += render(values)
+    say(f"helm lint passes for {len(VALUE_SETS)} sets of values")
+    check_schemas(documents)
+    check_rejected_values()
+    check_alert_tests()
+    check_scoped_rules()
+
+
+def check_generated_files() -> None:
+    for path, text in generated_files().items():
+        assert path.read_text() == text, f"{path} is stale: run `.ci/deploy --generate`"
+    version = re.findall(r'^version = "(.*)"', (ROOT / "Cargo.toml").read_text(), re.MULTILINE)[0]
+    for file, line in {
+        "helm/quorate/Chart.yaml": "appVersion: ",
+        "kubernetes/kustomization.yaml": "newTag: ",
+        "compose/compose.yaml": "image: quorate:",
+    }.items():
+        assert f"{line}{version}\n" in (DEPLOY / file).read_text(), f"{file} does not name version {version}"
+    say("the generated files are current")
+
+
+def check_released_fields() -> None:
+    """Kubernetes rejects a change of these fields, or clients depend on them."""
+    documents = kustomize(PLAIN) + parse((PLAIN / "observers/daemonset.yaml").read_text())
+    members, observers = ({"app.kubernetes.io/name": name} for name in ["quorate", "quorate-observer"])
+    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Gi"}}}
+    released: dict[tuple[str, str], Document] = {
+        ("StatefulSet", "quorate"): {
+            "selector": {"matchLabels": members},
+            "serviceName": "quorate-members",
+            "podManagementPolicy": "Parallel",
+            "ordinals": {"start": 1},
+            "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": claim}],
+        },
+        ("DaemonSet", "quorate-observer"): {"selector": {"matchLabels": observers}},
+        ("PodDisruptionBudget", "quorate"): {"selector": {"matchLabels": members}},
+        ("NetworkPolicy", "quorate"): {"podSelector": {"matchLabels": members}},
+        ("Service", "quorate"): {"selector": members, "clusterIP": "None"},
+        ("Service", "quorate-members"): {"selector": members, "clusterIP": "None"},
+        ("Service", "quorate-local"): {"selector": observers, "clusterIP": None},
+    }
+    for (kind, name), fields in released.items():
+        spec = find(documents, kind, name)["spec"]
+        assert {key: spec.get(key) for key in fields} == fields, f"{kind} {name} differs from the released one"
+    say("the manifests keep the released names, selectors and volume claims")
+
+
+def ordered_manifests() -> list[Document]:
+    """The plain manifests with the patch that kustomization.yaml offers."""
+    text = re.sub(r"^#(?=patches|  )", "", (PLAIN / "kustomization.yaml").read_text(), flags=re.MULTILINE)
+    text = re.sub(r"(?<= )(?=\S+\.yaml$)", f"{PLAIN}/", text, flags=re.MULTILINE)
+    with tempfile.TemporaryDirectory() as directory:
+        Path(directory, "kustomization.yaml").write_text(text)
+        return kustomize(Path(directory))
+
+
+def check_schemas(documents: list[Document]) -> None:
+    import kubernetes_validate  # type: ignore[import-not-found]  # Slow to import, and only fetched by .ci/peers.
+
+    distinct = {json.dumps(item, sort_keys=True): item for item in documents if item["kind"] not in CUSTOM_KINDS}
+    for version in KUBERNETES_VERSIONS:
+        for document in distinct.values():
+            kubernetes_validate.validate(document, version, strict=True)
+    say(f"{len(distinct)} resources match the schemas of Kubernetes {' and '.join(KUBERNETES_VERSIONS)}")
+
+
+def check_rejected_values() -> None:
+    for values, message in REJECTED.items():
+        try:
+            template(values)
+        except ChildProcessError as error:
+            assert message in str(error).partition("\n")[2], error
+        else:
+            raise AssertionError(f"the chart accepts {values}")
+    say("the chart rejects invalid values")
+
+
+def check_alert_tests() -> None:
+    """`promtool test rules` runs the tests. This checks that they show every alert firing for two hours."""
+    firing: dict[str, list[int]] = {name: [] for name in re.findall(r"- alert: (\w+)", ALERTS.read_text())}
+    for test in parse(ALERTS.with_suffix(".test.yaml").read_text())[0]["tests"]:
+        for step in test["alert_rule_test"]:
+            if step["exp_alerts"]:
+                parts = re.findall(r"(\d+)([hm])", step["eval_time"])
+                firing[step["alertname"]].append(sum(int(n) * (60 if unit == "h" else 1) for n, unit in parts))
+    for name, minutes in firing.items():
+        assert minutes and max(minutes) - min(minutes) >= 120, f"no test shows {name} firing for two hours"
+
+
+def check_scoped_rules() -> None:
+    """The chart rewrites the expressions, so that they see only the release's own jobs."""
+    documents = render(FEATURES)
+    job = find(documents, "ServiceMonitor", "quorate-members")["spec"]["endpoints"][0]["relabelings"][0]["replacement"]
+    series = [
+        {"series": f'{metric}{{job="{name}"}}', "values": values}
+        for name in [job, "test/quorate"]
+        for metric, values in [("quorate_has_leader", "1 stale"), ("up", "1 0x130")]
+    ]
+    firing = [
+        {"labels": f'ALERTS{{alertname="{name}",alertstate="firing",job="{job}",severity="{severity}"}}', "value": 1}
+        for name, severity in [("QuorateUnavailable", "critical"), ("QuorateTargetDown", "warning")]
+    ]
+    expected = [{"expr": "ALERTS", "eval_time": "125m", "exp_samples": firing}]
+    test = {
+        "rule_files": ["rules"],
+        "tests": [{"interval": "1m", "input_series": series, "promql_expr_test": expected}],
+    }
+    with tempfile.TemporaryDirectory() as directory:
+        Path(directory, "rules").write_text(json.dumps(find(documents, "PrometheusRule")["spec"]))
+        Path(directory, "test").write_text(json.dumps(test))
+        output(BIN / "promtool", "test", "rules", Path(directory, "test"))
+    say("the chart's alerts fire for its own release only")

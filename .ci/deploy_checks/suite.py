@@ -1,0 +1,17 @@
+"""Runs the checks concurrently, because they wait most of the time."""
+
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from . import chart, compose, containers, kubernetes
+
+
+def check(image: Path) -> str:
+    """Returns the metrics that the chart's servers export."""
+    containers.create_bridge()
+    with ThreadPoolExecutor(5) as pool:
+        metrics = pool.submit(kubernetes.check_built_in_ca, image)
+        scenarios = [kubernetes.check_cert_manager, kubernetes.check_ordered_start, compose.check]
+        for result in [pool.submit(chart.check), *(pool.submit(scenario, image) for scenario in scenarios)]:
+            result.result()
+        return metrics.result()

@@ -1,0 +1,49 @@
+"""The third-party programs that `.ci/peers deploy` fetches, and small helpers."""
+
+import contextlib
+import os
+import subprocess
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+ROOT = Path(__file__).resolve().parents[2]
+DEPLOY = ROOT / "deploy"
+TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
+PEERS = Path(os.environ.get("QUORATE_PEERS", TARGET / "peers")).absolute()
+BIN = PEERS / "deploy/bin"
+PYTHON = PEERS / "deploy/python"
+TIMEOUT = 60
+
+Document = dict[str, Any]
+
+
+def fetch() -> None:
+    subprocess.run([ROOT / ".ci/peers", "deploy"], env=os.environ | {"QUORATE_PEERS": str(PEERS)}, check=True)
+    if not (PEERS / "deploy/.complete").exists():
+        raise SystemExit(f"failed to fetch the tools for deploy/; see {PEERS}/deploy.log")
+
+
+def say(text: str) -> None:
+    print(f"== {text}", flush=True)
+
+
+def output(*command: str | Path, stdin: str = "") -> str:
+    """Returns the standard output of a command that must succeed."""
+    result = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=TIMEOUT, check=False)
+    if result.returncode:
+        words = " ".join(map(str, command))
+        raise ChildProcessError(f"{words} exited with code {result.returncode}:\n{result.stdout}{result.stderr}")
+    return result.stdout
+
+
+def eventually(what: str, condition: Callable[[], object]) -> None:
+    """Waits for a condition. Failed connections and commands count as not yet."""
+    deadline = time.monotonic() + TIMEOUT
+    while time.monotonic() < deadline:
+        with contextlib.suppress(OSError):
+            if condition():
+                return
+        time.sleep(0.1)
+    assert condition(), f"timed out waiting until {what}"

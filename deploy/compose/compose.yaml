@@ -1,0 +1,87 @@
+# Three members, the web console and an example service on one machine, for evaluation and development:
+#
+#   docker compose -f deploy/compose/compose.yaml up --build --wait
+#
+# There is no TLS and no authentication, so ports are published on loopback only.
+name: quorate
+
+x-server: &server
+  image: quorate:0.3.0
+  # The service quorate-1 builds the image.
+  pull_policy: never
+  restart: unless-stopped
+  read_only: true
+  cap_drop: [ALL]
+  # A graceful shutdown can take 20 seconds.
+  stop_grace_period: 30s
+
+x-member: &member
+  <<: *server
+  networks:
+    default:
+      # Resolves to all members.
+      aliases: [quorate]
+
+x-member-environment: &member-environment
+  QUORATE_ENSEMBLE: 1=quorate-1:7201,2=quorate-2:7201,3=quorate-3:7201
+  # Stops members with empty volumes from bootstrapping a new ensemble while another member is down.
+  QUORATE_JOIN: quorate-1:7201,quorate-2:7201,quorate-3:7201
+  QUORATE_INSECURE: "true"
+  QUORATE_FEED_ADDR: 0.0.0.0:7501
+  QUORATE_ZOOKEEPER_ADDR: 0.0.0.0:2181
+  QUORATE_HTTP_ADDR: 0.0.0.0:7601
+  QUORATE_DNS_ADDR: 0.0.0.0:7701
+  # The private ranges, from which container engines take their networks.
+  QUORATE_DNS_ALLOW: 10.0.0.0/8,172.16.0.0/12,192.168.0.0/16
+
+services:
+  quorate-1:
+    <<: *member
+    build:
+      context: ../..
+      dockerfile: deploy/container/Dockerfile
+    environment: { <<: *member-environment, QUORATE_ID: "1" }
+    volumes: ["data-1:/var/lib/quorate"]
+    ports:
+      - 127.0.0.1:7101:7101
+      - 127.0.0.1:2181:2181
+      - 127.0.0.1:7601:7601
+      - 127.0.0.1:7701:7701/udp
+      - 127.0.0.1:7701:7701/tcp
+
+  quorate-2:
+    <<: *member
+    environment: { <<: *member-environment, QUORATE_ID: "2" }
+    volumes: ["data-2:/var/lib/quorate"]
+    ports: ["127.0.0.1:7102:7101", "127.0.0.1:7602:7601"]
+
+  quorate-3:
+    <<: *member
+    environment: { <<: *member-environment, QUORATE_ID: "3" }
+    volumes: ["data-3:/var/lib/quorate"]
+    ports: ["127.0.0.1:7103:7101", "127.0.0.1:7603:7601"]
+
+  # An unmodified program, which knows nothing about Quorate.
+  web:
+    image: nginx:1.28-alpine
+    restart: unless-stopped
+
+  # An observer that registers the services in services/ and checks their health.
+  web-sidecar:
+    <<: *server
+    environment:
+      QUORATE_JOIN: quorate-1:7501,quorate-2:7501,quorate-3:7501
+      QUORATE_INSECURE: "true"
+      QUORATE_SERVICES_DIR: /etc/quorate/services
+      QUORATE_DEREGISTER_ON_STOP: "true"
+    volumes: ["web-sidecar:/var/lib/quorate", "./services:/etc/quorate/services:ro"]
+    depends_on:
+      quorate-1: { condition: service_healthy }
+      quorate-2: { condition: service_healthy }
+      quorate-3: { condition: service_healthy }
+
+volumes:
+  data-1:
+  data-2:
+  data-3:
+  web-sidecar:

@@ -1,0 +1,157 @@
+# Generated from deploy/monitoring/alerts.yaml by `.ci/deploy --generate`.
+# Every alert needs an operator's action and names it. Scrape each ensemble as its own Prometheus job, with
+# `quorate` in its name.
+groups:
+  - name: quorate
+    rules:
+      # One series per ensemble, which is cheap to search for a week.
+      - record: job:quorate_has_leader:max
+        expr: max by (job) (quorate_has_leader)
+
+      - alert: QuorateUnavailable
+        # The second clause covers an ensemble in which no member can be scraped, even if its targets have disappeared.
+        # After you decommission an ensemble, silence this alert for a week.
+        expr: >-
+          max by (job) (quorate_has_leader) == 0
+          or max by (job) (last_over_time(job:quorate_has_leader:max[7d])) unless max by (job) (quorate_has_leader)
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            Ensemble {{ $labels.job }} has no leader and cannot accept writes. Start the members that are down, until a
+            majority is running and connected.
+
+      - alert: QuorateMemberDown
+        # Uses the view of the other members, because a member that is down exports no metrics.
+        expr: max by (job, peer) (quorate_peer_up) == 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            Member {{ $labels.peer }} of {{ $labels.job }} is unreachable from all other members. Start it or fix its
+            network; another failure may lose quorum.
+
+      - alert: QuorateTargetDown
+        expr: up{job=~".*quorate.*"} == 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            Prometheus cannot scrape {{ $labels.instance }} of {{ $labels.job }}. Start the server, or see the target's
+            error in Prometheus.
+
+      - alert: QuorateNoFailureTolerance
+        expr: max by (job) (quorate_tolerated_failures) < 1 and max by (job) (quorate_voters) >= 3
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            Ensemble {{ $labels.job }} loses its quorum if one more voter fails. Run `quorate check`, and start or
+            replace the voters that are down.
+
+      - alert: QuorateTooFewVoters
+        expr: max by (job) (quorate_voters > 0) < 3
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            Ensemble {{ $labels.job }} has fewer than three voters and cannot tolerate a failure. Add voters with
+            `quorate member add`.
+
+      - alert: QuorateMembershipChangeStuck
+        expr: max by (job) (quorate_membership_change_pending) == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            A membership change of {{ $labels.job }} is not completing. See `quorate member list` for what it waits
+            for, or run `quorate member cancel`.
+
+      - alert: QuorateCertificateReloadFails
+        expr: quorate_tls_reload_failing == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            {{ $labels.instance }} rejected its new certificate files and may fail to restart with them. See its log
+            for the cause, and fix the files.
+
+      - alert: QuorateMemberNotReady
+        expr: quorate_ready == 0 and on (job) max by (job) (quorate_has_leader) == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            {{ $labels.instance }} of {{ $labels.job }} is not ready although the ensemble has a leader. See its
+            /readyz?verbose for the reason.
+
+      - alert: QuorateLeaderChangesOften
+        expr: max by (job) (increase(quorate_leader_changes_total[10m])) > 3
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            Ensemble {{ $labels.job }} changes its leader frequently, and writes stall each time. Check for slow disks
+            and for network latency between members, or raise election_timeout_ms on all of them.
+
+      - alert: QuorateDiskSlow
+        expr: histogram_quantile(0.99, rate(quorate_wal_fsync_duration_seconds_bucket[5m])) > 0.1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            The 99th percentile fsync latency of {{ $labels.instance }} is {{ $value | humanizeDuration }}. Move the
+            data directory to a faster disk, or move other workloads off that disk.
+
+      - alert: QuorateDiskFull
+        # A member avoids leadership below 64 MiB.
+        expr: quorate_disk_free_bytes < 1024 * 1024 * 1024
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            {{ $labels.instance }} has only {{ $value | humanize1024 }}B of free disk space and will exit when the disk
+            is full. Free up space.
+
+      - alert: QuorateTurnsClientsAway
+        expr: >-
+          sum by (job, instance, door) (
+            increase(quorate_connections_turned_away_total[5m]) + increase(quorate_accept_failures_total[5m])
+          ) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            The {{ $labels.door }} port of {{ $labels.instance }} is rejecting connections. Raise the open file limit
+            (LimitNOFILE), or find the clients that open too many connections.
+
+      - alert: QuorateCertificateExpires
+        # Members that use a certificate authority (tls_authority) renew their certificates long before this.
+        expr: quorate_tls_certificate_expiry_timestamp_seconds - time() < 7 * 24 * 3600
+        for: 1h
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}, after which
+            connections will fail. Replace it; no restart is needed.
+
+      - alert: QuorateObserverDiscardsCopy
+        expr: increase(quorate_copies_discarded_total[6h]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            Observer {{ $labels.instance }} discarded its replica and fetched a new one; see its log for the reason.
+            Unless the ensemble was restored from a backup, keep its set-aside/ directory and report a bug.

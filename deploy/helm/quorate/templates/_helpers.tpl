@@ -1,0 +1,220 @@
+{{/* Selectors use only this name, because they are immutable and must match those of the plain manifests. */}}
+{{- define "quorate.name" -}}
+{{- $name := .Values.nameOverride | default .Release.Name -}}
+{{- if not (regexMatch "^[a-z]([-a-z0-9]{0,38}[a-z0-9])?$" $name) -}}
+{{- fail (printf "invalid name %q: set nameOverride to at most 40 lower-case letters, digits and hyphens, starting with a letter" $name) -}}
+{{- end -}}
+{{- $name -}}
+{{- end }}
+
+{{- define "quorate.image" -}}
+{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- end }}
+
+{{- define "quorate.replicas" -}}
+{{- $members := .Values.members -}}
+{{- $replicas := kindIs "invalid" $members.replicas | ternary $members.initial $members.replicas | int -}}
+{{- if and (gt $replicas 0) (lt $replicas (int $members.initial)) -}}
+{{- fail "members.replicas is less than members.initial: remove the members with `quorate member remove`, then lower both" -}}
+{{- end -}}
+{{- $replicas -}}
+{{- end }}
+
+{{/* The member list for ids 1 to N. Takes (list NAME N). */}}
+{{- define "quorate.ensemble" -}}
+{{- $name := first . -}}
+{{- range $id := untilStep 1 (add1 (last .) | int) 1 -}}
+{{ if gt $id 1 }},{{ end }}{{ $id }}={{ $name }}-{{ $id }}.{{ $name }}-members:7201
+{{- end -}}
+{{- end }}
+
+{{/* Every spelling of a name in the cluster's DNS, separated by commas. Takes (list ROOT NAME NAMESPACE). */}}
+{{- define "quorate.hosts" -}}
+{{- $host := index . 1 }}{{ $qualified := printf "%s.%s" $host (last .) -}}
+{{ $host }},{{ $qualified }},{{ $qualified }}.svc,{{ $qualified }}.svc.{{ (first .).Values.clusterDomain }}
+{{- end }}
+
+{{/* The file names in a certificate's Secret, as YAML. Takes (list ROOT ROLE). */}}
+{{- define "quorate.files" -}}
+{{- if eq (first .).Values.tls.source "cert-manager" -}}
+{ca: ca.crt, cert: tls.crt, key: tls.key}
+{{- else -}}
+{ca: ca.pem, cert: {{ last . }}.pem, key: {{ last . }}-key.pem}
+{{- end -}}
+{{- end }}
+
+{{- define "quorate.pod" -}}
+automountServiceAccountToken: false
+# Service links would inject QUORATE_* variables, which collide with Quorate's own settings.
+enableServiceLinks: false
+securityContext:
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
+{{/* Takes .Values.members or .Values.observers. */}}
+{{- define "quorate.placement" -}}
+{{- range $key, $value := pick . "nodeSelector" "tolerations" "priorityClassName" }}
+{{- if $value }}
+{{- dict $key $value | toYaml | nindent 6 }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "quorate.restricted" -}}
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: { drop: [ALL] }
+  seccompProfile: { type: RuntimeDefault }
+{{- end }}
+
+{{- define "quorate.liveness" -}}
+# A server does not answer probes while it loads a large tree.
+startupProbe:
+  httpGet: { path: /livez, port: 7301, scheme: HTTPS }
+  periodSeconds: 2
+  failureThreshold: 300
+livenessProbe:
+  httpGet: { path: /livez, port: 7301, scheme: HTTPS }
+  timeoutSeconds: 5
+{{- end }}
+
+{{- define "quorate.readiness" -}}
+readinessProbe:
+  httpGet: { path: /readyz, port: 7301, scheme: HTTPS }
+  periodSeconds: 2
+  timeoutSeconds: 2
+  failureThreshold: 2
+{{- end }}
+
+{{/* Takes (list ROOT ROLE). */}}
+{{- define "quorate.serverCertificate" -}}
+{{- $files := include "quorate.files" . | fromYaml -}}
+- { name: QUORATE_SERVE_TLS_CA, value: /etc/quorate/{{ $files.ca }} }
+- { name: QUORATE_SERVE_TLS_CERT, value: /etc/quorate/{{ $files.cert }} }
+- { name: QUORATE_SERVE_TLS_KEY, value: /etc/quorate/{{ $files.key }} }
+{{- end }}
+
+{{/* The settings that members and observers share. Takes (list ROOT HOST), where clients connect to HOST. */}}
+{{- define "quorate.env" -}}
+{{- $host := last . }}{{ with (first .).Values -}}
+- { name: QUORATE_ZOOKEEPER_ADDR, value: "{{ $host }}:2181" }
+{{- if .tls.only }}
+- { name: QUORATE_TLS_ONLY, value: "true" }
+{{- end }}
+{{- if .http.enabled }}
+- { name: QUORATE_HTTP_ADDR, value: "{{ $host }}:7601" }
+{{- with .http.checkNetworks }}
+- { name: QUORATE_CHECK_NETWORKS, value: {{ join "," . | quote }} }
+{{- end }}
+{{- end }}
+{{- if .dns.enabled }}
+- { name: QUORATE_DNS_ADDR, value: "{{ $host }}:7701" }
+- { name: QUORATE_DNS_DOMAIN, value: {{ .dns.domain | quote }} }
+{{- if eq $host "0.0.0.0" }}
+- { name: QUORATE_DNS_ALLOW, value: {{ join "," .dns.allow | required "dns.allow is empty: list the networks that may send queries" | quote }} }
+{{- end }}
+{{- end }}
+{{- if .dns.tokenSecret }}
+- { name: QUORATE_GATEWAY_TOKEN_FILE, value: /etc/quorate-gateway/token }
+{{- end }}
+{{- with .extraEnv }}
+{{ toYaml . }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Takes (list ROOT DATA_VOLUME CERTIFICATE_VOLUME). */}}
+{{- define "quorate.mounts" -}}
+volumeMounts:
+  - { name: {{ index . 1 }}, mountPath: /var/lib/quorate }
+  - { name: {{ last . }}, mountPath: /etc/quorate, readOnly: true }
+  {{- if (first .).Values.dns.tokenSecret }}
+  - { name: quorate-gateway, mountPath: /etc/quorate-gateway, readOnly: true }
+  {{- end }}
+  {{- with (first .).Values.extraVolumeMounts }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
+{{- end }}
+
+{{/* Takes (list ROOT CERTIFICATE_VOLUME SECRET). */}}
+{{- define "quorate.volumes" -}}
+- name: {{ index . 1 }}
+  secret: { secretName: {{ last . }}, defaultMode: 0440 }
+{{- with (first .).Values.dns.tokenSecret }}
+- name: quorate-gateway
+  secret: { secretName: {{ . }}, defaultMode: 0440 }
+{{- end }}
+{{- with (first .).Values.extraVolumes }}
+{{ toYaml . }}
+{{- end }}
+{{- end }}
+
+{{/* The ports for clients. Takes (list ROOT KEY), where KEY is `port` or `containerPort`. */}}
+{{- define "quorate.clientPorts" -}}
+- { name: client, {{ last . }}: 7101 }
+- { name: zookeeper, {{ last . }}: 2181 }
+{{- if (first .).Values.http.enabled }}
+- { name: http, {{ last . }}: 7601 }
+{{- end }}
+{{- end }}
+
+{{- define "quorate.dnsPorts" -}}
+- { name: dns, port: 7701, protocol: UDP }
+- { name: dns-tcp, port: 7701, protocol: TCP }
+{{- end }}
+
+{{/* The ingress rules that members and observers share. */}}
+{{- define "quorate.ingress" -}}
+# Clients and observers.
+- from:
+    - podSelector: {}
+    {{- with .Values.networkPolicy.extraClients }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+  ports:
+    - port: 7101
+    - port: 2181
+    - port: 7501
+    {{- if .Values.http.enabled }}
+    - port: 7601
+    {{- end }}
+# Probes and Prometheus, from any source.
+- ports:
+    - port: 7301
+{{- if .Values.dns.enabled }}
+# The cluster's resolver runs in another namespace. The server enforces dns.allow.
+- ports:
+    - { port: 7701, protocol: UDP }
+    - { port: 7701, protocol: TCP }
+{{- end }}
+{{- end }}
+
+{{/* The fields that the DaemonSet's container and the sidecar share. Takes (list ROOT HOST). */}}
+{{- define "quorate.observer" -}}
+{{- $root := first . }}{{ $values := $root.Values -}}
+image: {{ include "quorate.image" $root }}
+args: [serve, --log-format=json]
+{{ include "quorate.liveness" $root }}
+{{- $inherited := dict "limits" (pick ($values.members.resources.limits | default dict) "memory") }}
+resources: {{- mergeOverwrite $inherited $values.observers.resources | toYaml | nindent 2 }}
+{{ include "quorate.restricted" $root }}
+{{ include "quorate.mounts" (list $root "quorate-data" "quorate-certificate") }}
+env:
+  - { name: QUORATE_JOIN, value: "{{ include "quorate.name" $root }}-members:7501" }
+  {{- if eq $values.tls.source "authority" }}
+  # Every observer is also a relay, so the capacity for observers grows with their number.
+  - { name: QUORATE_FEED_ADDR, value: "0.0.0.0:7501" }
+  {{- end }}
+  - { name: QUORATE_CLIENT_ADDR, value: "{{ last . }}:7101" }
+  {{- include "quorate.serverCertificate" (list $root "observer") | nindent 2 }}
+  - { name: QUORATE_OPERATORS, value: {{ join ";" $values.operators | quote }} }
+  {{- include "quorate.env" . | nindent 2 }}
+{{- end }}

@@ -1,0 +1,104 @@
+{{- $name := include "quorate.name" . }}
+{{- $builtIn := eq .Values.tls.source "authority" -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+spec:
+  serviceName: {{ $name }}-members
+  # The pods listed in QUORATE_ENSEMBLE bootstrap the ensemble. Additional pods wait for `quorate member add`.
+  replicas: {{ include "quorate.replicas" . }}
+  # Member ids start at 1, so the pod ordinals do too.
+  ordinals:
+    start: 1
+  # The first start needs all initial members, so the pods must start in parallel.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: { app.kubernetes.io/name: {{ $name }} }
+  template:
+    metadata:
+      labels: { app.kubernetes.io/name: {{ $name }} }
+    spec:
+      {{- include "quorate.pod" . | nindent 6 }}
+      {{- include "quorate.placement" .Values.members }}
+      # Two members on one node would fail together.
+      affinity:
+        podAntiAffinity:
+          {{- if eq .Values.members.antiAffinity "required" }}
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: { app.kubernetes.io/name: {{ $name }} }
+          {{- else }}
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: { app.kubernetes.io/name: {{ $name }} }
+          {{- end }}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: {{ .Values.members.zoneSpread }}
+          labelSelector:
+            matchLabels: { app.kubernetes.io/name: {{ $name }} }
+      containers:
+        - name: quorate
+          image: {{ include "quorate.image" . }}
+          args: [serve, --log-format=json]
+          env:
+            - name: QUORATE_ID
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+            - name: QUORATE_ENSEMBLE
+              value: {{ include "quorate.ensemble" (list $name .Values.members.initial) }}
+            # Keep this set: it stops pods with empty volumes from bootstrapping a new ensemble while a listed pod is down.
+            - { name: QUORATE_JOIN, value: "{{ $name }}-members:7201" }
+            - { name: QUORATE_FEED_ADDR, value: "0.0.0.0:7501" }
+            {{- if $builtIn }}
+            - { name: QUORATE_TLS_AUTHORITY, value: /etc/quorate/authority.pem }
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.namespace
+            # The host names that clients and Prometheus connect to.
+            - name: QUORATE_TLS_NAMES
+              value: {{ include "quorate.hosts" (list . $name "$(POD_NAMESPACE)") }},
+                {{- include "quorate.hosts" (list . (printf "%s-$(QUORATE_ID).%s-members" $name $name) "$(POD_NAMESPACE)") }}
+                {{- range .Values.tls.extraNames }},{{ . }}{{ end }}
+            {{- else }}
+            {{- include "quorate.serverCertificate" (list . "member") | nindent 12 }}
+            - { name: QUORATE_FEED_TO, value: "x509:CN={{ $name }}-observer" }
+            # A shared certificate cannot name each observer's address, so there are no relays.
+            - { name: QUORATE_FEED_MAX, value: "100" }
+            {{- end }}
+            {{- /* The built-in default is stricter than the same explicit value: it also checks the issuer. */}}
+            {{- if not (and $builtIn (eq (join ";" .Values.operators) "x509:CN=operator")) }}
+            - { name: QUORATE_OPERATORS, value: {{ join ";" .Values.operators | quote }} }
+            {{- end }}
+            {{- include "quorate.env" (list . "0.0.0.0") | nindent 12 }}
+          ports:
+            {{- include "quorate.clientPorts" (list . "containerPort") | nindent 12 }}
+            - { name: peer, containerPort: 7201 }
+            - { name: admin, containerPort: 7301 }
+            - { name: feed, containerPort: 7501 }
+          {{- include "quorate.liveness" . | nindent 10 }}
+          {{- include "quorate.readiness" . | nindent 10 }}
+          resources: {{- toYaml .Values.members.resources | nindent 12 }}
+          {{- include "quorate.restricted" . | nindent 10 }}
+          {{- include "quorate.mounts" (list . "data" "authority") | nindent 10 }}
+      volumes:
+        {{- include "quorate.volumes" (list . "authority" (printf "%s-%s" $name (ternary "authority" "member" $builtIn))) | nindent 8 }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.members.storage.className }}
+        storageClassName: {{ . | quote }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ .Values.members.storage.size }}

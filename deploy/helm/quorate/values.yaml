@@ -1,0 +1,111 @@
+# The prefix of every resource name, and the pods' app.kubernetes.io/name label. Defaults to the release name.
+nameOverride: ""
+
+image:
+  # The image that you built from deploy/container/Dockerfile.
+  repository: quorate
+  # Defaults to the chart's appVersion.
+  tag: ""
+  pullSecrets: []
+
+clusterDomain: cluster.local
+
+members:
+  # The number of members that bootstrap the ensemble: 1, 3, 5 or 7.
+  initial: 3
+  # The number of pods. Defaults to `initial`. Additional pods wait for `quorate member add`.
+  replicas: null
+  # `required` runs at most one member per node. Use `preferred` only to try the chart on a cluster with too few nodes.
+  antiAffinity: required
+  # `DoNotSchedule` enforces an even spread over zones, and excludes nodes that have no zone label.
+  zoneSpread: ScheduleAnyway
+  # Kubernetes does not allow changing these after the installation.
+  storage:
+    size: 10Gi
+    className: ""
+  # A million nodes of 100 bytes use 324 MiB.
+  resources:
+    requests: { cpu: 500m, memory: 1Gi }
+    limits: { memory: 1Gi }
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+
+observers:
+  # Runs an observer on every node, behind the Service NAME-local.
+  enabled: false
+  # Renders an example Deployment with an observer in its pod. Use it with `helm template`.
+  sidecarExample: false
+  # An observer holds the whole tree, so its memory limit defaults to the members'. Raise the request as the tree grows.
+  resources:
+    requests: { cpu: 20m, memory: 128Mi }
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+
+tls:
+  # `authority` reads Secrets that you create with `quorate tls`. `cert-manager` requests them from `issuerRef`.
+  source: authority
+  # An issuer that fills in ca.crt, such as a CA or Vault issuer.
+  issuerRef:
+    name: ""
+    kind: Issuer
+    group: cert-manager.io
+  # Additional DNS names for the members' certificates.
+  extraNames: []
+  # Rejects plaintext from inside the pod too, including `kubectl exec` and `kubectl port-forward`.
+  only: false
+
+# The identities that have all permissions.
+operators: ["x509:CN=operator"]
+
+# The HTTP API and the web console, on port 7601.
+http:
+  enabled: true
+  # Networks that health checks may probe, in addition to the address of the caller that registered them.
+  checkNetworks: []
+
+# DNS for registered services, on port 7701 and behind the Service NAME-dns. Queries are not authenticated.
+dns:
+  enabled: false
+  domain: quorate.internal
+  # The networks that may send queries, usually the pod network. Required.
+  allow: []
+  # A Secret whose key `token` holds the access token with which DNS reads services under an access policy.
+  tokenSecret: ""
+
+networkPolicy:
+  enabled: true
+  # NetworkPolicy peers that may connect in addition to the pods of this namespace.
+  extraClients: []
+
+# ServiceMonitors and a PrometheusRule for the Prometheus Operator.
+monitoring:
+  enabled: false
+  # The labels by which your Prometheus selects them.
+  labels: {}
+  interval: 15s
+
+backup:
+  enabled: false
+  schedule: "17 3 * * *"
+  # An existing PersistentVolumeClaim. The chart does not own it, so backups outlive the release. Required.
+  claimName: ""
+  # The number of backups to keep.
+  keep: 14
+  # An image with a POSIX shell, which deletes the older backups.
+  pruneImage: busybox:1.37
+
+# Renders a Job that works on the volume of one stopped member. Use it with `helm template`.
+recovery:
+  # The member's id. Without the next two values, the Job only prints what the volume contains.
+  member: null
+  # Creates a new ensemble from the member's data.
+  acceptLoss: false
+  # Creates a new ensemble from this file on `backup.claimName`.
+  backupFile: ""
+
+# Added to the members and the observers, for other settings in docs/reference/configuration.md.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
