@@ -1,0 +1,155 @@
+//! Selects the sources of an application's settings, and starts watching them.
+
+use std::{pin::Pin, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use quorate::Client;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    Config, ConfigError, ConfigSnapshot, Env, Precedence,
+    contexts::Contexts,
+    handle::Inner,
+    updater::{Refreshed, Updater},
+};
+use crate::mirror::Mirror;
+
+/// How long changes are gathered before they are read.
+const DEBOUNCE: Duration = Duration::from_millis(300);
+
+/// Configures a [`Config`]. Created by [`Config::spring`]. Awaiting it calls [`ConfigBuilder::build`].
+#[derive(Debug, Clone)]
+#[must_use = "await the builder or call `build` to read the settings"]
+pub struct ConfigBuilder {
+    client: Client,
+    contexts: Contexts,
+    env: Vec<Env>,
+    resolve_placeholders: bool,
+    debounce: Duration,
+}
+
+impl ConfigBuilder {
+    pub(super) fn new(client: &Client) -> Self {
+        Self {
+            client: client.clone(),
+            contexts: Contexts::default(),
+            env: Vec::new(),
+            resolve_placeholders: true,
+            debounce: DEBOUNCE,
+        }
+    }
+
+    /// Sets the application whose settings are read. Default: `application`, whose settings are shared by all.
+    pub fn application(mut self, name: impl Into<String>) -> Self {
+        self.contexts.application = name.into();
+        self
+    }
+
+    /// Sets the active profiles. A later profile wins over an earlier one.
+    pub fn profiles<I: IntoIterator<Item: Into<String>>>(mut self, profiles: I) -> Self {
+        self.contexts.profiles = profiles.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Sets the order in which contexts override each other. Default: [`Precedence::Bootstrap`].
+    pub fn precedence(mut self, precedence: Precedence) -> Self {
+        self.contexts.precedence = precedence;
+        self
+    }
+
+    /// Sets the node above all contexts. Default: `/config`.
+    pub fn root(mut self, root: impl Into<String>) -> Self {
+        self.contexts.root = root.into();
+        self
+    }
+
+    /// Sets the context whose settings are shared by all applications. Default: `application`.
+    pub fn default_context(mut self, name: impl Into<String>) -> Self {
+        self.contexts.default_context = name.into();
+        self
+    }
+
+    /// Sets the text between a context and a profile. Default: a comma.
+    pub fn profile_separator(mut self, separator: impl Into<String>) -> Self {
+        self.contexts.separator = separator.into();
+        self
+    }
+
+    /// Adds environment variables that override all contexts and any variables added earlier.
+    pub fn override_with(mut self, env: Env) -> Self {
+        self.env.push(env);
+        self
+    }
+
+    /// Sets whether `${key}` and `${key:default}` in values are resolved. Default: `true`.
+    ///
+    /// A placeholder names another setting or, if there is none, an environment variable of this process. One that
+    /// cannot be resolved is kept as written. Write `\${key}` to keep a single placeholder literal.
+    pub fn resolve_placeholders(mut self, resolve: bool) -> Self {
+        self.resolve_placeholders = resolve;
+        self
+    }
+
+    /// Sets how long changes are collected before they are read, so that keys that are changed one by one are likely to
+    /// appear together. Default: 300 ms. The changes of one transaction always appear together.
+    pub fn debounce(mut self, debounce: Duration) -> Self {
+        self.debounce = debounce;
+        self
+    }
+
+    /// Reads the settings and keeps watching them. A context that does not exist has no settings.
+    ///
+    /// # Errors
+    /// Returns an error if a name is not valid in a path, if the client lacks permission to read a context, or if no
+    /// member is reachable within the limit of the client's retry policy.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn build(self) -> Result<Config, ConfigError> {
+        let paths = self.contexts.paths();
+        // The background task must not keep the client open; only `Config` handles do.
+        let client = self.client.unowned();
+        let mut mirror = Mirror::new(&client, &paths, usize::MAX, self.debounce);
+        mirror.fill().await?;
+        let followers = Arc::new(Mutex::new(Vec::new()));
+        // Watches hold the newest value and are never full.
+        let (requests, requested) = watch::channel(0);
+        let (refreshes, refreshed) = watch::channel(Refreshed::default());
+        let declared = client.declare("config", &paths.join(","), format!("revision {}", mirror.zxid()));
+        let updater = Updater {
+            declared,
+            client,
+            paths,
+            env: self.env,
+            resolve_placeholders: self.resolve_placeholders,
+            mirror,
+            stale_since: None,
+            followers: followers.clone(),
+            requested,
+            refreshes,
+        };
+        let (publish, state) = watch::channel(Arc::new(updater.state(&ConfigSnapshot::default())));
+        let stop = CancellationToken::new();
+        self.client.spawn_keeper(updater.run(publish, stop.clone()));
+        let inner = Inner {
+            client: self.client,
+            contexts: self.contexts,
+            state,
+            followers,
+            requests,
+            refreshed,
+            _stop: stop.drop_guard(),
+        };
+        Ok(Config { inner: Arc::new(inner) })
+    }
+}
+
+impl IntoFuture for ConfigBuilder {
+    type Output = Result<Config, ConfigError>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.build())
+    }
+}

@@ -1,0 +1,181 @@
+//! The handle through which an application reads its settings.
+
+use std::{collections::BTreeMap, fmt, sync::Arc};
+
+use futures_core::Stream;
+use futures_util::{StreamExt, stream};
+use quorate::Client;
+use serde::de::DeserializeOwned;
+use tokio::sync::watch;
+use tokio_util::sync::DropGuard;
+
+use super::{
+    ConfigBuilder, ConfigChange, ConfigError, ConfigSnapshot, Edit, LiveBuilder, Origin,
+    contexts::Contexts,
+    live::Follower,
+    updater::{Followers, Refreshed, State},
+};
+use crate::mirror::{Freshness, Nodes};
+
+/// The settings of an application. Clones share one watch.
+///
+/// While the client is disconnected, the last known settings are returned; see [`Config::freshness`]. A `Config` keeps
+/// its client open.
+#[derive(Clone)]
+pub struct Config {
+    pub(super) inner: Arc<Inner>,
+}
+
+pub(super) struct Inner {
+    pub(super) client: Client,
+    pub(super) contexts: Contexts,
+    pub(super) state: watch::Receiver<Arc<State>>,
+    /// The live values that have not been dropped.
+    pub(super) followers: Followers,
+    /// Counts refresh requests.
+    pub(super) requests: watch::Sender<u64>,
+    pub(super) refreshed: watch::Receiver<Refreshed>,
+    pub(super) _stop: DropGuard,
+}
+
+impl fmt::Debug for Config {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Config")
+            .field("contexts", &self.inner.contexts.paths())
+            .field("revision", &self.revision())
+            .finish_non_exhaustive()
+    }
+}
+
+impl Config {
+    /// Starts configuring settings in the layout of Spring Cloud Zookeeper Config. From highest to lowest precedence,
+    /// the contexts are `/config/<application>,<profile>`, `/config/<application>`, `/config/application,<profile>` and
+    /// `/config/application`. For the order that Spring uses with `spring.config.import`, see
+    /// [`ConfigBuilder::precedence`].
+    pub fn spring(client: &Client) -> ConfigBuilder {
+        ConfigBuilder::new(client)
+    }
+
+    /// The value of a key. Spelling is relaxed: `max-size`, `maxSize` and `MAX_SIZE` are the same key. Use an `Option`
+    /// for a key that may be missing.
+    ///
+    /// # Errors
+    /// Returns an error if the key is not set or its value cannot be converted to `T`.
+    pub fn get<T: DeserializeOwned>(&self, key: &str) -> Result<T, ConfigError> {
+        Ok(self.snapshot().get(key)?)
+    }
+
+    /// Binds the settings below `prefix` to a struct, map or list.
+    ///
+    /// # Errors
+    /// Returns an error that names the key if a required value is missing or cannot be converted.
+    pub fn bind<T: DeserializeOwned>(&self, prefix: &str) -> Result<T, ConfigError> {
+        Ok(self.snapshot().bind(prefix)?)
+    }
+
+    /// Binds the settings below `prefix` and keeps the value up to date. The current settings must be valid.
+    pub fn live<T: DeserializeOwned + Send + Sync + 'static>(&self, prefix: &str) -> LiveBuilder<T> {
+        LiveBuilder::new(self.clone(), prefix)
+    }
+
+    /// Starts an edit of the application's settings.
+    pub fn edit(&self) -> Edit {
+        Edit::new(self.clone(), self.nodes())
+    }
+
+    /// The nodes of each context.
+    pub(super) fn nodes(&self) -> BTreeMap<String, Arc<Nodes>> {
+        self.inner.state.borrow().nodes.clone()
+    }
+
+    /// All current settings.
+    pub fn snapshot(&self) -> Arc<ConfigSnapshot> {
+        self.inner.state.borrow().snapshot.clone()
+    }
+
+    /// The zxid up to which the settings include every change.
+    pub fn revision(&self) -> u64 {
+        self.snapshot().revision()
+    }
+
+    /// Where the value of a key comes from.
+    pub fn origin(&self, key: &str) -> Option<Origin> {
+        self.snapshot().origin(key).cloned()
+    }
+
+    /// Whether the settings are up to date. They are stale while the client is disconnected.
+    pub fn freshness(&self) -> Freshness {
+        let state = self.inner.state.borrow();
+        Freshness::of(&self.inner.client, state.settled_epoch, state.stale_since)
+    }
+
+    /// Returns a stream of future changes. A slow consumer receives the difference to the latest state. The stream
+    /// finishes when the client is closed.
+    pub fn changes(&self) -> impl Stream<Item = ConfigChange> + Send + Unpin + use<> {
+        struct Changes {
+            config: Config,
+            state: watch::Receiver<Arc<State>>,
+            reported: Arc<ConfigSnapshot>,
+        }
+        let mut state = self.inner.state.clone();
+        let reported = state.borrow_and_update().snapshot.clone();
+        let changes = stream::unfold(Changes { config: self.clone(), state, reported }, |mut changes| async move {
+            loop {
+                changes.state.changed().await.ok()?;
+                let newest = changes.state.borrow_and_update().snapshot.clone();
+                let change = newest.since(&changes.reported);
+                changes.reported = newest;
+                if !change.is_empty() {
+                    return Some((change, changes));
+                }
+                // The stream keeps the configuration and its watch alive.
+                let _ = &changes.config;
+            }
+        });
+        Box::pin(changes.fuse())
+    }
+
+    /// Waits until the settings include every write acknowledged before this call, and returns the resulting changes.
+    /// Changes are applied automatically, so this is needed only to read a write made through another client.
+    ///
+    /// # Errors
+    /// Returns an error if the settings cannot be read.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn refresh(&self) -> Result<ConfigChange, ConfigError> {
+        let before = self.snapshot();
+        let mut mine = 0;
+        self.inner.requests.send_modify(|requests| {
+            *requests += 1;
+            mine = *requests;
+        });
+        let mut refreshed = self.inner.refreshed.clone();
+        let result = refreshed.wait_for(|result| result.requests >= mine).await;
+        match result.map(|result| result.error.clone()) {
+            Ok(None) => Ok(self.snapshot().since(&before)),
+            Ok(Some(error)) => Err(error),
+            Err(_) => Err(quorate::Error::Closed.into()),
+        }
+    }
+
+    pub(super) fn contexts(&self) -> &Contexts {
+        &self.inner.contexts
+    }
+
+    pub(super) fn client(&self) -> &Client {
+        &self.inner.client
+    }
+
+    /// Registers a live value, and passes it any snapshot that it has missed.
+    pub(super) fn add_follower(&self, follower: &Arc<dyn Follower>) {
+        let mut followers = self.inner.followers.lock();
+        followers.retain(|follower| follower.strong_count() > 0);
+        followers.push(Arc::downgrade(follower));
+        drop(followers);
+        follower.follow(&self.snapshot());
+        if self.inner.state.has_changed().is_err() {
+            follower.end();
+        }
+    }
+}
