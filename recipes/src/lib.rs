@@ -42,6 +42,7 @@ mod process;
 mod queue;
 mod retry;
 mod session;
+mod shared_map;
 mod task;
 
 pub use app::App;

@@ -1,17 +1,19 @@
 //! Selects the sources of an application's settings, and starts watching them.
 
-use std::{pin::Pin, sync::Arc, time::Duration};
+use std::{path::PathBuf, pin::Pin, sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
 use quorate::Client;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Config, ConfigError, ConfigSnapshot, Env, Precedence,
+    Config, ConfigError, Env, Precedence,
     contexts::Contexts,
     handle::Inner,
-    updater::{Refreshed, Updater},
+    merger::Merger,
+    placeholders::{Placeholders, Variables},
+    reporter::Reporter,
+    updater::{Refreshed, State, Subscribers, Updater},
 };
 use crate::mirror::Mirror;
 
@@ -26,7 +28,10 @@ pub struct ConfigBuilder {
     contexts: Contexts,
     env: Vec<Env>,
     resolve_placeholders: bool,
+    variables: Variables,
     debounce: Duration,
+    cache_directory: Option<PathBuf>,
+    report: bool,
 }
 
 impl ConfigBuilder {
@@ -36,7 +41,10 @@ impl ConfigBuilder {
             contexts: Contexts::default(),
             env: Vec::new(),
             resolve_placeholders: true,
+            variables: |name| std::env::var(name).ok(),
             debounce: DEBOUNCE,
+            cache_directory: None,
+            report: true,
         }
     }
 
@@ -98,6 +106,31 @@ impl ConfigBuilder {
         self
     }
 
+    /// Saves the contexts to a file in `directory`, and starts from that file if no member responds within three
+    /// seconds. [`Config::freshness`] then reports the settings as stale until the ensemble is back. Create the client
+    /// with [`ClientBuilder::build`](quorate::ClientBuilder::build), which does not wait for a connection.
+    ///
+    /// The file contains all values, and only its owner can read it. Use a separate directory for each ensemble and
+    /// each client namespace.
+    pub fn cache_in(mut self, directory: impl Into<PathBuf>) -> Self {
+        self.cache_directory = Some(directory.into());
+        self
+    }
+
+    /// Sets whether this replica publishes the revision that it has applied or rejected, in an ephemeral node that
+    /// [`replica_reports`](super::replica_reports) reads. Default: `true`.
+    pub fn report(mut self, report: bool) -> Self {
+        self.report = report;
+        self
+    }
+
+    /// Reads the settings on behalf of others, as a tool or a proxy does. This process publishes no
+    /// [report](ConfigBuilder::report), and placeholders cannot read its environment variables.
+    pub fn viewer(mut self) -> Self {
+        self.variables = |_| None;
+        self.report(false)
+    }
+
     /// Reads the settings and keeps watching them. A context that does not exist has no settings.
     ///
     /// # Errors
@@ -110,33 +143,29 @@ impl ConfigBuilder {
         let paths = self.contexts.paths();
         // The background task must not keep the client open; only `Config` handles do.
         let client = self.client.unowned();
-        let mut mirror = Mirror::new(&client, &paths, usize::MAX, self.debounce);
+        let mut mirror =
+            Mirror::new(&client, &paths, usize::MAX, self.debounce).cache_in(self.cache_directory.as_deref());
         mirror.fill().await?;
-        let followers = Arc::new(Mutex::new(Vec::new()));
-        // Watches hold the newest value and are never full.
+        let declared = client.declare("config", &paths.join(","), format!("revision {}", mirror.zxid()));
+        let placeholders = self.resolve_placeholders.then(|| Placeholders::new(self.variables));
+        let mut merger = Merger::new(Vec::new(), paths, self.env, placeholders);
+        // A watch channel holds only the latest value, so it cannot fill up.
+        let (publish, state) = watch::channel(State::next(&mut mirror, &mut merger));
         let (requests, requested) = watch::channel(0);
         let (refreshes, refreshed) = watch::channel(Refreshed::default());
-        let declared = client.declare("config", &paths.join(","), format!("revision {}", mirror.zxid()));
-        let updater = Updater {
-            declared,
-            client,
-            paths,
-            env: self.env,
-            resolve_placeholders: self.resolve_placeholders,
-            mirror,
-            stale_since: None,
-            followers: followers.clone(),
-            requested,
-            refreshes,
-        };
-        let (publish, state) = watch::channel(Arc::new(updater.state(&ConfigSnapshot::default())));
+        let subscribers = Arc::new(Subscribers::new(mirror.zxid()));
         let stop = CancellationToken::new();
+        if self.report {
+            client.spawn_keeper(Reporter::new(&client, &self.contexts, subscribers.clone()).run(stop.clone()));
+        }
+        let updater =
+            Updater { client, mirror, merger, subscribers: subscribers.clone(), requested, refreshes, declared };
         self.client.spawn_keeper(updater.run(publish, stop.clone()));
         let inner = Inner {
             client: self.client,
             contexts: self.contexts,
             state,
-            followers,
+            subscribers,
             requests,
             refreshed,
             _stop: stop.drop_guard(),

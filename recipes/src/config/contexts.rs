@@ -1,6 +1,6 @@
 //! The nodes that an application's settings are read from, and their precedence.
 
-use crate::mirror::join;
+use crate::paths::join;
 
 /// The order in which contexts override each other. Spring uses one of two orders, depending on how the application
 /// loads its settings. The examples are for the application `orders` with the profile `prod`, highest precedence first.
@@ -82,7 +82,7 @@ mod tests {
 
     /// As Spring Boot 3.5 with Spring Cloud 2025.0 lists them; `integration/tests/interop/spring.rs` asks it.
     #[test]
-    fn the_strongest_context_comes_first() {
+    fn the_context_with_the_highest_precedence_comes_first() {
         let check = |precedence, profiles: &[&str], expected: &[&str]| {
             let profiles = profiles.iter().map(|profile| (*profile).to_owned()).collect();
             let contexts = Contexts { application: "orders".into(), profiles, precedence, ..Contexts::default() };

@@ -1,65 +1,151 @@
 //! Edits several settings in one transaction.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{collections::BTreeSet, fmt, sync::Arc};
 
-use quorate::{Error, TxnOp};
+use quorate::Error;
 
 use super::{
     Config, ConfigError,
-    key::{Key, spell},
-    snapshot::{has_children, has_value, key_of},
+    key::Key,
+    nodes::{Context, KeyIndex},
+    plan::{Action, Step, Values, check, guard, plan},
 };
-use crate::mirror::{Mirrored, Nodes, join, parent};
 
 /// Fits into one request with a safety margin.
 const BYTES_MAX: usize = 900 * 1024;
-/// How often a context is created again if it is deleted during the edit.
+/// How often a transaction is planned again because of concurrent changes.
 const ROUNDS_MAX: usize = 8;
 
 /// An atomic change to the settings. Created by [`Config::edit`].
 ///
 /// An edit is based on the settings that this [`Config`] has seen. It fails with [`ConfigError::Conflict`] if another
-/// client has changed one of its keys since then.
-#[derive(Debug)]
+/// client has changed one of its keys since then. To state the base yourself, use [`Edit::expect`].
 #[must_use = "an edit has no effect until it is committed"]
 pub struct Edit {
     config: Config,
+    /// The nodes when the edit was created.
+    base: Arc<[Context]>,
+    own: ContextEdit,
+    /// Added by [`Edit::and`].
+    others: Vec<ContextEdit>,
+}
+
+/// The part of an edit that concerns one context.
+#[derive(Default)]
+struct ContextEdit {
     profile: Option<String>,
     shared: bool,
-    nodes: BTreeMap<String, std::sync::Arc<Nodes>>,
-    /// The original spelling of each key, and its new value or `None` to remove it.
-    changes: BTreeMap<Key, (String, Option<String>)>,
+    changes: Values,
+    expected: Values,
+    replace_lists: bool,
+    remove_others: bool,
+}
+
+/// What an edit does to one key. Returned by [`Edit::preview`].
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
+#[non_exhaustive]
+pub struct KeyChange {
+    /// The path of the context.
+    pub context: String,
+    /// The key.
+    pub key: String,
+    /// The value in that context before the edit, if the key is set there.
+    pub before: Option<String>,
+    /// The value after the edit, or `None` if the key is removed.
+    pub after: Option<String>,
+}
+
+// Values may be secret.
+impl fmt::Debug for Edit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let keys: Vec<_> = self.parts().flat_map(|part| part.changes.values()).map(|(key, _)| key).collect();
+        f.debug_struct("Edit").field("config", &self.config).field("keys", &keys).finish_non_exhaustive()
+    }
 }
 
 impl Edit {
-    pub(super) fn new(config: Config, nodes: BTreeMap<String, std::sync::Arc<Nodes>>) -> Self {
-        Self { config, profile: None, shared: false, nodes, changes: BTreeMap::new() }
+    pub(super) fn new(config: Config) -> Self {
+        Self { base: config.nodes(), config, own: ContextEdit::default(), others: Vec::new() }
     }
 
     /// Changes the settings of one active profile instead of those without a profile.
     pub fn profile(mut self, profile: impl Into<String>) -> Self {
-        self.profile = Some(profile.into());
+        self.own.profile = Some(profile.into());
         self
     }
 
     /// Changes the settings shared by all applications instead of this application's.
     pub fn shared(mut self) -> Self {
-        self.shared = true;
+        self.own.shared = true;
         self
     }
 
     /// Sets a key. If the key is already set, its node is kept, even if its name is spelled differently.
     pub fn set(mut self, key: impl Into<String>, value: impl ToString) -> Self {
         let key = key.into();
-        self.changes.insert(Key::parse(&key), (key, Some(value.to_string())));
+        self.own.changes.insert(Key::parse(&key), (key, Some(value.to_string())));
         self
     }
 
     /// Removes a key. Does nothing if the key is not set.
     pub fn remove(mut self, key: impl Into<String>) -> Self {
         let key = key.into();
-        self.changes.insert(Key::parse(&key), (key, None));
+        self.own.changes.insert(Key::parse(&key), (key, None));
         self
+    }
+
+    /// Sets several keys, like a layer with higher precedence: a list replaces the stored list as a whole, and so do
+    /// the lists of later calls.
+    pub fn overlay<K: Into<String>, V: ToString>(mut self, settings: impl IntoIterator<Item = (K, V)>) -> Self {
+        let settings = settings.into_iter().map(|(key, value)| (key.into(), Some(value.to_string())));
+        let layer: Values = settings.map(|(key, value): (String, _)| (Key::parse(&key), (key, value))).collect();
+        let scopes: BTreeSet<_> = layer.keys().map(Key::scope).collect();
+        self.own.changes.retain(|key, _| !scopes.contains(&key.scope()));
+        self.own.changes.extend(layer);
+        self.own.replace_lists = true;
+        self
+    }
+
+    /// Removes all keys of the context that this edit does not set.
+    pub fn remove_others(mut self) -> Self {
+        self.own.remove_others = true;
+        self
+    }
+
+    /// Requires that the edited context stores this value for a key, or with `None`, that it does not set the key.
+    /// Placeholders are not resolved for the comparison.
+    ///
+    /// An edit with expected values is checked against the ensemble's current state instead of the settings that this
+    /// [`Config`] has seen, and fails with [`ConfigError::Mismatch`]. It overwrites keys that have no expected value.
+    pub fn expect(mut self, key: impl Into<String>, value: Option<&str>) -> Self {
+        let key = key.into();
+        self.own.expected.insert(Key::parse(&key), (key, value.map(str::to_owned)));
+        self
+    }
+
+    /// Adds an edit of another context of the same [`Config`] to this transaction.
+    pub fn and(mut self, other: Self) -> Self {
+        self.others.push(other.own);
+        self.others.extend(other.others);
+        self
+    }
+
+    /// Returns the keys that the edit would change in the settings that it is based on.
+    ///
+    /// # Errors
+    /// Returns an error if a profile is not active, a key is invalid or defined twice, or the edit is too large.
+    pub fn preview(&self) -> Result<Vec<KeyChange>, ConfigError> {
+        let parts = self.resolve(&self.base)?;
+        steps(&parts)?;
+        let mut preview = Vec::new();
+        for part in &parts {
+            for (key, (written, after)) in &part.changes {
+                let (context, before) = (part.context.path.clone(), part.stored(key));
+                preview.push(KeyChange { context, key: written.clone(), before, after: after.clone() });
+            }
+        }
+        preview.retain(|change| change.before != change.after);
+        Ok(preview)
     }
 
     /// Makes all changes in one transaction and returns the new revision. By then, this [`Config`] and its live values
@@ -73,293 +159,168 @@ impl Edit {
     /// Not cancel-safe: if the future is dropped after its first poll, the edit may or may not take effect, but only as
     /// a whole.
     pub async fn commit(self) -> Result<u64, ConfigError> {
-        let contexts = self.config.contexts();
-        let name = if self.shared { &contexts.default_context } else { &contexts.application };
-        let context = contexts.path(name, self.profile.as_deref());
-        let Some(nodes) = self.nodes.get(&context) else {
-            return Err(ConfigError::Profile { profile: self.profile.unwrap_or_default() });
-        };
-        let steps = plan(&context, nodes, &self.changes)?;
-        self.check_absent(&context, nodes).await?;
-        if steps.iter().all(|step| matches!(step.action, Action::Check { .. })) {
-            return self.check_same(&context, nodes, &steps).await;
-        }
-        let client = self.config.client();
-        for _ in 0..ROUNDS_MAX {
-            if nodes.is_empty() {
-                match client.create(&context).parents().await {
-                    Ok(_) | Err(Error::NodeExists { .. }) => {}
-                    Err(error) => return Err(error.into()),
-                }
+        let has_expectations = self.parts().any(|part| !part.expected.is_empty());
+        let mut round = 0;
+        loop {
+            round += 1;
+            let base = if has_expectations { self.current().await? } else { self.base.clone() };
+            let parts = self.resolve(&base)?;
+            let steps = steps(&parts)?;
+            let is_read_only = steps.iter().all(|step| matches!(step.action, Action::Check { .. }));
+            if has_expectations {
+                check_expectations(&parts)?;
+            } else {
+                self.check_unwritten(&parts, is_read_only).await?;
             }
-            let txn = steps.iter().fold(client.txn(), |txn, step| txn.op(step.op()));
-            match txn.commit().await {
-                Ok(results) => {
+            if is_read_only {
+                return Ok(self.config.revision());
+            }
+            let steps: Vec<_> = parts.iter().flat_map(Resolved::guards).chain(steps).collect();
+            let index = match self.send(&parts, &steps).await {
+                Ok(zxid) => {
                     // The edit is committed, even if reading it back fails.
                     let _ = self.config.refresh().await;
-                    return Ok(results.zxid());
+                    return Ok(zxid);
                 }
-                // The context has vanished since it was created or read.
-                Err(Error::Txn { index, source })
-                    if nodes.is_empty()
-                        && matches!(*source, Error::NoNode { .. })
-                        && matches!(steps[index].action, Action::Create(_)) => {}
                 Err(Error::Txn { index, source }) if is_conflict(&source) => {
-                    // The next edit starts from what is there now.
-                    let _ = self.config.refresh().await;
-                    return Err(ConfigError::Conflict { key: steps[index].key.clone() });
+                    // A context that was created for this edit can vanish again before it has a child.
+                    let has_vanished =
+                        matches!((&*source, &steps[index].action), (Error::NoNode { .. }, Action::Create(_)));
+                    if (has_expectations || has_vanished) && round < ROUNDS_MAX {
+                        continue;
+                    }
+                    index
                 }
                 Err(error) => return Err(error.into()),
+            };
+            // The next edit starts from the current settings.
+            let _ = self.config.refresh().await;
+            return Err(ConfigError::Conflict { key: steps[index].key.clone() });
+        }
+    }
+
+    fn parts(&self) -> impl Iterator<Item = &ContextEdit> {
+        std::iter::once(&self.own).chain(&self.others)
+    }
+
+    async fn current(&self) -> Result<Arc<[Context]>, ConfigError> {
+        self.config.refresh().await?;
+        Ok(self.config.nodes())
+    }
+
+    fn resolve<'a>(&'a self, nodes: &'a [Context]) -> Result<Vec<Resolved<'a>>, ConfigError> {
+        let contexts = &self.config.inner.contexts;
+        let resolve = |part: &'a ContextEdit| {
+            let name = if part.shared { &contexts.default_context } else { &contexts.application };
+            let path = contexts.path(name, part.profile.as_deref());
+            let context = nodes.iter().find(|context| context.path == path);
+            let context =
+                context.ok_or_else(|| ConfigError::Profile { profile: part.profile.clone().unwrap_or_default() })?;
+            Ok(Resolved::new(context, part))
+        };
+        self.parts().map(resolve).collect()
+    }
+
+    /// Verifies the keys that no transaction checks: removed keys that were absent, or all keys if nothing is written.
+    async fn check_unwritten(&self, parts: &[Resolved<'_>], is_read_only: bool) -> Result<(), ConfigError> {
+        let mut unwritten = Vec::new();
+        for (at, part) in parts.iter().enumerate() {
+            for (key, (written, value)) in &part.changes {
+                if is_read_only || (value.is_none() && part.stored(key).is_none()) {
+                    unwritten.push((at, key, written));
+                }
             }
         }
-        Err(ConfigError::Conflict { key: steps[0].key.clone() })
-    }
-
-    /// Verifies that an edit without writes is still based on current values.
-    async fn check_same(&self, context: &str, nodes: &Nodes, steps: &[Step]) -> Result<u64, ConfigError> {
-        if !steps.is_empty() {
-            self.config.refresh().await?;
-        }
-        let newest = self.config.nodes();
-        let data = |nodes: &Nodes, path: &str| nodes.get(path).map(|node| node.data.clone());
-        match steps.iter().find(|step| data(&newest[context], &step.path) != data(nodes, &step.path)) {
-            Some(step) => Err(ConfigError::Conflict { key: step.key.clone() }),
-            None => Ok(self.config.revision()),
-        }
-    }
-
-    /// Verifies that removed keys that were absent are still absent. A transaction cannot check this.
-    async fn check_absent(&self, context: &str, nodes: &Nodes) -> Result<(), ConfigError> {
-        let removed = self.changes.iter().filter(|(_, (_, value))| value.is_none());
-        let absent: Vec<_> = removed.filter(|(key, _)| !is_set(context, nodes, key)).collect();
-        if absent.is_empty() {
+        if unwritten.is_empty() {
             return Ok(());
         }
-        self.config.refresh().await?;
-        let newest = self.config.nodes();
-        let newest = &newest[context];
-        match absent.into_iter().find(|(key, _)| is_set(context, newest, key)) {
-            Some((_, (written, _))) => Err(ConfigError::Conflict { key: written.clone() }),
+        let current = self.current().await?;
+        let current = self.resolve(&current)?;
+        match unwritten.into_iter().find(|(at, key, _)| parts[*at].stored(key) != current[*at].stored(key)) {
+            Some((.., written)) => Err(ConfigError::Conflict { key: written.clone() }),
             None => Ok(()),
         }
     }
+
+    async fn send(&self, parts: &[Resolved<'_>], steps: &[Step]) -> quorate::Result<u64> {
+        let client = self.config.client();
+        for Resolved { context, .. } in parts {
+            if context.nodes.is_empty() && steps.iter().any(|step| context.key_of(&step.path).is_some()) {
+                match client.create(&context.path).parents().await {
+                    Ok(_) | Err(Error::NodeExists { .. }) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        Ok(steps.iter().fold(client.txn(), |txn, step| txn.op(step.op())).commit().await?.zxid())
+    }
 }
 
-fn is_set(context: &str, nodes: &Nodes, key: &Key) -> bool {
-    let is_key = |path| key_of(context, path).is_some_and(|written| Key::parse(&written) == *key);
-    nodes.iter().any(|(path, node)| is_key(path) && has_value(nodes, path, node))
+/// The edit of a context, together with the context's nodes.
+struct Resolved<'a> {
+    context: &'a Context,
+    index: KeyIndex<'a>,
+    /// Including the removals that follow from the nodes.
+    changes: Values,
+    expected: &'a Values,
+}
+
+impl<'a> Resolved<'a> {
+    fn new(context: &'a Context, edit: &'a ContextEdit) -> Self {
+        let (index, mut changes) = (context.index(), edit.changes.clone());
+        let scopes: BTreeSet<_> = changes.keys().filter(|_| edit.replace_lists).map(Key::scope).collect();
+        let indexed: BTreeSet<_> = changes.keys().filter(|_| edit.replace_lists).filter_map(Key::list).collect();
+        for (key, nodes) in &index {
+            // A list can also be stored as the child nodes `hosts/0` and `hosts/1`.
+            let lists = key.prefixes().zip(&key.parts).filter(|(_, part)| part.index().is_some());
+            let is_replaced = || lists.map(|(list, _)| list).any(|list| indexed.contains(&list));
+            if (edit.remove_others || scopes.contains(&key.scope()) || is_replaced())
+                && let Some((written, _)) = context.setting(nodes)
+            {
+                changes.entry(key.clone()).or_insert((written, None));
+            }
+        }
+        Self { context, index, changes, expected: &edit.expected }
+    }
+
+    fn stored(&self, key: &Key) -> Option<String> {
+        self.context.setting(self.index.get(key)?).map(|(_, value)| value)
+    }
+
+    /// Makes the transaction check the expected values of keys that it does not otherwise touch.
+    fn guards(&self) -> Vec<Step> {
+        let is_touched = |key, expected: &Option<String>| {
+            self.changes.get(key).is_some_and(|(_, value)| value.is_some() || expected.is_some())
+        };
+        let untouched = self.expected.iter().filter(|(key, (_, expected))| !is_touched(*key, expected));
+        untouched.flat_map(|(key, (written, _))| guard(self.context, &self.index, key, written)).collect()
+    }
+}
+
+fn steps(parts: &[Resolved<'_>]) -> Result<Vec<Step>, ConfigError> {
+    let mut steps = Vec::new();
+    for part in parts {
+        part.expected.values().try_for_each(|(written, _)| check(written))?;
+        steps.extend(plan(part.context, &part.index, &part.changes)?);
+    }
+    match steps.iter().map(Step::bytes).sum() {
+        bytes if bytes > BYTES_MAX => Err(ConfigError::TooLarge { bytes, bytes_max: BYTES_MAX }),
+        _ => Ok(steps),
+    }
+}
+
+fn check_expectations(parts: &[Resolved<'_>]) -> Result<(), ConfigError> {
+    let (mut current, mut all_match) = (Vec::new(), true);
+    for part in parts {
+        for (key, (written, expected)) in part.expected {
+            let stored = part.stored(key);
+            all_match &= stored == *expected;
+            current.push((written.clone(), stored));
+        }
+    }
+    if all_match { Ok(()) } else { Err(ConfigError::Mismatch { current }) }
 }
 
 fn is_conflict(error: &Error) -> bool {
     matches!(error, Error::BadVersion { .. } | Error::NoNode { .. } | Error::NodeExists { .. } | Error::NotEmpty { .. })
-}
-
-/// One operation of an edit.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Step {
-    key: String,
-    path: String,
-    action: Action,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Action {
-    Create(String),
-    Set {
-        value: String,
-        version: i32,
-    },
-    Delete {
-        version: i32,
-    },
-    /// The node already has the requested value.
-    Check {
-        version: i32,
-    },
-}
-
-impl Step {
-    fn op(&self) -> TxnOp {
-        let path = &*self.path;
-        match &self.action {
-            Action::Create(value) => TxnOp::create(path, value.clone()),
-            Action::Set { value, version } => TxnOp::set(path, value.clone()).version(*version),
-            Action::Delete { version } => TxnOp::delete(path).version(*version),
-            Action::Check { version } => TxnOp::check(path, *version),
-        }
-    }
-}
-
-/// The operations that apply `changes` to the nodes of a context.
-fn plan(
-    context: &str,
-    nodes: &Nodes,
-    changes: &BTreeMap<Key, (String, Option<String>)>,
-) -> Result<Vec<Step>, ConfigError> {
-    let mut by_key: BTreeMap<Key, Vec<(&String, &Mirrored)>> = BTreeMap::new();
-    for (path, node) in nodes {
-        if let Some(written) = key_of(context, path) {
-            by_key.entry(Key::parse(&written)).or_default().push((path, node));
-        }
-    }
-    let mut steps = Vec::new();
-    let mut deleted = BTreeSet::new();
-    let mut bytes = 0;
-    for (key, (written, value)) in changes {
-        check(written)?;
-        bytes += context.len() + written.len() + value.as_ref().map_or(0, String::len);
-        let at = by_key.get(key).map_or(&[][..], Vec::as_slice);
-        let step = |path: &str, action| Step { key: written.clone(), path: path.to_owned(), action };
-        let mut setting = at.iter().filter(|(path, node)| has_value(nodes, path, node));
-        match value {
-            Some(value) => match (setting.next(), setting.next(), at.first()) {
-                (Some((first, _)), Some((second, _)), _) => {
-                    let (first, second) = (first.to_string(), second.to_string());
-                    return Err(ConfigError::Duplicate { key: written.clone(), first, second });
-                }
-                (Some((path, node)), None, _) if node.data == value.as_bytes() => {
-                    steps.push(step(path, Action::Check { version: node.version }));
-                }
-                (Some((path, node)), None, _) | (None, None, Some((path, node))) => {
-                    if value.is_empty() && has_children(nodes, path) {
-                        let reason = "a node with children cannot hold an empty value; remove the key instead";
-                        return Err(ConfigError::Key { key: written.clone(), reason });
-                    }
-                    steps.push(step(path, Action::Set { value: value.clone(), version: node.version }));
-                }
-                (None, ..) => steps.push(step(&join(context, written), Action::Create(value.clone()))),
-            },
-            None => {
-                for (path, node) in setting {
-                    if has_children(nodes, path) {
-                        steps.push(step(path, Action::Set { value: String::new(), version: node.version }));
-                    } else {
-                        steps.push(step(path, Action::Delete { version: node.version }));
-                        deleted.insert(path.to_string());
-                    }
-                }
-            }
-        }
-    }
-    steps.extend(emptied_parents(context, nodes, deleted));
-    if bytes > BYTES_MAX {
-        return Err(ConfigError::TooLarge { bytes, bytes_max: BYTES_MAX });
-    }
-    Ok(steps)
-}
-
-/// Deletes empty nodes that lose their last child, because they would otherwise be read as empty settings.
-fn emptied_parents(context: &str, nodes: &Nodes, mut deleted: BTreeSet<String>) -> Vec<Step> {
-    let mut steps = Vec::new();
-    let mut rest: Vec<String> = deleted.iter().cloned().collect();
-    while let Some(path) = rest.pop() {
-        let above = parent(&path);
-        let Some(node) = nodes.get(above).filter(|node| above != context && node.data.is_empty()) else { continue };
-        let below = format!("{above}/");
-        let mut children = nodes.range(below.clone()..).take_while(|(path, _)| path.starts_with(&below));
-        if !deleted.contains(above) && children.all(|(path, _)| deleted.contains(path)) {
-            let key = key_of(context, above).expect("it is below the context");
-            steps.push(Step { key, path: above.to_owned(), action: Action::Delete { version: node.version } });
-            deleted.insert(above.to_owned());
-            rest.push(above.to_owned());
-        }
-    }
-    steps
-}
-
-fn check(key: &str) -> Result<(), ConfigError> {
-    let refuse = |reason| Err(ConfigError::Key { key: key.to_owned(), reason });
-    if key.contains('/') {
-        return refuse("separate its parts with dots instead of slashes");
-    }
-    if key.is_empty() || spell(key).iter().any(|(_, written)| written.is_empty()) {
-        return refuse("it has an empty part; remove the extra dot");
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{super::snapshot::tests::nodes, *};
-
-    fn planned(
-        entries: &[(&str, &str)],
-        changes: &[(&str, Option<&str>)],
-    ) -> Result<Vec<(String, Action)>, ConfigError> {
-        let changes = changes.iter().map(|(key, value)| (Key::parse(key), (key.to_string(), value.map(str::to_owned))));
-        let steps = plan("/config/a", &nodes(entries), &changes.collect())?;
-        Ok(steps.into_iter().map(|step| (step.path, step.action)).collect())
-    }
-
-    fn set(path: &str, value: &str) -> (String, Action) {
-        (path.into(), Action::Set { value: value.into(), version: 0 })
-    }
-
-    fn delete(path: &str) -> (String, Action) {
-        (path.into(), Action::Delete { version: 0 })
-    }
-
-    fn create(path: &str, value: &str) -> (String, Action) {
-        (path.into(), Action::Create(value.into()))
-    }
-
-    #[test]
-    fn a_new_key_is_one_node() {
-        let steps = planned(&[("/config/a", "")], &[("db.pool.max", Some("1"))]).unwrap();
-
-        assert_eq!(steps, [create("/config/a/db.pool.max", "1")]);
-    }
-
-    #[test]
-    fn a_key_that_is_set_keeps_its_node() {
-        let nested = [("/config/a/db", ""), ("/config/a/db/maxSize", "1")];
-
-        assert_eq!(planned(&nested, &[("db.max-size", Some("2"))]).unwrap(), [set("/config/a/db/maxSize", "2")]);
-        let check = ("/config/a/db/maxSize".into(), Action::Check { version: 0 });
-        assert_eq!(planned(&nested, &[("db.max-size", Some("1"))]).unwrap(), [check]);
-        assert_eq!(planned(&nested, &[("db", Some("x"))]).unwrap(), [set("/config/a/db", "x")]);
-    }
-
-    #[test]
-    fn a_removed_key_leaves_no_empty_nodes_that_would_be_keys() {
-        let nested =
-            [("/config/a", ""), ("/config/a/db", ""), ("/config/a/db/pool", ""), ("/config/a/db/pool/max", "1")];
-        let expected = [delete("/config/a/db/pool/max"), delete("/config/a/db/pool"), delete("/config/a/db")];
-        assert_eq!(planned(&nested, &[("db.pool.max", None)]).unwrap(), expected);
-
-        let beside = [&nested[..], &[("/config/a/db/url", "u")]].concat();
-        assert_eq!(planned(&beside, &[("db.pool.max", None)]).unwrap(), expected[..2]);
-    }
-
-    #[test]
-    fn a_removed_key_with_others_below_is_emptied() {
-        let nested = [("/config/a/cache", "on"), ("/config/a/cache/size", "1")];
-
-        assert_eq!(planned(&nested, &[("cache", None)]).unwrap(), [set("/config/a/cache", "")]);
-    }
-
-    #[test]
-    fn both_nodes_of_a_key_that_is_set_twice_are_removed() {
-        let twice = [("/config/a/db", ""), ("/config/a/db.url", "1"), ("/config/a/db/url", "2")];
-
-        assert!(matches!(planned(&twice, &[("db.url", Some("3"))]), Err(ConfigError::Duplicate { .. })));
-        let expected = [delete("/config/a/db.url"), delete("/config/a/db/url"), delete("/config/a/db")];
-        assert_eq!(planned(&twice, &[("db.url", None)]).unwrap(), expected);
-    }
-
-    #[test]
-    fn what_is_no_key_is_refused() {
-        for key in ["a/b", "", "a..b", ".a"] {
-            assert!(matches!(planned(&[], &[(key, Some("1"))]), Err(ConfigError::Key { .. })), "{key:?}");
-        }
-        let nested = [("/config/a/cache", ""), ("/config/a/cache/size", "1")];
-        assert!(matches!(planned(&nested, &[("cache", Some(""))]), Err(ConfigError::Key { .. })));
-    }
-
-    #[test]
-    fn an_edit_that_does_not_fit_is_refused() {
-        let large = "x".repeat(BYTES_MAX);
-
-        assert!(matches!(planned(&[], &[("a", Some(&large))]), Err(ConfigError::TooLarge { .. })));
-    }
 }

@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, fmt};
 
 use super::{
-    ConfigSnapshot, Origin,
-    key::{Key, Part},
+    Origin,
+    key::{Key, Part, append, spell},
     service_links,
     snapshot::Entry,
 };
@@ -63,28 +63,42 @@ impl Env {
         Self { variables: settings.collect() }
     }
 
+    /// For each variable, the [squeezed](Key::squeezed) form of the keys that it overrides, and the key that it sets if
+    /// there are none.
+    pub(super) fn targets(&self) -> impl Iterator<Item = (String, Key)> {
+        self.variables.iter().map(|variable| (variable.squeezed(), Key::parse(&spelled(&variable.rest))))
+    }
+
     /// The entries that these variables set on top of the settings in `below`.
-    pub(super) fn entries(&self, below: &ConfigSnapshot, layer: usize) -> Vec<(Key, Entry)> {
-        let mut entries = Vec::new();
-        for Variable { name, rest, value } in &self.variables {
-            let origin = Origin::Environment { variable: name.clone() };
-            let entry = |written: &str| Entry {
-                written: written.to_owned(),
-                value: Ok(value.clone()),
-                origin: origin.clone(),
-                layer,
-            };
-            let squeezed = Key { parts: vec![Part::name(rest)] }.squeezed();
-            let root = Key::default();
-            let mut known = below.squeezed(&root, &squeezed).peekable();
-            if known.peek().is_some() {
-                entries.extend(known.map(|(key, below)| (key.clone(), entry(&below.written))));
-                continue;
+    pub(super) fn entries(&self, below: &BTreeMap<Key, Entry>, layer: usize) -> Vec<(Key, Entry)> {
+        let mut known = BTreeMap::<String, BTreeMap<Key, String>>::new();
+        for (key, entry) in below {
+            known.entry(key.squeezed()).or_default().insert(key.clone(), entry.written.clone());
+            // A variable can also replace a whole list.
+            if let Some(list) = key.list() {
+                let parts = spell(&entry.written).into_iter().take(list.parts.len());
+                let written = parts.fold(String::new(), |written, (_, part)| append(&written, &part));
+                known.entry(list.squeezed()).or_default().entry(list).or_insert(written);
             }
-            let written = spelled(rest);
-            entries.push((Key::parse(&written), entry(&written)));
+        }
+        let mut entries = Vec::new();
+        for variable in &self.variables {
+            let keys = known.get(&variable.squeezed()).cloned().unwrap_or_else(|| {
+                let written = spelled(&variable.rest);
+                BTreeMap::from([(Key::parse(&written), written)])
+            });
+            for (key, written) in keys {
+                let origin = Origin::Environment { variable: variable.name.clone() };
+                entries.push((key, Entry::new(written, Ok(variable.value.as_str().into()), origin, layer)));
+            }
         }
         entries
+    }
+}
+
+impl Variable {
+    fn squeezed(&self) -> String {
+        Key { parts: vec![Part::name(&self.rest)] }.squeezed()
     }
 }
 
@@ -107,7 +121,8 @@ fn spelled(rest: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::snapshot::tests::nodes, *};
+    use super::*;
+    use crate::config::{ConfigSnapshot, snapshot::tests::nodes};
 
     fn merged(entries: &[(&str, &str)], variables: &[(&str, &str)]) -> ConfigSnapshot {
         let nodes = nodes(entries);
@@ -125,7 +140,14 @@ mod tests {
     }
 
     #[test]
-    fn what_kubernetes_sets_for_a_service_is_no_setting() {
+    fn a_variable_replaces_a_whole_list() {
+        let snapshot = merged(&[("/config/a/allowed-hosts[0]", "a")], &[("ORDERS_ALLOWED_HOSTS", "b,c")]);
+
+        assert_eq!(snapshot.get::<Vec<String>>("allowed-hosts").unwrap(), ["b", "c"]);
+    }
+
+    #[test]
+    fn service_link_variables_are_not_settings() {
         let injected =
             [("ORDERS_PORT", "tcp://10.0.0.1:80"), ("ORDERS_SERVICE_HOST", "10.0.0.1"), ("ORDERS_SERVICE_PORT", "80")];
 

@@ -52,6 +52,12 @@ pub enum ConfigError {
         /// The key.
         key: String,
     },
+    /// A key does not have the value that was passed to [`Edit::expect`](super::Edit::expect). Nothing was changed.
+    #[error("cannot commit the edit: a setting does not have its expected value; read the settings again and retry")]
+    Mismatch {
+        /// Each key with an expected value, and its current value in the edited context.
+        current: Vec<(String, Option<String>)>,
+    },
     /// The edit is too large for one transaction.
     #[error("cannot commit an edit of {bytes} bytes: the limit is {bytes_max} bytes; split it into several edits")]
     TooLarge {

@@ -1,6 +1,6 @@
 //! The handle through which an application reads its settings.
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{fmt, sync::Arc};
 
 use futures_core::Stream;
 use futures_util::{StreamExt, stream};
@@ -12,10 +12,10 @@ use tokio_util::sync::DropGuard;
 use super::{
     ConfigBuilder, ConfigChange, ConfigError, ConfigSnapshot, Edit, LiveBuilder, Origin,
     contexts::Contexts,
-    live::Follower,
-    updater::{Followers, Refreshed, State},
+    nodes::Context,
+    updater::{Refreshed, State, Subscriber, Subscribers},
 };
-use crate::mirror::{Freshness, Nodes};
+use crate::mirror::Freshness;
 
 /// The settings of an application. Clones share one watch.
 ///
@@ -29,9 +29,8 @@ pub struct Config {
 pub(super) struct Inner {
     pub(super) client: Client,
     pub(super) contexts: Contexts,
-    pub(super) state: watch::Receiver<Arc<State>>,
-    /// The live values that have not been dropped.
-    pub(super) followers: Followers,
+    pub(super) state: watch::Receiver<State>,
+    pub(super) subscribers: Arc<Subscribers>,
     /// Counts refresh requests.
     pub(super) requests: watch::Sender<u64>,
     pub(super) refreshed: watch::Receiver<Refreshed>,
@@ -80,12 +79,22 @@ impl Config {
 
     /// Starts an edit of the application's settings.
     pub fn edit(&self) -> Edit {
-        Edit::new(self.clone(), self.nodes())
+        Edit::new(self.clone())
     }
 
-    /// The nodes of each context.
-    pub(super) fn nodes(&self) -> BTreeMap<String, Arc<Nodes>> {
-        self.inner.state.borrow().nodes.clone()
+    /// The paths of the contexts, highest precedence first.
+    pub fn contexts(&self) -> Vec<String> {
+        self.inner.contexts.paths()
+    }
+
+    /// The keys and values that one of the [contexts](Config::contexts) stores, including overridden ones, sorted by
+    /// key. Placeholders are not resolved, and invalid UTF-8 is replaced.
+    pub fn stored(&self, context: &str) -> Vec<(String, String)> {
+        self.nodes().iter().find(|one| one.path == context).map(Context::settings).unwrap_or_default()
+    }
+
+    pub(super) fn nodes(&self) -> Arc<[Context]> {
+        self.inner.state.borrow().contexts.clone()
     }
 
     /// All current settings.
@@ -114,7 +123,7 @@ impl Config {
     pub fn changes(&self) -> impl Stream<Item = ConfigChange> + Send + Unpin + use<> {
         struct Changes {
             config: Config,
-            state: watch::Receiver<Arc<State>>,
+            state: watch::Receiver<State>,
             reported: Arc<ConfigSnapshot>,
         }
         let mut state = self.inner.state.clone();
@@ -133,6 +142,19 @@ impl Config {
             }
         });
         Box::pin(changes.fuse())
+    }
+
+    /// Waits until the [revision](Config::revision) is greater than `revision`, and returns those settings.
+    ///
+    /// # Errors
+    /// Returns an error if the client is closed.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn changed_since(&self, revision: u64) -> Result<Arc<ConfigSnapshot>, ConfigError> {
+        let mut states = self.inner.state.clone();
+        let state = states.wait_for(|state| state.snapshot.revision() > revision).await;
+        state.map(|state| state.snapshot.clone()).map_err(|_| quorate::Error::Closed.into())
     }
 
     /// Waits until the settings include every write acknowledged before this call, and returns the resulting changes.
@@ -159,23 +181,17 @@ impl Config {
         }
     }
 
-    pub(super) fn contexts(&self) -> &Contexts {
-        &self.inner.contexts
-    }
-
     pub(super) fn client(&self) -> &Client {
         &self.inner.client
     }
 
     /// Registers a live value, and passes it any snapshot that it has missed.
-    pub(super) fn add_follower(&self, follower: &Arc<dyn Follower>) {
-        let mut followers = self.inner.followers.lock();
-        followers.retain(|follower| follower.strong_count() > 0);
-        followers.push(Arc::downgrade(follower));
-        drop(followers);
-        follower.follow(&self.snapshot());
+    pub(super) fn subscribe(&self, subscriber: Arc<dyn Subscriber>) {
+        self.inner.subscribers.add(&subscriber);
+        subscriber.update(&self.snapshot());
+        self.inner.subscribers.touch();
         if self.inner.state.has_changed().is_err() {
-            follower.end();
+            subscriber.close();
         }
     }
 }

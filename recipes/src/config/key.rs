@@ -67,6 +67,16 @@ impl Key {
         Some(Self { parts: self.parts[..at].to_vec() })
     }
 
+    /// The list that the key belongs to, or else the key itself.
+    pub(super) fn scope(&self) -> Self {
+        self.list().unwrap_or_else(|| self.clone())
+    }
+
+    /// The key and its ancestors, including the empty key.
+    pub(super) fn prefixes(&self) -> impl Iterator<Item = Self> {
+        (0..=self.parts.len()).map(|len| Self { parts: self.parts[..len].to_vec() })
+    }
+
     /// The key with its bracketed names normalized, if that changes it.
     pub(super) fn relaxed(&self) -> Option<Self> {
         let is_exact = |part: &Part| matches!(part, Part::Name(name) if relaxed(name) != *name);
@@ -91,6 +101,16 @@ pub(super) fn squeeze(parts: &[Part]) -> String {
         Part::Name(name) => name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect(),
     };
     parts.iter().map(text).collect()
+}
+
+/// Orders the spellings of one key. The canonical spelling `max-amount` has the highest rank.
+pub(super) fn rank(written: &str) -> (bool, usize) {
+    (!written.contains(|c: char| c == '_' || c.is_uppercase()), written.matches('-').count())
+}
+
+/// Appends a part, in its original spelling, to a written key.
+pub(super) fn append(key: &str, part: &str) -> String {
+    if key.is_empty() || part.starts_with('[') { format!("{key}{part}") } else { format!("{key}.{part}") }
 }
 
 /// The parts of a key, each with its original spelling, including brackets.

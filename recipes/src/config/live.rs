@@ -15,7 +15,11 @@ use quorate::metrics::Metrics;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
-use super::{Config, ConfigError, ConfigSnapshot, snapshot::Inputs};
+use super::{
+    Config, ConfigError, ConfigSnapshot,
+    report::Rejection,
+    updater::{Subscriber, Subscribers},
+};
 
 /// The result of a validation check: `bool` or `Result<(), E>`.
 pub trait Validation {
@@ -149,13 +153,15 @@ struct Shared<T> {
     /// Dropping the sender closes the streams.
     state: Mutex<Option<watch::Sender<State<T>>>>,
     states: watch::Receiver<State<T>>,
-    /// The inputs that were bound last, valid or not.
-    bound: Mutex<Bound>,
+    /// The last snapshot that was processed, valid or not.
+    seen: Mutex<ConfigSnapshot>,
+    subscribers: Arc<Subscribers>,
 }
 
-struct Bound {
-    revision: u64,
-    inputs: Inputs,
+impl<T> Drop for Shared<T> {
+    fn drop(&mut self) {
+        self.subscribers.touch();
+    }
 }
 
 struct State<T> {
@@ -178,27 +184,17 @@ impl<T> Clone for State<T> {
     }
 }
 
-/// Receives each new snapshot from the background task.
-pub(super) trait Follower: Send + Sync {
-    fn follow(&self, snapshot: &ConfigSnapshot);
-
-    /// No more snapshots will follow.
-    fn end(&self);
-}
-
-impl<T: DeserializeOwned + Send + Sync + 'static> Follower for Shared<T> {
-    fn follow(&self, snapshot: &ConfigSnapshot) {
-        let mut bound = self.bound.lock();
+impl<T: DeserializeOwned + Send + Sync + 'static> Subscriber for Shared<T> {
+    fn update(&self, snapshot: &ConfigSnapshot) {
+        let mut seen = self.seen.lock();
         // A snapshot with the same revision can be more complete, if settings change faster than they are read.
-        if snapshot.revision() < bound.revision {
+        if snapshot.revision() < seen.revision() {
             return;
         }
-        bound.revision = snapshot.revision();
-        let inputs = snapshot.inputs(&self.rules.prefix);
-        if inputs == bound.inputs {
+        let before = std::mem::replace(&mut *seen, snapshot.clone());
+        if !snapshot.differs_at(&self.rules.prefix, &before) {
             return;
         }
-        bound.inputs = inputs;
         let made = self.rules.value(snapshot);
         let state = self.state.lock();
         let Some(state) = &*state else { return };
@@ -222,7 +218,13 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Follower for Shared<T> {
         }
     }
 
-    fn end(&self) {
+    fn rejection(&self) -> Option<Rejection> {
+        let state = self.states.borrow();
+        let (error, revision) = state.rejected.as_ref()?;
+        Some(Rejection::new(&self.rules.prefix, *revision, state.revision, error))
+    }
+
+    fn close(&self) {
         *self.state.lock() = None;
     }
 }
@@ -232,7 +234,6 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Live<T> {
         let snapshot = config.snapshot();
         let value = Arc::new(rules.value(&snapshot)?);
         let revision = snapshot.revision();
-        let bound = Bound { revision, inputs: snapshot.inputs(&rules.prefix) };
         let (state, states) = watch::channel(State { value: value.clone(), revision, rejected: None, counts: (0, 0) });
         let shared = Arc::new(Shared {
             rules,
@@ -240,10 +241,10 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Live<T> {
             newest: ArcSwap::new(value),
             state: Mutex::new(Some(state)),
             states,
-            bound: Mutex::new(bound),
+            seen: Mutex::new(ConfigSnapshot::clone(&snapshot)),
+            subscribers: config.inner.subscribers.clone(),
         });
-        let follower: Arc<dyn Follower> = shared.clone();
-        config.add_follower(&follower);
+        config.subscribe(shared.clone());
         Ok(Self { shared, config })
     }
 }

@@ -1,6 +1,15 @@
 //! Resolves `${key}` and `${key:default}` in values, as Spring Boot's `Binder` does.
 
-use super::{ConfigSnapshot, snapshot::Unusable};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use super::{
+    ConfigSnapshot,
+    key::Key,
+    snapshot::{Entry, Unusable},
+};
 
 /// How many bytes are scanned for one value. A few short values that refer to each other can expand exponentially.
 const WORK_MAX: usize = 2 * 1024 * 1024;
@@ -9,27 +18,51 @@ const WORK_MIN: usize = 64;
 const DEPTH_MAX: usize = 64;
 
 /// Looks up an environment variable.
-pub(super) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
+pub(super) type Variables = fn(&str) -> Option<String>;
 
-impl ConfigSnapshot {
-    /// Replaces the placeholders in all values. A value that cannot be expanded fails only when it is bound.
-    pub(super) fn resolve_placeholders(&mut self, variables: Variables<'_>) {
-        let mut resolved = Vec::new();
-        for (key, entry) in &self.entries {
-            if let Some(text) = entry.value.as_ref().ok().filter(|text| text.contains("${")) {
-                let mut resolver = Resolver { snapshot: self, variables, visiting: Vec::new(), work_left: WORK_MAX };
-                resolved.push((key.clone(), resolver.expand(text, 0)));
-            }
+/// Keeps the placeholders of a changing snapshot resolved.
+pub(super) struct Placeholders {
+    variables: Variables,
+    /// For each value with placeholders, the [scopes](Key::scope) that were looked up to resolve it.
+    dependencies: BTreeMap<Key, BTreeSet<Key>>,
+    /// The same relation, as pairs of a scope and a key that depends on it.
+    dependents: BTreeSet<(Key, Key)>,
+}
+
+impl Placeholders {
+    pub(super) fn new(variables: Variables) -> Self {
+        Self { variables, dependencies: BTreeMap::new(), dependents: BTreeSet::new() }
+    }
+
+    /// Resolves the changed values and those that refer to them. A value that cannot be expanded fails only when it is
+    /// bound.
+    pub(super) fn update(&mut self, snapshot: &mut ConfigSnapshot, changed: &[Key]) {
+        let mut outdated: BTreeSet<_> = changed.iter().cloned().collect();
+        for scope in changed.iter().flat_map(Key::prefixes).collect::<BTreeSet<_>>() {
+            let pairs = self.dependents.range((scope.clone(), Key::default())..);
+            outdated.extend(pairs.take_while(|(other, _)| *other == scope).map(|(_, key)| key.clone()));
         }
-        for (key, value) in resolved {
-            self.entries.entry(key).and_modify(|entry| entry.value = value);
+        for key in outdated {
+            for scope in self.dependencies.remove(&key).unwrap_or_default() {
+                self.dependents.remove(&(scope, key.clone()));
+            }
+            let Some(entry) = snapshot.at(&key) else { continue };
+            let Some(text) = entry.raw.as_deref().ok().filter(|text| text.contains("${")) else { continue };
+            let (variables, scopes) = (self.variables, BTreeSet::new());
+            let mut resolver = Resolver { snapshot, variables, scopes, visiting: Vec::new(), work_left: WORK_MAX };
+            let resolved = Entry { value: resolver.expand(text, 0).map(Arc::from), ..entry.clone() };
+            self.dependents.extend(resolver.scopes.iter().map(|scope| (scope.clone(), key.clone())));
+            self.dependencies.insert(key.clone(), resolver.scopes);
+            snapshot.entries.insert(key.into(), resolved.into());
         }
     }
 }
 
 struct Resolver<'a> {
     snapshot: &'a ConfigSnapshot,
-    variables: Variables<'a>,
+    variables: Variables,
+    /// The scopes of the names that were looked up.
+    scopes: BTreeSet<Key>,
     /// The names whose values are being expanded.
     visiting: Vec<String>,
     work_left: usize,
@@ -79,12 +112,13 @@ impl Resolver<'_> {
         }
     }
 
-    fn look_up(&self, name: &str) -> Result<Option<String>, Unusable> {
+    fn look_up(&mut self, name: &str) -> Result<Option<Arc<str>>, Unusable> {
+        self.scopes.insert(Key::parse(name).scope());
         // In the value of `port`, `${PORT}` means the environment variable and not the setting itself.
         let is_variable = !name.contains(char::is_lowercase);
         match self.snapshot.entry(name).filter(|entry| !is_variable || entry.written == name) {
-            Some(entry) => entry.value.clone().map(Some),
-            None => Ok((self.variables)(name)),
+            Some(entry) => entry.raw.clone().map(Some),
+            None => Ok((self.variables)(name).map(Arc::from)),
         }
     }
 
@@ -113,10 +147,8 @@ fn find_outside_braces(text: &str, wanted: char) -> Option<usize> {
 mod tests {
     use super::{super::snapshot::tests::snapshot, *};
 
-    fn resolved(entries: &[(&str, &str)], key: &str) -> Result<String, Unusable> {
-        let mut settings = snapshot(entries);
-        settings.resolve_placeholders(&|name| (name == "PORT").then(|| "80".to_owned()));
-        settings.entry(key).unwrap().value.clone()
+    fn resolved(entries: &[(&str, &str)], key: &str) -> Result<Arc<str>, Unusable> {
+        snapshot(entries).entry(key).unwrap().value.clone()
     }
 
     #[test]

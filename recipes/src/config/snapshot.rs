@@ -1,16 +1,9 @@
-//! Merges the nodes of all contexts and the environment into one set of keys and values.
+//! The effective keys and values at one revision.
 
-use std::{
-    collections::{BTreeMap, BTreeSet, btree_map},
-    fmt,
-};
+use std::{fmt, sync::Arc};
 
-use super::{
-    Env,
-    key::{Key, Part, spell, squeeze, without_brackets},
-    values::is_document,
-};
-use crate::mirror::{Mirrored, Nodes};
+use super::key::{Key, Part, spell, squeeze, without_brackets};
+use crate::shared_map::SharedMap;
 
 /// Where a value comes from.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,34 +33,28 @@ impl fmt::Display for Origin {
 /// An immutable view of all settings at one revision.
 #[derive(Debug, Clone, Default)]
 pub struct ConfigSnapshot {
-    pub(super) entries: BTreeMap<Key, Entry>,
+    pub(super) entries: SharedMap<Arc<Key>, Arc<Entry>>,
     pub(super) revision: u64,
-    pub(super) ignored: BTreeSet<Ignored>,
 }
 
-/// Data that was probably meant as settings, but has no effect. Origins are in their displayed form.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Ignored {
-    /// Two nodes of one context, or two environment variables, set the same key.
-    Shadowed {
-        ignored: String,
-        used: String,
-    },
-    Document {
-        path: String,
-    },
+/// A key with its effective value. Returned by [`ConfigSnapshot::settings`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Setting<'a> {
+    /// The key, as its source spells it.
+    pub key: &'a str,
+    /// The value with its placeholders resolved. `None` if it is not UTF-8, or has circular or oversized placeholders.
+    pub value: Option<&'a str>,
+    /// The value as it is stored. `None` if it is not UTF-8.
+    pub raw: Option<&'a str>,
+    /// Where the value comes from.
+    pub origin: &'a Origin,
 }
 
-impl Ignored {
-    pub(super) fn log(&self) {
-        match self {
-            Self::Shadowed { ignored, used } => {
-                tracing::warn!(ignored, used, "setting is defined twice and one definition is ignored; remove one");
-            }
-            Self::Document { path } => {
-                tracing::warn!(path, "node contains a document, which is not parsed; store one setting per node");
-            }
-        }
+// Values may be secret.
+impl fmt::Debug for Setting<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Setting").field("key", &self.key).field("origin", self.origin).finish_non_exhaustive()
     }
 }
 
@@ -82,20 +69,21 @@ pub(super) enum Unusable {
     ExpansionTooLarge,
 }
 
-/// The value of a key in the highest layer that sets it.
+pub(super) type Text = Result<Arc<str>, Unusable>;
+
+/// The value of a key in one layer.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Entry {
     /// The key in its original spelling.
     pub(super) written: String,
     /// An unusable value still sets the key, so that a value with lower precedence does not take its place.
-    pub(super) value: Result<String, Unusable>,
+    pub(super) value: Text,
+    /// The value before its placeholders are resolved.
+    pub(super) raw: Text,
     pub(super) origin: Origin,
     /// The precedence of its context or environment. Higher layers override lower ones.
     pub(super) layer: usize,
 }
-
-/// Keys with their values and, where they matter, their layers.
-pub(super) type Inputs = Vec<(Key, Result<String, Unusable>, Option<usize>)>;
 
 // Values may be secret.
 impl fmt::Debug for Entry {
@@ -105,8 +93,17 @@ impl fmt::Debug for Entry {
 }
 
 impl Entry {
+    pub(super) fn new(written: String, value: Text, origin: Origin, layer: usize) -> Self {
+        Self { written, raw: value.clone(), value, origin, layer }
+    }
+
+    fn setting(&self) -> Setting<'_> {
+        let (value, raw) = (self.value.as_deref().ok(), self.raw.as_deref().ok());
+        Setting { key: &self.written, value, raw, origin: &self.origin }
+    }
+
     /// The parts of the key as map keys.
-    fn names(&self) -> Vec<String> {
+    pub(super) fn names(&self) -> Vec<String> {
         spell(&self.written).iter().map(|(_, written)| without_brackets(written).to_owned()).collect()
     }
 
@@ -138,103 +135,6 @@ impl ConfigChange {
 }
 
 impl ConfigSnapshot {
-    /// Merges contexts, given as path and nodes with the highest precedence first, and applies the environment.
-    pub(super) fn merge<'a>(
-        contexts: impl DoubleEndedIterator<Item = (&'a str, &'a Nodes)>,
-        env: &[Env],
-        revision: u64,
-    ) -> Self {
-        let mut snapshot = Self { revision, ..Self::default() };
-        let mut layers = 0..;
-        for ((context, nodes), layer) in contexts.rev().zip(&mut layers) {
-            if nodes.get(context).and_then(|node| std::str::from_utf8(&node.data).ok()).is_some_and(is_document) {
-                snapshot.ignored.insert(Ignored::Document { path: context.to_owned() });
-            }
-            snapshot.overlay(entries(context, nodes, layer));
-        }
-        for (env, layer) in env.iter().zip(layers) {
-            snapshot.overlay(env.entries(&snapshot, layer));
-        }
-        let documents: Vec<_> = snapshot.unparsed_documents().collect();
-        snapshot.ignored.extend(documents);
-        snapshot
-    }
-
-    /// Documents that binding would pass over without an error: in a node named like a configuration file, or in a key
-    /// that also has keys below it.
-    fn unparsed_documents(&self) -> impl Iterator<Item = Ignored> {
-        self.entries.iter().filter_map(|(key, entry)| {
-            let extension = entry.written.rsplit_once('.').map(|(_, extension)| extension);
-            let is_file = entry.written == "data" || matches!(extension, Some("yml" | "yaml" | "json" | "properties"));
-            let is_unread = is_file || self.below(key).nth(1).is_some();
-            (is_unread && entry.value.as_deref().is_ok_and(is_document))
-                .then(|| Ignored::Document { path: entry.origin.to_string() })
-        })
-    }
-
-    /// Applies a higher layer. A list with bracketed indexes is replaced as a whole.
-    fn overlay(&mut self, entries: Vec<(Key, Entry)>) {
-        let layer = self.without_duplicates(entries);
-        self.remove_other_spellings(&layer);
-        for key in layer.keys() {
-            match key.list() {
-                Some(list) => {
-                    self.entries.remove(&list);
-                    self.remove_elements(&list);
-                }
-                None => self.remove_elements(key),
-            }
-        }
-        self.entries.extend(layer);
-    }
-
-    /// Keeps one entry for each key. As in Spring, the canonical spelling `max-amount` wins; otherwise the last one
-    /// does.
-    fn without_duplicates(&mut self, entries: Vec<(Key, Entry)>) -> BTreeMap<Key, Entry> {
-        let rank = |entry: &Entry| {
-            (!entry.written.contains(|c: char| c == '_' || c.is_uppercase()), entry.written.matches('-').count())
-        };
-        let mut layer = BTreeMap::new();
-        for (key, mut entry) in entries {
-            match layer.entry(key) {
-                btree_map::Entry::Vacant(slot) => _ = slot.insert(entry),
-                btree_map::Entry::Occupied(mut slot) => {
-                    if rank(&entry) >= rank(slot.get()) {
-                        entry = slot.insert(entry);
-                    }
-                    let (ignored, used) = (entry.origin.to_string(), slot.get().origin.to_string());
-                    self.ignored.insert(Ignored::Shadowed { ignored, used });
-                }
-            }
-        }
-        layer
-    }
-
-    /// A map has one value for a name, with or without brackets.
-    fn remove_other_spellings(&mut self, layer: &BTreeMap<Key, Entry>) {
-        for (key, above) in layer {
-            if let Some(key) = key.relaxed()
-                && self.entries.get(&key).is_some_and(|below| below.names() == above.names())
-            {
-                self.entries.remove(&key);
-            }
-        }
-        self.entries.retain(|key, below| {
-            let above = key.relaxed().and_then(|key| layer.get(&key));
-            above.is_none_or(|above| above.names() != below.names())
-        });
-    }
-
-    fn remove_elements(&mut self, list: &Key) {
-        // Indexes sort before names, so the elements are adjacent.
-        let first = list.child(Part::Index(0));
-        let is_element = |key: &Key| key.starts_with(list) && matches!(key.parts[list.parts.len()], Part::Index(_));
-        while let Some((key, _)) = self.entries.range(&first..).next().filter(|(key, _)| is_element(key)) {
-            let key = key.clone();
-            self.entries.remove(&key);
-        }
-    }
-
     /// The zxid up to which the snapshot includes every change. It is comparable across processes and never decreases:
     /// a client that moves to another ensemble follows the settings there, but keeps its last revision until that
     /// ensemble passes it.
@@ -258,8 +158,27 @@ impl ConfigSnapshot {
         self.entries.values().map(|entry| &*entry.written)
     }
 
+    /// All settings, sorted by key.
+    pub fn settings(&self) -> impl Iterator<Item = Setting<'_>> {
+        self.entries.values().map(|entry| entry.setting())
+    }
+
+    /// The setting with this key, in any spelling.
+    pub fn setting(&self, key: &str) -> Option<Setting<'_>> {
+        self.entry(key).map(Entry::setting)
+    }
+
     pub(super) fn entry(&self, key: &str) -> Option<&Entry> {
-        self.entries.get(&self.locate(key))
+        self.at(&self.locate(key))
+    }
+
+    pub(super) fn at(&self, key: &Key) -> Option<&Entry> {
+        self.entries.get(key).map(Arc::as_ref)
+    }
+
+    /// A snapshot of only these entries.
+    pub(super) fn of(entries: impl IntoIterator<Item = (Key, Entry)>) -> Self {
+        Self { entries: entries.into_iter().map(|(key, entry)| (key.into(), entry.into())).collect(), revision: 0 }
     }
 
     /// Parses a key. `hosts[0]` also finds an element that is stored as the child node `hosts/0`.
@@ -278,11 +197,19 @@ impl ConfigSnapshot {
 
     /// The entries at and below a key.
     pub(super) fn below<'a>(&'a self, prefix: &'a Key) -> impl Iterator<Item = (&'a Key, &'a Entry)> {
-        self.entries.range(prefix..).take_while(|(key, _)| key.starts_with(prefix))
+        let entries = self.entries.iter_from(prefix).take_while(|(key, _)| key.starts_with(prefix));
+        entries.map(|(key, entry)| (&**key, &**entry))
     }
 
-    /// Everything that binding at `prefix` depends on.
-    pub(super) fn inputs(&self, prefix: &str) -> Inputs {
+    /// Whether binding at `prefix` can give another result than in an earlier snapshot.
+    pub(super) fn differs_at(&self, prefix: &str, before: &Self) -> bool {
+        let scope = Key::parse(prefix).scope();
+        self.entries.diff(&before.entries).any(|(key, ..)| key.starts_with(&scope))
+            && self.inputs(prefix) != before.inputs(prefix)
+    }
+
+    /// Everything that binding at `prefix` depends on: keys with their values and, where they matter, their layers.
+    fn inputs(&self, prefix: &str) -> Vec<(Key, Text, Option<usize>)> {
         let prefix = self.locate(prefix);
         // A list stored as child nodes is taken from one layer, so the layers matter as well as the values.
         let has_list = self.below(&prefix).flat_map(|(key, _)| &key.parts).any(|part| match part {
@@ -300,53 +227,47 @@ impl ConfigSnapshot {
     /// The changes since an earlier snapshot.
     pub(super) fn since(&self, before: &Self) -> ConfigChange {
         let mut change = ConfigChange { revision: self.revision, ..ConfigChange::default() };
-        for (key, entry) in &self.entries {
-            match before.entries.get(key) {
-                None => change.added.push(entry.written.clone()),
-                Some(earlier) if earlier.value != entry.value => change.changed.push(entry.written.clone()),
-                Some(_) => {}
+        for (_, earlier, now) in self.entries.diff(&before.entries) {
+            match (earlier, now) {
+                (None, Some(now)) => change.added.push(now.written.clone()),
+                (Some(earlier), None) => change.removed.push(earlier.written.clone()),
+                (Some(earlier), Some(now)) if earlier.value != now.value => change.changed.push(now.written.clone()),
+                _ => {}
             }
         }
-        let gone = before.entries.iter().filter(|(key, _)| !self.entries.contains_key(key));
-        change.removed = gone.map(|(_, entry)| entry.written.clone()).collect();
         change
     }
-}
-
-/// Whether a node has children in `nodes`. The child count in its stat may be outdated.
-pub(super) fn has_children(nodes: &Nodes, path: &str) -> bool {
-    let below = format!("{path}/");
-    nodes.range(below.clone()..).next().is_some_and(|(next, _)| next.starts_with(&below))
-}
-
-/// Whether a node sets a key. An empty node with children does not.
-pub(super) fn has_value(nodes: &Nodes, path: &str, node: &Mirrored) -> bool {
-    !node.data.is_empty() || !has_children(nodes, path)
-}
-
-/// The key of a node in its original spelling. `None` for the context node itself.
-pub(super) fn key_of(context: &str, path: &str) -> Option<String> {
-    let below = path.strip_prefix(context)?.strip_prefix('/')?;
-    Some(below.replace('/', "."))
-}
-
-/// The settings of one context.
-fn entries(context: &str, nodes: &Nodes, layer: usize) -> Vec<(Key, Entry)> {
-    let entry = |(path, node): (&String, &Mirrored)| {
-        let written = key_of(context, path).filter(|_| has_value(nodes, path, node))?;
-        let value = std::str::from_utf8(&node.data).map(str::to_owned).map_err(|_| Unusable::NotText);
-        Some((Key::parse(&written), Entry { written, value, origin: Origin::Node { path: path.clone() }, layer }))
-    };
-    nodes.iter().filter_map(entry).collect()
 }
 
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
+    use crate::{
+        config::{Env, merger::Merger, nodes::Nodes, placeholders::Placeholders},
+        mirror::{Mirrored, NodeChange},
+    };
+
+    impl ConfigSnapshot {
+        /// Merges contexts, given as path and nodes with the highest precedence first, and applies the environment.
+        pub(in crate::config) fn merge<'a>(
+            contexts: impl Iterator<Item = (&'a str, &'a Nodes)>,
+            env: &[Env],
+            revision: u64,
+        ) -> Self {
+            let (mut paths, mut changes) = (Vec::new(), Vec::new());
+            for (root, (path, nodes)) in contexts.enumerate() {
+                paths.push(path.to_owned());
+                let nodes = nodes.iter().map(|(path, node)| (path.to_string(), Some(node.clone())));
+                changes.extend(nodes.map(|(path, node)| NodeChange { root, path, node }));
+            }
+            let variables = |name: &str| (name == "PORT").then(|| "80".to_owned());
+            Merger::new(Vec::new(), paths, env.to_vec(), Some(Placeholders::new(variables))).apply(changes, revision)
+        }
+    }
 
     /// Nodes as they would be read.
     pub(in crate::config) fn nodes(entries: &[(&str, &str)]) -> Nodes {
-        entries.iter().map(|(path, data)| (path.to_string(), Mirrored::of(data))).collect()
+        entries.iter().map(|(path, data)| ((*path).into(), Mirrored::of(data))).collect()
     }
 
     pub(in crate::config) fn snapshot(entries: &[(&str, &str)]) -> ConfigSnapshot {
@@ -421,7 +342,7 @@ pub(super) mod tests {
 
     #[test]
     fn binary_data_overrides_a_value_and_fails_to_bind() {
-        let strong = Nodes::from([("/config/a/name".to_owned(), Mirrored::of(b"caf\xe9"))]);
+        let strong = Nodes::from_iter([("/config/a/name".into(), Mirrored::of(b"caf\xe9"))]);
         let weak = nodes(&[("/config/z/name", "tea")]);
 
         let snapshot = ConfigSnapshot::merge([("/config/a", &strong), ("/config/z", &weak)].into_iter(), &[], 1);

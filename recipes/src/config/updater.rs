@@ -1,29 +1,60 @@
 //! The background task that turns changed nodes into snapshots and notifies live values.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Weak},
-};
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use quorate::{Client, Declared};
-use tokio::{
-    runtime::{Handle, RuntimeFlavor},
-    sync::watch,
-    task::block_in_place,
-};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::{ConfigError, ConfigSnapshot, Env, live::Follower, snapshot::Ignored};
-use crate::mirror::{Mirror, Nodes, Step};
+use super::{ConfigError, ConfigSnapshot, merger::Merger, nodes::Context, report::Rejection};
+use crate::mirror::{Mirror, Step, run_blocking};
 
-pub(super) type Followers = Arc<Mutex<Vec<Weak<dyn Follower>>>>;
+/// Receives each new snapshot.
+pub(super) trait Subscriber: Send + Sync {
+    fn update(&self, snapshot: &ConfigSnapshot);
+
+    /// Why the last snapshot was rejected, if it was.
+    fn rejection(&self) -> Option<Rejection>;
+
+    /// No more snapshots will follow.
+    fn close(&self);
+}
+
+/// The live values of a configuration.
+pub(super) struct Subscribers {
+    list: Mutex<Vec<Weak<dyn Subscriber>>>,
+    /// The revision that all of them have processed. Its receivers are also woken when a live value comes or goes.
+    pub(super) revision: watch::Sender<u64>,
+}
+
+impl Subscribers {
+    pub(super) fn new(revision: u64) -> Self {
+        Self { list: Mutex::default(), revision: watch::Sender::new(revision) }
+    }
+
+    pub(super) fn add(&self, subscriber: &Arc<dyn Subscriber>) {
+        let mut list = self.list.lock();
+        list.retain(|subscriber| subscriber.strong_count() > 0);
+        list.push(Arc::downgrade(subscriber));
+    }
+
+    /// Those that have not been dropped. The lock is released before they are used, because they run application code.
+    pub(super) fn current(&self) -> Vec<Arc<dyn Subscriber>> {
+        self.list.lock().iter().filter_map(Weak::upgrade).collect()
+    }
+
+    pub(super) fn touch(&self) {
+        self.revision.send_modify(|_| {});
+    }
+}
 
 /// The settings and nodes that the updater has published.
+#[derive(Clone)]
 pub(super) struct State {
     pub(super) snapshot: Arc<ConfigSnapshot>,
-    /// By context.
-    pub(super) nodes: BTreeMap<String, Arc<Nodes>>,
+    /// With the highest precedence first.
+    pub(super) contexts: Arc<[Context]>,
     pub(super) settled_epoch: u64,
     pub(super) stale_since: Option<std::time::Instant>,
 }
@@ -39,20 +70,29 @@ pub(super) struct Refreshed {
 /// dropped or the client is closed.
 pub(super) struct Updater {
     pub(super) client: Client,
-    pub(super) paths: Vec<String>,
-    pub(super) env: Vec<Env>,
-    pub(super) resolve_placeholders: bool,
     pub(super) mirror: Mirror,
-    pub(super) stale_since: Option<std::time::Instant>,
-    pub(super) followers: Followers,
+    pub(super) merger: Merger,
+    pub(super) subscribers: Arc<Subscribers>,
     pub(super) requested: watch::Receiver<u64>,
     pub(super) refreshes: watch::Sender<Refreshed>,
     /// The entry in the client's list of recipes, with the revision in use.
     pub(super) declared: Declared,
 }
 
+impl State {
+    /// Applies the changes of a settled mirror.
+    pub(super) fn next(mirror: &mut Mirror, merger: &mut Merger) -> Self {
+        Self {
+            snapshot: Arc::new(merger.apply(mirror.take_changes(), mirror.zxid())),
+            contexts: merger.contexts().into(),
+            settled_epoch: mirror.settled_epoch(),
+            stale_since: mirror.stale_since(),
+        }
+    }
+}
+
 impl Updater {
-    pub(super) async fn run(mut self, publish: watch::Sender<Arc<State>>, stop: CancellationToken) {
+    pub(super) async fn run(mut self, publish: watch::Sender<State>, stop: CancellationToken) {
         let shutdown = self.client.shutdown_token();
         // The refresh request that the next settled state serves.
         let mut requests = 0;
@@ -68,80 +108,30 @@ impl Updater {
                 }
                 step = self.mirror.next() => step,
             };
-            let error = match step {
+            match step {
                 Step::Settled => {
-                    self.stale_since = None;
-                    None
+                    run_blocking(|| self.publish(&publish));
+                    self.refreshes.send_replace(Refreshed { requests, error: None });
                 }
-                Step::Suspended => {
-                    self.mark_stale();
-                    let before = publish.borrow().clone();
-                    publish.send_replace(Arc::new(self.stale(&before)));
-                    continue;
-                }
+                Step::Suspended => publish.send_modify(|state| state.stale_since = self.mirror.stale_since()),
                 Step::Failed(error) => {
                     tracing::warn!(%error, "failed to read settings; serving the last known values and retrying");
-                    self.mark_stale();
-                    Some(error)
+                    publish.send_modify(|state| state.stale_since = self.mirror.stale_since());
+                    self.refreshes.send_replace(Refreshed { requests, error: Some(error.into()) });
                 }
                 Step::Ended => break,
-            };
-            let before = publish.borrow().clone();
-            let state = Arc::new(if error.is_none() { self.state(&before.snapshot) } else { self.stale(&before) });
-            publish.send_replace(state.clone());
-            self.notify(&state.snapshot);
-            self.refreshes.send_replace(Refreshed { requests, error: error.map(Into::into) });
+            }
         }
         drop(publish);
-        for follower in self.followers.lock().iter().filter_map(Weak::upgrade) {
-            follower.end();
-        }
+        self.subscribers.current().iter().for_each(|subscriber| subscriber.close());
     }
 
-    fn mark_stale(&mut self) {
-        self.stale_since.get_or_insert_with(std::time::Instant::now);
-    }
-
-    fn stale(&self, before: &State) -> State {
-        State {
-            snapshot: before.snapshot.clone(),
-            nodes: before.nodes.clone(),
-            settled_epoch: before.settled_epoch,
-            stale_since: self.stale_since,
-        }
-    }
-
-    /// Builds the state from the mirror, and logs the problems that are new since `before`.
-    pub(super) fn state(&self, before: &ConfigSnapshot) -> State {
-        let contexts = self.paths.iter().map(String::as_str).zip(self.mirror.nodes()).collect::<Vec<_>>();
-        let nodes = contexts.iter().map(|(path, nodes)| (path.to_string(), Arc::new((*nodes).clone())));
-        let nodes = nodes.collect();
-        let mut snapshot = ConfigSnapshot::merge(contexts.into_iter(), &self.env, self.mirror.zxid());
-        if self.resolve_placeholders {
-            snapshot.resolve_placeholders(&|name| std::env::var(name).ok());
-        }
-        snapshot.ignored.difference(&before.ignored).for_each(Ignored::log);
-        State {
-            nodes,
-            snapshot: Arc::new(snapshot),
-            settled_epoch: self.mirror.settled_epoch(),
-            stale_since: self.stale_since,
-        }
-    }
-
-    /// Notifies the live values. The lock is released first, because they run application code.
-    fn notify(&self, snapshot: &ConfigSnapshot) {
+    fn publish(&mut self, publish: &watch::Sender<State>) {
+        let state = State::next(&mut self.mirror, &mut self.merger);
+        let snapshot = state.snapshot.clone();
+        publish.send_replace(state);
         self.declared.set_detail(format!("revision {}", snapshot.revision()));
-        let followers: Vec<_> = {
-            let mut followers = self.followers.lock();
-            followers.retain(|follower| follower.strong_count() > 0);
-            followers.iter().filter_map(Weak::upgrade).collect()
-        };
-        let notify = || followers.iter().for_each(|follower| follower.follow(snapshot));
-        // Slow application code must not delay session heartbeats.
-        match Handle::current().runtime_flavor() {
-            RuntimeFlavor::MultiThread => block_in_place(notify),
-            _ => notify(),
-        }
+        self.subscribers.current().iter().for_each(|subscriber| subscriber.update(&snapshot));
+        self.subscribers.revision.send_replace(snapshot.revision());
     }
 }

@@ -7,7 +7,7 @@ use serde::de;
 use super::error::{DOCUMENT, DeError, EMPTY, NOT_SET};
 use crate::config::{
     ConfigSnapshot,
-    key::{Key, Part, spell, squeeze, without_brackets},
+    key::{Key, Part, append, spell, squeeze, without_brackets},
     snapshot::Entry,
 };
 
@@ -40,18 +40,13 @@ pub(super) struct Branch<'a> {
     pub(super) hints: &'a RefCell<Hints>,
 }
 
-/// Appends a part, in its original spelling, to the name of a key.
-fn join(name: &str, part: &str) -> String {
-    if name.is_empty() || part.starts_with('[') { format!("{name}{part}") } else { format!("{name}.{part}") }
-}
-
 impl<'a> Branch<'a> {
     pub(super) fn new(snapshot: &'a ConfigSnapshot, key: Key, name: &str, hints: &'a RefCell<Hints>) -> Self {
         Self { snapshot, key, name: name.to_owned(), map: None, is_whole: false, hints }
     }
 
     pub(super) fn entry(&self) -> Option<&'a Entry> {
-        self.snapshot.entries.get(&self.key)
+        self.snapshot.at(&self.key)
     }
 
     /// Deserializes text that has no key of its own: a map key or an item of a comma-separated list.
@@ -62,8 +57,8 @@ impl<'a> Branch<'a> {
     ) -> Result<T, DeError> {
         let (_, entry) = self.snapshot.below(&self.key).next().expect("the text is from what is there");
         let key = Key::default().child(Part::name("text"));
-        let entries = [(key.clone(), Entry { value: Ok(text.to_owned()), ..entry.clone() })].into();
-        let (alone, hints) = (ConfigSnapshot { entries, ..ConfigSnapshot::default() }, RefCell::default());
+        let alone = ConfigSnapshot::of([(key.clone(), Entry { value: Ok(text.into()), ..entry.clone() })]);
+        let hints = RefCell::default();
         let branch = Branch::new(&alone, key, &self.name, &hints);
         make(branch.clone()).map_err(|error| error.located_at(&branch))
     }
@@ -87,6 +82,11 @@ impl<'a> Branch<'a> {
         !self.parts().is_empty()
     }
 
+    /// Whether it has a value of its own that overrides everything below it.
+    pub(super) fn overrides_children(&self) -> bool {
+        self.entry().is_some_and(|own| self.snapshot.below(&self.key).skip(1).all(|(_, entry)| entry.layer < own.layer))
+    }
+
     fn is_missing(&self) -> bool {
         self.snapshot.below(&self.key).next().is_none()
     }
@@ -102,7 +102,7 @@ impl<'a> Branch<'a> {
     }
 
     pub(super) fn child(&self, part: Part, written: &str) -> Self {
-        Self { key: self.key.child(part), name: join(&self.name, written), map: None, is_whole: false, ..*self }
+        Self { key: self.key.child(part), name: append(&self.name, written), map: None, is_whole: false, ..*self }
     }
 
     /// The values of a map by their keys.
@@ -124,7 +124,7 @@ impl<'a> Branch<'a> {
                 continue;
             }
             let written: Vec<_> = spell(&entry.written).drain(depth..end).map(|(_, written)| written).collect();
-            let name = written.iter().fold(self.name.clone(), |name, part| join(&name, part));
+            let name = written.iter().fold(self.name.clone(), |name, part| append(&name, part));
             let names: Vec<_> = written.iter().map(|written| without_brackets(written)).collect();
             let key = Key { parts: key.parts[..end].to_vec() };
             values.push((names.join("."), Self { key, name, map: None, is_whole: true, ..*self }));

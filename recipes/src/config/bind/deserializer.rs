@@ -1,6 +1,6 @@
 //! Implements serde's `Deserializer` for the settings at and below one key.
 
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use serde::{
     Deserializer,
@@ -21,8 +21,7 @@ impl Branch<'_> {
     /// merged.
     fn elements<'de, V: Visitor<'de>>(&self, layer: usize, visitor: V) -> Result<V::Value, DeError> {
         let entries = self.snapshot.below(&self.key).filter(|(_, entry)| entry.layer == layer);
-        let entries = entries.map(|(key, entry)| (key.clone(), entry.clone())).collect();
-        let snapshot = ConfigSnapshot { entries, ..ConfigSnapshot::default() };
+        let snapshot = ConfigSnapshot::of(entries.map(|(key, entry)| (key.clone(), entry.clone())));
         let branch = Branch { snapshot: &snapshot, ..self.clone() };
         // In reverse, so that `hosts[0]` wins over `hosts.0`.
         let parts = branch.parts().into_iter().rev();
@@ -169,7 +168,10 @@ impl<'de> Deserializer<'de> for Branch<'_> {
         visitor: V,
     ) -> Result<V::Value, DeError> {
         // Serde describes `std::time::Duration` as this struct.
-        if name == "Duration" && fields == ["secs", "nanos"] && self.field("secs").is_none() {
+        if name == "Duration"
+            && fields == ["secs", "nanos"]
+            && (self.field("secs").is_none() || self.overrides_children())
+        {
             let invalid = || DeError::new("expected a duration such as 500ms, 10s or PT10S that is not negative");
             let duration = values::duration(self.text()?).ok_or_else(invalid)?;
             let parts = [duration.as_secs(), duration.subsec_nanos().into()];
@@ -198,8 +200,11 @@ impl<'de> Deserializer<'de> for Branch<'_> {
         visitor: V,
     ) -> Result<V::Value, DeError> {
         let same = |written: &str| variants.iter().find(|variant| Part::name(variant) == Part::name(written));
-        if self.has_children() {
-            for (part, written) in self.parts() {
+        if self.has_children() && !self.overrides_children() {
+            // The variant in the highest layer wins.
+            let mut parts = self.parts();
+            parts.sort_by_cached_key(|(part, _)| Reverse(self.snapshot.top_layer(&self.key.child(part.clone()))));
+            for (part, written) in parts {
                 if let Some(variant) = same(&written) {
                     let content = Some(Content { branch: self.child(part, &written), variant: self });
                     return visitor.visit_enum(Variant { name: variant, content });

@@ -96,6 +96,7 @@ impl ServiceBuilder {
             filter: self.filter,
             protection: Protection::new(self.grace.unwrap_or(timeout)),
             mirror,
+            nodes: BTreeMap::new(),
             session_epoch: self.client.session().map(|session| session.epoch()),
             shaken_until: None,
             doubted_since: None,
@@ -385,6 +386,7 @@ struct Watcher {
     service: Arc<str>,
     filter: Option<Filter>,
     mirror: Mirror,
+    nodes: BTreeMap<String, crate::mirror::Mirrored>,
     protection: Protection,
     session_epoch: Option<u64>,
     /// Until when the last session loss counts as recent.
@@ -477,7 +479,13 @@ impl Watcher {
         let shaken = self.shaken_until.is_some_and(|until| now < until);
         let mut listed = Listed::new();
         let (mut told, mut skipped) = (BTreeSet::new(), 0);
-        for (path, node) in self.mirror.nodes().flatten().filter(|(path, _)| **path != self.path) {
+        for change in self.mirror.take_changes() {
+            match change.node {
+                Some(node) => self.nodes.insert(change.path, node),
+                None => self.nodes.remove(&change.path),
+            };
+        }
+        for (path, node) in self.nodes.iter().filter(|(path, _)| **path != self.path) {
             let fault = match json::read(&self.service, name(path), &node.data) {
                 Ok(instance) => {
                     let fault = instance.address_error();

@@ -1,6 +1,9 @@
-//! Settings on real members: changes arrive once, typed and whole, and a bad one changes nothing.
+//! Settings, caches and shared values on real members.
 
+mod edits;
+#[path = "../logs/mod.rs"]
 mod logs;
+mod reports;
 
 use std::{collections::BTreeMap, future::Future, time::Duration};
 
@@ -25,6 +28,11 @@ async fn ensemble(members: u8) -> TestEnsemble {
 
 async fn client(ensemble: &TestEnsemble) -> Client {
     Client::builder(ensemble.endpoints()).session_timeout(Duration::from_secs(10)).connect().await.unwrap()
+}
+
+/// A client that connects in the background.
+fn unconnected(ensemble: &TestEnsemble) -> Client {
+    Client::builder(ensemble.endpoints()).build().unwrap()
 }
 
 async fn put(client: &Client, path: &str, value: impl ToString) {

@@ -1,0 +1,268 @@
+//! Maintains the effective settings from the defaults, the contexts and the environment, at a cost that depends on the
+//! size of each change.
+//!
+//! A definition can override only definitions of its own *group*: the spellings of one key, or the elements of one list.
+//! So after a change, the layers are applied again only to the affected groups. An environment variable can match keys
+//! of several groups, so all groups that variables touch are merged together.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use super::{
+    ConfigSnapshot, Env, Origin,
+    key::Key,
+    layers::{Ignored, Layers},
+    nodes::{Context, Nodes},
+    placeholders::Placeholders,
+    snapshot::{Entry, Unusable},
+    values::is_document,
+};
+use crate::{mirror::NodeChange, paths::parent};
+
+pub(super) struct Merger {
+    /// With the highest precedence first.
+    contexts: Vec<Context>,
+    env: Vec<Env>,
+    /// The layer of the first environment. The contexts are directly below it.
+    env_layer: usize,
+    /// The squeezed keys that environment variables override.
+    env_keys: BTreeSet<String>,
+    /// The groups that environment variables touch, or once did.
+    env_groups: BTreeSet<Key>,
+    groups: BTreeMap<Key, Group>,
+    /// The groups whose definitions have changed since they were merged.
+    dirty: BTreeSet<Key>,
+    placeholders: Option<Placeholders>,
+    snapshot: ConfigSnapshot,
+    /// The problems that have been logged.
+    logged: BTreeSet<Ignored>,
+}
+
+#[derive(Default)]
+struct Group {
+    /// Sorted by layer and then by name, which is the path of a node or the key of a default.
+    definitions: Vec<(String, Entry)>,
+    /// Its keys in the snapshot.
+    effective: Vec<Arc<Key>>,
+}
+
+fn group_of(key: &Key) -> Key {
+    let scope = key.scope();
+    scope.relaxed().unwrap_or(scope)
+}
+
+impl Merger {
+    /// `defaults` have their layers, and `contexts` are paths with the highest precedence first.
+    pub(super) fn new(
+        defaults: Vec<Entry>,
+        contexts: Vec<String>,
+        env: Vec<Env>,
+        placeholders: Option<Placeholders>,
+    ) -> Self {
+        let (env_keys, env_groups): (_, BTreeSet<_>) =
+            env.iter().flat_map(Env::targets).map(|(squeezed, key)| (squeezed, group_of(&key))).unzip();
+        let mut merger = Self {
+            env_layer: defaults.iter().map(|entry| entry.layer + 1).max().unwrap_or(0) + contexts.len(),
+            contexts: contexts.into_iter().map(|path| Context { path, nodes: Nodes::default() }).collect(),
+            env,
+            env_keys,
+            dirty: env_groups.clone(),
+            env_groups,
+            groups: BTreeMap::new(),
+            placeholders,
+            snapshot: ConfigSnapshot::default(),
+            logged: BTreeSet::new(),
+        };
+        for entry in defaults {
+            merger.define(&Key::parse(&entry.written), entry.layer, entry.written.clone(), Some(entry));
+        }
+        merger
+    }
+
+    pub(super) fn contexts(&self) -> &[Context] {
+        &self.contexts
+    }
+
+    /// Applies changed nodes, logs new problems, and returns the resulting settings.
+    pub(super) fn apply(&mut self, changes: Vec<NodeChange>, revision: u64) -> ConfigSnapshot {
+        let mut paths = BTreeSet::new();
+        for NodeChange { root, path, node } in changes {
+            let nodes = &mut self.contexts[root].nodes;
+            match node {
+                Some(node) => nodes.insert(path.as_str().into(), node),
+                None => nodes.remove(path.as_str()),
+            };
+            // Whether an empty node sets a key depends on its children.
+            paths.extend([(root, parent(&path).to_owned()), (root, path)]);
+        }
+        for (root, path) in paths {
+            self.define_node(root, path);
+        }
+        let changed = self.merge();
+        self.log_documents(&changed);
+        if let Some(placeholders) = &mut self.placeholders {
+            placeholders.update(&mut self.snapshot, &changed);
+        }
+        self.snapshot.revision = revision;
+        self.snapshot.clone()
+    }
+
+    fn define_node(&mut self, root: usize, path: String) {
+        let (context, layer) = (&self.contexts[root], self.env_layer - 1 - root);
+        let node = context.nodes.get(path.as_str()).filter(|node| context.has_value(&path, node));
+        let text = node.map(|node| std::str::from_utf8(&node.data).map_err(|_| Unusable::NotText));
+        match context.key_of(&path) {
+            Some(written) => {
+                let (key, origin) = (Key::parse(&written), Origin::Node { path: path.clone() });
+                let entry = text.map(|text| Entry::new(written, text.map(Arc::from), origin, layer));
+                self.define(&key, layer, path, entry);
+            }
+            None if text.is_some_and(|text| text.is_ok_and(is_document)) => self.log(Ignored::Document { path }),
+            None => {}
+        }
+    }
+
+    /// Adds, replaces or removes a definition.
+    fn define(&mut self, key: &Key, layer: usize, name: String, entry: Option<Entry>) {
+        let id = group_of(key);
+        if [key, &id].iter().any(|key| self.env_keys.contains(&key.squeezed())) {
+            self.env_groups.insert(id.clone());
+        }
+        let definitions = &mut self.groups.entry(id.clone()).or_default().definitions;
+        match (definitions.binary_search_by(|(other, entry)| (entry.layer, other).cmp(&(layer, &name))), entry) {
+            (Ok(at), Some(entry)) => definitions[at].1 = entry,
+            (Ok(at), None) => _ = definitions.remove(at),
+            (Err(at), Some(entry)) => {
+                // Most groups have one definition, and a vector would reserve four.
+                definitions.reserve_exact(usize::from(definitions.is_empty()));
+                definitions.insert(at, (name, entry));
+            }
+            (Err(_), None) => {}
+        }
+        self.dirty.insert(id);
+    }
+
+    /// Applies the layers to the dirty groups, and returns the keys that have changed.
+    fn merge(&mut self) -> Vec<Key> {
+        let mut dirty = std::mem::take(&mut self.dirty);
+        let with_env = !dirty.is_disjoint(&self.env_groups);
+        if with_env {
+            dirty.extend(self.env_groups.iter().cloned());
+        }
+        let (mut by_layer, mut earlier) = (BTreeMap::<usize, Vec<_>>::new(), Vec::new());
+        for id in &dirty {
+            let Some(group) = self.groups.get_mut(id) else { continue };
+            earlier.append(&mut group.effective);
+            for (_, entry) in &group.definitions {
+                by_layer.entry(entry.layer).or_default().push((Key::parse(&entry.written), entry.clone()));
+            }
+            if group.definitions.is_empty() {
+                self.groups.remove(id);
+            }
+        }
+        let mut layers = Layers::default();
+        by_layer.into_values().for_each(|entries| layers.overlay(entries));
+        for (env, layer) in self.env.iter().zip(self.env_layer..).filter(|_| with_env) {
+            layers.overlay(env.entries(&layers.entries, layer));
+        }
+        layers.ignored.into_iter().for_each(|problem| self.log(problem));
+
+        let mut changed = Vec::new();
+        for key in earlier.iter().filter(|key| !layers.entries.contains_key(&***key)) {
+            self.snapshot.entries.remove(&**key);
+            changed.push(Key::clone(key));
+        }
+        for (key, entry) in layers.entries {
+            let key = Arc::new(key);
+            self.groups.entry(group_of(&key)).or_default().effective.push(key.clone());
+            let is_same = |old: &Entry| {
+                old.raw == entry.raw
+                    && old.origin == entry.origin
+                    && old.layer == entry.layer
+                    && old.written == entry.written
+            };
+            if !self.snapshot.at(&key).is_some_and(is_same) {
+                changed.push(Key::clone(&key));
+                self.snapshot.entries.insert(key, Arc::new(entry));
+            }
+        }
+        changed
+    }
+
+    /// Logs documents that binding would pass over without an error: in a node named like a configuration file, or in
+    /// a key that also has keys below it.
+    fn log_documents(&mut self, changed: &[Key]) {
+        for key in changed.iter().flat_map(Key::prefixes).collect::<BTreeSet<_>>() {
+            let Some(entry) = self.snapshot.at(&key) else { continue };
+            let extension = entry.written.rsplit_once('.').map(|(_, extension)| extension);
+            let is_file = entry.written == "data" || matches!(extension, Some("yml" | "yaml" | "json" | "properties"));
+            let is_unread = is_file || self.snapshot.below(&key).nth(1).is_some();
+            if is_unread && entry.raw.as_deref().is_ok_and(is_document) {
+                self.log(Ignored::Document { path: entry.origin.to_string() });
+            }
+        }
+    }
+
+    fn log(&mut self, problem: Ignored) {
+        if !self.logged.contains(&problem) {
+            problem.log();
+            self.logged.insert(problem);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mirror::Mirrored;
+
+    const CONTEXTS: [&str; 2] = ["/config/a", "/config/z"];
+
+    fn merger() -> Merger {
+        let variables = [("X_MAX_SIZE", "e"), ("X_M_0", "e"), ("X_N_L", "e")];
+        let env = Env::of("X_", variables.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        Merger::new(Vec::new(), CONTEXTS.map(str::to_owned).into(), vec![env], Some(Placeholders::new(|_| None)))
+    }
+
+    fn change(root: usize, name: &str, value: Option<&str>) -> NodeChange {
+        NodeChange { root, path: format!("{}/{name}", CONTEXTS[root]), node: value.map(Mirrored::of) }
+    }
+
+    #[test]
+    fn applying_changes_one_by_one_equals_merging_everything() {
+        let names =
+            "a a/b a.b a/b/c l l[0] l[1] l[0].x l/0 h[X-y] h.x-y max-size maxSize max/size m[0] m/0 m[1] n-l[0] t u";
+        let names: Vec<_> = names.split(' ').collect();
+        let values = ["", "1", "2", "${a.b}", "${l[0]:none}", "${t}-${max-size}", "${h[X-y]}", "${${u}}", "l[1]"];
+        let mut rng = fastrand::Rng::with_seed(1);
+        let (mut incremental, mut nodes) = (merger(), BTreeMap::new());
+
+        for _ in 0..1_000 {
+            let (root, name) = (rng.usize(..2), rng.choice(&names).unwrap());
+            let value = rng.choice(values).filter(|_| rng.bool());
+            nodes.insert((root, *name), value);
+
+            let snapshot = incremental.apply(vec![change(root, name, value)], 1);
+
+            let all = nodes.iter().map(|((root, name), value)| change(*root, name, *value));
+            let expected = merger().apply(all.filter(|change| change.node.is_some()).collect(), 1);
+            assert!(snapshot.entries.iter().eq(expected.entries.iter()), "{nodes:?}");
+        }
+    }
+
+    #[test]
+    fn a_change_replaces_only_its_entry_and_those_that_refer_to_it() {
+        let mut merger = merger();
+        let keys = (0..2_000).map(|n| change(0, &format!("tenant/{n}"), Some(&format!("${{limit.{n}:5}}"))));
+        let before = merger.apply(keys.collect(), 1);
+
+        let after = merger.apply(vec![change(1, "limit/7", Some("9"))], 2);
+
+        let is_shared = |key: &Key, entry| before.entries.get(key).is_some_and(|old| Arc::ptr_eq(old, entry));
+        let replaced = after.entries.iter().filter(|(key, entry)| !is_shared(key, entry));
+        assert_eq!(replaced.map(|(_, entry)| &*entry.written).collect::<Vec<_>>(), ["limit.7", "tenant.7"]);
+        assert_eq!(after.text("tenant.7"), Some("9"));
+    }
+}

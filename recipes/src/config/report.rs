@@ -1,0 +1,167 @@
+//! The reports in which replicas publish the revision that they have applied or rejected, and how to read them.
+//!
+//! A report is an ephemeral node `<root>-status/<application>/<uuid>`. It is outside of the root, because Spring reads
+//! every node below a context as a setting.
+
+use std::collections::{BTreeMap, BTreeSet, btree_map};
+
+use quorate::{Client, Error};
+use serde::{Deserialize, Serialize};
+
+use super::{ConfigError, key::Key};
+use crate::{
+    mirror::read::{latest_zxid, walk},
+    paths::join,
+};
+
+/// The number of characters to which the reason of a rejection is cut.
+const REASON_MAX: usize = 1024;
+
+/// What a replica reports about its settings. Each replica writes its own report, and it is not verified.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ReplicaReport {
+    /// The application.
+    pub application: String,
+    /// Its active profiles.
+    pub profiles: Vec<String>,
+    /// The paths of the contexts that it reads, highest precedence first.
+    pub contexts: Vec<String>,
+    /// The host name, or an empty string if it is not known.
+    pub host: String,
+    /// The process ID.
+    pub pid: u32,
+    /// The ID of the replica's session.
+    #[serde(default)]
+    pub session: u64,
+    /// The latest revision that the replica has processed.
+    pub revision: u64,
+    /// The live values that have rejected their settings and kept an earlier value.
+    pub rejected: Vec<Rejection>,
+    /// How the report compares with the current settings.
+    #[serde(default)]
+    pub state: ReplicaState,
+}
+
+/// Whether a replica uses the current settings.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum ReplicaState {
+    /// The replica has applied the current revision.
+    #[default]
+    Applied,
+    /// The replica has not yet reported on the current revision.
+    Pending,
+    /// The replica has read the current revision, and at least one live value has rejected it.
+    Rejected,
+}
+
+/// Why a [`Live`](super::Live) value has rejected its settings.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Rejection {
+    /// The prefix that the live value binds.
+    pub prefix: String,
+    /// The revision that was rejected.
+    pub revision: u64,
+    /// The revision of the value that is still in use.
+    pub applied_revision: u64,
+    /// The error message.
+    pub reason: String,
+}
+
+impl Rejection {
+    pub(super) fn new(prefix: &str, revision: u64, applied_revision: u64, error: &ConfigError) -> Self {
+        let reason = error.to_string().chars().take(REASON_MAX).collect();
+        Self { prefix: prefix.to_owned(), revision, applied_revision, reason }
+    }
+
+    /// Whether a key is at or below the rejected prefix.
+    pub fn covers(&self, key: &str) -> bool {
+        Key::parse(key).starts_with(&Key::parse(&self.prefix))
+    }
+}
+
+/// The parent of an application's reports, or of all applications' parents.
+pub(super) fn reports_path(root: &str, application: Option<&str>) -> String {
+    let all = format!("{root}-status");
+    application.map_or(all.clone(), |application| join(&all, &application.replace('/', "%2F")))
+}
+
+/// Reads the reports of the running replicas of one application, or of all, sorted by application, host and process.
+/// `root` is the node above the contexts, by default `/config`.
+///
+/// Replicas that use Spring, that have [disabled reports](super::ConfigBuilder::report) or that lack the permission to
+/// write them are not listed.
+///
+/// ```no_run
+/// # async fn example(client: quorate::Client) -> Result<(), quorate_recipes::config::ConfigError> {
+/// for replica in quorate_recipes::config::replica_reports(&client, "/config", Some("orders")).await? {
+///     println!("{}: {:?} {:?}", replica.host, replica.state, replica.rejected);
+/// }
+/// # Ok(()) }
+/// ```
+///
+/// # Errors
+/// Returns an error if the client lacks permission to read the reports, or if a request fails.
+///
+/// # Cancel safety
+/// This function is cancel safe.
+pub async fn replica_reports(
+    client: &Client,
+    root: &str,
+    application: Option<&str>,
+) -> Result<Vec<ReplicaReport>, ConfigError> {
+    client.sync(root).await?;
+    let nodes = walk(client, &reports_path(root, application), if application.is_some() { 1 } else { 2 }).await?;
+    let (mut reports, mut revisions) = (Vec::new(), BTreeMap::new());
+    for (_, node) in nodes {
+        let Some(session) = node.stat.ephemeral_owner else { continue };
+        let Ok(mut report) = serde_json::from_slice::<ReplicaReport>(&node.data) else { continue };
+        let mut current = 0;
+        // A report must not make its reader walk other parts of the tree.
+        for context in report.contexts.iter().filter(|context| context.starts_with(&join(root, ""))) {
+            current = current.max(match revisions.entry(context.clone()) {
+                btree_map::Entry::Occupied(known) => *known.get(),
+                btree_map::Entry::Vacant(slot) => *slot.insert(revision_of(client, context).await?),
+            });
+        }
+        report.session = session.0;
+        report.state = match (report.revision < current, report.rejected.is_empty()) {
+            (true, _) => ReplicaState::Pending,
+            (false, true) => ReplicaState::Applied,
+            (false, false) => ReplicaState::Rejected,
+        };
+        reports.push(report);
+    }
+    reports
+        .sort_by(|a, b| (&a.application, &a.host, a.pid, a.session).cmp(&(&b.application, &b.host, b.pid, b.session)));
+    Ok(reports)
+}
+
+/// The zxid of the latest change in a context, as far as this client can read it.
+async fn revision_of(client: &Client, context: &str) -> quorate::Result<u64> {
+    match walk(client, context, usize::MAX).await {
+        Ok(nodes) => Ok(nodes.iter().map(|(_, node)| latest_zxid(&node.stat)).max().unwrap_or(0)),
+        Err(Error::NoAuth { .. } | Error::InvalidPath { .. }) => Ok(0),
+        Err(error) => Err(error),
+    }
+}
+
+/// Lists the applications that have a context below `root`, each with the profiles that have one. Both are sorted, and
+/// the shared context `application` is included. The profile separator must be the default, a comma.
+///
+/// # Errors
+/// Returns an error if the client lacks permission to list `root`, or if the request fails.
+///
+/// # Cancel safety
+/// This function is cancel safe.
+pub async fn applications(client: &Client, root: &str) -> Result<Vec<(String, Vec<String>)>, ConfigError> {
+    let mut applications = BTreeMap::<String, BTreeSet<String>>::new();
+    for name in client.children(root).opt().await?.map(|children| children.names).unwrap_or_default() {
+        let (application, profile) = name.split_once(',').unzip();
+        applications.entry(application.unwrap_or(&name).to_owned()).or_default().extend(profile.map(str::to_owned));
+    }
+    Ok(applications.into_iter().map(|(name, profiles)| (name, profiles.into_iter().collect())).collect())
+}

@@ -1,0 +1,109 @@
+//! The background task that keeps a replica's [report](super::report) up to date.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::StreamExt;
+use quorate::{Client, Error, SessionId};
+use serde_json::json;
+use tokio_util::sync::CancellationToken;
+
+use super::{contexts::Contexts, report::reports_path, updater::Subscribers};
+use crate::{paths::join, process};
+
+/// The minimum time between two writes.
+const WRITE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long to wait after a failure that needs an operator, such as a missing permission.
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+/// The maximum number of rejections in a report.
+const REJECTIONS_MAX: usize = 32;
+
+pub(super) struct Reporter {
+    client: Client,
+    contexts: Contexts,
+    subscribers: Arc<Subscribers>,
+    path: String,
+    /// Whether the node may have been created.
+    may_exist: bool,
+}
+
+impl Reporter {
+    pub(super) fn new(client: &Client, contexts: &Contexts, subscribers: Arc<Subscribers>) -> Self {
+        let parent = reports_path(&contexts.root, Some(&contexts.application));
+        let path = join(&parent, &uuid::Uuid::new_v4().to_string());
+        Self { client: client.clone(), contexts: contexts.clone(), subscribers, path, may_exist: false }
+    }
+
+    /// Runs until `stop` is cancelled, and then deletes the node. A client that closes deletes it with its session.
+    pub(super) async fn run(mut self, stop: CancellationToken) {
+        let shutdown = self.client.shutdown_token();
+        let work = async {
+            stop.run_until_cancelled(self.keep_written()).await;
+            if self.may_exist {
+                let _ = self.client.retry(|| self.client.delete(&self.path).into_future()).await;
+            }
+        };
+        shutdown.run_until_cancelled(work).await;
+    }
+
+    async fn keep_written(&mut self) {
+        let (mut revision, mut states) = (self.subscribers.revision.subscribe(), self.client.states());
+        let (mut written, mut is_logged) = (None, false);
+        loop {
+            let processed = *revision.borrow_and_update();
+            let session = self.client.session().filter(|_| self.client.state().is_connected());
+            let wanted = session.map(|session| (session.id(), self.report(processed)));
+            let Some((session, report)) = wanted.filter(|wanted| written.as_ref() != Some(wanted)) else {
+                tokio::select! {
+                    biased;
+                    _ = revision.changed() => continue,
+                    change = states.next() => if change.is_some() { continue } else { return },
+                }
+            };
+            let result = self.write(session, &report).await;
+            written = result.is_ok().then_some((session, report));
+            let pause = match result {
+                Err(error) if !error.is_retryable() && !error.is_unknown_outcome() && !is_race(&error) => {
+                    if !std::mem::replace(&mut is_logged, true) {
+                        tracing::info!(%error, "cannot publish the applied settings revision; settings are not affected");
+                    }
+                    RETRY_INTERVAL
+                }
+                _ => WRITE_INTERVAL,
+            };
+            self.client.sleep(pause).await;
+        }
+    }
+
+    fn report(&self, revision: u64) -> String {
+        let subscribers = self.subscribers.current();
+        let rejected: Vec<_> = subscribers.iter().filter_map(|live| live.rejection()).take(REJECTIONS_MAX).collect();
+        let report = json!({
+            "v": 1,
+            "application": self.contexts.application,
+            "profiles": self.contexts.profiles,
+            "contexts": self.contexts.paths(),
+            "host": process::host().unwrap_or_default(),
+            "pid": std::process::id(),
+            "revision": revision,
+            "rejected": rejected,
+        });
+        report.to_string()
+    }
+
+    async fn write(&mut self, session: SessionId, report: &str) -> quorate::Result<()> {
+        if std::mem::replace(&mut self.may_exist, true) {
+            match self.client.set(&self.path, report.to_owned()).await {
+                Ok(stat) if stat.ephemeral_owner == Some(session) => return Ok(()),
+                // The node belongs to an earlier session that has not expired yet.
+                Ok(_) => self.client.delete(&self.path).await?,
+                Err(Error::NoNode { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        self.client.create(&self.path).data(report.to_owned()).ephemeral().parents().await.map(drop)
+    }
+}
+
+fn is_race(error: &Error) -> bool {
+    matches!(error, Error::NoNode { .. } | Error::NodeExists { .. })
+}

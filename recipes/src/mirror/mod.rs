@@ -1,0 +1,327 @@
+//! Follows the subtrees at some paths, and reports their changes in consistent steps.
+//!
+//! A mirror sets a recursive watch on each of its roots and reads the nodes that the events name. Events arrive before
+//! any reply that shows their change. So when all named nodes have been read and no further event is pending, the mirror
+//! has seen the tree as of the last reply: a transaction appears as a whole or not at all.
+//!
+//! After each reconnect, the mirror calls [`Client::sync`] and reads again, so a settled mirror also includes every
+//! write acknowledged before. Its owner polls [`Mirror::next`] and applies [`Mirror::take_changes`] to its own state.
+//! The mirror keeps only a fingerprint of each node, unless it maintains a cache file.
+//!
+//! Nodes below a root that the client is not permitted to read are omitted and do not affect the others.
+
+mod cache_file;
+mod freshness;
+pub(crate) mod read;
+mod root;
+
+use std::{path::Path, time::Duration};
+
+use futures_util::{StreamExt, future::select_all};
+use quorate::{Client, Declared, Error, RetryPolicy, SessionState, StateStream, retry::Delays};
+use tokio::{
+    runtime::{Handle, RuntimeFlavor},
+    task::block_in_place,
+    time::{Instant, sleep_until},
+};
+
+pub use self::freshness::Freshness;
+pub(crate) use self::root::Mirrored;
+use self::{cache_file::CacheFile, root::Root};
+pub(crate) use crate::paths::{join, name};
+
+/// How many rounds of reads are made before a tree that keeps changing is published anyway.
+const ROUNDS_MAX: usize = 16;
+/// How long to wait for the ensemble before starting from a cache file.
+const CACHE_AFTER: Duration = Duration::from_secs(3);
+/// The kind under which [`Client::holdings`] lists a mirror that serves its cache file.
+const SERVED_CACHE: &str = "cache file";
+
+/// A change in the state of a mirror.
+#[derive(Debug)]
+pub(crate) enum Step {
+    /// The mirror is a consistent copy that includes every event received so far.
+    Settled,
+    /// The client is disconnected, so the mirror may fall behind.
+    Suspended,
+    /// A read failed. The mirror keeps retrying.
+    Failed(Error),
+    /// The client was closed or has stopped reconnecting.
+    Ended,
+}
+
+/// A node that was created, changed or deleted.
+#[derive(Debug)]
+pub(crate) struct NodeChange {
+    /// The index of its root.
+    pub(crate) root: usize,
+    pub(crate) path: String,
+    /// `None` if the node was deleted.
+    pub(crate) node: Option<Mirrored>,
+}
+
+/// Follows the nodes at and below some roots.
+pub(crate) struct Mirror {
+    states: StateStream,
+    subtrees: Subtrees,
+    depth_max: usize,
+    changes: Vec<NodeChange>,
+    stale_since: Option<std::time::Instant>,
+    cache: Option<CacheFile>,
+    /// Present from a start with the cache file until the mirror settles.
+    served_cache: Option<Declared>,
+}
+
+/// Everything except the session state, so that both can be awaited concurrently.
+struct Subtrees {
+    client: Client,
+    roots: Vec<Root>,
+    debounce: Duration,
+    /// When the changed nodes will be read.
+    due: Option<Instant>,
+    /// Whether a sync is needed before the mirror is settled.
+    unconfirmed: bool,
+    settled_epoch: u64,
+    zxid: u64,
+    delays: Delays,
+    retry_at: Option<Instant>,
+}
+
+impl Mirror {
+    /// Creates a mirror of the nodes at these paths and up to `depth_max` levels below. Changes are collected for
+    /// `debounce` before they are read.
+    pub(crate) fn new(client: &Client, roots: &[String], depth_max: usize, debounce: Duration) -> Self {
+        Self {
+            states: client.states(),
+            subtrees: Subtrees {
+                client: client.clone(),
+                roots: roots.iter().map(|path| Root::new(client, path, depth_max)).collect(),
+                debounce,
+                due: None,
+                unconfirmed: true,
+                settled_epoch: 0,
+                zxid: 0,
+                delays: RetryPolicy::background().delays(),
+                retry_at: None,
+            },
+            depth_max,
+            changes: Vec::new(),
+            stale_since: None,
+            cache: None,
+            served_cache: None,
+        }
+    }
+
+    /// Saves the nodes to a file in this directory, from which [`Mirror::fill`] starts if no member responds.
+    pub(crate) fn cache_in(mut self, directory: Option<&Path>) -> Self {
+        let Subtrees { client, roots, .. } = &self.subtrees;
+        let roots = roots.iter().map(|root| root.path.clone()).collect();
+        self.cache = directory.map(|directory| CacheFile::new(client, directory, roots, self.depth_max));
+        self
+    }
+
+    /// Sets whether the cache file is left as it is, for an owner that doubts the current nodes.
+    #[allow(dead_code, reason = "service views are about to use it")]
+    pub(crate) fn pause_saving(&mut self, paused: bool) {
+        if let Some(cache) = &self.cache {
+            cache.pause(paused);
+        }
+    }
+
+    /// Waits for the next step.
+    ///
+    /// Cancel safe: a step that was not returned is returned by the next call.
+    pub(crate) async fn next(&mut self) -> Step {
+        let step = loop {
+            tokio::select! {
+                biased;
+                change = self.states.next() => match change.map(|change| change.to) {
+                    None | Some(SessionState::Closed) => break Step::Ended,
+                    Some(to) if to.is_connected() => self.subtrees.reconnected(),
+                    Some(_) => break Step::Suspended,
+                },
+                advanced = self.subtrees.advance() => break match advanced {
+                    Ok(()) => Step::Settled,
+                    Err(Error::Closed) => Step::Ended,
+                    Err(error) => Step::Failed(error),
+                },
+            }
+        };
+        if matches!(step, Step::Settled) {
+            (self.stale_since, self.served_cache) = (None, None);
+            self.collect_changes();
+        } else {
+            self.stale_since.get_or_insert_with(std::time::Instant::now);
+        }
+        step
+    }
+
+    /// Waits until the mirror has settled for the first time, or has loaded its cache file. Fails immediately on a
+    /// permanent error, and on other errors when the client's retry policy is exhausted.
+    pub(crate) async fn fill(&mut self) -> quorate::Result<()> {
+        let client = self.subtrees.client.clone();
+        let saved = match &self.cache {
+            Some(cache) => cache.load().await,
+            None => None,
+        };
+        let limit = client.retry_policy().max_elapsed();
+        // Only the first of a program's views waits for an ensemble that is down.
+        let is_down = || !client.state().is_connected() && client.holdings().iter().any(|one| one.kind == SERVED_CACHE);
+        let limit = match saved {
+            Some(_) if is_down() => Some(Duration::ZERO),
+            Some(_) => Some(limit.unwrap_or(CACHE_AFTER).min(CACHE_AFTER)),
+            None => limit,
+        };
+        let filled = match limit {
+            Some(after) => {
+                let late = Error::Timeout { op: "watch", after, ambiguous: false };
+                client.within(after, self.settle_once()).await.unwrap_or(Err(late))
+            }
+            None => self.settle_once().await,
+        };
+        match (filled, saved, &self.cache) {
+            (Ok(()), _, Some(cache)) => cache.first_save().await,
+            (Err(error), Some(saved), Some(cache)) if error.is_retryable() => {
+                let file = cache.path().display().to_string();
+                tracing::warn!(file, %error, "no member responded; starting from the cache file");
+                self.served_cache = Some(client.declare(SERVED_CACHE, &self.subtrees.roots[0].path, file));
+                self.stale_since.get_or_insert_with(std::time::Instant::now);
+                self.subtrees.zxid = saved.zxid;
+                for (root, nodes) in self.subtrees.roots.iter_mut().zip(&saved.nodes) {
+                    root.restore(nodes.iter().map(|(path, node)| (path.to_string(), node.clone())));
+                }
+                self.collect_changes();
+            }
+            (filled, ..) => filled?,
+        }
+        Ok(())
+    }
+
+    async fn settle_once(&mut self) -> quorate::Result<()> {
+        let mut delays = self.subtrees.client.retry_policy().delays();
+        loop {
+            match self.next().await {
+                Step::Settled => return Ok(()),
+                Step::Suspended => {}
+                Step::Failed(error) if error.is_retryable() && delays.next_delay().is_some() => {}
+                Step::Failed(error) => return Err(error),
+                Step::Ended => return Err(Error::Closed),
+            }
+        }
+    }
+
+    /// Skips the debounce delay once, and makes the next settled state include every write acknowledged so far.
+    pub(crate) fn confirm(&mut self) {
+        self.subtrees.unconfirmed = true;
+    }
+
+    fn collect_changes(&mut self) {
+        let first = self.changes.len();
+        for (index, root) in self.subtrees.roots.iter_mut().enumerate() {
+            self.changes.extend(root.report().map(|(path, node)| NodeChange { root: index, path, node }));
+        }
+        if let Some(cache) = &self.cache {
+            // Nodes that come from the file are not saved again: another process may have replaced it since.
+            cache.update(&self.changes[first..], self.subtrees.zxid, self.served_cache.is_none());
+        }
+    }
+
+    /// Returns the nodes that have changed since the last call, by root and path. Call it after [`Mirror::fill`] and
+    /// after each [`Step::Settled`].
+    pub(crate) fn take_changes(&mut self) -> Vec<NodeChange> {
+        std::mem::take(&mut self.changes)
+    }
+
+    /// Since when the reported nodes may be outdated. `None` after [`Step::Settled`].
+    pub(crate) fn stale_since(&self) -> Option<std::time::Instant> {
+        self.stale_since
+    }
+
+    /// The zxid up to which the mirror includes every change.
+    pub(crate) fn zxid(&self) -> u64 {
+        self.subtrees.zxid
+    }
+
+    /// The client epoch in which the mirror last settled after a sync.
+    pub(crate) fn settled_epoch(&self) -> u64 {
+        self.subtrees.settled_epoch
+    }
+}
+
+impl Subtrees {
+    /// Syncs immediately after a reconnect, regardless of earlier backoff.
+    fn reconnected(&mut self) {
+        self.unconfirmed = true;
+        self.retry_at = None;
+        self.delays.reset();
+    }
+
+    async fn advance(&mut self) -> quorate::Result<()> {
+        if let Some(at) = self.retry_at {
+            sleep_until(at).await;
+            self.retry_at = None;
+        }
+        let advanced = self.try_advance().await;
+        match advanced {
+            Ok(()) => self.delays.reset(),
+            Err(_) => self.retry_at = self.delays.next_delay().map(|delay| Instant::now() + delay),
+        }
+        advanced
+    }
+
+    async fn try_advance(&mut self) -> quorate::Result<()> {
+        let epoch = self.client.epoch();
+        if self.unconfirmed {
+            let path = self.roots.first().map_or("/", |root| &root.path);
+            self.client.sync(path).await?;
+        } else {
+            if !self.is_stale() {
+                self.changed().await?;
+                self.due = Some(Instant::now() + self.debounce);
+            }
+            if let Some(due) = self.due {
+                sleep_until(due).await;
+            }
+        }
+        self.settle().await?;
+        self.due = None;
+        if std::mem::take(&mut self.unconfirmed) {
+            self.settled_epoch = epoch;
+        }
+        Ok(())
+    }
+
+    fn is_stale(&self) -> bool {
+        self.roots.iter().any(Root::is_stale)
+    }
+
+    /// Waits for an event.
+    async fn changed(&mut self) -> quorate::Result<()> {
+        let (item, root, _) = select_all(self.roots.iter_mut().map(|root| root.events.next())).await;
+        self.roots[root].record(item)
+    }
+
+    /// Reads until no events are pending. If the tree keeps changing, it stops early and the next call continues.
+    async fn settle(&mut self) -> quorate::Result<()> {
+        for _ in 0..ROUNDS_MAX {
+            for root in &mut self.roots {
+                root.drain_events().await?;
+            }
+            if !self.is_stale() {
+                break;
+            }
+            for root in &mut self.roots {
+                self.zxid = self.zxid.max(root.read(&self.client).await?);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Runs application code in a mirror's task without delaying the session heartbeats that share its thread.
+pub(crate) fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
+    match Handle::current().runtime_flavor() {
+        RuntimeFlavor::MultiThread => block_in_place(work),
+        _ => work(),
+    }
+}

@@ -1,0 +1,203 @@
+//! One watched subtree: which of its nodes must be read again, and which differ from what was last reported.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    hash::{DefaultHasher, Hash, Hasher},
+};
+
+use bytes::Bytes;
+use futures_util::{FutureExt, StreamExt};
+use quorate::{Client, Error, Node, Stat, TreeEvent, WatchStream};
+
+use super::read::{deleted_zxid, get_all, latest_zxid, walk};
+use crate::paths::parent;
+
+/// The maximum number of changed nodes that are tracked individually.
+const PATHS_MAX: usize = 4096;
+
+/// A node of a mirror.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Mirrored {
+    pub(crate) data: Bytes,
+    pub(crate) version: i32,
+    /// The zxid of its creation.
+    pub(crate) czxid: u64,
+    /// The zxid of the last change to its data.
+    pub(crate) mzxid: u64,
+}
+
+impl Mirrored {
+    fn new(node: &Node) -> Self {
+        // Copied, because the data would otherwise keep the larger receive buffer alive.
+        let data = Bytes::copy_from_slice(&node.data);
+        let Stat { version, czxid, mzxid, .. } = node.stat;
+        Self { data, version, czxid, mzxid }
+    }
+
+    /// Includes the data, because an ensemble that was restored from a backup can reuse zxids.
+    fn fingerprint(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        self.hash(&mut hasher);
+        hasher.finish()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn of(data: impl AsRef<[u8]>) -> Self {
+        Self { data: Bytes::copy_from_slice(data.as_ref()), version: 0, czxid: 1, mzxid: 1 }
+    }
+}
+
+pub(super) struct Root {
+    pub(super) path: String,
+    pub(super) events: WatchStream<TreeEvent>,
+    depth_max: usize,
+    /// Whether the watch is registered.
+    armed: bool,
+    stale: Stale,
+    /// The fingerprints of the reported nodes, by the part of their path that follows the root's.
+    reported: BTreeMap<Box<str>, u64>,
+    /// The nodes that were read since the last report. `None` if a node does not exist.
+    unreported: BTreeMap<String, Option<Mirrored>>,
+}
+
+/// What has to be read again.
+enum Stale {
+    Paths(BTreeSet<String>),
+    Everything,
+}
+
+impl Stale {
+    const NOTHING: Self = Self::Paths(BTreeSet::new());
+
+    fn is_nothing(&self) -> bool {
+        matches!(self, Self::Paths(paths) if paths.is_empty())
+    }
+}
+
+impl Root {
+    pub(super) fn new(client: &Client, path: &str, depth_max: usize) -> Self {
+        Self {
+            path: path.to_owned(),
+            events: client.watch(path).recursive(),
+            depth_max,
+            armed: false,
+            stale: Stale::NOTHING,
+            reported: BTreeMap::new(),
+            unreported: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn is_stale(&self) -> bool {
+        !self.armed || !self.stale.is_nothing()
+    }
+
+    /// Reads the stale nodes, and returns the zxid of the latest change that it found.
+    ///
+    /// Cancel safe: the state changes only after the last read.
+    pub(super) async fn read(&mut self, client: &Client) -> quorate::Result<u64> {
+        let nodes: BTreeMap<_, _> = match &self.stale {
+            Stale::Paths(paths) => get_all(client, &self.path, paths.iter().cloned()).await?.into_iter().collect(),
+            Stale::Everything => {
+                let reported = self.reported.keys().map(|suffix| format!("{}{suffix}", self.path));
+                let known = reported.chain(self.unreported.keys().cloned());
+                let mut nodes: BTreeMap<_, _> = known.map(|path| (path, None)).collect();
+                let found = walk(client, &self.path, self.depth_max).await?;
+                nodes.extend(found.into_iter().map(|(path, node)| (path, Some(node))));
+                nodes
+            }
+        };
+        let deleted = nodes.iter().filter(|(_, node)| node.is_none());
+        let deleted = deleted_zxid(client, deleted.map(|(path, _)| parent(path).to_owned()).collect()).await?;
+        let zxid = nodes.values().flatten().map(|node| latest_zxid(&node.stat)).fold(deleted, u64::max);
+        self.unreported.extend(nodes.into_iter().map(|(path, node)| (path, node.as_ref().map(Mirrored::new))));
+        self.stale = Stale::NOTHING;
+        Ok(zxid)
+    }
+
+    /// Replaces what has been read with the nodes of a cache file, until the ensemble can be read.
+    pub(super) fn restore(&mut self, nodes: impl Iterator<Item = (String, Mirrored)>) {
+        let nodes = nodes.filter(|(path, _)| depth_below(&self.path, path).is_some());
+        self.unreported = nodes.map(|(path, node)| (path, Some(node))).collect();
+        self.stale = Stale::Everything;
+    }
+
+    /// Returns the nodes that differ from the last report.
+    pub(super) fn report(&mut self) -> impl Iterator<Item = (String, Option<Mirrored>)> {
+        std::mem::take(&mut self.unreported).into_iter().filter(|(path, node)| {
+            let suffix = &path[self.path.len()..];
+            match node.as_ref().map(Mirrored::fingerprint) {
+                Some(fingerprint) => self.reported.insert(suffix.into(), fingerprint) != Some(fingerprint),
+                None => self.reported.remove(suffix).is_some(),
+            }
+        })
+    }
+
+    /// Processes pending events. Waits only while the watch is not yet registered.
+    pub(super) async fn drain_events(&mut self) -> quorate::Result<()> {
+        loop {
+            let item = if self.armed {
+                // Bypasses Tokio's cooperative budget, which could hide a pending event.
+                match tokio::task::unconstrained(self.events.next()).now_or_never() {
+                    Some(item) => item,
+                    None => return Ok(()),
+                }
+            } else {
+                self.events.next().await
+            };
+            self.record(item)?;
+        }
+    }
+
+    /// Records an event. Fails with [`Error::Closed`] if the watch has closed.
+    pub(super) fn record(&mut self, item: Option<quorate::Result<TreeEvent>>) -> quorate::Result<()> {
+        match item {
+            Some(Ok(TreeEvent::Created(path) | TreeEvent::Changed(path) | TreeEvent::Deleted(path))) => {
+                if depth_below(&self.path, &path).is_some_and(|depth| depth <= self.depth_max)
+                    && let Stale::Paths(paths) = &mut self.stale
+                {
+                    paths.insert(path);
+                    if paths.len() > PATHS_MAX {
+                        self.stale = Stale::Everything;
+                    }
+                }
+                Ok(())
+            }
+            // A resync, or an event of a newer client.
+            Some(Ok(_)) => {
+                self.armed = true;
+                self.stale = Stale::Everything;
+                Ok(())
+            }
+            Some(Err(error)) => {
+                // The stream continues, and reports when the watch is registered again.
+                self.armed = false;
+                Err(error)
+            }
+            None => Err(Error::Closed),
+        }
+    }
+}
+
+/// How many levels `path` is below `root`; none if it is elsewhere.
+fn depth_below(root: &str, path: &str) -> Option<usize> {
+    let below = match path.strip_prefix(if root == "/" { "" } else { root })? {
+        "" => return Some(0),
+        below => below.strip_prefix('/')?,
+    };
+    Some(if below.is_empty() { 0 } else { below.split('/').count() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn depths_are_counted_from_the_root_of_a_mirror() {
+        assert_eq!(depth_below("/a", "/a"), Some(0));
+        assert_eq!(depth_below("/a", "/a/b/c"), Some(2));
+        assert_eq!(depth_below("/a", "/ab"), None);
+        assert_eq!(depth_below("/a", "/b"), None);
+        assert_eq!(depth_below("/", "/"), Some(0));
+        assert_eq!(depth_below("/", "/a/b"), Some(2));
+    }
+}

@@ -1,0 +1,88 @@
+//! Edits with expected values, overlays and edits of several contexts.
+
+use quorate_recipes::config::{Config, ConfigError};
+
+use crate::{client, ensemble, orders, put, soon};
+
+fn pairs(settings: &[(&str, &str)]) -> Vec<(String, String)> {
+    settings.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect()
+}
+
+#[tokio::test]
+async fn an_edit_with_expected_values_is_checked_against_the_ensemble() {
+    let ensemble = ensemble(1).await;
+    let client = client(&ensemble).await;
+    put(&client, "/config/orders/pool/maxSize", 1).await;
+    put(&client, "/config/application/host", "shared").await;
+    let config = orders(&client).await;
+    let edit = |max| config.edit().expect("pool.max-size", Some(max)).expect("host", None).set("other", "x");
+
+    let (outdated, current) = (edit("1"), edit("2").set("pool.max-size", 3));
+    put(&client, "/config/orders/pool/maxSize", 2).await;
+
+    let Err(ConfigError::Mismatch { current: values }) = outdated.commit().await else { panic!("no mismatch") };
+    assert_eq!(values, [("host".to_owned(), None), ("pool.max-size".to_owned(), Some("2".to_owned()))]);
+    assert_eq!(config.stored("/config/orders"), pairs(&[("pool.maxSize", "2")]));
+
+    let before = config.revision();
+    let revision = current.commit().await.unwrap();
+    assert_eq!(soon("a change", config.changed_since(before)).await.unwrap().revision(), revision);
+    assert_eq!(config.stored("/config/orders"), pairs(&[("other", "x"), ("pool.maxSize", "3")]));
+}
+
+#[tokio::test]
+async fn of_concurrent_edits_that_expect_each_others_keys_one_succeeds() {
+    let ensemble = ensemble(1).await;
+    let (one, two) = (orders(&client(&ensemble).await).await, orders(&client(&ensemble).await).await);
+
+    for round in 0..5 {
+        let (a, b) = (format!("a{round}"), format!("b{round}"));
+        let results = tokio::join!(
+            one.edit().expect(&b, None).set(&a, 1).commit(),
+            two.edit().expect(&a, None).set(&b, 1).commit()
+        );
+
+        let mismatch = |error: &ConfigError| matches!(error, ConfigError::Mismatch { .. });
+        assert!(matches!(&results, (Ok(_), Err(error)) | (Err(error), Ok(_)) if mismatch(error)), "{results:?}");
+    }
+}
+
+#[tokio::test]
+async fn overlays_of_two_contexts_replace_lists_in_one_transaction() {
+    let ensemble = ensemble(1).await;
+    let client = client(&ensemble).await;
+    let config = orders(&client).await;
+    config.edit().overlay([("hosts[0]", "a"), ("hosts[1]", "b"), ("kept", "1")]).commit().await.unwrap();
+    put(&client, "/config/orders/ports/0", 1).await;
+    put(&client, "/config/orders/ports/1", 2).await;
+    config.refresh().await.unwrap();
+
+    let edit =
+        config.edit().overlay([("hosts[0]", "c"), ("ports[0]", "3")]).and(config.edit().profile("prod").set("p", 1));
+    let preview = edit.preview().unwrap();
+    let revision = edit.commit().await.unwrap();
+
+    let keys: Vec<_> = preview.iter().map(|change| &*change.key).collect();
+    assert_eq!(keys, ["hosts[0]", "hosts[1]", "ports[0]", "ports.0", "ports.1", "p"]);
+    assert_eq!(config.stored("/config/orders"), pairs(&[("hosts[0]", "c"), ("kept", "1"), ("ports[0]", "3")]));
+    for path in ["/config/orders/hosts[0]", "/config/orders,prod/p"] {
+        assert_eq!(client.get(path).await.unwrap().stat.mzxid, revision);
+    }
+
+    config.edit().set("kept", 1).remove_others().commit().await.unwrap();
+    assert_eq!(config.stored("/config/orders"), pairs(&[("kept", "1")]));
+    let large = config.edit().set("large", "x".repeat(1 << 20)).commit().await;
+    assert!(matches!(large, Err(ConfigError::TooLarge { .. })), "{large:?}");
+}
+
+#[tokio::test]
+async fn a_viewer_does_not_reveal_its_environment() {
+    let ensemble = ensemble(1).await;
+    let client = client(&ensemble).await;
+    put(&client, "/config/application/a", "${PATH} ${b:1}").await;
+
+    let snapshot = Config::spring(&client).viewer().await.unwrap().snapshot();
+
+    let setting = snapshot.settings().next().unwrap();
+    assert_eq!((setting.key, setting.value, setting.raw), ("a", Some("${PATH} 1"), Some("${PATH} ${b:1}")));
+}

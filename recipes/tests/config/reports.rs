@@ -1,0 +1,104 @@
+//! Replicas report the revision that they have applied or rejected.
+
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use quorate::{Acl, Client, Permissions};
+use quorate_recipes::config::{Config, ReplicaReport, ReplicaState, applications, replica_reports};
+
+use crate::{client, ensemble, live, next, orders, put, soon};
+
+/// Waits until the reports of all applications satisfy a condition.
+async fn reports_when(client: &Client, condition: impl Fn(&[ReplicaReport]) -> bool) -> Vec<ReplicaReport> {
+    let mut events = client.watch("/config-status").recursive();
+    let wait = async {
+        loop {
+            events.next().await;
+            let reports = replica_reports(client, "/config", None).await.unwrap();
+            if condition(&reports) {
+                return reports;
+            }
+        }
+    };
+    soon("the expected reports", wait).await
+}
+
+fn only(state: ReplicaState) -> impl Fn(&[ReplicaReport]) -> bool {
+    move |reports| matches!(reports, [report] if report.state == state)
+}
+
+#[tokio::test]
+async fn a_replica_reports_what_it_applied_and_why_it_rejected() {
+    let ensemble = ensemble(1).await;
+    let (replica, operator) = (client(&ensemble).await, client(&ensemble).await);
+    put(&operator, "/config/orders,prod/pool/max", 1).await;
+    let viewer = Config::spring(&operator).application("orders").profiles(["prod"]).viewer().await.unwrap();
+    let config = orders(&replica).await;
+    let pool = live(&config).await;
+    let applied = reports_when(&operator, only(ReplicaState::Applied)).await.remove(0);
+    assert_eq!((&*applied.application, applied.pid, applied.revision), ("orders", std::process::id(), pool.revision()));
+
+    let revision = viewer.edit().profile("prod").set("pool.max", "hunter2").commit().await.unwrap();
+    let rejected = reports_when(&operator, only(ReplicaState::Rejected)).await.remove(0).rejected.remove(0);
+    assert_eq!((rejected.revision, rejected.applied_revision), (revision, applied.revision));
+    assert!(rejected.reason.contains("pool.max") && !rejected.reason.contains("hunter2"), "{rejected:?}");
+    assert!(rejected.covers("Pool.max") && !rejected.covers("pools"));
+
+    // The report follows the replica into a new session.
+    ensemble.expire_session(applied.session).await.unwrap();
+    reports_when(&operator, |reports| matches!(reports, [report] if report.session != applied.session)).await;
+
+    drop(pool);
+    reports_when(&operator, only(ReplicaState::Applied)).await;
+    assert_eq!(replica_reports(&operator, "/config", Some("orders")).await.unwrap().len(), 1);
+    assert_eq!(replica_reports(&operator, "/config", Some("other")).await.unwrap(), []);
+    assert_eq!(applications(&operator, "/config").await.unwrap(), [("orders".to_owned(), vec!["prod".to_owned()])]);
+
+    drop(config);
+    reports_when(&operator, <[_]>::is_empty).await;
+}
+
+#[tokio::test]
+async fn a_replica_that_has_not_read_a_change_is_pending() {
+    let ensemble = ensemble(1).await;
+    let client = client(&ensemble).await;
+    let config = Config::spring(&client).application("orders").debounce(Duration::from_secs(3_600)).await.unwrap();
+    reports_when(&client, only(ReplicaState::Applied)).await;
+
+    put(&client, "/config/application/a", 1).await;
+    reports_when(&client, only(ReplicaState::Pending)).await;
+
+    config.refresh().await.unwrap();
+    reports_when(&client, only(ReplicaState::Applied)).await;
+}
+
+#[tokio::test]
+async fn reports_are_written_at_most_once_a_second() {
+    let ensemble = ensemble(1).await;
+    let client = client(&ensemble).await;
+    let started = std::time::Instant::now();
+    let config = orders(&client).await;
+
+    for value in 0..30 {
+        config.edit().set("a", value).commit().await.unwrap();
+    }
+    reports_when(&client, only(ReplicaState::Applied)).await;
+
+    let name = client.children("/config-status/orders").await.unwrap().names.remove(0);
+    let rewrites = client.get(&format!("/config-status/orders/{name}")).await.unwrap().stat.version;
+    assert!(rewrites as u64 <= started.elapsed().as_secs(), "{rewrites} in {:?}", started.elapsed());
+}
+
+#[tokio::test]
+async fn settings_work_without_the_permission_to_report() {
+    let ensemble = ensemble(1).await;
+    let client = client(&ensemble).await;
+    client.create("/config-status").acl([Acl::world(Permissions::READ)]).await.unwrap();
+    let config = orders(&client).await;
+    let mut changes = config.changes();
+
+    put(&client, "/config/orders/a", 1).await;
+
+    assert_eq!(next(&mut changes).await.added, ["a"]);
+    assert_eq!(replica_reports(&client, "/config", None).await.unwrap(), []);
+}
