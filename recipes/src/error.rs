@@ -70,6 +70,44 @@ pub enum Error {
         /// Why it is invalid.
         reason: String,
     },
+    /// The data of a shared value or counter is invalid.
+    #[error("cannot decode the value of {path}; check its type, or replace it with `set`")]
+    #[non_exhaustive]
+    Decode {
+        /// The path of the node.
+        path: String,
+        /// The decoder's error.
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+    /// A shared value cannot be encoded. Nothing was written.
+    #[error("cannot encode the value for {path}; use a type that its format supports")]
+    #[non_exhaustive]
+    Encode {
+        /// The path of the node.
+        path: String,
+        /// The encoder's error.
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+    /// Other clients kept changing a shared value or counter. Nothing was written.
+    #[error("cannot update {path}: other clients wrote first in {attempts} attempts; retry, or update it less often")]
+    #[non_exhaustive]
+    Contended {
+        /// The path of the node.
+        path: String,
+        /// How often the update was attempted.
+        attempts: u32,
+    },
+    /// A counter would leave the range of `i64`. Nothing was written.
+    #[error("cannot add {delta} to counter {path}: its count of {count} would overflow; reset it with `set`")]
+    #[non_exhaustive]
+    Overflow {
+        /// The path of the counter.
+        path: String,
+        /// The current count.
+        count: i64,
+        /// The amount that was to be added.
+        delta: i64,
+    },
     /// The client returned an error.
     #[error(transparent)]
     Client(#[from] quorate::Error),
@@ -88,7 +126,8 @@ impl Error {
             Self::Client(error) => error.is_retryable(),
             Self::Discovery(error) => error.is_retryable(),
             Self::Config(error) => error.is_retryable(),
-            Self::Timeout { .. } => true,
+            Self::Timeout { .. } | Self::Contended { .. } => true,
+            Self::Decode { .. } | Self::Encode { .. } | Self::Overflow { .. } => false,
             Self::Cancelled { .. }
             | Self::Lost { .. }
             | Self::Released { .. }

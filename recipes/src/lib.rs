@@ -13,6 +13,8 @@
 //! | `calls` (features `grpc` and `http`) | [`Balancer`](discovery::Balancer) | Load-balanced calls with retries; the `otel` feature adds trace propagation |
 //! | `job` (feature `schedule`) | `Job` | Scheduled work that runs on one replica |
 //! | [`config`] | [`Config`] | Settings that change at run time |
+//! | [`cache`] | [`Cache`] | A typed in-memory copy of a subtree |
+//! | [`shared`] | [`SharedValue`], [`Counter`] | Values that several processes update atomically |
 //!
 //! A [`LockGuard`] or a [`Leadership`] represents what you hold, and dropping it releases the lock or the leadership. You
 //! can also lose it earlier, if the session expires or an operator deletes the node. [`Hold`] describes how to detect
@@ -22,6 +24,7 @@
 #![warn(unnameable_types)]
 
 pub mod app;
+pub mod cache;
 #[cfg(any(feature = "grpc", feature = "http"))]
 pub mod calls;
 pub mod config;
@@ -42,10 +45,12 @@ mod process;
 mod queue;
 mod retry;
 mod session;
+pub mod shared;
 mod shared_map;
 mod task;
 
 pub use app::App;
+pub use cache::Cache;
 pub use config::{Config, Live};
 pub use discovery::{Discovery, Instance, Registration, Registry, ServiceView};
 pub use election::{Election, Leadership};
@@ -57,4 +62,5 @@ pub use lock::{LockGuard, Mutex, SharedGuard};
 pub use mirror::Freshness;
 pub use queue::{Hold, HoldState, HolderInfo, Participant};
 pub use quorate::LostReason;
+pub use shared::{Counter, SharedValue};
 pub use tokio_util::sync::CancellationToken;

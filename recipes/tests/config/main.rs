@@ -1,9 +1,11 @@
 //! Settings, caches and shared values on real members.
 
+mod cache;
 mod edits;
 #[path = "../logs/mod.rs"]
 mod logs;
 mod reports;
+mod shared;
 
 use std::{collections::BTreeMap, future::Future, time::Duration};
 

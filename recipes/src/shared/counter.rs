@@ -1,0 +1,80 @@
+//! A 64-bit counter in the format of Curator's `DistributedAtomicLong`.
+
+use bytes::Bytes;
+use futures_core::Stream;
+use futures_util::TryStreamExt;
+use quorate::Client;
+
+use super::{SharedValue, value::CodecResult};
+use crate::error::{Error, Result};
+
+/// A counter that several processes change atomically, compatible with Curator's `DistributedAtomicLong`. It starts at
+/// zero. See the [module](super) for an example and the guarantees.
+///
+/// Each change is a replicated write, and changes to one counter happen one after another. Use it for sequence numbers
+/// and quotas rather than for metrics. Clones take turns, so share one counter among the tasks of a process.
+///
+/// # Errors
+/// The methods fail like those of [`SharedValue`].
+///
+/// # Cancel safety
+/// If a future is dropped after its first poll, its change is applied once or not at all.
+#[derive(Debug, Clone)]
+pub struct Counter {
+    value: SharedValue<i64>,
+}
+
+impl Counter {
+    /// Creates a handle to the counter at `path`. This sends no request, and fails only if the path is invalid.
+    pub fn new(client: &Client, path: impl Into<String>) -> Result<Self> {
+        let encode = |count: &i64| Ok(Bytes::copy_from_slice(&count.to_be_bytes()));
+        Ok(Self { value: SharedValue::with_codec(client, path.into(), encode, decode)? })
+    }
+
+    /// The path of the node.
+    pub fn path(&self) -> &str {
+        self.value.path()
+    }
+
+    /// Reads the count, including every change acknowledged before this call.
+    pub async fn get(&self) -> Result<i64> {
+        Ok(self.value.get().await?.unwrap_or(0))
+    }
+
+    /// Adds one, and returns the new count.
+    pub async fn increment(&self) -> Result<i64> {
+        self.add(1).await
+    }
+
+    /// Adds `delta`, which can be negative, and returns the new count. Fails with [`Error::Overflow`] instead of
+    /// wrapping around.
+    pub async fn add(&self, delta: i64) -> Result<i64> {
+        let add = |count: &mut i64| {
+            let overflow = || Error::Overflow { path: self.path().to_owned(), count: *count, delta };
+            *count = count.checked_add(delta).ok_or_else(overflow)?;
+            Ok(())
+        };
+        self.value.try_update(add).await?
+    }
+
+    /// Sets the count unconditionally.
+    pub async fn set(&self, count: i64) -> Result<()> {
+        self.value.set(&count).await
+    }
+
+    /// Sets the count to `new` if it is `expected`, and returns whether it was.
+    pub async fn compare_and_set(&self, expected: i64, new: i64) -> Result<bool> {
+        let swap = |count: &mut i64| if std::mem::replace(count, new) == expected { Ok(()) } else { Err(()) };
+        Ok(self.value.try_update(swap).await?.is_ok())
+    }
+
+    /// Returns a stream of the current count and then of each new one, like [`SharedValue::watch`].
+    pub fn watch(&self) -> impl Stream<Item = Result<i64>> + Send + Unpin + use<> {
+        self.value.watch().map_ok(|count| count.unwrap_or(0))
+    }
+}
+
+fn decode(data: Bytes) -> CodecResult<i64> {
+    let bytes = <[u8; 8]>::try_from(&*data);
+    Ok(i64::from_be_bytes(bytes.map_err(|_| format!("expected a counter of 8 bytes, but found {}", data.len()))?))
+}

@@ -1,0 +1,214 @@
+//! A typed value in one node, updated by compare-and-set.
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_core::Stream;
+use futures_util::StreamExt;
+use quorate::{Client, DataEvent, Node};
+use serde::{Serialize, de::DeserializeOwned};
+use tokio::sync::Semaphore;
+
+use crate::{
+    error::{Error, Result},
+    paths,
+};
+
+/// How often an update is attempted while other clients keep changing the node. The pauses add up to about 30 s.
+const ATTEMPTS_MAX: u32 = 1_000;
+const PAUSE_MAX: Duration = Duration::from_millis(64);
+/// The version that a conditional write treats as "any". A node reaches it when its version wraps around.
+const ANY_VERSION: i32 = -1;
+
+pub(super) type CodecResult<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+/// A value that several processes read and update, like Curator's `SharedValue`. See the [module](super) for an example
+/// and the guarantees.
+///
+/// Clones take turns to update, so share one value among the tasks of a process.
+pub struct SharedValue<T = Bytes> {
+    inner: Arc<Inner<T>>,
+}
+
+struct Inner<T> {
+    client: Client,
+    path: String,
+    encode: fn(&T) -> CodecResult<Bytes>,
+    decode: fn(Bytes) -> CodecResult<T>,
+    /// Admits one update at a time, because concurrent ones would only make each other fail.
+    turn: Semaphore,
+}
+
+impl SharedValue {
+    /// Creates a handle to uninterpreted bytes at `path`. This sends no request.
+    ///
+    /// # Errors
+    /// Returns an error if the path is invalid.
+    pub fn new(client: &Client, path: impl Into<String>) -> Result<Self> {
+        Self::with_codec(client, path.into(), |data| Ok(data.clone()), Ok)
+    }
+
+    /// Creates a handle to a value that is stored as JSON at `path`. This sends no request.
+    ///
+    /// # Errors
+    /// Returns an error if the path is invalid.
+    pub fn json<T: Serialize + DeserializeOwned>(client: &Client, path: impl Into<String>) -> Result<SharedValue<T>> {
+        SharedValue::with_codec(
+            client,
+            path.into(),
+            |value| Ok(serde_json::to_vec(value)?.into()),
+            |data| Ok(serde_json::from_slice(&data)?),
+        )
+    }
+}
+
+impl<T> SharedValue<T> {
+    pub(super) fn with_codec(
+        client: &Client,
+        path: String,
+        encode: fn(&T) -> CodecResult<Bytes>,
+        decode: fn(Bytes) -> CodecResult<T>,
+    ) -> Result<Self> {
+        paths::validate(client, &path)?;
+        Ok(Self { inner: Arc::new(Inner { client: client.clone(), path, encode, decode, turn: Semaphore::new(1) }) })
+    }
+
+    /// The path of the node.
+    pub fn path(&self) -> &str {
+        &self.inner.path
+    }
+
+    /// Reads the value, including every write acknowledged before this call. Returns `None` if it was never set.
+    ///
+    /// # Errors
+    /// Returns [`Error::Decode`] if the data is invalid, or the client's error.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn get(&self) -> Result<Option<T>> {
+        self.decode(self.read().await?)
+    }
+
+    /// Replaces the value unconditionally, even if the stored data is invalid.
+    ///
+    /// # Errors
+    /// Returns [`Error::Encode`] if the value cannot be encoded, or the client's error.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped after its first poll, the value may or may not be written.
+    pub async fn set(&self, value: &T) -> Result<()> {
+        let data = self.encode(value)?;
+        self.inner.client.set(self.path(), data).or_create().await?;
+        Ok(())
+    }
+
+    /// Changes the value atomically, and returns the new value. A value that was never set starts as `T::default()`.
+    ///
+    /// `change` runs again whenever another client has written first, so it should have no other effects.
+    ///
+    /// # Errors
+    /// Returns [`Error::Contended`] if other clients keep writing first, [`Error::Decode`] or [`Error::Encode`] for
+    /// invalid data, or the client's error. Nothing was changed, unless [`Error::is_unknown_outcome`] is true.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped after its first poll, the update is applied once or not at all.
+    pub async fn update(&self, mut change: impl FnMut(&mut T)) -> Result<T>
+    where
+        T: Default,
+    {
+        let change = |value: &mut T| {
+            change(value);
+            Ok::<_, std::convert::Infallible>(())
+        };
+        let Ok(value) = self.try_update(change).await?;
+        Ok(value)
+    }
+
+    /// Like [`SharedValue::update`], but if `change` returns an error, nothing is written and that error is the inner
+    /// result.
+    ///
+    /// # Errors
+    /// See [`SharedValue::update`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped after its first poll, the update is applied once or not at all.
+    pub async fn try_update<E>(&self, mut change: impl FnMut(&mut T) -> Result<(), E>) -> Result<Result<T, E>>
+    where
+        T: Default,
+    {
+        let _turn = self.inner.turn.acquire().await.expect("the semaphore is never closed");
+        for attempt in 0..ATTEMPTS_MAX {
+            let node = self.read().await?;
+            let version = node.as_ref().map(|node| node.stat.version);
+            let mut value = self.decode(node)?.unwrap_or_default();
+            if let Err(error) = change(&mut value) {
+                return Ok(Err(error));
+            }
+            let data = self.encode(&value)?;
+            match self.write(data, version).await {
+                Ok(()) => return Ok(Ok(value)),
+                Err(error) if is_conflict(&error) => {}
+                Err(error) => return Err(error.into()),
+            }
+            let pause = PAUSE_MAX.min(Duration::from_millis(1 << attempt.min(16)));
+            self.inner.client.sleep(pause.mul_f64(fastrand::f64())).await;
+        }
+        Err(Error::Contended { path: self.path().to_owned(), attempts: ATTEMPTS_MAX })
+    }
+
+    async fn read(&self) -> quorate::Result<Option<Node>> {
+        self.inner.client.get(self.path()).linearizable().opt().await
+    }
+
+    /// Writes the node if it has this version or, with `None`, if it does not exist.
+    async fn write(&self, data: Bytes, version: Option<i32>) -> quorate::Result<()> {
+        let (client, path) = (&self.inner.client, self.path());
+        match version {
+            None => client.create(path).data(data).parents().await.map(drop),
+            // The version that follows the write can be checked instead.
+            Some(ANY_VERSION) => client.txn().set(path, data).check(path, 0).commit().await.map(drop),
+            Some(version) => client.set(path, data).version(version).await.map(drop),
+        }
+    }
+
+    fn encode(&self, value: &T) -> Result<Bytes> {
+        (self.inner.encode)(value).map_err(|source| Error::Encode { path: self.path().to_owned(), source })
+    }
+
+    fn decode(&self, node: Option<Node>) -> Result<Option<T>> {
+        let value = node.filter(|node| !node.data.is_empty()).map(|node| (self.inner.decode)(node.data));
+        value.transpose().map_err(|source| Error::Decode { path: self.path().to_owned(), source })
+    }
+}
+
+impl<T: Send + 'static> SharedValue<T> {
+    /// Returns a stream of the current value and then of each new one. A slow consumer receives only the latest. The
+    /// stream continues after an error, and finishes when the client is closed.
+    pub fn watch(&self) -> impl Stream<Item = Result<Option<T>>> + Send + Unpin + use<T> {
+        let value = self.clone();
+        self.inner.client.watch(self.path()).data().map(move |event| match event? {
+            DataEvent::Value(node) => value.decode(Some(node)),
+            _ => Ok(None),
+        })
+    }
+}
+
+fn is_conflict(error: &quorate::Error) -> bool {
+    use quorate::Error::{BadVersion, NoNode, NodeExists, Txn};
+    match error {
+        Txn { source, .. } => is_conflict(source),
+        error => matches!(error, BadVersion { .. } | NodeExists { .. } | NoNode { .. }),
+    }
+}
+
+impl<T> Clone for SharedValue<T> {
+    fn clone(&self) -> Self {
+        Self { inner: self.inner.clone() }
+    }
+}
+
+impl<T> fmt::Debug for SharedValue<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SharedValue").field("path", &self.path()).finish_non_exhaustive()
+    }
+}
