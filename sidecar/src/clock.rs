@@ -41,24 +41,14 @@ pub(crate) async fn sleep_with_others(period: Duration) {
     tokio::time::sleep_until(next_with_others(period)).await;
 }
 
+/// A duration in whole milliseconds, saturating.
+pub(crate) fn millis(duration: Duration) -> u32 {
+    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
+}
+
 /// The machine's clocks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock;
-
-/// For warnings that whoever reaches a port can cause: one stands for all of the next minute.
-#[derive(Debug, Default)]
-pub(crate) struct OnceAMinute(parking_lot::Mutex<Option<Moment>>);
-
-impl OnceAMinute {
-    pub(crate) fn is_due(&self) -> bool {
-        let (mut last, now) = (self.0.lock(), Clock::now());
-        let is_due = last.is_none_or(|last| now.since(last) >= Duration::from_secs(60));
-        if is_due {
-            *last = Some(now);
-        }
-        is_due
-    }
-}
 
 impl Clock {
     /// Now, for measuring how long ago something was.

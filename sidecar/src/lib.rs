@@ -11,8 +11,8 @@ mod clock;
 mod config;
 mod ensemble;
 mod front;
+mod injection;
 mod net;
-mod planted;
 mod replica;
 mod session;
 mod sidecar;
@@ -21,18 +21,25 @@ mod storage;
 mod telemetry;
 pub mod testing;
 
+// Former names, until the code that is being moved uses the new ones.
+#[allow(unused_imports)]
+use injection as planted;
+
 pub use config::{
-    Address, Audit, Audited, CheckError, CheckWarning, ClientAuth, Config, Feed, FourLetterWord, FourLetterWords,
-    NotAClientAuth, NotADigest, NotAWord, NotAnAddress, NotAudited, NotVoters, SuperDigest, Tls, Voters,
+    Address, Audit, Audited, AuthSettings, BuildOptions, CheckError, CheckWarning, ClientAuth, Config,
+    EnsembleSettings, Feed, FourLetterWord, FourLetterWords, Jwt, ListenerSettings, NotAClientAuth, NotADigest,
+    NotAWord, NotAnAddress, NotAudited, NotVoters, SessionSettings, Settings, StorageSettings, SuperDigest, Tls,
+    Voters, ZookeeperSettings,
 };
 pub use net::{BindError, raise_open_files};
-pub use sidecar::{Addresses, BuildOptions, Running, Sidecar, SidecarError};
+pub use sidecar::{Addresses, Running, ServerError, Sidecar, SidecarError};
 
 /// Items shared with the command-line tool. They are not part of the public API and may change in any version.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::config::{limits, server_line};
-    pub use crate::planted::{CommittedEntry, ON_COMMIT};
+    pub use crate::config::{IncompleteJwt, limits, server_line};
+    pub use crate::injection::{CommittedEntry, ON_COMMIT};
+    pub use crate::telemetry::error_chain;
 
     /// Backup, restore and recovery.
     pub mod backup {

@@ -193,6 +193,11 @@ impl Certificates {
         !matches!(self.sources.own, None | Some(Own::Files { .. }))
     }
 
+    /// Whether the last poll rejected the files, so that the previous set is still in use.
+    pub fn is_reload_failing(&self) -> bool {
+        self.last.lock().is_refused
+    }
+
     /// Returns the current set.
     pub fn current(&self) -> Arc<Loaded> {
         self.current.load_full()

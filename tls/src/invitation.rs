@@ -64,9 +64,13 @@ pub enum InvitationError {
 
 /// The key pair of an invited machine. The private key never leaves that machine.
 #[derive(Debug)]
-pub struct Guest(KeyPair);
+pub struct Invitee(KeyPair);
 
-impl Guest {
+/// The former name of [`Invitee`].
+#[deprecated(since = "0.3.0", note = "renamed to `Invitee`")]
+pub type Guest = Invitee;
+
+impl Invitee {
     /// Generates a key pair.
     ///
     /// # Errors
@@ -199,15 +203,15 @@ mod tests {
         let told = authority.invite("web_1", vec!["q_1:7101".into(), "[::1]:7101".into()], HOUR).to_string();
         let invitation: Invitation = format!(" {told}\n").parse().unwrap();
         assert_eq!(invitation.addresses, ["q_1:7101", "[::1]:7101"]);
-        let guest = Guest::new().unwrap();
+        let invitee = Invitee::new().unwrap();
 
-        let (name, chain) = authority.welcome(&invitation.claims(), &guest.public_key(), HOUR).unwrap();
+        let (name, chain) = authority.welcome(&invitation.claims(), &invitee.public_key(), HOUR).unwrap();
 
         assert_eq!((name.as_str(), invitation.name()), ("web_1", "web_1"));
         let own = crate::Certificate::read(&chain[0]).unwrap();
         assert_eq!((own.subject.as_str(), own.is_for_servers), ("CN=web_1", false));
         assert!(invitation.authority(&chain).is_some());
-        let issued = guest.certified(chain);
+        let issued = invitee.certified(chain);
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name);
         std::fs::write(path("c"), issued.certificate_pem()).unwrap();
@@ -220,7 +224,7 @@ mod tests {
     #[test]
     fn forged_and_expired_invitations_are_rejected() {
         let (ours, theirs) = (Authority::new("Acme").unwrap(), Authority::new("Acme").unwrap());
-        let key = Guest::new().unwrap().public_key();
+        let key = Invitee::new().unwrap().public_key();
         let mut forged = ours.invite("web", vec!["q1:1".into()], HOUR);
         forged.claims.name = "operator".into();
 

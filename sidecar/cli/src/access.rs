@@ -120,15 +120,15 @@ pub(super) struct Revoke {
 }
 
 #[derive(Serialize)]
-struct Shown {
+struct PolicyOutput {
     mode: &'static str,
     rules: String,
     version: u64,
-    tokens: Vec<ShownToken>,
+    tokens: Vec<ListedToken>,
 }
 
 #[derive(Serialize)]
-struct ShownToken {
+struct ListedToken {
     name: String,
     id: String,
     since: String,
@@ -140,7 +140,7 @@ struct Applied {
 }
 
 #[derive(Serialize)]
-struct Answer {
+struct TokenOutput {
     allowed: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     rule: Option<String>,
@@ -184,7 +184,7 @@ impl Access {
                     Format::Json => output::json(&Issued { token })?,
                     Format::Table => {
                         output::line(&token)?;
-                        output::say(format_args!(
+                        output::message(format_args!(
                             "store this token now: it cannot be shown again; its identity in the policy and \
                              in ACLs is token:{name}"
                         ));
@@ -208,7 +208,7 @@ async fn show(ensemble: &Ensemble) -> Result<ExitCode, Failure> {
     let AccessInfo { mode, rules, version, tokens, .. } = ensemble.within(ensemble.admin()?.access()).await??;
     let tokens = tokens.into_iter().map(|TokenInfo { name, id, since, .. }| {
         let since = humantime::format_rfc3339_seconds(since).to_string();
-        ShownToken { name, id, since }
+        ListedToken { name, id, since }
     });
     match ensemble.output {
         Format::Json => {
@@ -217,7 +217,7 @@ async fn show(ensemble: &Ensemble) -> Result<ExitCode, Failure> {
                 AccessMode::On => "on",
                 _ => "off",
             };
-            output::json(&Shown { mode, rules, version, tokens: tokens.collect() })?;
+            output::json(&PolicyOutput { mode, rules, version, tokens: tokens.collect() })?;
         }
         // The output is valid input for `access apply`.
         Format::Table => {
@@ -225,7 +225,7 @@ async fn show(ensemble: &Ensemble) -> Result<ExitCode, Failure> {
             if !text.ends_with('\n') {
                 text.push('\n');
             }
-            for ShownToken { name, id, since } in tokens {
+            for ListedToken { name, id, since } in tokens {
                 text.push_str(&format!("# token:{name} {id} since {since}\n"));
             }
             output::bytes(text.as_bytes())?;
@@ -322,7 +322,7 @@ impl Can {
         let rule = ensemble.within(ensemble.admin()?.can(&who, &verb, &path)).await??;
         let allowed = rule.is_some();
         match (ensemble.output, rule) {
-            (Format::Json, rule) => output::json(&Answer { allowed, rule })?,
+            (Format::Json, rule) => output::json(&TokenOutput { allowed, rule })?,
             (Format::Table, Some(rule)) => output::line(&format!("yes, by [{rule}]"))?,
             (Format::Table, None) => output::line("no")?,
         }

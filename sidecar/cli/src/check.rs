@@ -77,7 +77,7 @@ impl Check {
             return ready.run().await;
         }
         if let Some(Of::Serve(serve)) = self.of {
-            serve.check().await?.iter().for_each(|note| output::say(format_args!("warning: {note}")));
+            serve.check().await?.iter().for_each(|note| output::message(format_args!("warning: {note}")));
             output::line("the configuration is valid: the server would start")?;
             return Ok(ExitCode::SUCCESS);
         }

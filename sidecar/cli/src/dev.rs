@@ -9,8 +9,7 @@ use std::{
 use clap::{Args, value_parser};
 use futures_util::future;
 use quorate_sidecar::{
-    Address, BindError, BuildOptions, Config, Feed, Running, Sidecar, SidecarError, Tls, Voters, internal::limits,
-    raise_open_files,
+    Address, BindError, Feed, Running, ServerError, Settings, Sidecar, Tls, internal::limits, raise_open_files,
 };
 use quorate_tree::MemberId;
 use tempfile::TempDir;
@@ -90,23 +89,24 @@ impl Dev {
         }
         let mut stop = Stop::listen()?;
         let data = Data::of(self.data_dir.as_deref())?;
-        let configs = self.configs(data.root());
         let pki = self.tls.then(|| Pki::new(data.root())).transpose()?;
         let tls = pki.as_ref().map(Pki::of_members).unwrap_or_default();
+        let configs: Vec<_> =
+            (1..=self.members + self.observers).map(|number| self.settings(number, data.root(), &tls)).collect();
 
         let kept = if self.data_dir.is_some() { "data is kept" } else { "data is temporary" };
-        output::say(format_args!(
+        output::message(format_args!(
             "quorate {} dev mode: {kept}, loopback only, {}",
             telemetry::VERSION,
             if self.tls { "TLS" } else { "no TLS" }
         ));
         let mut members = Vec::new();
         for (config, number) in configs.iter().zip(1..) {
-            let (options, number) = (self.options(number).tls(tls.clone()), MemberId(number));
+            let number = MemberId(number);
             select! {
                 biased;
-                () = stop.told() => return Ok(ExitCode::SUCCESS),
-                built = Sidecar::build_with(config.clone(), options).instrument(of_member(number)) => {
+                () = stop.requested() => return Ok(ExitCode::SUCCESS),
+                built = Sidecar::start(config.clone()).instrument(of_member(number)) => {
                     members.push((number, built.map_err(|error| not_started(&error))?));
                 }
             }
@@ -114,9 +114,9 @@ impl Dev {
         output::line(&table(&configs, self.scheme()))?;
         select! {
             biased;
-            () = stop.told() => {}
-            error = first_failure(&members) => return Err(serve::must_not_go_on(&error)),
-            said = say_when_ready(&members, &configs, self.scheme(), pki.as_ref(), began) => said?,
+            () = stop.requested() => {}
+            error = first_failure(&members) => return Err(serve::fatal(&error)),
+            said = print_when_ready(&members, &configs, self.scheme(), pki.as_ref(), began) => said?,
         }
         stop.end(async {
             // All members shut down together, so there is no leadership transfer.
@@ -131,30 +131,24 @@ impl Dev {
         if self.tls { "https" } else { "http" }
     }
 
-    fn options(&self, number: u8) -> BuildOptions {
-        let feed = |number| Address::loopback(self.port_base + FEED_OFFSET + u16::from(number));
-        let options = BuildOptions::default().feed((self.observers > 0).then(|| Feed::new(feed(number))));
-        if number > self.members { options.join((1..=self.members).map(feed)) } else { options }
-    }
-
-    fn configs(&self, root: &Path) -> Vec<Config> {
-        let at = |offset, id: u8| Address::loopback(self.port_base + offset + u16::from(id));
-        let voters: Voters = (1..=self.members).map(|id| (MemberId(id), at(PEER_OFFSET, id))).collect();
-        let base = |id| {
-            if id > self.members {
-                Config::observer(root.join(format!("observer-{id}")))
-            } else {
-                Config::new(MemberId(id), root.join(format!("member-{id}")), voters.clone())
-            }
+    /// The settings of member or observer `number`.
+    fn settings(&self, number: u8, root: &Path, tls: &Tls) -> Settings {
+        let at = |offset, number: u8| Address::loopback(self.port_base + offset + u16::from(number));
+        let mut settings = if number > self.members {
+            let mut settings = Settings::observer(root.join(format!("observer-{number}")));
+            settings.ensemble.join = (1..=self.members).map(|id| at(FEED_OFFSET, id)).collect();
+            settings
+        } else {
+            let voters = (1..=self.members).map(|id| (MemberId(id), at(PEER_OFFSET, id))).collect();
+            Settings::new(MemberId(number), root.join(format!("member-{number}")), voters)
         };
-        let config = |id| Config {
-            client_addr: Some(at(0, id)),
-            peer_addr: at(PEER_OFFSET, id),
-            admin_addr: Some(at(ADMIN_OFFSET, id)),
-            zookeeper_addr: Some(at(ZOOKEEPER_OFFSET, id)),
-            ..base(id)
-        };
-        (1..=self.members + self.observers).map(config).collect()
+        settings.listeners.client_addr = Some(at(0, number));
+        settings.listeners.admin_addr = Some(at(ADMIN_OFFSET, number));
+        settings.zookeeper.address = Some(at(ZOOKEEPER_OFFSET, number));
+        settings.ensemble.peer_addr = at(PEER_OFFSET, number);
+        settings.ensemble.feed = (self.observers > 0).then(|| Feed::new(at(FEED_OFFSET, number)));
+        settings.tls = tls.clone();
+        settings
     }
 }
 
@@ -226,15 +220,15 @@ fn of_member(member: MemberId) -> Span {
     tracing::error_span!(target: telemetry::TARGET, "dev", %member)
 }
 
-fn table(configs: &[Config], scheme: &str) -> String {
+fn table(configs: &[Settings], scheme: &str) -> String {
     let rows = configs.iter().map(|config| {
-        let Config { id, client_addr, peer_addr, admin_addr, zookeeper_addr, .. } = config;
+        let Settings { id, listeners, ensemble, zookeeper, .. } = config;
         [
             if config.is_observer() { "observer".into() } else { id.to_string() },
-            url(scheme, client_addr.as_ref()),
-            if config.is_observer() { "-".into() } else { peer_addr.to_string() },
-            url(scheme, admin_addr.as_ref()),
-            zookeeper_addr.as_ref().map(Address::to_string).unwrap_or_default(),
+            url(scheme, listeners.client_addr.as_ref()),
+            if config.is_observer() { "-".into() } else { ensemble.peer_addr.to_string() },
+            url(scheme, listeners.admin_addr.as_ref()),
+            zookeeper.address.as_ref().map(Address::to_string).unwrap_or_default(),
         ]
     });
     let titles = ["MEMBER", "CLIENT (gRPC)", "PEER", "ADMIN (HTTP)", "ZOOKEEPER"];
@@ -245,33 +239,33 @@ fn url(scheme: &str, address: Option<&Address>) -> String {
     address.map(|address| format!("{scheme}://{address}")).unwrap_or_default()
 }
 
-async fn say_when_ready(
+async fn print_when_ready(
     members: &[(MemberId, Running)],
-    configs: &[Config],
+    configs: &[Settings],
     scheme: &str,
     pki: Option<&Pki>,
     began: Instant,
 ) -> Result<(), Failure> {
     future::join_all(members.iter().map(|(_, member)| member.ready())).await;
     output::line(&format!("ready in {} ms", began.elapsed().as_millis()))?;
-    let endpoints: Vec<_> = configs.iter().map(|config| url(scheme, config.client_addr.as_ref())).collect();
-    output::say(format_args!("\n  export QUORATE_ENDPOINT={}", endpoints.join(",")));
+    let endpoints: Vec<_> = configs.iter().map(|config| url(scheme, config.listeners.client_addr.as_ref())).collect();
+    output::message(format_args!("\n  export QUORATE_ENDPOINT={}", endpoints.join(",")));
     if let Some(pki) = pki {
-        pki.exports().iter().for_each(output::say);
+        pki.exports().iter().for_each(output::message);
     }
-    output::say("  quorate status  |  quorate tree /  |  quorate lock build -- make\n");
-    output::say("Press Ctrl-C to shut down all members, or twice to exit immediately.");
+    output::message("  quorate status  |  quorate tree /  |  quorate lock build -- make\n");
+    output::message("Press Ctrl-C to shut down all members, or twice to exit immediately.");
     future::pending().await
 }
 
-async fn first_failure(members: &[(MemberId, Running)]) -> SidecarError {
-    let failures = members.iter().map(|(_, member)| Box::pin(member.failed()));
+async fn first_failure(members: &[(MemberId, Running)]) -> ServerError {
+    let failures = members.iter().map(|(_, member)| Box::pin(member.fatal_error()));
     future::select_all(failures).await.0
 }
 
-fn not_started(error: &SidecarError) -> Failure {
+fn not_started(error: &ServerError) -> Failure {
     match error {
-        SidecarError::Bind(BindError::InUse { .. }) => Failure::new(Exit::Refused, error)
+        ServerError::Bind(BindError::InUse { .. }) => Failure::new(Exit::Refused, error)
             .next("another ensemble may be running; pass --port-base to use other ports"),
         _ => serve::not_started(error),
     }

@@ -126,7 +126,7 @@ impl Ensemble {
     }
 
     /// Whether a user, a certificate or a token is configured.
-    pub(super) fn says_who_it_is(&self) -> bool {
+    pub(super) fn has_credentials(&self) -> bool {
         let has_token = self.token_file.is_some() || std::env::var_os("QUORATE_TOKEN").is_some();
         self.user().is_some() || self.tls_cert.is_some() || has_token
     }
@@ -221,7 +221,7 @@ impl Ensemble {
     }
 
     /// Like [`Self::with_client`], for a command that runs until interrupted. Signals are handled throughout.
-    pub(super) async fn with_client_until_told<T>(
+    pub(super) async fn with_client_until_signal<T>(
         &self,
         mut stop: Stop,
         command: impl AsyncFnOnce(&Client, &mut Stop) -> Result<T, Failure>,

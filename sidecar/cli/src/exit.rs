@@ -40,9 +40,9 @@ pub(super) enum Exit {
     NotPermitted,
     Damaged,
     /// Standard output was closed. Nothing is printed, and the code is that of SIGPIPE.
-    NotRead,
+    BrokenPipe,
     /// Terminated by the signal with this number. Nothing is printed.
-    Told(u8),
+    Interrupted(u8),
 }
 
 /// The error of a failed command.
@@ -66,8 +66,8 @@ impl Exit {
             Self::Lost => 8,
             Self::NotPermitted => 9,
             Self::Damaged => 10,
-            Self::NotRead => 128 + 13,
-            Self::Told(signal) => 128 + signal,
+            Self::BrokenPipe => 128 + 13,
+            Self::Interrupted(signal) => 128 + signal,
         }
     }
 }
@@ -78,16 +78,16 @@ impl Failure {
     }
 
     /// The command was interrupted by a signal.
-    pub(super) fn told(signal: Signal) -> Self {
-        Self::new(Exit::Told(signal.as_raw().try_into().unwrap_or(0)), "interrupted by a signal")
+    pub(super) fn interrupted(signal: Signal) -> Self {
+        Self::new(Exit::Interrupted(signal.as_raw().try_into().unwrap_or(0)), "interrupted by a signal")
     }
 
     pub(super) fn is(&self, exit: Exit) -> bool {
         self.exit == exit
     }
 
-    pub(super) fn is_told(&self) -> bool {
-        matches!(self.exit, Exit::Told(_))
+    pub(super) fn is_interrupted(&self) -> bool {
+        matches!(self.exit, Exit::Interrupted(_))
     }
 
     /// Adds the next step for the user.
@@ -99,9 +99,9 @@ impl Failure {
     /// Prints the error on standard error, in the requested output format.
     pub(super) fn report(&self, format: Format) -> ExitCode {
         match format {
-            _ if matches!(self.exit, Exit::NotRead | Exit::Told(_)) => {}
-            Format::Table => output::say(self),
-            Format::Json => output::say(self.json()),
+            _ if matches!(self.exit, Exit::BrokenPipe | Exit::Interrupted(_)) => {}
+            Format::Table => output::message(self),
+            Format::Json => output::message(self.json()),
         }
         ExitCode::from(self.exit.code())
     }
@@ -124,7 +124,7 @@ impl From<io::Error> for Failure {
     /// For errors from writing to standard output.
     fn from(error: io::Error) -> Self {
         match error.kind() {
-            io::ErrorKind::BrokenPipe => Self::new(Exit::NotRead, ""),
+            io::ErrorKind::BrokenPipe => Self::new(Exit::BrokenPipe, ""),
             _ => Self::new(
                 Exit::Refused,
                 format_args!("failed to write the output: {error}; check the file or device that receives it"),

@@ -3,7 +3,7 @@
 //! Data goes to standard output, everything else to standard error. A command that fails prints the cause and the next
 //! step, and exits with a code that `--help` lists.
 
-// Unlike `eprintln!`, `output::say` does not panic when standard error is closed.
+// Unlike `eprintln!`, `output::message` does not panic when standard error is closed.
 #![warn(clippy::print_stderr)]
 
 use std::{ffi::OsString, num::NonZero, process::ExitCode};
@@ -73,7 +73,7 @@ enum Command {
     Watch(watch::Watch),
     Lock(Box<lock::Lock>),
     #[command(name = "__warden", hide = true)]
-    Warden(lock::Warden),
+    Watchdog(lock::Watchdog),
     #[command(subcommand)]
     Session(session::Session),
     #[command(subcommand)]
@@ -119,7 +119,7 @@ fn main() -> ExitCode {
     match parsed.command {
         Some(command) => command.run(),
         None => {
-            output::say(FIRST_STEPS);
+            output::message(FIRST_STEPS);
             ExitCode::from(Exit::Usage.code())
         }
     }
@@ -173,7 +173,7 @@ impl Command {
             Self::Stat(stat) => on_this_thread(stat.format(), stat.run()),
             Self::Watch(watch) => on_this_thread(watch.format(), watch.run()),
             Self::Lock(lock) => on_this_thread(lock.format(), lock.run()),
-            Self::Warden(warden) => on_this_thread(Format::Table, warden.run()),
+            Self::Watchdog(watchdog) => on_this_thread(Format::Table, watchdog.run()),
             Self::Session(session) => on_this_thread(session.format(), session.run()),
             Self::Access(access) => on_this_thread(access.format(), access.run()),
             Self::Upgrade(upgrade) => on_this_thread(upgrade.format(), upgrade.run()),

@@ -148,13 +148,13 @@ pub(super) struct Change {
 }
 
 #[derive(Serialize)]
-struct Shown<'a> {
+struct MembershipOutput<'a> {
     version: u64,
-    members: Vec<ShownSeat<'a>>,
+    members: Vec<ListedMember<'a>>,
 }
 
 #[derive(Serialize)]
-struct ShownSeat<'a> {
+struct ListedMember<'a> {
     id: u32,
     peer_address: &'a str,
     wanted: bool,
@@ -257,13 +257,16 @@ impl Change {
             wait(&admin, version, &members, no_wait).await
         };
         let seats = stop.or(changing).await.inspect_err(|failure| {
-            if failure.is_told() {
-                output::say(format_args!("interrupted: {}", if is_submitted { CONTINUES } else { MAYBE_SUBMITTED }));
+            if failure.is_interrupted() {
+                output::message(format_args!(
+                    "interrupted: {}",
+                    if is_submitted { CONTINUES } else { MAYBE_SUBMITTED }
+                ));
             }
         })?;
         show(&seats, ensemble.output)?;
         if seats.seats.iter().any(is_pending) {
-            output::say(CONTINUES);
+            output::message(CONTINUES);
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -277,7 +280,7 @@ fn check_pending_removals(seats: &Seats, members: &Members, confirmed: &[u32]) -
     }
     let (pending, left) = (joined(&completed), joined(members.keys()));
     if completed.iter().all(|id| confirmed.contains(id)) {
-        output::say(format_args!("this change also completes the pending removal of member {pending}"));
+        output::message(format_args!("this change also completes the pending removal of member {pending}"));
         return Ok(());
     }
     let message = format!(
@@ -297,7 +300,7 @@ async fn cancel(ensemble: &Ensemble) -> Result<ExitCode, Failure> {
     let (before, voters): (_, Members) = (wanted(&seats), seats.current_voters().collect());
     // At version 0 no change was ever requested: a member without a vote is an initial member that has yet to join.
     if seats.version == 0 || voters == before {
-        output::say("no membership change is pending");
+        output::message("no membership change is pending");
     } else {
         let version = ensemble.within(admin.change_members(voters.clone(), seats.version)).await??;
         for id in seats.seats.iter().map(|seat| seat.id) {
@@ -307,7 +310,7 @@ async fn cancel(ensemble: &Ensemble) -> Result<ExitCode, Failure> {
                 (to, from) if to != from => "move",
                 _ => continue,
             };
-            output::say(format_args!("cancelled the {what} of member {id}"));
+            output::message(format_args!("cancelled the {what} of member {id}"));
         }
         seats = wait(&admin, version, &voters, false).await?;
     }
@@ -346,7 +349,7 @@ async fn wait(admin: &Admin, version: u64, members: &Members, only_agreed: bool)
                     return Ok(seats);
                 }
                 if open != told {
-                    output::say(format_args!("waiting: {open}"));
+                    output::message(format_args!("waiting: {open}"));
                     told = open;
                 }
             }
@@ -435,7 +438,7 @@ fn help_to_start(before: &Members, now: &Members) {
     let join: Vec<&str> =
         before.iter().filter(|(id, _)| !some_stay || now.contains_key(id)).map(|(_, at)| at.as_str()).collect();
     for (id, address) in now.iter().filter(|(id, _)| !before.contains_key(id)) {
-        output::say(format_args!(
+        output::message(format_args!(
             "start member {id} with: quorate serve --id {id} --join {} --peer-addr {address} --data-dir DIR",
             join.join(",")
         ));
@@ -445,14 +448,14 @@ fn help_to_start(before: &Members, now: &Members) {
 fn show(seats: &Seats, format: Format) -> Result<(), Failure> {
     match format {
         Format::Json => {
-            let members = seats.seats.iter().map(|seat| ShownSeat {
+            let members = seats.seats.iter().map(|seat| ListedMember {
                 id: seat.id,
                 peer_address: &seat.peer_address,
                 wanted: seat.wanted,
                 voter: seat.voter,
                 waits_for: seat.waits_for.as_deref(),
             });
-            output::json(&Shown { version: seats.version, members: members.collect() })?;
+            output::json(&MembershipOutput { version: seats.version, members: members.collect() })?;
         }
         Format::Table => {
             let rows = seats.seats.iter().map(|seat| {

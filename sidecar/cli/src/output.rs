@@ -54,26 +54,30 @@ pub(super) fn json_line(value: &impl Serialize) -> io::Result<()> {
 
 /// Prints a line on standard error. A closed reader is not an error, and a stalled reader blocks the command for at
 /// most [`STDERR_TIMEOUT`].
-pub(super) fn say(text: impl Display) {
-    tell(format!("{text}\n").into());
+pub(super) fn message(text: impl Display) {
+    write_stderr(format!("{text}\n").into());
 }
+
+// Former names, until the code that is being moved uses the new ones.
+#[allow(unused_imports)]
+pub(super) use message as say;
 
 /// Replaces the progress line on a terminal. Empty text clears it.
 pub(super) fn show(text: impl Display) {
-    tell(format!("\r\x1b[K{text}").into());
+    write_stderr(format!("\r\x1b[K{text}").into());
 }
 
-fn tell(text: Arc<str>) {
+fn write_stderr(text: Arc<str>) {
     let write = |text: &str| _ = io::stderr().write_all(text.as_bytes());
     // Nothing is sent: the channel closes when the thread exits.
-    let (said, heard) = mpsc::channel::<Infallible>();
+    let (alive, finished) = mpsc::channel::<Infallible>();
     let by_thread = text.clone();
     let thread = thread::Builder::new().spawn(move || {
-        let _said = said;
+        let _alive = alive;
         write(&by_thread);
     });
     match thread {
-        Ok(_) => _ = heard.recv_timeout(STDERR_TIMEOUT),
+        Ok(_) => _ = finished.recv_timeout(STDERR_TIMEOUT),
         // The message may be about this very failure to spawn threads.
         Err(_) => write(&text),
     }

@@ -3,7 +3,9 @@
 use std::{ffi::OsString, path::PathBuf, process::ExitCode, time::Duration};
 
 use clap::Args;
-use quorate_sidecar::{Addresses, BindError, BuildOptions, Config, Running, Sidecar, SidecarError, raise_open_files};
+use quorate_sidecar::{
+    Addresses, BindError, Running, ServerError, Settings, Sidecar, Tls, internal::error_chain, raise_open_files,
+};
 use sd_notify::NotifyState;
 use tokio::select;
 use tracing::Level;
@@ -52,13 +54,6 @@ pub(super) struct Serve {
     settings: Layer,
 }
 
-/// Which listeners accept TLS.
-#[derive(Clone, Copy, Debug)]
-struct ByTls {
-    clients: bool,
-    peers: bool,
-}
-
 impl Serve {
     /// Checks whether the server would start, and returns its warnings.
     pub(super) async fn check(self) -> Result<Vec<String>, Failure> {
@@ -66,65 +61,55 @@ impl Serve {
         let resolved = config::resolve(self.settings, self.config.as_deref(), self.zoo_cfg.as_deref());
         let resolved = resolved.map_err(|error| wrong(&error))?;
         let warnings = warnings(&resolved);
-        let options =
-            BuildOptions::default().tls(resolved.tls).audit(resolved.audit).join(resolved.join).feed(resolved.feed);
-        Sidecar::check(&resolved.member, &options).await.map_err(|error| not_started(&error))?;
+        Sidecar::preflight(&resolved.settings).await.map_err(|error| not_started(&error))?;
         Ok(resolved.notes.into_iter().chain(warnings).collect())
     }
 
     pub(super) async fn run(self) -> Result<ExitCode, Failure> {
         // Until the settings are read, only the flag or its environment variable can select JSON.
-        let voice = Voice::of(self.settings.log_format);
+        let out = StartupOutput::of(self.settings.log_format);
         let resolved = match config::resolve(self.settings, self.config.as_deref(), self.zoo_cfg.as_deref()) {
             Ok(resolved) => resolved,
-            Err(error) => return voice.end(Failure::new(Exit::Usage, error)),
+            Err(error) => return out.end(Failure::new(Exit::Usage, error)),
         };
-        let voice = Voice::of(Some(resolved.telemetry.log_format));
+        let out = StartupOutput::of(Some(resolved.telemetry.log_format));
         for note in &resolved.notes {
-            voice.say(&format!("zoo.cfg: {note}"));
+            out.print(&format!("zoo.cfg: {note}"));
         }
         let telemetry = match telemetry::init(&resolved.telemetry) {
             Ok(telemetry) => telemetry,
-            Err(error) => return voice.end(Failure::new(Exit::Usage, error)),
+            Err(error) => return out.end(Failure::new(Exit::Usage, error)),
         };
         for warning in warnings(&resolved) {
             tracing::warn!(target: telemetry::TARGET, "{warning}");
         }
         raise_open_files();
-        let config = Config { from_backup: self.from_backup, ..resolved.member };
-        let by_tls =
-            ByTls { clients: resolved.tls.is_on(), peers: resolved.tls.is_on() && !resolved.tls.plaintext_peers };
-        let options = BuildOptions::default()
-            .zookeeper_request_bytes_max(resolved.zookeeper_request_bytes_max)
-            .reconfig(resolved.reconfig)
-            .tls(resolved.tls)
-            .audit(resolved.audit)
-            .join(resolved.join)
-            .feed(resolved.feed);
-        let outcome = serve(voice, config, options, by_tls, resolved.leave_within).await;
+        let mut settings = resolved.settings;
+        settings.storage.from_backup = self.from_backup;
+        let outcome = serve(out, settings, resolved.leave_within).await;
         telemetry.shutdown(outcome.is_ok()).await;
-        outcome.or_else(|failure| voice.end(failure))
+        outcome.or_else(|failure| out.end(failure))
     }
 }
 
 /// How to print the startup lines that operators and scripts wait for, which are not part of the log.
 #[derive(Clone, Copy, Debug)]
-enum Voice {
+enum StartupOutput {
     /// As plain lines, regardless of the log format.
     Plain,
     /// As JSON log records, because JSON was explicitly requested.
     Json,
 }
 
-impl Voice {
+impl StartupOutput {
     fn of(format: Option<LogFormat>) -> Self {
         if format == Some(LogFormat::Json) { Self::Json } else { Self::Plain }
     }
 
-    fn say(self, text: &str) {
+    fn print(self, text: &str) {
         match self {
-            Self::Plain => output::say(text),
-            Self::Json => text.lines().for_each(|line| output::say(telemetry::json_line(Level::INFO, line))),
+            Self::Plain => output::message(text),
+            Self::Json => text.lines().for_each(|line| output::message(telemetry::json_line(Level::INFO, line))),
         }
     }
 
@@ -155,57 +140,51 @@ fn backup_name(text: &str) -> Result<String, &'static str> {
     }
 }
 
-async fn serve(
-    voice: Voice,
-    config: Config,
-    options: BuildOptions,
-    by_tls: ByTls,
-    leave_within: Option<Duration>,
-) -> Result<ExitCode, Failure> {
+async fn serve(out: StartupOutput, settings: Settings, leave_within: Option<Duration>) -> Result<ExitCode, Failure> {
     let mut stop = Stop::listen()?;
     let mut replaced = 0;
     let running = loop {
         let built = select! {
             biased;
             // Nothing has been acknowledged yet, so the process can simply exit.
-            () = stop.told() => return Ok(ExitCode::SUCCESS),
-            built = Sidecar::build_with(config.clone(), options.clone()) => built,
+            () = stop.requested() => return Ok(ExitCode::SUCCESS),
+            built = Sidecar::start(settings.clone()) => built,
         };
         let (reason, failure) = match built {
-            Err(ref error @ SidecarError::Damaged(ref reason)) => (reason.clone(), not_started(error)),
+            Err(error @ ServerError::Damaged(_)) => (error_chain(&error), not_started(&error)),
             Err(error) => return Err(not_started(&error)),
             Ok(running) => {
                 let mut has_served = false;
                 let error = select! {
                     biased;
-                    () = stop.told() => break running,
-                    error = running.failed() => error,
-                    () = say_how_it_is(&running, voice, by_tls, &mut has_served) => break running,
+                    () = stop.requested() => break running,
+                    error = running.fatal_error() => error,
+                    () = announce(&running, out, &settings.tls, &mut has_served) => break running,
                     () = systemd::keep_alive(|| running.is_live()) => break running,
                 };
                 match &error {
-                    SidecarError::Removed(reason) if has_served => {
+                    ServerError::Removed(_) if has_served => {
                         tokio::join!(
-                            say_aside(voice, reason.clone()),
-                            systemd::tell(&[NotifyState::Stopping]),
+                            print_off_runtime(out, error_chain(&error)),
+                            systemd::notify(&[NotifyState::Stopping]),
                             stop.end(running.shutdown_removed())
                         );
                         return Ok(ExitCode::SUCCESS);
                     }
                     // A member that was removed while it was down cannot use its data directory either.
-                    SidecarError::Removed(reason) | SidecarError::Damaged(reason) => {
+                    ServerError::Removed(cause) | ServerError::Damaged(cause) => {
                         running.shutdown_with_all().await;
-                        (reason.clone(), must_not_go_on(&SidecarError::Damaged(reason.clone())))
+                        (error_chain(&error), fatal(&ServerError::Damaged(cause.clone())))
                     }
-                    _ => return Err(must_not_go_on(&error)),
+                    _ => return Err(fatal(&error)),
                 }
             }
         };
         replaced += 1;
         select! {
             biased;
-            () = stop.told() => return Ok(ExitCode::SUCCESS),
-            goes_on = async { replaced <= DISKS_REPLACED_MAX && replace_disk(&config, &options, &reason).await } => if !goes_on {
+            () = stop.requested() => return Ok(ExitCode::SUCCESS),
+            goes_on = async { replaced <= DISKS_REPLACED_MAX && quarantine(&settings, &reason).await } => if !goes_on {
                 return Err(failure);
             },
             () = systemd::keep_alive(|| true) => {}
@@ -219,19 +198,19 @@ async fn serve(
     };
     // systemd expects no more watchdog heartbeats after `Stopping`.
     stop.end(async {
-        tokio::join!(systemd::tell(&[NotifyState::Stopping]), shutdown);
+        tokio::join!(systemd::notify(&[NotifyState::Stopping]), shutdown);
     })
     .await;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Returns whether the member can restart with an empty data directory.
-async fn replace_disk(config: &Config, options: &BuildOptions, reason: &str) -> bool {
-    systemd::tell(&[NotifyState::Status("data directory is unusable; waiting for a quorum of the other members")])
+async fn quarantine(settings: &Settings, reason: &str) -> bool {
+    systemd::notify(&[NotifyState::Status("data directory is unusable; waiting for a quorum of the other members")])
         .await;
-    Sidecar::replace_disk(config, options, reason).await.unwrap_or_else(|error| {
+    Sidecar::quarantine(settings, reason).await.unwrap_or_else(|error| {
         tracing::error!(
-            target: telemetry::TARGET, %error,
+            target: telemetry::TARGET, error = error_chain(&error),
             "failed to quarantine the data directory; check its permissions and the disk"
         );
         false
@@ -239,47 +218,47 @@ async fn replace_disk(config: &Config, options: &BuildOptions, reason: &str) -> 
 }
 
 /// Prints the listener addresses, then `ready` when the member is ready.
-async fn say_how_it_is(running: &Running, voice: Voice, by_tls: ByTls, has_served: &mut bool) {
-    say_aside(voice, doors(running, by_tls)).await;
-    systemd::tell(&[NotifyState::Status("waiting for a quorum, or catching up")]).await;
+async fn announce(running: &Running, out: StartupOutput, tls: &Tls, has_served: &mut bool) {
+    print_off_runtime(out, listener_lines(running, tls)).await;
+    systemd::notify(&[NotifyState::Status("waiting for a quorum, or catching up")]).await;
     running.ready().await;
     *has_served = true;
-    systemd::tell(&[NotifyState::Ready, NotifyState::Status("")]).await;
-    say_aside(voice, "ready".into()).await;
+    systemd::notify(&[NotifyState::Ready, NotifyState::Status("")]).await;
+    print_off_runtime(out, "ready".into()).await;
     std::future::pending().await
 }
 
 /// One line per listener. Scripts parse these lines, so their wording must not change.
-fn doors(running: &Running, by_tls: ByTls) -> String {
+fn listener_lines(running: &Running, tls: &Tls) -> String {
     let Addresses { client, peer, admin, zookeeper } = running.addresses();
-    let (tls, http) = if by_tls.clients { ("TLS", "https") } else { ("no TLS", "http") };
-    let peer_tls = if by_tls.peers { "TLS" } else { "no TLS" };
-    let doors = [
+    let peer_tls = if tls.is_on() && !tls.plaintext_peers { "TLS" } else { "no TLS" };
+    let (tls, http) = if tls.is_on() { ("TLS", "https") } else { ("no TLS", "http") };
+    let lines = [
         client.map(|client| format!("client door: {client} (gRPC, {tls})")),
         (peer.port() != 0).then(|| format!("peer door: {peer} ({peer_tls})")),
         admin.map(|admin| format!("admin door: {http}://{admin}")),
         zookeeper.map(|zookeeper| format!("zookeeper door: {zookeeper} ({tls})")),
         running.feed_address().map(|feed| format!("feed door: {feed} ({tls})")),
     ];
-    doors.into_iter().flatten().collect::<Vec<_>>().join("\n")
+    lines.into_iter().flatten().collect::<Vec<_>>().join("\n")
 }
 
 /// Prints from a blocking thread, so that a stalled reader cannot block the member's runtime.
-async fn say_aside(voice: Voice, text: String) {
+async fn print_off_runtime(out: StartupOutput, text: String) {
     // This fails only when the runtime is shutting down.
-    _ = tokio::task::spawn_blocking(move || voice.say(&text)).await;
+    _ = tokio::task::spawn_blocking(move || out.print(&text)).await;
 }
 
 fn warnings(resolved: &config::Resolved) -> Vec<String> {
-    let of_feed = resolved.feed.iter().flat_map(quorate_sidecar::Feed::warnings);
-    resolved.warnings.iter().map(ToString::to_string).chain(resolved.tls.warnings()).chain(of_feed).collect()
+    let of_feed = resolved.settings.ensemble.feed.iter().flat_map(quorate_sidecar::Feed::warnings);
+    resolved.warnings.iter().map(ToString::to_string).chain(resolved.settings.tls.warnings()).chain(of_feed).collect()
 }
 
 /// The error and next step for a failed startup.
-pub(super) fn not_started(error: &SidecarError) -> Failure {
-    let failure = Failure::new(exit_of(error), error);
+pub(super) fn not_started(error: &ServerError) -> Failure {
+    let failure = Failure::new(exit_of(error), error_chain(error));
     match error {
-        SidecarError::Bind(BindError::InUse { door, address }) => failure.next(format!(
+        ServerError::Bind(BindError::InUse { door, address }) => failure.next(format!(
             "run `ss -ltnp sport = :{}` to find the process that uses the port, or set another --{door}-addr",
             address.port()
         )),
@@ -288,15 +267,15 @@ pub(super) fn not_started(error: &SidecarError) -> Failure {
 }
 
 /// The error for a fatal failure. There is no graceful shutdown, because further responses could be wrong.
-pub(super) fn must_not_go_on(error: &SidecarError) -> Failure {
-    tracing::error!(target: telemetry::TARGET, %error, "fatal error; exiting");
-    Failure::new(exit_of(error), format_args!("exiting after a fatal error: {error}"))
+pub(super) fn fatal(error: &ServerError) -> Failure {
+    // The member has already logged the error.
+    Failure::new(exit_of(error), format_args!("exiting after a fatal error: {}", error_chain(error)))
 }
 
-fn exit_of(error: &SidecarError) -> Exit {
+fn exit_of(error: &ServerError) -> Exit {
     match error {
-        SidecarError::Damaged(_) => Exit::Damaged,
-        SidecarError::Tls(_) => Exit::Usage,
+        ServerError::Damaged(_) => Exit::Damaged,
+        ServerError::Credentials(_) => Exit::Usage,
         _ => Exit::Refused,
     }
 }
@@ -307,9 +286,10 @@ mod tests {
 
     #[test]
     fn damaged_data_has_a_code_of_its_own_at_the_start_and_later() {
-        for fail in [not_started, must_not_go_on] {
-            assert!(fail(&SidecarError::Damaged("it differs".into())).is(Exit::Damaged));
-            assert!(fail(&SidecarError::Ensemble("the disk is full".into())).is(Exit::Refused));
+        let cause = || std::sync::Arc::new(std::io::Error::other("the disk failed"));
+        for fail in [not_started, fatal] {
+            assert!(fail(&ServerError::Damaged(cause())).is(Exit::Damaged));
+            assert!(fail(&ServerError::Ensemble(cause())).is(Exit::Refused));
         }
     }
 }

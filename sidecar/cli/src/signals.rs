@@ -79,7 +79,7 @@ impl Stop {
     ///
     /// # Cancel safety
     /// Cancel safe.
-    pub(super) async fn told(&mut self) {
+    pub(super) async fn requested(&mut self) {
         self.signals.next().await;
     }
 
@@ -90,7 +90,7 @@ impl Stop {
     pub(super) async fn or<T>(&mut self, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
         select! {
             biased;
-            signal = self.signals.next() => Err(Failure::told(signal)),
+            signal = self.signals.next() => Err(Failure::interrupted(signal)),
             done = work => done,
         }
     }
@@ -101,7 +101,7 @@ impl Stop {
             biased;
             () = graceful => {}
             signal = self.signals.next() => {
-                output::say("received a second signal; exiting immediately");
+                output::message("received a second signal; exiting immediately");
                 process::exit(128 + signal.as_raw());
             }
         }

@@ -53,7 +53,7 @@ impl Status {
                 if !others.is_empty() {
                     output::line(&format!("\n{}", table_of_others(&others)))?;
                 }
-                notes(&rows).iter().for_each(output::say);
+                notes(&rows).iter().for_each(output::message);
             }
         }
         let unhealthy = rows.iter().filter_map(|row| match &row.report {

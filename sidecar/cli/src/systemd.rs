@@ -4,10 +4,10 @@ use sd_notify::NotifyState;
 use tokio::time::{MissedTickBehavior, interval};
 
 /// Sends a notification, if a service manager is listening.
-pub(super) async fn tell(states: &'static [NotifyState<'static>]) {
+pub(super) async fn notify(states: &'static [NotifyState<'static>]) {
     // A busy service manager must not block the member's runtime.
-    let told = tokio::task::spawn_blocking(move || sd_notify::notify(states)).await;
-    if let Ok(Err(error)) = told {
+    let sent = tokio::task::spawn_blocking(move || sd_notify::notify(states)).await;
+    if let Ok(Err(error)) = sent {
         tracing::warn!(
             target: crate::telemetry::TARGET, %error,
             "failed to notify the service manager; check NOTIFY_SOCKET and the unit's NotifyAccess"
@@ -26,7 +26,7 @@ pub(super) async fn keep_alive(is_live: impl Fn() -> bool) {
     loop {
         due.tick().await;
         if is_live() {
-            tell(&[NotifyState::Watchdog]).await;
+            notify(&[NotifyState::Watchdog]).await;
         }
     }
 }

@@ -29,7 +29,7 @@ pub(super) struct Finish {
 }
 
 #[derive(Serialize)]
-struct Answer {
+struct UpgradeOutput {
     level: u32,
     level_before: u32,
 }
@@ -45,7 +45,7 @@ impl Upgrade {
         let Self::Finish(Finish { ensemble }) = self;
         let FinishedUpgrade { level, level_before, .. } = ensemble.within(ensemble.admin()?.finish_upgrade()).await??;
         match ensemble.output {
-            Format::Json => output::json(&Answer { level, level_before })?,
+            Format::Json => output::json(&UpgradeOutput { level, level_before })?,
             Format::Table if level == level_before => {
                 output::line(&format!("nothing to do: the feature level is already {level}"))?
             }

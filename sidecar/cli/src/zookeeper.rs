@@ -50,7 +50,7 @@ struct Asked<N> {
 /// What a server says.
 #[derive(Debug)]
 pub(super) enum Heard<N> {
-    Answer(N, Result<Response, ErrorCode>),
+    Response(N, Result<Response, ErrorCode>),
     Event,
     /// The response to a heartbeat.
     Pong,
@@ -168,7 +168,7 @@ impl<N> Connection<N> {
                     ErrorCode::OK => Ok(Response::decode(op, &mut from).map_err(garbled)?),
                     code => Err(code),
                 };
-                Ok(Some(Heard::Answer(note, result)))
+                Ok(Some(Heard::Response(note, result)))
             }
             _ => Err(garbled(format!("received an out-of-order response to request {}", header.xid))),
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_tree::MemberId;
 
-use super::{Config, Tls, address::Address, limits};
+use super::{Feed, Settings, address::Address, limits};
 
 /// A configuration error that prevents the member from starting.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -58,7 +58,7 @@ pub enum CheckError {
         /// The shared address.
         address: Address,
     },
-    /// A listener would be reachable from other machines without TLS, and [`Config::insecure`] is not set.
+    /// A listener would be reachable from other machines without TLS, and [`insecure`](super::ListenerSettings::insecure) is not set.
     #[error(
         "--{door} {address} is reachable from other machines without TLS; enable TLS with --tls-authority or \
          --tls-cert, listen on loopback, or pass --insecure if the network is trusted"
@@ -151,37 +151,29 @@ pub enum CheckWarning {
     },
 }
 
-impl Config {
-    /// Validates the settings for a member without TLS, and returns warnings about probable mistakes.
+impl Settings {
+    /// Validates the settings, and returns warnings about probable mistakes. Reads no files; see
+    /// [`Sidecar::preflight`](crate::Sidecar::preflight).
     ///
     /// # Errors
     /// Returns the first setting that is invalid or conflicts with another.
     pub fn check(&self) -> Result<Vec<CheckWarning>, CheckError> {
-        self.check_with(&Tls::default())
+        self.check_joining(!self.ensemble.join.is_empty())
     }
 
-    /// Validates the settings for a member with the given TLS settings.
-    ///
-    /// # Errors
-    /// See [`Config::check`].
-    pub fn check_with(&self, tls: &Tls) -> Result<Vec<CheckWarning>, CheckError> {
-        self.check_joining(tls, false)
-    }
-
-    /// Validates the settings like [`Config::check_with`]. If `joins` is true, the member joins an existing ensemble
-    /// and does not have to be in the member list.
-    ///
-    /// # Errors
-    /// See [`Config::check`].
-    pub fn check_joining(&self, tls: &Tls, joins: bool) -> Result<Vec<CheckWarning>, CheckError> {
+    /// A member that `joins` an existing ensemble does not have to be in the member list.
+    pub(super) fn check_joining(&self, joins: bool) -> Result<Vec<CheckWarning>, CheckError> {
         self.check_ranges()?;
-        let mut warnings = if (joins || self.is_observer()) && self.ensemble.get(self.id).is_none() {
+        let mut warnings = if (joins || self.is_observer()) && self.ensemble.voters.get(self.id).is_none() {
             Vec::new()
         } else {
             self.check_voters()?
         };
-        warnings.extend(self.check_doors(tls)?);
+        warnings.extend(self.check_listeners()?);
         warnings.extend(self.check_timing());
+        if let Some(feed) = &self.ensemble.feed {
+            warnings.extend(self.check_feed(feed)?);
+        }
         Ok(warnings)
     }
 
@@ -193,11 +185,11 @@ impl Config {
             given if (u128::from(min)..=u128::from(max)).contains(&given) => Ok(()),
             given => Err(CheckError::OutOfRange { flag, given, min, max }),
         };
-        range("tick-ms", self.tick, limits::TICK_MS_MIN, limits::TICK_MS_MAX)?;
+        range("tick-ms", self.sessions.tick, limits::TICK_MS_MIN, limits::TICK_MS_MAX)?;
         let (min, max) = (limits::ELECTION_TIMEOUT_MS_MIN, limits::ELECTION_TIMEOUT_MS_MAX);
-        range("election-timeout-ms", self.election_timeout, min, max)?;
-        range("reap-period-ms", self.reap_period, limits::REAP_PERIOD_MS_MIN, limits::REAP_PERIOD_MS_MAX)?;
-        let timeouts = self.session_timeouts();
+        range("election-timeout-ms", self.ensemble.election_timeout, min, max)?;
+        range("reap-period-ms", self.ensemble.reap_period, limits::REAP_PERIOD_MS_MIN, limits::REAP_PERIOD_MS_MAX)?;
+        let timeouts = self.sessions.timeouts();
         let (min, max) = (limits::SESSION_TIMEOUT_MS_MIN, limits::SESSION_TIMEOUT_MS_MAX);
         range("session-timeout-min-ms", *timeouts.start(), min, max)?;
         // The one that is not given follows the tick.
@@ -207,12 +199,12 @@ impl Config {
             given if (min..=u64::from(max)).contains(&given) => Ok(()),
             given => Err(CheckError::OutOfRange { flag, given: given.into(), min, max: max.into() }),
         };
-        range("sessions-per-second", self.sessions_per_second, 0, limits::SESSIONS_PER_SECOND_MAX)?;
-        range("sessions-burst", self.sessions_burst.unwrap_or(1), 1, limits::SESSIONS_BURST_MAX)
+        range("sessions-per-second", self.sessions.per_second, 0, limits::SESSIONS_PER_SECOND_MAX)?;
+        range("sessions-burst", self.sessions.burst.unwrap_or(1), 1, limits::SESSIONS_BURST_MAX)
     }
 
     fn check_voters(&self) -> Result<Vec<CheckWarning>, CheckError> {
-        let voters = &self.ensemble;
+        let voters = &self.ensemble.voters;
         let Some(found) = voters.get(self.id) else {
             return Err(CheckError::NotInEnsemble { id: self.id, voters: voters.to_string() });
         };
@@ -228,7 +220,7 @@ impl Config {
             }
             // What a member calls itself need not say where it is, as long as it listens there for the others.
             let is_own = id == self.id;
-            let is_here = address.is_loopback() && (!is_own || self.peer_addr.is_loopback());
+            let is_here = address.is_loopback() && (!is_own || self.ensemble.peer_addr.is_loopback());
             if elsewhere && is_here || voters.len() > 1 && !is_own && address.is_unspecified() {
                 warnings.push(CheckWarning::Nowhere { id, address: address.clone() });
             }
@@ -243,7 +235,7 @@ impl Config {
             n if n % 2 == 0 => warnings.push(CheckWarning::Even { voters: n }),
             _ => {}
         }
-        let listens = &self.peer_addr;
+        let listens = &self.ensemble.peer_addr;
         let elsewhere = found.port() != listens.port() || listens.is_loopback() && !found.is_loopback();
         if listens.port() != 0 && elsewhere {
             warnings.push(CheckWarning::FoundElsewhere { found: found.clone(), listens: listens.clone() });
@@ -251,47 +243,43 @@ impl Config {
         Ok(warnings)
     }
 
-    fn check_doors(&self, tls: &Tls) -> Result<Vec<CheckWarning>, CheckError> {
-        let doors = [
-            ("client-addr", self.client_addr.as_ref()),
-            ("peer-addr", Some(&self.peer_addr).filter(|_| !self.is_observer())),
-            ("admin-addr", self.admin_addr.as_ref()),
-            ("zookeeper-addr", self.zookeeper_addr.as_ref()),
-        ];
-        let doors = doors.into_iter().filter_map(|(door, address)| Some((door, address?)));
+    fn check_listeners(&self) -> Result<Vec<CheckWarning>, CheckError> {
         let mut seen = BTreeMap::new();
         let mut warnings = Vec::new();
-        if self.client_addr.is_none() && self.zookeeper_addr.is_none() {
+        if self.listeners.client_addr.is_none() && self.zookeeper.address.is_none() {
             warnings.push(CheckWarning::NoClients);
         }
-        for (door, address) in doors {
+        for (door, address) in self.listen_addresses() {
             if address.port() != 0
                 && let Some(one) = seen.insert(address, door)
             {
                 return Err(CheckError::SharedDoor { one, other: door, address: address.clone() });
             }
-            warnings.extend(self.check_exposure(door, address, tls)?);
+            warnings.extend(self.check_exposure(door, address)?);
         }
         Ok(warnings)
     }
 
-    pub(super) fn check_exposure(
-        &self,
-        door: &'static str,
-        address: &Address,
-        tls: &Tls,
-    ) -> Result<Option<CheckWarning>, CheckError> {
-        match (address.is_loopback(), self.insecure) {
+    pub(super) fn check_feed(&self, feed: &Feed) -> Result<Option<CheckWarning>, CheckError> {
+        if !(1..=limits::OBSERVERS_PER_FEED_MAX).contains(&feed.observers_max) {
+            let (given, max) = (feed.observers_max as u128, limits::OBSERVERS_PER_FEED_MAX as u64);
+            return Err(CheckError::OutOfRange { flag: "feed-max", given, min: 1, max });
+        }
+        self.check_exposure("feed-addr", &feed.address)
+    }
+
+    fn check_exposure(&self, door: &'static str, address: &Address) -> Result<Option<CheckWarning>, CheckError> {
+        match (address.is_loopback(), self.listeners.insecure) {
             (true, _) => Ok(None),
             (false, true) => Ok(Some(CheckWarning::Exposed { door, address: address.clone() })),
-            (false, false) if tls.is_on() => Ok(None),
+            (false, false) if self.tls.is_on() => Ok(None),
             (false, false) => Err(CheckError::Exposed { door, address: address.clone() }),
         }
     }
 
     fn check_timing(&self) -> Option<CheckWarning> {
-        let election_ms = self.election_timeout.as_millis();
-        let shortest_ms = self.session_timeouts().start().as_millis();
+        let election_ms = self.ensemble.election_timeout.as_millis();
+        let shortest_ms = self.sessions.timeouts().start().as_millis();
         (election_ms >= shortest_ms).then_some(CheckWarning::SlowElection { election_ms, shortest_ms })
     }
 }
@@ -301,6 +289,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::config::Config;
 
     fn three() -> Config {
         let voters = "1=127.0.0.1:7201,2=127.0.0.1:7202,3=127.0.0.1:7203".parse().unwrap();
@@ -350,7 +339,7 @@ mod tests {
 
         let told = nowhere("1=a:7201,2=0.0.0.0:7201,3=c:7201");
         assert!(told[0].to_string().starts_with("member 2 is listed as 0.0.0.0:7201, which members on other"));
-        // The door of the others' member is on loopback, and so is its own.
+        // The listener of the others' member is on loopback, and so is its own.
         assert_eq!(nowhere("1=a:7201,2=localhost:7201,3=c:7201").len(), 1);
         assert_eq!(nowhere("1=localhost:7201,2=b:7201,3=c:7201").len(), 1);
         // The others know better, or are here as well.
@@ -417,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn a_door_in_the_open_must_be_wanted() {
+    fn a_listener_in_the_open_must_be_wanted() {
         refused(
             |c| c.client_addr = Some("0.0.0.0:7101".parse().unwrap()),
             "--client-addr 0.0.0.0:7101 is reachable from other machines without TLS; enable TLS with \
@@ -433,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_door_the_others_do_not_look_at_is_remarked() {
+    fn a_peer_listener_the_others_do_not_look_at_is_remarked() {
         warned(
             |c| c.peer_addr = Address::loopback(7299),
             &["this member is listed as 127.0.0.1:7201, but listens for peers on 127.0.0.1:7299; check --peer-addr \

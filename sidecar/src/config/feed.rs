@@ -1,6 +1,6 @@
 //! Settings for replication to observers.
 
-use super::{Address, CheckError, CheckWarning, Config, Tls, limits};
+use super::{Address, CheckError, CheckWarning, Config, Settings, Tls, limits};
 
 /// The listener from which observers replicate, on a member or on an observer that acts as a relay.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,7 +20,7 @@ impl Feed {
     /// Returns settings for up to 32 observers at `address`.
     #[must_use]
     pub fn new(address: Address) -> Self {
-        Self { address, observers_max: limits::FED, admitted: Vec::new() }
+        Self { address, observers_max: limits::OBSERVERS_PER_FEED, admitted: Vec::new() }
     }
 
     /// Validates these settings against the other settings of the sidecar.
@@ -28,11 +28,7 @@ impl Feed {
     /// # Errors
     /// Fails if `observers_max` is out of range, or if other machines could replicate without TLS.
     pub fn check(&self, config: &Config, tls: &Tls) -> Result<Option<CheckWarning>, CheckError> {
-        if !(1..=limits::FED_MAX).contains(&self.observers_max) {
-            let (given, max) = (self.observers_max as u128, limits::FED_MAX as u64);
-            return Err(CheckError::OutOfRange { flag: "feed-max", given, min: 1, max });
-        }
-        config.check_exposure("feed-addr", &self.address, tls)
+        Settings { tls: tls.clone(), ..config.clone().into() }.check_feed(self)
     }
 
     /// Returns a warning for each entry of `admitted` that may not match the intended observer.

@@ -84,14 +84,14 @@ pub const ELECTION_TIMEOUT_MS: u64 = 600;
 /// Maximum number of connections per client listener. Further connections are rejected.
 pub const CLIENT_CONNECTIONS_MAX: usize = 16 * 1024;
 /// Number of overflow connections that a full client listener keeps briefly in order to send them an error.
-pub const GUESTS_MAX: usize = 32;
+pub const OVERFLOW_CONNECTIONS_MAX: usize = 32;
 /// Maximum number of peer connections. Half of them are reserved for authenticated members.
 pub const PEER_CONNECTIONS_MAX: usize = 512;
 /// Default number of observers that replicate directly from one sidecar.
-pub const FED: usize = 32;
+pub const OBSERVERS_PER_FEED: usize = 32;
 /// Maximum of `--feed-max`. Each observer uses two connections, and some must remain for observers looking for an
 /// upstream.
-pub const FED_MAX: usize = 100;
+pub const OBSERVERS_PER_FEED_MAX: usize = 100;
 /// Minimum log growth between two snapshots of an observer.
 pub const OBSERVER_LOG_BYTES_MIN: u64 = 16 << 20;
 pub const ADMIN_CONNECTIONS_MAX: usize = 128;

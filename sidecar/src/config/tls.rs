@@ -41,10 +41,13 @@ pub struct Tls {
     /// CA.
     pub operators: Vec<String>,
     /// A JSON Web Key Set with the keys that sign JWTs. Requires `jwt_issuer` and `jwt_audience`.
+    #[deprecated(since = "0.3.0", note = "set `Settings::auth.jwt` instead")]
     pub jwt_keys: Option<PathBuf>,
     /// The required `iss` claim of JWTs.
+    #[deprecated(since = "0.3.0", note = "set `Settings::auth.jwt` instead")]
     pub jwt_issuer: Option<String>,
     /// The required `aud` claim of JWTs.
+    #[deprecated(since = "0.3.0", note = "set `Settings::auth.jwt` instead")]
     pub jwt_audience: Option<String>,
     /// A separate certificate and private key, in one file, for connections between members.
     pub peer_key_store: Option<PathBuf>,
@@ -52,7 +55,7 @@ pub struct Tls {
     /// `quorate-tls`.
     pub passwords: Vec<(PathBuf, Password)>,
     /// Whether TLS is for clients only, as in ZooKeeper without `sslQuorum`. Requires a loopback peer address or
-    /// [`Config::insecure`](super::Config::insecure).
+    /// [`ListenerSettings::insecure`](super::ListenerSettings::insecure).
     pub plaintext_peers: bool,
 }
 

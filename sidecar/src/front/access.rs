@@ -1,7 +1,7 @@
-//! Who calls, and who may do what concerns the whole ensemble: the same for gRPC, HTTP and ZooKeeper's questions.
+//! Identifies clients and authorizes administrative operations, in the same way for gRPC, HTTP and ZooKeeper.
 //!
-//! Without rules of access, everybody who speaks plain text may do everything: it is for programs on this machine, or for a
-//! network that somebody has called trusted. By TLS, what concerns the whole ensemble is for operators, and backups always are.
+//! Without an access policy, plaintext clients may do everything, because they are on this machine or on a network that
+//! the operator trusts. With TLS, operations on the whole ensemble are for operators. Backups always are.
 
 use std::{sync::Arc, time::SystemTime};
 
@@ -9,46 +9,49 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_tree::{AccessMode, Identity, Wish};
 
 use crate::{
+    config::Settings,
     net::Caller,
     replica::Replica,
-    session::{Credential, Identifier, Proved, Right, Shown},
-    telemetry::audit::{Audit, Deed, name_of},
+    session::{Authenticator, Credential, Principal, Right, Transport},
+    telemetry::audit::{Audit, AuditedOperation, name_of},
 };
 
-/// Who somebody is, and what that was judged by.
-pub(crate) type Who = (Shown, Proved);
+/// The transport of a client and the identities that it has authenticated.
+pub(crate) type Requester = (Transport, Principal);
 
-/// Why somebody may not, for people.
+/// The reason for a denial, for the client to display.
 #[derive(Debug)]
 pub(crate) struct Denied(pub(crate) String);
 
-/// Knows who calls, and what for.
+/// Identifies clients and authorizes administrative operations.
 #[derive(Clone, Debug)]
 pub(crate) struct Access {
-    identifier: Arc<Identifier>,
+    authenticator: Arc<Authenticator>,
     replica: Arc<Replica>,
     audit: Audit,
-    /// Whether who speaks plain text may do what operators do.
+    /// Whether plaintext clients have the rights of operators.
     trusts_plain: bool,
 }
 
 impl Access {
-    pub(crate) fn new(identifier: Arc<Identifier>, replica: Arc<Replica>, audit: Audit) -> Self {
-        Self { identifier, replica, audit, trusts_plain: true }
-    }
-
-    /// For an observer with TLS: the programs on its machine are applications, and no operators.
-    pub(crate) fn beside_applications(self) -> Self {
-        Self { trusts_plain: false, ..self }
+    pub(crate) fn build(
+        settings: &Settings,
+        authenticator: Arc<Authenticator>,
+        replica: Arc<Replica>,
+        audit: Audit,
+    ) -> Self {
+        // The programs on an observer's machine are applications, not operators.
+        let trusts_plain = !(settings.is_observer() && settings.tls.is_on());
+        Self { authenticator, replica, audit, trusts_plain }
     }
 
     /// Who calls, if it has shown what the port asks for and nothing that is wrong. `authorization` is the header of that name.
-    pub(crate) fn identify(&self, caller: Option<&Caller>, authorization: Option<&[u8]>) -> Result<Who, Denied> {
-        let shown = caller.map(Caller::shown).unwrap_or_default();
-        let mut proved = self.identifier.of_connection(&shown);
+    pub(crate) fn identify(&self, caller: Option<&Caller>, authorization: Option<&[u8]>) -> Result<Requester, Denied> {
+        let transport = caller.map(Caller::transport).unwrap_or_default();
+        let mut principal = self.authenticator.of_connection(&transport);
         // A connection carries calls for as long as its client likes.
-        if shown.certificate.as_ref().is_some_and(|certificate| certificate.valid_until <= SystemTime::now()) {
-            self.audit.operated(&proved.identities, shown.address, "authorize", false);
+        if transport.certificate.as_ref().is_some_and(|certificate| certificate.valid_until <= SystemTime::now()) {
+            self.audit.operated(&principal.identities, transport.address, "authorize", false);
             return Err(Denied(
                 "the client certificate of this connection has expired; reconnect with a new one".into(),
             ));
@@ -56,16 +59,16 @@ impl Access {
         if let Some(header) = authorization {
             let said = std::str::from_utf8(header).ok().and_then(credential);
             let more = said.and_then(|credential| {
-                if self.identifier.is_guess(&credential) {
-                    self.audit.operated(&proved.identities, shown.address, "auth_as_super", false);
+                if self.authenticator.is_guess(&credential) {
+                    self.audit.operated(&principal.identities, transport.address, "auth_as_super", false);
                 }
-                self.identifier.of_credential(&credential, &shown)
+                self.authenticator.of_credential(&credential, &transport)
             });
-            if !more.is_some_and(|more| proved.add(more)) {
-                if proved.is_proof() {
-                    self.audit.operated(&proved.identities, shown.address, "authorize", false);
+            if !more.is_some_and(|more| principal.add(more)) {
+                if principal.is_authenticated() {
+                    self.audit.operated(&principal.identities, transport.address, "authorize", false);
                 } else {
-                    self.audit.kept_out(shown.address, "authorize", "its token is not valid");
+                    self.audit.kept_out(transport.address, "authorize", "its token is not valid");
                 }
                 return Err(Denied(
                     "invalid token: it has expired, was revoked, belongs to another ensemble, or was sent in \
@@ -74,37 +77,48 @@ impl Access {
                 ));
             }
         }
-        if caller.is_some_and(|caller| caller.lacks_proof) && !proved.is_proof() {
-            self.audit.kept_out(shown.address, "authorize", "it has no certificate and no token");
+        if caller.is_some_and(|caller| caller.needs_authentication) && !principal.is_authenticated() {
+            self.audit.kept_out(transport.address, "authorize", "it has no certificate and no token");
             return Err(Denied("authentication required: present a client certificate or a token".into()));
         }
-        if let Some(trial) = caller.and_then(|caller| caller.trial.as_ref()) {
-            trial.has_proved_itself();
+        if let Some(provisional) = caller.and_then(|caller| caller.provisional.as_ref()) {
+            provisional.has_proved_itself();
         }
-        Ok((shown, proved))
+        Ok((transport, principal))
     }
 
     /// Lets a caller who may begin `op`, which is written down with its outcome.
-    pub(crate) fn begin(&self, who: &Who, right: Right, op: &'static str) -> Result<Deed, Denied> {
-        self.check_quietly(who, right, op)?;
-        Ok(self.audit.begin(&who.1.identities, op))
+    pub(crate) fn begin(
+        &self,
+        requester: &Requester,
+        right: Right,
+        op: &'static str,
+    ) -> Result<AuditedOperation, Denied> {
+        self.check_quietly(requester, right, op)?;
+        Ok(self.audit.begin(&requester.1.identities, op))
     }
 
     /// The same for what cannot fail.
-    pub(crate) fn check(&self, who: &Who, right: Right, op: &'static str) -> Result<(), Denied> {
-        self.begin(who, right, op)?.end(Ok(()))
+    pub(crate) fn check(&self, requester: &Requester, right: Right, op: &'static str) -> Result<(), Denied> {
+        self.begin(requester, right, op)?.end(Ok(()))
     }
 
     /// Whether a caller who was identified may do `op`, which concerns the whole ensemble. Only a refusal is written down.
-    pub(crate) fn check_quietly(&self, (shown, proved): &Who, right: Right, op: &'static str) -> Result<(), Denied> {
-        let identities = &proved.identities;
+    pub(crate) fn check_quietly(
+        &self,
+        (transport, principal): &Requester,
+        right: Right,
+        op: &'static str,
+    ) -> Result<(), Denied> {
+        let identities = &principal.identities;
         let wish = Wish::Ensemble(right.name());
         let (mode, is_granted) =
             self.replica.read(|tree| (tree.access().mode(), tree.access().granted_by(identities, wish).is_some()));
         // In plain text nobody needs to prove anything.
-        let is_open = mode != AccessMode::On && self.trusts_plain && !shown.is_secured && !right.needs_proof();
-        if is_open && !is_granted && op == "change_members" && self.identifier.has_super_digest() {
-            self.audit.operated(identities, shown.address, op, false);
+        let is_open =
+            mode != AccessMode::On && self.trusts_plain && !transport.is_secured && !right.needs_authentication();
+        if is_open && !is_granted && op == "change_members" && self.authenticator.has_super_digest() {
+            self.audit.operated(identities, transport.address, op, false);
             return Err(Denied(
                 "only the --super-digest user may change the membership; pass --auth USER:PASSWORD".into(),
             ));
@@ -116,35 +130,39 @@ impl Access {
         if is_allowed {
             return Ok(());
         }
-        self.audit.operated(identities, shown.address, op, false);
+        self.audit.operated(identities, transport.address, op, false);
         Err(refusal(identities, right, mode))
     }
 
     /// The access list of a node has kept somebody from `op`.
-    pub(crate) fn refused(&self, (shown, proved): &Who, op: &'static str) {
-        self.audit.operated(&proved.identities, shown.address, op, false);
+    pub(crate) fn refused(&self, (transport, principal): &Requester, op: &'static str) {
+        self.audit.operated(&principal.identities, transport.address, op, false);
     }
 
     /// Everybody in plain text may do everything.
     #[cfg(test)]
     pub(crate) fn open() -> Self {
         let replica = Arc::new(Replica::empty(quorate_tree::MemberId(1)));
-        let identifier = Identifier::new(crate::session::Superusers::default(), None, replica.clone());
-        Self::new(Arc::new(identifier), replica, Audit::default())
+        let settings = Settings::observer("unused");
+        Self::build(&settings, Authenticator::build(&settings, None, None, replica.clone()), replica, Audit::default())
     }
 
     /// Somebody who was invited has asked for a certificate.
     pub(crate) fn enrolled(&self, caller: Option<&Caller>, name: Option<&str>) {
-        let who = name.map(|name| Identity { scheme: "x509".into(), id: format!("CN={name}") });
+        let requester = name.map(|name| Identity { scheme: "x509".into(), id: format!("CN={name}") });
         let from = caller.map(|caller| caller.address.ip());
-        self.audit.operated(who.as_slice(), from, "enroll", name.is_some());
+        self.audit.operated(requester.as_slice(), from, "enroll", name.is_some());
     }
 }
 
 impl Caller {
     /// What it has shown by its connection.
-    pub(crate) fn shown(&self) -> Shown {
-        Shown { address: Some(self.address.ip()), is_secured: self.is_secured, certificate: self.certificate.clone() }
+    pub(crate) fn transport(&self) -> Transport {
+        Transport {
+            address: Some(self.address.ip()),
+            is_secured: self.is_secured,
+            certificate: self.certificate.clone(),
+        }
     }
 }
 
@@ -161,10 +179,10 @@ fn credential(header: &str) -> Option<Credential> {
 }
 
 fn refusal(identities: &[Identity], right: Right, mode: AccessMode) -> Denied {
-    let who = name_of(identities).unwrap_or_else(|| "an unauthenticated client".into());
-    if right.needs_proof() {
+    let requester = name_of(identities).unwrap_or_else(|| "an unauthenticated client".into());
+    if right.needs_authentication() {
         return Denied(format!(
-            "{who} may not take a backup, because a backup includes nodes that ACLs protect; with TLS, add the \
+            "{requester} may not take a backup, because a backup includes nodes that ACLs protect; with TLS, add the \
              identity to this sidecar's --operators; without TLS, start the sidecar with --super-digest and pass \
              --auth USER:PASSWORD on its machine; or grant ensemble = [\"{}\"] in the access policy",
             right.name()
@@ -172,13 +190,13 @@ fn refusal(identities: &[Identity], right: Right, mode: AccessMode) -> Denied {
     }
     Denied(match mode {
         AccessMode::On => format!(
-            "the access policy does not grant {who} ensemble = [\"{}\"]; \
+            "the access policy does not grant {requester} ensemble = [\"{}\"]; \
              add that permission to a rule with `quorate access edit`",
             right.name()
         ),
         AccessMode::Off | AccessMode::Trial => {
             format!(
-                "{who} is not an operator; add the identity to this sidecar's --operators, or grant the permission in \
+                "{requester} is not an operator; add the identity to this sidecar's --operators, or grant the permission in \
                  the access policy"
             )
         }
@@ -199,8 +217,14 @@ mod tests {
             let issued = authority::Authority::new("Acme").unwrap().issue(&request).unwrap();
             let (address, certificate) =
                 (([127, 0, 0, 1], 1).into(), Certificate::read(&issued.chain[0]).map(Arc::new));
-            let caller =
-                Caller { address, is_secured: true, certificate, lacks_proof: false, is_guest: false, trial: None };
+            let caller = Caller {
+                address,
+                is_secured: true,
+                certificate,
+                needs_authentication: false,
+                is_overflow: false,
+                provisional: None,
+            };
 
             assert_eq!(Access::open().identify(Some(&caller), None).is_ok(), holds);
         }

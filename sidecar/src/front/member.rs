@@ -1,4 +1,4 @@
-//! One member as operators see it: what the gRPC and the HTTP door show of the parts below them.
+//! One member as operators see it: what the gRPC and the HTTP listener show of the parts below them.
 
 use std::{
     collections::HashSet,
@@ -21,7 +21,7 @@ use crate::{
 /// Operators are warned of an observer that may write less.
 const OBSERVER_DISK_BYTES_MIN: u64 = 256 << 20;
 
-/// A member's parts, for the doors that show them.
+/// A member's parts, for the listeners that show them.
 #[derive(Debug)]
 pub(crate) struct Member {
     id: MemberId,
@@ -30,7 +30,7 @@ pub(crate) struct Member {
     /// Cancelled when it begins to leave.
     leaving: CancellationToken,
     since: Instant,
-    doors: Vec<Occupancy>,
+    listeners: Vec<Occupancy>,
     security: Option<Arc<Security>>,
     storage: StorageMetrics,
 }
@@ -41,11 +41,15 @@ impl Member {
         ensemble: Ensemble,
         replica: Arc<Replica>,
         leaving: CancellationToken,
-        doors: Vec<Occupancy>,
+        listeners: Vec<Occupancy>,
         security: Option<Arc<Security>>,
         storage: StorageMetrics,
     ) -> Self {
-        Self { id, ensemble, replica, leaving, since: Instant::now(), doors, security, storage }
+        Self { id, ensemble, replica, leaving, since: Instant::now(), listeners, security, storage }
+    }
+
+    pub(crate) fn id(&self) -> MemberId {
+        self.id
     }
 
     pub(crate) fn ensemble(&self) -> &Ensemble {
@@ -79,8 +83,9 @@ impl Member {
             let free_mib = member.disk_free_bytes.unwrap_or_default() >> 20;
             format!("the disk of member {} is nearly full: {free_mib} MiB are free", member.id)
         });
-        let crowded = self.doors.iter().filter(|door| door.is_full()).map(|door| {
-            let (name, connections, turned_away) = (door.door(), door.connections_max(), door.turned_away());
+        let crowded = self.listeners.iter().filter(|listener| listener.is_full()).map(|listener| {
+            let (name, connections, turned_away) =
+                (listener.listener(), listener.connections_max(), listener.turned_away());
             format!("the {name} port is at its limit of {connections} connections and has rejected {turned_away}")
         });
         let ends = self.security.iter().filter_map(|security| security.warning());
@@ -156,7 +161,7 @@ impl StatusSource for Member {
             hops: ensemble.hops as u32,
             fed: ensemble.fed as u32,
             ensemble_id: ensemble.ensemble_id,
-            doors: self.doors.iter().map(door_status).collect(),
+            doors: self.listeners.iter().map(listener_status).collect(),
         }
     }
 
@@ -247,12 +252,12 @@ fn client_sessions(tree: &Tree) -> usize {
     tree.session_count() - usize::from(tree.lease_wait().is_some())
 }
 
-fn door_status(door: &Occupancy) -> DoorStatus {
+fn listener_status(listener: &Occupancy) -> DoorStatus {
     DoorStatus {
-        name: door.door().into(),
-        connections: door.connections() as u64,
-        connections_max: door.connections_max() as u64,
-        turned_away: door.turned_away(),
+        name: listener.listener().into(),
+        connections: listener.connections() as u64,
+        connections_max: listener.connections_max() as u64,
+        turned_away: listener.turned_away(),
     }
 }
 

@@ -1,24 +1,24 @@
-//! How many files this process may open, which bounds how many connections it may take.
+//! Divides the open file limit of the process between the listeners.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Files kept for the log, the snapshots, the peers and the other doors: a member must not stop because its clients
+/// Files kept for the log, the snapshots, the peers and the other listeners: a member must not stop because its clients
 /// took the last one.
 const FILES_RESERVED: u64 = 1024;
 /// Where so few files are allowed that the reserve would take them all, clients get this share of them.
 const CLIENT_SHARE: u64 = 4;
-/// The others never get more than these shares. A quarter is left for what the member opens itself, or 350.
-const GUEST_SHARE: u64 = 8;
+/// The other shares never exceed these fractions. That leaves a quarter, or 350 files, for the member itself.
+const OVERFLOW_SHARE: u64 = 8;
 const PEER_SHARE: u64 = 4;
 const ADMIN_SHARE: u64 = 16;
 
-/// How many connections each door may hold, so that none takes the files of another one or of the member.
+/// The connection limits of the listeners, chosen so that none uses the file descriptors of another or of the member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Shares {
-    /// Of all doors for clients.
+    /// Of all listeners for clients.
     pub(crate) clients: usize,
-    /// Those who hear that the client door is full.
-    pub(crate) guests: usize,
+    /// Overflow connections of the gRPC listener.
+    pub(crate) overflow: usize,
     pub(crate) peers: usize,
     pub(crate) admin: usize,
 }
@@ -30,7 +30,7 @@ impl Shares {
         let at_most = |wanted: usize, files: u64| wanted.min(usize::try_from(files.max(1)).unwrap_or(usize::MAX));
         Self {
             clients: at_most(self.clients, files.saturating_sub(FILES_RESERVED).max(files / CLIENT_SHARE)),
-            guests: at_most(self.guests, files / GUEST_SHARE),
+            overflow: at_most(self.overflow, files / OVERFLOW_SHARE),
             peers: at_most(self.peers, files / PEER_SHARE),
             admin: at_most(self.admin, files / ADMIN_SHARE),
         }
@@ -38,7 +38,7 @@ impl Shares {
 }
 
 /// Raises the soft limit on open files to the hard limit, which determines how many clients a member can serve. Call it
-/// before [`Sidecar::build`](crate::Sidecar::build).
+/// before [`Sidecar::start`](crate::Sidecar::start).
 pub fn raise_open_files() {
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
@@ -59,17 +59,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn doors_leave_files_to_each_other_and_to_the_member() {
-        let wanted = Shares { clients: 16_384, guests: 32, peers: 512, admin: 128 };
+    fn listeners_leave_files_to_each_other_and_to_the_member() {
+        let wanted = Shares { clients: 16_384, overflow: 32, peers: 512, admin: 128 };
         let clients = |files| wanted.within(Some(files)).clients;
 
         assert_eq!(wanted.within(None), wanted);
         assert_eq!(wanted.within(Some(1_048_576)), wanted);
         assert_eq!((clients(4096), clients(1024), clients(0)), (3072, 256, 1));
-        assert_eq!(wanted.within(Some(200)), Shares { clients: 50, guests: 25, peers: 50, admin: 12 });
+        assert_eq!(wanted.within(Some(200)), Shares { clients: 50, overflow: 25, peers: 50, admin: 12 });
         for files in 100..20_000 {
-            let Shares { clients, guests, peers, admin } = wanted.within(Some(files));
-            let left = files - (clients + guests + peers + admin) as u64;
+            let Shares { clients, overflow, peers, admin } = wanted.within(Some(files));
+            let left = files - (clients + overflow + peers + admin) as u64;
             assert!(left >= (files / 4).min(350), "{left} of {files}");
         }
     }

@@ -1,7 +1,7 @@
 //! Where handshakes are worked out: threads of their own. Thousands of clients that come back at once cost seconds of
 //! computing, which heartbeats must not wait for.
 //!
-//! Those from addresses that a door has refused lately take turns, and the others pass between any two of their steps.
+//! Those from addresses that a listener has refused lately take turns, and the others pass between any two of their steps.
 
 use std::{
     collections::HashSet, io, net::IpAddr, num::NonZero, pin::pin, sync::Arc, task::Poll, thread, time::Duration,
@@ -28,7 +28,7 @@ const STEPS_PASSING_MAX: u32 = 4;
 #[derive(Debug)]
 pub(crate) struct HandshakeThreads(Option<Runtime>);
 
-/// The handshakes of one door. An application that is refused does not slow the member on its host.
+/// The handshakes of one listener. An application that is refused does not slow the member on its host.
 #[derive(Debug)]
 pub(crate) struct Handshakes {
     threads: Arc<HandshakeThreads>,

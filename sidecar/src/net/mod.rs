@@ -1,17 +1,24 @@
-//! Sockets: listening, taking connections in, the bounds on both, and TLS. Knows no protocol.
+//! Listeners, connection limits and TLS, independently of the protocols that they carry.
 
-mod accept;
-mod connection_limit;
+mod address_limit;
+mod bind;
+mod connection;
 mod files;
 mod handshakes;
-mod listen;
-mod secured_door;
+mod listener;
+mod listener_tls;
 mod security;
+mod slots;
 
-pub(crate) use accept::{Bounds, Caller, Connection, Door};
-pub(crate) use connection_limit::{Occupancy, Visit};
+pub use bind::BindError;
+pub(crate) use connection::{Caller, Connection};
 pub use files::raise_open_files;
 pub(crate) use files::{Shares, open_files_max};
-pub use listen::BindError;
-pub(crate) use secured_door::DoorSecurity;
+pub(crate) use listener::{Listener, ListenerLimits};
+pub(crate) use listener_tls::ListenerTls;
 pub(crate) use security::{PeerSecurity, Security, SecurityError};
+pub(crate) use slots::{Admission, Occupancy};
+
+// Former names, until the code that is being moved uses the new ones.
+#[allow(unused_imports)]
+pub(crate) use {Admission as Visit, Listener as Door, ListenerLimits as Bounds};

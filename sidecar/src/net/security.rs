@@ -8,7 +8,6 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use parking_lot::Mutex;
 use quorate_tls::{
     Acceptor, Certificate, Certificates, ChainCheck, Change, Clients, HTTP2, LoadError, Loaded, Options, Own, Sources,
     authority::Request, invitation::InvitationError,
@@ -17,11 +16,11 @@ use tracing::{info, warn};
 
 use super::{
     handshakes::{HandshakeThreads, Handshakes},
-    secured_door::{DoorSecurity, PlainFrom},
+    listener_tls::{ListenerTls, PlainFrom},
 };
 use crate::{
-    config::{Address, ClientAuth, Config, Tls},
-    telemetry::{audit::Audit, metrics::TlsMetrics},
+    config::{Address, ClientAuth, Settings},
+    telemetry::{LogThrottle, audit::Audit, metrics::TlsMetrics},
 };
 
 /// The lifetime of the certificate that a member issues to itself. It is renewed after half of that.
@@ -81,7 +80,6 @@ pub(crate) struct Security {
     peers_plain: bool,
     peers_use_tls: bool,
     handshakes: Arc<HandshakeThreads>,
-    warned: Mutex<Option<SystemTime>>,
 }
 
 /// The TLS settings for connections to other members.
@@ -94,13 +92,14 @@ pub(crate) struct PeerSecurity {
 
 impl Security {
     /// Loads and verifies the certificates. Returns `None` if TLS is disabled.
-    pub(crate) fn load(config: &Config, tls: &Tls) -> Result<Option<Self>, SecurityError> {
+    pub(crate) fn build(settings: &Settings) -> Result<Option<Arc<Self>>, SecurityError> {
+        let (tls, insecure, peer_addr) = (&settings.tls, settings.listeners.insecure, &settings.ensemble.peer_addr);
         let incomplete = |given, missing| Err(SecurityError::Incomplete { given, missing });
         let is_shared = tls.peer_key_store.is_none() && !tls.plaintext_peers;
         let own = match (&tls.authority, &tls.certificate, &tls.key) {
             (Some(_), Some(_), _) | (Some(_), _, Some(_)) => return Err(SecurityError::Both),
             (Some(authority), None, None) => {
-                Own::Issued { authority: authority.clone(), request: Box::new(request(config, tls)) }
+                Own::Issued { authority: authority.clone(), request: Box::new(request(settings)) }
             }
             (None, Some(certificate), Some(key)) => {
                 if tls.ca.is_none() && !(tls.plaintext_peers && tls.client_auth == ClientAuth::Optional) {
@@ -121,10 +120,10 @@ impl Security {
                 return alone.map_or(Ok(None), |(given, _)| incomplete(given, "tls-cert or --tls-authority"));
             }
         };
-        let found_at = config.ensemble.get(config.id).filter(|found| !found.is_unspecified());
+        let found_at = settings.ensemble.voters.get(settings.id).filter(|found| !found.is_unspecified());
         let found_at = found_at.map(|found| found.host().to_owned());
-        if tls.plaintext_peers && (tls.only || !(config.insecure || config.peer_addr.is_loopback())) {
-            return Err(SecurityError::PlaintextPeers(config.peer_addr.clone()));
+        if tls.plaintext_peers && (tls.only || !(insecure || peer_addr.is_loopback())) {
+            return Err(SecurityError::PlaintextPeers(peer_addr.clone()));
         }
         let load = |own: Own, ca: Option<&PathBuf>, found_at: Option<String>, chain_check| {
             let mut options = Options::default();
@@ -149,14 +148,14 @@ impl Security {
             None if tls.peer_ca.is_some() => load(own, peer_ca, found_at, for_peers)?,
             None => clients.clone(),
         };
-        let plain = match (tls.only, config.insecure) {
+        let plain = match (tls.only, insecure) {
             (true, _) => PlainFrom::Nowhere,
             (false, true) => PlainFrom::Everywhere,
             (false, false) => PlainFrom::ThisMachine,
         };
         let handshakes = Arc::new(HandshakeThreads::new()?);
         let (client_auth, peers_plain) = (tls.client_auth, plain == PlainFrom::Everywhere);
-        Ok(Some(Self {
+        Ok(Some(Arc::new(Self {
             clients,
             peers,
             client_auth,
@@ -164,63 +163,65 @@ impl Security {
             peers_plain,
             peers_use_tls: !tls.plaintext_peers,
             handshakes,
-            warned: Mutex::default(),
-        }))
+        })))
     }
 
-    fn door(
+    fn listener(
         &self,
         certificates: &Arc<Certificates>,
         clients: Clients,
         protocols: &[&[u8]],
         plain: PlainFrom,
-    ) -> DoorSecurity {
+    ) -> ListenerTls {
         let acceptor = Arc::new(Acceptor::new(certificates.clone(), clients, protocols));
-        DoorSecurity {
+        ListenerTls {
             acceptor,
             plain,
             handshakes: Handshakes::on(self.handshakes.clone()),
-            wants_proof: false,
+            requires_authentication: false,
             warning: Default::default(),
             audit: Audit::default(),
         }
     }
 
     /// The settings of the gRPC listener.
-    pub(crate) fn client_door(&self) -> DoorSecurity {
+    pub(crate) fn client_listener(&self) -> ListenerTls {
         let clients = match self.client_auth {
             ClientAuth::Certificate => Clients::HaveCertificates,
             ClientAuth::Required | ClientAuth::Optional => Clients::MayHaveCertificates,
         };
-        let wants_proof = self.client_auth == ClientAuth::Required;
-        DoorSecurity { wants_proof, ..self.door(&self.clients, clients, &[HTTP2], self.plain) }
+        let requires_authentication = self.client_auth == ClientAuth::Required;
+        ListenerTls { requires_authentication, ..self.listener(&self.clients, clients, &[HTTP2], self.plain) }
     }
 
     /// The settings of a ZooKeeper listener. That protocol opens a session before a token can be sent.
-    pub(crate) fn zookeeper_door(&self, for_tls_alone: bool) -> DoorSecurity {
+    pub(crate) fn zookeeper_listener(&self, for_tls_alone: bool) -> ListenerTls {
         let clients = match self.client_auth {
             ClientAuth::Certificate | ClientAuth::Required => Clients::HaveCertificates,
             ClientAuth::Optional => Clients::MayHaveCertificates,
         };
         let plain = if for_tls_alone { PlainFrom::Nowhere } else { self.plain };
-        self.door(&self.clients, clients, &[], plain)
+        self.listener(&self.clients, clients, &[], plain)
     }
 
     /// The settings of the admin listener. Health probes have no certificate.
-    pub(crate) fn admin_door(&self) -> DoorSecurity {
-        let wants_proof = self.client_auth != ClientAuth::Optional;
-        DoorSecurity { wants_proof, ..self.door(&self.clients, Clients::MayHaveCertificates, &[HTTP1], self.plain) }
+    pub(crate) fn admin_listener(&self) -> ListenerTls {
+        let requires_authentication = self.client_auth != ClientAuth::Optional;
+        ListenerTls {
+            requires_authentication,
+            ..self.listener(&self.clients, Clients::MayHaveCertificates, &[HTTP1], self.plain)
+        }
     }
 
     /// The settings of the listeners for members and observers.
-    pub(crate) fn peer_door(&self) -> DoorSecurity {
+    pub(crate) fn peer_listener(&self) -> ListenerTls {
         let plain = if self.peers_plain { PlainFrom::Everywhere } else { PlainFrom::Nowhere };
         let acceptor = Acceptor::new(self.peers.clone(), Clients::HaveCertificates, &[PEERS]).for_members();
-        DoorSecurity {
+        ListenerTls {
             acceptor: Arc::new(acceptor),
             plain,
             handshakes: Handshakes::on(self.handshakes.clone()),
-            wants_proof: false,
+            requires_authentication: false,
             warning: Default::default(),
             audit: Audit::default(),
         }
@@ -232,12 +233,13 @@ impl Security {
     }
 
     /// The settings for connections to other members, or `None` if those use only plaintext.
-    pub(crate) fn between_peers(&self) -> Option<PeerSecurity> {
+    pub(crate) fn for_peers(&self) -> Option<PeerSecurity> {
         self.peers_use_tls.then(|| PeerSecurity { certificates: self.peers.clone(), speaks_plain: self.peers_plain })
     }
 
     /// Polls the files, and reports reloads, failures and approaching expiry.
-    pub(crate) async fn keep_fresh(self: Arc<Self>, metrics: TlsMetrics) {
+    pub(crate) async fn reload_on_change(self: Arc<Self>, metrics: TlsMetrics) {
+        let expiry_warning = LogThrottle::every(WARN_EVERY);
         let mut sets = vec![("clients", self.clients.clone())];
         if !Arc::ptr_eq(&self.clients, &self.peers) {
             sets.push(("members", self.peers.clone()));
@@ -261,17 +263,11 @@ impl Security {
                     metrics.expires(name, until.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64());
                 }
             }
-            self.warn_of_expiry();
+            metrics.reload_failing(sets.iter().any(|(_, certificates)| certificates.is_reload_failing()));
+            if let Some(warning) = self.warning().filter(|_| expiry_warning.is_due()) {
+                warn!("{warning}");
+            }
             tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    fn warn_of_expiry(&self) {
-        let Some(warning) = self.warning() else { return };
-        let (mut warned, now) = (self.warned.lock(), SystemTime::now());
-        if warned.is_none_or(|at| now.duration_since(at).unwrap_or_default() >= WARN_EVERY) {
-            *warned = Some(now);
-            warn!("{warning}");
         }
     }
 
@@ -335,23 +331,17 @@ impl PeerSecurity {
 }
 
 /// Describes the member's self-issued certificate, which covers every name it can be reached by.
-fn request(config: &Config, tls: &Tls) -> Request {
-    let doors = [
-        config.client_addr.as_ref(),
-        Some(&config.peer_addr),
-        config.admin_addr.as_ref(),
-        config.zookeeper_addr.as_ref(),
-        tls.zookeeper_addr.as_ref(),
-    ];
-    let found = config.ensemble.get(config.id);
+fn request(settings: &Settings) -> Request {
+    let Settings { id, tls, ensemble, .. } = settings;
+    let listening = settings.listen_addresses().map(|(_, address)| address).chain(&tls.zookeeper_addr);
     let addresses =
-        doors.into_iter().flatten().chain(found).filter(|address| !address.is_unspecified()).map(Address::host);
+        listening.chain(ensemble.voters.get(*id)).filter(|address| !address.is_unspecified()).map(Address::host);
     let mut hosts: BTreeSet<String> = addresses.map(str::to_owned).collect();
     hosts.extend(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
     hosts.extend(host_name());
     hosts.extend(tls.names.iter().cloned());
     let hosts = hosts.into_iter().filter(|host| quorate_tls::is_host(host)).collect();
-    Request { name: format!("quorate member {}", config.id), hosts, member: Some(config.id.0), lasts: ISSUED_LASTS }
+    Request { name: format!("quorate member {id}"), hosts, member: Some(id.0), lasts: ISSUED_LASTS }
 }
 
 fn host_name() -> Option<String> {

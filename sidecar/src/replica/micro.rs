@@ -4,10 +4,10 @@ use std::hint::black_box;
 
 use bytes::Bytes;
 use quorate_micro::suite;
-use quorate_tree::{Author, Create, CreateMode, Limits, Op, Reply, SetData};
+use quorate_tree::{Acl, Author, Change, Create, CreateMode, Limits, Op, Reply, SetData};
 use tokio::sync::Semaphore;
 
-use super::{read::ReadContext, *};
+use super::{read::ReadContext, watches::WatchTable, *};
 use crate::telemetry::metrics::Metrics;
 
 const ME: MemberId = MemberId(1);

@@ -1,26 +1,25 @@
-//! This member's copy of the replicated state: one writer, many readers.
+//! The local replica of the tree, with one writer and many readers.
 //!
-//! The writer is the ensemble, which hands over log entries in order. Readers are the sessions attached here; each
-//! has a [`SessionQueue`] that the applier fills. Not replicated, and gone with the process: the watch table and
-//! the queues.
+//! The writer is the ensemble, which applies log entries in order. The readers are the attached sessions, each with a
+//! [`SessionQueue`] that the applier fills. The watch table and the queues are local to this process.
 //!
-//! Locks are taken in the order tree, attached (watches and queues), one queue; none is held across an await. A
-//! reader holds the tree shared, the applier holds it alone, so the applier never meets a reader half way.
-//! Nothing that grows with the number of nodes, sessions or watches is done under one hold of a lock, but for what one
-//! transaction asks for and the names of one node's children, which are copied.
+//! Locks are taken in this order: the tree, `attached` (watches and queues), one queue. None is held across an await.
+//! Readers share the tree and the applier holds it exclusively, so a read never sees half of a write. No work that grows
+//! with the number of nodes, sessions or watches is done under one acquisition of a lock, except for one transaction and
+//! for copying the names of one node's children.
 //!
 //! Task: [`Replica::sweep`].
 
-use std::{collections::HashMap, convert::Infallible, sync::Arc, time::Duration};
+use std::{convert::Infallible, sync::Arc};
 
 use parking_lot::{Mutex, RwLock};
 use quorate_tree::{
-    AccessMode, Acl, Applied, Author, Change, Command, Identity, Lane, MemberId, Op, Outcome, Permissions, Refusal,
-    Refused, SessionEnd, SessionId, Tree, Wish, Zxid,
+    AccessMode, Applied, Author, Command, Identity, Lane, MemberId, Op, Outcome, Refusal, Refused, SessionId, Tree,
+    Zxid,
 };
 use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot, watch};
-use tracing::warn;
 
+mod attached;
 #[cfg(test)]
 mod micro;
 mod names;
@@ -29,21 +28,16 @@ mod read;
 mod watches;
 
 pub(crate) use queue::{Item, QueueEnd, QueueLimits, SessionQueue, SlotId, Submit, SubmitKind, Taken};
-pub(crate) use read::{Answer, Declined, Event, EventKind, Part, Read, Rearm};
+pub(crate) use read::{Declined, Event, EventKind, Part, Read, Rearm, RequestResult};
 pub(crate) use watches::{WatchKind, WatchLimits};
 
 use crate::{
-    clock::{Clock, Moment},
+    config::limits,
     telemetry::{audit::Audit, metrics::SessionMetrics},
 };
-use queue::{Common, Run};
-use watches::{ConnId, Firing, WatchTable};
-
-/// So many names go along with the news that a node was deleted.
-const SIBLINGS_MAX: usize = 16;
-
-/// And so much of them.
-const SIBLING_BYTES_MAX: usize = 1 << 10;
+use attached::Attached;
+use queue::Run;
+use watches::ConnId;
 
 /// Digests are compared between members at every zxid that this divides.
 pub(crate) const DIGEST_MARK_EVERY: u64 = 4096;
@@ -53,9 +47,6 @@ const FORGOTTEN_AT_ONCE: usize = 1024;
 
 /// After so many changes the lock is let go.
 const CHANGES_AT_ONCE: usize = 1024;
-
-/// Between two warnings of soft quotas.
-const QUOTA_WARNING_PAUSE: Duration = Duration::from_secs(60);
 
 /// The copy and everything that hangs on it.
 #[derive(Debug)]
@@ -69,21 +60,6 @@ pub(crate) struct Replica {
     /// Told when a connection has gone whose watches have not.
     to_sweep: Notify,
     metrics: SessionMetrics,
-}
-
-/// The sessions this member serves.
-#[derive(Debug)]
-struct Attached {
-    watches: WatchTable,
-    by_conn: HashMap<ConnId, Arc<SessionQueue>>,
-    by_session: HashMap<SessionId, ConnId>,
-    /// Connections that have gone and whose watches have not.
-    gone: Vec<ConnId>,
-    /// Who is to be told of the end of a session that is ending, and what.
-    waiting: HashMap<SessionId, Vec<(Completion, Settled)>>,
-    next_conn: u32,
-    quota_warned_at: Option<Moment>,
-    of_queues: Arc<Common>,
 }
 
 /// How far this copy is.
@@ -143,6 +119,26 @@ impl ApplyReport {
 pub(crate) struct NotAttached;
 
 impl Replica {
+    /// Builds an empty replica with the production limits, whose sessions are recorded in `audit`.
+    pub(crate) fn build(me: MemberId, metrics: SessionMetrics, audit: Audit) -> Arc<Self> {
+        let queue_limits = QueueLimits {
+            outbox_events_max: limits::OUTBOX_EVENTS_MAX,
+            outbox_bytes_max: limits::OUTBOX_BYTES_MAX,
+            reply_bytes_max: limits::REPLY_BYTES_MAX,
+            run_work_max: limits::RUN_WORK_MAX,
+            waiting_bytes_max: limits::WAITING_BYTES_MAX,
+        };
+        let watch_limits = WatchLimits {
+            watches_max: limits::WATCHES_MAX,
+            watches_per_session_max: limits::WATCHES_PER_SESSION_MAX,
+            path_bytes_max: limits::WATCHED_PATH_BYTES_MAX,
+            path_bytes_per_session_max: limits::WATCHED_PATH_BYTES_PER_SESSION_MAX,
+        };
+        let replica = Self::new(me, Tree::new(quorate_tree::Limits::DEFAULT), 0, queue_limits, watch_limits, metrics);
+        _ = replica.attached.lock().of_queues.audit.set(audit);
+        Arc::new(replica)
+    }
+
     pub(crate) fn new(
         me: MemberId,
         tree: Tree,
@@ -152,16 +148,7 @@ impl Replica {
         metrics: SessionMetrics,
     ) -> Self {
         let applied = AppliedTo { log_index, zxid: tree.zxid() };
-        let attached = Attached {
-            watches: WatchTable::new(watch_limits),
-            by_conn: HashMap::new(),
-            by_session: HashMap::new(),
-            gone: Vec::new(),
-            waiting: HashMap::new(),
-            next_conn: 0,
-            quota_warned_at: None,
-            of_queues: Arc::new(Common::new(limits)),
-        };
+        let attached = Attached::new(limits, watch_limits);
         Self {
             me,
             tree: RwLock::new(tree),
@@ -196,12 +183,6 @@ impl Replica {
     /// Says when the rules of access or the tokens have changed.
     pub(crate) fn access_changes(&self) -> watch::Receiver<Zxid> {
         self.access.subscribe()
-    }
-
-    /// Writes down what sessions of this member do. To be called once, before there are any.
-    pub(crate) fn audit(&self, audit: Audit) {
-        // Whoever calls it again changes nothing.
-        _ = self.attached.lock().of_queues.audit.set(audit);
     }
 
     /// Applies the commands of one log entry under one lock. `completion` is asked for each command of this member
@@ -292,7 +273,7 @@ impl Replica {
     pub(crate) fn install(&self, tree: Tree, log_index: u64) {
         let applied = AppliedTo { log_index, zxid: tree.zxid() };
         let access = tree.access().zxid();
-        let mut place = self.tree.write();
+        let mut current = self.tree.write();
         // Closed before anybody can read the new copy: a reply from it would show changes without their events.
         let mut to_wake = Vec::new();
         for queue in self.attached.lock().by_conn.values() {
@@ -301,8 +282,8 @@ impl Replica {
             }
         }
         self.forget_waiting();
-        let old = std::mem::replace(&mut *place, tree);
-        drop(place);
+        let old = std::mem::replace(&mut *current, tree);
+        drop(current);
         self.applied.send_replace(applied);
         self.access.send_replace(access);
         for queue in to_wake {
@@ -480,148 +461,6 @@ impl Replica {
     }
 }
 
-impl Attached {
-    fn enter(&mut self, session: SessionId) -> Arc<SessionQueue> {
-        let queue = Arc::new(SessionQueue::new(session, self.free_conn(), self.of_queues.clone()));
-        self.by_conn.insert(queue.conn, queue.clone());
-        queue
-    }
-
-    fn free_conn(&mut self) -> ConnId {
-        loop {
-            let conn = ConnId(self.next_conn);
-            self.next_conn = self.next_conn.wrapping_add(1);
-            if !self.by_conn.contains_key(&conn) && !self.watches.knows(conn) {
-                return conn;
-            }
-        }
-    }
-
-    /// Tells those who watch of what the last command has changed.
-    fn fire(
-        &mut self,
-        changes: &[Change],
-        tree: &Tree,
-        to_wake: &mut Vec<Arc<SessionQueue>>,
-        metrics: &SessionMetrics,
-    ) {
-        let mut deleted = None;
-        for change in changes {
-            for mut firing in self.watches.fire(change, tree.zxid()) {
-                firing.event.siblings = siblings(change, &firing.event, tree);
-                count_watchers(&firing, metrics);
-                let deleted = deleted.get_or_insert_with(|| lists_of_deleted(changes));
-                let sight = Sight::of(&firing.event, change, deleted, tree);
-                for conn in &firing.to {
-                    if let Some(queue) = self.by_conn.get(conn)
-                        && (matches!(sight, Sight::Everybody) || sight.includes(&queue.identities()))
-                        && queue.push_event(firing.event.clone())
-                    {
-                        to_wake.push(queue.clone());
-                    }
-                }
-            }
-        }
-    }
-
-    fn complete(
-        &mut self,
-        completion: Completion,
-        settled: Settled,
-        tree: &Tree,
-        to_wake: &mut Vec<Arc<SessionQueue>>,
-    ) {
-        match completion {
-            Completion::Write { queue, slot, permit } => {
-                if queue.complete(slot, settled, &mut Run { tree, watches: Some(&mut self.watches) }) {
-                    to_wake.push(queue);
-                }
-                drop(permit);
-            }
-            // Nobody may be waiting any more; the outcome stands all the same.
-            Completion::Ticket(ticket) => drop(ticket.send(settled)),
-            Completion::Nobody => {}
-        }
-    }
-
-    /// Says that a soft quota is passed, on the member whose client did it. One warning stands for all that follow it
-    /// closely.
-    fn warn_of_quotas(&mut self, changes: &[Change]) {
-        for change in changes {
-            let Change::QuotaPassed { subtree, nodes, bytes } = change else { continue };
-            let now = Clock::now();
-            if self.quota_warned_at.is_some_and(|before| now.since(before) < QUOTA_WARNING_PAUSE) {
-                continue;
-            }
-            self.quota_warned_at = Some(now);
-            warn!(subtree, nodes, bytes, "soft quota exceeded");
-        }
-    }
-
-    /// Keeps an answer until a session that is ending has gone. The write is done, so others may write in its place.
-    fn wait(&mut self, ending: SessionId, mut completion: Completion, settled: Settled) {
-        if let Completion::Write { permit, .. } = &mut completion {
-            drop(permit.split(permit.num_permits()));
-        }
-        self.waiting.entry(ending).or_default().push((completion, settled));
-    }
-
-    /// Closes the queues of sessions that ended, moved or will not be served any more, and answers those who waited for
-    /// an end. After completions, so that a session that closes itself still gets its reply.
-    fn end(&mut self, changes: &[Change], tree: &Tree, to_wake: &mut Vec<Arc<SessionQueue>>, metrics: &SessionMetrics) {
-        for change in changes {
-            if let Change::SessionEnded { session, .. } = change {
-                for (completion, settled) in self.waiting.remove(session).into_iter().flatten() {
-                    if let Completion::Write { queue, slot, .. } = &completion {
-                        queue.before_write(*slot, &mut Run { tree, watches: Some(&mut self.watches) });
-                    }
-                    self.complete(completion, Settled { zxid: tree.zxid(), ..settled }, tree, to_wake);
-                }
-            }
-            if matches!(change, Change::SessionEnded { end: SessionEnd::Expired, .. }) {
-                metrics.expired();
-            }
-            let (session, end) = match change {
-                Change::SessionEnded { session, end } => (session, QueueEnd::Session(*end)),
-                // What it owns goes to others: it must not believe to have it still.
-                Change::SessionEnding { session, end: SessionEnd::Expired } => (session, QueueEnd::Expiring),
-                Change::SessionAttached { session, .. } => (session, QueueEnd::Moved),
-                Change::Created { .. }
-                | Change::DataChanged { .. }
-                | Change::Deleted { .. }
-                | Change::SessionEnding { end: SessionEnd::Closed, .. }
-                | Change::QuotaPassed { .. } => continue,
-            };
-            if let Some(queue) = self.by_session.get(session).and_then(|conn| self.by_conn.get(conn))
-                && queue.close(end)
-            {
-                to_wake.push(queue.clone());
-            }
-        }
-    }
-}
-
-fn lists_of_deleted(changes: &[Change]) -> HashMap<&str, &[Acl]> {
-    let mut lists = HashMap::new();
-    for change in changes {
-        if let Change::Deleted { path, acl } = change {
-            lists.insert(path.as_str(), &**acl);
-        }
-    }
-    lists
-}
-
-fn count_watchers(firing: &Firing, metrics: &SessionMetrics) {
-    let summary = match firing.event.kind {
-        EventKind::Created => &metrics.watchers.created,
-        EventKind::Deleted => &metrics.watchers.deleted,
-        EventKind::DataChanged => &metrics.watchers.data_changed,
-        EventKind::ChildrenChanged => &metrics.watchers.children_changed,
-        EventKind::Resync => return,
-    };
-    summary.record(firing.to.len() as u64);
-}
-
 /// What of a write the rules of access have refused, or would have, if they are tried.
 fn ungranted(tree: &Tree, identities: &[Identity], op: &Op, outcome: &Outcome) -> Option<Refused> {
     let may_be = match tree.access().mode() {
@@ -632,53 +471,9 @@ fn ungranted(tree: &Tree, identities: &[Identity], op: &Op, outcome: &Outcome) -
     may_be.then(|| tree.access().ungranted_part(identities, op)).flatten()
 }
 
-/// What the parent of a deleted node has left.
-fn siblings(change: &Change, event: &Event, tree: &Tree) -> Option<Arc<[String]>> {
-    let (Change::Deleted { path, .. }, EventKind::Deleted) = (change, event.kind) else { return None };
-    let (parent, _) = path.rsplit_once('/')?;
-    let parent = if parent.is_empty() { "/" } else { parent };
-    let (count, bytes) = tree.children_extent(parent, &[]).ok()?;
-    let is_little = count <= SIBLINGS_MAX && bytes <= SIBLING_BYTES_MAX;
-    is_little.then(|| tree.children(parent, &[]).ok().map(|(names, _)| names.into())).flatten()
-}
-
-/// Who may hear of an event: those who may read the node it tells of. A watch that fires for somebody who may not is
-/// spent without a word.
-enum Sight<'a> {
-    Everybody,
-    /// Those to whom this list gives READ, and the rules too.
-    Acl(&'a Tree, &'a str, &'a [Acl]),
-    /// Those to whom the node of this path gives READ.
-    Node(&'a Tree, &'a str),
-}
-
-impl<'a> Sight<'a> {
-    /// `deleted` are the lists of what the same command deleted.
-    fn of(event: &'a Event, change: &'a Change, deleted: &HashMap<&str, &'a [Acl]>, tree: &'a Tree) -> Self {
-        let sight = match change {
-            Change::Deleted { path, acl } if **path == *event.path => Self::Acl(tree, path, acl),
-            _ => match deleted.get(&*event.path) {
-                // What is gone again by the end of the command is hidden as it was when it went.
-                Some(acl) if !tree.contains(&event.path) => Self::Acl(tree, &event.path, acl),
-                _ => Self::Node(tree, &event.path),
-            },
-        };
-        if sight.includes(&[]) { Self::Everybody } else { sight }
-    }
-
-    fn includes(&self, identities: &[Identity]) -> bool {
-        match self {
-            Self::Everybody => true,
-            Self::Acl(tree, path, acl) => {
-                quorate_tree::allows(acl, Permissions::READ, identities)
-                    && !tree.access().refuses(identities, Wish::Read(path))
-            }
-            Self::Node(tree, path) => {
-                !matches!(tree.stat(path, identities), Err(Refused { reason: Refusal::NoAuth, .. }))
-            }
-        }
-    }
-}
+// Former names, until the code that is being moved uses the new ones.
+#[allow(unused_imports)]
+pub(crate) use RequestResult as Answer;
 
 #[cfg(test)]
 mod tests;

@@ -28,10 +28,10 @@ use quorate_tree::{AccessMode, Identity, Refusal, SessionEnd, SessionId, Tree, Z
 
 use super::{
     Settled,
-    read::{Answer, Declined, Event, Read, ReadContext, Rearm},
+    read::{Declined, Event, Read, ReadContext, Rearm, RequestResult},
     watches::{ConnId, WatchTable},
 };
-use crate::{planted::planted, telemetry::audit::Audit};
+use crate::{injection::is_injected, telemetry::audit::Audit};
 
 /// A request's place in its queue, counted from 0 over the queue's life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -94,7 +94,7 @@ impl QueueLimits {
 /// Something to send.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Item {
-    Reply { tag: u64, zxid: Zxid, answer: Answer },
+    Reply { tag: u64, zxid: Zxid, answer: RequestResult },
     Event(Event),
 }
 
@@ -127,7 +127,7 @@ pub(crate) enum SubmitKind {
     /// Run when nothing older is pending. With `barrier`, not before the barrier is released.
     Read { read: Read, identities: Arc<[Identity]>, barrier: bool },
     /// Answered already; keeps its place.
-    Ready(Answer),
+    Ready(RequestResult),
 }
 
 #[derive(Debug)]
@@ -337,7 +337,7 @@ impl SessionQueue {
         assert_eq!(state.first, slot.0, "writes of a session are completed in order");
         let Some(head) = state.slots.pop_front() else { return false };
         state.first += 1;
-        let answer = settled.outcome.map_or_else(Answer::Refused, Answer::Wrote);
+        let answer = settled.outcome.map_or_else(RequestResult::Refused, RequestResult::Wrote);
         self.push_reply(&mut state, head.tag, settled.zxid, answer);
         self.run_head(&mut state, run);
         state.must_wake()
@@ -368,7 +368,7 @@ impl SessionQueue {
                 let (answer, part_work) = self.read(state, &Read::Rearm(Box::new(part)), &identities, run);
                 work += part_work;
                 // What was read may have ended the queue.
-                if answer != Answer::Done
+                if answer != RequestResult::Done
                     && let Some(front) = state.slots.front_mut()
                 {
                     front.kind = SubmitKind::Ready(answer);
@@ -404,7 +404,13 @@ impl SessionQueue {
     }
 
     /// Runs a read and pushes the events that go before its answer.
-    fn read(&self, state: &mut State, read: &Read, identities: &[Identity], run: &mut Run<'_>) -> (Answer, usize) {
+    fn read(
+        &self,
+        state: &mut State,
+        read: &Read,
+        identities: &[Identity],
+        run: &mut Run<'_>,
+    ) -> (RequestResult, usize) {
         let mut fired = Vec::new();
         let mut context = ReadContext {
             tree: run.tree,
@@ -424,13 +430,17 @@ impl SessionQueue {
         (answer, work)
     }
 
-    fn push_reply(&self, state: &mut State, tag: u64, zxid: Zxid, answer: Answer) {
+    fn push_reply(&self, state: &mut State, tag: u64, zxid: Zxid, answer: RequestResult) {
         let mut answer = answer;
         let bytes = answer.held_bytes();
         if bytes > SMALL_ANSWER_BYTES && self.common.waiting_bytes.load(Relaxed) > self.common.limits.waiting_bytes_max
         {
             // What was written was written, and is said; a read can be asked again.
-            answer = if matches!(answer, Answer::Wrote(_)) { answer } else { Answer::Declined(Declined::Busy) };
+            answer = if matches!(answer, RequestResult::Wrote(_)) {
+                answer
+            } else {
+                RequestResult::Declined(Declined::Busy)
+            };
         }
         self.push(state, Item::Reply { tag, zxid, answer });
     }
@@ -450,7 +460,7 @@ impl SessionQueue {
         state.out_bytes += bytes;
         // Reads wait behind one that is larger, and events still have room.
         state.out_counted += bytes.min(self.common.limits.outbox_bytes_max / 2 + 1);
-        if planted("answer-before-events") && matches!(item, Item::Reply { .. }) {
+        if is_injected("answer-before-events") && matches!(item, Item::Reply { .. }) {
             let events = state.out.iter().rev().take_while(|item| matches!(item, Item::Event(_))).count();
             state.out.insert(state.out.len() - events, item);
             return;
@@ -467,13 +477,13 @@ impl SessionQueue {
 }
 
 /// Writes down who has read what, or may not.
-fn tell(audit: &Audit, tree: &Tree, read: &Read, answer: &Answer, identities: &[Identity], session: SessionId) {
-    if let (Read::Many(reads), Answer::Many(answers)) = (read, answer) {
+fn tell(audit: &Audit, tree: &Tree, read: &Read, answer: &RequestResult, identities: &[Identity], session: SessionId) {
+    if let (Read::Many(reads), RequestResult::Many(answers)) = (read, answer) {
         reads.iter().zip(answers).for_each(|(read, answer)| tell(audit, tree, read, answer, identities, session));
         return;
     }
     if let Some((op, wish)) = read.name_and_wish() {
-        let is_refused = matches!(answer, Answer::Refused(refused) if refused.reason == Refusal::NoAuth);
+        let is_refused = matches!(answer, RequestResult::Refused(refused) if refused.reason == Refusal::NoAuth);
         let access = tree.access();
         let may_be_by_rules = is_refused || access.mode() == AccessMode::Trial;
         let by_rules =

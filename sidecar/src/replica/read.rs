@@ -9,7 +9,7 @@ use super::{
     names::NameList,
     watches::{ConnId, WatchKind, WatchTable},
 };
-use crate::planted::planted;
+use crate::injection::is_injected;
 
 /// A request that is answered from the copy.
 #[derive(Clone, Debug, PartialEq)]
@@ -58,7 +58,7 @@ pub(crate) struct Rearm {
 
 /// What a session is told in reply to a request.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Answer {
+pub(crate) enum RequestResult {
     Get {
         /// Null is not empty.
         data: Option<Bytes>,
@@ -78,7 +78,7 @@ pub(crate) enum Answer {
     Names(NameList),
     Count(u32),
     Identities(Vec<Identity>),
-    Many(Vec<Answer>),
+    Many(Vec<RequestResult>),
     /// The outcome of a write.
     Wrote(Reply),
     Done,
@@ -193,7 +193,7 @@ fn children_bytes(count: usize, name_bytes: usize) -> usize {
     STAT + name_bytes + 4 * count
 }
 
-impl Answer {
+impl RequestResult {
     /// About how many bytes it takes in a frame.
     pub(crate) fn bytes(&self) -> usize {
         match self {
@@ -312,47 +312,52 @@ impl Read {
     }
 
     /// Answers from the copy. `fired` takes events that go before the answer.
-    pub(crate) fn run(&self, context: &mut ReadContext<'_>, identities: &[Identity], fired: &mut Vec<Event>) -> Answer {
+    pub(crate) fn run(
+        &self,
+        context: &mut ReadContext<'_>,
+        identities: &[Identity],
+        fired: &mut Vec<Event>,
+    ) -> RequestResult {
         context.work += 1 + self.path_bytes() / PATH_BYTES_PER_WORK;
         match self {
             Self::Get { path, watch } => context.get(path, *watch, identities),
             Self::Exists { path, watch } => context.exists(path, *watch, identities),
             Self::Children { path, watch, from } => context.children(path, *watch, *from, identities),
             Self::Acl { path } => match context.tree.acl(path, identities) {
-                Ok((acl, stat)) => Answer::Acl { acl, stat },
-                Err(refused) => Answer::Refused(refused),
+                Ok((acl, stat)) => RequestResult::Acl { acl, stat },
+                Err(refused) => RequestResult::Refused(refused),
             },
-            Self::Sync => Answer::Done,
+            Self::Sync => RequestResult::Done,
             Self::Watch { path, recursive } => {
                 if context.tree.access().refuses(identities, Wish::Read(path)) {
-                    return Answer::Refused(Refusal::NoAuth.into());
+                    return RequestResult::Refused(Refusal::NoAuth.into());
                 }
                 let kind = if *recursive { WatchKind::Recursive } else { WatchKind::Persistent };
-                context.arm(path, kind).map_or_else(Answer::Declined, |()| Answer::Done)
+                context.arm(path, kind).map_or_else(RequestResult::Declined, |()| RequestResult::Done)
             }
             Self::Unwatch { path, kind } => {
                 let conn = context.conn;
                 if context.watches().remove(conn, path, *kind) {
-                    Answer::Done
+                    RequestResult::Done
                 } else {
-                    Answer::Declined(Declined::NoWatch)
+                    RequestResult::Declined(Declined::NoWatch)
                 }
             }
             Self::HasWatch { path, kind } => {
                 let conn = context.conn;
                 if context.watches().has(conn, path, *kind) {
-                    Answer::Done
+                    RequestResult::Done
                 } else {
-                    Answer::Declined(Declined::NoWatch)
+                    RequestResult::Declined(Declined::NoWatch)
                 }
             }
             Self::Ephemerals { session, prefix } => {
                 context.work += context.tree.ephemeral_count(*session);
                 let paths = context.tree.ephemeral_paths(*session, prefix);
-                Answer::Names(paths.into()).within(context.reply_bytes_max)
+                RequestResult::Names(paths.into()).within(context.reply_bytes_max)
             }
             Self::CountBelow { path } => {
-                context.tree.count_below(path, identities).map_or_else(Answer::Refused, Answer::Count)
+                context.tree.count_below(path, identities).map_or_else(RequestResult::Refused, RequestResult::Count)
             }
             Self::Many(reads) => {
                 let mut answers = Vec::with_capacity(reads.len());
@@ -361,12 +366,12 @@ impl Read {
                     let answer = read.run(context, identities, fired);
                     bytes += answer.bytes();
                     // One that is too large alone makes all of it too large.
-                    if bytes > context.reply_bytes_max || answer == Answer::Declined(Declined::ReplyTooLarge) {
-                        return Answer::Declined(Declined::ReplyTooLarge);
+                    if bytes > context.reply_bytes_max || answer == RequestResult::Declined(Declined::ReplyTooLarge) {
+                        return RequestResult::Declined(Declined::ReplyTooLarge);
                     }
                     answers.push(answer);
                 }
-                Answer::Many(answers)
+                RequestResult::Many(answers)
             }
             Self::Rearm(rearm) => context.rearm(rearm, identities, fired),
         }
@@ -374,35 +379,35 @@ impl Read {
 }
 
 impl ReadContext<'_> {
-    fn get(&mut self, path: &str, watch: bool, identities: &[Identity]) -> Answer {
+    fn get(&mut self, path: &str, watch: bool, identities: &[Identity]) -> RequestResult {
         let (data, stat) = match self.tree.get(path, identities) {
             Ok(found) => found,
-            Err(refused) => return Answer::Refused(refused),
+            Err(refused) => return RequestResult::Refused(refused),
         };
         if watch && let Err(declined) = self.arm(path, WatchKind::Data) {
-            return Answer::Declined(declined);
+            return RequestResult::Declined(declined);
         }
-        Answer::Get { data, stat }.within(self.reply_bytes_max)
+        RequestResult::Get { data, stat }.within(self.reply_bytes_max)
     }
 
-    fn exists(&mut self, path: &str, watch: bool, identities: &[Identity]) -> Answer {
+    fn exists(&mut self, path: &str, watch: bool, identities: &[Identity]) -> RequestResult {
         let found = if watch { self.tree.stat(path, identities) } else { self.tree.look(path, identities) };
         let stat = match found {
             Ok(stat) => Some(stat),
             Err(Refused { reason: Refusal::NoNode, .. }) => None,
-            Err(refused) => return Answer::Refused(refused),
+            Err(refused) => return RequestResult::Refused(refused),
         };
         if watch && let Err(declined) = self.arm(path, WatchKind::Data) {
-            return Answer::Declined(declined);
+            return RequestResult::Declined(declined);
         }
-        Answer::Exists(stat)
+        RequestResult::Exists(stat)
     }
 
-    fn children(&mut self, path: &str, watch: bool, from: Option<u64>, identities: &[Identity]) -> Answer {
+    fn children(&mut self, path: &str, watch: bool, from: Option<u64>, identities: &[Identity]) -> RequestResult {
         // Known before the names are looked at: asking for what cannot be had must cost little.
         let (count, name_bytes) = match self.tree.children_extent(path, identities) {
             Ok(extent) => extent,
-            Err(refused) => return Answer::Refused(refused),
+            Err(refused) => return RequestResult::Refused(refused),
         };
         let found = if children_bytes(count, name_bytes) <= self.reply_bytes_max {
             self.work += count;
@@ -414,22 +419,22 @@ impl ReadContext<'_> {
                 (names, stat, Some(Box::new(Part { from, next })))
             })
         } else {
-            return Answer::Declined(Declined::ReplyTooLarge);
+            return RequestResult::Declined(Declined::ReplyTooLarge);
         };
         let (names, stat, part) = match found {
             Ok(found) => found,
-            Err(refused) => return Answer::Refused(refused),
+            Err(refused) => return RequestResult::Refused(refused),
         };
         if watch && let Err(declined) = self.arm(path, WatchKind::Children) {
-            return Answer::Declined(declined);
+            return RequestResult::Declined(declined);
         }
-        Answer::Children { names: names.into(), stat, part }
+        RequestResult::Children { names: names.into(), stat, part }
     }
 
     /// Sets watches again relative to what the client has seen: what it missed fires at once.
-    fn rearm(&mut self, rearm: &Rearm, identities: &[Identity], fired: &mut Vec<Event>) -> Answer {
+    fn rearm(&mut self, rearm: &Rearm, identities: &[Identity], fired: &mut Vec<Event>) -> RequestResult {
         let forgotten = Rearm::default();
-        let rearm = if planted("forget-watches") { &forgotten } else { rearm };
+        let rearm = if is_injected("forget-watches") { &forgotten } else { rearm };
         self.work += rearm.paths();
         let mut due = Due { fired, since: rearm.since };
         for path in &rearm.data {
@@ -439,7 +444,7 @@ impl ReadContext<'_> {
                 Seen::Stat(stat) => due.newer(stat.mzxid).map(|zxid| (EventKind::DataChanged, zxid)),
             };
             if let Some(declined) = self.fire_or_arm(path, kind, WatchKind::Data, &mut due) {
-                return Answer::Declined(declined);
+                return RequestResult::Declined(declined);
             }
         }
         for path in &rearm.exists {
@@ -448,7 +453,7 @@ impl ReadContext<'_> {
                 Seen::Stat(stat) => Some((EventKind::Created, stat.czxid)),
             };
             if let Some(declined) = self.fire_or_arm(path, kind, WatchKind::Data, &mut due) {
-                return Answer::Declined(declined);
+                return RequestResult::Declined(declined);
             }
         }
         for path in &rearm.children {
@@ -458,7 +463,7 @@ impl ReadContext<'_> {
                 Seen::Stat(stat) => due.newer(stat.pzxid).map(|zxid| (EventKind::ChildrenChanged, zxid)),
             };
             if let Some(declined) = self.fire_or_arm(path, kind, WatchKind::Children, &mut due) {
-                return Answer::Declined(declined);
+                return RequestResult::Declined(declined);
             }
         }
         // A persistent watch tells of every change, and those of the gap are not kept: say that there was one.
@@ -466,14 +471,14 @@ impl ReadContext<'_> {
         for (paths, kind) in [(&rearm.persistent, WatchKind::Persistent), (&rearm.recursive, WatchKind::Recursive)] {
             for path in paths {
                 if let Err(declined) = self.arm(path, kind) {
-                    return Answer::Declined(declined);
+                    return RequestResult::Declined(declined);
                 }
                 if let Some((kind, zxid)) = gap {
                     due.fire(path, kind, zxid);
                 }
             }
         }
-        Answer::Done
+        RequestResult::Done
     }
 
     fn fire_or_arm(

@@ -134,11 +134,11 @@ fn said(queue: &SessionQueue) -> Vec<String> {
         .items
         .into_iter()
         .map(|item| match item {
-            Item::Reply { tag, answer: Answer::Get { data, .. }, .. } => {
+            Item::Reply { tag, answer: RequestResult::Get { data, .. }, .. } => {
                 format!("{tag}={}", String::from_utf8(data.unwrap().to_vec()).unwrap())
             }
-            Item::Reply { tag, answer: Answer::Refused(refused), .. } => format!("{tag}={:?}", refused.reason),
-            Item::Reply { tag, answer: Answer::Declined(declined), .. } => format!("{tag}={declined:?}"),
+            Item::Reply { tag, answer: RequestResult::Refused(refused), .. } => format!("{tag}={:?}", refused.reason),
+            Item::Reply { tag, answer: RequestResult::Declined(declined), .. } => format!("{tag}={declined:?}"),
             Item::Reply { tag, .. } => format!("{tag}=ok"),
             Item::Event(event) => format!("{:?} {}", event.kind, event.path),
         })
@@ -756,7 +756,7 @@ fn whoever_hears_of_a_deletion_hears_who_is_left_if_everybody_may_know_and_it_is
     }
     assert_eq!(left(&mut member, "/line/c"), Some(vec!["a".to_owned(), "b".to_owned()]));
 
-    (0..SIBLINGS_MAX).for_each(|at| member.by_other(create(&format!("/line/{at}"))));
+    (0..attached::SIBLINGS_MAX).for_each(|at| member.by_other(create(&format!("/line/{at}"))));
     assert_eq!(left(&mut member, "/line/a"), None, "they are many");
 
     let owner = Identity { scheme: "digest".into(), id: "u:Jq7wMyA/w2Vd5WIDAKdu4OIIFEQ=".into() };
@@ -769,7 +769,7 @@ fn whoever_hears_of_a_deletion_hears_who_is_left_if_everybody_may_know_and_it_is
 }
 
 /// Only the answers, in order.
-fn answers(queue: &SessionQueue) -> Vec<Answer> {
+fn answers(queue: &SessionQueue) -> Vec<RequestResult> {
     let answer = |item| match item {
         Item::Reply { answer, .. } => Some(answer),
         Item::Event(_) => None,
@@ -793,16 +793,19 @@ fn a_watch_is_found_and_removed_by_its_own_kind_only() {
 
         for kind in KINDS {
             member.read(&queue, 2, Read::HasWatch { path: "/a".into(), kind }, false);
-            let expected =
-                if kind == armed || kind == Any { Answer::Done } else { Answer::Declined(Declined::NoWatch) };
+            let expected = if kind == armed || kind == Any {
+                RequestResult::Done
+            } else {
+                RequestResult::Declined(Declined::NoWatch)
+            };
             assert_eq!(answers(&queue), [expected], "{armed:?} looked for as {kind:?}");
         }
         for kind in KINDS.into_iter().filter(|kind| *kind != armed && *kind != Any) {
             member.read(&queue, 3, Read::Unwatch { path: "/a".into(), kind }, false);
-            assert_eq!(answers(&queue), [Answer::Declined(Declined::NoWatch)], "{armed:?} removed as {kind:?}");
+            assert_eq!(answers(&queue), [RequestResult::Declined(Declined::NoWatch)], "{armed:?} removed as {kind:?}");
         }
         member.read(&queue, 4, Read::Unwatch { path: "/a".into(), kind: armed }, false);
-        assert_eq!(answers(&queue), [Answer::Done], "{armed:?}");
+        assert_eq!(answers(&queue), [RequestResult::Done], "{armed:?}");
         member.by_other(set("/a", "changed"));
         member.by_other(create("/a/b"));
         assert_eq!(said(&queue), Vec::<String>::new(), "{armed:?}");
@@ -828,7 +831,7 @@ fn ephemerals_are_listed_by_the_text_their_paths_begin_with() {
 
     let names = |names: &[&str]| {
         let sorted = names.iter().map(|name| (*name).to_owned()).collect();
-        Answer::Names(NameList::Sorted(sorted))
+        RequestResult::Names(NameList::Sorted(sorted))
     };
     assert_eq!(answers(&queue), [names(&["/e", "/e1"]), names(&["/e", "/e1", "/f"]), names(&[])]);
 }
@@ -845,8 +848,8 @@ fn nodes_below_are_counted_without_the_node_itself() {
         member.read(&queue, 1, Read::CountBelow { path: path.into() }, false);
     }
 
-    let no_node = Answer::Refused(Refusal::NoNode.into());
-    assert_eq!(answers(&queue), [Answer::Count(2), Answer::Count(0), Answer::Count(7), no_node]);
+    let no_node = RequestResult::Refused(Refusal::NoNode.into());
+    assert_eq!(answers(&queue), [RequestResult::Count(2), RequestResult::Count(0), RequestResult::Count(7), no_node]);
 }
 
 #[test]
@@ -859,9 +862,9 @@ fn several_reads_are_answered_each_for_itself() {
 
     member.read(&queue, 1, Read::Many(vec![get("/no", false), children, get("/a/b", false)]), false);
 
-    let [Answer::Many(each)] = &answers(&queue)[..] else { panic!("one answer") };
+    let [RequestResult::Many(each)] = &answers(&queue)[..] else { panic!("one answer") };
     assert!(
-        matches!(&each[..], [Answer::Refused(no), Answer::Children { names, .. }, Answer::Get { .. }]
+        matches!(&each[..], [RequestResult::Refused(no), RequestResult::Children { names, .. }, RequestResult::Get { .. }]
             if no.reason == Refusal::NoNode && names.clone().into_vec() == ["b"]),
         "{each:?}"
     );
@@ -907,7 +910,7 @@ fn ending() -> (Member, Arc<SessionQueue>) {
 
     assert!(member.apply(close, done).some_are_ending);
 
-    assert_eq!(answers(&queue), [Answer::Count(2 + 3)], "what it reads before it closes shows all of its nodes");
+    assert_eq!(answers(&queue), [RequestResult::Count(2 + 3)], "what it reads before it closes shows all of its nodes");
     (member, queue)
 }
 
@@ -936,10 +939,10 @@ fn whoever_asks_for_a_session_that_is_ending_is_told_when_all_it_owned_has_gone(
     let taken = queue.take();
     let zxid = member.replica.applied().borrow().zxid;
     let [
-        Item::Reply { tag: 3, answer: Answer::Wrote(Reply::Done), zxid: closed, .. },
-        Item::Reply { tag: 4, answer: Answer::Refused(_), .. },
-        Item::Reply { tag: 5, answer: Answer::Count(3), .. },
-        Item::Reply { tag: 6, answer: Answer::Refused(_), .. },
+        Item::Reply { tag: 3, answer: RequestResult::Wrote(Reply::Done), zxid: closed, .. },
+        Item::Reply { tag: 4, answer: RequestResult::Refused(_), .. },
+        Item::Reply { tag: 5, answer: RequestResult::Count(3), .. },
+        Item::Reply { tag: 6, answer: RequestResult::Refused(_), .. },
     ] = &taken.items[..]
     else {
         panic!("what stands before the last write is answered: {taken:?}")
@@ -1024,7 +1027,7 @@ fn very_many_children_are_sorted_after_the_copy_was_left() {
     member.read(&queue, 2, Read::Many(vec![children]), false);
     let taken_of_many = queue.take();
 
-    let expected = |answer: &Answer| matches!(answer, Answer::Children { names: sorted, .. } if sorted.clone().into_vec() == names);
+    let expected = |answer: &RequestResult| matches!(answer, RequestResult::Children { names: sorted, .. } if sorted.clone().into_vec() == names);
     assert!(!taken.is_sorted() && !taken_of_many.is_sorted());
     assert!(
         matches!(&taken.items[..], [Item::Reply { answer, .. }] if expected(answer)),
@@ -1041,7 +1044,7 @@ fn very_many_children_are_sorted_after_the_copy_was_left() {
     assert!(matches!(&sorted.items[..], [Item::Reply { tag: 1, answer, .. }] if expected(answer)));
     assert!(matches!(
         &taken_of_many.sorted().items[..],
-        [Item::Reply { tag: 2, answer: Answer::Many(each), .. }] if each.len() == 1 && expected(&each[0])
+        [Item::Reply { tag: 2, answer: RequestResult::Many(each), .. }] if each.len() == 1 && expected(&each[0])
     ));
 }
 
@@ -1124,6 +1127,6 @@ fn an_answer_that_is_larger_than_its_queue_leaves_room_for_events() {
     assert_eq!(taken.end, None, "it is not too slow: it could take nothing yet");
     assert!(matches!(
         &taken.items[..],
-        [Item::Reply { tag: 2, answer: Answer::Children { names, .. }, .. }, Item::Event(_)] if names.len() == 120
+        [Item::Reply { tag: 2, answer: RequestResult::Children { names, .. }, .. }, Item::Event(_)] if names.len() == 120
     ));
 }

@@ -57,7 +57,7 @@ impl Right {
     }
 
     /// Whether it requires authentication even over plaintext. A backup exposes data that ACLs protect.
-    pub(crate) fn needs_proof(self) -> bool {
+    pub(crate) fn needs_authentication(self) -> bool {
         self == Self::Backup
     }
 
@@ -138,7 +138,7 @@ impl Rule {
         if self.who.is_empty() {
             return Err("`who` is missing; list the identities that the rule applies to".into());
         }
-        let who = self.who.iter().map(|who| check_who(who)).collect::<Result<_, _>>()?;
+        let who = self.who.iter().map(|who| check_subject(who)).collect::<Result<_, _>>()?;
         for path in [&self.read, &self.write, &self.acl].into_iter().flatten() {
             Path::parse(path).map_err(|error| format!("invalid path `{path}`: {error}"))?;
             if path.contains('*') {
@@ -157,7 +157,7 @@ impl Rule {
 }
 
 /// Validates an entry of `who`, and returns it in the form in which identities are compared.
-pub(crate) fn check_who(who: &str) -> Result<String, String> {
+pub(crate) fn check_subject(who: &str) -> Result<String, String> {
     let reason = match who.split_once(':') {
         None if GROUPS.contains(&who) => return Ok(who.into()),
         Some(("x509", subject)) => match quorate_tls::normalize_subject(subject) {

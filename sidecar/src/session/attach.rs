@@ -8,7 +8,7 @@ use rand::Rng as _;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Attachment, Proved, Sessions, Shown,
+    Attachment, Principal, Sessions, Transport,
     attachment::{Client, Granted},
 };
 use crate::{
@@ -31,9 +31,9 @@ pub(crate) struct AttachRequest {
     pub(crate) client_name: String,
     /// Whether the client numbers its writes.
     pub(crate) numbered: bool,
-    pub(crate) shown: Shown,
+    pub(crate) transport: Transport,
     /// Who it is by that, and by what it has said besides.
-    pub(crate) proved: Proved,
+    pub(crate) principal: Principal,
 }
 
 /// A session and the proof that it is the client's own.
@@ -208,7 +208,12 @@ impl Sessions {
             Some(_) => self.metrics.resumed(),
             None => self.metrics.opened(),
         }
-        let client = Client { numbered: request.numbered, shown: request.shown, proved: request.proved, sent_away };
+        let client = Client {
+            numbered: request.numbered,
+            transport: request.transport,
+            principal: request.principal,
+            sent_away,
+        };
         Ok(Attachment::new(self.clone(), queue, granted, asked_at, client))
     }
 
@@ -240,7 +245,7 @@ impl Sessions {
         };
         let queue = self.replica.attach_here(session);
         let sent_away = self.sent_away(false);
-        let client = Client { numbered: false, shown: request.shown, proved: request.proved, sent_away };
+        let client = Client { numbered: false, transport: request.transport, principal: request.principal, sent_away };
         Ok(Attachment::new_here(self.clone(), queue, granted, Clock::now(), client))
     }
 
@@ -266,7 +271,7 @@ impl Sessions {
         };
         let wrong_password = || {
             let session = request.resume.as_ref().map_or(SessionId::NONE, |resume| resume.session);
-            self.audit.came("session", &request.proved.identities, session, false);
+            self.audit.came("session", &request.principal.identities, session, false);
             AttachError::WrongPassword
         };
         if let Some(resume) = &request.resume

@@ -10,14 +10,14 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::debug;
 
 use super::{
-    ADDRESS_SCHEME, Credential, Proved, Request, RequestKind, Sessions, Shown,
+    ADDRESS_SCHEME, Credential, Principal, Request, RequestKind, Sessions, Transport,
     in_order::InOrder,
     lease_wait::{self, DelayedWrites, Proposal},
     permits,
 };
 use crate::{
     clock::{Clock, Moment},
-    replica::{Answer, Completion, Declined, Item, QueueEnd, SessionQueue, SlotId, Submit, SubmitKind, Taken},
+    replica::{Completion, Declined, Item, QueueEnd, RequestResult, SessionQueue, SlotId, Submit, SubmitKind, Taken},
 };
 
 /// What a session was granted.
@@ -36,13 +36,13 @@ pub(crate) struct Granted {
 pub(super) struct Client {
     /// Whether it numbers its writes.
     pub(super) numbered: bool,
-    pub(super) shown: Shown,
-    pub(super) proved: Proved,
+    pub(super) transport: Transport,
+    pub(super) principal: Principal,
     /// Cancelled when this member sends it to another one.
     pub(super) sent_away: CancellationToken,
 }
 
-/// Something for the door to send.
+/// Something for the listener to send.
 #[derive(Debug)]
 pub(crate) enum Output {
     /// Answers and events, in order.
@@ -59,7 +59,7 @@ pub(crate) enum Ended {
     /// It ended, moved, or its client was too slow.
     Queue(QueueEnd),
     /// The leader has not vouched for it in time: nothing more may be said to it, not even this.
-    CannotVouch,
+    LeaseNotRenewed,
 }
 
 /// The tag of a touch that is a heartbeat, when it came, and whether the leader vouched.
@@ -73,7 +73,7 @@ pub(crate) struct Attachment {
     granted: Granted,
     identities: Arc<[Identity]>,
     /// When the leader was last asked to vouch for the session, and did.
-    vouched_at: Moment,
+    renewed_at: Moment,
     /// Goes off when the session may have to be given up, or before: it is not set anew for each heartbeat.
     alarm: Pin<Box<Sleep>>,
     /// Barriers asked for, with the last slot each releases. The leader answers them in order.
@@ -88,8 +88,8 @@ pub(crate) struct Attachment {
     numbered: bool,
     sent_away: CancellationToken,
     /// What the connection has shown, by which it is judged what else it says.
-    shown: Shown,
-    proved: Proved,
+    transport: Transport,
+    principal: Principal,
     /// Send the client away when what proved it does not hold any more.
     proofs_end: Vec<AbortOnDropHandle<()>>,
     /// Whether its reads have just taken long: others come first.
@@ -116,8 +116,8 @@ impl Attachment {
     ) -> Self {
         // Also ended by what concerns this client alone.
         let sent_away = client.sent_away.child_token();
-        let proofs_end = sessions.identifier.send_away(&client.proved, &sent_away);
-        let identities: Arc<[Identity]> = client.proved.identities.as_slice().into();
+        let proofs_end = sessions.authenticator.send_away(&client.principal, &sent_away);
+        let identities: Arc<[Identity]> = client.principal.identities.as_slice().into();
         sessions.audit.came("session", &identities, granted.session, true);
         queue.set_identities(identities.clone());
         if !client.numbered {
@@ -129,7 +129,7 @@ impl Attachment {
             queue,
             granted,
             identities,
-            vouched_at: asked_at,
+            renewed_at: asked_at,
             alarm: Box::pin(tokio::time::sleep(first_look.remaining())),
             barriers: InOrder::default(),
             touches: InOrder::default(),
@@ -138,8 +138,8 @@ impl Attachment {
             declined_from: None,
             numbered: client.numbered,
             sent_away,
-            shown: client.shown,
-            proved: client.proved,
+            transport: client.transport,
+            principal: client.principal,
             proofs_end,
             read_long: false,
             sorting: None,
@@ -165,8 +165,8 @@ impl Attachment {
     }
 
     /// What the client has shown and proved so far.
-    pub(crate) fn who(&self) -> (Shown, Proved) {
-        (self.shown.clone(), self.proved.clone())
+    pub(crate) fn requester(&self) -> (Transport, Principal) {
+        (self.transport.clone(), self.principal.clone())
     }
 
     /// Whether it was opened without a majority.
@@ -184,7 +184,7 @@ impl Attachment {
         std::mem::take(&mut self.granted.password)
     }
 
-    /// Whether the door may read more from its socket.
+    /// Whether the listener may read more from its socket.
     pub(crate) fn has_room(&self) -> bool {
         self.queue.in_flight() < self.sessions.limits.session_inflight_max
             && self.touches.len() < HEARTBEATS_MAX
@@ -213,7 +213,7 @@ impl Attachment {
                     SubmitKind::Read { read, identities: self.identities.clone(), barrier: linearizable }
                 }
                 RequestKind::Write(op) => match self.decline(&op, request.write.map(|write| write.number)) {
-                    Some(declined) => SubmitKind::Ready(Answer::Declined(declined)),
+                    Some(declined) => SubmitKind::Ready(RequestResult::Declined(declined)),
                     None => {
                         let author = Author {
                             session: self.granted.session,
@@ -232,7 +232,7 @@ impl Attachment {
                     }
                 },
                 RequestKind::Auth { scheme, credential } => SubmitKind::Ready(self.authenticate(&scheme, &credential)),
-                RequestKind::WhoAmI => SubmitKind::Ready(Answer::Identities(self.identities.to_vec())),
+                RequestKind::WhoAmI => SubmitKind::Ready(RequestResult::Identities(self.identities.to_vec())),
                 RequestKind::Answered(answer) => SubmitKind::Ready(answer),
                 RequestKind::Heartbeat => {
                     self.touch(Some(tag));
@@ -277,7 +277,7 @@ impl Attachment {
         loop {
             // First, for it lets the session go on: also one that is never silent must be vouched for.
             while let Some(touched) = self.touches.next().now_or_never() {
-                if let Some(heartbeat) = self.vouched(touched) {
+                if let Some(heartbeat) = self.renewed(touched) {
                     return heartbeat;
                 }
             }
@@ -288,7 +288,7 @@ impl Attachment {
             let taken = match self.sorting.as_mut() {
                 // Nothing else is taken meanwhile, so that nothing overtakes.
                 Some(sorting) => {
-                    let Ok(taken) = sorting.await else { return Output::End(Ended::CannotVouch) };
+                    let Ok(taken) = sorting.await else { return Output::End(Ended::LeaseNotRenewed) };
                     self.sorting = None;
                     taken
                 }
@@ -303,7 +303,7 @@ impl Attachment {
             };
             if self.must_give_up() {
                 debug!(session = %self.granted.session, "cannot renew the session lease; disconnecting the client");
-                return Output::End(Ended::CannotVouch);
+                return Output::End(Ended::LeaseNotRenewed);
             }
             if let Some(waited) = taken.event_waited {
                 self.sessions.metrics.watch_delivery.record(waited);
@@ -325,7 +325,7 @@ impl Attachment {
             tokio::select! {
                 biased;
                 touched = self.touches.next() => {
-                    if let Some(heartbeat) = self.vouched(touched) {
+                    if let Some(heartbeat) = self.renewed(touched) {
                         return heartbeat;
                     }
                 }
@@ -336,7 +336,7 @@ impl Attachment {
                 }
                 () = self.queue.ready() => {}
                 () = &mut self.alarm => {
-                    let silent_for = Clock::now().since(self.vouched_at);
+                    let silent_for = Clock::now().since(self.renewed_at);
                     let mut next_look = Trust::of(self.granted.timeout_ms).next_look(silent_for);
                     if !self.delayed.is_empty() {
                         next_look = next_look.min(lease_wait::CHECK_INTERVAL);
@@ -348,18 +348,18 @@ impl Attachment {
     }
 
     fn must_give_up(&self) -> bool {
-        let silent_for = Clock::now().since(self.vouched_at);
+        let silent_for = Clock::now().since(self.renewed_at);
         let lost_majority =
             || !self.here_alone && (self.sessions.has_lost_majority() || self.sessions.ensemble.is_stalled());
         Trust::of(self.granted.timeout_ms).is_over(silent_for, lost_majority)
     }
 
     /// The leader has acknowledged a touch, or never will; the answer if it was a heartbeat.
-    fn vouched(&mut self, (tag, came_at, vouched): Touched) -> Option<Output> {
-        if !vouched {
+    fn renewed(&mut self, (tag, came_at, renewed): Touched) -> Option<Output> {
+        if !renewed {
             return None;
         }
-        self.vouched_at = self.vouched_at.max(came_at);
+        self.renewed_at = self.renewed_at.max(came_at);
         tag.map(|tag| Output::Heartbeat { tag })
     }
 
@@ -394,33 +394,38 @@ impl Attachment {
         self.sessions.replica.read(|tree| tree.contains(&delete.path))
     }
 
-    fn authenticate(&mut self, scheme: &str, credential: &[u8]) -> Answer {
+    fn authenticate(&mut self, scheme: &str, credential: &[u8]) -> RequestResult {
         if scheme == ADDRESS_SCHEME && self.identities.iter().any(|known| known.scheme == scheme) {
             // What it says of itself does not count, and what it is, is known.
-            return Answer::Done;
+            return RequestResult::Done;
         }
         let credential = Credential { scheme: scheme.into(), secret: credential.into() };
         // A guess is accepted as what it is, some user's: ZooKeeper does that too.
-        let is_guess = self.sessions.identifier.is_guess(&credential);
+        let is_guess = self.sessions.authenticator.is_guess(&credential);
         let answer = self.take_credential(&credential);
         let op = if is_guess { "auth_as_super" } else { "auth" };
-        self.sessions.audit.came(op, &self.identities, self.granted.session, answer == Answer::Done && !is_guess);
+        self.sessions.audit.came(
+            op,
+            &self.identities,
+            self.granted.session,
+            answer == RequestResult::Done && !is_guess,
+        );
         answer
     }
 
-    fn take_credential(&mut self, credential: &Credential) -> Answer {
-        let identifier = &self.sessions.identifier;
-        let Some(more) = identifier.of_credential(credential, &self.shown) else {
-            return Answer::Declined(Declined::AuthFailed);
+    fn take_credential(&mut self, credential: &Credential) -> RequestResult {
+        let authenticator = &self.sessions.authenticator;
+        let Some(more) = authenticator.of_credential(credential, &self.transport) else {
+            return RequestResult::Declined(Declined::AuthFailed);
         };
-        let end = identifier.send_away(&more, &self.sent_away);
-        if !self.proved.add(more) {
-            return Answer::Declined(Declined::AuthFailed);
+        let end = authenticator.send_away(&more, &self.sent_away);
+        if !self.principal.add(more) {
+            return RequestResult::Declined(Declined::AuthFailed);
         }
         self.proofs_end.extend(end);
-        self.identities = self.proved.identities.as_slice().into();
+        self.identities = self.principal.identities.as_slice().into();
         self.queue.set_identities(self.identities.clone());
-        Answer::Done
+        RequestResult::Done
     }
 
     /// Whatever comes from a client, or is taken by it, shows that it lives: some clients send no heartbeat while they
@@ -457,11 +462,11 @@ impl Drop for Attachment {
 }
 
 /// What becomes at once of a request that cannot be done without a majority.
-fn without_majority(request: &RequestKind) -> Option<Answer> {
+fn without_majority(request: &RequestKind) -> Option<RequestResult> {
     match request {
-        RequestKind::Write(Op::CloseSession { .. }) => Some(Answer::Done),
+        RequestKind::Write(Op::CloseSession { .. }) => Some(RequestResult::Done),
         RequestKind::Write(_) | RequestKind::Read { linearizable: true, .. } => {
-            Some(Answer::Declined(Declined::OnlyReads))
+            Some(RequestResult::Declined(Declined::OnlyReads))
         }
         RequestKind::Read { .. }
         | RequestKind::Auth { .. }

@@ -1,32 +1,31 @@
-//! What one client is promised, whatever door it came through.
+//! Sessions, independently of the wire protocol and of Raft.
 //!
-//! - [`attach`](Sessions::attach) opens or resumes a session: a command in the log, so that every later answer shows
-//!   at least what the session has seen.
-//! - [`Attachment`] keeps the order of one attached session, and stops serving it once this member can no longer
-//!   vouch for it.
-//! - [`part`](Sessions::part) sends clients away when the member ends, and serves on those that know no other.
+//! - [`attach`](Sessions::attach) opens or resumes a session with a command in the log, so that every later response
+//!   reflects at least what the session has seen.
+//! - [`Attachment`] orders the requests of one attached session, and stops serving it when its lease cannot be renewed.
+//! - [`part`](Sessions::part) redirects clients during shutdown, and keeps serving those that have no other endpoint.
 //!
-//! Flow control: an attachment takes at most `session_inflight_max` requests, and each write holds one of
-//! `member_inflight_max` permits from the time it is proposed until it is applied. A door reads its socket only
-//! while [`Attachment::has_room`]. So what a slow quorum or a slow client holds up ends at that client's socket.
-//!
-//! Knows no bytes of any protocol, and no Raft.
+//! Flow control: an attachment accepts at most `SESSION_INFLIGHT_MAX` requests, and each write holds some of the
+//! `MEMBER_INFLIGHT_MAX` permits from its proposal until it is applied. A frontend reads its socket only while
+//! [`Attachment::has_room`], so the backpressure of a slow quorum or a slow client ends at that client's socket.
 
-use std::sync::Arc;
+use std::{num::NonZeroU32, sync::Arc};
 
 use quorate_tree::SessionId;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    config::{SessionSettings, limits},
     ensemble::{Ensemble, NotReady},
     replica::Replica,
-    telemetry::{audit::Audit, metrics::SessionMetrics},
+    telemetry::{LogThrottle, audit::Audit, metrics::SessionMetrics},
 };
 
 mod access_text;
 mod attach;
 mod attachment;
+mod auth;
 mod drain;
 mod in_order;
 mod lease_wait;
@@ -34,20 +33,16 @@ mod permits;
 mod request;
 mod throttle;
 mod too_large;
-mod who;
 
-pub(crate) use access_text::{Right, check_who, parse as parse_access};
+pub(crate) use access_text::{Right, check_subject, parse as parse_access};
 pub(crate) use attach::{AttachError, AttachRequest, Resume};
 pub(crate) use attachment::{Attachment, Ended, Output};
+pub(crate) use auth::{ADDRESS_SCHEME, Authenticator, Credential, JwtKeys, KeysError, Principal, Transport, is_one_of};
 pub(crate) use request::{Request, RequestKind};
-pub(crate) use throttle::Rate;
 pub(crate) use too_large::TooLarge;
-pub(crate) use who::{
-    ADDRESS_SCHEME, Credential, Identifier, JwtKeys, KeysError, Proved, Shown, SuperDigest, Superusers, is_one_of,
-};
 
 use drain::Drain;
-use throttle::Throttle;
+use throttle::{Rate, Throttle};
 
 /// The bounds of a session.
 #[derive(Clone, Debug)]
@@ -59,10 +54,6 @@ pub(crate) struct SessionLimits {
     pub(crate) session_inflight_max: usize,
     /// One answer to a client of ZooKeeper.
     pub(crate) zookeeper_reply_bytes_max: usize,
-    /// Writes of all sessions here that are not yet applied. A large one counts as several.
-    pub(crate) member_inflight_max: usize,
-    /// How fast sessions are opened and resumed; `None` is as fast as they come.
-    pub(crate) rate: Option<Rate>,
 }
 
 /// The sessions of one member.
@@ -73,37 +64,47 @@ pub(crate) struct Sessions {
     limits: SessionLimits,
     writes: Arc<Semaphore>,
     throttle: Throttle,
-    identifier: Arc<Identifier>,
+    authenticator: Arc<Authenticator>,
     audit: Audit,
     metrics: SessionMetrics,
     departure: Drain,
-    too_large: too_large::Warnings,
+    too_large_warning: LogThrottle,
 }
 
 impl Sessions {
-    /// Nobody is served from the time on that `end` is cancelled.
-    pub(crate) fn new(
+    /// Builds the session layer, which serves clients until `stop` is cancelled.
+    pub(crate) fn build(
+        settings: &SessionSettings,
         ensemble: Ensemble,
         replica: Arc<Replica>,
-        limits: SessionLimits,
-        identifier: Arc<Identifier>,
+        authenticator: Arc<Authenticator>,
         audit: Audit,
         metrics: SessionMetrics,
-        end: CancellationToken,
+        stop: CancellationToken,
     ) -> Arc<Self> {
-        let writes = Arc::new(Semaphore::new(limits.member_inflight_max));
-        let (throttle, departure) = (Throttle::new(limits.rate), Drain::new(end));
+        let limits = SessionLimits {
+            timeout_ms_min: crate::clock::millis(*settings.timeouts().start()),
+            timeout_ms_max: crate::clock::millis(*settings.timeouts().end()),
+            session_inflight_max: limits::SESSION_INFLIGHT_MAX,
+            zookeeper_reply_bytes_max: limits::ZOOKEEPER_REPLY_BYTES_MAX,
+        };
+        let rate = NonZeroU32::new(settings.per_second).map(|per_second| Rate {
+            per_second,
+            burst: settings.burst.and_then(NonZeroU32::new).unwrap_or(per_second),
+        });
+        let writes = Arc::new(Semaphore::new(limits::MEMBER_INFLIGHT_MAX));
+        let (throttle, departure) = (Throttle::new(rate), Drain::new(stop));
         Arc::new(Self {
             ensemble,
             replica,
             limits,
             writes,
             throttle,
-            identifier,
+            authenticator,
             audit,
             metrics,
             departure,
-            too_large: too_large::Warnings::default(),
+            too_large_warning: LogThrottle::default(),
         })
     }
 
@@ -112,8 +113,8 @@ impl Sessions {
     }
 
     /// Who knows who is who.
-    pub(crate) fn identifier(&self) -> &Identifier {
-        &self.identifier
+    pub(crate) fn authenticator(&self) -> &Authenticator {
+        &self.authenticator
     }
 
     pub(crate) fn limits(&self) -> &SessionLimits {
@@ -127,7 +128,9 @@ impl Sessions {
 
     /// Tells the log of a write that will be refused.
     pub(crate) fn warn_too_large(&self, session: SessionId, too_large: &TooLarge) {
-        self.too_large.warn(session, too_large);
+        if self.too_large_warning.is_due() {
+            tracing::warn!(%session, %too_large, "rejected a write that is too large");
+        }
     }
 
     /// The timeout a client gets for the one it wants.
@@ -135,3 +138,7 @@ impl Sessions {
         wanted_ms.clamp(self.limits.timeout_ms_min, self.limits.timeout_ms_max)
     }
 }
+
+// Former names, until the code that is being moved uses the new ones.
+#[allow(unused_imports)]
+pub(crate) use {Authenticator as Identifier, Principal as Proved, Transport as Shown};

@@ -1,9 +1,9 @@
-//! The words in which both doors ask.
+//! The words in which both listeners ask.
 
 use bytes::Bytes;
 use quorate_tree::{Op, WriteNumber};
 
-use crate::replica::{Answer, Read};
+use crate::replica::{Read, RequestResult};
 
 /// One request of an attached session.
 #[derive(Debug)]
@@ -32,8 +32,8 @@ pub(crate) enum RequestKind {
     },
     /// What this connection has authenticated as.
     WhoAmI,
-    /// Answered by the door itself; keeps its place among the others.
-    Answered(Answer),
+    /// Answered by the listener itself; keeps its place among the others.
+    Answered(RequestResult),
     /// Answered out of order, once the leader has vouched for the session.
     Heartbeat,
 }

@@ -1,16 +1,7 @@
 //! Values that are larger than a node may hold. The tree refuses them, and its refusals have no numbers: here is what
 //! people are told of them.
 
-use std::time::Duration;
-
-use parking_lot::Mutex;
-use quorate_tree::{Limits, MultiOp, Op, SessionId};
-use tracing::warn;
-
-use crate::clock::{Clock, Moment};
-
-/// Between two warnings of a member: a client may try for ever.
-const WARNING_PAUSE: Duration = Duration::from_secs(60);
+use quorate_tree::{Limits, MultiOp, Op};
 
 /// What is too large, and for what.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -42,21 +33,6 @@ impl TooLarge {
                 MultiOp::Delete(_) | MultiOp::Check(_) => None,
             }),
             _ => None,
-        }
-    }
-}
-
-/// Tells the log of them, now and then.
-#[derive(Debug, Default)]
-pub(super) struct Warnings(Mutex<Option<Moment>>);
-
-impl Warnings {
-    pub(super) fn warn(&self, session: SessionId, too_large: &TooLarge) {
-        let now = Clock::now();
-        let mut warned_at = self.0.lock();
-        if warned_at.is_none_or(|before| now.since(before) >= WARNING_PAUSE) {
-            *warned_at = Some(now);
-            warn!(%session, %too_large, "rejected a write that is too large");
         }
     }
 }

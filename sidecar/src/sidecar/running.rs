@@ -3,15 +3,13 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use tokio::task::JoinHandle;
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{info, warn};
 
-use super::{Addresses, SidecarError};
+use super::{Addresses, ServerError, SidecarError};
 use crate::{
     config::limits,
-    ensemble::{Ensemble, Readiness},
-    front::Member,
-    session::Sessions,
+    ensemble::Readiness,
+    front::{Context, Member},
     status::StatusSource,
 };
 
@@ -20,24 +18,17 @@ use crate::{
 pub struct Running {
     pub(super) addresses: Addresses,
     pub(super) feed_address: Option<SocketAddr>,
-    pub(super) member: Arc<Member>,
-    pub(super) ensemble: Ensemble,
-    pub(super) sessions: Arc<Sessions>,
-    /// Ends the sessions' streams and the clients' door.
-    pub(super) stop_clients: CancellationToken,
-    /// Ends the operators' door, which stays open longest.
-    pub(super) stop_admin: CancellationToken,
-    pub(super) tracker: TaskTracker,
-    pub(super) client_server: Option<JoinHandle<()>>,
+    pub(super) context: Context,
+    /// The accept loop of each client frontend that is enabled, by name.
+    pub(super) client_servers: Vec<(&'static str, Option<JoinHandle<()>>)>,
     pub(super) admin_server: Option<JoinHandle<()>>,
-    pub(super) zookeeper_server: Option<JoinHandle<()>>,
 }
 
 impl Running {
     /// Returns whether the member passes the liveness checks of `/livez`. Call it periodically to detect a stall.
     #[must_use]
     pub fn is_live(&self) -> bool {
-        self.member.liveness().iter().all(|check| check.ok)
+        self.context.member.liveness().iter().all(|check| check.ok)
     }
 
     /// Returns the addresses on which the member listens.
@@ -58,15 +49,20 @@ impl Running {
     /// Cancel safe.
     pub async fn ready(&self) {
         // The sender lives as long as the ensemble, which this holds.
-        let _ = self.ensemble.readiness().wait_for(Readiness::is_ready).await;
+        let _ = self.context.member.ensemble().readiness().wait_for(Readiness::is_ready).await;
     }
 
     /// Waits for a fatal error, such as a disk failure or diverged state, and returns it.
     ///
     /// # Cancel safety
     /// Cancel safe.
+    pub async fn fatal_error(&self) -> ServerError {
+        self.context.member.ensemble().failed().await.into()
+    }
+
+    /// [`Running::fatal_error`] as a [`SidecarError`].
     pub async fn failed(&self) -> SidecarError {
-        SidecarError::from(&*self.ensemble.failed().await)
+        self.fatal_error().await.into()
     }
 
     /// Shuts the member down gracefully.
@@ -87,8 +83,8 @@ impl Running {
     /// Not cancel safe; see [`Running::shutdown`].
     pub async fn shutdown_within(self, leave_within: Duration) {
         info!(?leave_within, "leaving");
-        tokio::join!(self.hand_over(), self.sessions.part(leave_within));
-        self.end(Heir::Wanted).await;
+        tokio::join!(self.hand_over(), self.context.sessions.part(leave_within));
+        self.end(Successor::Wanted).await;
     }
 
     /// Shuts down as part of stopping the whole ensemble, without transferring leadership or waiting for clients to
@@ -97,10 +93,10 @@ impl Running {
     /// # Cancel safety
     /// Not cancel safe; see [`Running::shutdown`].
     pub async fn shutdown_with_all(self) {
-        self.end(Heir::NotWanted).await;
+        self.end(Successor::NotWanted).await;
     }
 
-    /// Shuts down after [`SidecarError::Removed`].
+    /// Shuts down after [`ServerError::Removed`].
     ///
     /// The member keeps answering admin requests for one second, because the command that removed it may be waiting for
     /// the result on this member.
@@ -108,13 +104,13 @@ impl Running {
     /// # Cancel safety
     /// Not cancel safe; see [`Running::shutdown`].
     pub async fn shutdown_removed(self) {
-        const LAST_ANSWERS: Duration = Duration::from_secs(1);
-        tokio::join!(self.sessions.part(LAST_ANSWERS), tokio::time::sleep(LAST_ANSWERS));
-        self.end(Heir::NotWanted).await;
+        const LINGER: Duration = Duration::from_secs(1);
+        tokio::join!(self.context.sessions.part(LINGER), tokio::time::sleep(LINGER));
+        self.end(Successor::NotWanted).await;
     }
 
     async fn hand_over(&self) {
-        if let Err(error) = self.ensemble.hand_over(None).await {
+        if let Err(error) = self.context.member.ensemble().hand_over(None).await {
             warn!(
                 %error,
                 "failed to transfer leadership; the other members will elect a leader after the election timeout"
@@ -122,49 +118,50 @@ impl Running {
         }
     }
 
-    async fn end(self, heir: Heir) {
-        if tokio::time::timeout(limits::DRAIN_MAX, self.drain(heir)).await.is_err() {
+    async fn end(self, successor: Successor) {
+        if tokio::time::timeout(limits::DRAIN_MAX, self.drain(successor)).await.is_err() {
             warn!("graceful shutdown timed out; aborting the remaining work");
         }
     }
 
-    async fn drain(self, heir: Heir) {
+    async fn drain(self, successor: Successor) {
         info!("shutting down");
-        self.stop_clients.cancel();
-        self.tracker.close();
-        if tokio::time::timeout(limits::CLIENTS_DRAIN_MAX, self.tracker.wait()).await.is_err() {
+        self.context.stop_clients.cancel();
+        self.context.tracker.close();
+        if tokio::time::timeout(limits::CLIENTS_DRAIN_MAX, self.context.tracker.wait()).await.is_err() {
             // Those who take nothing must not cost the others an election.
             warn!("timed out waiting for client connections to close; continuing the shutdown");
         }
-        if heir == Heir::Wanted {
+        if successor == Successor::Wanted {
             // It may have come back meanwhile.
             self.hand_over().await;
         }
-        join(self.client_server, "client").await;
-        join(self.zookeeper_server, "zookeeper").await;
-        self.ensemble.stop().await;
-        self.stop_admin.cancel();
+        for (name, server) in self.client_servers {
+            join(server, name).await;
+        }
+        self.context.member.ensemble().stop().await;
+        self.context.stop_admin.cancel();
         join(self.admin_server, "admin").await;
     }
 
     pub(crate) fn member(&self) -> &Arc<Member> {
-        &self.member
+        &self.context.member
     }
 }
 
 /// Whether somebody is to take over leadership from a member that ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Heir {
+enum Successor {
     Wanted,
     NotWanted,
 }
 
-/// Waits for a door to end. It waits for its connections, and some clients close them when they like.
-async fn join(task: Option<JoinHandle<()>>, door: &'static str) {
+/// Waits for a listener to end. It waits for its connections, and some clients close them when they like.
+async fn join(task: Option<JoinHandle<()>>, listener: &'static str) {
     let Some(mut task) = task else { return };
     match tokio::time::timeout(limits::CLIENTS_DRAIN_MAX, &mut task).await {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => warn!(%error, door, "listener task failed"),
+        Ok(Err(error)) => warn!(%error, door = listener, "listener task failed"),
         Err(_elapsed) => task.abort(),
     }
 }

@@ -40,7 +40,7 @@ pub(crate) struct Audit(Option<Arc<Log>>);
 #[derive(Debug)]
 struct Log {
     member: MemberId,
-    what: Told,
+    what: Level,
     /// To the thread, which begins with the first entry.
     entries: OnceLock<SyncSender<(SystemTime, Entry)>>,
     output: Mutex<Option<Output>>,
@@ -51,7 +51,7 @@ struct Log {
 
 /// What is written down; each includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Told {
+enum Level {
     Nothing,
     /// What the rules of access are about, which nobody has who did not ask for them.
     Rules,
@@ -83,13 +83,13 @@ pub(crate) struct Entry {
 /// What an operator has begun. It is written down when this is dropped: as `unknown` if the caller did not wait for its end.
 #[derive(Debug)]
 #[must_use]
-pub(crate) struct Deed {
+pub(crate) struct AuditedOperation {
     audit: Audit,
-    what: Told,
+    what: Level,
     entry: Entry,
 }
 
-impl Deed {
+impl AuditedOperation {
     /// Says what it concerns.
     pub(crate) fn about(&mut self, about: impl ToString) {
         let about = about.to_string();
@@ -98,7 +98,7 @@ impl Deed {
 
     /// Has it written down also where only the rules of access are.
     pub(crate) fn changes_rules(mut self) -> Self {
-        self.what = Told::Rules;
+        self.what = Level::Rules;
         self
     }
 
@@ -109,7 +109,7 @@ impl Deed {
     }
 }
 
-impl Drop for Deed {
+impl Drop for AuditedOperation {
     fn drop(&mut self) {
         self.audit.write(self.what, || self.entry.clone());
     }
@@ -124,19 +124,19 @@ impl Audit {
         metrics: AuditMetrics,
     ) -> io::Result<Self> {
         let what = match config.what {
-            Some(Audited::Off) => Told::Nothing,
-            Some(Audited::Access) => Told::Access,
-            Some(Audited::Writes) => Told::Writes,
-            Some(Audited::All) => Told::All,
-            None if has_tls => Told::Access,
-            None => Told::Rules,
+            Some(Audited::Off) => Level::Nothing,
+            Some(Audited::Access) => Level::Access,
+            Some(Audited::Writes) => Level::Writes,
+            Some(Audited::All) => Level::All,
+            None if has_tls => Level::Access,
+            None => Level::Rules,
         };
-        let output = if what == Told::Nothing { None } else { Some(Output::open(config.file.as_deref())?) };
+        let output = if what == Level::Nothing { None } else { Some(Output::open(config.file.as_deref())?) };
         let (output, strangers) = (Mutex::new(output), Mutex::new((Instant::now(), 0)));
         Ok(Self(Some(Arc::new(Log { member, what, entries: OnceLock::new(), output, strangers, metrics }))))
     }
 
-    fn write(&self, what: Told, entry: impl FnOnce() -> Entry) {
+    fn write(&self, what: Level, entry: impl FnOnce() -> Entry) {
         let Some(log) = self.0.as_ref().filter(|log| log.what >= what) else { return };
         if log.entries.get_or_init(|| log.begin()).try_send((SystemTime::now(), entry())).is_err() {
             log.metrics.dropped();
@@ -146,27 +146,31 @@ impl Audit {
     /// Somebody has got a session, or proved to be somebody else in it.
     pub(crate) fn came(&self, op: &'static str, identities: &[Identity], session: SessionId, is_accepted: bool) {
         let result = if is_accepted { "done" } else { "refused" };
-        self.write(Told::Access, || Entry::new(identities, Some(session), op, None, result));
+        self.write(Level::Access, || Entry::new(identities, Some(session), op, None, result));
     }
 
     /// An operator has asked for something, or somebody who is none.
     pub(crate) fn operated(&self, identities: &[Identity], from: Option<IpAddr>, op: &'static str, is_allowed: bool) {
         let result = if is_allowed { "done" } else { "no_auth" };
-        self.write(Told::Access, || Entry { from, ..Entry::new(identities, None, op, None, result) });
+        self.write(Level::Access, || Entry { from, ..Entry::new(identities, None, op, None, result) });
     }
 
     /// An operator, who may, begins something that can fail.
-    pub(crate) fn begin(&self, identities: &[Identity], op: &'static str) -> Deed {
-        Deed { audit: self.clone(), what: Told::Access, entry: Entry::new(identities, None, op, None, "unknown") }
+    pub(crate) fn begin(&self, identities: &[Identity], op: &'static str) -> AuditedOperation {
+        AuditedOperation {
+            audit: self.clone(),
+            what: Level::Access,
+            entry: Entry::new(identities, None, op, None, "unknown"),
+        }
     }
 
     /// A caller has not shown what the port asks for.
     pub(crate) fn kept_out(&self, from: Option<IpAddr>, op: &'static str, reason: &str) {
-        let Some(log) = self.0.as_ref().filter(|log| log.what >= Told::Access) else { return };
+        let Some(log) = self.0.as_ref().filter(|log| log.what >= Level::Access) else { return };
         if !log.has_room_for_a_stranger(Instant::now()) {
             return log.metrics.dropped();
         }
-        self.write(Told::Access, || Entry {
+        self.write(Level::Access, || Entry {
             from,
             about: Some(reason.into()),
             ..Entry::new(&[], None, op, None, "no_auth")
@@ -193,10 +197,10 @@ impl Audit {
                 Some(_) => "refused",
             };
             let what = match op {
-                _ if by_rules => Told::Rules,
-                _ if is_refused => Told::Access,
-                Op::SetAcl(_) => Told::Access,
-                _ => Told::Writes,
+                _ if by_rules => Level::Rules,
+                _ if is_refused => Level::Access,
+                Op::SetAcl(_) => Level::Access,
+                _ => Level::Writes,
             };
             self.write(what, || Entry {
                 zxid: Some(zxid.0),
@@ -240,9 +244,9 @@ impl Audit {
             (false, false) => "done",
         };
         let what = match (is_refused, by_rules) {
-            (_, true) => Told::Rules,
-            (true, false) => Told::Access,
-            (false, false) => Told::All,
+            (_, true) => Level::Rules,
+            (true, false) => Level::Access,
+            (false, false) => Level::All,
         };
         if by_rules {
             self.not_granted(is_refused);
@@ -457,7 +461,7 @@ mod tests {
             Audit::start(MemberId(1), &config::Audit::default(), has_tls, metrics).unwrap()
         };
 
-        assert_eq!(start(false).0.unwrap().what, Told::Rules);
-        assert_eq!(start(true).0.unwrap().what, Told::Access);
+        assert_eq!(start(false).0.unwrap().what, Level::Rules);
+        assert_eq!(start(true).0.unwrap().what, Level::Access);
     }
 }

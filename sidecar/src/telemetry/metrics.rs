@@ -26,13 +26,13 @@ use crate::{
     storage::FlushReport,
 };
 
-mod doors;
+mod connections;
 mod feed;
 mod process;
 mod summary;
 mod zookeeper;
 
-pub(crate) use doors::{AuditMetrics, DoorMetrics, DoorsMetrics, Handshake, TlsMetrics};
+pub(crate) use connections::{AuditMetrics, ConnectionMetrics, Handshake, ListenerMetrics, TlsMetrics};
 pub(crate) use summary::{Figures, Summary, Tally};
 pub(crate) use zookeeper::ZookeeperMetrics;
 
@@ -51,7 +51,7 @@ pub(crate) struct Metrics {
     pub(crate) storage: StorageMetrics,
     pub(crate) ensemble: EnsembleMetrics,
     pub(crate) sessions: SessionMetrics,
-    pub(crate) doors: DoorsMetrics,
+    pub(crate) doors: ConnectionMetrics,
     pub(crate) tls: TlsMetrics,
     pub(crate) audit: AuditMetrics,
     pub(crate) zookeeper: ZookeeperMetrics,
@@ -199,7 +199,7 @@ impl Metrics {
             storage: StorageMetrics::new(&meter),
             ensemble: EnsembleMetrics::new(&meter),
             sessions: SessionMetrics::new(&meter),
-            doors: DoorsMetrics::new(&meter),
+            doors: ConnectionMetrics::new(&meter),
             tls: TlsMetrics::new(&meter),
             audit: AuditMetrics::new(&meter),
             zookeeper: ZookeeperMetrics::new(&meter),

@@ -1,4 +1,4 @@
-//! The ZooKeeper door as its clients see it: bytes over real sockets, to real members.
+//! The ZooKeeper listener as its clients see it: bytes over real sockets, to real members.
 
 mod auth;
 mod client;

@@ -529,7 +529,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// More than an answer of the other door may have.
+/// More than an answer of the other listener may have.
 #[tokio::test]
 async fn a_list_is_given_whole_however_long_it_is() {
     let ensemble = member().await;

@@ -191,7 +191,7 @@ async fn reconnect(address: &str, request: &ConnectRequest) -> Client {
 }
 
 #[tokio::test]
-async fn writes_and_reads_of_both_doors_meet() {
+async fn writes_and_reads_of_both_listeners_meet() {
     let ensemble = member().await;
     let mut zookeeper = Client::open(&ensemble.zookeeper_endpoint(1)).await;
     let native = quorate::Client::builder(ensemble.endpoint(1)).connect().await.unwrap();

@@ -117,7 +117,7 @@ async fn conf_names_the_members_as_their_node_does() {
     let address = ensemble.zookeeper_endpoint(1);
     let mut client = Client::open(&address).await;
 
-    // The leader writes it soon after it leads, and again when it has heard where the doors of the others are.
+    // The leader writes it soon after it leads, and again when it has heard where the listeners of the others are.
     eventually("both say the same", async || {
         let conf = word(&address, "conf").await;
         let Ok(Response::Data { data: Some(data), .. }) = client.ask(get_data("/zookeeper/config", false)).await else {

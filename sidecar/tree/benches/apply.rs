@@ -1,7 +1,7 @@
 //! What commands, reads and snapshots cost in the tree alone, while it is small and when it is large.
 //!
-//! `cargo bench -p quorate-tree`. The author is a client of the ZooKeeper door, who is known by its address, unless the
-//! name of a case says that writes are numbered, as those of the other door are.
+//! `cargo bench -p quorate-tree`. The author is a client of the ZooKeeper listener, who is known by its address, unless the
+//! name of a case says that writes are numbered, as those of the other listener are.
 
 use std::{cell::RefCell, hint::black_box};
 

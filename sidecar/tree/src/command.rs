@@ -45,7 +45,7 @@ pub struct Author {
     pub session: SessionId,
     /// The attachment the session had when it sent this. An older one is refused as moved.
     pub attachment: u64,
-    /// Set by doors whose clients number their writes.
+    /// Set by listeners whose clients number their writes.
     pub write: Option<WriteNumber>,
     /// What the connection has authenticated as.
     /// Shared: every write of a connection says the same.
@@ -78,7 +78,7 @@ pub enum Op {
     /// Begins a session, attached to the proposing member. Refused with `BadArguments` for a password that cannot be
     /// one.
     OpenSession {
-        /// Already clamped by the door.
+        /// Already clamped by the listener.
         timeout_ms: u32,
         /// 16 random bytes, or the 32 of their [`secret_hash`](crate::secret_hash), as from level 2 on.
         password: Bytes,
@@ -191,7 +191,7 @@ pub struct Create {
     pub data: Option<Bytes>,
     /// How it lives.
     pub mode: CreateMode,
-    /// Must not be empty; doors put in world:anyone where the client gave none.
+    /// Must not be empty; listeners put in world:anyone where the client gave none.
     pub acl: Vec<Acl>,
 }
 

@@ -172,7 +172,7 @@ impl Bench {
         let base = format!("/bench/{:016x}", rand::random::<u64>());
         let mut reports = Vec::new();
         let mut measured = stop.or(self.measure_all(&workloads, &target, &base, &mut reports)).await;
-        let is_told = measured.as_ref().is_err_and(Failure::is_told);
+        let is_interrupted = measured.as_ref().is_err_and(Failure::is_interrupted);
         // Print the results even if the cleanup fails.
         if !reports.is_empty() {
             self.print(&reports)?;
@@ -185,18 +185,18 @@ impl Bench {
                     biased;
                     cleaned = self.clean_up(&target, &base, &workloads) => cleaned_up = cleaned,
                     // After an interruption, do not wait for the ensemble to accept writes again.
-                    () = target.unserved(), if is_told => is_left = true,
+                    () = target.unserved(), if is_interrupted => is_left = true,
                 }
             })
             .await;
             if is_left {
-                output::say(format_args!(
+                output::message(format_args!(
                     "failed to delete the benchmark nodes under {base}: no member accepts writes"
                 ));
                 return measured.map(|()| ExitCode::SUCCESS);
             }
         }
-        if is_told {
+        if is_interrupted {
             measured = Err(Failure::new(
                 Exit::Refused,
                 "interrupted before all workloads finished; \

@@ -146,7 +146,7 @@ impl ZookeeperSession {
         loop {
             match self.connection.hear()? {
                 None => return Ok(None),
-                Some(Heard::Answer(note, result)) => return Ok(Some((note, result))),
+                Some(Heard::Response(note, result)) => return Ok(Some((note, result))),
                 Some(Heard::Event) => self.events += 1,
                 Some(Heard::Pong) => self.pongs += 1,
             }

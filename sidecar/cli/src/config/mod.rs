@@ -1,11 +1,11 @@
 //! The settings of `quorate serve`. Each is taken from the last of these that has it: default, zoo.cfg, file, environment,
 //! flag.
 //!
-//! clap (flags, environment), serde (file) and [`zoo_cfg`] parse the settings; [`Config`] is the typed and checked result.
+//! clap (flags, environment), serde (file) and [`zoo_cfg`] parse the settings; [`Settings`] is the typed and checked result.
 
 use std::{path::Path, time::Duration};
 
-use quorate_sidecar::{Address, Audit, CheckError, CheckWarning, Config, Feed, Tls, Voters};
+use quorate_sidecar::{CheckError, CheckWarning, Feed, Jwt, Settings, Voters, internal::IncompleteJwt};
 use quorate_tree::MemberId;
 
 use crate::telemetry::{self, LogFormat};
@@ -26,18 +26,9 @@ use zoo_cfg::ZooCfgError;
 /// All settings of the process.
 #[derive(Debug)]
 pub(crate) struct Resolved {
-    pub(crate) member: Config,
-    pub(crate) feed: Option<Feed>,
-    pub(crate) tls: Tls,
-    pub(crate) audit: Audit,
-    /// Addresses of members of an existing ensemble.
-    pub(crate) join: Vec<Address>,
-    /// Whether ZooKeeper clients may change the membership.
-    pub(crate) reconfig: bool,
+    pub(crate) settings: Settings,
     /// How long a member that is shutting down serves clients with no other endpoint, if set.
     pub(crate) leave_within: Option<Duration>,
-    /// The maximum size of a ZooKeeper request, if the zoo.cfg sets it.
-    pub(crate) zookeeper_request_bytes_max: Option<usize>,
     pub(crate) telemetry: telemetry::Options,
     pub(crate) warnings: Vec<CheckWarning>,
     /// Notes about the zoo.cfg, one line each.
@@ -71,6 +62,9 @@ pub(crate) enum ConfigError {
      --feed-to"
     )]
     FeedToWithoutTls,
+    /// Only some of the JWT settings are set.
+    #[error(transparent)]
+    Jwt(#[from] IncompleteJwt),
     /// The settings contradict each other.
     #[error(transparent)]
     Check(#[from] CheckError),
@@ -99,45 +93,25 @@ pub(crate) fn resolve(
         (layer, stores) = (layer.over(zoo.layer), zoo.stores);
         (notes, zookeeper_request_bytes_max) = (zoo.notes, zoo.request_bytes_max);
     }
-    let reconfig = layer.reconfig.unwrap_or_default();
-    let leave_within_ms = layer.leave_within_ms;
-    let join = layer.join.clone().unwrap_or_default();
-    let (mut member, telemetry, mut tls, audit) = settle(layer.clone())?;
-    stores.apply(&mut tls);
+    let leave_within = layer.leave_within_ms.map(Duration::from_millis);
+    let (mut settings, telemetry) = settle(layer.clone())?;
+    stores.apply(&mut settings.tls);
+    settings.zookeeper.request_bytes_max = zookeeper_request_bytes_max;
     if zoo_cfg.is_some() {
         // ZooKeeper has no such ports, and the defaults would collide between members on one host.
-        member.client_addr = layer.client_addr;
-        member.admin_addr = layer.admin_addr;
-        notes.insert(0, format!("member {} of {}, data in {}", member.id, member.ensemble, member.data_dir.display()));
+        (settings.listeners.client_addr, settings.listeners.admin_addr) = (layer.client_addr, layer.admin_addr);
+        let Settings { id, ensemble, storage, .. } = &settings;
+        notes.insert(0, format!("member {id} of {}, data in {}", ensemble.voters, storage.data_dir.display()));
     }
-    let mut warnings = member.check_joining(&tls, !join.is_empty())?;
-    let mut feed = layer.feed_addr.map(Feed::new);
-    if let Some(feed) = &mut feed {
-        feed.observers_max = layer.feed_max.unwrap_or(feed.observers_max);
-        feed.admitted = layer.feed_to.unwrap_or_default();
-        if !feed.admitted.is_empty() && !tls.is_on() {
-            return Err(ConfigError::FeedToWithoutTls);
-        }
-        warnings.extend(feed.check(&member, &tls)?);
+    if settings.ensemble.feed.as_ref().is_some_and(|feed| !feed.admitted.is_empty()) && !settings.tls.is_on() {
+        return Err(ConfigError::FeedToWithoutTls);
     }
-    let leave_within = leave_within_ms.map(Duration::from_millis);
-    Ok(Resolved {
-        member,
-        feed,
-        tls,
-        audit,
-        join,
-        reconfig,
-        leave_within,
-        zookeeper_request_bytes_max,
-        telemetry,
-        warnings,
-        notes,
-    })
+    let warnings = settings.check()?;
+    Ok(Resolved { settings, leave_within, telemetry, warnings, notes })
 }
 
 /// Fills in the defaults.
-fn settle(layer: Layer) -> Result<(Config, telemetry::Options, Tls, Audit), ConfigError> {
+fn settle(layer: Layer) -> Result<(Settings, telemetry::Options), ConfigError> {
     // Taken apart without `..`: a setting that nobody reads does not compile.
     let Layer {
         id,
@@ -146,10 +120,9 @@ fn settle(layer: Layer) -> Result<(Config, telemetry::Options, Tls, Audit), Conf
         join,
         client_addr,
         peer_addr,
-        // They have a type of their own.
-        feed_addr: _,
-        feed_max: _,
-        feed_to: _,
+        feed_addr,
+        feed_max,
+        feed_to,
         admin_addr,
         insecure,
         connections_per_address,
@@ -167,7 +140,7 @@ fn settle(layer: Layer) -> Result<(Config, telemetry::Options, Tls, Audit), Conf
         otlp_endpoint,
         zookeeper_addr,
         four_letter_words,
-        reconfig: _,
+        reconfig,
         super_digest,
         audit,
         audit_file,
@@ -194,43 +167,60 @@ fn settle(layer: Layer) -> Result<(Config, telemetry::Options, Tls, Audit), Conf
     let id = id.ok_or_else(|| missing("the member ID", "id N", "QUORATE_ID", "id"))?;
     let data_dir =
         data_dir.ok_or_else(|| missing("the data directory", "data-dir DIR", "QUORATE_DATA_DIR", "data_dir"))?;
-    let ensemble = ensemble
-        .or_else(|| join.map(|_| Voters::default()))
+    let voters = ensemble
+        .or_else(|| join.as_ref().map(|_| Voters::default()))
         .ok_or_else(|| missing("the member list", "ensemble 1=HOST:PORT,2=...", "QUORATE_ENSEMBLE", "[ensemble]"))?;
-    let default = Config::new(MemberId(id), data_dir, ensemble);
-    let member = Config {
-        client_addr: client_addr.or(default.client_addr),
-        peer_addr: peer_addr.unwrap_or(default.peer_addr),
-        admin_addr: admin_addr.or(default.admin_addr),
-        zookeeper_addr,
-        four_letter_words: four_letter_words.unwrap_or(default.four_letter_words),
-        insecure: insecure.unwrap_or(default.insecure),
-        connections_per_address: connections_per_address.unwrap_or(default.connections_per_address),
-        sessions_per_second: sessions_per_second.unwrap_or(default.sessions_per_second),
-        sessions_burst,
-        super_digest,
-        tick: tick_ms.map_or(default.tick, Duration::from_millis),
-        session_timeout_min: session_timeout_min_ms.map(Duration::from_millis),
-        session_timeout_max: session_timeout_max_ms.map(Duration::from_millis),
-        election_timeout: election_timeout_ms.map_or(default.election_timeout, Duration::from_millis),
-        reap_period: reap_period_ms.map_or(default.reap_period, Duration::from_millis),
-        ..default
-    };
+    let mut settings = Settings::new(MemberId(id), data_dir, voters);
+    let Settings { ensemble, listeners, zookeeper, sessions, tls, auth, .. } = &mut settings;
+    let millis = |ms: Option<u64>| ms.map(Duration::from_millis);
+
+    set(&mut ensemble.join, join);
+    set(&mut ensemble.peer_addr, peer_addr);
+    set(&mut ensemble.election_timeout, millis(election_timeout_ms));
+    set(&mut ensemble.reap_period, millis(reap_period_ms));
+    if let Some(address) = feed_addr {
+        let feed = ensemble.feed.insert(Feed::new(address));
+        set(&mut feed.observers_max, feed_max);
+        set(&mut feed.admitted, feed_to);
+    }
+
+    set(&mut listeners.client_addr, client_addr.map(Some));
+    set(&mut listeners.admin_addr, admin_addr.map(Some));
+    set(&mut listeners.connections_per_address, connections_per_address);
+    set(&mut listeners.insecure, insecure);
+
+    zookeeper.address = zookeeper_addr;
+    set(&mut zookeeper.four_letter_words, four_letter_words);
+    set(&mut zookeeper.reconfig, reconfig);
+
+    set(&mut sessions.tick, millis(tick_ms));
+    (sessions.timeout_min, sessions.timeout_max) = (millis(session_timeout_min_ms), millis(session_timeout_max_ms));
+    set(&mut sessions.per_second, sessions_per_second);
+    sessions.burst = sessions_burst;
+
+    (tls.authority, tls.certificate, tls.key) = (tls_authority, tls_cert, tls_key);
+    (tls.ca, tls.peer_ca, tls.crl, tls.zookeeper_addr) = (tls_ca, tls_peer_ca, tls_crl, zookeeper_tls_addr);
+    set(&mut tls.names, tls_names);
+    set(&mut tls.operators, operators);
+    set(&mut tls.only, tls_only);
+    set(&mut tls.client_auth, client_auth);
+
+    (auth.super_digest, auth.jwt) = (super_digest, Jwt::from_parts(jwt_keys, jwt_issuer, jwt_audience)?);
+    (settings.audit.what, settings.audit.file) = (audit, audit_file);
+
     let telemetry = telemetry::Options {
         log_level: log_level.unwrap_or_else(|| "info".into()),
         log_format: log_format.unwrap_or(LogFormat::Auto),
         otlp_endpoint,
     };
-    let mut tls = Tls::default();
-    (tls.authority, tls.certificate, tls.key) = (tls_authority, tls_cert, tls_key);
-    (tls.ca, tls.peer_ca, tls.crl) = (tls_ca, tls_peer_ca, tls_crl);
-    (tls.names, tls.operators) = (tls_names.unwrap_or_default(), operators.unwrap_or_default());
-    tls.zookeeper_addr = zookeeper_tls_addr;
-    (tls.jwt_keys, tls.jwt_issuer, tls.jwt_audience) = (jwt_keys, jwt_issuer, jwt_audience);
-    (tls.only, tls.client_auth) = (tls_only.unwrap_or_default(), client_auth.unwrap_or_default());
-    let mut audited = Audit::default();
-    (audited.what, audited.file) = (audit, audit_file);
-    Ok((member, telemetry, tls, audited))
+    Ok((settings, telemetry))
+}
+
+/// Replaces a default if a layer has a value.
+fn set<T>(setting: &mut T, value: Option<T>) {
+    if let Some(value) = value {
+        *setting = value;
+    }
 }
 
 #[cfg(test)]
@@ -254,8 +244,8 @@ mod tests {
     fn defaults_fill_what_no_layer_says() {
         let resolved = resolve(smallest(), None, None).unwrap();
 
-        let expected = Config::new(MemberId(1), "data", "1=127.0.0.1:7201".parse().unwrap());
-        assert_eq!(resolved.member, expected);
+        let expected = Settings::new(MemberId(1), "data", "1=127.0.0.1:7201".parse().unwrap());
+        assert_eq!(resolved.settings, expected);
         assert_eq!(resolved.warnings, [CheckWarning::Alone]);
     }
 
@@ -265,12 +255,12 @@ mod tests {
         file.write_all(b"tick_ms = 500\nelection_timeout_ms = 300\nclient_addr = '127.0.0.1:1'").unwrap();
         let flags = Layer { tick_ms: Some(1000), ..smallest() };
 
-        let member = resolve(flags, Some(file.path()), None).unwrap().member;
+        let member = resolve(flags, Some(file.path()), None).unwrap().settings;
 
-        assert_eq!(member.tick, Duration::from_secs(1));
-        assert_eq!(member.election_timeout, Duration::from_millis(300));
-        assert_eq!(member.client_addr, Some(Address::loopback(1)));
-        assert_eq!(member.peer_addr, Address::loopback(7201));
+        assert_eq!(member.sessions.tick, Duration::from_secs(1));
+        assert_eq!(member.ensemble.election_timeout, Duration::from_millis(300));
+        assert_eq!(member.listeners.client_addr, Some(Address::loopback(1)));
+        assert_eq!(member.ensemble.peer_addr, Address::loopback(7201));
     }
 
     #[test]

@@ -62,7 +62,7 @@ struct Found {
 }
 
 /// A node to copy.
-struct Place {
+struct PendingNode {
     path: String,
     /// Whether the parent's ACL allows only authenticated users to create it.
     guarded: bool,
@@ -109,7 +109,7 @@ pub(super) async fn copy(
 ) -> Result<Vec<Counter>, CopyError> {
     make_ancestors(ends, base, options, report).await?;
     let mut counters = Vec::new();
-    let mut waiting = vec![Place { path: base.to_owned(), guarded: false }];
+    let mut waiting = vec![PendingNode { path: base.to_owned(), guarded: false }];
     let mut in_flight = FuturesUnordered::new();
     loop {
         while in_flight.len() < IN_FLIGHT_MAX
@@ -124,7 +124,7 @@ pub(super) async fn copy(
         }
         if done.is_there() {
             let below = done.children.iter().map(|name| below(&done.path, name));
-            let places = below.map(|path| Place { path, guarded: done.guards });
+            let places = below.map(|path| PendingNode { path, guarded: done.guards });
             waiting.extend(places.filter(|place| place.path != OF_THE_SERVER));
             let created = created(done.stat.cversion, done.stat.num_children);
             if created > 0 {
@@ -144,7 +144,7 @@ async fn make_ancestors(ends: Ends<'_>, base: &str, options: Options, report: &m
         if ends.client.exists(ancestor).await?.is_some() {
             continue;
         }
-        let done = copy_one(ends, Place { path: ancestor.to_owned(), guarded: false }, options).await?;
+        let done = copy_one(ends, PendingNode { path: ancestor.to_owned(), guarded: false }, options).await?;
         if matches!(done.became, Became::Gone) {
             return Err(CopyError::NoSource(ancestor.to_owned()));
         }
@@ -196,7 +196,11 @@ impl Done {
     }
 }
 
-async fn copy_one(ends: Ends<'_>, Place { path, guarded }: Place, options: Options) -> Result<Done, CopyError> {
+async fn copy_one(
+    ends: Ends<'_>,
+    PendingNode { path, guarded }: PendingNode,
+    options: Options,
+) -> Result<Done, CopyError> {
     let unseen = |path, became| Done {
         path,
         became,

@@ -118,7 +118,7 @@ impl Import {
         let path = self.source.path.as_str();
         // If the sync is rejected, the first read is too, and that error is reported.
         let _ = ends.zookeeper.ask(Request::Sync { path: Some(path.to_owned().into()) }).await?;
-        let (known, level) = (self.ensemble.says_who_it_is(), ends.client.admin().status().await?.level);
+        let (known, level) = (self.ensemble.has_credentials(), ends.client.admin().status().await?.level);
         let options = Options { dry_run: self.dry_run, overwrite: self.overwrite, known, level };
         let counters = copy::copy(ends, path, options, report, progress).await?;
         if !self.dry_run && !self.no_counters {

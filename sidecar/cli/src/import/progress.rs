@@ -38,7 +38,7 @@ impl Progress {
         if self.terminal {
             output::show(line);
         } else {
-            output::say(line);
+            output::message(line);
         }
     }
 

@@ -57,13 +57,13 @@ pub(super) enum Unreachable {
     Credential,
 }
 
-type Answer = oneshot::Sender<Result<Response, ErrorCode>>;
+type Responder = oneshot::Sender<Result<Response, ErrorCode>>;
 
 /// A request and who waits for its answer.
 #[derive(Debug)]
 struct Asked {
     request: Request<'static>,
-    answer: Answer,
+    answer: Responder,
 }
 
 impl std::str::FromStr for Credential {
@@ -121,7 +121,7 @@ impl Zookeeper {
         Err(Unreachable::Nobody(said))
     }
 
-    fn over(connection: Connection<Answer>, granted: &ConnectResponse, answer_within: Duration) -> Self {
+    fn over(connection: Connection<Responder>, granted: &ConnectResponse, answer_within: Duration) -> Self {
         // Callers wait while the channel is full.
         let (requests, asked) = mpsc::channel(IN_FLIGHT_MAX);
         let end = Arc::new(OnceLock::new());
@@ -171,7 +171,7 @@ impl Zookeeper {
 
 /// What the task behind a connection owns.
 struct Link {
-    connection: Connection<Answer>,
+    connection: Connection<Responder>,
     asked: mpsc::Receiver<Asked>,
 }
 
@@ -199,7 +199,7 @@ impl Link {
     /// Delivers every complete response to its caller.
     fn answer_all(&mut self) -> std::io::Result<()> {
         while let Some(heard) = self.connection.hear()? {
-            if let Heard::Answer(answer, said) = heard {
+            if let Heard::Response(answer, said) = heard {
                 // The caller may have timed out.
                 let _ = answer.send(said);
             }

@@ -22,11 +22,11 @@ use tokio::{
 
 use super::{
     moment::Moment,
-    warden::{self, OnLoss},
-    wire::{self, News, Order},
+    watchdog::{self, OnLoss},
+    wire::{self, Event, Instruction},
 };
 
-/// How long a warden may take to call back: it is a start of this same binary.
+/// How long a watchdog may take to call back: it is a start of this same binary.
 const CALL_BACK_MAX: Duration = Duration::from_secs(10);
 
 /// What is to be run.
@@ -38,31 +38,31 @@ pub(super) struct Launch {
     pub(super) on_loss: OnLoss,
 }
 
-/// A command that runs, and its warden.
+/// A command that runs, and its watchdog.
 #[derive(Debug)]
 pub(super) struct Guarded {
-    warden: Child,
-    orders: OwnedWriteHalf,
-    news: Lines<BufReader<OwnedReadHalf>>,
+    watchdog: Child,
+    instructions: OwnedWriteHalf,
+    event: Lines<BufReader<OwnedReadHalf>>,
     group: Option<Pid>,
 }
 
 /// What happens to a command.
 #[derive(Debug)]
 pub(super) enum Happening {
-    News(News),
+    Event(Event),
     /// The command exited with this code.
     Ended(u8),
 }
 
 impl Guarded {
-    /// Starts the warden, and through it the command, which may run until `until`.
+    /// Starts the watchdog, and through it the command, which may run until `until`.
     pub(super) async fn start(launch: Launch, until: Moment) -> io::Result<Self> {
-        // Only this user can enter, and the warden comes once.
+        // Only this user can enter, and the watchdog comes once.
         let meeting = TempDir::with_prefix("quorate-lock-")?;
-        let socket = meeting.path().join("warden");
+        let socket = meeting.path().join("watchdog");
         let listener = UnixListener::bind(&socket)?;
-        let mut warden = Command::new(this_binary()?)
+        let mut watchdog = Command::new(this_binary()?)
             .arg0("quorate")
             .arg("__warden")
             .arg("--socket")
@@ -78,17 +78,17 @@ impl Guarded {
         let stream = select! {
             biased;
             accepted = time::timeout(CALL_BACK_MAX, listener.accept()) => accepted.map_err(io::Error::from)??.0,
-            ended = warden.wait() => return Err(io::Error::other(format!("the watchdog process exited during startup: {}", ended?))),
+            ended = watchdog.wait() => return Err(io::Error::other(format!("the watchdog process exited during startup: {}", ended?))),
         };
-        let (news, orders) = stream.into_split();
-        let mut guarded = Self { warden, orders, news: BufReader::new(news).lines(), group: None };
-        guarded.tell(Order::HeldUntil(until)).await;
+        let (event, instructions) = stream.into_split();
+        let mut guarded = Self { watchdog, instructions, event: BufReader::new(event).lines(), group: None };
+        guarded.tell(Instruction::HeldUntil(until)).await;
         Ok(guarded)
     }
 
     /// Sends an order to the watchdog. [`Guarded::next`] detects a watchdog that has exited.
-    pub(super) async fn tell(&mut self, order: Order) {
-        let _ = self.orders.write_all(&wire::line(&order)).await;
+    pub(super) async fn tell(&mut self, instruction: Instruction) {
+        let _ = self.instructions.write_all(&wire::line(&instruction)).await;
     }
 
     /// Waits for the next event. `Ended` is the last one.
@@ -96,15 +96,15 @@ impl Guarded {
     /// # Cancel safety
     /// Cancel safe.
     pub(super) async fn next(&mut self) -> io::Result<Happening> {
-        let Self { warden, news, group, .. } = self;
+        let Self { watchdog, event, group, .. } = self;
         loop {
             // Deliver messages that were sent before the exit first.
             let line = select! {
                 biased;
-                line = news.next_line() => line,
-                status = warden.wait() => {
+                line = event.next_line() => line,
+                status = watchdog.wait() => {
                     let status = status?;
-                    match news.next_line().await {
+                    match event.next_line().await {
                         Ok(Some(line)) => Ok(Some(line)),
                         _ => return Ok(Happening::Ended(ended(status, *group))),
                     }
@@ -113,13 +113,13 @@ impl Guarded {
             match line {
                 Ok(Some(line)) => {
                     if let Ok(said) = serde_json::from_str(&line) {
-                        if let News::Started(id) = said {
+                        if let Event::Started(id) = said {
                             *group = i32::try_from(id).ok().and_then(Pid::from_raw);
                         }
-                        return Ok(Happening::News(said));
+                        return Ok(Happening::Event(said));
                     }
                 }
-                Ok(None) | Err(_) => return Ok(Happening::Ended(ended(warden.wait().await?, *group))),
+                Ok(None) | Err(_) => return Ok(Happening::Ended(ended(watchdog.wait().await?, *group))),
             }
         }
     }
@@ -138,7 +138,7 @@ fn ended(status: std::process::ExitStatus, group: Option<Pid>) -> u8 {
         // It may already have exited.
         let _ = kill_process_group(group, Signal::KILL);
     }
-    warden::code(status)
+    watchdog::code(status)
 }
 
 /// The command reads what is piped to it. A terminal stays with `quorate lock`: in a process group of its own the

@@ -1,6 +1,6 @@
 //! `quorate lock`: runs a command while holding a lock.
 //!
-//! Three processes are involved. This one holds the lock and its session. The watchdog ([`warden`]) stops the command
+//! Three processes are involved. This one holds the lock and its session. The watchdog ([`watchdog`]) stops the command
 //! before another client can acquire the lock, even if this process hangs or is killed. The third is the command
 //! itself.
 
@@ -23,8 +23,8 @@ use tokio::{
 use self::{
     command::{Guarded, Happening, Launch},
     moment::Moment,
-    warden::OnLoss,
-    wire::{News, Order},
+    watchdog::OnLoss,
+    wire::{Event, Instruction},
 };
 use super::{
     ensemble::{Ensemble, duration},
@@ -35,10 +35,10 @@ use super::{
 
 mod command;
 mod moment;
-mod warden;
+mod watchdog;
 mod wire;
 
-pub(super) use warden::Warden;
+pub(super) use watchdog::Watchdog;
 
 /// How often the lease deadline is sent to the watchdog.
 const TELL_EVERY: Duration = Duration::from_millis(100);
@@ -114,26 +114,26 @@ impl Lock {
         let mut signals = Signals::listen(PASSED_ON.into_iter().chain([Signal::TSTP]))?;
         let name = format!("quorate lock {}", self.name);
         let connected = self.ensemble.client(|builder| builder.session_timeout(self.ttl).client_name(name));
-        let client = unless_told(&mut signals, connected).await?;
+        let client = unless_interrupted(&mut signals, connected).await?;
         let outcome = self.hold(&client, &mut signals).await;
         // If closing fails, the session expires.
-        let within = if outcome.as_ref().is_err_and(Failure::is_told) { LEAVING_MAX } else { RELEASE_MAX };
-        unless_told(&mut signals, async { Ok(client.close(within).await) }).await?.ok();
+        let within = if outcome.as_ref().is_err_and(Failure::is_interrupted) { LEAVING_MAX } else { RELEASE_MAX };
+        unless_interrupted(&mut signals, async { Ok(client.close(within).await) }).await?.ok();
         outcome
     }
 
     async fn hold(&self, client: &Client, signals: &mut Signals) -> Result<ExitCode, Failure> {
         let mutex = Mutex::new(client, self.path()).map_err(Failure::from_recipe)?;
-        let guard = unless_told(signals, self.acquire(&mutex)).await?;
+        let guard = unless_interrupted(signals, self.acquire(&mutex)).await?;
         let outcome = self.supervise(&guard, signals).await;
         let released = tokio::time::timeout(RELEASE_MAX, guard.release());
-        let released = match unless_told(signals, async { Ok(released.await) }).await? {
+        let released = match unless_interrupted(signals, async { Ok(released.await) }).await? {
             Ok(released) => released,
             Err(_) => Err(Error::Timeout { path: self.path(), after: RELEASE_MAX }),
         };
         let outcome = outcome?;
         if let Some(message) = outcome.not_started {
-            output::say(format_args!("error: {message}"));
+            output::message(format_args!("error: {message}"));
         } else if outcome.stopped {
             let why = outcome.lost.map_or_else(
                 || "the ensemble did not renew the session's lease in time".to_owned(),
@@ -159,7 +159,7 @@ impl Lock {
                 Err(Failure::new(Exit::Lost, lost))
             }
             Err(error) => {
-                output::say(format_args!(
+                output::message(format_args!(
                     "failed to release lock {}; it will be released when the session closes or expires: {error}",
                     self.name
                 ));
@@ -213,7 +213,7 @@ impl Lock {
             }
             let holder = mutex.holder().await.ok().flatten();
             let held = holder.map_or_else(String::new, |holder| format!(", held by {}", describe(&holder)));
-            output::say(format_args!("waiting for {}: {position} ahead in the queue{held}", self.name));
+            output::message(format_args!("waiting for {}: {position} ahead in the queue{held}", self.name));
         }
         std::future::pending().await
     }
@@ -237,31 +237,31 @@ impl Lock {
                 biased;
                 happening = running.next() => match happening.map_err(failed)? {
                     Happening::Ended(code) => return Ok(Outcome { code, ..outcome }),
-                    Happening::News(News::Started(_)) => {}
-                    Happening::News(News::NotStarted(message)) => outcome.not_started = Some(message),
-                    Happening::News(News::Terminated) => {
+                    Happening::Event(Event::Started(_)) => {}
+                    Happening::Event(Event::NotStarted(message)) => outcome.not_started = Some(message),
+                    Happening::Event(Event::Terminated) => {
                         outcome.stopped = true;
-                        output::say(format_args!("lock {} is no longer guaranteed; sent SIGTERM to the command", self.name));
+                        output::message(format_args!("lock {} is no longer guaranteed; sent SIGTERM to the command", self.name));
                     }
-                    Happening::News(News::Killed) => {
+                    Happening::Event(Event::Killed) => {
                         outcome.stopped = true;
-                        output::say(format_args!("lock {} is no longer guaranteed; sent SIGKILL to the command", self.name));
+                        output::message(format_args!("lock {} is no longer guaranteed; sent SIGKILL to the command", self.name));
                     }
                 },
                 reason = &mut lost, if outcome.lost.is_none() => {
                     outcome.lost = Some(reason);
-                    output::say(format_args!("lost lock {}: {reason}", self.name));
-                    running.tell(Order::Lost).await;
+                    output::message(format_args!("lost lock {}: {reason}", self.name));
+                    running.tell(Instruction::Lost).await;
                 }
                 signal = signals.next() => match signal {
-                    Signal::TSTP => output::say("ignoring SIGTSTP: suspending this process would lose the lock"),
-                    signal => running.tell(Order::Signal(signal.as_raw())).await,
+                    Signal::TSTP => output::message("ignoring SIGTSTP: suspending this process would lose the lock"),
+                    signal => running.tell(Instruction::Signal(signal.as_raw())).await,
                 },
                 _ = tell.tick(), if outcome.lost.is_none() => {
                     let now_until = held_until(session);
                     if now_until > until {
                         until = now_until;
-                        running.tell(Order::HeldUntil(until)).await;
+                        running.tell(Instruction::HeldUntil(until)).await;
                     }
                 }
             }
@@ -274,7 +274,7 @@ impl Lock {
         let deadline = (SystemTime::now() + session.lease_remaining()).duration_since(UNIX_EPOCH).unwrap_or_default();
         let grace = self.grace.min(timeout / GRACE_SHARE);
         if grace < self.grace {
-            output::say(format_args!(
+            output::message(format_args!(
                 "reduced the grace period to {grace:?}, a sixth of the session timeout of {timeout:?}"
             ));
         }
@@ -303,7 +303,10 @@ fn held_until(session: &SessionView) -> Moment {
 }
 
 /// Runs `work` while no command is running. A terminating signal interrupts it; other signals are ignored.
-async fn unless_told<T>(signals: &mut Signals, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+async fn unless_interrupted<T>(
+    signals: &mut Signals,
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
     let told = async {
         loop {
             match signals.next().await {
@@ -315,7 +318,7 @@ async fn unless_told<T>(signals: &mut Signals, work: impl Future<Output = Result
     select! {
         biased;
         done = work => done,
-        signal = told => Err(Failure::told(signal)),
+        signal = told => Err(Failure::interrupted(signal)),
     }
 }
 

@@ -4,10 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use super::moment::Moment;
 
-/// To the warden.
+/// To the watchdog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Order {
+pub(super) enum Instruction {
     /// No other client can acquire the lock before this time.
     HeldUntil(Moment),
     /// Send this signal to the command.
@@ -16,10 +16,10 @@ pub(super) enum Order {
     Lost,
 }
 
-/// From the warden.
+/// From the watchdog.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum News {
+pub(super) enum Event {
     /// The command runs, in the process group of this id.
     Started(u32),
     /// It could not be started.
@@ -43,12 +43,12 @@ mod tests {
 
     #[test]
     fn messages_are_lines() {
-        for order in [Order::Signal(15), Order::Lost] {
-            let sent = line(&order);
+        for instruction in [Instruction::Signal(15), Instruction::Lost] {
+            let sent = line(&instruction);
 
             assert_eq!(sent.iter().filter(|byte| **byte == b'\n').count(), 1);
-            assert_eq!(serde_json::from_slice::<Order>(&sent).unwrap(), order);
+            assert_eq!(serde_json::from_slice::<Instruction>(&sent).unwrap(), instruction);
         }
-        assert_eq!(line(&News::NotStarted("a\nb".into())), b"{\"not_started\":\"a\\nb\"}\n");
+        assert_eq!(line(&Event::NotStarted("a\nb".into())), b"{\"not_started\":\"a\\nb\"}\n");
     }
 }

@@ -52,7 +52,7 @@ pub(crate) struct Create {
 }
 
 #[derive(Serialize)]
-struct Answer<'a> {
+struct CreateOutput<'a> {
     path: &'a str,
     stat: StatView,
 }
@@ -75,7 +75,7 @@ impl Create {
             stop.or(self.create(client, data)).await?;
             hold(client, stop).await
         };
-        ensemble.with_client_until_told(stop, keep).await
+        ensemble.with_client_until_signal(stop, keep).await
     }
 
     async fn create(&self, client: &Client, data: Vec<u8>) -> Result<(), Failure> {
@@ -114,7 +114,7 @@ impl Create {
 
     fn print(&self, created: &Created) -> std::io::Result<()> {
         match self.ensemble.output {
-            Format::Json => output::json(&Answer { path: &created.path, stat: (&created.stat).into() }),
+            Format::Json => output::json(&CreateOutput { path: &created.path, stat: (&created.stat).into() }),
             Format::Table => output::line(&created.path),
         }
     }
@@ -129,10 +129,10 @@ async fn hold(client: &Client, stop: &mut Stop) -> Result<ExitCode, Failure> {
              run the command again",
         ));
     };
-    output::say(format_args!("held by session {} until Ctrl-C", session.id()));
+    output::message(format_args!("held by session {} until Ctrl-C", session.id()));
     select! {
         biased;
-        () = stop.told() => Ok(ExitCode::SUCCESS),
+        () = stop.requested() => Ok(ExitCode::SUCCESS),
         reason = session.lost() => Err(Failure::new(Exit::Lost, format_args!(
             "the session was lost: {reason}; its ephemeral node is deleted with it, so run the command again"
         ))),

@@ -30,7 +30,7 @@ pub(crate) struct Get {
 }
 
 #[derive(Serialize)]
-struct Answer {
+struct GetOutput {
     path: String,
     #[serde(flatten)]
     data: Data,
@@ -51,7 +51,7 @@ impl Get {
         let node = node.await?;
         match self.ensemble.output {
             Format::Json => {
-                output::json(&Answer { path: self.path, data: (&*node.data).into(), stat: (&node.stat).into() })?;
+                output::json(&GetOutput { path: self.path, data: (&*node.data).into(), stat: (&node.stat).into() })?;
             }
             Format::Table => {
                 output::bytes(&node.data)?;

@@ -34,7 +34,7 @@ pub(crate) struct Set {
 }
 
 #[derive(Serialize)]
-struct Answer {
+struct SetOutput {
     path: String,
     stat: StatView,
 }
@@ -58,7 +58,7 @@ impl Set {
         });
         let stat = stat.await?;
         match self.ensemble.output {
-            Format::Json => output::json(&Answer { path: self.path, stat: (&stat).into() })?,
+            Format::Json => output::json(&SetOutput { path: self.path, stat: (&stat).into() })?,
             Format::Table => output::line(&stat.version.to_string())?,
         }
         Ok(ExitCode::SUCCESS)

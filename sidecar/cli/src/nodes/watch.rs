@@ -59,7 +59,7 @@ impl Watch {
 
     pub(crate) async fn run(self) -> Result<ExitCode, Failure> {
         let stop = Stop::listen()?;
-        self.ensemble.with_client_until_told(stop, async |client, stop| self.print(client, stop).await).await
+        self.ensemble.with_client_until_signal(stop, async |client, stop| self.print(client, stop).await).await
     }
 
     async fn print(&self, client: &Client, stop: &mut Stop) -> Result<ExitCode, Failure> {
@@ -77,7 +77,7 @@ impl Watch {
         while left > 0 {
             let item = select! {
                 biased;
-                () = stop.told() => break,
+                () = stop.requested() => break,
                 item = lines.next() => item,
             };
             match item {
@@ -88,7 +88,7 @@ impl Watch {
                 }
                 // The watch resumes after these errors, once the ensemble is reachable again.
                 Some(Err(error @ (Error::Timeout { .. } | Error::Unreachable { .. } | Error::SessionLost { .. }))) => {
-                    output::say(format_args!("{error}; retrying"));
+                    output::message(format_args!("{error}; retrying"));
                 }
                 Some(Err(error)) => return Err(error.into()),
             }

@@ -65,7 +65,7 @@ pub(crate) struct Begin<'a> {
 }
 
 #[derive(Serialize)]
-struct Answer<'a> {
+struct RestoreOutput<'a> {
     member: u8,
     ensemble: String,
     zxid: u64,
@@ -100,7 +100,7 @@ impl Begin<'_> {
         let Self { id, list, begun: &Begun { ensemble_id, zxid, nodes }, replaced } = *self;
         let ensemble = format!("{ensemble_id:016x}");
         if format == Format::Json {
-            output::json(&Answer { member: id, ensemble, zxid, nodes, replaced, notes: NOTES })?;
+            output::json(&RestoreOutput { member: id, ensemble, zxid, nodes, replaced, notes: NOTES })?;
             return Ok(ExitCode::SUCCESS);
         }
         output::line(&format!("created ensemble {ensemble} with {nodes} nodes on member {id}"))?;

@@ -39,7 +39,7 @@ pub(crate) struct Save {
 }
 
 #[derive(Serialize)]
-struct Answer<'a> {
+struct SaveOutput<'a> {
     file: &'a Path,
     zxid: u64,
     bytes: u64,
@@ -51,7 +51,7 @@ impl Save {
         let (zxid, bytes) = stop.or(self.save()).await?;
         let file = &self.file;
         match self.ensemble.output {
-            Format::Json => output::json(&Answer { file, zxid, bytes })?,
+            Format::Json => output::json(&SaveOutput { file, zxid, bytes })?,
             Format::Table => output::line(&format!("{}: zxid {zxid}, {bytes} bytes, verified", file.display()))?,
         }
         Ok(ExitCode::SUCCESS)

@@ -39,7 +39,7 @@ impl Init {
         let (secret, public) = (self.dir.join(AUTHORITY), self.dir.join(CERTIFICATE));
         output::line(&format!("{}\n{}", secret.display(), public.display()))?;
         let secret = secret.display();
-        output::say(format_args!(
+        output::message(format_args!(
             "\nCopy {secret} to the members only, and start them with --tls-authority.\nRun `quorate tls issue NAME` for each \
              client, and `quorate tls issue operator` for yourself."
         ));

@@ -6,7 +6,7 @@ use clap::Args;
 use quorate::{Admin, Tls};
 use quorate_tls::{
     authority::Authority,
-    invitation::{Guest, Invitation},
+    invitation::{Invitation, Invitee},
     look, pem_of,
 };
 use tokio::{net::TcpStream, time::timeout};
@@ -94,13 +94,13 @@ impl Invite {
 impl Join {
     pub(super) async fn run(self) -> Result<ExitCode, Failure> {
         let name = file_name(self.invitation.name()).map_err(|reason| Failure::new(Exit::Refused, reason))?;
-        let guest = Guest::new().map_err(|error| Failure::new(Exit::Refused, error))?;
+        let invitee = Invitee::new().map_err(|error| Failure::new(Exit::Refused, error))?;
         let mut failure =
             Failure::new(Exit::Refused, "the invitation contains no member address; create a new one with --endpoint");
         for address in &self.invitation.addresses {
-            match self.ask(address, &guest).await {
+            match self.ask(address, &invitee).await {
                 Ok(chain) => {
-                    let issued = guest.certified(chain);
+                    let issued = invitee.certified(chain);
                     let file = |end: &str| self.dir.join(format!("{name}{end}"));
                     let (certificate, key) = (file(".pem"), file("-key.pem"));
                     write(&key, &issued.key_pem(), Readers::Owner)?;
@@ -120,7 +120,11 @@ impl Join {
     }
 
     /// Requests the certificate from one member, after verifying that it uses the inviting CA.
-    async fn ask(&self, address: &str, guest: &Guest) -> Result<Vec<quorate_tls::CertificateDer<'static>>, Failure> {
+    async fn ask(
+        &self,
+        address: &str,
+        invitee: &Invitee,
+    ) -> Result<Vec<quorate_tls::CertificateDer<'static>>, Failure> {
         let unreachable = |error: &dyn std::fmt::Display| {
             Failure::new(
                 Exit::Unreachable,
@@ -145,7 +149,7 @@ impl Join {
             write(&ca, &text, Readers::Everybody)?;
         }
         let admin = Admin::new(format!("https://{address}"))?.tls(Tls::new().ca(&ca));
-        let chain = admin.enroll(self.invitation.claims(), guest.public_key()).await?;
+        let chain = admin.enroll(self.invitation.claims(), invitee.public_key()).await?;
         Ok(chain.into_iter().map(Into::into).collect())
     }
 }

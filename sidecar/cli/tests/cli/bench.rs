@@ -1,4 +1,4 @@
-//! `quorate bench`, against a real ensemble and both its doors.
+//! `quorate bench`, against a real ensemble and both its listeners.
 
 use quorate_sidecar::testing::TestEnsemble;
 use rustix::process::Signal;

@@ -1,4 +1,4 @@
-//! `quorate import`, from a ZooKeeper door into another ensemble.
+//! `quorate import`, from a ZooKeeper listener into another ensemble.
 
 use std::{
     io::{Read as _, Write as _},
@@ -13,7 +13,7 @@ use quorate_wire::{ConnectResponse, PASSWORD_BYTES};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
-use crate::process::{Said, quorate, run};
+use crate::process::{Finished, quorate, run};
 
 /// Two ensembles of one member, and a client of each.
 struct Move {
@@ -48,7 +48,7 @@ impl Move {
     }
 
     /// Imports all of it.
-    fn import(&self, args: &[&str]) -> Said {
+    fn import(&self, args: &[&str]) -> Finished {
         run(&mut self.command("/", args))
     }
 

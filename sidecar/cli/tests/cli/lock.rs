@@ -47,7 +47,7 @@ impl Scene {
         command
     }
 
-    fn quorate(&self, args: &[&str]) -> crate::process::Said {
+    fn quorate(&self, args: &[&str]) -> crate::process::Finished {
         run(quorate(args).env("QUORATE_ENDPOINT", self.ensemble.endpoints().join(",")))
     }
 
@@ -99,7 +99,7 @@ fn the_command_finds_its_lock_in_its_environment_and_gives_its_code() {
     assert_eq!(words[..2], ["job", "/locks/job"]);
     assert!(words[3].starts_with("0x"), "{words:?}");
     assert!(words[4].parse::<u64>().unwrap() > 1_700_000_000_000);
-    let token = |said: &crate::process::Said| said.out.split_whitespace().nth(2).unwrap().parse::<u64>().unwrap();
+    let token = |said: &crate::process::Finished| said.out.split_whitespace().nth(2).unwrap().parse::<u64>().unwrap();
     assert!(token(&second) > token(&first), "tokens grow");
     assert_eq!(scene.quorate(&["ls", "/locks/job"]).out, "", "the lock is free again");
 }

@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use crate::{
     members::Members,
-    process::{Said, free_port, quorate, run, start},
+    process::{Finished, free_port, quorate, run, start},
 };
 
 fn serve(data_dir: &std::path::Path) -> Command {
@@ -20,7 +20,7 @@ fn serve(data_dir: &std::path::Path) -> Command {
 
 /// Every line as an object.
 #[track_caller]
-fn objects(said: &Said) -> Vec<Map<String, Value>> {
+fn objects(said: &Finished) -> Vec<Map<String, Value>> {
     let object = |line: &str| serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"));
     said.err.lines().map(object).collect()
 }
@@ -63,7 +63,7 @@ fn ordinary_restarts_are_no_errors() {
 }
 
 #[test]
-fn an_address_that_has_used_up_its_share_of_a_door_is_warned_of() {
+fn an_address_that_has_used_up_its_share_of_a_listener_is_warned_of() {
     let mut members = Members::started();
 
     let _crowd: Vec<_> = (0..64).map(|_| std::net::TcpStream::connect(members.admin(1)).unwrap()).collect();

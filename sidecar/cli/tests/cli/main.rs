@@ -16,5 +16,5 @@ mod status;
 mod tls;
 mod traces;
 mod usage;
-mod warden;
+mod watchdog;
 mod zoo_cfg;

@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
-use crate::process::{Said, eventually, quorate, run, start};
+use crate::process::{Finished, eventually, quorate, run, start};
 
 /// An ensemble of one member, and commands that talk to it.
 struct Ensemble {
@@ -33,7 +33,7 @@ impl Ensemble {
         command
     }
 
-    fn run(&self, args: &[&str]) -> Said {
+    fn run(&self, args: &[&str]) -> Finished {
         run(&mut self.command(args))
     }
 
@@ -215,7 +215,7 @@ fn a_recursive_watch_tells_every_change_and_ends_after_as_many_as_asked() {
 }
 
 #[test]
-fn status_answers_for_the_member_in_the_words_of_the_admin_door() {
+fn status_answers_for_the_member_in_the_words_of_the_admin_listener() {
     let ensemble = Ensemble::start();
     ensemble.out(&["create", "/s"]);
 

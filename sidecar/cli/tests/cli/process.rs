@@ -50,7 +50,7 @@ pub(crate) fn quorate<S: AsRef<OsStr>>(args: impl IntoIterator<Item = S>) -> Com
 
 /// What a command that has ended said.
 #[derive(Debug)]
-pub(crate) struct Said {
+pub(crate) struct Finished {
     pub(crate) code: Option<i32>,
     pub(crate) out: String,
     pub(crate) err: String,
@@ -58,11 +58,11 @@ pub(crate) struct Said {
 
 /// Runs it to its end.
 #[track_caller]
-pub(crate) fn run(command: &mut Command) -> Said {
+pub(crate) fn run(command: &mut Command) -> Finished {
     start(command).end()
 }
 
-impl Said {
+impl Finished {
     /// It ended with `code`, said nothing as data, and said `told` as its error.
     #[track_caller]
     pub(crate) fn refused(&self, code: i32, told: &str) {
@@ -187,7 +187,7 @@ impl Running {
 
     /// Waits for its end.
     #[track_caller]
-    pub(crate) fn end(mut self) -> Said {
+    pub(crate) fn end(mut self) -> Finished {
         let deadline = Instant::now() + WITHIN;
         while !self.has_ended() {
             let late = Instant::now() >= deadline;
@@ -195,7 +195,7 @@ impl Running {
             std::thread::park_timeout(Duration::from_millis(1));
         }
         let status = self.child.wait().expect("it is our child");
-        Said { code: status.code(), out: self.out.all(), err: self.err.all() }
+        Finished { code: status.code(), out: self.out.all(), err: self.err.all() }
     }
 }
 

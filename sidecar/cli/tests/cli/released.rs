@@ -20,7 +20,7 @@ use serde_json::Value;
 
 use crate::{
     members::Members,
-    process::{Running, Said, http_get, quorate, run, start},
+    process::{Finished, Running, http_get, quorate, run, start},
 };
 
 const RELEASED: &str = concat!(
@@ -240,7 +240,7 @@ fn exit_codes(members: &Members, offered: &mut BTreeSet<String>) {
 }
 
 /// The fields of what a command printed: one value, or one a line.
-fn fields(of: &str, said: &Said, offered: &mut BTreeSet<String>) {
+fn fields(of: &str, said: &Finished, offered: &mut BTreeSet<String>) {
     for value in serde_json::Deserializer::from_str(&said.out).into_iter::<Value>() {
         value_fields(of, "", &value.unwrap_or_else(|error| panic!("{of}: {error}: {said:?}")), offered);
     }

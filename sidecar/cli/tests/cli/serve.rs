@@ -44,7 +44,7 @@ fn started(data_dir: &TempDir) -> Running {
 }
 
 #[test]
-fn a_member_says_its_doors_then_that_it_is_ready_and_nothing_as_data() {
+fn a_member_says_its_listeners_then_that_it_is_ready_and_nothing_as_data() {
     let dir = tempfile::tempdir().unwrap();
     let mut member = started(&dir);
 
@@ -115,7 +115,7 @@ fn zookeeper_session(address: &str) -> TcpStream {
 }
 
 #[test]
-fn clients_beyond_the_files_that_may_be_open_hear_at_once_that_the_door_is_full() {
+fn clients_beyond_the_files_that_may_be_open_hear_at_once_that_the_listener_is_full() {
     let dir = tempfile::tempdir().unwrap();
     let mut serve = serve_alone(dir.path());
     serve.args(["--zookeeper-addr", "127.0.0.1:0"]);
@@ -125,7 +125,7 @@ fn clients_beyond_the_files_that_may_be_open_hear_at_once_that_the_door_is_full(
     let address = door.split(' ').next().unwrap();
     member.err("ready");
 
-    // A quarter of the files, shared with the other door of clients.
+    // A quarter of the files, shared with the other listener of clients.
     let mut sessions: Vec<_> = (0..32).map(|_| zookeeper_session(address)).collect();
     let closed = |mut caller: TcpStream| {
         caller.set_read_timeout(Some(crate::process::WITHIN)).unwrap();
@@ -170,7 +170,7 @@ fn clients_beyond_the_files_that_may_be_open_hear_at_once_that_the_door_is_full(
 
 /// They had all files once, and clients heard nothing.
 #[test]
-fn callers_of_the_peer_door_leave_files_to_the_others() {
+fn callers_of_the_peer_listener_leave_files_to_the_others() {
     let dir = tempfile::tempdir().unwrap();
     let mut member = start(&mut with_open_files(200, &serve_alone(dir.path())));
     let client = member.err("client door: ").replace(" (gRPC, no TLS)", "");
@@ -556,7 +556,7 @@ fn dev(temporary: &Path, port_base: u16) -> Command {
     command
 }
 
-/// The base of a block of ports whose doors for three members are free.
+/// The base of a block of ports whose listeners for three members are free.
 fn free_block() -> u16 {
     free_ports(400, |base| {
         let mut doors = [0, 100, 200].into_iter().flat_map(|door| (1..=3).map(move |member| base + door + member));

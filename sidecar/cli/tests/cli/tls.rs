@@ -8,7 +8,7 @@ use std::{
 
 use tempfile::TempDir;
 
-use crate::process::{Running, Said, free_port, quorate, run, start};
+use crate::process::{Finished, Running, free_port, quorate, run, start};
 
 /// The stores that keytool wrote for the tests of `quorate-tls`.
 fn stores() -> PathBuf {
@@ -143,7 +143,7 @@ impl Alone {
         format!("{scheme}://127.0.0.1:{}", self.port)
     }
 
-    fn run(&self, scheme: &str, line: &str) -> Said {
+    fn run(&self, scheme: &str, line: &str) -> Finished {
         run(command(line).args(["--endpoint", &self.endpoint(scheme)]))
     }
 }

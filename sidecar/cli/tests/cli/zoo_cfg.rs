@@ -26,7 +26,7 @@ fn serve(home: &Path) -> Command {
     command
 }
 
-/// What the ZooKeeper door answers to a four-letter word; nothing while nobody listens.
+/// What the ZooKeeper listener answers to a four-letter word; nothing while nobody listens.
 fn word(port: u16, word: &str) -> String {
     let Ok(mut stream) = TcpStream::connect(("127.0.0.1", port)) else { return String::new() };
     stream.set_read_timeout(Some(WITHIN)).unwrap();
@@ -38,7 +38,7 @@ fn word(port: u16, word: &str) -> String {
 }
 
 #[test]
-fn the_file_of_a_lone_server_opens_the_zookeeper_door_and_no_other_for_clients() {
+fn the_file_of_a_lone_server_opens_the_zookeeper_listener_and_no_other_for_clients() {
     let port = free_port();
     let home = home(&format!("clientPort={port}\ntickTime=2000\ninitLimit=10\nmaxSessionTimeout=90000\n"));
     let peer = format!("127.0.0.1:{}", free_port());
@@ -123,7 +123,7 @@ fn what_a_server_calls_itself_may_differ_from_what_the_others_call_it() {
 }
 
 #[test]
-fn doors_of_our_own_open_where_the_file_or_a_flag_names_them() {
+fn listeners_of_our_own_open_where_the_file_or_a_flag_names_them() {
     let home = home("quorate.client_addr=127.0.0.1:0\n");
     let peer = format!("127.0.0.1:{}", free_port());
 

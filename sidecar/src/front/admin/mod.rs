@@ -1,7 +1,7 @@
-//! The operators' door: health, metrics and status over HTTP. It only reads. Whoever may connect may ask for health, and who has
+//! The operators' listener: health, metrics and status over HTTP. It only reads. Whoever may connect may ask for health, and who has
 //! shown what the port asks for also the rest; sessions are for those who may list them.
 //!
-//! Bounds: the door's connections; a head of [`limits::ADMIN_HEAD_BYTES_MAX`] that arrives within
+//! Bounds: the listener's connections; a head of [`limits::ADMIN_HEAD_BYTES_MAX`] that arrives within
 //! [`limits::ADMIN_HEAD_READ_MAX`]; no bodies; a connection of at most [`limits::ADMIN_CONNECTION_AGE_MAX`], so that a
 //! client that never reads its answer cannot keep its place. Tasks: [`serve`] and one for each connection, which it
 //! owns.
@@ -19,36 +19,42 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     config::limits,
-    front::Access,
-    net::{Connection, Door},
+    front::{Access, Context},
+    net::{Connection, Listener},
     status::StatusSource,
     telemetry::metrics::Metrics,
 };
 
 mod routes;
 
-/// Serves the door until `stop`, then ends its connections and returns when the last one has gone.
-pub(crate) async fn serve(
-    mut door: Door,
+/// Builds the admin frontend. The future serves `listener` until the end of the shutdown.
+pub(crate) fn build(listener: Listener, context: &Context) -> impl Future<Output = ()> + use<> {
+    let Context { member, access, metrics, stop_admin, .. } = context.clone();
+    serve(listener, member, access, metrics, stop_admin)
+}
+
+/// Serves the listener until `stop`, then ends its connections and returns when the last one has gone.
+async fn serve(
+    mut listener: Listener,
     source: Arc<dyn StatusSource>,
     access: Access,
     metrics: Metrics,
     stop: CancellationToken,
 ) {
     let router = routes::router(source, access, metrics);
-    // One task a connection; as many as the door has places.
+    // One task a connection; as many as the listener has places.
     let mut connections = JoinSet::new();
     loop {
         select! {
             biased;
             () = stop.cancelled() => break,
             Some(ended) = connections.join_next() => log_panic(ended),
-            connection = door.accept() => {
+            connection = listener.accept() => {
                 connections.spawn(serve_connection(connection, router.clone(), stop.clone()));
             }
         }
     }
-    drop(door);
+    drop(listener);
     while let Some(ended) = connections.join_next().await {
         log_panic(ended);
     }

@@ -1,4 +1,4 @@
-//! The paths of the operators' door and what each answers.
+//! The paths of the operators' listener and what each answers.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -26,7 +26,7 @@ const PATHS: [&str; 6] = ["/livez", "/readyz", "/metrics", "/api/v1/status", SES
 const SESSIONS: &str = "/api/v1/sessions";
 
 #[derive(Clone)]
-struct Door {
+struct Shared {
     source: Arc<dyn StatusSource>,
     metrics: Metrics,
 }
@@ -41,8 +41,8 @@ pub(super) fn router(source: Arc<dyn StatusSource>, access: Access, metrics: Met
         .route("/version", get(version))
         .fallback(not_found)
         .method_not_allowed_fallback(read_only)
-        .with_state(Door { source, metrics })
-        .layer(axum::middleware::from_fn_with_state(access, only_who_may))
+        .with_state(Shared { source, metrics })
+        .layer(axum::middleware::from_fn_with_state(access, authorize))
         .layer(axum::middleware::map_response(uncached))
 }
 
@@ -50,14 +50,14 @@ pub(super) fn router(source: Arc<dyn StatusSource>, access: Access, metrics: Met
 const PROBED: [&str; 2] = ["/livez", "/readyz"];
 
 /// Answers those who have not shown what the port asks for, or may not know what they ask.
-async fn only_who_may(State(access): State<Access>, request: Request, next: Next) -> Response {
+async fn authorize(State(access): State<Access>, request: Request, next: Next) -> Response {
     let path = request.uri().path();
     if PROBED.contains(&path) {
         return next.run(request).await;
     }
     let authorization = request.headers().get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
     let refused = match access.identify(request.extensions().get::<Caller>(), authorization) {
-        Ok(who) if path == SESSIONS => access.check(&who, Right::Sessions, "list_sessions"),
+        Ok(requester) if path == SESSIONS => access.check(&requester, Right::Sessions, "list_sessions"),
         Ok(_) => Ok(()),
         Err(Denied(reason)) => {
             let message = format!("{reason}; these paths need no authentication: {}", PROBED.join(", "));
@@ -122,20 +122,20 @@ fn health(checks: Vec<Check>, query: &HealthQuery) -> (StatusCode, Json<Health>)
     (status, Json(Health { ok, reasons, checks: query.verbose.is_some().then_some(checks) }))
 }
 
-async fn livez(State(door): State<Door>, Query(query): Query<HealthQuery>) -> impl IntoResponse {
-    health(door.source.liveness(), &query)
+async fn livez(State(shared): State<Shared>, Query(query): Query<HealthQuery>) -> impl IntoResponse {
+    health(shared.source.liveness(), &query)
 }
 
-async fn readyz(State(door): State<Door>, Query(query): Query<HealthQuery>) -> impl IntoResponse {
-    health(door.source.readiness(), &query)
+async fn readyz(State(shared): State<Shared>, Query(query): Query<HealthQuery>) -> impl IntoResponse {
+    health(shared.source.readiness(), &query)
 }
 
-async fn serve_metrics(State(door): State<Door>) -> impl IntoResponse {
-    ([(header::CONTENT_TYPE, Metrics::CONTENT_TYPE)], door.metrics.render(&door.source.levels()))
+async fn serve_metrics(State(shared): State<Shared>) -> impl IntoResponse {
+    ([(header::CONTENT_TYPE, Metrics::CONTENT_TYPE)], shared.metrics.render(&shared.source.levels()))
 }
 
-async fn status(State(door): State<Door>) -> impl IntoResponse {
-    Json(door.source.report())
+async fn status(State(shared): State<Shared>) -> impl IntoResponse {
+    Json(shared.source.report())
 }
 
 #[derive(Deserialize)]
@@ -146,16 +146,16 @@ struct SessionsQuery {
 }
 
 #[derive(Serialize)]
-struct SessionsAnswer {
+struct SessionsPage {
     sessions: Vec<SessionStatus>,
     /// What to give as `after` for the next page; null on the last one.
     next: Option<String>,
 }
 
 async fn sessions(
-    State(door): State<Door>,
+    State(shared): State<Shared>,
     query: Result<Query<SessionsQuery>, QueryRejection>,
-) -> Result<Json<SessionsAnswer>, Refused> {
+) -> Result<Json<SessionsPage>, Refused> {
     let Query(query) = query.map_err(|error| Refused::bad(error.body_text()))?;
     let after = match &query.after {
         Some(text) => session_id(text).ok_or_else(|| {
@@ -166,11 +166,11 @@ async fn sessions(
     let limit = query.limit.unwrap_or(limits::ADMIN_SESSIONS_PAGE_MAX).clamp(1, limits::ADMIN_SESSIONS_PAGE_MAX);
 
     // One more than asked for tells whether there is a next page.
-    let mut sessions = door.source.sessions(after, limit + 1);
+    let mut sessions = shared.source.sessions(after, limit + 1);
     let more = sessions.len() > limit;
     sessions.truncate(limit);
     let next = sessions.last().filter(|_| more).map(|last| last.id.to_string());
-    Ok(Json(SessionsAnswer { sessions, next }))
+    Ok(Json(SessionsPage { sessions, next }))
 }
 
 fn session_id(text: &str) -> Option<SessionId> {

@@ -13,7 +13,7 @@ use tokio::{
 use super::*;
 use crate::{
     config::Address,
-    net::Bounds,
+    net::ListenerLimits,
     status::{Check, DoorStatus, MemberStatus, Role, SessionStatus, Status},
     telemetry::metrics::Levels,
 };
@@ -106,17 +106,22 @@ struct Served {
 
 async fn served(sessions: u64) -> Served {
     let metrics = Metrics::new(MemberId(2));
-    let bounds = Bounds { connections_max: 8, connections_per_address_max: 0 };
-    let door = Door::bind("admin", &Address::loopback(0), bounds, metrics.doors.of("admin")).await.unwrap();
-    let (address, stop) = (door.address(), CancellationToken::new());
+    let bounds = ListenerLimits { connections_max: 8, connections_per_address_max: 0 };
+    let listener = Listener::bind("admin", &Address::loopback(0), bounds, metrics.doors.of("admin")).await.unwrap();
+    let (address, stop) = (listener.address(), CancellationToken::new());
     let member = Arc::new(Member { failed: Mutex::new(None), sessions });
-    let task =
-        tokio::spawn(serve(door, Arc::clone(&member) as Arc<dyn StatusSource>, Access::open(), metrics, stop.clone()));
+    let task = tokio::spawn(serve(
+        listener,
+        Arc::clone(&member) as Arc<dyn StatusSource>,
+        Access::open(),
+        metrics,
+        stop.clone(),
+    ));
     Served { address, member, stop, task }
 }
 
 impl Served {
-    /// Sends bytes as they are and reads until the door closes.
+    /// Sends bytes as they are and reads until the listener closes.
     async fn exchange(&self, request: &str) -> String {
         let mut stream = TcpStream::connect(self.address).await.unwrap();
         stream.write_all(request.as_bytes()).await.unwrap();
@@ -302,7 +307,7 @@ async fn a_connection_does_not_outlive_its_age_even_if_it_is_used() {
 }
 
 #[tokio::test]
-async fn a_stopped_door_ends_its_connections_and_its_task() {
+async fn a_stopped_listener_ends_its_connections_and_its_task() {
     let served = served(0).await;
     let mut idle = TcpStream::connect(served.address).await.unwrap();
     idle.write_all(b"GET /version HTTP/1.1\r\nhost: h\r\n\r\n").await.unwrap();

@@ -10,7 +10,7 @@ use tonic::Status;
 use crate::{
     clock::Clock,
     front::Member,
-    session::{Right, check_who, parse_access},
+    session::{Right, check_subject, parse_access},
 };
 
 const TOKENS_MAX: usize = 5_000;
@@ -36,7 +36,7 @@ pub(super) fn show(member: &Member) -> proto::GetAccessReply {
 /// Replaces the rules, unless whoever does it could not change them again.
 pub(super) async fn set(
     member: &Member,
-    who: &[Identity],
+    requester: &[Identity],
     request: proto::SetAccessRequest,
 ) -> Result<proto::SetAccessReply, Status> {
     let mut rules = parse_access(&request.rules).map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -46,7 +46,7 @@ pub(super) async fn set(
             return Err(Status::aborted("the access policy was changed concurrently; read it again and retry"));
         }
         rules.tokens.clone_from(&current.tokens);
-        if rules.mode() == AccessMode::On && !grants(&rules, who, Wish::Ensemble(Right::Access.name())) {
+        if rules.mode() == AccessMode::On && !grants(&rules, requester, Wish::Ensemble(Right::Access.name())) {
             return Err(Status::failed_precondition(
                 "this access policy would prevent you from changing it again; grant yourself ensemble = [\"access\"], \
                  or apply it as an operator",
@@ -83,10 +83,10 @@ pub(super) fn can(member: &Member, request: &proto::CheckAccessRequest) -> Resul
         let access = tree.access();
         // The name of a rule stands for all whom it names.
         let named = access.rules().grants.iter().find(|grant| grant.name == request.who);
-        let who = named.map_or_else(|| vec![request.who.clone()], |grant| grant.who.clone());
+        let requester = named.map_or_else(|| vec![request.who.clone()], |grant| grant.who.clone());
         let mut by = "";
-        for who in &who {
-            let identities = identities(&check_who(who).map_err(bad)?);
+        for requester in &requester {
+            let identities = identities(&check_subject(requester).map_err(bad)?);
             match access.granted_by(&identities, wish) {
                 Some(rule) => by = rule,
                 None => return Ok(proto::CheckAccessReply { allowed: false, rule: String::new() }),
@@ -97,12 +97,12 @@ pub(super) fn can(member: &Member, request: &proto::CheckAccessRequest) -> Resul
 }
 
 /// Somebody of whom nothing is known but how a rule names it.
-fn identities(who: &str) -> Vec<Identity> {
+fn identities(requester: &str) -> Vec<Identity> {
     let identity = |scheme: &str, id: &str| vec![Identity { scheme: scheme.into(), id: id.into() }];
-    match who.split_once(':') {
+    match requester.split_once(':') {
         Some((scheme, id)) => identity(scheme, id),
-        None if who == "known" => identity("x509", ""),
-        None if who == "local" => identity("ip", "127.0.0.1"),
+        None if requester == "known" => identity("x509", ""),
+        None if requester == "local" => identity("ip", "127.0.0.1"),
         None => Vec::new(),
     }
 }
@@ -197,8 +197,8 @@ fn overtaken() -> Status {
     Status::unavailable("the access policy keeps being changed concurrently; retry")
 }
 
-fn grants(rules: &AccessRules, who: &[Identity], wish: Wish<'_>) -> bool {
-    quorate_tree::Access::new(rules.clone().into(), Zxid(0)).granted_by(who, wish).is_some()
+fn grants(rules: &AccessRules, requester: &[Identity], wish: Wish<'_>) -> bool {
+    quorate_tree::Access::new(rules.clone().into(), Zxid(0)).granted_by(requester, wish).is_some()
 }
 
 fn id_of(token: &Token) -> String {

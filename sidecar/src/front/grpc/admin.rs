@@ -1,4 +1,4 @@
-//! `quorate.v1.Admin`: the operators' questions over the clients' door.
+//! `quorate.v1.Admin`: the operators' questions over the clients' listener.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::{
     net::Caller,
     session::Right,
     status::{Role, Status as MemberStatus, StatusSource as _},
-    telemetry::audit::Deed,
+    telemetry::audit::AuditedOperation,
 };
 
 /// Sessions that one answer carries at most.
@@ -34,7 +34,7 @@ impl AdminService {
         Ok(self.access.check(&identify(&self.access, request)?, right, op)?)
     }
 
-    fn begin<T>(&self, request: &Request<T>, right: Right, op: &'static str) -> Result<Deed, Status> {
+    fn begin<T>(&self, request: &Request<T>, right: Right, op: &'static str) -> Result<AuditedOperation, Status> {
         Ok(self.access.begin(&identify(&self.access, request)?, right, op)?)
     }
 
@@ -80,7 +80,7 @@ impl Admin for AdminService {
     async fn status(&self, request: Request<proto::StatusRequest>) -> Result<Response<proto::StatusReply>, Status> {
         identify(&self.access, &request)?;
         let mut status = self.member.status();
-        if request.extensions().get::<Caller>().is_some_and(|caller| !caller.is_guest) {
+        if request.extensions().get::<Caller>().is_some_and(|caller| !caller.is_overflow) {
             // Whoever asks whether there is room must not take its own place for another's.
             for door in status.doors.iter_mut().filter(|door| door.name == "client") {
                 door.connections = door.connections.saturating_sub(1);
@@ -204,9 +204,9 @@ impl Admin for AdminService {
         &self,
         request: Request<proto::SetAccessRequest>,
     ) -> Result<Response<proto::SetAccessReply>, Status> {
-        let who = identify(&self.access, &request)?;
-        let mut deed = self.access.begin(&who, Right::Access, "set_access")?.changes_rules();
-        let set = access_rules::set(&self.member, &who.1.identities, request.into_inner()).await;
+        let requester = identify(&self.access, &request)?;
+        let mut deed = self.access.begin(&requester, Right::Access, "set_access")?.changes_rules();
+        let set = access_rules::set(&self.member, &requester.1.identities, request.into_inner()).await;
         deed.about(access_rules::show(&self.member).mode().as_str_name().to_lowercase());
         deed.end(set).map(Response::new)
     }

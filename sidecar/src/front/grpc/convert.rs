@@ -7,11 +7,11 @@ use quorate_tree::{
 };
 
 use crate::{
-    replica::{Answer, Declined, Event, EventKind, Part, Read, Rearm, WatchKind},
+    replica::{Declined, Event, EventKind, Part, Read, Rearm, RequestResult, WatchKind},
     session::{Request, RequestKind, TooLarge},
 };
 
-/// A message that says nothing this door understands.
+/// A message that says nothing this listener understands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Malformed {
     #[error("request has no operation that this version supports; upgrade the server")]
@@ -150,28 +150,33 @@ fn acl(entries: Vec<proto::Acl>) -> Vec<Acl> {
 }
 
 /// `too_large` is what was, if the write was refused for its size.
-pub(super) fn reply_item(tag: u64, zxid: Zxid, answer: Answer, too_large: Option<&TooLarge>) -> proto::ServerItem {
+pub(super) fn reply_item(
+    tag: u64,
+    zxid: Zxid,
+    answer: RequestResult,
+    too_large: Option<&TooLarge>,
+) -> proto::ServerItem {
     use proto::reply::Result as Answered;
 
     let result = match answer {
-        Answer::Get { data, stat: s } => {
+        RequestResult::Get { data, stat: s } => {
             Answered::Get(proto::GetReply { data: data.unwrap_or_default(), stat: Some(stat(&s)) })
         }
-        Answer::Exists(s) => Answered::Exists(proto::ExistsReply { stat: s.as_ref().map(stat) }),
-        Answer::Children { names, stat: s, part } => {
+        RequestResult::Exists(s) => Answered::Exists(proto::ExistsReply { stat: s.as_ref().map(stat) }),
+        RequestResult::Children { names, stat: s, part } => {
             let Part { from, next } = part.map(|part| *part).unwrap_or_default();
             Answered::Children(proto::ChildrenReply { names: names.into_vec(), stat: Some(stat(&s)), from, next })
         }
-        Answer::Acl { acl, stat: s } => {
+        RequestResult::Acl { acl, stat: s } => {
             Answered::GetAcl(proto::GetAclReply { acl: acl.into_iter().map(acl_entry).collect(), stat: Some(stat(&s)) })
         }
-        Answer::Wrote(reply) => wrote(reply),
-        Answer::Done => Answered::Done(proto::Done {}),
-        Answer::Names(_) | Answer::Count(_) | Answer::Identities(_) | Answer::Many(_) => {
+        RequestResult::Wrote(reply) => wrote(reply),
+        RequestResult::Done => Answered::Done(proto::Done {}),
+        RequestResult::Names(_) | RequestResult::Count(_) | RequestResult::Identities(_) | RequestResult::Many(_) => {
             unreachable!("the gRPC frontend never requests these")
         }
-        Answer::Refused(refused) => Answered::Refused(refused_reply(refused, too_large)),
-        Answer::Declined(declined) => Answered::Refused(declined_reply(declined)),
+        RequestResult::Refused(refused) => Answered::Refused(refused_reply(refused, too_large)),
+        RequestResult::Declined(declined) => Answered::Refused(declined_reply(declined)),
     };
     item(proto::server_item::Item::Reply(proto::Reply { seq: tag, zxid: zxid.0, result: Some(result) }))
 }

@@ -10,7 +10,7 @@ use crate::{
     config::Address,
     ensemble::{MembersError, Seats},
     front::Member,
-    telemetry::audit::Deed,
+    telemetry::audit::AuditedOperation,
 };
 
 /// Makes the caller fail over to another endpoint if this server has not joined yet.
@@ -39,7 +39,7 @@ pub(super) async fn show(member: &Member) -> Result<proto::GetMembersReply, Stat
 pub(super) async fn change(
     member: &Member,
     request: proto::ChangeMembersRequest,
-    deed: &mut Deed,
+    deed: &mut AuditedOperation,
 ) -> Result<proto::ChangeMembersReply, Status> {
     check_joined(member)?;
     let mut members = BTreeMap::new();

@@ -1,10 +1,10 @@
-//! The gRPC door: one bidirectional stream a session, and the operators' questions.
+//! The gRPC listener: one bidirectional stream a session, and the operators' questions.
 
 use tonic::{Request, Status};
 
 use super::{
     Access,
-    access::{Denied, Who},
+    access::{Denied, Requester},
 };
 use crate::net::Caller;
 
@@ -16,9 +16,9 @@ mod members;
 mod server;
 mod session;
 
-pub(crate) use admin::AdminService;
-pub(crate) use server::{Health, serve};
-pub(crate) use session::SessionService;
+use admin::AdminService;
+pub(crate) use server::build;
+use session::SessionService;
 
 impl From<Denied> for Status {
     fn from(Denied(message): Denied) -> Self {
@@ -27,7 +27,7 @@ impl From<Denied> for Status {
 }
 
 /// Who makes a call, if it has shown what the port asks for.
-fn identify<T>(access: &Access, request: &Request<T>) -> Result<Who, Status> {
+fn identify<T>(access: &Access, request: &Request<T>) -> Result<Requester, Status> {
     let authorization = request.metadata().get("authorization").map(|header| header.as_encoded_bytes());
     Ok(access.identify(request.extensions().get::<Caller>(), authorization)?)
 }

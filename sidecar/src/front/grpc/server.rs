@@ -7,11 +7,18 @@ use tonic::transport::Server;
 use tracing::warn;
 
 use super::{AdminService, SessionService};
-use crate::{config::limits, ensemble::Readiness, net::Door};
+use crate::{config::limits, ensemble::Readiness, front::Context, net::Listener};
 
-/// Serves the clients' door until `stop`.
-pub(crate) async fn serve(
-    door: Door,
+/// Builds the gRPC frontend. The future serves `listener` until the clients are stopped.
+pub(crate) fn build(listener: Listener, context: &Context) -> impl Future<Output = ()> + use<> {
+    let Context { sessions, member, access, tracker, stop_clients, .. } = context.clone();
+    let health = Health { readiness: member.ensemble().readiness(), leaving: sessions.leaving().clone() };
+    let sessions = SessionService::new(sessions, access.clone(), member.id().0, limits::FRAME_BYTES_MAX, tracker);
+    serve(listener, sessions, AdminService::new(member, access), health, stop_clients)
+}
+
+async fn serve(
+    listener: Listener,
     sessions: SessionService,
     admin: AdminService,
     health: Health,
@@ -37,7 +44,7 @@ pub(crate) async fn serve(
         .add_service(reflection)
         .add_service(session_server)
         .add_service(AdminServer::new(admin))
-        .serve_with_incoming_shutdown(door.into_incoming(), stop.clone().cancelled_owned());
+        .serve_with_incoming_shutdown(listener.into_incoming(), stop.clone().cancelled_owned());
     let reporting = health.report(reporter);
     let (served, ()) = tokio::join!(server, reporting);
     if let Err(error) = served {
@@ -46,9 +53,9 @@ pub(crate) async fn serve(
 }
 
 /// What gRPC's standard health tells clients: whether this member takes them.
-pub(crate) struct Health {
-    pub(crate) readiness: watch::Receiver<Readiness>,
-    pub(crate) leaving: CancellationToken,
+struct Health {
+    readiness: watch::Receiver<Readiness>,
+    leaving: CancellationToken,
 }
 
 impl Health {

@@ -24,7 +24,8 @@ use crate::{
     net::Caller,
     replica::{Item, QueueEnd},
     session::{
-        AttachError, AttachRequest, Attachment, Ended, Output, Proved, RequestKind, Resume, Sessions, Shown, TooLarge,
+        AttachError, AttachRequest, Attachment, Ended, Output, Principal, RequestKind, Resume, Sessions, TooLarge,
+        Transport,
     },
     telemetry::{metrics::DetachReason, traces},
 };
@@ -87,8 +88,8 @@ impl Session for SessionService {
     type AttachStream = ReceiverStream<Result<ServerFrame, Status>>;
 
     async fn attach(&self, request: Request<Streaming<ClientFrame>>) -> Result<Response<Self::AttachStream>, Status> {
-        let who = identify(&self.access, &request)?;
-        if request.extensions().get::<Caller>().is_some_and(|caller| caller.is_guest) {
+        let requester = identify(&self.access, &request)?;
+        if request.extensions().get::<Caller>().is_some_and(|caller| caller.is_overflow) {
             let member = self.member_id;
             return Err(Status::unavailable(format!(
                 "member {member} has reached the connection limit of its client port; try another member"
@@ -107,7 +108,7 @@ impl Session for SessionService {
             })?;
         let (wanted, requests) = (first.attach, first.requests);
         let wanted = wanted.ok_or_else(|| Status::invalid_argument("the first frame must carry `attach`"))?;
-        let mut attachment = self.sessions.attach(attach_request(wanted, who)).await.map_err(status_of)?;
+        let mut attachment = self.sessions.attach(attach_request(wanted, requester)).await.map_err(status_of)?;
         debug!(session = %attachment.granted().session, "session attached");
 
         let (frames, outbound) = mpsc::channel(FRAMES_WAITING);
@@ -334,7 +335,7 @@ impl SessionStream {
                 self.send(frame).await
             }
             Output::Heartbeat { tag } => self.send(heartbeat(tag)).await,
-            Output::End(Ended::CannotVouch) => Err(End::Silent),
+            Output::End(Ended::LeaseNotRenewed) => Err(End::Silent),
             Output::End(Ended::Queue(end)) => {
                 let (reason, message) = farewell(end);
                 Err(End::Goodbye(reason, message.into()))
@@ -399,7 +400,7 @@ fn farewell(end: QueueEnd) -> (Reason, &'static str) {
     }
 }
 
-fn attach_request(wanted: proto::AttachRequest, (shown, proved): (Shown, Proved)) -> AttachRequest {
+fn attach_request(wanted: proto::AttachRequest, (transport, principal): (Transport, Principal)) -> AttachRequest {
     let mut client_name = wanted.client_name;
     if client_name.len() > CLIENT_NAME_BYTES_MAX {
         let end = (0..=CLIENT_NAME_BYTES_MAX).rev().find(|at| client_name.is_char_boundary(*at)).unwrap_or(0);
@@ -412,8 +413,8 @@ fn attach_request(wanted: proto::AttachRequest, (shown, proved): (Shown, Proved)
         last_zxid: Zxid(wanted.last_zxid),
         client_name,
         numbered: true,
-        shown,
-        proved,
+        transport,
+        principal,
     }
 }
 

@@ -35,7 +35,7 @@ pub(super) async fn attach(
 ) -> Option<Attached> {
     stats.received(1, first.len() as u64 + LENGTH_BYTES);
     let asked = ConnectRequest::decode(&first).ok()?;
-    stats.shook_hands(asked.session_id != 0);
+    stats.handshake_finished(asked.session_id != 0);
     let read_only = asked.read_only;
     let while_it_lasts = service.read_only();
     let attached = match &while_it_lasts {
@@ -81,8 +81,8 @@ pub(super) async fn attach(
 }
 
 fn request(asked: ConnectRequest, stream: &FrameStream, service: &ZookeeperService) -> AttachRequest {
-    let shown = stream.caller().shown();
-    let proved = service.sessions.identifier().of_connection(&shown);
+    let transport = stream.caller().transport();
+    let principal = service.sessions.authenticator().of_connection(&transport);
     AttachRequest {
         // Its protocol has no room for it.
         ensemble_id: 0,
@@ -92,8 +92,8 @@ fn request(asked: ConnectRequest, stream: &FrameStream, service: &ZookeeperServi
         last_zxid: Zxid(u64::try_from(asked.last_zxid_seen).unwrap_or(0)),
         client_name: format!("zookeeper {}", stream.peer()),
         numbered: false,
-        shown,
-        proved,
+        transport,
+        principal,
     }
 }
 

@@ -1,4 +1,4 @@
-//! The ZooKeeper door: the client protocol of ZooKeeper 3.9, so that its clients share the tree and the sessions.
+//! The ZooKeeper listener: the client protocol of ZooKeeper 3.9, so that its clients share the tree and the sessions.
 //!
 //! A connection has one task, owned by the service's tracker and ended by its token. Its first four bytes decide:
 //! a four-letter word is answered and the connection closed; anything else is the length of the handshake. From then
@@ -12,11 +12,12 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::Member;
 use crate::{
-    config::FourLetterWords,
-    front::Access,
-    net::Door,
+    clock,
+    config::{self, FourLetterWords},
+    front::{Access, Context},
+    net::Listener,
     session::Sessions,
-    telemetry::metrics::{DoorMetrics, Metrics},
+    telemetry::metrics::{ListenerMetrics, Metrics},
 };
 
 mod access_mode;
@@ -39,7 +40,7 @@ use registry::Registry;
 /// A majority that is missing for so long, and at least for a tick, is taken for gone.
 const READ_ONLY_AFTER_MIN: Duration = Duration::from_secs(2);
 
-/// What every connection of this door needs.
+/// What every connection of this listener needs.
 #[derive(Debug)]
 pub(crate) struct ZookeeperService {
     sessions: Arc<Sessions>,
@@ -50,10 +51,10 @@ pub(crate) struct ZookeeperService {
     quorum: Quorum,
     received: Received,
     metrics: Metrics,
-    door: DoorMetrics,
+    listener: ListenerMetrics,
 }
 
-/// What the door is told, and what it tells of itself.
+/// What the listener is told, and what it tells of itself.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) words: FourLetterWords,
@@ -71,27 +72,6 @@ pub(crate) struct Settings {
 }
 
 impl ZookeeperService {
-    pub(crate) fn new(
-        sessions: Arc<Sessions>,
-        member: Arc<Member>,
-        access: Access,
-        settings: Settings,
-        metrics: Metrics,
-        door: DoorMetrics,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            sessions,
-            member,
-            access,
-            settings,
-            connections: Registry::default(),
-            quorum: Quorum::default(),
-            received: Received::default(),
-            metrics,
-            door,
-        })
-    }
-
     fn is_serving(&self) -> bool {
         self.member.ensemble().readiness().borrow().is_ready() && !self.sessions.leaving().is_cancelled()
     }
@@ -105,9 +85,40 @@ impl ZookeeperService {
     }
 }
 
-/// Takes connections in until `stop`; `tracker` is done when all have ended.
-pub(crate) async fn serve(
-    doors: Vec<Door>,
+/// Builds the ZooKeeper frontend, if it has a listener. The future accepts connections until the clients are stopped.
+pub(crate) fn build(
+    listener: Option<Listener>,
+    tls_listener: Option<Listener>,
+    settings: &config::Settings,
+    context: &Context,
+) -> Option<impl Future<Output = ()> + use<>> {
+    let Context { sessions, member, access, metrics, tracker, stop_clients, .. } = context.clone();
+    let first = listener.as_ref().or(tls_listener.as_ref())?;
+    let service = ZookeeperService {
+        sessions,
+        member,
+        access,
+        settings: Settings {
+            words: settings.zookeeper.four_letter_words.clone(),
+            address: first.address(),
+            secure_port: tls_listener.as_ref().map(|listener| listener.address().port()),
+            connections_per_address: settings.listeners.connections_per_address,
+            data_dir: settings.storage.data_dir.clone(),
+            tick_ms: clock::millis(settings.sessions.tick),
+            request_bytes_max: settings.zookeeper.request_bytes_max.unwrap_or(quorate_wire::FRAME_BYTES_MAX),
+            reconfig: settings.zookeeper.reconfig,
+        },
+        connections: Registry::default(),
+        quorum: Quorum::default(),
+        received: Received::default(),
+        metrics,
+        listener: first.metrics().clone(),
+    };
+    Some(serve(listener.into_iter().chain(tls_listener).collect(), Arc::new(service), tracker, stop_clients))
+}
+
+async fn serve(
+    listeners: Vec<Listener>,
     service: Arc<ZookeeperService>,
     tracker: TaskTracker,
     stop: CancellationToken,
@@ -115,16 +126,21 @@ pub(crate) async fn serve(
     let patience = READ_ONLY_AFTER_MIN.max(Duration::from_millis(u64::from(service.settings.tick_ms)));
     let readiness = service.member.ensemble().readiness();
     let following = service.quorum.follow(readiness, patience, &stop);
-    let taking_in = join_all(doors.into_iter().map(|door| take_in(door, &service, &tracker, &stop)));
+    let taking_in = join_all(listeners.into_iter().map(|listener| take_in(listener, &service, &tracker, &stop)));
     tokio::join!(taking_in, following);
 }
 
-async fn take_in(mut door: Door, service: &Arc<ZookeeperService>, tracker: &TaskTracker, stop: &CancellationToken) {
+async fn take_in(
+    mut listener: Listener,
+    service: &Arc<ZookeeperService>,
+    tracker: &TaskTracker,
+    stop: &CancellationToken,
+) {
     loop {
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            connection = door.accept() => {
+            connection = listener.accept() => {
                 tracker.spawn(connection::serve(connection, service.clone(), stop.clone()));
             }
         }

@@ -1,4 +1,4 @@
-//! The connections of this door and what they have done, for those who look.
+//! The connections of this listener and what they have done, for those who look.
 //!
 //! Each connection's task writes its own numbers, in batches; whoever looks reads them as they are.
 
@@ -188,7 +188,7 @@ impl Entry {
     }
 
     /// A client asks for a session: a new one, or the one it had.
-    pub(super) fn shook_hands(&self, resumes: bool) {
+    pub(super) fn handshake_finished(&self, resumes: bool) {
         self.server.handshakes.fetch_add(1, Relaxed);
         self.server.resumptions.fetch_add(resumes.into(), Relaxed);
     }

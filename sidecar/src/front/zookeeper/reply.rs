@@ -11,7 +11,7 @@ use super::{
     tag::Tag,
 };
 use crate::{
-    replica::{Answer, Declined, Event, EventKind},
+    replica::{Declined, Event, EventKind, RequestResult},
     session::ADDRESS_SCHEME,
     telemetry::metrics::DetachReason,
 };
@@ -25,7 +25,13 @@ pub(super) enum After {
 }
 
 /// Appends the answer to a request. `asides` holds what is kept of those that have not been answered yet.
-pub(super) fn encode(tag: Tag, zxid: Zxid, answer: Answer, asides: &mut VecDeque<Aside>, out: &mut BytesMut) -> After {
+pub(super) fn encode(
+    tag: Tag,
+    zxid: Zxid,
+    answer: RequestResult,
+    asides: &mut VecDeque<Aside>,
+    out: &mut BytesMut,
+) -> After {
     let zxid = zxid.0 as i64;
     if let Some(error) = tag.refusal {
         // ZooKeeper's answer to an unknown operation shows -1.
@@ -72,24 +78,28 @@ pub(super) fn encode_event(event: &Event, out: &mut BytesMut) {
     WatchEvent { event: kind, path: (&*event.path).into() }.encode(zxid, out);
 }
 
-fn response(op: OpCode, answer: Answer, aside: Option<Aside>) -> Result<Response, ErrorCode> {
+fn response(op: OpCode, answer: RequestResult, aside: Option<Aside>) -> Result<Response, ErrorCode> {
     Ok(match answer {
-        Answer::Get { data, stat: s } => Response::Data { data, stat: stat(&s) },
-        Answer::Exists(Some(s)) => Response::Stat(stat(&s)),
-        Answer::Exists(None) => return Err(ErrorCode::NO_NODE),
-        Answer::Children { names, .. } if op == OpCode::GetChildren => Response::Names(names.into_vec()),
-        Answer::Children { names, stat: s, .. } => Response::NamesStat { names: names.into_vec(), stat: stat(&s) },
-        Answer::Acl { acl, stat: s } => Response::Acl { acl: acl.into_iter().map(acl_entry).collect(), stat: stat(&s) },
-        Answer::Names(names) => Response::Names(names.into_vec()),
-        Answer::Count(count) => Response::Count(count as i32),
-        Answer::Identities(mut identities) => {
+        RequestResult::Get { data, stat: s } => Response::Data { data, stat: stat(&s) },
+        RequestResult::Exists(Some(s)) => Response::Stat(stat(&s)),
+        RequestResult::Exists(None) => return Err(ErrorCode::NO_NODE),
+        RequestResult::Children { names, .. } if op == OpCode::GetChildren => Response::Names(names.into_vec()),
+        RequestResult::Children { names, stat: s, .. } => {
+            Response::NamesStat { names: names.into_vec(), stat: stat(&s) }
+        }
+        RequestResult::Acl { acl, stat: s } => {
+            Response::Acl { acl: acl.into_iter().map(acl_entry).collect(), stat: stat(&s) }
+        }
+        RequestResult::Names(names) => Response::Names(names.into_vec()),
+        RequestResult::Count(count) => Response::Count(count as i32),
+        RequestResult::Identities(mut identities) => {
             // Its address last, as people know it from ZooKeeper.
             identities.sort_by_key(|identity| identity.scheme == ADDRESS_SCHEME);
             Response::Clients(identities.into_iter().map(client_info).collect())
         }
-        Answer::Many(answers) => Response::Multi(answers.into_iter().map(read_result).collect()),
-        Answer::Wrote(reply) => wrote(op, reply, aside),
-        Answer::Done => match op {
+        RequestResult::Many(answers) => Response::Multi(answers.into_iter().map(read_result).collect()),
+        RequestResult::Wrote(reply) => wrote(op, reply, aside),
+        RequestResult::Done => match op {
             OpCode::Sync => match aside {
                 Some(Aside::Echo(path)) => Response::Path(path),
                 _ => Response::Path(None),
@@ -98,15 +108,15 @@ fn response(op: OpCode, answer: Answer, aside: Option<Aside>) -> Result<Response
             OpCode::Sasl => Response::Token(None),
             _ => Response::Empty,
         },
-        Answer::Refused(Refused { reason, failed_op: Some(failed) }) => {
+        RequestResult::Refused(Refused { reason, failed_op: Some(failed) }) => {
             let ops = match &aside {
                 Some(Aside::Multi(kinds)) => kinds.len(),
                 _ => failed as usize + 1,
             };
             Response::Multi(blame(ops, failed as usize, refusal(reason)))
         }
-        Answer::Refused(Refused { reason, failed_op: None }) => return Err(refusal(reason)),
-        Answer::Declined(declined) => return Err(decline(declined)),
+        RequestResult::Refused(Refused { reason, failed_op: None }) => return Err(refusal(reason)),
+        RequestResult::Declined(declined) => return Err(decline(declined)),
     })
 }
 
@@ -133,12 +143,12 @@ fn wrote(op: OpCode, reply: Reply, aside: Option<Aside>) -> Response {
     }
 }
 
-fn read_result(answer: Answer) -> OpResult {
+fn read_result(answer: RequestResult) -> OpResult {
     match answer {
-        Answer::Get { data, stat: s } => OpResult::Data { data, stat: stat(&s) },
-        Answer::Children { names, .. } => OpResult::Children(names.into_vec()),
-        Answer::Refused(refused) => OpResult::Failed(refusal(refused.reason)),
-        Answer::Declined(declined) => OpResult::Failed(decline(declined)),
+        RequestResult::Get { data, stat: s } => OpResult::Data { data, stat: stat(&s) },
+        RequestResult::Children { names, .. } => OpResult::Children(names.into_vec()),
+        RequestResult::Refused(refused) => OpResult::Failed(refusal(refused.reason)),
+        RequestResult::Declined(declined) => OpResult::Failed(decline(declined)),
         _ => OpResult::Failed(ErrorCode::MARSHALLING_ERROR),
     }
 }

@@ -10,9 +10,9 @@ use quorate_wire::{
     create_flags,
 };
 
-use super::{reconfig::Wish, tag::Tag};
+use super::{reconfig::ReconfigRequest, tag::Tag};
 use crate::{
-    replica::{Answer, Read, Rearm, WatchKind},
+    replica::{Read, Rearm, RequestResult, WatchKind},
     session::{Request, RequestKind},
 };
 
@@ -47,7 +47,7 @@ pub(super) struct Asked {
     pub(super) aside: Option<Aside>,
     pub(super) then: Then,
     /// Takes the place of `request` where clients may change the members.
-    pub(super) reconfig: Option<Box<Wish>>,
+    pub(super) reconfig: Option<Box<ReconfigRequest>>,
 }
 
 /// What becomes of the requests behind one.
@@ -76,7 +76,7 @@ pub(super) fn of_frame(frame: &Bytes, session: SessionId) -> Asked {
         _ => Then::Continue,
     };
     let reconfig = match &request {
-        wire::Request::Reconfig(reconfig) => Some(Box::new(Wish::new(xid, reconfig))),
+        wire::Request::Reconfig(reconfig) => Some(Box::new(ReconfigRequest::new(xid, reconfig))),
         _ => None,
     };
     match convert(request, session) {
@@ -105,12 +105,12 @@ pub(super) fn too_long(header: &Bytes) -> Asked {
 /// What is not even a frame with a header: those before it are answered, and that is the end.
 pub(super) fn unreadable() -> Asked {
     let tag = Tag { xid: 0, op: None, refusal: None };
-    let request = request_of(tag, RequestKind::Answered(Answer::Done));
+    let request = request_of(tag, RequestKind::Answered(RequestResult::Done));
     Asked { request, op: None, bytes: 0, aside: None, then: Then::Ignore, reconfig: None }
 }
 
 fn refusal(xid: i32, op: Option<OpCode>, error: ErrorCode) -> Asked {
-    let request = request_of(Tag::refused(xid, op, error), RequestKind::Answered(Answer::Done));
+    let request = request_of(Tag::refused(xid, op, error), RequestKind::Answered(RequestResult::Done));
     // Nothing of the frame is kept.
     Asked { request, op, bytes: 0, aside: None, then: Then::Continue, reconfig: None }
 }
@@ -158,7 +158,7 @@ fn convert(request: wire::Request<'_>, session: SessionId) -> Result<(RequestKin
         Asked::Auth { scheme, credential } => RequestKind::Auth { scheme: scheme.into_owned(), credential },
         Asked::SetWatches(watches) | Asked::SetWatches2(watches) => read(Read::Rearm(Box::new(rearm(watches)))),
         // As a server without SASL: an empty token, and the client goes on without.
-        Asked::Sasl { token: _ } => RequestKind::Answered(Answer::Done),
+        Asked::Sasl { token: _ } => RequestKind::Answered(RequestResult::Done),
         Asked::GetEphemerals { prefix } => {
             let prefix = prefix.filter(|prefix| !prefix.trim().is_empty() && prefix != "/");
             read(Read::Ephemerals { session, prefix: prefix.map(Into::into).unwrap_or_default() })

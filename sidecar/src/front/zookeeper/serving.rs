@@ -16,7 +16,7 @@ use super::{
     frame_stream::{Broken, FrameStream, Incoming, LENGTH_BYTES},
     handshake::Attached,
     receive_memory::Held,
-    reconfig::Wish,
+    reconfig::ReconfigRequest,
     registry::Entry,
     reply::{self, After},
     request::{self, Aside, Asked, Then},
@@ -50,7 +50,7 @@ const OUTBOX_BYTES_KEPT: usize = 4 * 1024;
 pub(super) enum End {
     Client(Broken),
     /// An answer, or something that has none, after which the protocol has the connection closed.
-    LastAnswer(DetachReason),
+    FinalResponse(DetachReason),
     Session(Ended),
     Stop,
 }
@@ -61,12 +61,12 @@ impl End {
             Self::Client(Broken::Gone) => DetachReason::ClientGone,
             Self::Client(Broken::Stuck) | Self::Session(Ended::Queue(QueueEnd::TooSlow)) => DetachReason::TooSlow,
             Self::Client(Broken::Frame(_)) => DetachReason::Protocol,
-            Self::LastAnswer(reason) => *reason,
+            Self::FinalResponse(reason) => *reason,
             Self::Session(Ended::Queue(QueueEnd::Session(quorate_tree::SessionEnd::Closed))) => DetachReason::Closed,
             Self::Session(Ended::Queue(QueueEnd::Session(quorate_tree::SessionEnd::Expired))) => DetachReason::Expired,
             Self::Session(Ended::Queue(QueueEnd::Moved)) => DetachReason::Moved,
             Self::Client(Broken::Crowded)
-            | Self::Session(Ended::CannotVouch | Ended::Queue(QueueEnd::Replaced | QueueEnd::Expiring))
+            | Self::Session(Ended::LeaseNotRenewed | Ended::Queue(QueueEnd::Replaced | QueueEnd::Expiring))
             | Self::Stop => DetachReason::GoElsewhere,
         }
     }
@@ -103,7 +103,7 @@ pub(super) struct Serving<'a> {
 /// A `reconfig` that is not over, and the requests behind it. All of them count as asked.
 struct Reconfiguring<'a> {
     answer: BoxFuture<'a, Request>,
-    held_back: Vec<(Request, Option<Box<Wish>>)>,
+    held_back: Vec<(Request, Option<Box<ReconfigRequest>>)>,
 }
 
 /// The answer to the `reconfig`, which begins when all before it are answered; never without one.
@@ -169,7 +169,7 @@ impl<'a> Serving<'a> {
         let session = self.attachment.granted().session;
         debug!(%session, ?end, "ZooKeeper session detached");
         self.service.sessions.metrics().detached(reason);
-        matches!(end, End::LastAnswer(_))
+        matches!(end, End::FinalResponse(_))
     }
 
     /// May be given up at any point: then the session and its connection are, too.
@@ -222,7 +222,7 @@ impl<'a> Serving<'a> {
     }
 
     /// Adds a request to those that are handed on now, unless it is a `reconfig` or has to wait for one.
-    fn line_up(&mut self, request: Request, reconfig: Option<Box<Wish>>, now: &mut Vec<Request>) {
+    fn line_up(&mut self, request: Request, reconfig: Option<Box<ReconfigRequest>>, now: &mut Vec<Request>) {
         match (&mut self.reconfiguring, reconfig) {
             (Some(reconfiguring), reconfig) if !matches!(request.kind, RequestKind::Heartbeat) => {
                 reconfiguring.held_back.push((request, reconfig));
@@ -334,7 +334,7 @@ impl<'a> Serving<'a> {
             let after = self.encode_some(&mut items);
             self.flush().await?;
             match after {
-                After::Close(reason) => return Err(End::LastAnswer(reason)),
+                After::Close(reason) => return Err(End::FinalResponse(reason)),
                 After::Continue if items.as_slice().is_empty() => return Ok(()),
                 After::Continue => {}
             }

@@ -5,7 +5,7 @@ use quorate_wire::{ErrorCode, OpCode};
 /// Stands in the place of an operation that this protocol does not have.
 const UNKNOWN_OP: u8 = 0xff;
 
-/// The client's number of a request, its operation, and the error the door itself answers with, if any.
+/// The client's number of a request, its operation, and the error the listener itself answers with, if any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Tag {
     pub(super) xid: i32,

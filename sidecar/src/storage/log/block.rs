@@ -42,12 +42,12 @@ pub(super) enum Mark {
 
 /// Where a block stands: part of its checksum.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
+pub(super) struct BlockPosition {
     pub(super) salt: u64,
     pub(super) offset: u32,
 }
 
-impl Place {
+impl BlockPosition {
     fn checksum(self, bytes: &[u8]) -> u32 {
         let mut hasher = crc32fast::Hasher::new();
         hasher.update(&self.salt.to_le_bytes());
@@ -63,7 +63,7 @@ impl BatchHead {
         Self { number, payload_bytes, payload_checksum: crc32fast::hash(payload) }
     }
 
-    pub(super) fn encode(&self, place: Place) -> [u8; BATCH_HEAD_BYTES] {
+    pub(super) fn encode(&self, place: BlockPosition) -> [u8; BATCH_HEAD_BYTES] {
         let mut head = [0; BATCH_HEAD_BYTES];
         head[0..4].copy_from_slice(&BATCH_MAGIC);
         head[4..8].copy_from_slice(&self.payload_bytes.to_le_bytes());
@@ -75,7 +75,7 @@ impl BatchHead {
     }
 
     /// The head at the front of `bytes`, if one stands there.
-    pub(super) fn decode(bytes: &[u8], place: Place) -> Option<Self> {
+    pub(super) fn decode(bytes: &[u8], place: BlockPosition) -> Option<Self> {
         let head: &[u8; BATCH_HEAD_BYTES] = bytes.first_chunk()?;
         let sound = head[0..4] == BATCH_MAGIC && u32_at(head, 20) == place.checksum(&head[..20]);
         sound.then(|| Self {
@@ -93,7 +93,7 @@ impl Mark {
         }
     }
 
-    pub(super) fn encode(self, place: Place) -> [u8; MARK_BYTES] {
+    pub(super) fn encode(self, place: BlockPosition) -> [u8; MARK_BYTES] {
         let mut mark = [0; MARK_BYTES];
         mark[0..4].copy_from_slice(match self {
             Self::Flushed(_) => &FLUSHED_MAGIC,
@@ -106,7 +106,7 @@ impl Mark {
     }
 
     /// The mark at the front of `bytes`, if one stands there.
-    pub(super) fn decode(bytes: &[u8], place: Place) -> Option<Self> {
+    pub(super) fn decode(bytes: &[u8], place: BlockPosition) -> Option<Self> {
         let mark: &[u8; MARK_BYTES] = bytes.first_chunk()?;
         let number = u64_at(mark, 4);
         let decoded = match [mark[0], mark[1], mark[2], mark[3]] {
@@ -126,7 +126,7 @@ pub(super) fn flush_proven(bytes: &[u8], salt: u64, offset: u32) -> Option<u64> 
         if rest[0] != BATCH_MAGIC[0] {
             continue;
         }
-        let place = Place { salt, offset: offset + at as u32 };
+        let place = BlockPosition { salt, offset: offset + at as u32 };
         let mark = Mark::decode(rest, place).map(Mark::number);
         // Written only after the flush of the batch before.
         let head = BatchHead::decode(rest, place).map(|head| head.number.saturating_sub(1));
@@ -147,47 +147,47 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 mod tests {
     use super::*;
 
-    const PLACE: Place = Place { salt: 77, offset: 4096 };
+    const POSITION: BlockPosition = BlockPosition { salt: 77, offset: 4096 };
 
     #[test]
     fn blocks_read_as_written_where_they_were_written() {
         let head = BatchHead::of(5, b"payload");
-        let elsewhere = [Place { salt: 78, ..PLACE }, Place { offset: 4097, ..PLACE }];
+        let elsewhere = [BlockPosition { salt: 78, ..POSITION }, BlockPosition { offset: 4097, ..POSITION }];
 
-        assert_eq!(BatchHead::decode(&head.encode(PLACE), PLACE), Some(head));
+        assert_eq!(BatchHead::decode(&head.encode(POSITION), POSITION), Some(head));
         for mark in [Mark::Flushed(5), Mark::Sealed(6)] {
-            assert_eq!(Mark::decode(&mark.encode(PLACE), PLACE), Some(mark));
-            assert!(elsewhere.iter().all(|&place| Mark::decode(&mark.encode(PLACE), place).is_none()));
+            assert_eq!(Mark::decode(&mark.encode(POSITION), POSITION), Some(mark));
+            assert!(elsewhere.iter().all(|&place| Mark::decode(&mark.encode(POSITION), place).is_none()));
         }
-        assert!(elsewhere.iter().all(|&place| BatchHead::decode(&head.encode(PLACE), place).is_none()));
+        assert!(elsewhere.iter().all(|&place| BatchHead::decode(&head.encode(POSITION), place).is_none()));
     }
 
     #[test]
     fn flipped_bit_makes_no_block() {
         for bit in 0..BATCH_HEAD_BYTES * 8 {
-            let mut head = BatchHead::of(5, b"payload").encode(PLACE);
+            let mut head = BatchHead::of(5, b"payload").encode(POSITION);
             head[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(BatchHead::decode(&head, PLACE), None, "bit {bit}");
+            assert_eq!(BatchHead::decode(&head, POSITION), None, "bit {bit}");
         }
         for bit in 0..MARK_BYTES * 8 {
-            let mut mark = Mark::Flushed(5).encode(PLACE);
+            let mut mark = Mark::Flushed(5).encode(POSITION);
             mark[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(Mark::decode(&mark, PLACE), None, "bit {bit}");
+            assert_eq!(Mark::decode(&mark, POSITION), None, "bit {bit}");
         }
     }
 
     #[test]
     fn proof_of_a_flush_is_found_at_any_offset() {
         for at in [0, 1, 2, 33] {
-            let place = Place { offset: PLACE.offset + at as u32, ..PLACE };
+            let place = BlockPosition { offset: POSITION.offset + at as u32, ..POSITION };
             let mut bytes = vec![b'Q'; 100];
-            assert_eq!(flush_proven(&bytes, PLACE.salt, PLACE.offset), None);
+            assert_eq!(flush_proven(&bytes, POSITION.salt, POSITION.offset), None);
 
             bytes[at..at + MARK_BYTES].copy_from_slice(&Mark::Flushed(9).encode(place));
-            assert_eq!(flush_proven(&bytes, PLACE.salt, PLACE.offset), Some(9));
+            assert_eq!(flush_proven(&bytes, POSITION.salt, POSITION.offset), Some(9));
 
             bytes[at..at + BATCH_HEAD_BYTES].copy_from_slice(&BatchHead::of(9, b"").encode(place));
-            assert_eq!(flush_proven(&bytes, PLACE.salt, PLACE.offset), Some(8));
+            assert_eq!(flush_proven(&bytes, POSITION.salt, POSITION.offset), Some(8));
         }
     }
 }

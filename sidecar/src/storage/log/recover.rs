@@ -18,7 +18,7 @@ use bytes::Bytes;
 use tracing::warn;
 
 use super::{
-    block::{self, BATCH_HEAD_BYTES, BatchHead, MARK_BYTES, Mark, Place},
+    block::{self, BATCH_HEAD_BYTES, BatchHead, BlockPosition, MARK_BYTES, Mark},
     error::OpenError,
     index::{LogIndex, Spot},
     record::{Checkpoint, Record},
@@ -183,19 +183,19 @@ fn walk(segment: &mut Segment, image: &[u8], replay: &mut Replay) -> Result<Walk
     let mut walk = Walk { end: SEGMENT_HEAD_BYTES, last: segment.head.first_batch - 1, unmarked: None };
     loop {
         let offset = walk.end;
-        let Some(payload) = batch_at(image, Place { salt, offset }, walk.last + 1) else { return Ok(walk) };
+        let Some(payload) = batch_at(image, BlockPosition { salt, offset }, walk.last + 1) else { return Ok(walk) };
         let payload_offset = offset + BATCH_HEAD_BYTES as u32;
         replay.batch(segment, payload_offset, payload)?;
         walk.last += 1;
         let slot = payload_offset + payload.len() as u32;
-        let mark = Mark::decode(&image[slot as usize..], Place { salt, offset: slot });
+        let mark = Mark::decode(&image[slot as usize..], BlockPosition { salt, offset: slot });
         walk.unmarked = if mark == Some(Mark::Flushed(walk.last)) { None } else { Some(offset) };
         walk.end = slot + MARK_BYTES as u32;
     }
 }
 
 /// The payload of batch `number`, if it stands there in good order, with room for its mark.
-fn batch_at(image: &[u8], place: Place, number: u64) -> Option<&[u8]> {
+fn batch_at(image: &[u8], place: BlockPosition, number: u64) -> Option<&[u8]> {
     let bytes = image.get(place.offset as usize..)?;
     let head = BatchHead::decode(bytes, place)?;
     let (payload, rest) = bytes[BATCH_HEAD_BYTES..].split_at_checked(head.payload_bytes as usize)?;
@@ -213,13 +213,13 @@ fn end_of_log(dir: &Path, segment: &Segment, image: &[u8], walk: &Walk, purpose:
     if block::flush_proven(searched, salt, end).is_some_and(|proven| proven > last) {
         return Err(damaged(segment, end, last));
     }
-    if Mark::decode(&image[end as usize..], Place { salt, offset: end }) == Some(Mark::Sealed(last)) {
+    if Mark::decode(&image[end as usize..], BlockPosition { salt, offset: end }) == Some(Mark::Sealed(last)) {
         return Err(OpenError::Missing { file: dir.join(segment::file_name(segment.head.sequence + 1)) });
     }
     let For::Use { sync } = purpose else { return Ok(()) };
     let repair = || {
         let Walk { unmarked, .. } = *walk;
-        if BatchHead::decode(tail, Place { salt, offset: end }).is_some() {
+        if BatchHead::decode(tail, BlockPosition { salt, offset: end }).is_some() {
             warn!(
                 file = %segment.path.display(),
                 offset = end,
@@ -239,7 +239,7 @@ fn end_of_log(dir: &Path, segment: &Segment, image: &[u8], walk: &Walk, purpose:
             segment.file.sync_data()?;
         }
         if unmarked.is_some() {
-            let slot = Place { salt, offset: end - MARK_BYTES as u32 };
+            let slot = BlockPosition { salt, offset: end - MARK_BYTES as u32 };
             segment.file.write_all_at(&Mark::Flushed(last).encode(slot), u64::from(slot.offset))?;
         }
         Ok(())

@@ -21,7 +21,7 @@ use std::{
 use rustix::fs::OFlags;
 
 use super::segment::Segment;
-use crate::planted::planted;
+use crate::injection::is_injected;
 
 /// How a file is opened whose writes go past the page cache, where there is such a way.
 #[cfg(target_os = "linux")]
@@ -201,7 +201,7 @@ impl<D: Disk> Direct<D> {
     }
 
     fn write(&mut self, lasts: Lasts) -> io::Result<()> {
-        let lasts = if planted("acknowledge-before-sync") { Lasts::Process } else { lasts };
+        let lasts = if is_injected("acknowledge-before-sync") { Lasts::Process } else { lasts };
         let end = self.end();
         let mut upto = end.next_multiple_of(BLOCK_BYTES);
         // Where much is written at once, the ground ahead is soon written anyway.

@@ -16,7 +16,7 @@ use fail::fail_point;
 
 use super::{
     FlushReport, LogFailure, LogOptions, SEGMENT_BYTES_MIN,
-    block::{BATCH_HEAD_BYTES, BatchHead, MARK_BYTES, Mark, Place},
+    block::{BATCH_HEAD_BYTES, BatchHead, BlockPosition, MARK_BYTES, Mark},
     preallocated::Spares,
     record::{Checkpoint, Record},
     segment::{SEGMENT_HEAD_BYTES, Segment, SegmentHead},
@@ -50,7 +50,7 @@ pub(super) struct Writer {
     /// The batch in the making, after room for its head.
     pub(super) batch: Vec<u8>,
     /// The entries in `batch`.
-    pub(super) placed: Vec<Placed>,
+    pub(super) placed: Vec<PendingEntry>,
     /// There is a vote in `batch`.
     pub(super) votes: bool,
     /// Whom the next flush completes.
@@ -58,7 +58,7 @@ pub(super) struct Writer {
 }
 
 /// An entry in the batch in the making.
-pub(super) struct Placed {
+pub(super) struct PendingEntry {
     index: u64,
     ticket: u32,
     offset: u32,
@@ -107,7 +107,7 @@ impl Writer {
                     let record = Record::Entry { id: entry.id, payload: &entry.payload };
                     self.put(&record)?;
                     let offset = self.offset + (self.batch.len() - record.encoded_bytes()) as u32;
-                    self.placed.push(Placed { index: entry.id.index, ticket, offset });
+                    self.placed.push(PendingEntry { index: entry.id.index, ticket, offset });
                     ticket = ticket.wrapping_add(1);
                     let segment = self.segments.back_mut().expect("a log has a segment");
                     segment.index_max = segment.index_max.max(Some(entry.id.index));
@@ -182,7 +182,7 @@ impl Writer {
 
         // From here on, losing the new segment would be noticed.
         let full = self.current();
-        let place = Place { salt: full.head.salt, offset: self.offset };
+        let place = BlockPosition { salt: full.head.salt, offset: self.offset };
         let seal = Mark::Sealed(self.next_batch - 1).encode(place);
         self.tail.write(self.offset, &seal).map_err(|error| LogFailure::io("sealing", &self.current().path, error))?;
         // Its end may never have been written.
@@ -220,7 +220,7 @@ impl Writer {
 
     fn flush_batch(&mut self) -> io::Result<FlushReport> {
         let segment = self.segments.back().expect("a log has a segment");
-        let place = Place { salt: segment.head.salt, offset: self.offset };
+        let place = BlockPosition { salt: segment.head.salt, offset: self.offset };
         let head = BatchHead::of(self.next_batch, &self.batch[BATCH_HEAD_BYTES..]);
         self.batch[..BATCH_HEAD_BYTES].copy_from_slice(&head.encode(place));
 
@@ -229,7 +229,7 @@ impl Writer {
         self.tail.write(self.offset, &self.batch)?;
         fail_point!(&self.fail_point("log-after-sync"), |_| Err(io::Error::other("fail point")));
         // Once this is written, the batch is known to have been here.
-        let slot = Place { offset: self.offset + self.batch.len() as u32, ..place };
+        let slot = BlockPosition { offset: self.offset + self.batch.len() as u32, ..place };
         self.tail.write_later(slot.offset, &Mark::Flushed(self.next_batch).encode(slot))?;
         // The other members have the entries, but nobody else knows this one's vote.
         if std::mem::take(&mut self.votes) {
@@ -242,7 +242,7 @@ impl Writer {
     fn publish(&mut self) {
         let segment = self.segments.back().expect("a log has a segment").head.sequence;
         let mut inner = self.shared.inner.lock();
-        for Placed { index, ticket, offset } in self.placed.drain(..) {
+        for PendingEntry { index, ticket, offset } in self.placed.drain(..) {
             inner.log_index.written(index, ticket, segment, offset);
         }
         inner.shrink_cache();

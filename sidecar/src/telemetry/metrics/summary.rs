@@ -1,4 +1,4 @@
-//! What happened often, in a few numbers: for the words of the ZooKeeper door, whose readers know no histograms.
+//! What happened often, in a few numbers: for the words of the ZooKeeper listener, whose readers know no histograms.
 //!
 //! Best written many values at once ([`Tally`]): then those that are alike are one step. Whoever reads while something is
 //! written sees numbers that may differ by it.

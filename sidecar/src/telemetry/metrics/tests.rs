@@ -129,9 +129,10 @@ fn what_is_documented_is_what_is_served() {
     let metrics = Metrics::new(MemberId(1));
     let tick = Duration::from_millis(1);
     metrics.doors.of("client").holds(1);
-    metrics.doors.of("client").shook_hands(Handshake::Made);
+    metrics.doors.of("client").handshake_finished(Handshake::Made);
     metrics.tls.expires("clients", 1.0);
     metrics.tls.reloaded(true);
+    metrics.tls.reload_failing(false);
     metrics.storage.fsync.record(tick);
     metrics.ensemble.snapshot_written(tick, tick);
     metrics.ensemble.proposal.record(tick);

@@ -53,7 +53,7 @@ pub(in crate::bench) async fn run(
             for _ in 0..rounds {
                 watcher.arm(&path).await?;
                 armed.wait().await;
-                watcher.told().await?;
+                watcher.notified().await?;
                 if told.send(Instant::now()).await.is_err() {
                     break;
                 }
@@ -143,7 +143,7 @@ impl Watcher {
     }
 
     /// Waits for the notification.
-    async fn told(&mut self) -> Result<(), Failure> {
+    async fn notified(&mut self) -> Result<(), Failure> {
         match self {
             Self::Grpc { events, .. } => next(events, |event| matches!(event, TreeEvent::Changed(_))).await,
             Self::Zookeeper(session) => session.event().await.map_err(broken),

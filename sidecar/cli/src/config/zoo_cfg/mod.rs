@@ -11,40 +11,31 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use quorate_sidecar::{
-    Address, Audited, FourLetterWord, FourLetterWords, SuperDigest, Voters,
-    internal::{
-        limits,
-        server_line::{self, ServerLine},
-    },
-};
-use quorate_tree::{Limits, MemberId};
+use quorate_sidecar::{Address, Audited, FourLetterWord, FourLetterWords, SuperDigest, internal::server_line};
+use quorate_tree::MemberId;
 use serde::Deserialize;
 
 use super::{Layer, file, text};
 
 mod error;
 mod keys;
+mod limits;
 mod properties;
+mod servers;
 mod tls;
 
 use error::Problem;
 pub(crate) use error::ZooCfgError;
 use keys::Reason;
 use properties::Property;
+use servers::{client_addr, ensemble};
 pub(super) use tls::Stores;
 
-/// ZooKeeper's default `tickTime`.
-const TICK_MS: u64 = 3_000;
 /// The subdirectory of `dataLogDir` or `dataDir` that holds the data.
 const DATA: &str = "quorate";
 /// The subdirectory that holds ZooKeeper's data.
 const FOREIGN: &str = "version-2";
 const OWN_PREFIX: &str = "quorate.";
-/// The peer port of a standalone server, for which zoo.cfg has no key.
-const ALONE_PEER_PORT: u16 = 7201;
-/// Ordinary requests would not fit in less.
-const REQUEST_BYTES_MIN: u64 = 1024;
 /// An unknown key at least this similar to a supported one (Jaro-Winkler, 0 to 1) is treated as a misspelling.
 const MISSPELLING_MIN: f64 = 0.94;
 
@@ -148,10 +139,6 @@ struct DataDirs {
     /// The file with this server's number.
     myid: Option<PathBuf>,
 }
-
-/// A port, and its host if the file names one.
-type ClientPort = (Option<String>, u16);
-type Servers = BTreeMap<u8, ServerLine>;
 
 impl File {
     fn read(path: &Path) -> Result<Self, ZooCfgError> {
@@ -271,47 +258,6 @@ impl File {
         Ok(())
     }
 
-    /// The server lines, of this file or of the dynamic one.
-    fn servers(&mut self, notes: &mut Vec<String>) -> Result<Servers, ZooCfgError> {
-        let (path, keys) = match &mut self.dynamic {
-            Some((path, keys)) => (path.clone(), keys),
-            None => (self.path.clone(), &mut self.left),
-        };
-        let lines: Vec<Property> = keys.values().filter(|property| is_server(&property.key)).cloned().collect();
-        keys.retain(|key, _| !is_server(key));
-
-        let mut servers = Servers::new();
-        for Property { key, value, line } in lines {
-            let refuse = |problem| ZooCfgError::new(&path, line, problem);
-            let number = key["server.".len()..].parse().ok().filter(|id| (1..=254).contains(id));
-            let id: u8 = number.ok_or_else(|| refuse(Problem::ServerId { key: key.clone() }))?;
-            let server =
-                server_line::parse(&value).map_err(|source| refuse(Problem::Server { key: key.clone(), source }))?;
-            if server.further_addresses > 0 {
-                notes.push(format!("{key}: only the first address is used, because a member has one peer address"));
-            }
-            let address = server.peer.clone();
-            if let Some((one, _)) = servers.iter().find(|(_, other): &(_, &ServerLine)| other.peer == address) {
-                return Err(refuse(Problem::SharedAddress { one: *one, other: id, address }));
-            }
-            // Two spellings of one number.
-            if servers.insert(id, server).is_some() {
-                return Err(refuse(Problem::ServerId { key }));
-            }
-        }
-        if servers.is_empty() {
-            // These keys ask for a replicated ensemble. Without server lines, each server would bootstrap its own.
-            let is_false = |property: &Property| property.value.eq_ignore_ascii_case("false");
-            if self.dynamic.is_some() || self.left.get("standaloneEnabled").is_some_and(is_false) {
-                return Err(ZooCfgError::new(&path, None, Problem::NoServers));
-            }
-        }
-        if !servers.is_empty() && servers.values().all(|server| server.observer) {
-            return Err(ZooCfgError::new(&path, None, Problem::OnlyObservers));
-        }
-        Ok(servers)
-    }
-
     fn data_dirs(&mut self, above: &Layer) -> Result<DataDirs, ZooCfgError> {
         let data_dir = self.take("dataDir")?.map(|property| PathBuf::from(property.value));
         let log_dir = self.take("dataLogDir")?.map(|property| PathBuf::from(property.value));
@@ -327,157 +273,6 @@ impl File {
         // The log needs the fast disk, and snapshots are stored next to it.
         let dir = log_dir.or(data_dir).ok_or_else(|| self.refuse(None, Problem::NoDataDir))?;
         Ok(DataDirs { data: Some(dir.join(DATA)), myid })
-    }
-
-    /// Determines this member's id.
-    fn id(&self, above: &Layer, servers: &Servers, myid: Option<&Path>) -> Result<u8, ZooCfgError> {
-        let id = match (above.id, myid) {
-            (Some(id), _) => id,
-            (None, _) if servers.is_empty() && above.ensemble.is_none() => return Ok(1),
-            (None, None) => return Err(self.refuse(None, Problem::NoDataDir)),
-            (None, Some(myid)) => {
-                let unreadable = |source| Problem::NoMyId { myid: myid.into(), servers: list(servers), source };
-                let text = text::read(myid).map_err(|source| self.refuse(None, unreadable(source)))?;
-                let text = text.trim();
-                let id = text.parse().ok().filter(|id| (1..=254).contains(id));
-                id.ok_or_else(|| self.refuse(None, Problem::BadMyId { myid: myid.into(), text: text.into() }))?
-            }
-        };
-        if above.ensemble.is_none() && !servers.is_empty() {
-            match servers.get(&id) {
-                None => return Err(self.refuse(None, Problem::NotInList { id, servers: list(servers) })),
-                Some(server) if server.observer => return Err(self.refuse(None, Problem::Observer { id })),
-                Some(_) => {}
-            }
-        }
-        Ok(id)
-    }
-
-    /// The ZooKeeper client port, from `clientPort` or from this server's line.
-    fn client_port(&mut self, id: u8, servers: &Servers) -> Result<Option<ClientPort>, ZooCfgError> {
-        let port_line = self.left.get("clientPort").map(|property| property.line);
-        // In ZooKeeper, 0 means unset.
-        let port = match self.number("clientPort")?.filter(|port| *port != 0) {
-            None => None,
-            Some(port) => Some(u16::try_from(port).map_err(|_| {
-                let (key, value) = ("clientPort".into(), port.to_string());
-                self.refuse(port_line, Problem::Value { key, value, wanted: "a port from 1 to 65535" })
-            })?),
-        };
-        let host = self.left.remove("clientPortAddress").map(|mut host| {
-            // Java resolves an empty host name to loopback.
-            if host.value.is_empty() {
-                host.value = Address::loopback(0).host().into();
-            }
-            host
-        });
-        if let (Some(Property { line, .. }), None) = (&host, port) {
-            return Err(self.refuse(*line, Problem::ClientPortMissing));
-        }
-        let of_key = match (port, &host) {
-            (None, _) => None,
-            (Some(port), None) => Some((None, port)),
-            (Some(port), Some(Property { key, value, line })) => {
-                let bare = value.trim_start_matches('[').trim_end_matches(']');
-                let wanted = "a host name or an IP address";
-                let bad = || Problem::Value { key: key.clone(), value: value.clone(), wanted };
-                let address = text_of(bare, port).parse::<Address>().map_err(|_| self.refuse(*line, bad()))?;
-                Some((Some(address.host().to_owned()), port))
-            }
-        };
-        let of_line =
-            servers.get(&id).and_then(|server| server.client.clone()).map(|client| (client.host, client.port));
-        let (host, port) = match (of_key, of_line) {
-            (None, None) => return Ok(None),
-            (Some(client), None) | (None, Some(client)) => client,
-            (Some(key), Some(line)) => {
-                let hosts_agree = is_everywhere(&key.0) || key.0 == line.0;
-                if key.1 != line.1 || !hosts_agree {
-                    let text = |(host, port): &ClientPort| match host {
-                        None => port.to_string(),
-                        Some(host) => text_of(host, *port),
-                    };
-                    let problem = Problem::ClientPort { port: text(&key), id, line: text(&line) };
-                    return Err(self.refuse(port_line, problem));
-                }
-                line
-            }
-        };
-        Ok(Some((host, port)))
-    }
-
-    /// Users raise `jute.maxbuffer` to store large nodes, so report that the node size limit still applies.
-    fn request_bytes_max(&mut self, notes: &mut Vec<String>) -> Result<Option<usize>, ZooCfgError> {
-        let line = self.left.get("jute.maxbuffer").map(|property| property.line);
-        let Some(given) = self.number("jute.maxbuffer")? else { return Ok(None) };
-        if given < REQUEST_BYTES_MIN {
-            let (key, value) = ("jute.maxbuffer".into(), given.to_string());
-            return Err(self.refuse(line, Problem::Value { key, value, wanted: "a size of at least 1024 bytes" }));
-        }
-        let taken = usize::try_from(given).unwrap_or(usize::MAX).min(limits::FRAME_BYTES_MAX);
-        let node_bytes_max = Limits::DEFAULT.node_bytes_max;
-        if given > node_bytes_max as u64 {
-            notes.push(format!(
-                "jute.maxbuffer={given}: requests are limited to {taken} bytes, but node data is still limited to \
-                 {node_bytes_max} bytes"
-            ));
-        }
-        Ok(Some(taken))
-    }
-
-    fn tick_ms(&mut self, above: &Layer) -> Result<u64, ZooCfgError> {
-        let range = (limits::TICK_MS_MIN, limits::TICK_MS_MAX);
-        let given = self.number_within("tickTime", above.tick_ms, range)?;
-        Ok(above.tick_ms.or(given).unwrap_or(TICK_MS))
-    }
-
-    fn reap_period_ms(&mut self, above: &Layer) -> Result<Option<u64>, ZooCfgError> {
-        let range = (limits::REAP_PERIOD_MS_MIN, limits::REAP_PERIOD_MS_MAX);
-        self.number_within("znode.container.checkIntervalMs", above.reap_period_ms, range)
-    }
-
-    fn session_timeouts(&mut self, tick_ms: u64, above: &Layer) -> Result<(Option<u64>, Option<u64>), ZooCfgError> {
-        // In ZooKeeper, -1 means unset.
-        for key in ["minSessionTimeout", "maxSessionTimeout"] {
-            if self.left.get(key).is_some_and(|property| property.value == "-1") {
-                self.left.remove(key);
-            }
-        }
-        let (floor, ceiling) = (limits::SESSION_TIMEOUT_MS_MIN, limits::SESSION_TIMEOUT_MS_MAX);
-        let line = self.left.get("minSessionTimeout").map(|property| property.line);
-        let min = self.number_within("minSessionTimeout", above.session_timeout_min_ms, (floor, ceiling))?;
-        let ticks = |n: u64| tick_ms.saturating_mul(n);
-        let shortest = above.session_timeout_min_ms.or(min).unwrap_or(ticks(limits::SESSION_TICKS_MIN));
-        let max = self.number_within("maxSessionTimeout", above.session_timeout_max_ms, (shortest, ceiling))?;
-        let longest = above.session_timeout_max_ms.or(max).unwrap_or(ticks(limits::SESSION_TICKS_MAX));
-        match min {
-            Some(given) if given > longest => {
-                let key = "minSessionTimeout".into();
-                Err(self.refuse(line, Problem::OutOfRange { key, given, min: floor, max: longest }))
-            }
-            _ => Ok((min, max)),
-        }
-    }
-
-    fn connections_per_address(&mut self) -> Result<Option<usize>, ZooCfgError> {
-        let is_negative = |property: &Property| property.value.parse::<i32>().is_ok_and(|max| max < 0);
-        if self.left.get("maxClientCnxns").is_some_and(is_negative) {
-            // Like 0, a negative value means unlimited.
-            self.left.remove("maxClientCnxns");
-            return Ok(Some(0));
-        }
-        Ok(self.number("maxClientCnxns")?.and_then(|max| usize::try_from(max).ok()))
-    }
-
-    /// Converts ZooKeeper's connection token bucket to a rate and a burst size. Zero tokens disable it.
-    fn session_rate(&mut self) -> Result<Option<(u32, u32)>, ZooCfgError> {
-        let tokens = self.number("connection_throttle_tokens")?.unwrap_or(0);
-        let every_ms = self.number("connection_throttle_fill_time")?.unwrap_or(1).max(1);
-        let count = self.number("connection_throttle_fill_count")?.unwrap_or(1);
-        // A rate or burst of zero would reject every client.
-        let within = |number: u64, max: u32| u32::try_from(number).unwrap_or(max).clamp(1, max);
-        let per_second = within(count.saturating_mul(1000) / every_ms, limits::SESSIONS_PER_SECOND_MAX);
-        Ok((tokens > 0).then(|| (per_second, within(tokens, limits::SESSIONS_BURST_MAX))))
     }
 
     fn four_letter_words(&mut self, notes: &mut Vec<String>) -> Option<FourLetterWords> {
@@ -528,43 +323,6 @@ impl File {
     }
 }
 
-/// A client port without a host listens on all interfaces only if it `may_be_exposed`.
-fn client_addr((host, port): ClientPort, may_be_exposed: bool, notes: &mut Vec<String>) -> Address {
-    match host {
-        Some(host) => at(&host, port),
-        None if may_be_exposed => at("0.0.0.0", port),
-        None => {
-            notes.push(format!(
-                "client port {port} listens on loopback only; enable TLS or pass --insecure to accept other hosts"
-            ));
-            Address::loopback(port)
-        }
-    }
-}
-
-/// Returns the voters and this member's peer listen address.
-fn ensemble(
-    id: u8,
-    servers: &Servers,
-    everywhere: bool,
-    above: &Layer,
-    notes: &mut Vec<String>,
-) -> (Option<Voters>, Option<Address>) {
-    let Some(this) = servers.get(&id) else {
-        let alone = above.peer_addr.clone().unwrap_or(Address::loopback(ALONE_PEER_PORT));
-        notes.push(format!("no server lines: running as a single-member ensemble with peer address {alone}"));
-        return (Some([(MemberId(id), alone)].into_iter().collect()), None);
-    };
-    let (observers, voters): (Vec<_>, Vec<_>) = servers.iter().partition(|(_, server)| server.observer);
-    if !observers.is_empty() {
-        let keys: Vec<_> = observers.iter().map(|(id, _)| format!("server.{id}")).collect();
-        notes.push(format!("ignored {}: observers are not listed as members; start them with --join", keys.join(", ")));
-    }
-    let voters = voters.into_iter().map(|(id, server)| (MemberId(*id), server.peer.clone())).collect();
-    let listens = if everywhere { at("0.0.0.0", this.peer.port()) } else { this.peer.clone() };
-    (Some(voters), Some(listens))
-}
-
 /// Reads the keys of a file. Rejects misspelled server lines, and duplicate keys with different values, of which Java
 /// silently keeps the last.
 fn keys_of(path: &Path) -> Result<BTreeMap<String, Property>, ZooCfgError> {
@@ -600,10 +358,6 @@ fn is_of_members(key: &str) -> bool {
     is_server(key) || key.starts_with("group") || key.starts_with("weight")
 }
 
-fn is_everywhere(host: &Option<String>) -> bool {
-    host.as_ref().is_none_or(|host| at(host, 1).is_unspecified())
-}
-
 /// `host` comes from an [`Address`], or is a literal.
 fn at(host: &str, port: u16) -> Address {
     text_of(host, port).parse().expect("the host was taken from an address")
@@ -611,11 +365,6 @@ fn at(host: &str, port: u16) -> Address {
 
 fn text_of(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
-}
-
-fn list(servers: &Servers) -> String {
-    let lines: Vec<_> = servers.iter().map(|(id, server)| format!("{id}={}", server.peer)).collect();
-    lines.join(",")
 }
 
 #[cfg(test)]

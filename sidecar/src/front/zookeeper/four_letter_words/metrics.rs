@@ -96,7 +96,7 @@ pub(crate) fn reset(service: &ZookeeperService) {
 fn add_traffic(lines: &mut Lines, service: &ZookeeperService) {
     let totals = service.connections.totals();
     let sizes = totals.answer_bytes.figures();
-    let rejected = service.door.refusals() + service.metrics.sessions.throttled.value();
+    let rejected = service.listener.refusals() + service.metrics.sessions.throttled.value();
     for (name, value) in [
         ("bytes_received_count", totals.bytes_received.load(Relaxed)),
         ("response_bytes", totals.bytes_sent.load(Relaxed)),

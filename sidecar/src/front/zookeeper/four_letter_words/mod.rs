@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{ZookeeperService, frame_stream::FrameStream};
 use quorate_tree::Wish;
 
-use crate::{config::FourLetterWord, front::access::Who, session::Right};
+use crate::{config::FourLetterWord, front::access::Requester, session::Right};
 
 mod listings;
 mod metrics;
@@ -54,12 +54,15 @@ fn may_ask(word: FourLetterWord, stream: &FrameStream, service: &ZookeeperServic
         W::Crst => "crst",
         W::Srst => "srst",
     };
-    let who = service.access.identify(Some(&stream.caller()), None);
+    let requester = service.access.identify(Some(&stream.caller()), None);
     // Some name nodes, too.
     let names_nodes = matches!(word, W::Dump | W::Wchc | W::Wchp);
-    let may_read =
-        |who: &Who| service.member.replica().read(|tree| !tree.access().refuses(&who.1.identities, Wish::Read("/")));
-    who.is_ok_and(|who| service.access.check(&who, Right::Sessions, op).is_ok() && (!names_nodes || may_read(&who)))
+    let may_read = |requester: &Requester| {
+        service.member.replica().read(|tree| !tree.access().refuses(&requester.1.identities, Wish::Read("/")))
+    };
+    requester.is_ok_and(|requester| {
+        service.access.check(&requester, Right::Sessions, op).is_ok() && (!names_nodes || may_read(&requester))
+    })
 }
 
 fn text(word: FourLetterWord, service: &ZookeeperService) -> String {

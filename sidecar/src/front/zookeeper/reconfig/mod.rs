@@ -16,10 +16,10 @@ use super::{ZookeeperService, request::request_of, tag::Tag};
 use crate::{
     config::Address,
     ensemble::{MembersError, Seats},
-    front::access::Who,
-    replica::Answer,
+    front::access::Requester,
+    replica::RequestResult,
     session::{Attachment, Request, RequestKind, Right},
-    telemetry::audit::Deed,
+    telemetry::audit::AuditedOperation,
 };
 
 mod change;
@@ -27,14 +27,14 @@ mod change;
 use change::{Change, Members, Published};
 
 const CONFIG: &str = "/zookeeper/config";
-/// In the audit log, as for the other door.
+/// In the audit log, as for the other listener.
 const AUDITED_AS: &str = "change_members";
 /// The client waits no longer than this. The change goes on.
 const DONE_WITHIN: Duration = Duration::from_secs(60);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// A request as it was read. What is wrong with it is told only to those who may change the members.
-pub(super) struct Wish {
+pub(super) struct ReconfigRequest {
     xid: i32,
     change: Result<Change, String>,
     /// The version that it was made for.
@@ -65,19 +65,19 @@ impl From<MembersError> for Failed {
     }
 }
 
-impl Wish {
+impl ReconfigRequest {
     pub(super) fn new(xid: i32, request: &Reconfig<'_>) -> Self {
         Self { xid, change: Change::parse(request), from: Some(request.current_config_id).filter(|from| *from != -1) }
     }
 
     /// Does nothing until it is polled. Gives the answer, as a request for the session's queue.
     pub(super) fn carry_out<'a>(self, service: &'a ZookeeperService, by: &Attachment) -> BoxFuture<'a, Request> {
-        let (xid, who, only_reads) = (self.xid, by.who(), by.only_reads());
+        let (xid, requester, only_reads) = (self.xid, by.requester(), by.only_reads());
         let answer = async move {
             if only_reads {
                 return Err(ErrorCode::NOT_READ_ONLY);
             }
-            let deed = begin(service, &who).ok_or(ErrorCode::NO_AUTH)?;
+            let deed = begin(service, &requester).ok_or(ErrorCode::NO_AUTH)?;
             let late = || {
                 Failed(
                     ErrorCode::OPERATION_TIMEOUT,
@@ -93,12 +93,16 @@ impl Wish {
         Box::pin(answer.map(move |answer| match answer {
             Ok(answer) => request_of(Tag::of(xid, OpCode::Reconfig), RequestKind::Answered(answer)),
             Err(code) => {
-                request_of(Tag::refused(xid, Some(OpCode::Reconfig), code), RequestKind::Answered(Answer::Done))
+                request_of(Tag::refused(xid, Some(OpCode::Reconfig), code), RequestKind::Answered(RequestResult::Done))
             }
         }))
     }
 
-    async fn change_members(self, service: &ZookeeperService, mut deed: Deed) -> Result<Answer, Failed> {
+    async fn change_members(
+        self,
+        service: &ZookeeperService,
+        mut deed: AuditedOperation,
+    ) -> Result<RequestResult, Failed> {
         let agreed = self.agree(service, &mut deed).await;
         let Agreed { change, published, members, version, stat } = deed.end(agreed)?;
         if members.contains_key(&service.member.replica().member()) {
@@ -106,15 +110,15 @@ impl Wish {
         }
         // This member is sent nothing once it has lost its vote, so it would wait for ever.
         let text = change.preview(&published, &members, version);
-        Ok(Answer::Get {
+        Ok(RequestResult::Get {
             stat: Stat { mzxid: version, data_length: text.len() as u32, ..stat },
             data: Some(text.into()),
         })
     }
 
-    async fn agree(self, service: &ZookeeperService, deed: &mut Deed) -> Result<Agreed, Failed> {
+    async fn agree(self, service: &ZookeeperService, deed: &mut AuditedOperation) -> Result<Agreed, Failed> {
         let change = self.change.map_err(|reason| Failed(ErrorCode::BAD_ARGUMENTS, reason))?;
-        let seats = newest_seats(service).await?;
+        let seats = newest_members(service).await?;
         let (data, stat) = config(service);
         let published = Published::parse(&data);
         // A member that has removed itself has answered with the version of the seats.
@@ -137,14 +141,14 @@ impl Wish {
     }
 }
 
-/// The node's list must allow it, as in ZooKeeper, and whatever guards changes of members at the other door.
-fn begin(service: &ZookeeperService, who: &Who) -> Option<Deed> {
+/// The node's list must allow it, as in ZooKeeper, and whatever guards changes of members at the other listener.
+fn begin(service: &ZookeeperService, requester: &Requester) -> Option<AuditedOperation> {
     let list = service.member.replica().read(|tree| tree.acl(CONFIG, &[Identity::superuser()]));
-    if !list.is_ok_and(|(list, _)| allows(&list, Permissions::WRITE, &who.1.identities)) {
-        service.access.refused(who, AUDITED_AS);
+    if !list.is_ok_and(|(list, _)| allows(&list, Permissions::WRITE, &requester.1.identities)) {
+        service.access.refused(requester, AUDITED_AS);
         return None;
     }
-    service.access.begin(who, Right::Members, AUDITED_AS).ok().map(Deed::changes_rules)
+    service.access.begin(requester, Right::Members, AUDITED_AS).ok().map(AuditedOperation::changes_rules)
 }
 
 fn config(service: &ZookeeperService) -> (Bytes, Stat) {
@@ -154,7 +158,7 @@ fn config(service: &ZookeeperService) -> (Bytes, Stat) {
 }
 
 /// With every change that any member has answered.
-async fn newest_seats(service: &ZookeeperService) -> Result<Seats, MembersError> {
+async fn newest_members(service: &ZookeeperService) -> Result<Seats, MembersError> {
     service.member.ensemble().catch_up().await?;
     let applied = service.member.replica().read(|tree| tree.roster().map(|roster| roster.zxid)).unwrap_or_default();
     loop {
@@ -215,12 +219,12 @@ fn check(service: &ZookeeperService, Seats { seats, .. }: &Seats, members: &Memb
 }
 
 /// The node, once `members` vote and it says so.
-async fn done(service: &ZookeeperService, members: &Members, version: Zxid) -> Result<Answer, Failed> {
+async fn done(service: &ZookeeperService, members: &Members, version: Zxid) -> Result<RequestResult, Failed> {
     loop {
         let (seats, (data, stat)) = (service.member.ensemble().seats(), config(service));
         let voters = seats.seats.iter().filter(|seat| seat.voter).map(|seat| &seat.member);
         if voters.eq(members.keys()) && Published::parse(&data).shows(members) {
-            return Ok(Answer::Get { data: Some(data), stat });
+            return Ok(RequestResult::Get { data: Some(data), stat });
         }
         if seats.version > version {
             return Err(Failed(

@@ -38,11 +38,11 @@ use super::{
         output,
     },
     moment::Moment,
-    wire::{self, News, Order},
+    wire::{self, Event, Instruction},
 };
 
 /// How often the deadline is polled. Timers pause during system suspend, but the deadline does not.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// SIGKILL comes this much before the deadline, so that the command is gone when the deadline comes.
 const KILL_AHEAD: Duration = Duration::from_millis(200);
 
@@ -64,7 +64,7 @@ pub(super) enum OnLoss {
 /// Internal: supervises a command for `quorate lock`
 #[derive(Args, Debug)]
 #[command(hide = true)]
-pub(crate) struct Warden {
+pub(crate) struct Watchdog {
     #[arg(long)]
     socket: PathBuf,
     #[arg(long)]
@@ -75,15 +75,15 @@ pub(crate) struct Warden {
     command: Vec<OsString>,
 }
 
-/// What the warden knows while the command runs.
+/// What the watchdog knows while the command runs.
 struct Watch {
     group: Pid,
     grace: Duration,
     on_loss: OnLoss,
     stage: Stage,
     /// Whether a terminating signal was forwarded. The command's children may still be exiting after it has.
-    told_to_end: bool,
-    news: OwnedWriteHalf,
+    asked_to_stop: bool,
+    event: OwnedWriteHalf,
 }
 
 /// How far the end of the command has come.
@@ -100,16 +100,16 @@ enum Stage {
     Killed,
 }
 
-impl Warden {
+impl Watchdog {
     pub(crate) async fn run(self) -> Result<ExitCode, Failure> {
         // Ignore these, so that killing every `quorate` process by name does not leave the command unsupervised.
         let ignored = [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::hangup(), SignalKind::quit()];
         let _ignored: Vec<_> = ignored.into_iter().filter_map(|kind| signal(kind).ok()).collect();
 
         let stream = UnixStream::connect(&self.socket).await.map_err(|error| broken(&error))?;
-        let (orders, mut news) = stream.into_split();
-        let mut orders = BufReader::new(orders).lines();
-        let Some(Order::HeldUntil(until)) = next(&mut orders).await else {
+        let (instructions, mut event) = stream.into_split();
+        let mut instructions = BufReader::new(instructions).lines();
+        let Some(Instruction::HeldUntil(until)) = next(&mut instructions).await else {
             return Err(Failure::new(
                 Exit::Lost,
                 "the watchdog did not receive the lease deadline from `quorate lock`; \
@@ -119,21 +119,21 @@ impl Warden {
         let (mut child, group) = match start(&self.command) {
             Ok(started) => started,
             Err((code, message)) => {
-                say(&mut news, &News::NotStarted(message)).await;
+                say(&mut event, &Event::NotStarted(message)).await;
                 return Ok(ExitCode::from(code));
             }
         };
-        say(&mut news, &News::Started(group.as_raw_pid().unsigned_abs())).await;
+        say(&mut event, &Event::Started(group.as_raw_pid().unsigned_abs())).await;
 
         let watch = Watch {
             group,
             grace: Duration::from_millis(self.grace_ms),
             on_loss: self.on_loss,
             stage: Stage::Held { until },
-            told_to_end: false,
-            news,
+            asked_to_stop: false,
+            event,
         };
-        let status = watch.until_the_end(&mut child, orders).await.map_err(|error| broken(&error))?;
+        let status = watch.until_the_end(&mut child, instructions).await.map_err(|error| broken(&error))?;
         Ok(ExitCode::from(code(status)))
     }
 }
@@ -155,9 +155,9 @@ impl Watch {
     async fn until_the_end(
         mut self,
         child: &mut Child,
-        mut orders: Lines<BufReader<OwnedReadHalf>>,
+        mut instructions: Lines<BufReader<OwnedReadHalf>>,
     ) -> std::io::Result<ExitStatus> {
-        let mut look = interval(LOOK_EVERY);
+        let mut look = interval(POLL_INTERVAL);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut told = true;
         let mut ended = None;
@@ -166,8 +166,8 @@ impl Watch {
             select! {
                 biased;
                 status = child.wait(), if ended.is_none() => ended = Some(status?),
-                order = next(&mut orders), if told => match order {
-                    Some(order) => self.obey(order).await,
+                instruction = next(&mut instructions), if told => match instruction {
+                    Some(instruction) => self.obey(instruction).await,
                     // `quorate lock` has exited, so its session is no longer renewed.
                     None => {
                         told = false;
@@ -182,29 +182,29 @@ impl Watch {
 
     fn waits_for_stragglers(&self) -> bool {
         let ends = match self.stage {
-            Stage::Held { .. } => self.told_to_end,
+            Stage::Held { .. } => self.asked_to_stop,
             Stage::Terminated { .. } => true,
             Stage::Killed => false,
         };
         ends && test_kill_process_group(self.group) != Err(Errno::SRCH)
     }
 
-    async fn obey(&mut self, order: Order) {
-        match (order, self.stage) {
-            (Order::HeldUntil(until), Stage::Held { .. }) => self.stage = Stage::Held { until },
+    async fn obey(&mut self, instruction: Instruction) {
+        match (instruction, self.stage) {
+            (Instruction::HeldUntil(until), Stage::Held { .. }) => self.stage = Stage::Held { until },
             // What has begun is finished: the command may have let go of things already.
-            (Order::HeldUntil(_), _) => {}
-            (Order::Signal(number), _) => {
+            (Instruction::HeldUntil(_), _) => {}
+            (Instruction::Signal(number), _) => {
                 if let Some(signal) = Signal::from_named_raw(number) {
                     self.signal(signal);
                     if ENDING.contains(&signal) {
-                        self.told_to_end = true;
+                        self.asked_to_stop = true;
                         // One that was stopped, for it asked the terminal for something, could not end otherwise.
                         self.signal(Signal::CONT);
                     }
                 }
             }
-            (Order::Lost, _) => self.lost().await,
+            (Instruction::Lost, _) => self.lost().await,
         }
     }
 
@@ -235,7 +235,7 @@ impl Watch {
                 self.signal(Signal::CONT);
                 let grace = self.grace.min(until.remaining().saturating_sub(KILL_AHEAD));
                 self.stage = Stage::Terminated { kill_at: Moment::now() + grace };
-                say(&mut self.news, &News::Terminated).await;
+                say(&mut self.event, &Event::Terminated).await;
             }
         }
     }
@@ -243,14 +243,14 @@ impl Watch {
     async fn kill(&mut self) {
         self.signal(Signal::KILL);
         self.stage = Stage::Killed;
-        say(&mut self.news, &News::Killed).await;
+        say(&mut self.event, &Event::Killed).await;
     }
 
     fn signal(&self, signal: Signal) {
         match kill_process_group(self.group, signal) {
             // It has already exited.
             Ok(()) | Err(Errno::SRCH) => {}
-            Err(error) => output::say(format_args!("failed to send a signal to the command: {error}")),
+            Err(error) => output::message(format_args!("failed to send a signal to the command: {error}")),
         }
     }
 }
@@ -259,14 +259,14 @@ impl Watch {
 ///
 /// # Cancel safety
 /// Cancel safe, as [`Lines::next_line`] is.
-async fn next(orders: &mut Lines<BufReader<OwnedReadHalf>>) -> Option<Order> {
-    let line = orders.next_line().await.ok()??;
+async fn next(instructions: &mut Lines<BufReader<OwnedReadHalf>>) -> Option<Instruction> {
+    let line = instructions.next_line().await.ok()??;
     serde_json::from_str(&line).ok()
 }
 
 /// Sends a message to `quorate lock`, if it is still running.
-async fn say(news: &mut OwnedWriteHalf, message: &News) {
-    let _ = news.write_all(&wire::line(message)).await;
+async fn say(event: &mut OwnedWriteHalf, message: &Event) {
+    let _ = event.write_all(&wire::line(message)).await;
 }
 
 /// The exit code as a shell reports it.

@@ -13,7 +13,7 @@ use ring::signature::{self, RsaPublicKeyComponents, UnparsedPublicKey};
 use serde::Deserialize;
 use tracing::{info, warn};
 
-use crate::config;
+use crate::config::{IncompleteJwt, Jwt, Settings};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -64,8 +64,8 @@ pub(super) enum JwtError {
 /// Why the key set cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum KeysError {
-    #[error("--jwt-keys, --jwt-issuer and --jwt-audience must be set together")]
-    Incomplete,
+    #[error(transparent)]
+    Incomplete(#[from] IncompleteJwt),
     #[error("cannot read {}: {source}; pass a readable JSON Web Key Set as --jwt-keys", path.display())]
     Read { path: PathBuf, source: std::io::Error },
     #[error("{} contains no usable JWT signing key; expected a JSON Web Key Set with RS256, ES256 or EdDSA keys", path.display())]
@@ -139,12 +139,8 @@ enum Audience {
 
 impl JwtKeys {
     /// Loads the key set, if JWTs are configured.
-    pub(crate) fn load(tls: &config::Tls) -> Result<Option<Arc<Self>>, KeysError> {
-        let (file, issuer, audience) = match (&tls.jwt_keys, &tls.jwt_issuer, &tls.jwt_audience) {
-            (None, None, None) => return Ok(None),
-            (Some(file), Some(issuer), Some(audience)) => (file.clone(), issuer.clone(), audience.clone()),
-            _ => return Err(KeysError::Incomplete),
-        };
+    pub(crate) fn load(settings: &Settings) -> Result<Option<Arc<Self>>, KeysError> {
+        let Some(Jwt { keys: file, issuer, audience }) = settings.jwt()? else { return Ok(None) };
         let jwt = Self { file, issuer, audience, keys: ArcSwap::default() };
         jwt.keys.store(Arc::new(jwt.read()?));
         Ok(Some(Arc::new(jwt)))
@@ -158,7 +154,7 @@ impl JwtKeys {
     }
 
     /// Polls the file. An invalid file leaves the previous keys in use.
-    pub(crate) async fn keep_fresh(self: Arc<Self>) {
+    pub(crate) async fn reload_on_change(self: Arc<Self>) {
         let mut refused = String::new();
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -308,7 +304,7 @@ mod tests {
     use super::*;
     use crate::{
         replica::Replica,
-        session::{Credential, Identifier, Shown, Superusers},
+        session::{Authenticator, Credential, Transport, auth::Superusers},
     };
 
     const NOW: Duration = Duration::from_secs(2_000_000_000);
@@ -387,13 +383,13 @@ mod tests {
         let secret = signer.sign(&json!({"alg": "EdDSA"}), &claims).into_bytes();
         let token = Credential { scheme: "token".into(), secret };
         let replica = Arc::new(Replica::empty(quorate_tree::MemberId(1)));
-        let identifier = Identifier::new(Superusers::default(), Some(Arc::new(signer.keys())), replica);
+        let authenticator = Authenticator::new(Superusers::default(), Some(Arc::new(signer.keys())), replica);
 
         for (from, is_secured, counts) in
             [("127.0.0.1", false, true), ("10.0.0.1", true, true), ("10.0.0.1", false, false)]
         {
-            let shown = Shown { address: from.parse().ok(), is_secured, certificate: None };
-            assert_eq!(identifier.of_credential(&token, &shown).is_some(), counts, "{shown:?}");
+            let transport = Transport { address: from.parse().ok(), is_secured, certificate: None };
+            assert_eq!(authenticator.of_credential(&token, &transport).is_some(), counts, "{transport:?}");
         }
     }
 

@@ -1,4 +1,4 @@
-//! The process between `quorate lock` and its command: the command ends before the lock can be somebody else's.
+//! The watchdog process of `quorate lock` stops the command before another client can acquire the lock.
 
 use std::{
     fs,
@@ -14,8 +14,8 @@ use tempfile::TempDir;
 
 use crate::process::{Running, eventually, quorate, start};
 
-/// A warden, and this test in the place of `quorate lock`.
-struct Warden {
+/// A watchdog, and this test in the place of `quorate lock`.
+struct Watchdog {
     running: Running,
     lock: BufReader<UnixStream>,
     dir: TempDir,
@@ -28,7 +28,7 @@ fn in_ms(ms: u64) -> Value {
 }
 
 /// Runs `script` in a directory of its own; the lock is held for `held_ms`.
-fn warden(args: &[&str], held_ms: u64, script: &str) -> Warden {
+fn watchdog(args: &[&str], held_ms: u64, script: &str) -> Watchdog {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("socket");
     let listener = UnixListener::bind(&socket).unwrap();
@@ -37,12 +37,12 @@ fn warden(args: &[&str], held_ms: u64, script: &str) -> Warden {
     let running = start(&mut command);
     let (stream, _) = listener.accept().unwrap();
     stream.set_read_timeout(Some(crate::process::WITHIN)).unwrap();
-    let mut warden = Warden { running, lock: BufReader::new(stream), dir };
-    warden.tell(&in_ms(held_ms));
-    warden
+    let mut watchdog = Watchdog { running, lock: BufReader::new(stream), dir };
+    watchdog.tell(&in_ms(held_ms));
+    watchdog
 }
 
-impl Warden {
+impl Watchdog {
     fn tell(&mut self, order: &Value) {
         writeln!(self.lock.get_mut(), "{order}").unwrap();
     }
@@ -86,10 +86,10 @@ const TERM: &[&str] = &["--grace-ms", "500", "--on-loss", "term"];
 
 #[test]
 fn a_command_that_ends_by_itself_gives_its_code() {
-    let mut warden = warden(TERM, 60_000, "exit 7");
-    warden.group();
+    let mut watchdog = watchdog(TERM, 60_000, "exit 7");
+    watchdog.group();
 
-    assert_eq!(warden.running.end().code, Some(7));
+    assert_eq!(watchdog.running.end().code, Some(7));
 }
 
 #[test]
@@ -100,90 +100,90 @@ fn a_command_that_cannot_be_run_is_told_as_shells_tell_it() {
     let mut command = quorate(["__warden", "--socket"]);
     let running = start(command.arg(&socket).args(TERM).args(["--", "/nowhere/command"]));
     let (stream, _) = listener.accept().unwrap();
-    let mut warden = Warden { running, lock: BufReader::new(stream), dir };
-    warden.tell(&in_ms(60_000));
+    let mut watchdog = Watchdog { running, lock: BufReader::new(stream), dir };
+    watchdog.tell(&in_ms(60_000));
 
-    let told = warden.news()["not_started"].as_str().unwrap().to_owned();
+    let told = watchdog.news()["not_started"].as_str().unwrap().to_owned();
 
     assert!(told.starts_with("failed to run /nowhere/command: "), "{told}");
-    assert_eq!(warden.running.end().code, Some(127));
+    assert_eq!(watchdog.running.end().code, Some(127));
 }
 
 #[test]
 fn a_command_that_obeys_is_ended_in_its_grace() {
     let script = "trap 'echo done > ended; exit 3' TERM; echo > ready; while :; do sleep 0.05; done";
-    let mut warden = warden(TERM, 60_000, script);
-    warden.group();
-    warden.until_written("ready");
+    let mut watchdog = watchdog(TERM, 60_000, script);
+    watchdog.group();
+    watchdog.until_written("ready");
 
-    warden.tell(&json!("lost"));
+    watchdog.tell(&json!("lost"));
 
-    assert_eq!(warden.news(), json!("terminated"));
-    assert_eq!(warden.until_written("ended"), "done\n");
-    assert_eq!(warden.running.end().code, Some(3));
+    assert_eq!(watchdog.news(), json!("terminated"));
+    assert_eq!(watchdog.until_written("ended"), "done\n");
+    assert_eq!(watchdog.running.end().code, Some(3));
 }
 
 #[test]
 fn a_command_that_does_not_obey_is_killed_before_the_deadline_with_all_it_started() {
     let script = "trap '' TERM; sh -c 'trap \"\" TERM; echo $$ > child; while :; do sleep 0.05; done' & \
                   echo > ready; while :; do sleep 0.05; done";
-    let mut warden = warden(TERM, 60_000, script);
-    let group = warden.group();
-    warden.until_written("child");
-    let child = pid_in(&warden.file("child"));
+    let mut watchdog = watchdog(TERM, 60_000, script);
+    let group = watchdog.group();
+    watchdog.until_written("child");
+    let child = pid_in(&watchdog.file("child"));
 
     let held_ms = 2_000;
-    warden.tell(&in_ms(held_ms));
+    watchdog.tell(&in_ms(held_ms));
     let began = Instant::now();
 
-    assert_eq!(warden.news(), json!("terminated"));
-    assert_eq!(warden.news(), json!("killed"));
+    assert_eq!(watchdog.news(), json!("terminated"));
+    assert_eq!(watchdog.news(), json!("killed"));
     eventually("all of it is gone", || (is_gone(group) && is_gone(child)).then_some(()));
     // Both are judged by clocks that a slow machine does not slow down.
     assert!(began.elapsed() >= Duration::from_millis(held_ms - 500), "{:?}", began.elapsed());
-    assert_eq!(warden.running.end().code, Some(128 + 9));
+    assert_eq!(watchdog.running.end().code, Some(128 + 9));
 }
 
 #[test]
 fn no_grace_reaches_beyond_the_deadline() {
     let args = ["--grace-ms", "3600000", "--on-loss", "term"];
-    let mut warden = warden(&args, 7_200_000, "trap '' TERM; echo > ready; while :; do sleep 0.05; done");
-    let group = warden.group();
-    warden.until_written("ready");
+    let mut watchdog = watchdog(&args, 7_200_000, "trap '' TERM; echo > ready; while :; do sleep 0.05; done");
+    let group = watchdog.group();
+    watchdog.until_written("ready");
 
-    warden.tell(&in_ms(3_700_000));
-    warden.tell(&in_ms(1_000));
+    watchdog.tell(&in_ms(3_700_000));
+    watchdog.tell(&in_ms(1_000));
 
-    assert_eq!(warden.news(), json!("terminated"));
-    assert_eq!(warden.news(), json!("killed"));
+    assert_eq!(watchdog.news(), json!("terminated"));
+    assert_eq!(watchdog.news(), json!("killed"));
     eventually("the command is gone", || is_gone(group).then_some(()));
 }
 
 #[test]
 fn a_deadline_that_moves_on_ends_nothing() {
-    let mut warden = warden(TERM, 4_000, "while [ ! -e stop ]; do sleep 0.05; done; exit 4");
-    warden.group();
+    let mut watchdog = watchdog(TERM, 4_000, "while [ ! -e stop ]; do sleep 0.05; done; exit 4");
+    watchdog.group();
     let began = Instant::now();
 
     // Longer than the first deadline.
     while began.elapsed() < Duration::from_millis(4_500) {
-        warden.tell(&in_ms(60_000));
+        watchdog.tell(&in_ms(60_000));
         std::thread::park_timeout(Duration::from_millis(50));
     }
-    assert!(!warden.running.has_ended());
-    fs::write(warden.file("stop"), "").unwrap();
+    assert!(!watchdog.running.has_ended());
+    fs::write(watchdog.file("stop"), "").unwrap();
 
-    assert_eq!(warden.running.end().code, Some(4));
+    assert_eq!(watchdog.running.end().code, Some(4));
 }
 
 #[test]
 fn a_holder_that_is_killed_takes_the_command_with_it() {
-    let mut warden = warden(TERM, 60_000, "trap '' TERM; echo > ready; while :; do sleep 0.05; done");
-    let group = warden.group();
-    warden.until_written("ready");
+    let mut watchdog = watchdog(TERM, 60_000, "trap '' TERM; echo > ready; while :; do sleep 0.05; done");
+    let group = watchdog.group();
+    watchdog.until_written("ready");
 
     // What the system does to the socket of a process that is killed.
-    let Warden { running, lock, dir } = warden;
+    let Watchdog { running, lock, dir } = watchdog;
     drop(lock);
 
     eventually("the command is gone", || is_gone(group).then_some(()));
@@ -193,11 +193,11 @@ fn a_holder_that_is_killed_takes_the_command_with_it() {
 
 #[test]
 fn a_holder_that_says_nothing_more_loses_the_command_too() {
-    let mut warden = warden(TERM, 1_500, "while :; do sleep 0.05; done");
-    let group = warden.group();
+    let mut watchdog = watchdog(TERM, 1_500, "while :; do sleep 0.05; done");
+    let group = watchdog.group();
 
     // Stopped, or hanging: the socket is open, and nothing comes.
-    assert_eq!(warden.news(), json!("terminated"));
+    assert_eq!(watchdog.news(), json!("terminated"));
 
     eventually("the command is gone", || is_gone(group).then_some(()));
 }
@@ -205,7 +205,7 @@ fn a_holder_that_says_nothing_more_loses_the_command_too() {
 #[test]
 fn on_loss_kill_gives_no_grace_and_ignore_does_nothing() {
     let args = ["--grace-ms", "60000", "--on-loss", "kill"];
-    let mut killed = warden(&args, 7_200_000, "trap 'echo > ended' TERM; echo > ready; while :; do sleep 0.05; done");
+    let mut killed = watchdog(&args, 7_200_000, "trap 'echo > ended' TERM; echo > ready; while :; do sleep 0.05; done");
     killed.group();
     killed.until_written("ready");
     killed.tell(&json!("lost"));
@@ -214,7 +214,7 @@ fn on_loss_kill_gives_no_grace_and_ignore_does_nothing() {
     assert_eq!(killed.running.end().code, Some(128 + 9));
 
     let args = ["--grace-ms", "100", "--on-loss", "ignore"];
-    let mut ignored = warden(&args, 60_000, "while [ ! -e stop ]; do sleep 0.05; done; exit 5");
+    let mut ignored = watchdog(&args, 60_000, "while [ ! -e stop ]; do sleep 0.05; done; exit 5");
     ignored.group();
     ignored.tell(&json!("lost"));
     fs::write(ignored.file("stop"), "").unwrap();
@@ -222,42 +222,42 @@ fn on_loss_kill_gives_no_grace_and_ignore_does_nothing() {
 }
 
 #[test]
-fn signals_reach_the_command_and_those_for_everybody_do_not_end_the_warden() {
+fn signals_reach_the_command_and_those_for_everybody_do_not_end_the_watchdog() {
     let script = "trap 'echo hup > got' HUP; trap 'exit 9' USR1; echo > ready; while :; do sleep 0.05; done";
-    let mut warden = warden(TERM, 60_000, script);
-    warden.group();
-    warden.until_written("ready");
+    let mut watchdog = watchdog(TERM, 60_000, script);
+    watchdog.group();
+    watchdog.until_written("ready");
 
-    warden.running.signal(Signal::TERM);
-    warden.tell(&json!({"signal": Signal::HUP.as_raw()}));
-    assert_eq!(warden.until_written("got"), "hup\n");
-    warden.tell(&json!({"signal": Signal::USR1.as_raw()}));
+    watchdog.running.signal(Signal::TERM);
+    watchdog.tell(&json!({"signal": Signal::HUP.as_raw()}));
+    assert_eq!(watchdog.until_written("got"), "hup\n");
+    watchdog.tell(&json!({"signal": Signal::USR1.as_raw()}));
 
-    assert_eq!(warden.running.end().code, Some(9));
+    assert_eq!(watchdog.running.end().code, Some(9));
 }
 
 #[test]
 fn a_command_that_was_told_to_end_has_ended_when_all_it_started_has() {
     let script = "(trap 'sleep 0.5; echo > cleaned; exit' TERM; echo > ready; while :; do sleep 0.05; done) & wait";
-    let mut warden = warden(TERM, 60_000, script);
-    warden.group();
-    warden.until_written("ready");
+    let mut watchdog = watchdog(TERM, 60_000, script);
+    watchdog.group();
+    watchdog.until_written("ready");
 
-    warden.tell(&json!({"signal": Signal::TERM.as_raw()}));
+    watchdog.tell(&json!({"signal": Signal::TERM.as_raw()}));
 
-    let cleaned = warden.file("cleaned");
-    assert_eq!(warden.running.end().code, Some(143));
+    let cleaned = watchdog.file("cleaned");
+    assert_eq!(watchdog.running.end().code, Some(143));
     assert!(cleaned.exists(), "the next holder would have met it");
 }
 
 #[test]
 fn a_stopped_command_is_woken_to_be_ended() {
-    let mut warden = warden(TERM, 60_000, "trap 'exit 6' TERM; echo > ready; while :; do sleep 0.05; done");
-    warden.group();
-    warden.until_written("ready");
-    warden.tell(&json!({"signal": Signal::STOP.as_raw()}));
+    let mut watchdog = watchdog(TERM, 60_000, "trap 'exit 6' TERM; echo > ready; while :; do sleep 0.05; done");
+    watchdog.group();
+    watchdog.until_written("ready");
+    watchdog.tell(&json!({"signal": Signal::STOP.as_raw()}));
 
-    warden.tell(&json!("lost"));
+    watchdog.tell(&json!("lost"));
 
-    assert_eq!(warden.running.end().code, Some(6));
+    assert_eq!(watchdog.running.end().code, Some(6));
 }

@@ -1,4 +1,4 @@
-//! Connections of the doors, the certificates they are secured with, and what is written down of those who come.
+//! The metrics of connections, certificates and the audit log.
 
 use std::{
     net::IpAddr,
@@ -15,9 +15,9 @@ use opentelemetry::{
 
 use super::{counter, gauge};
 
-/// Connections of all doors.
+/// Connections of all listeners.
 #[derive(Clone, Debug)]
-pub(crate) struct DoorsMetrics {
+pub(crate) struct ConnectionMetrics {
     connections: UpDownCounter<i64>,
     connections_max: Gauge<u64>,
     refused: Counter<u64>,
@@ -48,20 +48,21 @@ pub(crate) struct AuditMetrics {
 pub(crate) struct TlsMetrics {
     expiry: Gauge<f64>,
     reloads: Counter<u64>,
+    reload_failing: Gauge<u64>,
 }
 
-/// Connections of one door.
+/// Connections of one listener.
 #[derive(Clone, Debug)]
-pub(crate) struct DoorMetrics(Arc<OfDoor>);
+pub(crate) struct ListenerMetrics(Arc<OfListener>);
 
 #[derive(Debug)]
-struct OfDoor {
-    door: [KeyValue; 1],
-    doors: DoorsMetrics,
+struct OfListener {
+    listener: [KeyValue; 1],
+    listeners: ConnectionMetrics,
     refused: AtomicU64,
 }
 
-impl DoorsMetrics {
+impl ConnectionMetrics {
     pub(super) fn new(meter: &Meter) -> Self {
         let connections =
             meter.i64_up_down_counter("quorate_connections").with_description("Open connections, by listener.");
@@ -88,67 +89,67 @@ impl DoorsMetrics {
         }
     }
 
-    /// The instruments of one door.
-    pub(crate) fn of(&self, door: &'static str) -> DoorMetrics {
-        let door = [KeyValue::new("door", door)];
-        self.connections.add(0, &door);
-        self.refused.add(0, &door);
-        self.turned_away.add(0, &door);
-        self.failed.add(0, &door);
-        self.plain.add(0, &door);
-        DoorMetrics(Arc::new(OfDoor { door, doors: self.clone(), refused: AtomicU64::new(0) }))
+    /// The instruments of one listener.
+    pub(crate) fn of(&self, listener: &'static str) -> ListenerMetrics {
+        let listener = [KeyValue::new("door", listener)];
+        self.connections.add(0, &listener);
+        self.refused.add(0, &listener);
+        self.turned_away.add(0, &listener);
+        self.failed.add(0, &listener);
+        self.plain.add(0, &listener);
+        ListenerMetrics(Arc::new(OfListener { listener, listeners: self.clone(), refused: AtomicU64::new(0) }))
     }
 }
 
-impl DoorMetrics {
+impl ListenerMetrics {
     pub(crate) fn opened(&self) {
-        self.0.doors.connections.add(1, &self.0.door);
+        self.0.listeners.connections.add(1, &self.0.listener);
     }
 
     pub(crate) fn closed(&self) {
-        self.0.doors.connections.add(-1, &self.0.door);
+        self.0.listeners.connections.add(-1, &self.0.listener);
     }
 
     pub(crate) fn refused(&self) {
-        self.0.doors.refused.add(1, &self.0.door);
+        self.0.listeners.refused.add(1, &self.0.listener);
         self.0.refused.fetch_add(1, Relaxed);
     }
 
-    /// How many connections the door has places for.
+    /// How many connections the listener has places for.
     pub(crate) fn holds(&self, connections_max: usize) {
-        self.0.doors.connections_max.record(connections_max as u64, &self.0.door);
+        self.0.listeners.connections_max.record(connections_max as u64, &self.0.listener);
     }
 
     /// There was no place for a connection.
     pub(crate) fn turned_away(&self) {
-        self.0.doors.turned_away.add(1, &self.0.door);
+        self.0.listeners.turned_away.add(1, &self.0.listener);
         self.0.refused.fetch_add(1, Relaxed);
     }
 
-    /// Connections that this door has refused since the start.
+    /// Connections that this listener has refused since the start.
     pub(crate) fn refusals(&self) -> u64 {
         self.0.refused.load(Relaxed)
     }
 
-    pub(crate) fn shook_hands(&self, result: Handshake) {
+    pub(crate) fn handshake_finished(&self, result: Handshake) {
         let result = match result {
             Handshake::Made => "made",
             Handshake::Failed => "failed",
             Handshake::Plain => "plain",
         };
-        let [door] = &self.0.door;
-        self.0.doors.handshakes.add(1, &[door.clone(), KeyValue::new("result", result)]);
+        let [listener] = &self.0.listener;
+        self.0.listeners.handshakes.add(1, &[listener.clone(), KeyValue::new("result", result)]);
     }
 
     /// Somebody who may speaks plain text.
-    pub(crate) fn spoke_plain(&self, caller: IpAddr) {
+    pub(crate) fn accepted_plaintext(&self, caller: IpAddr) {
         if !caller.is_loopback() {
-            self.0.doors.plain.add(1, &self.0.door);
+            self.0.listeners.plain.add(1, &self.0.listener);
         }
     }
 
     pub(crate) fn accept_failed(&self) {
-        self.0.doors.failed.add(1, &self.0.door);
+        self.0.listeners.failed.add(1, &self.0.listener);
     }
 }
 
@@ -181,7 +182,16 @@ impl TlsMetrics {
             .with_description("Expiry time of this member's certificate, in seconds since the Unix epoch.")
             .build();
         let reloads = "Reloads of changed certificate files, by result.";
-        Self { expiry, reloads: counter(meter, "quorate_tls_reloads", reloads) }
+        let failing = "1 while the certificate files are rejected and the previous ones are in use, otherwise 0.";
+        Self {
+            expiry,
+            reloads: counter(meter, "quorate_tls_reloads", reloads),
+            reload_failing: gauge(meter, "quorate_tls_reload_failing", failing),
+        }
+    }
+
+    pub(crate) fn reload_failing(&self, is_failing: bool) {
+        self.reload_failing.record(is_failing.into(), &[]);
     }
 
     /// New files were found, and can be used or not.

@@ -1,7 +1,7 @@
-//! Finds the address of a door's name and listens there.
+//! Resolves a listen address and binds it.
 //!
-//! The name of a machine or a container may appear in DNS only after its start, or lead for a while to the one that it
-//! replaces. Both pass by themselves, so a door waits for its name and says so. What can never work is an error at once.
+//! The name of a machine or container may appear in DNS only after it has started, or may still resolve to its
+//! predecessor. Both are temporary, so binding waits and logs a warning. An address that can never work fails immediately.
 
 use std::{
     io,
@@ -15,15 +15,15 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use crate::config::{Address, limits};
+use crate::{
+    config::{Address, limits},
+    telemetry::LogThrottle,
+};
 
-/// How often a name is looked up that has no address yet.
+/// The interval between lookups of a name that does not resolve to this host yet.
 const LOOKUP_EVERY: Duration = Duration::from_millis(500);
 
-/// How often it is told that a door still waits for its name.
-const TOLD_EVERY: Duration = Duration::from_secs(60);
-
-/// For so long a name may lead to another machine: far longer than anybody remembers what DNS said.
+/// How long a name may resolve to another machine, which is far longer than DNS responses are usually cached.
 const MOVES_WITHIN: Duration = Duration::from_secs(120);
 
 /// The longest name and the longest part of one that DNS has.
@@ -72,28 +72,27 @@ pub enum BindError {
     },
 }
 
-/// Listens on `address`; waits as long as its name has no address, and a while if that is one of another machine.
-///
-/// Cancel safe.
+/// Listens on `address`. Waits indefinitely while the name does not resolve, and for [`MOVES_WITHIN`] while it resolves
+/// to another machine. Cancel safe.
 pub(super) async fn listen(door: &'static str, address: &Address) -> Result<TcpListener, BindError> {
     listen_at(door, address, async || Ok(lookup_host((address.host(), address.port())).await?.collect())).await
 }
 
-/// The same, wherever addresses come from.
+/// [`listen`] with a custom resolver.
 async fn listen_at(
     door: &'static str,
     address: &Address,
     resolve: impl AsyncFn() -> io::Result<Vec<SocketAddr>>,
 ) -> Result<TcpListener, BindError> {
     let never = never_a_name(address.host());
-    let mut told: Option<(Instant, String)> = None;
+    let (warning, mut logged_reason) = (LogThrottle::default(), None);
     let mut elsewhere_since: Option<Instant> = None;
     loop {
         let waits_for = match resolve().await {
             Ok(found) if found.is_empty() => "the name resolves to no addresses".to_owned(),
             Ok(found) => match listen_on_any(&found) {
                 Ok(listener) => {
-                    if told.is_some() {
+                    if logged_reason.is_some() {
                         info!(door, %address, "listen address now resolves to this host");
                     }
                     return Ok(listener);
@@ -120,16 +119,17 @@ async fn listen_at(
                 None => error.to_string(),
             },
         };
-        // Another reason is news; the same one is told again now and then.
-        if told.as_ref().is_none_or(|(at, reason)| *reason != waits_for || at.elapsed() >= TOLD_EVERY) {
+        if logged_reason.replace(waits_for.clone()).as_ref() != Some(&waits_for) {
+            warning.reset();
+        }
+        if warning.is_due() {
             warn!(door, %address, reason = waits_for, "waiting for the listen address to resolve to this host");
-            told = Some((Instant::now(), waits_for));
         }
         tokio::time::sleep(LOOKUP_EVERY).await;
     }
 }
 
-/// Why a host that has no address, or another machine's, will never have another one: nothing in DNS is called like that.
+/// Returns why `host` is not a valid DNS name, in which case waiting cannot help.
 fn never_a_name(host: &str) -> Option<&'static str> {
     let name = host.strip_suffix('.').unwrap_or(host);
     if is_ip(host) || name.split('.').all(|part| part.bytes().all(|byte| byte.is_ascii_digit())) {
@@ -151,7 +151,7 @@ fn not_of_this_machine(address: &Address, found: &[SocketAddr]) -> String {
     format!("the name resolves to {}, which does not belong to this host", found.join(", "))
 }
 
-/// On the first of them where that is possible; the last error if it is not.
+/// Binds the first address that works, or returns the last error.
 fn listen_on_any(addresses: &[SocketAddr]) -> io::Result<TcpListener> {
     let mut last = io::ErrorKind::AddrNotAvailable.into();
     for address in addresses {
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn door_waits_until_its_name_leads_here() {
+    async fn listener_waits_until_its_name_leads_here() {
         let asked = AtomicU32::new(0);
         let resolve = async || match asked.fetch_add(1, Ordering::Relaxed) {
             0..100 => Err(io::Error::other("Name or service not known")),

@@ -32,7 +32,7 @@ pub(crate) fn report_commit(entry: CommittedEntry<'_>) {
 }
 
 /// Whether a test has injected the bug with this name.
-pub(crate) fn planted(bug: &str) -> bool {
+pub(crate) fn is_injected(bug: &str) -> bool {
     fail_point!(bug, |_| true);
     // Without the feature, the macro expands to nothing and the argument would be unused.
     _ = bug;
@@ -41,8 +41,12 @@ pub(crate) fn planted(bug: &str) -> bool {
 
 /// Waits while a test has set the fail point `OWNER:MOMENT`, and evaluates `OWNER:held` while it waits.
 pub(crate) async fn held_at(owner: u64, moment: &str) {
-    while fail::has_failpoints() && planted(&format!("{owner}:{moment}")) {
-        planted(&format!("{owner}:held"));
+    while fail::has_failpoints() && is_injected(&format!("{owner}:{moment}")) {
+        is_injected(&format!("{owner}:held"));
         tokio::time::sleep(std::time::Duration::from_millis(1)).await;
     }
 }
+
+// Former names, until the code that is being moved uses the new ones.
+#[allow(unused_imports)]
+pub(crate) use is_injected as planted;

@@ -1,4 +1,5 @@
-//! Authenticates clients by address, certificate, token or password.
+//! Authenticates clients: maps an address, certificate, token, JWT or password to identities, and closes connections
+//! whose credentials expire or are revoked.
 
 use std::{
     net::IpAddr,
@@ -11,13 +12,13 @@ use quorate_tree::{Identity, secret_hash};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::{debug, warn};
 
-use crate::{clock::OnceAMinute, replica::Replica};
+use crate::{config::Settings, net::Security, replica::Replica, telemetry::LogThrottle};
 
 mod identity;
 mod jwt;
 
-pub(crate) use identity::{ADDRESS_SCHEME, SuperDigest, Superusers, is_one_of};
-use identity::{IDENTITIES_BYTES_MAX, bytes};
+pub(crate) use identity::{ADDRESS_SCHEME, is_one_of};
+use identity::{IDENTITIES_BYTES_MAX, SuperDigest, Superusers, bytes};
 use jwt::JwtError;
 pub(crate) use jwt::{JwtKeys, KeysError};
 
@@ -26,7 +27,7 @@ const EXPIRY_JITTER_MAX: Duration = Duration::from_secs(60);
 
 /// What the transport knows about a client.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Shown {
+pub(crate) struct Transport {
     pub(crate) address: Option<IpAddr>,
     /// Whether the connection uses TLS.
     pub(crate) is_secured: bool,
@@ -41,13 +42,13 @@ pub(crate) struct Credential {
 
 /// A client's identities and how long they are valid.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Proved {
+pub(crate) struct Principal {
     pub(crate) identities: Vec<Identity>,
-    lasts: Vec<Lasts>,
+    validity: Vec<Validity>,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Lasts {
+enum Validity {
     Until(SystemTime),
     /// Until the token with this hash is revoked.
     Token([u8; 32]),
@@ -55,42 +56,59 @@ enum Lasts {
 
 /// Maps connections and credentials to identities.
 #[derive(Debug)]
-pub(crate) struct Identifier {
+pub(crate) struct Authenticator {
     superusers: Superusers,
     jwt: Option<Arc<JwtKeys>>,
     replica: Arc<Replica>,
-    plain_token_warning: OnceAMinute,
-    guess_warning: OnceAMinute,
-    token_warning: OnceAMinute,
-    jwt_warning: OnceAMinute,
+    plain_token_warning: LogThrottle,
+    guess_warning: LogThrottle,
+    token_warning: LogThrottle,
+    jwt_warning: LogThrottle,
 }
 
-impl Identifier {
-    pub(crate) fn new(superusers: Superusers, jwt: Option<Arc<JwtKeys>>, replica: Arc<Replica>) -> Self {
+impl Authenticator {
+    /// Builds the authenticator of a member. `jwt` is the loaded key set, if JWTs are enabled.
+    pub(crate) fn build(
+        settings: &Settings,
+        security: Option<&Security>,
+        jwt: Option<Arc<JwtKeys>>,
+        replica: Arc<Replica>,
+    ) -> Arc<Self> {
+        let superusers = Superusers {
+            digest: settings.auth.super_digest.as_ref().map(|digest| SuperDigest(digest.as_str().into())),
+            operators: settings.tls.operators(),
+            issued_like: security
+                .filter(|_| settings.tls.others_could_issue_the_operator())
+                .map(Security::certificates),
+        };
+        Arc::new(Self::new(superusers, jwt, replica))
+    }
+
+    fn new(superusers: Superusers, jwt: Option<Arc<JwtKeys>>, replica: Arc<Replica>) -> Self {
         Self {
             superusers,
             jwt,
             replica,
-            plain_token_warning: OnceAMinute::default(),
-            guess_warning: OnceAMinute::default(),
-            token_warning: OnceAMinute::default(),
-            jwt_warning: OnceAMinute::default(),
+            plain_token_warning: LogThrottle::default(),
+            guess_warning: LogThrottle::default(),
+            token_warning: LogThrottle::default(),
+            jwt_warning: LogThrottle::default(),
         }
     }
 
     /// The identities of a connection before it sends a credential.
-    pub(crate) fn of_connection(&self, shown: &Shown) -> Proved {
-        let mut proved = Proved::default();
-        proved.identities.extend(shown.address.map(identity::of_address));
-        if let Some(certificate) = &shown.certificate {
-            proved.identities.extend(self.superusers.of_certificate(certificate));
-            proved.lasts.push(Lasts::Until(certificate.valid_until));
+    pub(crate) fn of_connection(&self, transport: &Transport) -> Principal {
+        let mut principal = Principal::default();
+        principal.identities.extend(transport.address.map(identity::of_address));
+        if let Some(certificate) = &transport.certificate {
+            principal.identities.extend(self.superusers.of_certificate(certificate));
+            principal.validity.push(Validity::Until(certificate.valid_until));
         }
-        proved
+        principal
     }
 
     /// The identities that a credential adds, or `None` if it is rejected.
-    pub(crate) fn of_credential(&self, credential: &Credential, shown: &Shown) -> Option<Proved> {
+    pub(crate) fn of_credential(&self, credential: &Credential, transport: &Transport) -> Option<Principal> {
         let Credential { scheme, secret } = credential;
         // Only JWTs contain dots.
         let scheme = if scheme == "token" && secret.contains(&b'.') { "jwt" } else { scheme };
@@ -98,8 +116,10 @@ impl Identifier {
             return None;
         }
         match scheme {
-            "token" | "jwt" if !shown.is_secured && shown.address.is_some_and(|address| !address.is_loopback()) => {
-                self.warn_of_plain_token(shown.address);
+            "token" | "jwt"
+                if !transport.is_secured && transport.address.is_some_and(|address| !address.is_loopback()) =>
+            {
+                self.warn_of_plain_token(transport.address);
                 None
             }
             "token" => {
@@ -107,29 +127,29 @@ impl Identifier {
                 let name = self.replica.read(|tree| tree.access().token(&hash).map(|token| token.name.clone()));
                 let Some(name) = name else {
                     let reason = "the token is unknown or revoked; issue one with `quorate access token`";
-                    log_rejection(&self.token_warning, shown, scheme, &reason);
+                    log_rejection(&self.token_warning, transport, scheme, &reason);
                     return None;
                 };
                 let identities = self.superusers.of_token(scheme, &name);
-                Some(Proved { identities, lasts: vec![Lasts::Token(hash)] })
+                Some(Principal { identities, validity: vec![Validity::Token(hash)] })
             }
             "jwt" => {
                 let keys = self.jwt.as_ref().ok_or(JwtError::NotConfigured);
                 let checked = keys.and_then(|keys| keys.check(&String::from_utf8_lossy(secret), SystemTime::now()));
                 let claimed =
-                    checked.inspect_err(|error| log_rejection(&self.jwt_warning, shown, scheme, error)).ok()?;
+                    checked.inspect_err(|error| log_rejection(&self.jwt_warning, transport, scheme, error)).ok()?;
                 let identities = self.superusers.of_token(scheme, &claimed.subject);
-                Some(Proved { identities, lasts: vec![Lasts::Until(claimed.until)] })
+                Some(Principal { identities, validity: vec![Validity::Until(claimed.until)] })
             }
             _ => {
                 if self.is_guess(credential) && self.guess_warning.is_due() {
                     warn!(
-                        from = shown.address.map(display),
+                        from = transport.address.map(display),
                         "wrong password for the superuser; the audit log records every attempt"
                     );
                 }
                 let identities = identity::of_credential(scheme, secret, self.superusers.digest.as_ref())?;
-                Some(Proved { identities, lasts: Vec::new() })
+                Some(Principal { identities, validity: Vec::new() })
             }
         }
     }
@@ -156,15 +176,15 @@ impl Identifier {
 
     /// Cancels `sent_away` when a credential expires or is revoked. The session survives, so the client can resume it
     /// with a new credential.
-    pub(super) fn send_away(&self, proved: &Proved, sent_away: &CancellationToken) -> Vec<AbortOnDropHandle<()>> {
-        let watch = |lasts: &Lasts| {
+    pub(super) fn send_away(&self, principal: &Principal, sent_away: &CancellationToken) -> Vec<AbortOnDropHandle<()>> {
+        let watch = |validity: &Validity| {
             let sent_away = sent_away.clone();
-            AbortOnDropHandle::new(match *lasts {
-                Lasts::Until(end) => tokio::spawn(async move {
+            AbortOnDropHandle::new(match *validity {
+                Validity::Until(end) => tokio::spawn(async move {
                     tokio::time::sleep(time_until_disconnect(end)).await;
                     sent_away.cancel();
                 }),
-                Lasts::Token(hash) => {
+                Validity::Token(hash) => {
                     let replica = self.replica.clone();
                     tokio::spawn(async move {
                         let mut changes = replica.access_changes();
@@ -178,13 +198,13 @@ impl Identifier {
                 }
             })
         };
-        proved.lasts.iter().map(watch).collect()
+        principal.validity.iter().map(watch).collect()
     }
 }
 
 /// Clients are not told why a token was rejected, so the log is the only place to find the reason.
-fn log_rejection(limit: &OnceAMinute, shown: &Shown, scheme: &str, reason: &dyn std::fmt::Display) {
-    let from = shown.address.map(tracing::field::display);
+fn log_rejection(limit: &LogThrottle, transport: &Transport, scheme: &str, reason: &dyn std::fmt::Display) {
+    let from = transport.address.map(tracing::field::display);
     if limit.is_due() {
         warn!(from, scheme, %reason, "rejected a token; further rejections within a minute are logged at debug level");
     } else {
@@ -198,7 +218,7 @@ fn time_until_disconnect(end: SystemTime) -> Duration {
     left + (left / 10).min(EXPIRY_JITTER_MAX).mul_f64(rand::random())
 }
 
-impl Proved {
+impl Principal {
     /// Adds new identities. Returns `false` and adds nothing if they would exceed the size limit.
     pub(crate) fn add(&mut self, more: Self) -> bool {
         let known = self.identities.len();
@@ -211,12 +231,12 @@ impl Proved {
             self.identities.truncate(known);
             return false;
         }
-        self.lasts.extend(more.lasts);
+        self.validity.extend(more.validity);
         true
     }
 
     /// Whether the client is authenticated. Anyone can make up a `digest` identity.
-    pub(crate) fn is_proof(&self) -> bool {
+    pub(crate) fn is_authenticated(&self) -> bool {
         self.identities.iter().any(|identity| !matches!(identity.scheme.as_str(), "ip" | "digest" | "world"))
     }
 }

@@ -7,26 +7,29 @@ use tokio::{
 };
 
 use super::*;
-use crate::telemetry::metrics::{Levels, Metrics};
+use crate::{
+    net::connection::HTTP2_OPENING_BYTES,
+    telemetry::metrics::{Levels, Metrics},
+};
 
 const WITHIN: Duration = Duration::from_secs(10);
 
-async fn door(bounds: Bounds) -> (Door, Metrics) {
+async fn listener(bounds: ListenerLimits) -> (Listener, Metrics) {
     let metrics = Metrics::new(MemberId(1));
-    let door = Door::bind("client", &Address::loopback(0), bounds, metrics.doors.of("client")).await.unwrap();
-    (door, metrics)
+    let listener = Listener::bind("client", &Address::loopback(0), bounds, metrics.doors.of("client")).await.unwrap();
+    (listener, metrics)
 }
 
-fn bounds(connections_max: usize, connections_per_address_max: usize) -> Bounds {
-    Bounds { connections_max, connections_per_address_max }
+fn bounds(connections_max: usize, connections_per_address_max: usize) -> ListenerLimits {
+    ListenerLimits { connections_max, connections_per_address_max }
 }
 
 #[tokio::test]
 async fn a_taken_port_is_explained_with_its_address() {
-    let (taken, metrics) = door(bounds(1, 0)).await;
+    let (taken, metrics) = listener(bounds(1, 0)).await;
     let address = Address::loopback(taken.address().port());
 
-    let again = Door::bind("client", &address, bounds(1, 0), metrics.doors.of("client")).await;
+    let again = Listener::bind("client", &address, bounds(1, 0), metrics.doors.of("client")).await;
 
     let told = format!(
         "failed to listen on {address} (client port): the address is already in use; stop the other process or \
@@ -36,50 +39,50 @@ async fn a_taken_port_is_explained_with_its_address() {
 }
 
 #[tokio::test]
-async fn a_restarted_door_listens_again_at_once() {
-    let (mut first, metrics) = door(bounds(4, 0)).await;
+async fn a_restarted_listener_listens_again_at_once() {
+    let (mut first, metrics) = listener(bounds(4, 0)).await;
     let address = Address::loopback(first.address().port());
     let client = TcpStream::connect(first.address()).await.unwrap();
     let server = first.accept().await;
 
     // Closed by the server first: its side of the connection lingers in the system.
     drop((server, first));
-    let again = Door::bind("client", &address, bounds(4, 0), metrics.doors.of("client")).await;
+    let again = Listener::bind("client", &address, bounds(4, 0), metrics.doors.of("client")).await;
 
     assert!(again.is_ok(), "{again:?}");
     drop(client);
 }
 
 #[tokio::test]
-async fn a_door_for_both_families_knows_who_comes_by_the_address_he_has() {
+async fn a_listener_for_both_families_knows_who_comes_by_the_address_he_has() {
     let metrics = Metrics::new(MemberId(1)).doors.of("client");
-    // Where there is no IPv6 there is no such door.
-    let Ok(mut door) = Door::bind("client", &"[::]:0".parse().unwrap(), bounds(1, 0), metrics).await else {
+    // Where there is no IPv6 there is no such listener.
+    let Ok(mut listener) = Listener::bind("client", &"[::]:0".parse().unwrap(), bounds(1, 0), metrics).await else {
         return;
     };
-    let Ok(client) = TcpStream::connect(("127.0.0.1", door.address().port())).await else { return };
+    let Ok(client) = TcpStream::connect(("127.0.0.1", listener.address().port())).await else { return };
 
-    let connection = door.accept().await;
+    let connection = listener.accept().await;
 
     assert_eq!(connection.peer(), client.local_addr().unwrap());
 }
 
 #[tokio::test]
-async fn who_comes_to_a_full_door_hears_it_at_once_and_the_operator_too() {
-    let (mut door, metrics) = door(bounds(1, 0)).await;
-    let address = door.address();
+async fn who_comes_to_a_full_listener_hears_it_at_once_and_the_operator_too() {
+    let (mut listener, metrics) = listener(bounds(1, 0)).await;
+    let address = listener.address();
     let _one = TcpStream::connect(address).await.unwrap();
-    let first = door.accept().await;
+    let first = listener.accept().await;
 
     let mut over = TcpStream::connect(address).await.unwrap();
     let ended = tokio::select! {
         biased;
         read = timeout(WITHIN, over.read_u8()) => read.expect("it is closed"),
-        _ = door.accept() => panic!("a second connection was taken in"),
+        _ = listener.accept() => panic!("a second connection was taken in"),
     };
 
     assert!(ended.is_err(), "{ended:?}");
-    let occupancy = door.occupancy();
+    let occupancy = listener.occupancy();
     assert_eq!((occupancy.connections(), occupancy.turned_away(), occupancy.is_full()), (1, 1, true));
     let text = metrics.render(&Levels::default());
     for series in [
@@ -92,43 +95,43 @@ async fn who_comes_to_a_full_door_hears_it_at_once_and_the_operator_too() {
 
     drop(first);
     let _three = TcpStream::connect(address).await.unwrap();
-    timeout(WITHIN, door.accept()).await.expect("a place is free again");
+    timeout(WITHIN, listener.accept()).await.expect("a place is free again");
 }
 
 #[tokio::test]
-async fn the_newest_guest_of_a_full_door_takes_the_place_of_the_oldest() {
-    let (door, _metrics) = door(bounds(1, 0)).await;
-    let guests_max = 4;
-    let mut door = door.with_guests(guests_max);
-    let address = door.address();
+async fn the_newest_guest_of_a_full_listener_takes_the_place_of_the_oldest() {
+    let (listener, _metrics) = listener(bounds(1, 0)).await;
+    let overflow_max = 4;
+    let mut listener = listener.with_overflow(overflow_max);
+    let address = listener.address();
     let _one = TcpStream::connect(address).await.unwrap();
-    let first = door.accept().await;
-    assert!(!first.connect_info().is_guest);
+    let first = listener.accept().await;
+    assert!(!first.caller().is_overflow);
 
     let mut callers = Vec::new();
-    let mut guests = Vec::new();
-    for _ in 0..guests_max {
+    let mut overflow = Vec::new();
+    for _ in 0..overflow_max {
         callers.push(TcpStream::connect(address).await.unwrap());
-        guests.push(door.accept().await);
+        overflow.push(listener.accept().await);
     }
-    assert!(guests.iter().all(|guest| guest.connect_info().is_guest));
-    let mut oldest = guests.remove(0);
+    assert!(overflow.iter().all(|guest| guest.caller().is_overflow));
+    let mut oldest = overflow.remove(0);
     let leaves = tokio::spawn(async move { oldest.read_u8().await.map_err(|error| error.kind()) });
     callers.push(TcpStream::connect(address).await.unwrap());
-    let newest = timeout(WITHIN, door.accept()).await.expect("there is room for another guest");
+    let newest = timeout(WITHIN, listener.accept()).await.expect("there is room for another guest");
 
-    assert!(newest.connect_info().is_guest);
+    assert!(newest.caller().is_overflow);
     assert_eq!(leaves.await.unwrap(), Err(io::ErrorKind::ConnectionAborted));
 }
 
 #[tokio::test]
 async fn whoever_has_proved_itself_is_not_pushed_out_by_those_who_come() {
-    let (door, _metrics) = door(bounds(4, 0)).await;
-    let mut door = door.with_proof();
-    let address = door.address();
+    let (listener, _metrics) = listener(bounds(4, 0)).await;
+    let mut listener = listener.with_proof();
+    let address = listener.address();
     let _member = TcpStream::connect(address).await.unwrap();
-    let mut proved = door.accept().await;
-    proved.visit().unwrap().has_proved_itself();
+    let mut principal = listener.accept().await;
+    principal.visit().unwrap().has_proved_itself();
 
     let mut callers = Vec::new();
     let mut strangers = VecDeque::new();
@@ -138,30 +141,30 @@ async fn whoever_has_proved_itself_is_not_pushed_out_by_those_who_come() {
             let mut oldest: Connection = strangers.pop_front().unwrap();
             tokio::spawn(async move { oldest.read_u8().await });
         }
-        strangers.push_back(timeout(WITHIN, door.accept()).await.expect("the newest comes in"));
+        strangers.push_back(timeout(WITHIN, listener.accept()).await.expect("the newest comes in"));
     }
 
-    assert!(timeout(Duration::from_millis(20), proved.read_u8()).await.is_err(), "it stays");
-    let occupancy = door.occupancy();
+    assert!(timeout(Duration::from_millis(20), principal.read_u8()).await.is_err(), "it stays");
+    let occupancy = listener.occupancy();
     assert_eq!((occupancy.connections(), occupancy.turned_away(), occupancy.is_full()), (3, 18, true));
     strangers.back().unwrap().visit().unwrap().has_proved_itself();
     assert!(!occupancy.is_full());
-    drop((proved, strangers));
+    drop((principal, strangers));
     assert_eq!(occupancy.connections(), 0);
 }
 
 #[tokio::test]
 async fn one_address_cannot_take_more_than_its_share() {
-    let (mut door, metrics) = door(bounds(8, 1)).await;
-    let address = door.address();
+    let (mut listener, metrics) = listener(bounds(8, 1)).await;
+    let address = listener.address();
     let _one = TcpStream::connect(address).await.unwrap();
-    let first = door.accept().await;
+    let first = listener.accept().await;
 
     let mut over = TcpStream::connect(address).await.unwrap();
     let refused = tokio::select! {
         biased;
         read = over.read_u8() => read,
-        _ = door.accept() => panic!("a second connection was taken in"),
+        _ = listener.accept() => panic!("a second connection was taken in"),
     };
     assert!(refused.is_err(), "it was closed");
     let text = metrics.render(&Levels::default());
@@ -169,15 +172,15 @@ async fn one_address_cannot_take_more_than_its_share() {
 
     drop(first);
     let _three = TcpStream::connect(address).await.unwrap();
-    timeout(WITHIN, door.accept()).await.expect("its share is free again");
+    timeout(WITHIN, listener.accept()).await.expect("its share is free again");
 }
 
 #[tokio::test]
 async fn whoever_does_not_say_the_opening_in_time_loses_its_place() {
-    let (mut door, metrics) = door(bounds(1, 0)).await;
-    let mut silent = TcpStream::connect(door.address()).await.unwrap();
+    let (mut listener, metrics) = listener(bounds(1, 0)).await;
+    let mut silent = TcpStream::connect(listener.address()).await.unwrap();
     silent.write_all(b"PRI * HTTP/2.0\r\n").await.unwrap();
-    let mut first = door.accept().await.opened_within(HTTP2_OPENING_BYTES, Duration::from_millis(20));
+    let mut first = listener.accept().await.opened_within(HTTP2_OPENING_BYTES, Duration::from_millis(20));
 
     let mut read = Vec::new();
     let ended = timeout(WITHIN, first.read_to_end(&mut read)).await.expect("it waits for more");
@@ -189,10 +192,10 @@ async fn whoever_does_not_say_the_opening_in_time_loses_its_place() {
 
 #[tokio::test]
 async fn whoever_has_said_the_opening_may_be_silent() {
-    let (mut door, _metrics) = door(bounds(1, 0)).await;
-    let mut client = TcpStream::connect(door.address()).await.unwrap();
+    let (mut listener, _metrics) = listener(bounds(1, 0)).await;
+    let mut client = TcpStream::connect(listener.address()).await.unwrap();
     client.write_all(b"opened").await.unwrap();
-    let mut connection = door.accept().await.opened_within(6, Duration::from_millis(20));
+    let mut connection = listener.accept().await.opened_within(6, Duration::from_millis(20));
     connection.read_exact(&mut [0; 6]).await.unwrap();
 
     let silence = timeout(Duration::from_millis(60), connection.read_u8()).await;

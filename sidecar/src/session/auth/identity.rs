@@ -29,10 +29,10 @@ pub(crate) struct Superusers {
 
 impl Superusers {
     /// The identities of a client certificate.
-    pub(super) fn of_certificate(&self, shown: &Certificate) -> Vec<Identity> {
+    pub(super) fn of_certificate(&self, transport: &Certificate) -> Vec<Identity> {
         let is_alike =
-            |own: &Arc<Certificates>| own.current().certificate().is_some_and(|own| own.issuer == shown.issuer);
-        of_certificate(shown, if self.issued_like.as_ref().is_none_or(is_alike) { &self.operators } else { &[] })
+            |own: &Arc<Certificates>| own.current().certificate().is_some_and(|own| own.issuer == transport.issuer);
+        of_certificate(transport, if self.issued_like.as_ref().is_none_or(is_alike) { &self.operators } else { &[] })
     }
 
     /// The identities of a verified token.

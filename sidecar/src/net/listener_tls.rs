@@ -1,14 +1,9 @@
-//! What a connection must pass at a door with TLS before anything is said on it.
+//! Performs the TLS handshake of a new connection, or admits it in plaintext.
 //!
-//! The first byte tells TLS from all that is spoken in plain text, so both may use one port. Who speaks plain text and may
-//! not is told so where its protocol has a place for it.
+//! The first byte distinguishes TLS from all supported plaintext protocols, so both can share a port. A client that is
+//! rejected for using plaintext receives an error if its protocol can carry one.
 
-use std::{
-    io,
-    net::IpAddr,
-    sync::{Arc, LazyLock},
-    time::Duration,
-};
+use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
 use quorate_tls::{Acceptor, Stream, http2_refusal, refused_caller};
 use tokio::{
@@ -18,23 +13,21 @@ use tokio::{
 use tracing::{debug, warn};
 
 use super::handshakes::Handshakes;
-use crate::{
-    clock::OnceAMinute,
-    telemetry::{
-        audit::Audit,
-        metrics::{DoorMetrics, Handshake},
-    },
+use crate::telemetry::{
+    LogThrottle,
+    audit::Audit,
+    metrics::{Handshake, ListenerMetrics},
 };
 
-/// How a message of TLS that begins a connection begins.
+/// The first byte of a TLS client hello.
 const TLS_HANDSHAKE: u8 = 0x16;
-/// How HTTP/2 begins.
+/// The first byte of the HTTP/2 preface.
 const HTTP2: u8 = b'P';
 const TLS_WANTED: &str = "this port requires TLS: use https://";
-/// How long a caller has to take that.
+/// How long a rejected client has to read the error.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// Who may speak plain text at a door with TLS.
+/// From where a listener with TLS also accepts plaintext.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PlainFrom {
     Nowhere,
@@ -42,15 +35,15 @@ pub(crate) enum PlainFrom {
     Everywhere,
 }
 
-/// What a door with TLS asks of connections.
+/// The TLS settings of one listener.
 #[derive(Debug)]
-pub(crate) struct DoorSecurity {
+pub(crate) struct ListenerTls {
     pub(crate) acceptor: Arc<Acceptor>,
     pub(crate) plain: PlainFrom,
     pub(crate) handshakes: Handshakes,
-    /// Whoever comes by TLS without a certificate is let in, and told from others.
-    pub(crate) wants_proof: bool,
-    pub(crate) warning: OnceAMinute,
+    /// Whether a TLS client without a certificate must present a token.
+    pub(crate) requires_authentication: bool,
+    pub(crate) warning: LogThrottle,
     pub(crate) audit: Audit,
 }
 
@@ -64,33 +57,32 @@ impl PlainFrom {
     }
 }
 
-impl DoorSecurity {
-    /// The connection as it can be used; `None` if it cannot.
-    pub(crate) async fn open(&self, socket: TcpStream, caller: IpAddr, metrics: &DoorMetrics) -> Option<Stream> {
+impl ListenerTls {
+    /// Returns the usable stream, or `None` if the connection was rejected or closed.
+    pub(crate) async fn open(&self, socket: TcpStream, caller: IpAddr, metrics: &ListenerMetrics) -> Option<Stream> {
         let mut first = [0];
         if socket.peek(&mut first).await.ok()? == 0 {
             return None;
         }
         if first[0] != TLS_HANDSHAKE {
             if self.plain.allows(caller) {
-                metrics.spoke_plain(caller);
+                metrics.accepted_plaintext(caller);
                 return Some(socket.into());
             }
-            metrics.shook_hands(Handshake::Plain);
-            self.tell_of(caller, "it speaks plain text");
-            // Whoever does not take the answer goes without.
-            _ = tokio::time::timeout(LINGER, turn_away(socket, first[0])).await;
+            metrics.handshake_finished(Handshake::Plain);
+            self.report_failure(caller, "it speaks plain text");
+            _ = tokio::time::timeout(LINGER, reject_plaintext(socket, first[0])).await;
             return None;
         }
         let acceptor = self.acceptor.clone();
         let accepted = self.handshakes.run(caller, async move { acceptor.accept_or_give_back(socket).await }).await;
         match accepted.unwrap_or_else(|error| Err((error, None))) {
             Ok(stream) => {
-                metrics.shook_hands(Handshake::Made);
+                metrics.handshake_finished(Handshake::Made);
                 Some(stream)
             }
             Err((error, socket)) => {
-                metrics.shook_hands(Handshake::Failed);
+                metrics.handshake_finished(Handshake::Failed);
                 let is_gone = matches!(
                     error.kind(),
                     io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
@@ -99,7 +91,7 @@ impl DoorSecurity {
                     debug!(%caller, %error, "client disconnected during the TLS handshake");
                 } else {
                     self.handshakes.note_refusal(caller);
-                    self.tell_of(caller, &refused_caller(&error));
+                    self.report_failure(caller, &refused_caller(&error));
                 }
                 _ = tokio::time::timeout(LINGER, hang_up(socket?)).await;
                 None
@@ -107,8 +99,8 @@ impl DoorSecurity {
         }
     }
 
-    /// Most clients say no more than "bad certificate", so the reason is found here or nowhere.
-    fn tell_of(&self, caller: IpAddr, reason: &str) {
+    /// Most clients only report "bad certificate", so the server must log the reason.
+    fn report_failure(&self, caller: IpAddr, reason: &str) {
         self.audit.kept_out(Some(caller), "handshake", reason);
         if self.warning.is_due() {
             warn!(%caller, reason, "TLS handshake failed; further failures are logged at debug level for one minute");
@@ -118,9 +110,9 @@ impl DoorSecurity {
     }
 }
 
-/// Looks at the first bytes of a caller at a door without TLS, whose client will only see the connection end.
+/// Warns if a client starts a TLS handshake on a listener without TLS. The client only sees the connection close.
 pub(super) fn notice_tls(first: &[u8], caller: IpAddr) {
-    static WARNING: LazyLock<OnceAMinute> = LazyLock::new(OnceAMinute::default);
+    static WARNING: LogThrottle = LogThrottle::every(Duration::from_secs(60));
     if first.first() == Some(&TLS_HANDSHAKE) && WARNING.is_due() {
         warn!(
             %caller,
@@ -130,7 +122,7 @@ pub(super) fn notice_tls(first: &[u8], caller: IpAddr) {
     }
 }
 
-async fn turn_away(mut socket: TcpStream, first: u8) -> io::Result<()> {
+async fn reject_plaintext(mut socket: TcpStream, first: u8) -> io::Result<()> {
     let answer = if first == HTTP2 {
         http2_refusal(TLS_WANTED)
     } else if first.is_ascii_uppercase() {
@@ -146,7 +138,7 @@ async fn turn_away(mut socket: TcpStream, first: u8) -> io::Result<()> {
 
 async fn hang_up(mut socket: TcpStream) -> io::Result<()> {
     socket.shutdown().await?;
-    // The system would answer what still comes with a reset, which takes our words away.
+    // Unread input would make the kernel send a reset, which discards our response.
     let mut ignored = [0; 1024];
     while socket.read(&mut ignored).await? > 0 {}
     Ok(())

@@ -1,0 +1,223 @@
+//! The complete settings of a member or an observer, with one section per subsystem.
+
+use std::{ops::RangeInclusive, path::PathBuf, time::Duration};
+
+use quorate_tree::MemberId;
+
+use super::{Address, Audit, Feed, FourLetterWords, SuperDigest, Tls, Voters, limits};
+
+/// The settings of one member or observer. Pass them to [`Sidecar::start`](crate::Sidecar::start).
+///
+/// ```
+/// use quorate_sidecar::Settings;
+/// use quorate_tree::MemberId;
+///
+/// let mut settings = Settings::new(MemberId(1), "data", "1=127.0.0.1:7201".parse()?);
+/// settings.zookeeper.address = Some("127.0.0.1:2181".parse()?);
+/// for warning in settings.check()? {
+///     eprintln!("{warning}");
+/// }
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Settings {
+    /// The id of the member.
+    pub id: MemberId,
+    /// The data directory.
+    pub storage: StorageSettings,
+    /// Membership, consensus and replication to observers.
+    pub ensemble: EnsembleSettings,
+    /// The gRPC and admin listeners, and what applies to all listeners.
+    pub listeners: ListenerSettings,
+    /// The ZooKeeper frontend.
+    pub zookeeper: ZookeeperSettings,
+    /// Session timeouts and rate limits.
+    pub sessions: SessionSettings,
+    /// Certificates. Default: plaintext.
+    pub tls: Tls,
+    /// Credentials other than certificates.
+    pub auth: AuthSettings,
+    /// The audit log.
+    pub audit: Audit,
+}
+
+/// The settings of the data directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StorageSettings {
+    /// The directory that stores the member's log, snapshots and identity.
+    pub data_dir: PathBuf,
+    /// A name, chosen by the operator, for a backup that was restored to the data directories of all members. The first
+    /// start with a new name resumes from that backup, even if other members know of later writes.
+    pub from_backup: Option<String>,
+    /// How many bytes the log may grow before a snapshot is written. Only tests change it.
+    pub(crate) snapshot_log_bytes: Option<u64>,
+    /// The size of a log segment. Only tests change it.
+    pub(crate) segment_bytes: Option<u32>,
+}
+
+/// The settings of membership, consensus and replication to observers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EnsembleSettings {
+    /// The initial voters and their peer addresses.
+    pub voters: Voters,
+    /// The peer addresses of members of an existing ensemble, from which the member discovers the current membership
+    /// even if `voters` is outdated or empty. For an observer, these are [`Feed`] addresses.
+    pub join: Vec<Address>,
+    /// The listen address for the other members. Default: `127.0.0.1:7201`.
+    pub peer_addr: Address,
+    /// The listener from which observers replicate. Default: none.
+    pub feed: Option<Feed>,
+    /// The time within which an unresponsive leader is replaced. Default: 600 ms.
+    pub election_timeout: Duration,
+    /// The interval at which the leader deletes empty container nodes and expired TTL nodes. Default: one minute.
+    pub reap_period: Duration,
+}
+
+/// The settings of the gRPC and admin listeners, and those that apply to all listeners.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ListenerSettings {
+    /// The listen address for gRPC clients; `None` disables the listener. Default: `127.0.0.1:7101`.
+    pub client_addr: Option<Address>,
+    /// The listen address for health checks, metrics and status; `None` disables the listener. Default:
+    /// `127.0.0.1:7301`.
+    pub admin_addr: Option<Address>,
+    /// Maximum number of client connections from one address. Default: 0, which is unlimited.
+    pub connections_per_address: usize,
+    /// Whether listeners may accept plaintext connections from other machines.
+    pub insecure: bool,
+}
+
+/// The settings of the ZooKeeper frontend. [`Tls::zookeeper_addr`] adds a listener that accepts only TLS.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ZookeeperSettings {
+    /// The listen address; `None` disables the listener.
+    pub address: Option<Address>,
+    /// The enabled four-letter words.
+    pub four_letter_words: FourLetterWords,
+    /// The maximum size of a request in bytes, like `jute.maxbuffer`. Default: 1 MiB.
+    pub request_bytes_max: Option<usize>,
+    /// Whether clients may change the membership with `reconfig`.
+    pub reconfig: bool,
+}
+
+/// The timeouts and rate limits of sessions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SessionSettings {
+    /// The unit of session timeouts. Default: two seconds.
+    pub tick: Duration,
+    /// The minimum session timeout. Default: two ticks.
+    pub timeout_min: Option<Duration>,
+    /// The maximum session timeout. Default: twenty ticks.
+    pub timeout_max: Option<Duration>,
+    /// Maximum number of sessions opened or resumed per second. Default: 0, which is unlimited.
+    pub per_second: u32,
+    /// The burst size of that rate limit. Default: `per_second`.
+    pub burst: Option<u32>,
+}
+
+/// The credentials that clients can present besides certificates and the ensemble's own tokens.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AuthSettings {
+    /// The superuser identity, which bypasses all ACLs.
+    pub super_digest: Option<SuperDigest>,
+    /// The JWTs to accept. Default: none.
+    pub jwt: Option<Jwt>,
+}
+
+/// The issuer whose JWTs authenticate clients.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Jwt {
+    /// A file with the JSON Web Key Set that signs the tokens. It is reloaded when it changes.
+    pub keys: PathBuf,
+    /// The required `iss` claim.
+    pub issuer: String,
+    /// The required `aud` claim.
+    pub audience: String,
+}
+
+/// Only some of the three JWT settings are set.
+#[derive(Debug, thiserror::Error)]
+#[error("--jwt-keys, --jwt-issuer and --jwt-audience must be set together; add --{0}")]
+pub struct IncompleteJwt(&'static str);
+
+impl Settings {
+    /// Returns the default settings for member `id`.
+    #[must_use]
+    pub fn new(id: MemberId, data_dir: impl Into<PathBuf>, voters: Voters) -> Self {
+        super::Config::new(id, data_dir, voters).into()
+    }
+
+    /// Returns the default settings for an observer, which is a non-voting sidecar without an id or a peer address. Set
+    /// its upstreams in [`EnsembleSettings::join`].
+    #[must_use]
+    pub fn observer(data_dir: impl Into<PathBuf>) -> Self {
+        super::Config::observer(data_dir).into()
+    }
+
+    /// Returns whether these are the settings of an observer.
+    #[must_use]
+    pub fn is_observer(&self) -> bool {
+        self.id == MemberId::OBSERVER && self.ensemble.voters == Voters::default()
+    }
+
+    /// The flag and address of each enabled listener, other than the feed and the TLS-only ZooKeeper listener.
+    pub(crate) fn listen_addresses(&self) -> impl Iterator<Item = (&'static str, &Address)> {
+        let addresses = [
+            ("client-addr", self.listeners.client_addr.as_ref()),
+            ("peer-addr", Some(&self.ensemble.peer_addr).filter(|_| !self.is_observer())),
+            ("admin-addr", self.listeners.admin_addr.as_ref()),
+            ("zookeeper-addr", self.zookeeper.address.as_ref()),
+        ];
+        addresses.into_iter().filter_map(|(flag, address)| Some((flag, address?)))
+    }
+
+    /// The JWT settings, from `auth` or else from their former location in `tls`.
+    #[expect(deprecated)]
+    pub(crate) fn jwt(&self) -> Result<Option<Jwt>, IncompleteJwt> {
+        let Tls { jwt_keys, jwt_issuer, jwt_audience, .. } = self.tls.clone();
+        self.auth.jwt.clone().map_or_else(|| Jwt::from_parts(jwt_keys, jwt_issuer, jwt_audience), |jwt| Ok(Some(jwt)))
+    }
+}
+
+impl SessionSettings {
+    /// Returns the range of session timeouts that clients can negotiate.
+    #[must_use]
+    pub fn timeouts(&self) -> RangeInclusive<Duration> {
+        let ticks = |n: u64| self.tick * u32::try_from(n).expect("a few ticks");
+        let min = self.timeout_min.unwrap_or_else(|| ticks(limits::SESSION_TICKS_MIN));
+        let max = self.timeout_max.unwrap_or_else(|| ticks(limits::SESSION_TICKS_MAX));
+        min..=max
+    }
+}
+
+impl Jwt {
+    /// Accepts tokens from `issuer` for `audience` that are signed by a key in the file `keys`.
+    #[must_use]
+    pub fn new(keys: impl Into<PathBuf>, issuer: impl Into<String>, audience: impl Into<String>) -> Self {
+        Self { keys: keys.into(), issuer: issuer.into(), audience: audience.into() }
+    }
+
+    /// Combines the values of the three flags, which must be set together or not at all.
+    #[doc(hidden)]
+    pub fn from_parts(
+        keys: Option<PathBuf>,
+        issuer: Option<String>,
+        audience: Option<String>,
+    ) -> Result<Option<Self>, IncompleteJwt> {
+        match (keys, issuer, audience) {
+            (None, None, None) => Ok(None),
+            (Some(keys), Some(issuer), Some(audience)) => Ok(Some(Self::new(keys, issuer, audience))),
+            (None, ..) => Err(IncompleteJwt("jwt-keys")),
+            (_, None, _) => Err(IncompleteJwt("jwt-issuer")),
+            (.., None) => Err(IncompleteJwt("jwt-audience")),
+        }
+    }
+}

@@ -1,0 +1,274 @@
+//! An accepted connection, in plaintext or with TLS. Its reads and writes fail once its slot is evicted.
+
+use std::{
+    io,
+    net::SocketAddr,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use quorate_tls::{Certificate, Stream};
+use socket2::SockRef;
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    net::TcpStream,
+    time::Sleep,
+};
+use tonic::transport::server::Connected;
+
+use super::{
+    address_limit::AddressSlot,
+    listener_tls::{ListenerTls, notice_tls},
+    slots::{Admission, ConnectionSlot},
+};
+use crate::{config::limits, telemetry::metrics::ListenerMetrics};
+
+/// `PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n`, and the head of the frame that must follow it.
+pub(super) const HTTP2_OPENING_BYTES: usize = 24 + 9;
+
+/// An accepted socket from which nothing has been read.
+#[derive(Debug)]
+pub(super) struct Accepted {
+    pub(super) socket: TcpStream,
+    pub(super) peer: SocketAddr,
+    pub(super) counted: Counted,
+    pub(super) slot: ConnectionSlot,
+    pub(super) address_slot: Option<AddressSlot>,
+}
+
+/// A usable connection, which holds a slot of its listener.
+#[derive(Debug)]
+pub(crate) struct Connection {
+    stream: Stream,
+    peer: SocketAddr,
+    /// The deadline for its first bytes, unless the protocol above enforces one.
+    opening: Option<Opening>,
+    /// Whether the listener requires authentication and the client presented no certificate.
+    needs_authentication: bool,
+    /// Set until the first read, on a listener without TLS.
+    may_speak_tls: bool,
+    slot: ConnectionSlot,
+    _counted: Counted,
+    _address_slot: Option<AddressSlot>,
+}
+
+/// Counts an open connection in the metrics of its listener.
+#[derive(Debug)]
+pub(super) struct Counted(ListenerMetrics);
+
+impl Counted {
+    pub(super) fn new(metrics: ListenerMetrics) -> Self {
+        metrics.opened();
+        Self(metrics)
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.0.closed();
+    }
+}
+
+/// The first bytes of a connection that are still to come.
+#[derive(Debug)]
+struct Opening {
+    bytes_missing: usize,
+    deadline: Pin<Box<Sleep>>,
+}
+
+impl Accepted {
+    pub(super) fn into_plaintext(self) -> Connection {
+        self.counted.0.accepted_plaintext(self.peer.ip());
+        let Self { socket, peer, counted, slot, address_slot } = self;
+        Connection {
+            stream: socket.into(),
+            peer,
+            opening: None,
+            needs_authentication: false,
+            may_speak_tls: true,
+            slot,
+            _counted: counted,
+            _address_slot: address_slot,
+        }
+    }
+
+    pub(super) async fn open(self, security: Arc<ListenerTls>) -> Option<Connection> {
+        let Self { socket, peer, counted, mut slot, address_slot } = self;
+        let opening = security.open(socket, peer.ip(), &counted.0);
+        let stream = tokio::select! {
+            biased;
+            opened = tokio::time::timeout(limits::CONNECTION_OPENING_MAX, opening) => opened.ok()??,
+            () = std::future::poll_fn(|cx| slot.poll_evicted(cx)) => return None,
+        };
+        let needs_authentication =
+            security.requires_authentication && stream.is_secured() && stream.certificate().is_none();
+        if let Some(provisional) = slot.provisional().filter(|_| !needs_authentication) {
+            provisional.has_proved_itself();
+        }
+        let (_counted, _address_slot) = (counted, address_slot);
+        Some(Connection {
+            stream,
+            peer,
+            opening: None,
+            needs_authentication,
+            may_speak_tls: false,
+            slot,
+            _counted,
+            _address_slot,
+        })
+    }
+}
+
+impl Connection {
+    /// The remote address.
+    pub(crate) fn peer(&self) -> SocketAddr {
+        self.peer
+    }
+
+    /// Closes the connection unless the HTTP/2 preface arrives in time.
+    pub(crate) fn opening_http2(self) -> Self {
+        self.opened_within(HTTP2_OPENING_BYTES, limits::CONNECTION_OPENING_MAX)
+    }
+
+    /// Closes the connection unless its first bytes arrive in time.
+    pub(super) fn opened_within(mut self, bytes: usize, within: Duration) -> Self {
+        self.opening = Some(Opening { bytes_missing: bytes, deadline: Box::pin(tokio::time::sleep(within)) });
+        self
+    }
+
+    /// Polls for data or the end of the stream, without needing a buffer.
+    pub(crate) fn poll_read_ready(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.stream.poll_read_ready(context)
+    }
+
+    /// Writes without waiting and returns the number of bytes accepted, which may still need a flush.
+    pub(crate) fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.stream.try_write(bytes)
+    }
+
+    /// Whether everything that was written has been passed to the kernel.
+    pub(crate) fn is_flushed(&self) -> bool {
+        self.stream.is_flushed()
+    }
+
+    /// What the transport knows about the client.
+    pub(crate) fn caller(&self) -> Caller {
+        Caller {
+            address: self.peer,
+            is_secured: self.is_secured(),
+            certificate: self.stream.certificate().and_then(Certificate::read).map(Arc::new),
+            needs_authentication: self.needs_authentication,
+            is_overflow: self.slot.is_overflow(),
+            provisional: self.slot.provisional(),
+        }
+    }
+
+    /// Whether it is encrypted.
+    pub(crate) fn is_secured(&self) -> bool {
+        self.stream.is_secured()
+    }
+
+    /// The socket, for setting options.
+    pub(crate) fn as_socket(&self) -> SockRef<'_> {
+        SockRef::from(self.stream.tcp())
+    }
+
+    /// The handle with which to report that the peer has authenticated, if the listener needs to know.
+    pub(crate) fn visit(&self) -> Option<Arc<Admission>> {
+        self.slot.admission()
+    }
+
+    /// Peeks at the next byte. Returns `None` at the end of the stream.
+    pub(crate) async fn first_byte(&mut self) -> io::Result<Option<u8>> {
+        tokio::select! {
+            biased;
+            first = self.stream.first_byte() => first,
+            () = std::future::poll_fn(|cx| self.slot.poll_evicted(cx)) => Err(io::ErrorKind::ConnectionAborted.into()),
+        }
+    }
+
+    /// Fails a blocked write after an eviction. Otherwise a client could keep its slot by not reading.
+    fn unless_evicted(
+        &mut self,
+        cx: &mut Context<'_>,
+        write: impl FnOnce(Pin<&mut Stream>, &mut Context<'_>) -> Poll<io::Result<usize>>,
+    ) -> Poll<io::Result<usize>> {
+        let written = write(Pin::new(&mut self.stream), cx);
+        if written.is_pending() && self.slot.poll_evicted(cx).is_ready() {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
+        written
+    }
+}
+
+/// What the transport knows about a client. HTTP requests carry it as an extension.
+#[derive(Clone, Debug)]
+pub(crate) struct Caller {
+    pub(crate) address: SocketAddr,
+    /// Whether the connection uses TLS.
+    pub(crate) is_secured: bool,
+    pub(crate) certificate: Option<Arc<Certificate>>,
+    /// Whether the listener requires authentication and the client presented no certificate.
+    pub(crate) needs_authentication: bool,
+    /// Whether the listener is full, so that this connection will be closed soon.
+    pub(crate) is_overflow: bool,
+    /// Set if the slot is provisional, to be notified when the client has authenticated.
+    pub(crate) provisional: Option<Arc<Admission>>,
+}
+
+impl Connected for Connection {
+    type ConnectInfo = Caller;
+
+    fn connect_info(&self) -> Self::ConnectInfo {
+        self.caller()
+    }
+}
+
+impl AsyncRead for Connection {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if self.slot.poll_evicted(cx).is_ready() {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
+        let filled = buf.filled().len();
+        let read = Pin::new(&mut self.stream).poll_read(cx, buf);
+        if read.is_ready() && std::mem::take(&mut self.may_speak_tls) {
+            notice_tls(&buf.filled()[filled..], self.peer.ip());
+        }
+        let Some(opening) = &mut self.opening else { return read };
+        opening.bytes_missing = opening.bytes_missing.saturating_sub(buf.filled().len() - filled);
+        if opening.bytes_missing == 0 {
+            self.opening = None;
+        } else if read.is_pending() && opening.deadline.as_mut().poll(cx).is_ready() {
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+        }
+        read
+    }
+}
+
+impl AsyncWrite for Connection {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.unless_evicted(cx, |stream, cx| stream.poll_write(cx, buf))
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.unless_evicted(cx, |stream, cx| stream.poll_write_vectored(cx, bufs))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}

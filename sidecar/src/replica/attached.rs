@@ -1,0 +1,244 @@
+//! The sessions attached to this replica: delivers watch events and write outcomes to their queues, and closes the
+//! queues of sessions that have expired, closed or moved.
+//!
+//! The applier calls it while it holds the tree exclusively. Queues that need waking are collected in `to_wake`, and
+//! woken after the locks are released.
+
+use std::{collections::HashMap, sync::Arc};
+
+use quorate_tree::{Acl, Change, Identity, Permissions, Refusal, Refused, SessionEnd, SessionId, Tree, Wish};
+use tracing::warn;
+
+use super::{
+    Completion, Settled,
+    queue::{Common, QueueEnd, QueueLimits, Run, SessionQueue},
+    read::{Event, EventKind},
+    watches::{ConnId, Firing, WatchLimits, WatchTable},
+};
+use crate::telemetry::{LogThrottle, metrics::SessionMetrics};
+
+/// Maximum number of sibling names that a deletion event carries.
+pub(super) const SIBLINGS_MAX: usize = 16;
+
+/// Maximum total size of those names.
+const SIBLING_BYTES_MAX: usize = 1 << 10;
+
+/// The sessions this member serves.
+#[derive(Debug)]
+pub(super) struct Attached {
+    pub(super) watches: WatchTable,
+    pub(super) by_conn: HashMap<ConnId, Arc<SessionQueue>>,
+    pub(super) by_session: HashMap<SessionId, ConnId>,
+    /// Closed connections whose watches have not been removed yet.
+    pub(super) gone: Vec<ConnId>,
+    /// The outcomes to deliver once a session has finished deleting its ephemeral nodes.
+    pub(super) waiting: HashMap<SessionId, Vec<(Completion, Settled)>>,
+    next_conn: u32,
+    quota_warning: LogThrottle,
+    pub(super) of_queues: Arc<Common>,
+}
+
+impl Attached {
+    pub(super) fn new(limits: QueueLimits, watch_limits: WatchLimits) -> Self {
+        Self {
+            watches: WatchTable::new(watch_limits),
+            by_conn: HashMap::new(),
+            by_session: HashMap::new(),
+            gone: Vec::new(),
+            waiting: HashMap::new(),
+            next_conn: 0,
+            quota_warning: LogThrottle::default(),
+            of_queues: Arc::new(Common::new(limits)),
+        }
+    }
+
+    pub(super) fn enter(&mut self, session: SessionId) -> Arc<SessionQueue> {
+        let queue = Arc::new(SessionQueue::new(session, self.free_conn(), self.of_queues.clone()));
+        self.by_conn.insert(queue.conn, queue.clone());
+        queue
+    }
+
+    fn free_conn(&mut self) -> ConnId {
+        loop {
+            let conn = ConnId(self.next_conn);
+            self.next_conn = self.next_conn.wrapping_add(1);
+            if !self.by_conn.contains_key(&conn) && !self.watches.knows(conn) {
+                return conn;
+            }
+        }
+    }
+
+    /// Delivers the events of the last command to the sessions that watch its changes.
+    pub(super) fn fire(
+        &mut self,
+        changes: &[Change],
+        tree: &Tree,
+        to_wake: &mut Vec<Arc<SessionQueue>>,
+        metrics: &SessionMetrics,
+    ) {
+        let mut deleted = None;
+        for change in changes {
+            for mut firing in self.watches.fire(change, tree.zxid()) {
+                firing.event.siblings = siblings(change, &firing.event, tree);
+                count_watchers(&firing, metrics);
+                let deleted = deleted.get_or_insert_with(|| lists_of_deleted(changes));
+                let visibility = Visibility::of(&firing.event, change, deleted, tree);
+                for conn in &firing.to {
+                    if let Some(queue) = self.by_conn.get(conn)
+                        && (matches!(visibility, Visibility::Everybody) || visibility.includes(&queue.identities()))
+                        && queue.push_event(firing.event.clone())
+                    {
+                        to_wake.push(queue.clone());
+                    }
+                }
+            }
+        }
+    }
+
+    pub(super) fn complete(
+        &mut self,
+        completion: Completion,
+        settled: Settled,
+        tree: &Tree,
+        to_wake: &mut Vec<Arc<SessionQueue>>,
+    ) {
+        match completion {
+            Completion::Write { queue, slot, permit } => {
+                if queue.complete(slot, settled, &mut Run { tree, watches: Some(&mut self.watches) }) {
+                    to_wake.push(queue);
+                }
+                drop(permit);
+            }
+            // Nobody may be waiting any more; the outcome stands all the same.
+            Completion::Ticket(ticket) => drop(ticket.send(settled)),
+            Completion::Nobody => {}
+        }
+    }
+
+    /// Says that a soft quota is passed, on the member whose client did it. One warning stands for all that follow it
+    /// closely.
+    pub(super) fn warn_of_quotas(&mut self, changes: &[Change]) {
+        for change in changes {
+            let Change::QuotaPassed { subtree, nodes, bytes } = change else { continue };
+            if self.quota_warning.is_due() {
+                warn!(subtree, nodes, bytes, "soft quota exceeded");
+            }
+        }
+    }
+
+    /// Holds an outcome back until session `ending` is gone. The write is applied, so its permits are released now.
+    pub(super) fn wait(&mut self, ending: SessionId, mut completion: Completion, settled: Settled) {
+        if let Completion::Write { permit, .. } = &mut completion {
+            drop(permit.split(permit.num_permits()));
+        }
+        self.waiting.entry(ending).or_default().push((completion, settled));
+    }
+
+    /// Closes the queues of sessions that expired, closed or moved, and delivers the outcomes that waited for that. It
+    /// runs after completions, so that a session that closes itself still gets its response.
+    pub(super) fn end(
+        &mut self,
+        changes: &[Change],
+        tree: &Tree,
+        to_wake: &mut Vec<Arc<SessionQueue>>,
+        metrics: &SessionMetrics,
+    ) {
+        for change in changes {
+            if let Change::SessionEnded { session, .. } = change {
+                for (completion, settled) in self.waiting.remove(session).into_iter().flatten() {
+                    if let Completion::Write { queue, slot, .. } = &completion {
+                        queue.before_write(*slot, &mut Run { tree, watches: Some(&mut self.watches) });
+                    }
+                    self.complete(completion, Settled { zxid: tree.zxid(), ..settled }, tree, to_wake);
+                }
+            }
+            if matches!(change, Change::SessionEnded { end: SessionEnd::Expired, .. }) {
+                metrics.expired();
+            }
+            let (session, end) = match change {
+                Change::SessionEnded { session, end } => (session, QueueEnd::Session(*end)),
+                // What it owns goes to others: it must not believe to have it still.
+                Change::SessionEnding { session, end: SessionEnd::Expired } => (session, QueueEnd::Expiring),
+                Change::SessionAttached { session, .. } => (session, QueueEnd::Moved),
+                Change::Created { .. }
+                | Change::DataChanged { .. }
+                | Change::Deleted { .. }
+                | Change::SessionEnding { end: SessionEnd::Closed, .. }
+                | Change::QuotaPassed { .. } => continue,
+            };
+            if let Some(queue) = self.by_session.get(session).and_then(|conn| self.by_conn.get(conn))
+                && queue.close(end)
+            {
+                to_wake.push(queue.clone());
+            }
+        }
+    }
+}
+
+fn lists_of_deleted(changes: &[Change]) -> HashMap<&str, &[Acl]> {
+    let mut lists = HashMap::new();
+    for change in changes {
+        if let Change::Deleted { path, acl } = change {
+            lists.insert(path.as_str(), &**acl);
+        }
+    }
+    lists
+}
+
+fn count_watchers(firing: &Firing, metrics: &SessionMetrics) {
+    let summary = match firing.event.kind {
+        EventKind::Created => &metrics.watchers.created,
+        EventKind::Deleted => &metrics.watchers.deleted,
+        EventKind::DataChanged => &metrics.watchers.data_changed,
+        EventKind::ChildrenChanged => &metrics.watchers.children_changed,
+        EventKind::Resync => return,
+    };
+    summary.record(firing.to.len() as u64);
+}
+
+/// The remaining children of a deleted node's parent, if they are few.
+fn siblings(change: &Change, event: &Event, tree: &Tree) -> Option<Arc<[String]>> {
+    let (Change::Deleted { path, .. }, EventKind::Deleted) = (change, event.kind) else { return None };
+    let (parent, _) = path.rsplit_once('/')?;
+    let parent = if parent.is_empty() { "/" } else { parent };
+    let (count, bytes) = tree.children_extent(parent, &[]).ok()?;
+    let is_little = count <= SIBLINGS_MAX && bytes <= SIBLING_BYTES_MAX;
+    is_little.then(|| tree.children(parent, &[]).ok().map(|(names, _)| names.into())).flatten()
+}
+
+/// Which clients receive an event: those that may read its node. For others, the watch is consumed silently.
+enum Visibility<'a> {
+    Everybody,
+    /// Those to whom this list gives READ, and the rules too.
+    Acl(&'a Tree, &'a str, &'a [Acl]),
+    /// Those to whom the node of this path gives READ.
+    Node(&'a Tree, &'a str),
+}
+
+impl<'a> Visibility<'a> {
+    /// `deleted` are the lists of what the same command deleted.
+    fn of(event: &'a Event, change: &'a Change, deleted: &HashMap<&str, &'a [Acl]>, tree: &'a Tree) -> Self {
+        let visibility = match change {
+            Change::Deleted { path, acl } if **path == *event.path => Self::Acl(tree, path, acl),
+            _ => match deleted.get(&*event.path) {
+                // What is gone again by the end of the command is hidden as it was when it went.
+                Some(acl) if !tree.contains(&event.path) => Self::Acl(tree, &event.path, acl),
+                _ => Self::Node(tree, &event.path),
+            },
+        };
+        if visibility.includes(&[]) { Self::Everybody } else { visibility }
+    }
+
+    fn includes(&self, identities: &[Identity]) -> bool {
+        match self {
+            Self::Everybody => true,
+            Self::Acl(tree, path, acl) => {
+                quorate_tree::allows(acl, Permissions::READ, identities)
+                    && !tree.access().refuses(identities, Wish::Read(path))
+            }
+            Self::Node(tree, path) => {
+                !matches!(tree.stat(path, identities), Err(Refused { reason: Refusal::NoAuth, .. }))
+            }
+        }
+    }
+}

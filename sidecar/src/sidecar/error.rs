@@ -1,0 +1,120 @@
+//! The errors of starting and running a sidecar.
+
+use std::{error::Error, io, path::PathBuf, sync::Arc};
+
+use crate::{
+    ensemble::EnsembleError,
+    net::{BindError, SecurityError},
+    session::KeysError,
+    telemetry::error_chain,
+};
+
+/// The reason why a member failed to start or had to stop.
+///
+/// The underlying causes, such as an [`io::Error`], are available through [`Error::source`].
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ServerError {
+    /// A listener could not be bound.
+    #[error(transparent)]
+    Bind(#[from] BindError),
+    /// The certificates or JWT keys could not be loaded.
+    #[error(transparent)]
+    Credentials(Arc<dyn Error + Send + Sync>),
+    /// The audit log could not be opened.
+    #[error("failed to open the audit log {}: {source}; check that its directory exists and is writable", path.display())]
+    AuditLog {
+        /// The file of the audit log.
+        path: PathBuf,
+        /// The underlying error.
+        source: io::Error,
+    },
+    /// Raft, the data directory or the disk failed.
+    #[error(transparent)]
+    Ensemble(Arc<dyn Error + Send + Sync>),
+    /// The stored data is corrupt, stale, or has diverged from the other members. See
+    /// [`Sidecar::quarantine`](super::Sidecar::quarantine).
+    #[error(transparent)]
+    Damaged(Arc<dyn Error + Send + Sync>),
+    /// The member was removed from the ensemble.
+    #[error(transparent)]
+    Removed(Arc<dyn Error + Send + Sync>),
+}
+
+impl From<SecurityError> for ServerError {
+    fn from(error: SecurityError) -> Self {
+        Self::Credentials(Arc::new(error))
+    }
+}
+
+impl From<KeysError> for ServerError {
+    fn from(error: KeysError) -> Self {
+        Self::Credentials(Arc::new(error))
+    }
+}
+
+impl From<Arc<EnsembleError>> for ServerError {
+    fn from(error: Arc<EnsembleError>) -> Self {
+        match *error {
+            EnsembleError::Removed { .. } => Self::Removed(error),
+            _ if error.is_damage() => Self::Damaged(error),
+            _ => Self::Ensemble(error),
+        }
+    }
+}
+
+impl From<EnsembleError> for ServerError {
+    fn from(error: EnsembleError) -> Self {
+        Arc::new(error).into()
+    }
+}
+
+/// A [`ServerError`] as text, which the functions that accept a [`Config`](crate::Config) return.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum SidecarError {
+    /// A listener could not be bound.
+    #[error(transparent)]
+    Bind(#[from] BindError),
+    /// Raft, the data directory, the disk or the audit log failed.
+    #[error("{0}")]
+    Ensemble(String),
+    /// The stored data is corrupt, stale, or has diverged from the other members. See
+    /// [`Sidecar::replace_disk`](super::Sidecar::replace_disk).
+    #[error("{0}")]
+    Damaged(String),
+    /// The member was removed from the ensemble.
+    #[error("{0}")]
+    Removed(String),
+    /// The certificates or JWT keys could not be loaded.
+    #[error("{0}")]
+    Tls(String),
+}
+
+impl From<ServerError> for SidecarError {
+    fn from(error: ServerError) -> Self {
+        let text = error_chain(&error);
+        match error {
+            ServerError::Bind(error) => Self::Bind(error),
+            ServerError::Credentials(_) => Self::Tls(text),
+            ServerError::AuditLog { .. } | ServerError::Ensemble(_) => Self::Ensemble(text),
+            ServerError::Damaged(_) => Self::Damaged(text),
+            ServerError::Removed(_) => Self::Removed(text),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_source_is_kept_and_the_text_form_includes_it() {
+        let error = ServerError::from(EnsembleError::Log(io::ErrorKind::StorageFull.into()));
+
+        let source = error.source().and_then(|source| source.downcast_ref::<io::Error>()).unwrap();
+        assert_eq!(source.kind(), io::ErrorKind::StorageFull);
+        let expected = format!("{error}: {source}");
+        assert!(matches!(error.into(), SidecarError::Ensemble(text) if text == expected));
+    }
+}

@@ -1,0 +1,113 @@
+//! The reasons why a data directory cannot be used. Each message names the next step.
+
+use std::{io, path::PathBuf};
+
+use quorate_tree::MemberId;
+
+use super::SUPERSEDED;
+use crate::storage::identity::IdentityError;
+
+/// Why a data directory is not opened.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DataDirError {
+    #[error("data directory {} is in use by {holder}; stop that process or use a different --data-dir", dir.display())]
+    InUse { dir: PathBuf, holder: String },
+    #[error(
+        "data directory {} belongs to {}, but this is {}; check --id and --data-dir",
+        dir.display(), owner(*found), owner(*expected)
+    )]
+    OtherMember { dir: PathBuf, found: MemberId, expected: MemberId },
+    #[error(
+        "data directory {} contains the unrelated entry {name:?} and no identity file; use an empty directory",
+        dir.display()
+    )]
+    Foreign { dir: PathBuf, name: String },
+    #[error(
+        "data directory {} contains {name:?}, but its identity file is missing; move the data directory away and \
+         restart with an empty one to rejoin the ensemble",
+        dir.display()
+    )]
+    IdentityLost { dir: PathBuf, name: String },
+    #[error(
+        "data directory {} is an incomplete copy: it contains {name:?} but no identity file; copy the whole directory \
+         again or use an empty one",
+        dir.display()
+    )]
+    HalfCopied { dir: PathBuf, name: String },
+    #[error(
+        "data directory {} has joined an ensemble, but its log is missing; move the data directory away and restart \
+         with an empty one to rejoin the ensemble",
+        dir.display()
+    )]
+    LogLost { dir: PathBuf },
+    #[error(
+        "{} {source}; unless a different version of Quorate wrote it, move the data directory away and restart with \
+         an empty one to rejoin the ensemble",
+        file.display()
+    )]
+    Identity { file: PathBuf, source: IdentityError },
+    #[error(
+        "data directory {} has diverged from the other members ({reason}); move the data directory away and restart \
+         with an empty one to rejoin the ensemble",
+        dir.display()
+    )]
+    Diverged { dir: PathBuf, reason: String },
+    #[error(
+        "data directory {} is a stale copy: {reason}; move the data directory away and restart with an empty one to \
+         rejoin the ensemble (only if all members were restored from a backup, start them with `--from-backup NAME` \
+         instead, using a new name)",
+        dir.display()
+    )]
+    OldCopy { dir: PathBuf, reason: String },
+    #[error(
+        "data directory {} belongs to a member that was removed from the ensemble; to add it again, move the \
+         directory away, run `quorate member add`, and start with an empty one",
+        dir.display()
+    )]
+    Removed { dir: PathBuf },
+    #[error(
+        "data directory {} belongs to an ensemble that was superseded by ensemble {successor}, which `quorate recover` or \
+         `quorate snapshot restore` created; move the directory away and restart with an empty one to join the new ensemble \
+         (or, if the new ensemble was a mistake, stop all of its members and delete the file `{SUPERSEDED}` in this directory)",
+        dir.display()
+    )]
+    Superseded { dir: PathBuf, successor: String },
+    #[error(
+        "data directory {} is incomplete: `{command}` is still running or was interrupted; wait for it or run it again",
+        dir.display()
+    )]
+    Unfinished { dir: PathBuf, command: String },
+    #[error("{} is not a member's data directory: it has no member identity; check the path", dir.display())]
+    NoMember { dir: PathBuf },
+    #[error("directory {} is not empty: it contains {name:?}; use an empty directory", dir.display())]
+    NotEmpty { dir: PathBuf, name: String },
+    #[error(
+        "I/O error while {action} {} (check the path, its permissions, and the disk's free space and health)",
+        path.display()
+    )]
+    Io {
+        action: &'static str,
+        path: PathBuf,
+        #[source]
+        source: io::Error,
+    },
+}
+
+fn owner(id: MemberId) -> String {
+    if id == MemberId::OBSERVER { "an observer (it has no --id)".into() } else { format!("member {id}") }
+}
+
+impl DataDirError {
+    /// Whether something that was written is not there any more as it was.
+    pub(crate) fn is_damage(&self) -> bool {
+        match self {
+            Self::IdentityLost { .. }
+            | Self::LogLost { .. }
+            | Self::Diverged { .. }
+            | Self::OldCopy { .. }
+            | Self::Removed { .. } => true,
+            Self::Identity { source, .. } => *source == IdentityError::Damaged,
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Reads the identity and marker files of a data directory, and rejects contents that a member must not start with.
+//! Nothing here writes.
+
+use std::{fs, io, path::Path};
+
+use super::{
+    BACKUP, DIVERGED, DataDirError, IDENTITY, LOCK, LOG, MET_ENSEMBLE, OLD_COPY, REMOVED, SNAPSHOTS, SUPERSEDED,
+    UNFINISHED,
+};
+use crate::storage::{
+    durable,
+    identity::Identity,
+    roster::{ROSTER, UPSTREAMS},
+    set_aside::{REPLACES_LOST, SET_ASIDE, SETTING_ASIDE},
+};
+
+/// What a file system may put into its root by itself.
+pub(super) const OF_THE_FILE_SYSTEM: [&str; 3] = ["lost+found", "aquota.user", "aquota.group"];
+
+/// Whose the directory is: nobody's yet, if there is no identity. Writes nothing.
+pub(super) fn examine(dir: &Path, from_backup: Option<&str>) -> Result<Option<Identity>, DataDirError> {
+    if dir.join(SETTING_ASIDE).exists() {
+        // Whatever it was found to be: it is about to be empty.
+        return Ok(None);
+    }
+    refuse_marked(dir, from_backup)?;
+    let identity = read_identity(dir)?;
+    if identity.is_none() {
+        refuse_content(dir)?;
+    }
+    Ok(identity)
+}
+
+fn refuse_marked(path: &Path, from_backup: Option<&str>) -> Result<(), DataDirError> {
+    let dir = path.to_owned();
+    if let Some(command) = read_text(&path.join(UNFINISHED))? {
+        return Err(DataDirError::Unfinished { dir, command });
+    }
+    if let Some(successor) = read_text(&path.join(SUPERSEDED))? {
+        return Err(DataDirError::Superseded { dir, successor });
+    }
+    if path.join(REMOVED).exists() {
+        return Err(DataDirError::Removed { dir });
+    }
+    if let Some(reason) = read_text(&path.join(DIVERGED))? {
+        return Err(DataDirError::Diverged { dir, reason });
+    }
+    let Some(reason) = read_text(&path.join(OLD_COPY))? else { return Ok(()) };
+    // Found since it went on from that backup, it is another copy.
+    let is_meant = from_backup.is_some() && read_text(&path.join(BACKUP))?.as_deref() != from_backup;
+    if is_meant { Ok(()) } else { Err(DataDirError::OldCopy { dir, reason }) }
+}
+
+/// What stands in a small file of ours, if it is there.
+pub(in crate::storage) fn read_text(path: &Path) -> Result<Option<String>, DataDirError> {
+    match fs::read(path) {
+        Ok(text) => Ok(Some(String::from_utf8_lossy(&text).trim().to_owned())),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(source) => Err(DataDirError::Io { action: "reading", path: path.to_owned(), source }),
+    }
+}
+
+pub(in crate::storage) fn read_identity(dir: &Path) -> Result<Option<Identity>, DataDirError> {
+    let file = dir.join(IDENTITY);
+    match fs::read(&file) {
+        Ok(bytes) => Identity::decode(&bytes).map(Some).map_err(|source| DataDirError::Identity { file, source }),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(source) => Err(DataDirError::Io { action: "reading", path: file, source }),
+    }
+}
+
+/// A directory without identity may hold nothing but the traces of a first start that was cut short, and what is left in any
+/// directory.
+fn refuse_content(dir: &Path) -> Result<(), DataDirError> {
+    let unfinished = durable::unfinished(Path::new(IDENTITY));
+    let names = names(dir)?;
+    if names.iter().any(|name| name == IDENTITY) {
+        // Another process has just made it, and holds the lock.
+        return Ok(());
+    }
+    for name in names {
+        let dir = dir.to_owned();
+        return Err(match name.as_str() {
+            LOCK if is_own_lock(&dir.join(LOCK)) => continue,
+            name if OF_THE_FILE_SYSTEM.contains(&name) || Path::new(name) == unfinished => continue,
+            SET_ASIDE | REPLACES_LOST | ROSTER | UPSTREAMS | MET_ENSEMBLE => continue,
+            LOG | SNAPSHOTS => DataDirError::IdentityLost { dir, name },
+            name if is_half_copied(name) => DataDirError::HalfCopied { dir, name: name.to_owned() },
+            name if durable::is_hidden(name.as_ref()) => continue,
+            // The directory was this member's before, with whatever else is kept in it.
+            _ if dir.join(REPLACES_LOST).exists() => continue,
+            _ => DataDirError::Foreign { dir, name },
+        });
+    }
+    Ok(())
+}
+
+/// Refuses whatever a member has left, too.
+pub(in crate::storage) fn refuse_all_content(dir: &Path) -> Result<(), DataDirError> {
+    let is_left_anywhere = |name: &str| {
+        OF_THE_FILE_SYSTEM.contains(&name)
+            || name == LOCK && is_own_lock(&dir.join(LOCK))
+            || durable::is_hidden(name.as_ref()) && !is_half_copied(name)
+    };
+    match names(dir)?.into_iter().find(|name| !is_left_anywhere(name)) {
+        Some(name) => Err(DataDirError::NotEmpty { dir: dir.to_owned(), name }),
+        None => Ok(()),
+    }
+}
+
+/// Whether the file is one that [`DirLock`](super::DirLock) makes: empty, or with the id of a process. It is not synced, so after a loss of
+/// power zeros may stand for any part of that.
+pub(in crate::storage) fn is_own_lock(file: &Path) -> bool {
+    // A pipe would not end, and the longest id has far fewer digits.
+    let is_small = fs::metadata(file).is_ok_and(|file| file.is_file() && file.len() < 32);
+    is_small
+        && fs::read(file).is_ok_and(|text| text.trim_ascii_end().iter().all(|byte| matches!(byte, 0 | b'0'..=b'9')))
+}
+
+/// Whether a tool was copying a file of ours when it ended: some write `.identity.Xy12Zz` first.
+fn is_half_copied(name: &str) -> bool {
+    let copied = name.strip_prefix('.').and_then(|name| name.split_once('.'));
+    copied.is_some_and(|(name, _)| [LOCK, IDENTITY, DIVERGED, OLD_COPY, BACKUP].contains(&name))
+}
+
+pub(super) fn is_empty(dir: &Path) -> Result<bool, DataDirError> {
+    Ok(!dir.exists() || names(dir)?.iter().all(|name| durable::is_hidden(name.as_ref())))
+}
+
+pub(super) fn names(dir: &Path) -> Result<Vec<String>, DataDirError> {
+    let failed = |source| DataDirError::Io { action: "listing", path: dir.to_owned(), source };
+    let entries = fs::read_dir(dir).map_err(failed)?;
+    entries.map(|entry| Ok(entry.map_err(failed)?.file_name().to_string_lossy().into_owned())).collect()
+}

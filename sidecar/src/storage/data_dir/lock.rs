@@ -1,0 +1,67 @@
+//! The file lock that keeps other processes out of a data directory.
+
+use std::{
+    fs::{File, OpenOptions},
+    io::{self, Read, Write},
+    os::unix::fs::OpenOptionsExt,
+    path::Path,
+    sync::Arc,
+};
+
+use rustix::fs::FlockOperation;
+
+use super::{DataDirError, LOCK};
+
+/// Keeps other processes out; shared by everything that may still write.
+#[derive(Clone, Debug)]
+pub(in crate::storage) struct DirLock {
+    pub(super) file: Arc<Locked>,
+}
+
+#[derive(Debug)]
+pub(super) struct Locked(pub(super) File);
+
+impl Drop for Locked {
+    fn drop(&mut self) {
+        // Closing is not enough while a child process that is being started has a copy of the file.
+        _ = rustix::fs::flock(&self.0, FlockOperation::Unlock);
+    }
+}
+
+impl DirLock {
+    pub(in crate::storage) fn take(dir: &Path) -> Result<Self, DataDirError> {
+        let path = dir.join(LOCK);
+        let failed = |source| DataDirError::Io { action: "locking", path: path.clone(), source };
+        // Whoever may open it may also lock it.
+        let opened = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(&path);
+        let lock = Self::of(dir, opened.map_err(failed)?)?;
+        // Only for the message of whoever comes next.
+        let mut file = &lock.file.0;
+        file.set_len(0).map_err(failed)?;
+        writeln!(file, "{}", std::process::id()).map_err(failed)?;
+        Ok(lock)
+    }
+
+    /// The same without changing a byte; a directory without that file is in nobody's use.
+    pub(in crate::storage) fn take_as_it_is(dir: &Path) -> Result<Option<Self>, DataDirError> {
+        let path = dir.join(LOCK);
+        match File::open(&path) {
+            Ok(file) => Self::of(dir, file).map(Some),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(source) => Err(DataDirError::Io { action: "locking", path, source }),
+        }
+    }
+
+    fn of(dir: &Path, mut file: File) -> Result<Self, DataDirError> {
+        match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
+            Ok(()) => Ok(Self { file: Arc::new(Locked(file)) }),
+            Err(rustix::io::Errno::WOULDBLOCK) => {
+                let mut holder = String::new();
+                let known = file.read_to_string(&mut holder).is_ok() && !holder.is_empty();
+                let holder = if known { format!("process {}", holder.trim()) } else { "another process".to_owned() };
+                Err(DataDirError::InUse { dir: dir.to_owned(), holder })
+            }
+            Err(error) => Err(DataDirError::Io { action: "locking", path: dir.join(LOCK), source: error.into() }),
+        }
+    }
+}

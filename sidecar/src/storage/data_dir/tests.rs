@@ -1,0 +1,309 @@
+use std::{
+    fs::Permissions,
+    os::unix::fs::PermissionsExt,
+    time::{Duration, Instant},
+};
+
+use super::{
+    inspect::{OF_THE_FILE_SYSTEM, names},
+    *,
+};
+use crate::storage::identity::IdentityError;
+
+const MEMBER: MemberId = MemberId(2);
+
+fn open(path: &Path) -> Result<DataDir, DataDirError> {
+    DataDir::open(path, MEMBER, false, None)
+}
+
+#[test]
+fn missing_directory_is_made_with_a_new_disk() {
+    let dir = tempfile::tempdir().unwrap();
+
+    let one = DataDir::open(&dir.path().join("a/b"), MEMBER, true, None).unwrap().identity();
+    let other = open(&dir.path().join("c")).unwrap().identity();
+
+    assert_eq!((one.incarnation, one.joined, one.ensemble_id), (1, false, 0));
+    assert_ne!(one.disk_id, other.disk_id);
+}
+
+#[test]
+fn every_open_is_a_new_incarnation_of_the_same_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = open(dir.path()).unwrap().identity();
+
+    let second = open(dir.path()).unwrap().identity();
+
+    assert_eq!(second, Identity { incarnation: 2, ..first });
+}
+
+#[test]
+fn what_was_joined_is_remembered() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = open(dir.path()).unwrap();
+    data.open_log(LogOptions::default()).unwrap();
+    data.set_joined(7, "1=a:1").unwrap();
+    drop(data);
+
+    let identity = eventually_open(dir.path()).identity();
+
+    assert!(identity.joined);
+    assert_eq!((identity.ensemble_id, identity.list.as_str()), (7, "1=a:1"));
+}
+
+/// A log's own thread gives the lock back once it has ended, shortly after its last handle was dropped.
+fn eventually_open(path: &Path) -> DataDir {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        match open(path) {
+            Ok(data) => return data,
+            Err(DataDirError::InUse { .. }) if Instant::now() < deadline => std::thread::yield_now(),
+            Err(error) => panic!("{error}"),
+        }
+    }
+}
+
+#[test]
+fn directory_in_use_is_refused_by_the_name_of_its_holder() {
+    let dir = tempfile::tempdir().unwrap();
+    let _holder = open(dir.path()).unwrap();
+
+    let Err(DataDirError::InUse { holder, .. }) = open(dir.path()) else { panic!("opened twice") };
+
+    assert_eq!(holder, format!("process {}", std::process::id()));
+}
+
+#[test]
+fn open_log_keeps_the_directory_in_use() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = open(dir.path()).unwrap();
+    let _log = data.open_log(LogOptions::default()).unwrap();
+
+    drop(data);
+
+    assert!(matches!(open(dir.path()), Err(DataDirError::InUse { .. })));
+}
+
+#[test]
+fn directory_of_another_member_is_refused_and_left_alone() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(open(dir.path()).unwrap());
+    let before = fs::read(dir.path().join(IDENTITY)).unwrap();
+
+    let error = DataDir::open(dir.path(), MemberId(3), false, None).unwrap_err();
+
+    assert!(matches!(error, DataDirError::OtherMember { found: MEMBER, expected: MemberId(3), .. }), "{error}");
+    assert_eq!(fs::read(dir.path().join(IDENTITY)).unwrap(), before);
+}
+
+#[test]
+fn foreign_content_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("thesis.tex"), "x").unwrap();
+
+    let error = open(dir.path()).unwrap_err();
+
+    assert!(matches!(&error, DataDirError::Foreign { name, .. } if name == "thesis.tex"), "{error}");
+    assert_eq!(names(dir.path()).unwrap(), ["thesis.tex"], "something was written");
+}
+
+#[test]
+fn lock_of_another_program_is_refused_and_left_alone() {
+    let dir = tempfile::tempdir().unwrap();
+    let lock = dir.path().join(LOCK);
+    fs::write(&lock, "host=a\n").unwrap();
+
+    let error = open(dir.path()).unwrap_err();
+
+    assert!(matches!(&error, DataDirError::Foreign { name, .. } if name == LOCK), "{error}");
+    assert_eq!(fs::read(&lock).unwrap(), b"host=a\n");
+}
+
+#[test]
+fn start_cut_short_after_its_lock_begins_anew() {
+    for left in ["", "4711\n", "\0\0\0\0\n", "\0\0\0\0\0"] {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join(LOCK), left).unwrap();
+
+        assert_eq!(open(dir.path()).unwrap().identity().incarnation, 1);
+    }
+}
+
+fn mode(path: &Path) -> u32 {
+    fs::metadata(path).unwrap().permissions().mode() & 0o777
+}
+
+#[test]
+fn what_the_nodes_are_is_readable_by_the_owner_alone() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = open(dir.path()).unwrap();
+
+    data.open_log(LogOptions::default()).unwrap();
+    data.open_snapshots().unwrap();
+
+    assert_eq!([LOG, SNAPSHOTS].map(|part| mode(&dir.path().join(part))), [0o700; 2]);
+    assert_eq!(mode(&dir.path().join(LOCK)), 0o600);
+}
+
+#[test]
+fn data_open_to_all_is_closed_and_a_group_that_was_let_in_stays() {
+    for (before, after) in [(0o755, 0o700), (0o775, 0o770), (0o750, 0o750)] {
+        let dir = tempfile::tempdir().unwrap();
+        let data = open(dir.path()).unwrap();
+        let snapshots = dir.path().join(SNAPSHOTS);
+        data.open_snapshots().unwrap();
+        fs::set_permissions(&snapshots, Permissions::from_mode(before)).unwrap();
+
+        data.open_snapshots().unwrap();
+
+        assert_eq!(mode(&snapshots), after, "{before:o}");
+    }
+}
+
+/// The directory, its log and its snapshots: some file systems show `.snapshot` in each.
+#[test]
+fn what_tools_and_file_systems_leave_in_any_directory_is_no_content() {
+    let dir = tempfile::tempdir().unwrap();
+    let litter = |dir: &Path| {
+        for name in [".gitkeep", ".nfs000000001", ".left.tmp"] {
+            fs::write(dir.join(name), "x").unwrap();
+        }
+        fs::create_dir(dir.join(".snapshot")).unwrap();
+        fs::create_dir(dir.join(".snapshots")).unwrap();
+    };
+    litter(dir.path());
+    for name in OF_THE_FILE_SYSTEM {
+        fs::write(dir.path().join(name), "x").unwrap();
+    }
+
+    let data = open(dir.path()).unwrap();
+    data.open_log(LogOptions::default()).unwrap();
+    data.open_snapshots().unwrap();
+    drop(data);
+    litter(&dir.path().join(LOG));
+    litter(&dir.path().join(SNAPSHOTS));
+
+    let data = eventually_open(dir.path());
+    data.open_log(LogOptions::default()).unwrap();
+    assert!(data.open_snapshots().unwrap().list().unwrap().is_empty());
+    assert!(dir.path().join(LOG).join(".left.tmp").exists(), "somebody else's file was removed");
+}
+
+#[test]
+fn copy_that_was_cut_short_before_its_identity_stood_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join(".identity.Xy12Zz"), "quorate ide").unwrap();
+
+    let error = open(dir.path()).unwrap_err();
+
+    assert!(error.to_string().contains("incomplete copy"), "{error}");
+}
+
+#[test]
+fn start_cut_short_before_its_identity_stood_begins_anew() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("identity.tmp"), "quorate ide").unwrap();
+
+    assert_eq!(open(dir.path()).unwrap().identity().incarnation, 1);
+}
+
+#[test]
+fn lost_identity_is_refused_where_a_log_is() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = open(dir.path()).unwrap();
+    data.open_log(LogOptions::default()).unwrap();
+    drop(data);
+    drop(eventually_open(dir.path()));
+    fs::remove_file(dir.path().join(IDENTITY)).unwrap();
+
+    let error = open(dir.path()).unwrap_err();
+
+    assert!(matches!(error, DataDirError::IdentityLost { .. }), "{error}");
+}
+
+#[test]
+fn lost_log_of_a_joined_disk_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    open(dir.path()).unwrap().set_joined(7, "1=a:1").unwrap();
+    // What the log had made ready for its next segment is not the log.
+    fs::create_dir(dir.path().join(LOG)).unwrap();
+    fs::write(dir.path().join(LOG).join("spare-1.tmp"), "").unwrap();
+    // Nor is what the file system shows in each directory.
+    fs::create_dir(dir.path().join(LOG).join(".snapshot")).unwrap();
+
+    let error = open(dir.path()).unwrap_err();
+
+    assert!(matches!(error, DataDirError::LogLost { .. }), "{error}");
+}
+
+#[test]
+fn damaged_identity_is_refused_by_its_file() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(open(dir.path()).unwrap());
+    let file = dir.path().join(IDENTITY);
+    let text = fs::read_to_string(&file).unwrap().replace("joined false", "joined true");
+    fs::write(&file, text).unwrap();
+
+    let error = open(dir.path()).unwrap_err();
+
+    assert!(matches!(error, DataDirError::Identity { source: IdentityError::Damaged, .. }), "{error}");
+    assert!(error.to_string().contains("identity is damaged"), "{error}");
+}
+
+#[test]
+fn diverged_copy_is_refused_with_the_reason() {
+    let dir = tempfile::tempdir().unwrap();
+    open(dir.path()).unwrap().mark_diverged("digest at zxid 4096").unwrap();
+
+    let error = open(dir.path()).unwrap_err();
+
+    assert!(error.to_string().contains("digest at zxid 4096"), "{error}");
+}
+
+#[test]
+fn old_copy_goes_on_from_a_backup_once_and_is_refused_otherwise() {
+    let dir = tempfile::tempdir().unwrap();
+    open(dir.path()).unwrap().mark_old_copy("it was started since").unwrap();
+    let from = |backup| DataDir::open(dir.path(), MEMBER, false, Some(backup));
+
+    let error = open(dir.path()).unwrap_err();
+    assert!(error.to_string().contains("it was started since"), "{error}");
+    // Whoever is refused for something else has changed nothing.
+    assert!(DataDir::open(dir.path(), MemberId(3), false, Some("monday")).is_err());
+    assert!(open(dir.path()).is_err());
+
+    let mut data = from("monday").unwrap();
+    assert!(!data.went_on_from("monday"));
+    data.go_on_from("monday").unwrap();
+    drop(data);
+
+    let again = from("monday").unwrap();
+    assert!(again.went_on_from("monday") && !again.went_on_from("tuesday"));
+    let starts = again.identity().incarnation;
+    assert!((STARTS_SINCE_BACKUP_MAX..STARTS_SINCE_BACKUP_MAX + 9).contains(&starts), "{starts}");
+    again.mark_old_copy("it was put back without a word").unwrap();
+    drop(again);
+    assert!(matches!(from("monday").unwrap_err(), DataDirError::OldCopy { .. }));
+    from("tuesday").unwrap();
+}
+
+#[test]
+fn diverged_copy_is_refused_whatever_it_was_put_back_from() {
+    let dir = tempfile::tempdir().unwrap();
+    open(dir.path()).unwrap().mark_diverged("digest at zxid 4096").unwrap();
+
+    let error = DataDir::open(dir.path(), MEMBER, false, Some("monday")).unwrap_err();
+
+    assert!(matches!(error, DataDirError::Diverged { .. }), "{error}");
+}
+
+#[test]
+fn the_lock_is_given_back_although_a_child_process_has_a_copy_of_its_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let lock = DirLock::take(dir.path()).unwrap();
+    let _copy = lock.file.0.try_clone().unwrap();
+
+    drop(lock);
+
+    DirLock::take(dir.path()).unwrap();
+}

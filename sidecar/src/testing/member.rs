@@ -1,0 +1,153 @@
+//! Runs one member of a test ensemble on its own thread and runtime, so that it can be paused and killed.
+
+use std::{
+    sync::{Arc, mpsc},
+    thread::JoinHandle,
+    time::Duration,
+};
+
+use tokio::{
+    sync::{mpsc as async_mpsc, oneshot, watch},
+    time::Instant,
+};
+
+use super::TestError;
+use crate::{
+    config::{Config, Settings},
+    ensemble::{Faults, Readiness},
+    front::Member,
+    net::BindError,
+    sidecar::{Listeners, ServerError, TestFaults, assemble},
+};
+
+/// A member or observer of the ensemble, whether or not it is running.
+#[derive(Debug)]
+pub(super) struct TestMember {
+    /// What [`TestEnsemble::config`](super::TestEnsemble::config) returns. The member runs with `settings`.
+    pub(super) config: Config,
+    pub(super) settings: Settings,
+    pub(super) synced: bool,
+    pub(super) leave_within: Duration,
+    /// How long a start waits for a port that is taken.
+    pub(super) ports_within: Duration,
+    pub(super) running: Option<RunningMember>,
+}
+
+/// A member that runs on its own thread.
+#[derive(Debug)]
+pub(super) struct RunningMember {
+    thread: Option<JoinHandle<()>>,
+    /// One command at a time; the sender waits for room.
+    pub(super) commands: async_mpsc::Sender<Control>,
+    pub(super) member: Arc<Member>,
+    pub(super) faults: Arc<Faults>,
+    pub(super) readiness: watch::Receiver<Readiness>,
+    /// Dropped to wake a paused member.
+    pub(super) paused: Option<mpsc::Sender<()>>,
+}
+
+/// A command for a member's thread.
+#[derive(Debug)]
+pub(super) enum Control {
+    /// Block until the sender is dropped.
+    Pause(mpsc::Receiver<()>),
+    /// Exit without any cleanup.
+    Kill,
+    /// Shut down gracefully, serving clients that have no other endpoint for this long.
+    Shutdown(Duration),
+    /// Shut down together with all other members.
+    ShutdownWithAll,
+}
+
+impl RunningMember {
+    pub(super) fn kill(mut self) {
+        self.paused = None;
+        // Never full for long: the thread takes orders one by one, and this is its last.
+        while let Err(async_mpsc::error::TrySendError::Full(_)) = self.commands.try_send(Control::Kill) {
+            std::thread::yield_now();
+        }
+        self.join();
+    }
+
+    pub(super) async fn shutdown(mut self, control: Control) {
+        self.paused = None;
+        let _ = self.commands.send(control).await;
+        let thread = self.thread.take();
+        let _ = tokio::task::spawn_blocking(move || thread.map(JoinHandle::join)).await;
+    }
+
+    fn join(&mut self) {
+        if let Some(thread) = self.thread.take() {
+            // A panic of the member's thread was printed where it happened.
+            let _ = thread.join();
+        }
+    }
+}
+
+/// Starts a member on a thread of its own and waits until its listeners are open.
+pub(super) async fn start_member(id: u8, entry: &TestMember) -> Result<RunningMember, TestError> {
+    let (commands, controls) = async_mpsc::channel(1);
+    let (started, start) = oneshot::channel();
+    let faults = Arc::new(Faults::default());
+    let injected = TestFaults { network: Some(faults.clone()), unsynced: !entry.synced };
+    let (settings, ports_within) = (entry.settings.clone(), entry.ports_within);
+    let thread = std::thread::Builder::new()
+        .name(format!("member {id}"))
+        .spawn(move || run_member(settings, injected, ports_within, started, controls))
+        .map_err(|source| TestError::Machine { what: "failed to start the member's thread", source })?;
+    let (member, readiness) =
+        start.await.map_err(|_gone| TestError::NotRunning { member: id })?.map_err(|source| failed(id, source))?;
+    Ok(RunningMember { thread: Some(thread), commands, member, faults, readiness, paused: None })
+}
+
+type Started = Result<(Arc<Member>, watch::Receiver<Readiness>), ServerError>;
+
+/// A member's thread: builds it, obeys orders, and drops everything where it stands when killed.
+fn run_member(
+    settings: Settings,
+    faults: TestFaults,
+    ports_within: Duration,
+    started: oneshot::Sender<Started>,
+    mut controls: async_mpsc::Receiver<Control>,
+) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime can be made");
+    runtime.block_on(async {
+        let built = match bind_listeners(&settings, ports_within).await {
+            Ok(listeners) => assemble(&settings, listeners, faults).await,
+            Err(error) => Err(error.into()),
+        };
+        let running = match built {
+            Ok(running) => running,
+            Err(error) => return drop(started.send(Err(error))),
+        };
+        let member = running.member().clone();
+        let readiness = member.ensemble().readiness();
+        if started.send(Ok((member, readiness))).is_err() {
+            return;
+        }
+        loop {
+            match controls.recv().await {
+                // Blocks the runtime's only thread: nothing of this member moves.
+                Some(Control::Pause(until)) => drop(until.recv()),
+                Some(Control::Kill) | None => return,
+                Some(Control::Shutdown(leave_within)) => return running.shutdown_within(leave_within).await,
+                Some(Control::ShutdownWithAll) => return running.shutdown_with_all().await,
+            }
+        }
+    });
+    runtime.shutdown_background();
+}
+
+async fn bind_listeners(settings: &Settings, within: Duration) -> Result<Listeners, BindError> {
+    let deadline = Instant::now() + within;
+    loop {
+        match Listeners::bind(settings).await {
+            Err(BindError::InUse { .. }) if Instant::now() < deadline => tokio::time::sleep(within / 500).await,
+            opened => return opened,
+        }
+    }
+}
+
+fn failed(member: u8, source: ServerError) -> TestError {
+    TestError::Start { member, source: source.into() }
+}
