@@ -24,6 +24,8 @@ mod manual {
     mod leader_election {}
     #[doc = include_str!("../../docs/guides/locks.md")]
     mod locks {}
+    #[doc = include_str!("../../docs/guides/partitions.md")]
+    mod partitions {}
     #[doc = include_str!("../../docs/guides/registration-and-health.md")]
     mod registration_and_health {}
     #[doc = include_str!("../../docs/guides/settings.md")]

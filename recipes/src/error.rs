@@ -61,6 +61,15 @@ pub enum Error {
         /// The current value of the counter.
         sequence: i64,
     },
+    /// A list of partitions is invalid.
+    #[error("invalid partitions for {path}: {reason}")]
+    #[non_exhaustive]
+    Partitions {
+        /// The path of the partitions.
+        path: String,
+        /// Why the list is invalid, and how to correct it.
+        reason: String,
+    },
     /// A job's schedule is invalid.
     #[error("invalid schedule {schedule:?}: {reason}")]
     #[non_exhaustive]
@@ -132,6 +141,7 @@ impl Error {
             | Self::Lost { .. }
             | Self::Released { .. }
             | Self::SequenceNearOverflow { .. }
+            | Self::Partitions { .. }
             | Self::Schedule { .. } => false,
         }
     }

@@ -9,6 +9,7 @@
 //! | [`app`] | [`App`] | Registration, health checks and graceful shutdown of a service |
 //! | [`lock`] | [`Mutex`] | A fair distributed lock |
 //! | [`election`] | [`Election`] | Electing and observing a leader |
+//! | [`partitions`] | [`Partitions`] | Dividing work among the replicas of a service |
 //! | [`discovery`] | [`Registry`], [`Discovery`] | Registering and finding service instances |
 //! | `calls` (features `grpc` and `http`) | [`Balancer`](discovery::Balancer) | Load-balanced calls with retries; the `otel` feature adds trace propagation |
 //! | `job` (feature `schedule`) | `Job` | Scheduled work that runs on one replica |
@@ -39,6 +40,7 @@ mod line {
 }
 pub mod lock;
 mod mirror;
+pub mod partitions;
 #[allow(dead_code, reason = "the other recipes still have their own copies")]
 mod paths;
 mod process;
@@ -60,6 +62,7 @@ pub use fence::{FencedClient, FencingToken};
 pub use job::Job;
 pub use lock::{LockGuard, Mutex, SharedGuard};
 pub use mirror::Freshness;
+pub use partitions::{Partition, Partitions};
 pub use queue::{Hold, HoldState, HolderInfo, Participant};
 pub use quorate::LostReason;
 pub use shared::{Counter, SharedValue};

@@ -14,7 +14,7 @@ use crate::support::{assert_line_is_empty, client, in_time, patient_ensemble, pl
 const PATH: &str = "/locks/dropped";
 
 /// Drops the future when it has been polled so often; what it gave if it was ready before.
-async fn polled_at_most<T>(times: usize, future: impl Future<Output = T>) -> Option<T> {
+pub(crate) async fn polled_at_most<T>(times: usize, future: impl Future<Output = T>) -> Option<T> {
     let mut future = pin!(future);
     let mut polls = 0;
     poll_fn(move |cx| {

@@ -8,5 +8,6 @@ mod fallback;
 mod fence;
 mod lock;
 mod loss;
+mod partitions;
 mod replaced;
 mod support;
