@@ -1,4 +1,5 @@
-//! Each layer imports only downwards. Read from the sources, so that a wrong `use` fails here with its file and line.
+//! Checks the direction of imports in the server, the SDK and the recipes by reading their sources. Test code is exempt, except from
+//! the order of the server's top-level layers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,6 +9,22 @@ use std::{
 
 /// Top to bottom. A layer may name those below it and itself.
 const LAYERS: [&str; 5] = ["front", "session", "ensemble", "replica", "storage"];
+/// The folders and files of `src/ensemble`, top to bottom, as in ARCHITECTURE.md. Each may import only from later rows.
+const ENSEMBLE_LAYERS: [&[&str]; 13] = [
+    &["start"],
+    &["dispatch", "observer"],
+    &["feed"],
+    &["handle"],
+    &["forward", "health", "membership"],
+    &["leader"],
+    &["raft"],
+    &["backup", "peers", "topology"],
+    &["identity", "leadership"],
+    &["pending", "store"],
+    &["config"],
+    &["error"],
+    &["codec", "distance"],
+];
 /// Only these folders may name these crates.
 const ONLY_IN: [(&str, &str); 2] = [("openraft", "ensemble"), ("tonic::transport::Channel", "ensemble")];
 
@@ -45,67 +62,193 @@ fn only_the_ensemble_names_the_raft_crate() {
     assert!(wrong.is_empty(), "names that belong elsewhere:\n{}", wrong.join("\n"));
 }
 
-/// Files that import each other, also by way of others, can only be understood together.
 #[test]
-fn no_circle_of_imports_has_more_than_two_files() {
+fn ensemble_imports_only_from_lower_layers() {
+    let depth = |module: &str| ENSEMBLE_LAYERS.iter().position(|row| row.contains(&module));
+    let mut wrong = Vec::new();
+    for (module, imported) in Sources::read("src").children_of("ensemble") {
+        // It contains only benchmarks.
+        if module == "micro" {
+            continue;
+        }
+        assert!(depth(&module).is_some(), "add ensemble::{module} to ENSEMBLE_LAYERS and to ARCHITECTURE.md");
+        let upward = imported.into_iter().filter(|(other, _)| depth(other) <= depth(&module));
+        wrong.extend(upward.map(|(_, example)| example));
+    }
+    assert!(wrong.is_empty(), "imports that do not point to a lower layer:\n{}", wrong.join("\n"));
+}
+
+#[test]
+fn top_level_modules_of_the_sdk_and_the_recipes_have_no_import_cycle() {
+    let found =
+        ["../sdk/src", "../recipes/src"].map(|sources| describe_cycles(&Sources::read(sources).children_of(""), 1));
+    assert!(found.concat().is_empty(), "in the SDK:\n{}\nin the recipes:\n{}", found[0], found[1]);
+}
+
+/// Files that import each other, directly or not, can only be understood together.
+#[test]
+fn no_import_cycle_has_more_than_two_files() {
     for sources in ["src", "cli/src"] {
-        no_large_circle_in(&imports(&Path::new(env!("CARGO_MANIFEST_DIR")).join(sources)));
+        let found = describe_cycles(&Sources::read(sources).files(), 2);
+        assert!(found.is_empty(), "in {sources}:\n{found}");
     }
 }
 
-fn no_large_circle_in(imports: &BTreeMap<String, BTreeSet<String>>) {
-    let reached: BTreeMap<&str, BTreeSet<&str>> = imports.keys().map(|file| (&**file, reach(file, imports))).collect();
+#[test]
+fn cycles_are_found_through_groups_super_paths_and_re_exports() {
+    let cycles = |a: &str| {
+        let root = "pub use self::b::inner::{Other, Thing as Renamed}; use b::Private;";
+        let files = [("", root), ("a", ""), ("a::deep", a), ("b", ""), ("b::inner", "use crate::a::A;")];
+        describe_cycles(
+            &Sources::parse(files.map(|(module, code)| (module.into(), code.into())).into()).children_of(""),
+            1,
+        )
+    };
 
-    let circles: BTreeSet<Vec<&str>> = reached
-        .iter()
-        .map(|(file, others)| others.iter().copied().filter(|other| reached[other].contains(file)).collect::<Vec<_>>())
-        .filter(|circle| circle.len() > 2)
-        .collect();
-
-    assert!(circles.is_empty(), "files that import each other in a circle: {circles:#?}");
+    for import in [
+        "use crate::{c::C, b::{self, X}};",
+        "use super::super::b::X;",
+        "use crate::Renamed;",
+        "use super::super::{Other as O};",
+        "use crate::Private;",
+        "fn f() { crate::b::g() }",
+        "#[cfg(test)] mod tests { fn t() {} } use crate::b::X;",
+    ] {
+        assert!(cycles(import).contains("a::deep imports b"), "{import}");
+    }
+    for harmless in ["use super::b::X;", "#[cfg(test)] mod tests { fn t() {} use crate::b::X; }"] {
+        assert_eq!(cycles(harmless), "", "{harmless}");
+    }
 }
 
-fn reach<'a>(from: &str, imports: &'a BTreeMap<String, BTreeSet<String>>) -> BTreeSet<&'a str> {
+/// For each module, the modules that it imports, each with one import as an example.
+type Graph = BTreeMap<String, BTreeMap<String, String>>;
+
+/// The paths that each module names, relative to the crate's root, by the name under which they are imported.
+struct Sources(BTreeMap<String, BTreeSet<(String, String)>>);
+
+impl Sources {
+    /// Reads a directory that is relative to this package.
+    fn read(directory: &str) -> Self {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join(directory);
+        let mut texts: BTreeMap<String, String> = BTreeMap::new();
+        for (file, _, line) in lines_of(&root) {
+            let module = file.strip_prefix(&root).expect("it is below the root").with_extension("");
+            let mut parts: Vec<_> = module.iter().map(|part| part.to_str().expect("file names are UTF-8")).collect();
+            if parts.last() == Some(&"mod") || parts == ["lib"] {
+                parts.pop();
+            }
+            if !parts.contains(&"tests") {
+                texts.entry(parts.join("::")).or_default().extend([line.trim(), " "]);
+            }
+        }
+        Self::parse(texts)
+    }
+
+    fn parse(texts: BTreeMap<String, String>) -> Self {
+        let parse = |(module, text): (String, String)| {
+            let code = without_tests(&text);
+            let trees = code
+                .split(';')
+                .filter_map(|statement| format!(" {statement}").rsplit_once(" use ").map(|(_, tree)| tree.to_owned()));
+            let imports = trees.flat_map(|tree| leaves(&tree.replace(" as ", "@").replace(' ', "")));
+            let words = code.split(|sign: char| !sign.is_alphanumeric() && sign != '_' && sign != ':');
+            let inline = words
+                .filter(|word| (word.starts_with("crate::") || word.starts_with("super::")) && !word.ends_with(':'));
+            let paths = imports.chain(inline.map(|path| format!("{path}@"))).map(|import| {
+                let import = import.replace("::self", "");
+                let last = import.rsplit("::").next().expect("there is a last segment");
+                let (path, name) = import.split_once('@').unwrap_or((&import, last));
+                (name.to_owned(), absolute(&module, path))
+            });
+            let paths = paths.collect();
+            (module, paths)
+        };
+        Self(texts.into_iter().map(parse).collect())
+    }
+
+    /// The imports between files. A file and the folder that contains it do not count as importing each other.
+    fn files(&self) -> Graph {
+        let file_of = |mut path: &str| {
+            while !self.0.contains_key(path) {
+                path = path.rsplit_once("::")?.0;
+            }
+            Some(path.to_owned())
+        };
+        let imports = |(module, paths): (&String, &BTreeSet<(String, String)>)| {
+            let edges = paths.iter().filter_map(|(_, path)| Some((file_of(path)?, format!("{module} imports {path}"))));
+            let edges =
+                edges.filter(|(other, _)| other != module && child(module, other).or(child(other, module)).is_none());
+            (module.clone(), edges.collect())
+        };
+        self.0.iter().map(imports).collect()
+    }
+
+    /// The imports between the children of a module. An import of a name that `parent` re-exports counts for its origin.
+    fn children_of(&self, parent: &str) -> Graph {
+        let children: BTreeSet<&str> = self.0.keys().filter_map(|module| child(parent, module)).collect();
+        let origin = |path: &str| {
+            let name = child(parent, path)?;
+            let re_exported = self.0[parent].iter().filter(|(imported, _)| imported == name);
+            let mut candidates = [name].into_iter().chain(re_exported.filter_map(|(_, path)| child(parent, path)));
+            candidates.find(|candidate| children.contains(candidate)).map(str::to_owned)
+        };
+        let mut graph = Graph::new();
+        for (module, paths) in &self.0 {
+            let Some(from) = child(parent, module) else { continue };
+            let edges = paths.iter().filter_map(|(_, path)| Some((origin(path)?, format!("{module} imports {path}"))));
+            let edges = edges.filter(|(to, _)| to != from).map(|(to, example)| {
+                let example = example.replacen(" imports ", &format!(" imports {to}: "), 1);
+                (to, example)
+            });
+            graph.entry(from.to_owned()).or_default().extend(edges);
+        }
+        graph
+    }
+}
+
+/// The segment of `path` that follows `parent`, if the path is below it.
+fn child<'a>(parent: &str, path: &'a str) -> Option<&'a str> {
+    let rest = if parent.is_empty() { path } else { path.strip_prefix(parent)?.strip_prefix("::")? };
+    rest.split("::").next().filter(|segment| !segment.is_empty())
+}
+
+/// Removes the inline modules named `tests`.
+fn without_tests(code: &str) -> String {
+    let Some((before, inside)) = code.split_once("mod tests {") else { return code.to_owned() };
+    let mut depth = 1;
+    let end = inside.find(|sign| {
+        depth += i32::from(sign == '{') - i32::from(sign == '}');
+        depth == 0
+    });
+    format!("{before};{}", end.map(|end| without_tests(&inside[end..])).unwrap_or_default())
+}
+
+/// Lists the imports that form cycles of more than `allowed` modules, one per line.
+fn describe_cycles(graph: &Graph, allowed: usize) -> String {
+    let reached: BTreeMap<&str, BTreeSet<&str>> =
+        graph.keys().map(|module| (&**module, reach(module, graph))).collect();
+    let mut found = String::new();
+    for (module, others) in &reached {
+        let cycle: Vec<&str> = others.iter().copied().filter(|other| reached[other].contains(module)).collect();
+        if cycle.len() > allowed {
+            found.extend(
+                cycle.iter().filter_map(|other| graph[*module].get(*other)).map(|example| format!("{example}\n")),
+            );
+        }
+    }
+    found
+}
+
+fn reach<'a>(from: &str, graph: &'a Graph) -> BTreeSet<&'a str> {
     let mut reached = BTreeSet::new();
-    let mut open: Vec<&str> = imports[from].iter().map(String::as_str).collect();
-    while let Some(file) = open.pop() {
-        if reached.insert(file) {
-            open.extend(imports[file].iter().map(String::as_str));
+    let mut open: Vec<&str> = graph[from].keys().map(String::as_str).collect();
+    while let Some(module) = open.pop() {
+        if reached.insert(module) {
+            open.extend(graph[module].keys().map(String::as_str));
         }
     }
     reached
-}
-
-/// Which modules each one imports. A file and its folder are one thing, and tests import what they like.
-fn imports(root: &Path) -> BTreeMap<String, BTreeSet<String>> {
-    let mut texts: BTreeMap<String, String> = BTreeMap::new();
-    for (file, _, line) in lines_of(root) {
-        let module = file.strip_prefix(root).expect("it lies there").with_extension("");
-        let mut parts: Vec<_> = module.iter().map(|part| part.to_str().expect("a name of ours")).collect();
-        if parts.last() == Some(&"mod") {
-            parts.pop();
-        }
-        if !parts.contains(&"tests") {
-            texts.entry(parts.join("::")).or_default().extend([line.trim(), " "]);
-        }
-    }
-    let module_of = |path: &str| {
-        let mut path = path;
-        while !texts.contains_key(path) {
-            path = path.rsplit_once("::")?.0;
-        }
-        Some(path.to_owned())
-    };
-    let of = |(module, text): (&String, &String)| {
-        let code = text.split("#[cfg(test)] mod tests {").next().expect("there is a first");
-        let statements = code.split(';').filter_map(|statement| Some(statement.split_once("use ")?.1));
-        let paths = statements.flat_map(|tree| leaves(&tree.replace(' ', "")));
-        let others = paths.filter_map(|path| module_of(&absolute(module, &path))).filter(|other| {
-            !format!("{other}::").starts_with(&format!("{module}::")) && !module.starts_with(&format!("{other}::"))
-        });
-        (module.clone(), others.collect())
-    };
-    texts.iter().map(of).collect()
 }
 
 /// The paths that a tree of imports names.
@@ -133,7 +276,7 @@ fn leaves(tree: &str) -> Vec<String> {
 
 /// A path as seen from the root of the crate.
 fn absolute(module: &str, path: &str) -> String {
-    let mut here: Vec<&str> = module.split("::").collect();
+    let mut here: Vec<&str> = module.split("::").filter(|part| !part.is_empty()).collect();
     let mut path = path;
     if let Some(rest) = path.strip_prefix("crate::") {
         return rest.to_owned();

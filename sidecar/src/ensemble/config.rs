@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use openraft::{Config, SnapshotPolicy};
 use quorate_tree::{Limits, MemberId};
 
-use super::EnsembleError;
+use super::error::EnsembleError;
 use crate::{config::Address, net::PeerSecurity, telemetry::metrics::EnsembleMetrics};
 
 /// The shortest election timeout: below it, one slow flush looks like a dead leader.

@@ -1,13 +1,15 @@
-//! Why a member's part in the ensemble cannot begin, or has to end.
+//! The errors that several layers share, and the signal that stops a server after a fatal one.
 
-use std::{error::Error, io};
+use std::{error::Error, io, panic::AssertUnwindSafe, sync::Arc};
 
+use futures_util::FutureExt;
 use openraft::{ConfigError, errors::Fatal};
-use quorate_tree::{MemberId, Zxid};
-use tokio::task::JoinError;
+use quorate_tree::{LoadError, MemberId, Zxid};
+use tokio::{sync::watch, task::JoinError};
+use tracing::{Instrument, error};
 
-use super::{raft::types::Types, snapshots::store::SnapshotStoreError};
-use crate::storage::{DataDirError, OpenError, SnapshotError};
+use super::codec::{self, types::Types};
+use crate::storage::{DataDirError, NoRoom, OpenError, SnapshotError};
 
 /// Why an ensemble could not be started, or had to stop.
 #[derive(Debug, thiserror::Error)]
@@ -101,6 +103,97 @@ impl EnsembleError {
             cause = error.source();
         }
         sentence
+    }
+}
+
+/// Why a snapshot cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SnapshotStoreError {
+    #[error(transparent)]
+    File(#[from] SnapshotError),
+    #[error("invalid snapshot header: {0}")]
+    Head(#[from] codec::CodecError),
+    #[error("invalid snapshot content: {0}")]
+    Content(#[from] LoadError),
+    #[error(transparent)]
+    NoRoom(#[from] NoRoom),
+    #[error("incomplete snapshot: received {received} of {promised} bytes")]
+    Incomplete { received: u64, promised: u64 },
+    #[error(
+        "inconsistent snapshot: the header is at zxid {head}, but the content is at zxid {content}; if this is a \
+         backup, use another copy or take a new one"
+    )]
+    Contradiction { head: Zxid, content: Zxid },
+}
+
+impl From<SnapshotStoreError> for io::Error {
+    fn from(error: SnapshotStoreError) -> Self {
+        Self::other(error)
+    }
+}
+
+impl SnapshotStoreError {
+    /// Whether it is not as it was written.
+    pub(crate) fn is_damage(&self) -> bool {
+        match self {
+            Self::File(SnapshotError::Damaged { .. }) | Self::Head(_) | Self::Contradiction { .. } => true,
+            Self::Content(error) => !matches!(error, LoadError::Format { .. }),
+            Self::File(_) | Self::NoRoom(_) | Self::Incomplete { .. } => false,
+        }
+    }
+}
+
+/// The ensemble has been stopped: what was asked will not be answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("this member has stopped; retry on another member")]
+pub(crate) struct Stopped;
+
+/// Only a member can do that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("this operation is not available on an observer; use a member as the endpoint")]
+pub(crate) struct IsObserver;
+
+/// The first reason why this member must not go on.
+#[derive(Debug, Default)]
+pub(crate) struct Failure {
+    reason: watch::Sender<Option<Arc<EnsembleError>>>,
+}
+
+impl Failure {
+    /// Only the first reason counts: the others follow from it.
+    pub(crate) fn fail(&self, error: EnsembleError) {
+        self.reason.send_if_modified(|reason| {
+            let first = reason.is_none();
+            if first {
+                // A removal is what an operator asked for.
+                if !matches!(error, EnsembleError::Removed { .. }) {
+                    error!(error = %error.sentence(), "fatal error; stopping this member");
+                }
+                *reason = Some(Arc::new(error));
+            }
+            first
+        });
+    }
+
+    /// If a task falls over, the sidecar only looks alive: all of it ends, and says why.
+    pub(crate) fn guard<F: Future<Output = ()>>(
+        self: &Arc<Self>,
+        name: &'static str,
+        task: F,
+    ) -> impl Future<Output = ()> + use<F> {
+        let failure = self.clone();
+        let task = AssertUnwindSafe(task).catch_unwind().map(move |ended| {
+            if ended.is_err() {
+                failure.fail(EnsembleError::TaskPanicked { task: name });
+            }
+        });
+        task.in_current_span()
+    }
+
+    pub(crate) async fn failed(&self) -> Arc<EnsembleError> {
+        let mut reason = self.reason.subscribe();
+        let reason = reason.wait_for(Option::is_some).await.expect("the sender is this");
+        reason.clone().expect("it was waited for")
     }
 }
 

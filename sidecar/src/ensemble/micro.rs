@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_micro::suite;
 use quorate_tree::{Acl, Author, Create, CreateMode, Identity, Lane, MemberId, Op, SessionId, SetData, WriteNumber};
 
-use super::raft::command_codec::{BatchWriter, ProposalReader, decode_batch, decode_head, encode_proposal};
+use super::codec::command::{BatchWriter, ProposalReader, decode_batch, decode_head, encode_proposal};
 
 const BATCH: u64 = 64;
 

@@ -15,16 +15,16 @@ use super::{BackupError, Begun, FirstMember};
 use crate::{
     clock::Clock,
     ensemble::{
-        EnsembleError,
-        membership::{lineage::Lineage, list},
-        raft::{
-            codec,
-            log_store::LogStore,
+        codec::{
+            self,
             types::{Membership, Vote},
         },
-        snapshots::{
-            compaction::NODES_PER_PART,
-            store::{SnapshotPoint, SnapshotStore, SnapshotStoreError},
+        error::{EnsembleError, SnapshotStoreError},
+        identity::{lineage::Lineage, list},
+        store::{
+            log::LogStore,
+            snapshot_writer::NODES_PER_PART,
+            snapshots::{SnapshotPoint, SnapshotStore},
         },
     },
     planted::planted,

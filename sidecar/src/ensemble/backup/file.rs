@@ -6,7 +6,7 @@ use quorate_tree::{Limits, Tree, TreeLoader};
 
 use super::BackupError;
 use crate::{
-    ensemble::snapshots::store::{SnapshotPoint, SnapshotStoreError},
+    ensemble::{error::SnapshotStoreError, store::snapshots::SnapshotPoint},
     storage::SnapshotReader,
 };
 

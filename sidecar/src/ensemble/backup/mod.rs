@@ -14,7 +14,10 @@ use std::{
 
 use quorate_tree::{MemberId, Tree};
 
-use super::{EnsembleError, snapshots::store::SnapshotStoreError};
+use super::{
+    error::{EnsembleError, SnapshotStoreError},
+    identity::list,
+};
 use crate::storage::{DataDirError, NewDir, StoppedDir};
 
 /// What is in a snapshot file or a data directory.
@@ -150,7 +153,7 @@ pub async fn look(data_dir: &Path) -> Result<Survivor, BackupError> {
     let identity = dir.identity();
     Ok(Survivor {
         member: identity.member_id,
-        list: super::membership::list::text(&state.members),
+        list: list::text(&state.members),
         term: state.last.term,
         index: state.last.index,
         at_ms: state.at_ms,
@@ -180,7 +183,7 @@ impl FirstMember {
         if self.peers.contains_key(&self.member) {
             return Ok(());
         }
-        let list = super::membership::list::text(&self.peers);
+        let list = list::text(&self.peers);
         Err(EnsembleError::NotListed { member: self.member, list }.into())
     }
 }

@@ -13,13 +13,13 @@ use tracing::warn;
 use super::{BackupError, file};
 use crate::{
     ensemble::{
-        EnsembleError,
-        membership::{
+        codec::{command::decode_batch, types::BatchBytes},
+        error::{EnsembleError, SnapshotStoreError},
+        identity::{
             known::addresses_of,
             list::{self, Addresses},
         },
-        raft::{command_codec::decode_batch, log_store::LogStore, types::BatchBytes},
-        snapshots::store::{SnapshotPoint, SnapshotStoreError},
+        store::{log::LogStore, snapshots::SnapshotPoint},
     },
     storage::{EntryId, Log, StoppedDir},
 };
@@ -80,7 +80,7 @@ pub(super) async fn load(dir: &StoppedDir) -> Result<LastState, BackupError> {
         )
     })?;
     let members = match tree.roster() {
-        Some(roster) => voters.unwrap_or_else(|| roster.members.clone()),
+        Some(desired) => voters.unwrap_or_else(|| desired.members.clone()),
         None if dir.identity().joined => list::parse(&dir.identity().list).unwrap_or_default(),
         // Its identity has no list yet.
         None => voters.unwrap_or(in_snapshot),

@@ -9,12 +9,17 @@ use quorate_proto::peer;
 use quorate_tree::{MemberId, Op, SessionId};
 use tokio::sync::Notify;
 
-use super::{pace::Pace, places::Place};
+use super::pace::Pace;
 use crate::ensemble::{
-    Ensemble, Stopped, TouchError,
-    forward::carried::{Intake, WINDOW_BYTES},
-    membership::list,
-    raft::command_codec::{ProposalReader, decode_head},
+    codec::command::{ProposalReader, decode_head},
+    error::Stopped,
+    handle::Ensemble,
+    identity::list,
+    pending::{
+        keepalives::TouchError,
+        relayed::{Intake, WINDOW_BYTES},
+    },
+    topology::slots::Slot,
 };
 
 /// More than an observer leaves unanswered. Beyond it, it is not read.
@@ -26,7 +31,7 @@ const UNANSWERED_SIGNS_MAX: u32 = 6;
 /// The uplink of one observer, seen from above.
 pub(super) struct Relay<'a> {
     ensemble: &'a Ensemble,
-    place: &'a Place,
+    slot: &'a Slot,
     pace: &'a Pace,
     intake: Intake,
     /// Of its proposals that are not applied here.
@@ -35,12 +40,12 @@ pub(super) struct Relay<'a> {
 }
 
 impl<'a> Relay<'a> {
-    pub(super) fn new(ensemble: &'a Ensemble, place: &'a Place, pace: &'a Pace) -> Self {
+    pub(super) fn new(ensemble: &'a Ensemble, slot: &'a Slot, pace: &'a Pace) -> Self {
         Self {
             ensemble,
-            place,
+            slot,
             pace,
-            intake: ensemble.parts.carried.open(),
+            intake: ensemble.parts.relayed.open(),
             held_bytes: 0,
             questions: FuturesUnordered::new(),
         }
@@ -117,12 +122,12 @@ impl<'a> Relay<'a> {
         let (any_applied, held_bytes) = replica.read(|tree| self.intake.release(tree));
         self.held_bytes = held_bytes;
         if any_applied {
-            self.place.await_up_to(replica.applied().borrow().log_index);
+            self.slot.await_up_to(replica.applied().borrow().log_index);
         }
     }
 
     fn take(&mut self, peer::UpFrame { proposals, touch, barrier, enrol }: peer::UpFrame) -> io::Result<()> {
-        let (ensemble, place) = (self.ensemble, self.place);
+        let (ensemble, slot) = (self.ensemble, self.slot);
         if !proposals.is_empty() {
             let mut reader = ProposalReader::default();
             let checked = proposals.into_iter().map(|proposal| {
@@ -145,7 +150,7 @@ impl<'a> Relay<'a> {
             let confirmed = ensemble.barrier();
             self.questions.push(Box::pin(async move {
                 let log_index = confirmed.await?;
-                place.await_up_to(log_index);
+                slot.await_up_to(log_index);
                 Ok(answer(peer::LeaderFrame {
                     barrier: Some(peer::BarrierReply { number, log_index }),
                     ..Default::default()
@@ -167,10 +172,10 @@ async fn touch_all(
     peer::Touch { number, sessions }: peer::Touch,
 ) -> Result<peer::DownFrame, Stopped> {
     // The observer waits for its own replica to reach the index, so this one need not.
-    let touch = |session| (session, ensemble.parts.touches.touch(SessionId(session)));
-    let touches: Vec<_> = sessions.into_iter().map(touch).collect();
+    let touch = |session| (session, ensemble.parts.keepalives.touch(SessionId(session)));
+    let keepalives: Vec<_> = sessions.into_iter().map(touch).collect();
     let (mut lapsed, mut touched_index) = (Vec::new(), 0);
-    for (session, touched) in touches {
+    for (session, touched) in keepalives {
         match touched.await {
             Ok(index) => touched_index = touched_index.max(index),
             Err(TouchError::Lapsed) => lapsed.push(session),

@@ -14,11 +14,13 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use super::{pace::Pace, places::Place, source::Reached};
+use super::pace::Pace;
 use crate::{
     ensemble::{
-        Ensemble,
-        snapshots::store::{SnapshotStoreError, StoredSnapshot},
+        error::SnapshotStoreError,
+        handle::Ensemble,
+        store::{applied_log::Reached, snapshots::StoredSnapshot},
+        topology::slots::Slot,
     },
     planted::held_at,
     storage::{EntryId, Log},
@@ -34,7 +36,7 @@ const SPACING: Duration = Duration::from_millis(10);
 /// The stream of the log to one observer.
 pub(super) struct LogSender<'a> {
     pub(super) ensemble: &'a Ensemble,
-    pub(super) place: &'a Place,
+    pub(super) slot: &'a Slot,
     pub(super) pace: &'a Pace,
     pub(super) snapshot_turns: &'a Semaphore,
 }
@@ -65,7 +67,7 @@ impl LogSender<'_> {
         let mut last =
             request.last.map(|last| EntryId { index: last.index, term: last.leader.unwrap_or_default().term });
         let source = &self.ensemble.parts.source;
-        let (log, mut reached, mut awaited) = (source.log(), source.reached(), self.place.awaited.subscribe());
+        let (log, mut reached, mut awaited) = (source.log(), source.reached(), self.slot.awaited.subscribe());
         loop {
             let Some(goal) = *reached.borrow_and_update() else { return Ok(()) };
             let has_snapshot = || source.snapshots().current().is_some();

@@ -1,8 +1,4 @@
-//! The way of this member's proposals, touches and read barriers to the leader, whoever leads.
+//! Sends this member's pending proposals, keepalives and read barriers to the current leader.
 
-pub(super) mod barriers;
-pub(super) mod carried;
-pub(super) mod lane;
-pub(super) mod lane_restart;
 pub(super) mod stream;
-pub(super) mod touches;
+pub(super) mod stream_restart;

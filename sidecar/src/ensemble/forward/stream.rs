@@ -19,17 +19,20 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::Status;
 use tracing::debug;
 
-use super::{barriers::BarrierBook, carried::Carried, lane::OpenLane, touches::TouchBook};
 use crate::{
     ensemble::{
         config::Timing,
-        health::disk_space::FreeSpace,
         leader::{
             failure_detector::FailureDetector,
-            leadership::{Contact, Leadership},
             queue::{LeaderGone, LeaderHandle, Sender},
         },
+        leadership::{Contact, Leadership},
         peers::links::Links,
+        pending::{
+            barriers::PendingBarriers, keepalives::PendingKeepalives, proposal_stream::ProposalStream,
+            relayed::RelayedProposals,
+        },
+        store::free_space::FreeSpace,
     },
     replica::Replica,
     storage::EntryId,
@@ -40,10 +43,10 @@ const FRAMES_MAX: usize = 4;
 
 /// Sends what the books hold to the leader.
 pub(crate) struct Forwarder {
-    pub(crate) lane: Arc<OpenLane>,
-    pub(crate) carried: Arc<Carried>,
-    pub(crate) touches: Arc<TouchBook>,
-    pub(crate) barriers: Arc<BarrierBook>,
+    pub(crate) proposals: Arc<ProposalStream>,
+    pub(crate) relayed: Arc<RelayedProposals>,
+    pub(crate) keepalives: Arc<PendingKeepalives>,
+    pub(crate) barriers: Arc<PendingBarriers>,
     pub(crate) replica: Arc<Replica>,
     pub(crate) member: MemberId,
     pub(crate) links: Links,
@@ -76,7 +79,7 @@ enum StreamEnd {
     #[error("the leader is missing an earlier proposal")]
     Gap,
     #[error("this member restarted its proposal stream")]
-    LaneBegunAgain,
+    Restarted,
     #[error("closed by the leader")]
     EndedByLeader,
     #[error("{0}")]
@@ -111,7 +114,7 @@ impl Forwarder {
                 match end {
                     StreamEnd::LeaderChanged
                     | StreamEnd::Gap
-                    | StreamEnd::LaneBegunAgain
+                    | StreamEnd::Restarted
                     | StreamEnd::Disputed
                     | StreamEnd::Unresponsive
                     | StreamEnd::Stopped => {}
@@ -129,8 +132,8 @@ impl Forwarder {
                 () = next_attempt => {}
             }
         }
-        self.lane.close();
-        self.touches.close();
+        self.proposals.close();
+        self.keepalives.close();
         self.barriers.close();
         // After the books, so that nobody begins to wait again.
         self.replica.forget_waiting();
@@ -166,7 +169,7 @@ impl Forwarder {
         leadership: &mut watch::Receiver<Leadership>,
         stop: &CancellationToken,
     ) -> StreamEnd {
-        let incarnation = self.lane.incarnation();
+        let incarnation = self.proposals.incarnation();
         let opened = tokio::select! {
             biased;
             () = stop.cancelled() => return StreamEnd::Stopped,
@@ -176,9 +179,9 @@ impl Forwarder {
         match opened {
             Ok(stream) => {
                 self.set_unreachable(term, false);
-                self.lane.begin_stream(incarnation);
-                self.carried.rewind();
-                self.touches.rewind();
+                self.proposals.begin_stream(incarnation);
+                self.relayed.rewind();
+                self.keepalives.rewind();
                 self.barriers.rewind();
                 self.speak(stream, incarnation, patience, leadership, stop).await
             }
@@ -236,22 +239,25 @@ impl Forwarder {
         // The oldest open proposal at the last check, if a request was in flight then and no response has arrived since.
         let mut silent_with: Option<Option<u64>> = None;
         loop {
-            if self.lane.incarnation() != incarnation {
-                return StreamEnd::LaneBegunAgain;
+            if self.proposals.incarnation() != incarnation {
+                return StreamEnd::Restarted;
             }
             let now = Instant::now();
             if let Some((_, oldest)) = gap.take_if(|(at, _)| *at <= now)
-                && self.lane.oldest() == Some(oldest)
+                && self.proposals.oldest() == Some(oldest)
             {
                 return StreamEnd::Gap;
             }
-            let touch_due = now >= next_touch && (self.touches.is_due() || asks_for_leader);
+            let touch_due = now >= next_touch && (self.keepalives.is_due() || asks_for_leader);
             let is_told = !low.has_changed().unwrap_or(false);
-            let work =
-                self.lane.has_unsent() || self.carried.has_unsent() || touch_due || self.barriers.is_due() || !is_told;
+            let work = self.proposals.has_unsent()
+                || self.relayed.has_unsent()
+                || touch_due
+                || self.barriers.is_due()
+                || !is_told;
             let next_due = [
                 gap.map(|(at, _)| at),
-                (!touch_due && (self.touches.is_due() || asks_for_leader)).then_some(next_touch),
+                (!touch_due && (self.keepalives.is_due() || asks_for_leader)).then_some(next_touch),
             ];
             let next_due = next_due.into_iter().flatten().min();
             if let Some(at) = next_due.filter(|at| *at != alarm.deadline()) {
@@ -271,30 +277,30 @@ impl Forwarder {
                     None => return StreamEnd::EndedByLeader,
                 },
                 () = &mut watchdog => {
-                    let is_waiting = self.touches.unanswered() + self.barriers.unanswered() > 0;
-                    let state = (is_waiting && self.contact.borrow().is_held(self.timing)).then(|| self.lane.oldest());
+                    let is_waiting = self.keepalives.unanswered() + self.barriers.unanswered() > 0;
+                    let state = (is_waiting && self.contact.borrow().is_held(self.timing)).then(|| self.proposals.oldest());
                     if state.is_some() && state == silent_with {
                         return StreamEnd::Unresponsive;
                     }
                     silent_with = state;
                     watchdog.as_mut().reset(Instant::now() + patience);
                 }
-                () = self.lane.gap() => {
+                () = self.proposals.gap() => {
                     // Sent before the last rewind, mostly; if the oldest stays open, something is missing.
                     if gap.is_none() {
-                        gap = self.lane.oldest().map(|oldest| (Instant::now() + self.timing.gap_patience(), oldest));
+                        gap = self.proposals.oldest().map(|oldest| (Instant::now() + self.timing.gap_patience(), oldest));
                     }
                 }
                 room = stream.frames.reserve(), if work => {
                     let Ok(room) = room else { return StreamEnd::EndedByLeader };
-                    let touch = if touch_due { self.touches.next() } else { None };
+                    let touch = if touch_due { self.keepalives.next() } else { None };
                     if touch_due {
                         next_touch = now + self.timing.touch_spacing();
                         asks_for_leader = false;
                     }
                     let disk_low = *low.borrow_and_update();
-                    let (mut proposals, barrier) = (self.lane.next_frame(), self.barriers.next());
-                    self.carried.fill(&mut proposals);
+                    let (mut proposals, barrier) = (self.proposals.next_frame(), self.barriers.next());
+                    self.relayed.fill(&mut proposals);
                     room.send(peer::ForwardFrame { proposals, touch, barrier, disk_low });
                 }
                 // The sender is this.
@@ -302,10 +308,10 @@ impl Forwarder {
                     asks_for_leader = true;
                 }
                 Ok(()) = low.changed(), if is_told => low.mark_changed(),
-                () = self.lane.woken() => {}
-                () = self.carried.woken() => {}
+                () = self.proposals.woken() => {}
+                () = self.relayed.woken() => {}
                 () = self.barriers.woken() => {}
-                () = self.touches.woken(), if !touch_due => {}
+                () = self.keepalives.woken(), if !touch_due => {}
                 () = &mut alarm, if next_due.is_some() => {}
             }
         }
@@ -313,14 +319,14 @@ impl Forwarder {
 
     fn answered(&self, frame: peer::LeaderFrame) {
         if let Some(number) = frame.touched {
-            self.touches.answered(number, frame.touched_index, &frame.lapsed);
+            self.keepalives.answered(number, frame.touched_index, &frame.lapsed);
         }
         if let Some(peer::BarrierReply { number, log_index }) = frame.barrier {
             self.barriers.answered(number, log_index);
         }
         let heard = Some(Instant::now());
         self.contact.send_replace(Contact { heard, writes_refused: frame.writes_refused, ..Contact::default() });
-        self.lane.announce();
+        self.proposals.announce();
         if let Some(stored) = frame.stored {
             let term = stored.leader.unwrap_or_default().term;
             self.stored_by_leader.send_replace(Some(EntryId { index: stored.index, term }));

@@ -5,16 +5,11 @@
 //! refused and leadership stays where it is, so nobody hands it around. A disk that fills up is told of long before.
 
 use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use openraft::async_runtime::watch::WatchReceiver;
-use parking_lot::Mutex;
 use quorate_tree::MemberId;
 use tokio::{sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
@@ -23,53 +18,11 @@ use tracing::{error, info, warn};
 use crate::{
     clock::sleep_with_others,
     ensemble::{
-        config::Timing,
-        leader::{leadership::Leadership, transfer::LeadershipTransfer},
-        raft::state_machine::Raft,
+        config::Timing, leader::transfer::LeadershipTransfer, leadership::Leadership, raft::state_machine::Raft,
+        store::free_space::FreeSpace,
     },
     storage::{DiskSpace, Space},
 };
-
-/// The disk of this member, and what the others say of theirs while it leads.
-#[derive(Debug)]
-pub(crate) struct FreeSpace {
-    space: DiskSpace,
-    /// Whether this member's disk is below its reserve.
-    is_low: watch::Sender<bool>,
-    /// Whether the disk of each member that speaks with this leader is below its reserve.
-    low: Mutex<BTreeMap<MemberId, bool>>,
-    /// Half of this member's reserve is gone too: it cannot wait for somebody else to lead.
-    exhausted: AtomicBool,
-}
-
-impl FreeSpace {
-    pub(crate) fn new(space: DiskSpace) -> Self {
-        Self { space, is_low: watch::Sender::new(false), low: Mutex::default(), exhausted: AtomicBool::new(false) }
-    }
-
-    /// What there is on this member's disk. `None` if it cannot be measured: it fails at the next write, and says why there.
-    pub(crate) fn measure(&self) -> Option<Space> {
-        self.space.measure().ok()
-    }
-
-    /// Whether this member's disk is below its reserve, as far as it was looked at.
-    pub(crate) fn is_low(&self) -> watch::Receiver<bool> {
-        self.is_low.subscribe()
-    }
-
-    /// Whether a leader must refuse writes, by what the members say of their disks, its own included.
-    pub(crate) fn refuses_writes(&self, leader: MemberId, low: BTreeMap<MemberId, bool>, voters: usize) -> bool {
-        let too_few_have_room = low.values().filter(|low| **low).count() > (voters - 1) / 2;
-        let must_not_wait = low.get(&leader) == Some(&true) && self.exhausted.load(Ordering::Relaxed);
-        *self.low.lock() = low;
-        too_few_have_room || must_not_wait
-    }
-
-    /// The members whose disks are below their reserve, as far as this leader has heard.
-    pub(crate) fn members_without(&self) -> Vec<MemberId> {
-        self.low.lock().iter().filter_map(|(member, low)| low.then_some(*member)).collect()
-    }
-}
 
 /// Looks at the disk again and again, tells of it, and gives leadership away when it is nearly full.
 pub(crate) struct FreeSpaceMonitor {
@@ -89,13 +42,13 @@ const OBSERVER_PAUSE: Duration = Duration::from_secs(5);
 
 /// What was told of this member's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Told {
+enum SpaceLevel {
     Plenty,
     Scarce,
     Low,
 }
 
-impl Told {
+impl SpaceLevel {
     /// What is to be told now: each level once, until there is plenty again.
     fn news(&mut self, space: Space) -> Option<Self> {
         let now = match space {
@@ -109,19 +62,21 @@ impl Told {
 }
 
 /// Tells of the disk of an observer, whose being full concerns nobody else. Never resolves.
-pub(crate) async fn tell_of_observer(disk: &DiskSpace) {
-    let mut told = Told::Plenty;
+pub(crate) async fn monitor_observer_disk(disk: &DiskSpace) {
+    let mut told = SpaceLevel::Plenty;
     loop {
         if let Ok(space @ Space { free_bytes, .. }) = disk.measure() {
             match told.news(space) {
-                Some(Told::Low) => {
+                Some(SpaceLevel::Low) => {
                     error!(
                         free_bytes,
                         "disk is nearly full; this observer will exit when it is full, so free up space now"
                     )
                 }
-                Some(Told::Scarce) => warn!(free_bytes, "disk space is running low on this observer; free up space"),
-                Some(Told::Plenty) => info!(free_bytes, "disk space has recovered on this observer"),
+                Some(SpaceLevel::Scarce) => {
+                    warn!(free_bytes, "disk space is running low on this observer; free up space")
+                }
+                Some(SpaceLevel::Plenty) => info!(free_bytes, "disk space has recovered on this observer"),
                 None => {}
             }
         }
@@ -133,7 +88,7 @@ impl FreeSpaceMonitor {
     /// Runs until stopped.
     pub(crate) async fn run(self, stop: CancellationToken) {
         let keep = async {
-            let mut told = Told::Plenty;
+            let mut told = SpaceLevel::Plenty;
             let mut told_low = Vec::new();
             loop {
                 let space = self.free_space.measure();
@@ -160,18 +115,20 @@ impl FreeSpaceMonitor {
         stop.run_until_cancelled(keep).await;
     }
 
-    fn tell(&self, told: &mut Told, space: Space) {
+    fn tell(&self, told: &mut SpaceLevel, space: Space) {
         let (member, free_bytes) = (self.member, space.free_bytes);
         match told.news(space) {
-            Some(Told::Low) => {
+            Some(SpaceLevel::Low) => {
                 error!(
                     %member, free_bytes,
                     "disk is nearly full; this member avoids leadership and will exit when the disk is full, so free \
                      up space now"
                 );
             }
-            Some(Told::Scarce) => warn!(%member, free_bytes, "disk space is running low on this member; free up space"),
-            Some(Told::Plenty) => info!(%member, free_bytes, "disk space has recovered on this member"),
+            Some(SpaceLevel::Scarce) => {
+                warn!(%member, free_bytes, "disk space is running low on this member; free up space")
+            }
+            Some(SpaceLevel::Plenty) => info!(%member, free_bytes, "disk space has recovered on this member"),
             None => {}
         }
     }
@@ -190,8 +147,8 @@ impl FreeSpaceMonitor {
 
     /// Gives leadership to a member that has room; says how long to wait before the next attempt.
     async fn give_way(&self) -> Duration {
-        let Some(heir) = self.heir() else { return Duration::ZERO };
-        match self.hand_over.run(Some(heir)).await {
+        let Some(successor) = self.successor() else { return Duration::ZERO };
+        match self.hand_over.run(Some(successor)).await {
             Ok(()) => Duration::ZERO,
             Err(error) => {
                 warn!(
@@ -205,7 +162,7 @@ impl FreeSpaceMonitor {
     }
 
     /// The most advanced voter that has room, if those that have make a majority.
-    fn heir(&self) -> Option<MemberId> {
+    fn successor(&self) -> Option<MemberId> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let low = self.free_space.low.lock();
@@ -237,11 +194,11 @@ mod tests {
             scarce: free < 4,
             plenty: free >= 5,
         };
-        let mut told = Told::Plenty;
+        let mut told = SpaceLevel::Plenty;
 
         let news = [9, 3, 2, 4, 3, 0, 2, 0, 5, 9, 3].map(|free| told.news(space(free)));
 
-        let [plenty, scarce, low] = [Told::Plenty, Told::Scarce, Told::Low].map(Some);
+        let [plenty, scarce, low] = [SpaceLevel::Plenty, SpaceLevel::Scarce, SpaceLevel::Low].map(Some);
         assert_eq!(news, [None, scarce, None, None, None, low, None, None, plenty, None, scarce]);
     }
 }

@@ -25,7 +25,11 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
 use crate::{
-    ensemble::{EnsembleError, Failure, config::Timing, peers::links::Links},
+    ensemble::{
+        config::Timing,
+        error::{EnsembleError, Failure},
+        peers::links::Links,
+    },
     storage::DataDir,
 };
 

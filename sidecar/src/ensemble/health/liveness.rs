@@ -55,7 +55,7 @@ impl Liveness {
     }
 
     /// Asks one part again and again. Never resolves.
-    pub(crate) async fn feel<F: Future<Output = ()>>(&self, part: Part, beat: Duration, ask: impl Fn() -> F) {
+    pub(crate) async fn probe<F: Future<Output = ()>>(&self, part: Part, beat: Duration, ask: impl Fn() -> F) {
         let mut beats = interval(beat);
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -85,13 +85,13 @@ impl LivenessCheck {
     pub(crate) async fn run(self, stop: CancellationToken) {
         let Self { raft, replica, log, liveness } = &self;
         // A part that has ended is silent for good; its end ends the whole member.
-        let agreement = liveness.feel(Part::Agreement, CHECK_EVERY, || async {
+        let agreement = liveness.probe(Part::Agreement, CHECK_EVERY, || async {
             if raft.with_raft_state(|_state| ()).await.is_err() {
                 std::future::pending().await
             }
         });
-        let applier = liveness.feel(Part::Applier, CHECK_EVERY, || applier_moves(raft, replica));
-        let log = liveness.feel(Part::Log, CHECK_EVERY, || log.sign_of_life());
+        let applier = liveness.probe(Part::Applier, CHECK_EVERY, || applier_moves(raft, replica));
+        let log = liveness.probe(Part::Log, CHECK_EVERY, || log.sign_of_life());
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
@@ -128,7 +128,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn part_that_is_silent_for_long_hangs_until_it_answers_and_one_that_is_slow_does_not() {
         let (liveness, answer) = (Liveness::default(), Notify::new());
-        let feel = liveness.feel(Part::Log, CHECK_EVERY, || answer.notified());
+        let probe = liveness.probe(Part::Log, CHECK_EVERY, || answer.notified());
         let told = async {
             tokio::time::sleep(CHECK_EVERY * (MISSED_CHECKS_MAX - 1)).await;
             assert!(liveness.beats(Part::Log), "slow");
@@ -143,7 +143,7 @@ mod tests {
         };
         tokio::select! {
             () = told => {}
-            () = feel => unreachable!("it never resolves"),
+            () = probe => unreachable!("it never resolves"),
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Whether the other members answer, and what each says of itself: for operators. Agreement does not rely on it, for it
 //! finds out by itself whom it can count on. The answers also say whether this member's disk is an old copy
-//! ([`stale_disk`](crate::ensemble::membership::stale_disk)).
+//! ([`stale_disk`](crate::ensemble::identity::stale_disk)).
 //!
-//! Task: [`watch_over`], with one question to each peer at a time.
+//! Task: [`monitor_peers`], with one question to each peer at a time.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -13,12 +13,12 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::status::{Said, StatusView};
+use super::status::{PeerReport, StatusView};
 use crate::{
     clock::sleep_with_others,
     ensemble::{
-        feed::directory::FeedDirectory,
         peers::{link::PeerLink, links::Links},
+        topology::member_feeds::FeedDirectory,
     },
     telemetry::metrics::EnsembleMetrics,
 };
@@ -48,7 +48,7 @@ struct Health {
     /// Why it is not.
     trouble: Option<String>,
     /// When it last answered; earlier versions say nothing.
-    said: Option<Said>,
+    said: Option<PeerReport>,
 }
 
 impl PeerHealth {
@@ -57,7 +57,7 @@ impl PeerHealth {
     }
 
     /// Whether a peer answers, why not, and what it last said.
-    pub(crate) fn of(&self, peer: MemberId) -> (Option<bool>, Option<String>, Option<Said>) {
+    pub(crate) fn of(&self, peer: MemberId) -> (Option<bool>, Option<String>, Option<PeerReport>) {
         match self.peers.lock().get(&peer) {
             Some(Health { up, trouble, said }) => (Some(*up), trouble.clone(), said.clone()),
             None => (None, None, None),
@@ -65,7 +65,7 @@ impl PeerHealth {
     }
 
     fn answered(&self, peer: MemberId, greeting: Greeting) {
-        let said = greeting.report.and_then(Said::from_proto);
+        let said = greeting.report.and_then(PeerReport::from_proto);
         self.peers.lock().insert(peer, Health { up: true, trouble: None, said });
         self.metrics.peer_is_up(peer, true);
     }
@@ -104,7 +104,7 @@ impl Drop for Forgotten<'_> {
 }
 
 /// Asks every peer again and again, until stopped.
-pub(crate) async fn watch_over(
+pub(crate) async fn monitor_peers(
     links: Links,
     view: Arc<StatusView>,
     feeds: Arc<FeedDirectory>,

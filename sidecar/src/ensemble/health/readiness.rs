@@ -11,10 +11,9 @@ use super::status::{NotReady, Readiness};
 use crate::{
     ensemble::{
         config::Timing,
-        forward::{barriers::BarrierBook, lane::OpenLane},
-        leader::leadership::Contact,
-        membership::registered_disks::RegisteredDisks,
-        peers::identity::MemberIdentity,
+        identity::{MemberIdentity, registered_disks::RegisteredDisks},
+        leadership::Contact,
+        pending::{barriers::PendingBarriers, proposal_stream::ProposalStream},
         raft::state_machine::Raft,
     },
     replica::Replica,
@@ -25,8 +24,8 @@ pub(crate) struct ReadinessWatcher {
     pub(crate) raft: Raft,
     pub(crate) identity: Arc<MemberIdentity>,
     pub(crate) disks: Arc<RegisteredDisks>,
-    pub(crate) barriers: Arc<BarrierBook>,
-    pub(crate) lane: Arc<OpenLane>,
+    pub(crate) barriers: Arc<PendingBarriers>,
+    pub(crate) proposals: Arc<ProposalStream>,
     pub(crate) replica: Arc<Replica>,
     pub(crate) contact: watch::Receiver<Contact>,
     pub(crate) disputed: watch::Receiver<bool>,
@@ -52,7 +51,7 @@ impl ReadinessWatcher {
                 catching_up = Box::pin(self.catch_up(Duration::ZERO));
             }
             let caught_up = current_until.is_some_and(|until| Instant::now() < until);
-            let oldest = self.lane.oldest().filter(|_| connected);
+            let oldest = self.proposals.oldest().filter(|_| connected);
             if waiting.map(|(seq, _)| seq) != oldest {
                 waiting = oldest.map(|seq| (seq, Instant::now()));
             }

@@ -7,14 +7,15 @@ use quorate_proto::{peer::MemberReport, v1};
 use quorate_tree::{MemberId, Zxid};
 use tokio::sync::watch;
 
-use super::{disk_space::FreeSpace, peers::PeerHealth};
+use super::peers::PeerHealth;
 use crate::{
     ensemble::{
+        codec::types::Types,
         config::Timing,
-        leader::leadership::{Contact, Leadership},
-        membership::list,
-        peers::{identity::MemberIdentity, refusal::PeerRefusal},
-        raft::{state_machine::Raft, types::Types},
+        identity::{MemberIdentity, list, refusal::PeerRefusal},
+        leadership::{Contact, Leadership},
+        raft::state_machine::Raft,
+        store::free_space::FreeSpace,
     },
     replica::Replica,
     status::{MemberStatus, Role},
@@ -58,7 +59,7 @@ pub(crate) struct Status {
 
 /// What a member says of itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Said {
+pub(crate) struct PeerReport {
     pub(crate) role: Role,
     /// The last change applied there.
     pub(crate) zxid: Zxid,
@@ -127,7 +128,7 @@ const VERSION_CHARS_MAX: usize = 64;
 /// The longest DNS name with a port.
 const ADDRESS_BYTES_MAX: usize = 260;
 
-impl Said {
+impl PeerReport {
     /// What a peer said; `None` if this version does not understand it.
     pub(crate) fn from_proto(report: MemberReport) -> Option<Self> {
         let role = Role::from_proto(v1::Role::try_from(i32::try_from(report.role).ok()?).ok()?)?;
@@ -201,9 +202,9 @@ impl StatusView {
         self.raft.metrics().borrow_watched().clone()
     }
 
-    fn said(&self, state: ServerState) -> Said {
+    fn said(&self, state: ServerState) -> PeerReport {
         let space = self.free_space.measure();
-        Said {
+        PeerReport {
             disk_free_bytes: space.map(|space| space.free_bytes),
             disk_low: space.is_some_and(|space| space.low),
             role: self.role(state),
@@ -283,7 +284,7 @@ impl fmt::Debug for StatusView {
 
 /// Where a member is: the log has what the founder's list said, which may say nothing of where the founder itself is.
 fn found_at<'a>(logged: &'a str, listed: Option<&'a String>) -> &'a str {
-    listed.filter(|_| list::is_nowhere(logged)).map_or(logged, String::as_str)
+    listed.filter(|_| list::is_unroutable(logged)).map_or(logged, String::as_str)
 }
 
 /// How many of the voters that are up may fail before there is no majority.

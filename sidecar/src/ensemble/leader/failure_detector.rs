@@ -16,9 +16,11 @@ use tokio::time::{Instant, sleep};
 use tracing::{debug, info};
 
 use crate::ensemble::{
+    codec::types::Vote,
     config::Timing,
-    peers::{identity::MemberIdentity, link::STREAMS_OF_A_LEADER, links::Links},
-    raft::{state_machine::Raft, types::Vote},
+    identity::MemberIdentity,
+    peers::{link::STREAMS_OF_A_LEADER, links::Links},
+    raft::state_machine::Raft,
 };
 
 /// What is needed to look after the leader.
@@ -34,7 +36,7 @@ pub(crate) struct FailureDetector {
 /// When a member campaigns after the others, so that they do not take votes from each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct CampaignDelay {
-    place: u32,
+    rank: u32,
     of: u32,
 }
 
@@ -83,9 +85,9 @@ impl FailureDetector {
         // The crate knows the leader by the vote that a majority gave it.
         let vote = Vote::new_committed(term, leader.0.into());
         self.forget_lease(vote, leader).await;
-        sleep(self.timing.turn() * turn.place).await;
+        sleep(self.timing.turn() * turn.rank).await;
         self.campaign(vote).await;
-        sleep(self.timing.turn() * (turn.of - turn.place)).await;
+        sleep(self.timing.turn() * (turn.of - turn.rank)).await;
     }
 
     /// Whose turn comes first will most likely lead. It opens a stream for the log and one for heartbeats to each other member, and
@@ -93,7 +95,7 @@ impl FailureDetector {
     fn connect_early(&self, gone: MemberId, turn: CampaignDelay) {
         let links = self.links.all();
         let left = links.values().filter(|link| link.peer() != gone);
-        if turn.place == 0 {
+        if turn.rank == 0 {
             left.for_each(|link| link.expect_streams(STREAMS_OF_A_LEADER));
         } else if let Some(first) = left.min_by_key(|link| link.peer()) {
             first.expect_streams(1);
@@ -127,7 +129,7 @@ impl FailureDetector {
     /// This member's turn among the voters that are left; `None` if it does not campaign.
     fn turn(&self, leader: MemberId) -> Option<CampaignDelay> {
         // The crate would let a disk campaign that has not joined.
-        if !self.identity.has_voice() {
+        if !self.identity.votes_now() {
             return None;
         }
         let metrics = self.raft.metrics();
@@ -141,9 +143,9 @@ fn turn(voters: impl Iterator<Item = u64>, leader: u64, member: u64) -> Option<C
     let mut left: Vec<u64> = voters.filter(|voter| *voter != leader).collect();
     left.sort_unstable();
     left.dedup();
-    let place = left.iter().position(|voter| *voter == member)?;
+    let rank = left.iter().position(|voter| *voter == member)?;
     let small = |count: usize| u32::try_from(count).expect("a member id has eight bits");
-    Some(CampaignDelay { place: small(place), of: small(left.len()) })
+    Some(CampaignDelay { rank: small(rank), of: small(left.len()) })
 }
 
 #[cfg(test)]
@@ -154,9 +156,9 @@ mod tests {
     fn voters_that_are_left_take_turns_by_their_ids() {
         let turn_of = |leader, member| turn([3, 1, 2].into_iter(), leader, member);
 
-        assert_eq!(turn_of(1, 2), Some(CampaignDelay { place: 0, of: 2 }));
-        assert_eq!(turn_of(1, 3), Some(CampaignDelay { place: 1, of: 2 }));
-        assert_eq!(turn_of(3, 1), Some(CampaignDelay { place: 0, of: 2 }));
+        assert_eq!(turn_of(1, 2), Some(CampaignDelay { rank: 0, of: 2 }));
+        assert_eq!(turn_of(1, 3), Some(CampaignDelay { rank: 1, of: 2 }));
+        assert_eq!(turn_of(3, 1), Some(CampaignDelay { rank: 0, of: 2 }));
         assert_eq!(turn_of(3, 4), None, "it has no vote");
         assert_eq!(turn_of(3, 3), None, "a leader does not look for itself");
     }

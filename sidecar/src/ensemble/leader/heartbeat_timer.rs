@@ -13,13 +13,13 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    heartbeat_quorum::HeartbeatQuorum,
-    leadership::{Contact, Leadership},
-};
 use crate::{
     clock::sleep_with_others,
-    ensemble::{config::Timing, raft::state_machine::Raft},
+    ensemble::{
+        config::Timing,
+        leadership::{Contact, Leadership, heartbeat_quorum::HeartbeatQuorum},
+        raft::state_machine::Raft,
+    },
 };
 
 /// Keeps the time for the Raft crate.

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use quorate_tree::{SessionId, Tree};
 
 use super::stamps::Stamps;
-use crate::ensemble::forward::lane::LEADER_LANE;
+use crate::ensemble::pending::proposal_stream::LEADER_STREAM;
 
 /// Written by the applier, read by the leader's task.
 #[derive(Debug, Default)]
@@ -19,13 +19,13 @@ pub(crate) struct SessionChanges {
     /// Also while this member does not lead: who leads next has to go on with those ends.
     some_are_ending: AtomicBool,
     sessions: Mutex<Vec<SessionId>>,
-    leader_lane: Mutex<LeaderLane>,
+    leader_position: Mutex<LeaderPosition>,
     stamps: Stamps,
 }
 
 /// How far the leader's own proposals are applied.
 #[derive(Clone, Copy, Debug, Default)]
-struct LeaderLane {
+struct LeaderPosition {
     /// The term in which this member leads, if it does.
     term: Option<u64>,
     next: u64,
@@ -50,15 +50,15 @@ impl SessionChanges {
 
     /// Commands of a leader were applied.
     pub(crate) fn leader_applied(&self, tree: &Tree) {
-        let mut lane = self.leader_lane.lock();
-        if let Some(next) = lane.term.and_then(|term| tree.next_in_lane(LEADER_LANE, term)) {
-            lane.next = next;
+        let mut position = self.leader_position.lock();
+        if let Some(next) = position.term.and_then(|term| tree.next_in_lane(LEADER_STREAM, term)) {
+            position.next = next;
         }
     }
 
     /// All before this seq in the leader's own lane were applied.
     pub(crate) fn next_of_leader(&self) -> u64 {
-        self.leader_lane.lock().next
+        self.leader_position.lock().next
     }
 
     pub(crate) fn stamps(&self) -> &Stamps {
@@ -66,13 +66,13 @@ impl SessionChanges {
     }
 
     pub(crate) fn begin(&self, term: u64) {
-        *self.leader_lane.lock() = LeaderLane { term: Some(term), next: 1 };
+        *self.leader_position.lock() = LeaderPosition { term: Some(term), next: 1 };
         self.leads.store(true, Ordering::Release);
     }
 
     pub(crate) fn end(&self) {
         self.leads.store(false, Ordering::Release);
-        *self.leader_lane.lock() = LeaderLane::default();
+        *self.leader_position.lock() = LeaderPosition::default();
         self.sessions.lock().clear();
     }
 

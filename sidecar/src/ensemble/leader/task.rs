@@ -22,22 +22,21 @@ use super::{
         Confirmation, Confirmed, EXPIRY_PERIOD_MAX, Entry, EntryInFlight, LeaderEngine, LeaderSettings, Overdue,
         ReadTree,
     },
-    heartbeat_quorum::HeartbeatQuorum,
-    leadership::Leadership,
     queue::{Event, LeaderHandle, LeaderQueue, StreamId},
     streams::Streams,
 };
 use crate::{
     clock::{Clock, Moment, next_with_others},
     ensemble::{
-        config::Timing,
-        health::disk_space::FreeSpace,
-        membership::registered_disks::RegisteredDisks,
-        raft::{
-            codec::{log_id_of, log_id_to_proto},
-            state_machine::Raft,
+        codec::{
+            log_id_of, log_id_to_proto,
             types::{BatchBytes, Types},
         },
+        config::Timing,
+        identity::registered_disks::RegisteredDisks,
+        leadership::{Leadership, heartbeat_quorum::HeartbeatQuorum},
+        raft::state_machine::Raft,
+        store::free_space::FreeSpace,
     },
     planted::planted,
     replica::{AppliedTo, Replica},

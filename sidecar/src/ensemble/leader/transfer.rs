@@ -7,8 +7,14 @@ use quorate_tree::MemberId;
 use tokio::{sync::watch, time::timeout};
 use tracing::info;
 
-use super::{heartbeat_quorum::HeartbeatQuorum, leadership::Leadership, queue::LeaderHandle};
-use crate::ensemble::{config::Timing, peers::identity::MemberIdentity, raft::state_machine::Raft};
+use super::queue::LeaderHandle;
+use crate::ensemble::{
+    config::Timing,
+    error::IsObserver,
+    identity::MemberIdentity,
+    leadership::{Leadership, heartbeat_quorum::HeartbeatQuorum},
+    raft::state_machine::Raft,
+};
 
 /// What is needed to hand over.
 #[derive(Clone, Debug)]
@@ -35,7 +41,7 @@ pub(crate) enum TransferError {
     #[error("this member is shutting down; retry on another member")]
     Stopping,
     #[error(transparent)]
-    Observer(#[from] crate::ensemble::IsObserver),
+    Observer(#[from] IsObserver),
 }
 
 /// A voter that may lead next.
@@ -104,10 +110,10 @@ impl LeadershipTransfer {
 
     fn most_advanced(&self) -> Option<MemberId> {
         let others = self.voters().into_iter().filter(|member| *member != self.identity.member());
-        let heirs = others.filter_map(|member| {
+        let successors = others.filter_map(|member| {
             Some(Successor { member, matched: self.matched_index(member), silent_for: self.silent_for(member)? })
         });
-        best(heirs, self.timing.contact_lost())
+        best(successors, self.timing.contact_lost())
     }
 
     /// How long ago a member last answered this leader.
@@ -133,9 +139,9 @@ impl LeadershipTransfer {
 
 /// The most advanced of those that have answered lately. One that died when nothing was written any more is as advanced as
 /// the others for ever: of equals it is the one that answered last.
-fn best(heirs: impl Iterator<Item = Successor>, silence_max: Duration) -> Option<MemberId> {
-    let present = heirs.filter(|heir| heir.silent_for < silence_max);
-    present.max_by_key(|heir| (heir.matched, Reverse(heir.silent_for))).map(|heir| heir.member)
+fn best(successors: impl Iterator<Item = Successor>, silence_max: Duration) -> Option<MemberId> {
+    let present = successors.filter(|successor| successor.silent_for < silence_max);
+    present.max_by_key(|successor| (successor.matched, Reverse(successor.silent_for))).map(|successor| successor.member)
 }
 
 #[cfg(test)]
@@ -144,15 +150,17 @@ mod tests {
 
     #[test]
     fn leadership_goes_to_the_most_advanced_member_that_answers() {
-        let heir = |member, matched, silent_ms| {
+        let successor = |member, matched, silent_ms| {
             let silent_for = Duration::from_millis(silent_ms);
             Successor { member: MemberId(member), matched: Some(matched), silent_for }
         };
-        let best = |heirs: &[Successor]| best(heirs.iter().copied(), Duration::from_millis(600)).map(|member| member.0);
+        let best = |successors: &[Successor]| {
+            best(successors.iter().copied(), Duration::from_millis(600)).map(|member| member.0)
+        };
 
-        assert_eq!(best(&[heir(2, 7, 50), heir(3, 7, 60_000)]), Some(2), "3 is dead, and lacks nothing");
-        assert_eq!(best(&[heir(2, 7, 50), heir(3, 7, 500)]), Some(2), "3 died just now");
-        assert_eq!(best(&[heir(2, 7, 50), heir(3, 8, 60)]), Some(3));
-        assert_eq!(best(&[heir(2, 7, 5000), heir(3, 8, 5000)]), None);
+        assert_eq!(best(&[successor(2, 7, 50), successor(3, 7, 60_000)]), Some(2), "3 is dead, and lacks nothing");
+        assert_eq!(best(&[successor(2, 7, 50), successor(3, 7, 500)]), Some(2), "3 died just now");
+        assert_eq!(best(&[successor(2, 7, 50), successor(3, 8, 60)]), Some(3));
+        assert_eq!(best(&[successor(2, 7, 5000), successor(3, 8, 5000)]), None);
     }
 }

@@ -24,9 +24,9 @@ use tracing::{debug, info, warn};
 use crate::{
     ensemble::{
         config::Timing,
-        leader::leadership::Leadership,
+        identity::MemberIdentity,
+        leadership::Leadership,
         peers::{
-            identity::MemberIdentity,
             link::{LinkError, PeerLink},
             links::Links,
         },
@@ -89,7 +89,7 @@ enum Others {
     /// Too few answered to know.
     MayBeAway,
     /// Nobody has joined anywhere.
-    FoundWithThis,
+    NoneHasJoined,
 }
 
 impl Bootstrap {
@@ -104,7 +104,7 @@ impl Bootstrap {
                 if self.ask_everybody(&mut known, began).await == Others::HaveJoined
                     && self.identity.known().now().members.len() == 2
                     && !self.identity.known().now().is_agreed()
-                    && self.identity.may_found()
+                    && self.identity.may_bootstrap()
                     && !told
                 {
                     // Whoever has a vote cannot be replaced without a majority, and there is none without this disk.
@@ -124,7 +124,8 @@ impl Bootstrap {
                     tokio::time::sleep(NOTED_AGAIN_AFTER).await;
                 }
                 // One that waits to be added may do so for days.
-                let pause = if self.identity.may_found() { self.timing.retry() } else { self.timing.call_timeout() };
+                let pause =
+                    if self.identity.may_bootstrap() { self.timing.retry() } else { self.timing.call_timeout() };
                 tokio::time::sleep(pause).await;
             }
         };
@@ -176,7 +177,7 @@ impl Bootstrap {
             return Others::HaveJoined;
         }
         let members = &self.identity.known().now().members;
-        if !self.identity.may_found() || present.len() <= members.len() / 2 {
+        if !self.identity.may_bootstrap() || present.len() <= members.len() / 2 {
             return Others::MayBeAway;
         }
         if self.identity.sightings().has_seen_joined() {
@@ -212,9 +213,9 @@ impl Bootstrap {
         }
         self.identity.let_vote();
         if present.iter().min() == Some(&self.identity.member()) {
-            self.found().await;
+            self.bootstrap().await;
         }
-        Others::FoundWithThis
+        Others::NoneHasJoined
     }
 
     async fn record_meeting(&self) {
@@ -229,7 +230,7 @@ impl Bootstrap {
     }
 
     /// Writes the first entry: the configured voters. Whoever else writes it writes the same.
-    async fn found(&self) {
+    async fn bootstrap(&self) {
         let members = &self.identity.known().now().members;
         let voters: BTreeMap<u64, BasicNode> =
             members.iter().map(|(member, address)| (member.0.into(), BasicNode::new(address))).collect();

@@ -13,22 +13,18 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::list::Addresses;
 use crate::ensemble::{
     config::Timing,
-    leader::leadership::Contact,
-    peers::{
-        identity::{MemberIdentity, cut},
-        link,
-        socket::PeerSockets,
-    },
+    identity::{MemberIdentity, handshake::cut, list::Addresses},
+    leadership::Contact,
+    peers::{link, socket::PeerSockets},
 };
 
 /// How often they are asked.
 const ASKED_EVERY: Duration = Duration::from_secs(1);
 
 /// A name may stand for all members, and for some that wait.
-const PLACES_OF_A_NAME_MAX: usize = 16;
+const ADDRESSES_PER_NAME_MAX: usize = 16;
 
 /// How long a name may take to be resolved.
 const RESOLVED_WITHIN: Duration = Duration::from_secs(5);
@@ -104,13 +100,12 @@ pub(super) async fn ask_at(
     let mut asked = Vec::new();
     for address in addresses {
         asked.push(async move {
-            let Ok(Ok(places)) = timeout(RESOLVED_WITHIN, lookup_host(address.clone())).await else {
+            let Ok(Ok(resolved)) = timeout(RESOLVED_WITHIN, lookup_host(address.clone())).await else {
                 return vec![Err(format!("{address}: failed to resolve the host name"))];
             };
-            let greet = |place| {
-                link::greet_anybody(sockets.connector_to_anybody(address, place), identity.greeting(None, 0), timing)
-            };
-            let answers = join_all(places.take(PLACES_OF_A_NAME_MAX).map(greet)).await.into_iter();
+            let greet =
+                |at| link::greet_anybody(sockets.connector_to_anybody(address, at), identity.greeting(None, 0), timing);
+            let answers = join_all(resolved.take(ADDRESSES_PER_NAME_MAX).map(greet)).await.into_iter();
             answers.map(|answer| answer.map_err(|status| format!("{address}: {}", cut(status.message())))).collect()
         });
     }

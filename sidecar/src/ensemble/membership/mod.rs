@@ -1,16 +1,11 @@
-//! Who belongs to the ensemble, and whether a disk may take part.
+//! The tasks that act on the membership: bootstrapping, finding the ensemble, changing the voters, and stopping a
+//! removed member.
 
 pub(super) mod bootstrap;
-pub(super) mod config_lines;
-pub(super) mod disk;
+mod config_lines;
 pub(super) mod finder;
-pub(super) mod keeper;
-pub(super) mod known;
-pub(super) mod lineage;
-pub(super) mod list;
-pub(super) mod next_step;
-pub(super) mod registered_disks;
+mod next_step;
+pub(super) mod preflight;
+pub(super) mod reconciler;
 pub(super) mod removal;
-pub(super) mod stale_disk;
-pub(super) mod survey;
 pub(super) mod tracker;

@@ -242,7 +242,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_dies_or_is_wiped_a_majority_is_left_and_it_comes_to_rest_at_the_roster(
+        fn whatever_dies_or_is_wiped_a_majority_is_left_and_it_comes_to_rest_at_the_desired_membership(
             members in 1..=7_u64,
             events in prop::collection::vec((event(), 0..4_usize), 0..20),
         ) {

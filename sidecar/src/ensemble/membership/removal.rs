@@ -11,12 +11,10 @@ use tracing::warn;
 
 use crate::{
     ensemble::{
-        EnsembleError, Failure,
         config::Timing,
-        peers::{
-            identity::{Dismissal, MemberIdentity},
-            links::Links,
-        },
+        error::{EnsembleError, Failure},
+        identity::{Dismissal, MemberIdentity},
+        peers::links::Links,
     },
     storage::{DataDir, DataDirError},
 };

@@ -1,4 +1,4 @@
-//! Keeps what is [known](super::known) of the members in step with the log, and the newest roster on disk.
+//! Keeps what is [known](crate::ensemble::identity::known) of the members in step with the log, and the newest roster on disk.
 //!
 //! A member that starts applies nothing before a leader is elected, and needs the roster to find those who elect one.
 
@@ -9,9 +9,11 @@ use quorate_tree::{Roster, Zxid};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::list;
 use crate::{
-    ensemble::{peers::identity::MemberIdentity, raft::state_machine::Raft},
+    ensemble::{
+        identity::{MemberIdentity, list},
+        raft::state_machine::Raft,
+    },
     storage::{DataDir, SavedRoster},
 };
 
@@ -19,7 +21,7 @@ use crate::{
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// The roster that a member of this ensemble last saved in the directory. Blocks on the disk.
-pub(crate) fn saved_roster(dir: &std::path::Path, ensemble_id: u64) -> Option<Roster> {
+pub(crate) fn saved_membership(dir: &std::path::Path, ensemble_id: u64) -> Option<Roster> {
     let saved = SavedRoster::read(dir).filter(|saved| saved.ensemble_id == ensemble_id)?;
     Some(Roster { members: list::parse(&saved.list)?, zxid: Zxid(saved.version) })
 }
@@ -33,10 +35,10 @@ pub(crate) async fn track(raft: Raft, identity: Arc<MemberIdentity>, dir: Arc<Da
         identity.known().log_has(logged.membership());
         let known = changes.borrow_and_update().clone();
         if identity.joined() && known.version > saved {
-            let roster =
+            let desired =
                 SavedRoster { ensemble_id: identity.ensemble_id(), version: known.version.0, list: known.text.clone() };
             let dir = dir.clone();
-            match tokio::task::spawn_blocking(move || dir.save_roster(&roster)).await {
+            match tokio::task::spawn_blocking(move || dir.save_roster(&desired)).await {
                 Ok(Ok(())) => saved = known.version,
                 Ok(Err(error)) => {
                     warn!(

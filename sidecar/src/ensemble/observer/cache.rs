@@ -12,9 +12,11 @@ use tokio::task::spawn_blocking;
 
 use crate::{
     ensemble::{
-        EnsembleError,
-        membership::disk::{DiskOptions, EnsembleDisk},
-        snapshots::store::SnapshotStore,
+        error::EnsembleError,
+        store::{
+            disk::{DiskOptions, EnsembleDisk},
+            snapshots::SnapshotStore,
+        },
     },
     storage::{self, DataDir, DiskSpace, Log},
 };

@@ -15,13 +15,18 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tracing::{debug, error, info, warn};
 
-use super::{copy::Copy, view::View};
+use super::replica::ObserverReplica;
 use crate::{
     ensemble::{
-        EnsembleError, Parts,
-        membership::{lineage::Lineage, list},
-        raft::codec,
-        snapshots::store::{SnapshotPoint, SnapshotRequest, StoredSnapshot, Unwritten},
+        codec,
+        error::EnsembleError,
+        handle::Parts,
+        identity::{lineage::Lineage, list},
+        store::{
+            snapshot_writer,
+            snapshots::{SnapshotPoint, SnapshotRequest, SnapshotWriteError, StoredSnapshot},
+        },
+        topology::upstream::UpstreamView,
     },
     storage::SavedRoster,
     telemetry::metrics::EnsembleMetrics,
@@ -58,9 +63,9 @@ pub(super) struct Inbox {
 /// The task that follows.
 pub(super) struct Follower {
     parts: Arc<Parts>,
-    view: Arc<View>,
+    view: Arc<UpstreamView>,
     metrics: EnsembleMetrics,
-    copy: Copy,
+    local: ObserverReplica,
     log_bytes_min: u64,
     writing: Option<Writing>,
     no_snapshot_before: Instant,
@@ -72,7 +77,7 @@ pub(super) struct Follower {
 
 /// A snapshot that is being written.
 struct Writing {
-    written: JoinHandle<Result<StoredSnapshot, Unwritten>>,
+    written: JoinHandle<Result<StoredSnapshot, SnapshotWriteError>>,
     stop: CancellationToken,
     request: Option<SnapshotRequest>,
 }
@@ -88,9 +93,9 @@ enum End {
 impl Follower {
     pub(super) fn new(
         parts: Arc<Parts>,
-        view: Arc<View>,
+        view: Arc<UpstreamView>,
         metrics: EnsembleMetrics,
-        copy: Copy,
+        local: ObserverReplica,
         log_bytes_min: u64,
     ) -> Self {
         let now = Instant::now();
@@ -98,7 +103,7 @@ impl Follower {
             parts,
             view,
             metrics,
-            copy,
+            local,
             log_bytes_min,
             writing: None,
             starved_since: None,
@@ -116,7 +121,7 @@ impl Follower {
             let taken = tokio::select! {
                 biased;
                 () = self.parts.stop.cancelled() => break,
-                error = self.copy.cache.log.failed() => return Err(EnsembleError::Log(error.into())),
+                error = self.local.cache.log.failed() => return Err(EnsembleError::Log(error.into())),
                 Some(asked) = inbox.signs_of_life.recv() => {
                     // Whoever asked may have gone.
                     _ = asked.send(());
@@ -148,15 +153,15 @@ impl Follower {
                 End::Wrong(reason) => {
                     self.before_replacement().await;
                     self.metrics.feed.copy_discarded();
-                    self.copy = self.copy.begin_again(&reason).await?;
-                    self.parts.source.replace(self.copy.cache.log.clone(), self.copy.cache.snapshots.clone());
+                    self.local = self.local.begin_again(&reason).await?;
+                    self.parts.source.replace(self.local.cache.log.clone(), self.local.cache.snapshots.clone());
                     self.pause_between_fetches().await;
                 }
                 End::Fatal(error) => return Err(error),
             }
         }
         self.stop_snapshot().await;
-        self.copy.cache.close().await;
+        self.local.cache.close().await;
         Ok(())
     }
 
@@ -164,7 +169,7 @@ impl Follower {
     fn check_starvation(&mut self, stream: Option<&LogStream>) -> Result<(), End> {
         // Before the first entries, the stream may be queued for a snapshot.
         let is_starved = stream.is_some_and(|stream| *stream.in_step.borrow())
-            && self.view.upstream_state().applied_index >= self.copy.next_index();
+            && self.view.upstream_state().applied_index >= self.local.next_index();
         self.starved_since = is_starved.then(|| self.starved_since.unwrap_or_else(Instant::now));
         match self.starved_since {
             Some(since) if since.elapsed() > self.parts.timing.lag_max() => {
@@ -176,7 +181,7 @@ impl Follower {
 
     /// Saves which ensemble this observer follows and where its members are, if that has changed.
     async fn save_upstreams(&mut self) {
-        let (Lineage { ensemble_id, first_zxid }, dir) = (*self.view.lineage.lock(), self.copy.cache.dir.clone());
+        let (Lineage { ensemble_id, first_zxid }, dir) = (*self.view.lineage.lock(), self.local.cache.dir.clone());
         let list = list::text(&self.parts.member_feeds.current());
         let upstreams = SavedRoster { ensemble_id, version: first_zxid.0, list };
         let save = move || {
@@ -199,7 +204,7 @@ impl Follower {
                 stream.ensemble_id
             )));
         }
-        let last = self.copy.last.map(|last| codec::log_id_to_proto(&codec::log_id_of(last.term, last.index)));
+        let last = self.local.last.map(|last| codec::log_id_to_proto(&codec::log_id_of(last.term, last.index)));
         stream.request.try_send(peer::FollowRequest { last }).map_err(broken)
     }
 
@@ -217,16 +222,9 @@ impl Follower {
                 let installed = match received {
                     Ok((snapshot, tree)) => {
                         info!(index = snapshot.index(), zxid = %snapshot.zxid, "installing snapshot from upstream");
-                        self.copy.install(snapshot, tree).await.map_err(End::Fatal)
+                        self.local.install(snapshot, tree).await.map_err(End::Fatal)
                     }
-                    Err(error) => {
-                        warn!(
-                            %error,
-                            "failed to receive a snapshot; if this repeats, check free disk space and the connection \
-                             to the upstream"
-                        );
-                        Err(End::Broken(error))
-                    }
+                    Err(error) => Err(End::Broken(error)),
                 };
                 self.pause_between_fetches().await;
                 installed
@@ -240,15 +238,15 @@ impl Follower {
 
     async fn extend(&mut self, encoded: Vec<Bytes>, digest: Option<u64>) -> Result<(), End> {
         let mut entries = Vec::with_capacity(encoded.len());
-        for (payload, index) in encoded.into_iter().zip(self.copy.next_index()..) {
+        for (payload, index) in encoded.into_iter().zip(self.local.next_index()..) {
             let entry = codec::decode_entry(payload.clone()).map_err(broken)?;
             if entry.log_id.index != index {
                 return Err(broken("received log entries that are not consecutive"));
             }
             entries.push((entry, payload));
         }
-        self.copy.extend(entries).await.map_err(End::Fatal)?;
-        if let (Some(theirs), Some(last)) = (digest, self.copy.last) {
+        self.local.extend(entries).await.map_err(End::Fatal)?;
+        if let (Some(theirs), Some(last)) = (digest, self.local.last) {
             let (zxid, ours) = self.parts.replica.read(|tree| (tree.zxid(), tree.digest()));
             if ours != theirs {
                 error!(
@@ -262,7 +260,7 @@ impl Follower {
             self.view.set_verified(true);
         }
         if self.writing.is_none()
-            && self.copy.has_grown(self.log_bytes_min)
+            && self.local.has_grown(self.log_bytes_min)
             && Instant::now() >= self.no_snapshot_before
         {
             self.begin_snapshot(None);
@@ -273,34 +271,28 @@ impl Follower {
     /// Writes a snapshot to disk as it comes, and makes a tree of it.
     async fn receive(&self, meta: &peer::SnapshotMeta, stream: &mut LogStream) -> io::Result<(StoredSnapshot, Tree)> {
         let point = SnapshotPoint::from_proto(meta).map_err(io::Error::other)?;
-        if point.applied.index < self.copy.next_index() {
+        if point.applied.index < self.local.next_index() {
             return Err(io::Error::other("the snapshot is older than the local replica"));
         }
-        let (store, space, bytes) = (self.copy.cache.snapshots.clone(), self.copy.cache.space.clone(), meta.bytes);
-        let mut draft =
-            spawn_blocking(move || store.make_room(bytes, &space).and_then(|()| store.begin(point))).await??;
-        let mut received = 0;
-        while received < bytes {
-            let Content::Chunk(chunk) = stream.next().await? else {
-                return Err(io::Error::other("the snapshot transfer is incomplete"));
-            };
-            received += chunk.len() as u64;
+        // Log entries follow the last chunk on the same stream.
+        let chunks = futures_util::stream::try_unfold((stream, meta.bytes), |(stream, missing)| async move {
+            if missing == 0 {
+                return Ok(None);
+            }
+            // Any other frame leaves the snapshot incomplete, which `receive` reports.
+            let Content::Chunk(chunk) = stream.next().await? else { return Ok(None) };
             self.view.made_progress();
-            draft = spawn_blocking(move || draft.write(&chunk).map(|()| draft)).await??;
-        }
-        let store = self.copy.cache.snapshots.clone();
-        spawn_blocking(move || {
-            let stored = draft.finish()?;
-            let tree = store.load(&stored).inspect_err(|_| store.set_aside(&stored))?;
-            Ok((stored, tree))
-        })
-        .await?
+            let missing = missing.saturating_sub(chunk.len() as u64);
+            io::Result::Ok(Some((chunk, (stream, missing))))
+        });
+        let cache = &self.local.cache;
+        snapshot_writer::receive(cache.snapshots.clone(), cache.space.clone(), point, meta.bytes, chunks).await
     }
 
     /// Nobody relies on the copy from now on, or reads it.
     async fn before_replacement(&mut self) {
         self.view.set_verified(false);
-        self.parts.places.dismiss_all();
+        self.parts.slots.dismiss_all();
         self.stop_snapshot().await;
     }
 
@@ -322,7 +314,7 @@ impl Follower {
 
     fn begin_snapshot(&mut self, request: Option<SnapshotRequest>) {
         let stop = self.parts.stop.child_token();
-        self.writing = Some(Writing { written: self.copy.write_snapshot(stop.clone()), stop, request });
+        self.writing = Some(Writing { written: self.local.write_snapshot(stop.clone()), stop, request });
     }
 
     async fn stop_snapshot(&mut self) {
@@ -332,10 +324,10 @@ impl Follower {
         }
     }
 
-    async fn end_snapshot(&mut self, written: Result<StoredSnapshot, Unwritten>) {
+    async fn end_snapshot(&mut self, written: Result<StoredSnapshot, SnapshotWriteError>) {
         match &written {
-            Ok(snapshot) => self.copy.snapshot_written(snapshot.clone()).await,
-            Err(Unwritten::Stopped) => {}
+            Ok(snapshot) => self.local.snapshot_written(snapshot.clone()).await,
+            Err(SnapshotWriteError::Stopped) => {}
             Err(error) => {
                 warn!(
                     %error,
@@ -369,8 +361,8 @@ async fn next(stream: &mut Option<LogStream>) -> Option<(&mut LogStream, io::Res
     Some((stream, content))
 }
 
-async fn written(writing: &mut Option<Writing>) -> Option<Result<StoredSnapshot, Unwritten>> {
-    Some((&mut writing.as_mut()?.written).await.unwrap_or(Err(Unwritten::Stopped)))
+async fn written(writing: &mut Option<Writing>) -> Option<Result<StoredSnapshot, SnapshotWriteError>> {
+    Some((&mut writing.as_mut()?.written).await.unwrap_or(Err(SnapshotWriteError::Stopped)))
 }
 
 fn broken(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> End {

@@ -1,16 +1,13 @@
-//! A sidecar without a vote: it applies what its upstream has applied, and sends up what its clients want
-//! (`docs/decisions/0022-observers.md`). It runs no Raft core.
+//! A server without a vote or a Raft node. It applies the entries that its upstream has applied, and forwards its
+//! clients' requests (`docs/decisions/0022-observers.md`).
 //!
-//! - [`search`]: finds an upstream;
-//! - [`uplink`]: speaks with it, and looks for another one when it has to;
-//! - [`follower`]: takes in the log, into the [`copy`], which is kept in a [`cache`];
-//! - [`view`]: what is known of all that, and whether clients can be served;
-//! - [`start`]: how it is put together.
+//! [`search`] finds an upstream, and [`uplink`] exchanges requests with it. [`follower`] applies its log to the
+//! [`replica`], which is stored in a [`cache`].
 
 mod cache;
-mod copy;
 mod follower;
+mod health;
+mod replica;
 mod search;
-pub(super) mod start;
+mod start;
 mod uplink;
-pub(super) mod view;

@@ -17,13 +17,13 @@ use tokio::{net::lookup_host, sync::mpsc, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
-use super::view::View;
 use crate::{
     config::Address,
     ensemble::{
-        Parts,
-        feed::places::RELAYS_NAMED,
-        peers::{identity::cut, stream},
+        handle::Parts,
+        identity::handshake::cut,
+        peers::stream,
+        topology::{slots::RELAYS_NAMED, upstream::UpstreamView},
     },
 };
 
@@ -39,7 +39,7 @@ const FRAMES_MAX: usize = 4;
 /// Where to look, and what to say there.
 pub(super) struct Search {
     pub(super) parts: Arc<Parts>,
-    pub(super) view: Arc<View>,
+    pub(super) view: Arc<UpstreamView>,
     pub(super) join: Vec<String>,
     pub(super) me: peer::Observer,
 }
@@ -62,7 +62,7 @@ pub(super) struct Candidate {
 
 enum Finding {
     Addresses(Vec<Target>),
-    Answer(Box<Candidate>),
+    Candidate(Box<Candidate>),
 }
 
 type Question<'a> = BoxFuture<'a, Result<Finding, String>>;
@@ -90,7 +90,7 @@ impl Search {
         let (mut relays, mut leader) = (BTreeSet::new(), None);
         while let Some(finding) = open.next().await {
             let mut candidate = match finding {
-                Ok(Finding::Answer(candidate)) => *candidate,
+                Ok(Finding::Candidate(candidate)) => *candidate,
                 Ok(Finding::Addresses(targets)) => {
                     open.extend(
                         targets.into_iter().filter(|target| asked.insert(target.at)).map(|target| self.ask(target)),
@@ -144,7 +144,7 @@ impl Search {
                     .offer
                     .zip(first.state)
                     .ok_or_else(|| Status::unavailable("the upstream closed the connection"))?;
-                Ok(Finding::Answer(Box::new(Candidate { target: target.clone(), offer, state, up, down })))
+                Ok(Finding::Candidate(Box::new(Candidate { target: target.clone(), offer, state, up, down })))
             };
             let answer = timeout(self.parts.timing.upstream_lost(), asking).await;
             let answer = answer.unwrap_or_else(|_late| {

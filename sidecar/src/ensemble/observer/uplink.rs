@@ -15,17 +15,17 @@ use tracing::{info, warn};
 use super::{
     follower::LogStream,
     search::{Candidate, Search},
-    view::View,
 };
 use crate::{
     ensemble::{
-        Parts,
+        codec::command::decode_head,
         feed::HOPS_MAX,
-        forward::{
-            carried::{WINDOW_BYTES, Window},
-            lane::NOT_ENROLLED,
+        handle::Parts,
+        pending::{
+            proposal_stream::NOT_ENROLLED,
+            relayed::{WINDOW_BYTES, Window},
         },
-        raft::command_codec::decode_head,
+        topology::upstream::UpstreamView,
     },
     telemetry::metrics::EnsembleMetrics,
 };
@@ -39,7 +39,7 @@ const IMPROVE_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// The task that speaks with the upstream.
 pub(super) struct Uplink {
     pub(super) parts: Arc<Parts>,
-    pub(super) view: Arc<View>,
+    pub(super) view: Arc<UpstreamView>,
     pub(super) search: Search,
     pub(super) follower: mpsc::Sender<LogStream>,
     pub(super) metrics: EnsembleMetrics,
@@ -50,7 +50,7 @@ struct Sent {
     window: Window,
     /// The oldest in the window, and since when it is that.
     oldest: Option<(Lane, Instant)>,
-    asked_for_lane: bool,
+    is_enrolling: bool,
     /// Signs of life that have come since the last frame. Every second one is answered.
     signs: u32,
     next_touch: Instant,
@@ -61,8 +61,8 @@ impl Uplink {
     pub(super) async fn run(self) {
         let parts = &self.parts;
         parts.stop.run_until_cancelled(self.stay_connected()).await;
-        parts.lane.close();
-        parts.touches.close();
+        parts.proposals.close();
+        parts.keepalives.close();
         parts.barriers.close();
         parts.replica.forget_waiting();
     }
@@ -133,7 +133,7 @@ impl Uplink {
     }
 
     /// Takes the place that was offered, and has the follower ask for the log.
-    async fn take_place(&self, upstream: &mut Candidate) -> io::Result<watch::Receiver<bool>> {
+    async fn take_slot(&self, upstream: &mut Candidate) -> io::Result<watch::Receiver<bool>> {
         self.view.follow((&upstream.offer).into()).map_err(io::Error::other)?;
         let taking = async {
             upstream.up.send(peer::UpFrame::default()).await.map_err(io::Error::other)?;
@@ -153,27 +153,22 @@ impl Uplink {
 
     /// Cancel safe: what is open stays in the books.
     async fn speak(&self, mut upstream: Candidate) -> io::Result<Infallible> {
-        let mut in_step = self.take_place(&mut upstream).await?;
-        let Parts { lane, carried, touches, barriers, replica, timing, .. } = &*self.parts;
-        lane.rewind();
-        carried.rewind();
-        touches.rewind();
+        let mut in_step = self.take_slot(&mut upstream).await?;
+        let Parts { proposals, relayed, keepalives, barriers, replica, timing, .. } = &*self.parts;
+        proposals.rewind();
+        relayed.rewind();
+        keepalives.rewind();
         barriers.rewind();
-        let mut sent = Sent {
-            window: Window::default(),
-            oldest: None,
-            asked_for_lane: false,
-            signs: 0,
-            next_touch: Instant::now(),
-        };
+        let mut sent =
+            Sent { window: Window::default(), oldest: None, is_enrolling: false, signs: 0, next_touch: Instant::now() };
         let (mut applied, mut silence) = (replica.applied(), pin!(sleep(timing.upstream_lost())));
         loop {
             // Lanes and log indexes mean nothing in another history.
             let may_send = *in_step.borrow_and_update();
-            let enrol = !sent.asked_for_lane && lane.incarnation() == NOT_ENROLLED && lane.oldest().is_some();
-            let proposes = sent.window.bytes() < WINDOW_BYTES && (lane.has_unsent() || carried.has_unsent());
-            let has_touches = touches.is_due();
-            let touch_due = has_touches && Instant::now() >= sent.next_touch;
+            let enrol = !sent.is_enrolling && proposals.incarnation() == NOT_ENROLLED && proposals.oldest().is_some();
+            let proposes = sent.window.bytes() < WINDOW_BYTES && (proposals.has_unsent() || relayed.has_unsent());
+            let has_keepalives = keepalives.is_due();
+            let touch_due = has_keepalives && Instant::now() >= sent.next_touch;
             let work = may_send && (enrol || proposes || touch_due || barriers.is_due());
             tokio::select! {
                 biased;
@@ -191,9 +186,9 @@ impl Uplink {
                         continue;
                     }
                     let mut frame = peer::UpFrame { enrol, barrier: barriers.next(), ..Default::default() };
-                    sent.asked_for_lane |= enrol;
+                    sent.is_enrolling |= enrol;
                     if touch_due {
-                        frame.touch = touches.next();
+                        frame.touch = keepalives.next();
                         sent.next_touch = Instant::now() + timing.observer_touch_spacing();
                     }
                     if proposes {
@@ -204,18 +199,18 @@ impl Uplink {
                 Ok(()) = applied.changed(), if sent.window.bytes() > 0 => {
                     replica.read(|tree| sent.window.release(tree));
                 }
-                () = lane.woken() => {}
-                () = carried.woken() => {}
+                () = proposals.woken() => {}
+                () = relayed.woken() => {}
                 () = barriers.woken() => {}
-                () = touches.woken() => {}
-                () = sleep_until(sent.next_touch), if has_touches && !touch_due => {}
+                () = keepalives.woken() => {}
+                () = sleep_until(sent.next_touch), if has_keepalives && !touch_due => {}
             }
         }
     }
 
     fn fill(&self, frame: &mut peer::UpFrame, window: &mut Window) -> io::Result<()> {
-        frame.proposals = self.parts.lane.next_frame();
-        self.parts.carried.fill(&mut frame.proposals);
+        frame.proposals = self.parts.proposals.next_frame();
+        self.parts.relayed.fill(&mut frame.proposals);
         for proposal in &frame.proposals {
             window.push(decode_head(proposal).map_err(io::Error::other)?.lane, proposal.clone());
         }
@@ -228,7 +223,7 @@ impl Uplink {
         let parts = &self.parts;
         if let Some(answer) = frame.answer {
             if let Some(number) = answer.touched {
-                parts.touches.answered(number, answer.touched_index, &answer.lapsed);
+                parts.keepalives.answered(number, answer.touched_index, &answer.lapsed);
             }
             if let Some(peer::BarrierReply { number, log_index }) = answer.barrier {
                 parts.barriers.answered(number, log_index);
@@ -236,9 +231,9 @@ impl Uplink {
         }
         parts.member_feeds.adopt(&frame.member_feeds);
         if let Some(number) = frame.enrolled
-            && std::mem::take(&mut sent.asked_for_lane)
+            && std::mem::take(&mut sent.is_enrolling)
         {
-            parts.lane.renumber(number);
+            parts.proposals.renumber(number);
         }
         let Some(state) = frame.state else { return Ok(()) };
         sent.signs += 1;

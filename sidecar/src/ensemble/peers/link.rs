@@ -19,12 +19,18 @@ use tonic::{
 use super::{
     caller_proof::CallerProof,
     early_connections::EarlyConnections,
-    identity::{self, GREETING_BYTES_MAX, MemberIdentity},
-    refusal::PeerRefusal,
     socket::{PeerConnector, PeerIo, PeerSockets},
-    stream::{self, Inquiry, MESSAGE_BYTES_MAX, PeerStream},
+    stream::{self, MESSAGE_BYTES_MAX, PeerStream, RequestStream},
 };
-use crate::ensemble::{config::Timing, membership::registered_disks::RegisteredDisks};
+use crate::ensemble::{
+    config::Timing,
+    identity::{
+        MemberIdentity,
+        handshake::{self, GREETING_BYTES_MAX},
+        refusal::PeerRefusal,
+        registered_disks::RegisteredDisks,
+    },
+};
 
 /// HTTP/2 windows: wide enough that a snapshot never waits for them on a fast network.
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
@@ -158,8 +164,8 @@ impl PeerLink {
     }
 
     /// Whether this member takes part in elections now.
-    pub(crate) fn has_voice(&self) -> bool {
-        self.identity.has_voice()
+    pub(crate) fn votes_now(&self) -> bool {
+        self.identity.votes_now()
     }
 
     /// Whether the system at the peer's address says that nobody listens there: the peer's process has ended.
@@ -241,13 +247,13 @@ impl PeerLink {
         // It may lead to where the peer was, and a process of it may still be there.
         let Calls { prompt, .. } = Calls::new(&self.endpoint, &self.connector);
         let answer = self.ask(prompt, None).await;
-        let theirs = answer.map_err(|status| identity::cut(status.message()).to_owned())?;
+        let theirs = answer.map_err(|status| handshake::cut(status.message()).to_owned())?;
         if is_peer(&theirs) { Ok(()) } else { Err(format!("the address belongs to member {}", theirs.member_id)) }
     }
 
     /// A request to the disk of the peer.
     pub(crate) fn request<T>(&self, message: T, disk_id: u64) -> tonic::Request<T> {
-        identity::request(message, &self.own_greeting(None, disk_id))
+        handshake::request(message, &self.own_greeting(None, disk_id))
     }
 
     /// The opening of a stream to the disk of the peer.
@@ -311,11 +317,11 @@ impl PeerLink {
     }
 
     /// The same, to ask one question at a time.
-    pub(crate) async fn inquire<Out, In, Note>(
+    pub(crate) async fn open_requests<Out, In, Note>(
         &self,
         kind: StreamKind,
         disk_id: u64,
-    ) -> Result<Inquiry<PeerIo<quorate_tls::Stream>, Out, In, Note>, LinkError>
+    ) -> Result<RequestStream<PeerIo<quorate_tls::Stream>, Out, In, Note>, LinkError>
     where
         Out: Message,
         In: Message + Default,
@@ -337,7 +343,7 @@ impl PeerLink {
         // Whatever it was, the next call finds out anew who is there.
         *self.greeting.lock() = None;
         if status.code() == Code::FailedPrecondition {
-            let refusal = PeerRefusal::ByPeer { reason: identity::cut(status.message()).to_owned() };
+            let refusal = PeerRefusal::ByPeer { reason: handshake::cut(status.message()).to_owned() };
             self.identity.refused_by(self.peer, &refusal);
             return LinkError::Refused(refusal);
         }

@@ -14,13 +14,13 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    identity::{self, MemberIdentity},
     link::{self, PeerLink},
     socket::PeerSockets,
 };
 use crate::ensemble::{
     config::Timing,
-    membership::{
+    identity::{
+        MemberIdentity, handshake,
         list::{self, Addresses},
         registered_disks::RegisteredDisks,
     },
@@ -30,10 +30,10 @@ type All = Arc<BTreeMap<MemberId, Arc<PeerLink>>>;
 
 /// The links to all peers. Clones are handles to the same ones.
 #[derive(Clone, Debug)]
-pub(crate) struct Links(Arc<Parts>);
+pub(crate) struct Links(Arc<Shared>);
 
 #[derive(Debug)]
-struct Parts {
+struct Shared {
     identity: Arc<MemberIdentity>,
     disks: Arc<RegisteredDisks>,
     sockets: PeerSockets,
@@ -55,7 +55,7 @@ impl Links {
         timing: Timing,
         listed: Addresses,
     ) -> Self {
-        let links = Self(Arc::new(Parts {
+        let links = Self(Arc::new(Shared {
             identity,
             disks,
             sockets,
@@ -93,7 +93,7 @@ impl Links {
     }
 
     fn link(&self, member: MemberId, addresses: &[String]) -> Arc<PeerLink> {
-        let Parts { identity, disks, sockets, timing, .. } = &*self.0;
+        let Shared { identity, disks, sockets, timing, .. } = &*self.0;
         let mut made = self.0.made.lock();
         made.get(&member).and_then(Weak::upgrade).unwrap_or_else(|| {
             let link = Arc::new(PeerLink::new(member, addresses, identity.clone(), disks.clone(), sockets, *timing));
@@ -104,7 +104,7 @@ impl Links {
 
     /// Replaces what this member calls itself in a list by what others call it, if it says nothing of where it is.
     pub(crate) fn name_as_others_do(&self, me: MemberId, members: &mut Addresses) {
-        if let Some(own) = members.get_mut(&me).filter(|own| list::is_nowhere(own))
+        if let Some(own) = members.get_mut(&me).filter(|own| list::is_unroutable(own))
             && let Some(found) = self.all().values().find_map(|link| list::parse(&link.known()?.list)?.remove(&me))
         {
             *own = found;
@@ -113,10 +113,10 @@ impl Links {
 
     /// Whether the registered disk of a member answers at an address; says what is there otherwise.
     pub(crate) async fn find_at(&self, member: MemberId, address: &str) -> Result<(), String> {
-        let Parts { identity, disks, sockets, timing, .. } = &*self.0;
+        let Shared { identity, disks, sockets, timing, .. } = &*self.0;
         let connector = sockets.connector(member, &[address.to_owned()]);
         let answer = link::greet_anybody(connector, identity.greeting(None, 0), *timing).await;
-        match answer.map_err(|status| identity::cut(status.message()).to_owned())? {
+        match answer.map_err(|status| handshake::cut(status.message()).to_owned())? {
             found if found.member_id != u32::from(member.0) => {
                 Err(format!("the address belongs to member {}; check the new address", found.member_id))
             }
@@ -139,7 +139,7 @@ impl Links {
                 for further in [known.in_raft.get(member), self.0.listed.get(member)].into_iter().flatten() {
                     // What a founder calls itself may lead to this machine.
                     let misleads =
-                        list::is_wildcard(further) || list::is_nowhere(further) && !list::is_nowhere(address);
+                        list::is_wildcard(further) || list::is_unroutable(further) && !list::is_unroutable(address);
                     if !misleads && !addresses.contains(further) {
                         addresses.push(further.clone());
                     }

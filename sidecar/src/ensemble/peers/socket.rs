@@ -115,12 +115,12 @@ pub(crate) struct PeerConnector {
     sockets: PeerSockets,
     peer: MemberId,
     /// Where it may be; the first one is tried until it fails.
-    places: Arc<Mutex<VecDeque<Place>>>,
+    targets: Arc<Mutex<VecDeque<PeerAddress>>>,
 }
 
 /// An address, and what shakes hands there.
 #[derive(Clone, Debug)]
-struct Place {
+struct PeerAddress {
     address: Arc<str>,
     secure: Option<Arc<quorate_tls::Connector>>,
 }
@@ -137,7 +137,7 @@ impl PeerSockets {
 
     /// To a peer that is at one of these addresses, the likeliest first.
     pub(crate) fn connector(&self, peer: MemberId, addresses: &[String]) -> PeerConnector {
-        let connector = PeerConnector { sockets: self.clone(), peer, places: Arc::default() };
+        let connector = PeerConnector { sockets: self.clone(), peer, targets: Arc::default() };
         connector.look_at(addresses);
         connector
     }
@@ -145,20 +145,20 @@ impl PeerSockets {
     /// To whichever member is at `found`, one of the places that `address` leads to.
     pub(crate) fn connector_to_anybody(&self, address: &str, found: SocketAddr) -> PeerConnector {
         let anybody = MemberId(0);
-        let place = self.place(anybody, &found.to_string(), host_of(address));
-        PeerConnector { sockets: self.clone(), peer: anybody, places: Arc::new(Mutex::new([place].into())) }
+        let target = self.target(anybody, &found.to_string(), host_of(address));
+        PeerConnector { sockets: self.clone(), peer: anybody, targets: Arc::new(Mutex::new([target].into())) }
     }
 
-    fn place(&self, peer: MemberId, address: &str, host: &str) -> Place {
+    fn target(&self, peer: MemberId, address: &str, host: &str) -> PeerAddress {
         let secure = self.security.as_ref().map(|security| Arc::new(security.connector(peer.0, host)));
-        Place { address: address.into(), secure }
+        PeerAddress { address: address.into(), secure }
     }
 
     /// A new connection to whichever sidecar feeds observers at one of the addresses that `name` has. The caller bounds the time.
     pub(crate) async fn connect_to_feed(&self, name: &str, at: SocketAddr) -> io::Result<PeerIo<Stream>> {
-        let place = self.place(MemberId::OBSERVER, &at.to_string(), host_of(name));
-        let places = Arc::new(Mutex::new([place].into()));
-        let connector = PeerConnector { sockets: self.clone(), peer: MemberId::OBSERVER, places };
+        let target = self.target(MemberId::OBSERVER, &at.to_string(), host_of(name));
+        let targets = Arc::new(Mutex::new([target].into()));
+        let connector = PeerConnector { sockets: self.clone(), peer: MemberId::OBSERVER, targets };
         let peer = PeerAtSocket::default();
         peer.set(MemberId::OBSERVER);
         Ok(self.wrap(connector.open().await?, peer))
@@ -368,24 +368,24 @@ impl PeerConnector {
     /// It is at one of these addresses, the likeliest first. The one in use stays so if it is among them; says whether another one is
     /// used from now on.
     pub(crate) fn look_at(&self, addresses: &[String]) -> bool {
-        let mut places = self.places.lock();
-        let in_use = places.front().and_then(|used| addresses.iter().position(|address| **address == *used.address));
-        let place = |address: &String| {
-            let known = places.iter().find(|place| *place.address == **address).cloned();
-            known.unwrap_or_else(|| self.sockets.place(self.peer, address, host_of(address)))
+        let mut targets = self.targets.lock();
+        let in_use = targets.front().and_then(|used| addresses.iter().position(|address| **address == *used.address));
+        let target = |address: &String| {
+            let known = targets.iter().find(|target| *target.address == **address).cloned();
+            known.unwrap_or_else(|| self.sockets.target(self.peer, address, host_of(address)))
         };
-        *places = addresses.iter().map(place).collect();
-        places.rotate_left(in_use.unwrap_or_default());
+        *targets = addresses.iter().map(target).collect();
+        targets.rotate_left(in_use.unwrap_or_default());
         in_use.is_none()
     }
 
     /// It was not found at this address. Says whether another one is used from now on: of several callers that failed at the same
     /// time, only the first moves on.
     pub(crate) fn look_beyond(&self, tried: &str) -> bool {
-        let mut places = self.places.lock();
-        let moves_on = places.len() > 1 && *places[0].address == *tried;
+        let mut targets = self.targets.lock();
+        let moves_on = targets.len() > 1 && *targets[0].address == *tried;
         if moves_on {
-            places.rotate_left(1);
+            targets.rotate_left(1);
         }
         moves_on
     }
@@ -397,23 +397,23 @@ impl PeerConnector {
 
     /// The address in use.
     pub(crate) fn address(&self) -> Arc<str> {
-        self.place().address
+        self.target().address
     }
 
     /// All at which it may be.
     pub(crate) fn addresses(&self) -> Vec<String> {
-        self.places.lock().iter().map(|place| place.address.to_string()).collect()
+        self.targets.lock().iter().map(|target| target.address.to_string()).collect()
     }
 
-    fn place(&self) -> Place {
-        self.places.lock().front().cloned().expect("there is an address")
+    fn target(&self) -> PeerAddress {
+        self.targets.lock().front().cloned().expect("there is an address")
     }
 
     /// Whether connections are refused by the system at the peer's address, wherever its name leads. Silence, and what
     /// the network between says, is no refusal.
     pub(crate) async fn is_refused(&self) -> bool {
         let ask = async {
-            let address = self.place().address;
+            let address = self.target().address;
             let Ok(addresses) = lookup_host(&*address).await else { return false };
             let mut refused = false;
             for address in addresses {
@@ -429,7 +429,7 @@ impl PeerConnector {
 
     /// Whether a connection comes about, whatever becomes of it.
     pub(crate) async fn is_taken(&self) -> bool {
-        let dial = async { self.dial_any(lookup_host(&*self.place().address).await?).await };
+        let dial = async { self.dial_any(lookup_host(&*self.target().address).await?).await };
         tokio::time::timeout(self.sockets.connect_timeout, dial).await.is_ok_and(|dialled| dialled.is_ok())
     }
 
@@ -451,7 +451,7 @@ impl PeerConnector {
     }
 
     async fn open(&self) -> io::Result<Stream> {
-        let Place { address, secure } = self.place();
+        let PeerAddress { address, secure } = self.target();
         let socket = self.reach(&address).await?;
         let Some(secure) = secure else { return Ok(socket.into()) };
         let error = match secure.connect(socket, host_of(&address)).await {

@@ -35,7 +35,7 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The length before a message.
 const LENGTH_BYTES: usize = 4;
 
-/// FreeSpace for a message is made in steps of this size at most, so that a length alone takes no memory.
+/// Memory for a message is reserved in steps of this size at most, so that a length alone takes no memory.
 const RESERVE_BYTES_MAX: usize = 1024 * 1024;
 
 /// Questions of which the answers are still to come; the next one waits for them.
@@ -55,6 +55,18 @@ impl<Out, In> Messages<Out, In> {
     fn new(bytes_max: usize) -> Self {
         Self { bytes_max, direction: PhantomData }
     }
+
+    fn check_size(&self, bytes: usize) -> io::Result<()> {
+        if bytes <= self.bytes_max {
+            return Ok(());
+        }
+        let error = format!(
+            "cannot transfer a peer message of {bytes} bytes: the limit is {} bytes; check that both sides run compatible \
+         versions, and report a bug if they do",
+            self.bytes_max
+        );
+        Err(io::Error::new(io::ErrorKind::InvalidData, error))
+    }
 }
 
 impl<Out: Message, In> Encoder<Out> for Messages<Out, In> {
@@ -62,15 +74,7 @@ impl<Out: Message, In> Encoder<Out> for Messages<Out, In> {
 
     fn encode(&mut self, message: Out, buffer: &mut BytesMut) -> io::Result<()> {
         let bytes = message.encoded_len();
-        if bytes > self.bytes_max {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidInput,
-                format!(
-                    "peer message of {bytes} bytes exceeds the size limit; check that the members run compatible \
-                     versions, and report a bug if they do"
-                ),
-            ));
-        }
+        self.check_size(bytes)?;
         buffer.reserve(LENGTH_BYTES + bytes);
         buffer.put_u32(bytes as u32);
         message.encode(buffer).expect("room was made for it");
@@ -86,15 +90,7 @@ impl<Out, In: Message + Default> Decoder for Messages<Out, In> {
     fn decode(&mut self, buffer: &mut BytesMut) -> io::Result<Option<In>> {
         let Some(length) = buffer.first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
         let bytes = u32::from_be_bytes(*length) as usize;
-        if bytes > self.bytes_max {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                format!(
-                    "peer message of {bytes} bytes exceeds the size limit; check that the members run compatible \
-                     versions, and report a bug if they do"
-                ),
-            ));
-        }
+        self.check_size(bytes)?;
         let missing = (LENGTH_BYTES + bytes).saturating_sub(buffer.len());
         if missing > 0 {
             buffer.reserve(missing.min(RESERVE_BYTES_MAX));
@@ -131,13 +127,13 @@ where
 pub(crate) async fn open_to_ask<Io, Out, In, Note>(
     socket: Io,
     opening: StreamOpening,
-) -> Result<Inquiry<Io, Out, In, Note>, Status>
+) -> Result<RequestStream<Io, Out, In, Note>, Status>
 where
     Io: AsyncRead + AsyncWrite + Unpin,
     Out: Message,
     In: Message + Default,
 {
-    Ok(Inquiry { frames: begin(socket, opening).await?, unanswered: VecDeque::new() })
+    Ok(RequestStream { frames: begin(socket, opening).await?, unanswered: VecDeque::new() })
 }
 
 /// Says who calls and what for, and hears whether that is welcome.
@@ -162,13 +158,13 @@ where
 
 /// A stream on which one question is asked at a time. With each goes a note, which comes back with its answer.
 #[derive(Debug)]
-pub(crate) struct Inquiry<Io, Out, In, Note> {
+pub(crate) struct RequestStream<Io, Out, In, Note> {
     frames: Framed<Io, Messages<Out, In>>,
     /// Whoever asked them has given up waiting. Their answers come first.
     unanswered: VecDeque<Note>,
 }
 
-impl<Io, Out, In, Note> Inquiry<Io, Out, In, Note>
+impl<Io, Out, In, Note> RequestStream<Io, Out, In, Note>
 where
     Io: AsyncRead + AsyncWrite + Unpin,
     Out: Message,

@@ -14,7 +14,7 @@ use futures_util::{Stream, StreamExt, stream::Fuse};
 use openraft::raft::AppendEntriesRequest;
 use tokio::task::yield_now;
 
-use super::types::Types;
+use crate::ensemble::codec::types::Types;
 
 /// Holds back what has no entries. All is given, in its order.
 pub(crate) struct BatchedCommits<S> {
@@ -75,8 +75,8 @@ mod tests {
     use tokio_stream::wrappers::ReceiverStream;
 
     use super::*;
-    use crate::ensemble::raft::{
-        codec::log_id_of,
+    use crate::ensemble::codec::{
+        log_id_of,
         types::{Entry, Vote},
     };
 

@@ -15,7 +15,7 @@ use futures_util::{Stream, StreamExt};
 use openraft::raft::StreamAppendResult;
 use tokio::time::{Sleep, sleep};
 
-use super::types::{LogId, Types};
+use crate::ensemble::codec::types::{LogId, Types};
 
 /// How long a reply without news waits. Far below the lease, which it may renew.
 pub(crate) const HOLD: Duration = Duration::from_millis(5);
@@ -87,7 +87,7 @@ mod tests {
     use tokio_stream::wrappers::ReceiverStream;
 
     use super::*;
-    use crate::ensemble::raft::codec::log_id_of;
+    use crate::ensemble::codec::log_id_of;
 
     type Reply = Result<StreamAppendResult<Types>, ()>;
 

@@ -12,13 +12,16 @@ use quorate_tree::MemberId;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    codec::log_id_of,
-    state_machine::Raft,
-    types::{Membership, Vote},
-};
+use super::state_machine::Raft;
 use crate::{
-    ensemble::{leader::leadership::Leadership, peers::identity::MemberIdentity},
+    ensemble::{
+        codec::{
+            log_id_of,
+            types::{Membership, Vote},
+        },
+        identity::MemberIdentity,
+        leadership::Leadership,
+    },
     planted::planted,
     storage::EntryId,
 };
@@ -50,8 +53,8 @@ impl EarlyCommits {
     /// Waits until this disk has that entry too, and says whether it may still come to that.
     async fn stored_here(&mut self, theirs: EntryId) -> bool {
         // An entry of that term is the leader's, and so are all before it. One of a later term ends the waiting.
-        let place = |entry: EntryId| (entry.term, entry.index);
-        let is_stored = |mine: &Option<EntryId>| mine.is_some_and(|mine| place(mine) >= place(theirs));
+        let position = |entry: EntryId| (entry.term, entry.index);
+        let is_stored = |mine: &Option<EntryId>| mine.is_some_and(|mine| position(mine) >= position(theirs));
         planted("commit-early") || self.stored.wait_for(is_stored).await.is_ok()
     }
 
@@ -60,7 +63,7 @@ impl EarlyCommits {
         let Leadership { term: current, leader: Some(leader), leads: false } = *self.leadership.borrow() else {
             return;
         };
-        if current != term || !self.identity.has_voice() || !self.are_majority(leader) {
+        if current != term || !self.identity.votes_now() || !self.are_majority(leader) {
             return;
         }
         let entry = Some(log_id_of(term, index));

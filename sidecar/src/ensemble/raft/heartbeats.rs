@@ -16,16 +16,16 @@ use crate::{
     ensemble::peers::{
         link::{LinkError, PeerLink},
         socket::PeerIo,
-        stream::Inquiry,
+        stream::RequestStream,
     },
 };
 
 /// With the moment at which each question was asked.
-type Line = Inquiry<PeerIo<Stream>, AppendRequest, AppendReply, Moment>;
+type Requests = RequestStream<PeerIo<Stream>, AppendRequest, AppendReply, Moment>;
 
 /// What one follower is asked on.
 #[derive(Default)]
-pub(crate) struct HeartbeatLine {
+pub(crate) struct HeartbeatStream {
     state: State,
 }
 
@@ -38,12 +38,12 @@ enum State {
 }
 
 struct Open {
-    line: Line,
+    requests: Requests,
     /// The disk at the other end.
     disk_id: u64,
 }
 
-impl HeartbeatLine {
+impl HeartbeatStream {
     /// Asks the follower, and gives its answer. `heard` is told of every answer that comes meanwhile, this one and late
     /// ones, with the moment at which its question was asked.
     ///
@@ -71,7 +71,7 @@ impl HeartbeatLine {
     ) -> Result<AppendReply, LinkError> {
         let asked_at = Clock::now();
         let open = self.open(link).await?;
-        let answer = open.line.ask(question, asked_at, |asked_at, answer| heard(asked_at, &answer)).await;
+        let answer = open.requests.ask(question, asked_at, |asked_at, answer| heard(asked_at, &answer)).await;
         if let Ok(answer) = &answer {
             heard(asked_at, answer);
         }
@@ -103,17 +103,12 @@ impl HeartbeatLine {
 
 async fn open(link: Arc<PeerLink>) -> Result<Open, LinkError> {
     let disk_id = link.fed_disk_id().await?;
-    let line = link.inquire(StreamKind::Heartbeat, disk_id).await?;
-    Ok(Open { line, disk_id })
+    let requests = link.open_requests(StreamKind::Heartbeat, disk_id).await?;
+    Ok(Open { requests, disk_id })
 }
 
-impl fmt::Debug for HeartbeatLine {
+impl fmt::Debug for HeartbeatStream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let state = match self.state {
-            State::Closed => "closed",
-            State::Opening(_) => "opening",
-            State::Open(_) => "open",
-        };
-        f.debug_tuple("HeartbeatLine").field(&state).finish()
+        f.debug_struct("HeartbeatStream").finish_non_exhaustive()
     }
 }

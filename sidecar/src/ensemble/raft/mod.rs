@@ -1,15 +1,13 @@
-//! The side of the Raft crate: its log store, its state machine, its network, and the translation between its types and
-//! those of the log.
+//! Connects openraft to the layers below: its state machine, its network, and log compaction.
 
 pub(super) mod append_memory;
 pub(super) mod batched_commits;
 pub(super) mod batched_replies;
-pub(super) mod codec;
-pub(super) mod command_codec;
+pub(super) mod compaction;
 pub(super) mod early_commits;
-pub(super) mod heartbeats;
-mod log_line;
-pub(super) mod log_store;
+mod heartbeats;
+pub(super) mod leader_watch;
 pub(super) mod network;
+mod replication_stream;
+mod snapshot_sender;
 pub(super) mod state_machine;
-pub(super) mod types;

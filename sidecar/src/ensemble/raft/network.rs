@@ -23,91 +23,62 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     batched_commits::BatchedCommits,
-    codec,
-    heartbeats::HeartbeatLine,
-    log_line::LogLine,
+    heartbeats::HeartbeatStream,
+    replication_stream::ReplicationStream,
+    snapshot_sender::SnapshotSender,
     state_machine::{SnapshotFile, TypedSnapshot},
-    types::{LogId, Types, Vote},
 };
 use crate::{
     clock::Clock,
     ensemble::{
-        leader::{heartbeat_quorum::HeartbeatQuorum, vote_promise::VotePromise},
+        codec::{
+            self,
+            types::{LogId, Types, Vote},
+        },
+        identity::handshake::cut,
+        leadership::{heartbeat_quorum::HeartbeatQuorum, vote_promise::VotePromise},
         peers::{
-            identity::cut,
             link::{LinkError, PeerLink},
             links::Links,
         },
-        snapshots::{
-            sender::SnapshotSender,
-            store::{SnapshotRequest, SnapshotStore},
-        },
+        store::snapshots::{SnapshotRequest, SnapshotStore},
     },
     planted::planted,
     telemetry::metrics::EnsembleMetrics,
 };
 
 /// Gives the Raft crate a client for each peer.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Network {
-    links: Links,
-    snapshot_store: Arc<SnapshotStore>,
-    snapshot_requests: mpsc::Sender<SnapshotRequest>,
-    followers: Arc<HeartbeatQuorum>,
-    promise: Arc<VotePromise>,
-    retry: Duration,
-    metrics: EnsembleMetrics,
+    pub(crate) links: Links,
+    pub(crate) snapshot_store: Arc<SnapshotStore>,
+    pub(crate) snapshot_requests: mpsc::Sender<SnapshotRequest>,
+    pub(crate) followers: Arc<HeartbeatQuorum>,
+    pub(crate) promise: Arc<VotePromise>,
+    pub(crate) retry: Duration,
+    pub(crate) metrics: EnsembleMetrics,
 }
 
-/// What the Raft crate speaks to one peer with.
+/// openraft's client for one peer.
 #[derive(Debug)]
 pub(crate) struct PeerNetwork {
-    /// `None` if the log names a member that cannot be.
+    shared: Network,
+    /// `None` if the log contains an invalid member id.
     link: Option<Arc<PeerLink>>,
-    snapshot_store: Arc<SnapshotStore>,
     snapshots: SnapshotSender,
-    followers: Arc<HeartbeatQuorum>,
-    promise: Arc<VotePromise>,
-    retry: Duration,
-    metrics: EnsembleMetrics,
     /// Where it is asked whether it follows; `None` if this is for something else.
-    heartbeats: Option<HeartbeatLine>,
-    log: LogLine,
+    heartbeats: Option<HeartbeatStream>,
+    log: ReplicationStream,
 }
 
 type RpcResult<T> = Result<T, RPCError<Types>>;
 
 impl Network {
-    pub(crate) fn new(
-        links: Links,
-        snapshot_store: Arc<SnapshotStore>,
-        snapshot_requests: mpsc::Sender<SnapshotRequest>,
-        followers: Arc<HeartbeatQuorum>,
-        promise: Arc<VotePromise>,
-        retry: Duration,
-        metrics: EnsembleMetrics,
-    ) -> Self {
-        Self { links, snapshot_store, snapshot_requests, followers, promise, retry, metrics }
-    }
-
-    fn client(&self, target: u64, node: &BasicNode, heartbeats: Option<HeartbeatLine>) -> PeerNetwork {
+    fn client(&self, target: u64, node: &BasicNode, heartbeats: Option<HeartbeatStream>) -> PeerNetwork {
         let member = u8::try_from(target).ok().map(MemberId);
         let link = member.and_then(|member| self.links.to(member, &node.addr));
-        let (snapshot_store, followers, metrics) =
-            (self.snapshot_store.clone(), self.followers.clone(), self.metrics.clone());
-        let snapshots = SnapshotSender::new(snapshot_store.clone(), self.snapshot_requests.clone());
-        let promise = self.promise.clone();
-        PeerNetwork {
-            link,
-            snapshot_store,
-            snapshots,
-            followers,
-            promise,
-            retry: self.retry,
-            metrics,
-            heartbeats,
-            log: LogLine::default(),
-        }
+        let snapshots = SnapshotSender::new(self.snapshot_store.clone(), self.snapshot_requests.clone());
+        PeerNetwork { shared: self.clone(), link, snapshots, heartbeats, log: ReplicationStream::default() }
     }
 }
 
@@ -119,7 +90,7 @@ impl RaftNetworkFactory<Types> for Network {
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &BasicNode) -> PeerNetwork {
-        self.client(target, node, Some(HeartbeatLine::default()))
+        self.client(target, node, Some(HeartbeatStream::default()))
     }
 
     async fn new_snapshot_client(&mut self, target: u64, node: &BasicNode) -> PeerNetwork {
@@ -129,20 +100,17 @@ impl RaftNetworkFactory<Types> for Network {
 
 impl PeerNetwork {
     fn link(&self) -> RpcResult<&Arc<PeerLink>> {
-        self.link.as_ref().ok_or_else(|| {
-            RPCError::Unreachable(Unreachable::new(&AnyError::error(
-                "the Raft membership contains an invalid member id; report this as a bug",
-            )))
-        })
+        let error = || AnyError::error("the Raft membership contains an invalid member id; report this as a bug");
+        self.link.as_ref().ok_or_else(|| Unreachable::new(&error()).into())
     }
 
     async fn heartbeat(&mut self, request: AppendEntriesRequest<Types>) -> RpcResult<StreamAppendResult<Types>> {
         let link = self.link()?.clone();
-        let (followers, metrics, peer) = (self.followers.clone(), self.metrics.clone(), link.peer());
+        let (Network { followers, metrics, .. }, peer) = (&self.shared, link.peer());
         let term = request.vote.leader_id.term;
         if followers.keeps_still(term) {
-            tokio::time::sleep(self.retry).await;
-            return Err(RPCError::Network(NetworkError::new(&AnyError::error("this leader is stepping down"))));
+            tokio::time::sleep(self.shared.retry).await;
+            return Err(network_error("this leader is stepping down"));
         }
         let heard = |asked_at, reply: &peer::AppendReply| {
             metrics.peer_answered(peer, Clock::now().since(asked_at));
@@ -153,10 +121,9 @@ impl PeerNetwork {
             }
         };
         let question = peer::AppendRequest { leader: followers.leader_state(), ..append_to_proto(request) };
-        let line = self.heartbeats.as_mut().ok_or_else(|| {
-            RPCError::Network(NetworkError::new(&AnyError::error("this Raft client has no heartbeat stream")))
-        })?;
-        let reply = line.ask(&link, question, heard).await.map_err(rpc_error)?;
+        let heartbeats =
+            self.heartbeats.as_mut().ok_or_else(|| network_error("this Raft client has no heartbeat stream"))?;
+        let reply = heartbeats.ask(&link, question, heard).await.map_err(rpc_error)?;
         append_result(reply)
     }
 
@@ -170,7 +137,7 @@ impl PeerNetwork {
         let opened = self.open_log_stream(requests).await;
         if opened.is_err() {
             // The crate waits between requests on a stream, but not between attempts to open one.
-            tokio::time::sleep(self.retry).await;
+            tokio::time::sleep(self.shared.retry).await;
         }
         opened
     }
@@ -187,7 +154,7 @@ impl PeerNetwork {
         let gate = link.clone();
         // Looked at again for each request: client writes are taken only after this says no to unregistered disks.
         let requests = requests.take_while(move |_request| std::future::ready(gate.may_feed(disk_id)));
-        let (snapshot_store, too_late) = (self.snapshot_store.clone(), CancellationToken::new());
+        let (snapshot_store, too_late) = (self.shared.snapshot_store.clone(), CancellationToken::new());
         let lags = too_late.clone();
         let requests = requests.take_while(move |request: &AppendEntriesRequest<Types>| {
             // Also what only tells of a commit says so, or the crate would open a stream for each.
@@ -211,7 +178,7 @@ impl PeerNetwork {
         let disk_id = link.disk_id().await.map_err(rpc_error)?;
         if !pre && !request.leadership_transfer {
             // This member has voted for itself, and leads when others have.
-            self.promise.over().await;
+            self.shared.promise.over().await;
         }
         let request = peer::VoteRequest {
             vote: Some(codec::vote_to_proto(&request.vote)),
@@ -226,7 +193,7 @@ impl PeerNetwork {
         // A disk that was replaced and put back does not know what the newer one has acknowledged, and this one may have
         // been found to lack what it has.
         let counts = link.may_feed(disk_id) || planted("let-an-empty-disk-vote");
-        let granted = reply.granted && counts && link.has_voice();
+        let granted = reply.granted && counts && link.votes_now();
         Ok(VoteResponse::new(vote, last_log_id, granted))
     }
 }
@@ -303,11 +270,11 @@ impl RaftNetworkV2<Types> for PeerNetwork {
         if reply.refused.is_empty() {
             return Ok(Ok(()));
         }
-        Err(RPCError::Network(NetworkError::new(&AnyError::error(cut(&reply.refused)))))
+        Err(network_error(cut(&reply.refused)))
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        Some(Backoff::new(std::iter::repeat(self.retry)))
+        Some(Backoff::new(std::iter::repeat(self.shared.retry)))
     }
 }
 
@@ -371,6 +338,10 @@ fn until_too_late<T>(
 fn required_vote(vote: Option<&peer::Vote>) -> RpcResult<Vote> {
     let vote = vote.ok_or(codec::CodecError::Missing { message: "reply", field: "vote" }).map_err(garbled)?;
     codec::vote_from_proto(vote).map_err(garbled)
+}
+
+fn network_error(reason: &str) -> RPCError<Types> {
+    RPCError::Network(NetworkError::new(&AnyError::error(reason)))
 }
 
 fn garbled(error: codec::CodecError) -> RPCError<Types> {

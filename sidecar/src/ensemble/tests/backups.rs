@@ -24,7 +24,7 @@ async fn backed_up() -> (TempDir, PathBuf, Cluster) {
 
 async fn restore(cluster: &Cluster, file: &std::path::Path) -> Result<Begun, BackupError> {
     let first = FirstMember { member: MemberId(1), peers: cluster.peers.clone() };
-    backup::restore(file, cluster.places[&1].data_dir.path(), &first).await
+    backup::restore(file, cluster.hosts[&1].data_dir.path(), &first).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -82,7 +82,7 @@ async fn empty_disks_found_nothing_beside_a_first_member_that_starts_and_falls_o
 async fn disk_that_was_tied_to_one_ensemble_before_a_restart_does_not_join_another() {
     let (_dir, file, mut cluster) = backed_up().await;
     restore(&cluster, &file).await.unwrap();
-    let disk = crate::storage::DataDir::open(cluster.places[&2].data_dir.path(), MemberId(2), false, None).unwrap();
+    let disk = crate::storage::DataDir::open(cluster.hosts[&2].data_dir.path(), MemberId(2), false, None).unwrap();
     assert_eq!((disk.bind(7).unwrap(), disk.bind(8).unwrap()), (7, 7));
     drop(disk);
 
@@ -152,7 +152,7 @@ async fn two_ensembles_from_one_backup_share_no_id_and_no_zxid() {
 async fn ensembles_that_begin_right_after_each_other_have_zxids_of_their_own() {
     let (_folder, file, cluster) = backed_up().await;
     let first = FirstMember { member: MemberId(1), peers: cluster.peers.clone() };
-    let (dir, other) = (cluster.places[&1].data_dir.path(), cluster.places[&2].data_dir.path());
+    let (dir, other) = (cluster.hosts[&1].data_dir.path(), cluster.hosts[&2].data_dir.path());
 
     let restored = backup::restore(&file, other, &first).await.unwrap();
     let again = backup::restore(&file, dir, &first).await.unwrap();

@@ -15,17 +15,18 @@ use tokio::sync::watch;
 use super::*;
 use crate::{
     ensemble::{
-        forward::lane::OpenLane,
+        codec::types::{LogId, TypedMembership, TypedSnapshotMeta as SuiteMeta, Types},
+        dispatch::apply::ApplyDispatcher,
         health::divergence::DigestMarks,
+        identity::{MemberIdentity, registered_disks::RegisteredDisks},
         leader::queue::LeaderHandle,
-        membership::registered_disks::RegisteredDisks,
-        peers::identity::MemberIdentity,
-        raft::{
-            log_store::LogStore,
-            state_machine::{ApplyHooks, PreparedSnapshot, SnapshotFile, StateMachine},
-            types::{LogId, TypedMembership, TypedSnapshotMeta as SuiteMeta, Types},
+        pending::proposal_stream::ProposalStream,
+        raft::state_machine::{PreparedSnapshot, SnapshotFile, StateMachine},
+        store::{
+            applied_log::AppliedLog,
+            log::LogStore,
+            snapshots::{SnapshotPoint, SnapshotStore, StoredSnapshot},
         },
-        snapshots::store::{SnapshotPoint, SnapshotStore, StoredSnapshot},
     },
     replica::AppliedTo,
     storage::DataDir,
@@ -115,7 +116,7 @@ type Guard = (TempDir, Arc<DataDir>);
 
 impl StoreBuilder<Types, LogStore, SuiteMachine, Guard> for Builder {
     async fn build(&self) -> Result<(Guard, LogStore, SuiteMachine), StorageError<Types>> {
-        let place = tempfile::tempdir().unwrap();
+        let host = tempfile::tempdir().unwrap();
         let config = EnsembleConfig {
             member: MEMBER,
             peers: BTreeMap::from([(MEMBER, "127.0.0.1:7201".to_owned())]),
@@ -132,29 +133,28 @@ impl StoreBuilder<Types, LogStore, SuiteMachine, Guard> for Builder {
             feed_address: None,
             session_timeout_max: Duration::from_secs(2),
         };
-        let disk = EnsembleDisk::open(place.path(), MEMBER, DiskOptions { unsynced: true, ..DiskOptions::default() })
+        let disk = EnsembleDisk::open(host.path(), MEMBER, DiskOptions { unsynced: true, ..DiskOptions::default() })
             .await
             .unwrap();
         let identity = Arc::new(MemberIdentity::new(&config, disk.credentials(), None));
         let dir = Arc::new(disk.dir);
         let snapshot_store = Arc::new(SnapshotStore::new(disk.snapshots, Limits::DEFAULT));
         let replica = Arc::new(replica(MEMBER));
-        let hooks = ApplyHooks {
-            lane: Arc::new(OpenLane::new(MEMBER, 1)),
+        let dispatcher = ApplyDispatcher {
+            replica: replica.clone(),
+            proposals: Arc::new(ProposalStream::new(MEMBER, 1)),
             disks: Arc::new(RegisteredDisks::new(identity.known().clone())),
             session_changes: LeaderHandle::new().0.session_changes().clone(),
             identity,
             dir: Arc::downgrade(&dir),
-            snapshot_store: snapshot_store.clone(),
             digests: Arc::new(DigestMarks::new(MEMBER)),
-            source: Arc::new(crate::ensemble::feed::source::Source::new(disk.log.clone(), snapshot_store.clone())),
-            installs: Arc::default(),
+            source: Arc::new(AppliedLog::new(disk.log.clone(), snapshot_store.clone())),
         };
-        let machine = StateMachine::new(replica.clone(), hooks);
+        let machine = StateMachine::new(replica.clone(), snapshot_store.clone(), Box::new(dispatcher)).await.unwrap();
         // The suite purges without a copy.
         let (_, applied) = watch::channel(AppliedTo { log_index: u64::MAX, ..AppliedTo::default() });
         let store = LogStore::new(disk.log).purged_behind(applied);
-        Ok(((place, dir), store, SuiteMachine { machine, replica, snapshot_store }))
+        Ok(((host, dir), store, SuiteMachine { machine, replica, snapshot_store }))
     }
 }
 

@@ -41,7 +41,7 @@ async fn one_that_differs_from_two_stops_and_cannot_start_again_on_its_data() {
     let failed = failed.unwrap();
     assert!(matches!(&*failed, EnsembleError::Diverged { .. }), "{failed}");
     cluster.kill(wrong).await;
-    let path = cluster.places[&wrong].data_dir.path();
+    let path = cluster.hosts[&wrong].data_dir.path();
     let options = DiskOptions { unsynced: true, ..DiskOptions::default() };
     let refused = EnsembleDisk::open(path, MemberId(wrong), options).await.unwrap_err();
     assert!(matches!(refused, EnsembleError::DataDir(DataDirError::Diverged { .. })), "{refused}");

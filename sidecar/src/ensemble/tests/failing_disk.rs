@@ -4,7 +4,7 @@ use super::*;
 
 /// Makes the log of a member fail at its next write, at a point of `storage::log`.
 fn fail_log(cluster: &Cluster, member: u8, point: &str) {
-    let dir = cluster.places[&member].data_dir.path().join("log");
+    let dir = cluster.hosts[&member].data_dir.path().join("log");
     fail::cfg(format!("{point}@{}", dir.display()), "return").unwrap();
 }
 

@@ -31,12 +31,12 @@ async fn created(ticket: oneshot::Receiver<Settled>) -> String {
 }
 
 /// Every proposal has made exactly one node, and each lane's are in the order of its proposals.
-pub(super) async fn complete_in_order_and_once(cluster: &Cluster, lanes: &[Vec<String>]) {
+pub(super) async fn complete_in_order_and_once(cluster: &Cluster, streams: &[Vec<String>]) {
     let made = cluster.agreed("/q").await;
-    for names in lanes {
+    for names in streams {
         assert!(names.windows(2).all(|pair| pair[0] < pair[1]), "out of order");
     }
-    assert_eq!(made.len(), lanes.iter().map(Vec::len).sum::<usize>(), "some were lost or made twice");
+    assert_eq!(made.len(), streams.iter().map(Vec::len).sum::<usize>(), "some were lost or made twice");
 }
 
 pub(super) async fn started_with_queue() -> (Cluster, u8, SessionId) {
@@ -86,7 +86,7 @@ pub(super) async fn made(cluster: &Cluster, member: u8, count: usize) {
 async fn killed_leader_loses_and_repeats_nothing_and_keeps_the_order() {
     let (mut cluster, leader, session) = started_with_queue().await;
     let followers = cluster.followers(leader);
-    let running = cluster.places.get_mut(&leader).unwrap().running.take().unwrap();
+    let running = cluster.hosts.get_mut(&leader).unwrap().running.take().unwrap();
 
     let (first, second) = (cluster.member(followers[0]), cluster.member(followers[1]));
     let kill = async {
@@ -221,7 +221,7 @@ async fn cut_off_member_does_not_disturb_the_leader_when_it_returns() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn restarted_member_begins_a_new_lane_and_is_not_confused_by_the_old_one() {
+async fn restarted_member_begins_a_new_stream_and_is_not_confused_by_the_old_one() {
     let (mut cluster, leader, session) = started_with_queue().await;
     let member = cluster.followers(leader)[0];
     let before = load(cluster.member(member), session, 100, 20).await;

@@ -8,7 +8,11 @@ use tokio::net::TcpStream;
 use tonic::{Code, transport::Channel};
 
 use super::*;
-use crate::ensemble::peers::{identity::request, refusal::PeerRefusal, stream};
+use crate::ensemble::{
+    codec::command::encode_proposal,
+    identity::{handshake::request, refusal::PeerRefusal},
+    peers::stream,
+};
 
 /// What a member says of itself, and what a caller may therefore say in its name.
 async fn said_by(cluster: &Cluster, member: u8) -> peer::Greeting {
@@ -104,7 +108,7 @@ async fn caller_that_knows_all_that_members_tell_is_no_member() {
         let proposals = (past.next_seq..past.next_seq + 10).map(|seq| {
             let lane = quorate_tree::Lane { member: MemberId(victim), incarnation: past.incarnation, seq };
             let op = create(&format!("/forged{seq}"));
-            crate::ensemble::raft::command_codec::encode_proposal(lane, Author::default(), op, String::new())
+            encode_proposal(lane, Author::default(), op, String::new())
         });
         let frame = peer::ForwardFrame { proposals: proposals.collect(), ..peer::ForwardFrame::default() };
         let opening = peer::StreamOpening { observer: None, greeting: Some(greeting.clone()), kind: forward.into() };
@@ -210,7 +214,7 @@ async fn greeting_that_no_member_makes_is_refused_and_little_of_it_is_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strangers_who_fill_the_peer_doors_keep_no_member_out() {
+async fn strangers_who_fill_the_peer_ports_keep_no_member_out() {
     let mut cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;
     let follower = cluster.followers(leader)[0];
@@ -241,7 +245,7 @@ async fn disks_are_not_registered_by_who_calls() {
     let said = said_by(&cluster, other).await;
     let lane = quorate_tree::Lane { member: MemberId(other), incarnation: said.incarnation, seq: 2 };
     let op = Op::RegisterMember { member: MemberId(other), disk_id: 7, ensemble_id: 1 };
-    let proposal = crate::ensemble::raft::command_codec::encode_proposal(lane, Author::default(), op, String::new());
+    let proposal = encode_proposal(lane, Author::default(), op, String::new());
 
     propose_as(&cluster, other, leader, vec![proposal]).await;
 

@@ -8,9 +8,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::*;
 use crate::ensemble::{
-    leader::{leadership::Leadership, queue::LeaderHandle, task::LeaderTask},
-    membership::{keeper::MembershipKeeper, registered_disks::RegisteredDisks},
-    raft::{command_codec::decode_batch, log_store::LogStore, types::BatchBytes},
+    codec::{command::decode_batch, types::BatchBytes},
+    identity::registered_disks::RegisteredDisks,
+    leader::{queue::LeaderHandle, task::LeaderTask},
+    leadership::Leadership,
+    membership::reconciler::MembershipReconciler,
+    store::log::LogStore,
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -155,7 +158,7 @@ async fn disks_are_registered_also_if_the_leaders_task_learns_of_its_reign_last(
         reap_period: PATIENCE,
         session_timeout_max: PATIENCE,
     };
-    let keeper = MembershipKeeper {
+    let reconciler = MembershipReconciler {
         raft: parts.raft.clone(),
         replica: replica.clone(),
         identity: parts.view.identity.clone(),
@@ -172,13 +175,13 @@ async fn disks_are_registered_also_if_the_leaders_task_learns_of_its_reign_last(
     let before = status().last_log_index;
     let mut proposed = HashSet::new();
 
-    keeper.compare(leads.term, &mut proposed).await;
+    reconciler.compare(leads.term, &mut proposed).await;
     told.send_replace(leads);
 
     let deadline = Instant::now() + PATIENCE;
     while status().last_log_index == before {
         assert!(Instant::now() < deadline, "nothing was proposed again");
-        keeper.compare(leads.term, &mut proposed).await;
+        reconciler.compare(leads.term, &mut proposed).await;
         tokio::task::yield_now().await;
     }
     stop.cancel();
@@ -188,7 +191,7 @@ async fn disks_are_registered_also_if_the_leaders_task_learns_of_its_reign_last(
 
 /// Takes from a member that does not run what it recorded when it applied the registration of its disk.
 fn forget_joining(cluster: &Cluster, member: u8) {
-    let path = cluster.places[&member].data_dir.path().join("identity");
+    let path = cluster.hosts[&member].data_dir.path().join("identity");
     let mut text = String::new();
     for line in fs::read_to_string(&path).unwrap().lines() {
         match line.split_once(' ').unwrap() {

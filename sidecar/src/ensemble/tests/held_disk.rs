@@ -8,16 +8,16 @@ use tokio::net::TcpStream;
 
 use super::*;
 use crate::ensemble::{
+    codec::{self, types::Vote},
     health::liveness::applier_moves,
     peers,
-    raft::{codec, types::Vote},
 };
 
 const MIB: usize = 1 << 20;
 
 /// The point of `storage::log` at which a member's next write can be held.
 fn log_write(cluster: &Cluster, member: u8) -> String {
-    format!("log-before-write@{}", cluster.places[&member].data_dir.path().join("log").display())
+    format!("log-before-write@{}", cluster.hosts[&member].data_dir.path().join("log").display())
 }
 
 /// Once each connection brought 66 requests more.

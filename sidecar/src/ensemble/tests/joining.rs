@@ -1,7 +1,7 @@
 //! Disks that are empty, wiped or of somebody else.
 
 use super::*;
-use crate::ensemble::{backup, peers::refusal::PeerRefusal};
+use crate::ensemble::{backup, identity::refusal::PeerRefusal};
 
 fn is_voter(cluster: &Cluster, seen_by: u8, member: u8) -> bool {
     cluster.member(seen_by).status().members.iter().any(|status| status.id.0 == member && status.voter)
@@ -147,7 +147,7 @@ async fn a_disk_that_was_started_for_another_ensemble_is_refused_and_told() {
 
 /// An empty disk and one with data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn once_there_is_an_ensemble_lists_are_only_places_to_look() {
+async fn once_there_is_an_ensemble_lists_are_only_addresses_to_look() {
     let mut cluster = Cluster::new(3);
     cluster.start(1).await;
     cluster.start(2).await;
@@ -182,10 +182,7 @@ async fn data_of_another_ensemble_is_refused_and_costs_the_others_nothing() {
     for member in 1..=3 {
         foreign.kill(member).await;
     }
-    std::mem::swap(
-        &mut cluster.places.get_mut(&3).unwrap().data_dir,
-        &mut foreign.places.get_mut(&3).unwrap().data_dir,
-    );
+    std::mem::swap(&mut cluster.hosts.get_mut(&3).unwrap().data_dir, &mut foreign.hosts.get_mut(&3).unwrap().data_dir);
 
     for member in 1..=3 {
         cluster.start(member).await;
@@ -224,7 +221,7 @@ async fn a_member_whose_registration_is_only_in_its_snapshot_joins_and_is_no_las
     let [ended, other] = cluster.followers(leader)[..] else { panic!() };
     cluster.member(ended).ensemble.take_snapshot().await.unwrap();
     cluster.kill(ended).await;
-    let dir = cluster.places[&ended].data_dir.path().to_owned();
+    let dir = cluster.hosts[&ended].data_dir.path().to_owned();
     let list = || std::fs::read_to_string(dir.join("identity")).unwrap().lines().nth(6).unwrap().to_owned();
     let before = list();
     forget_that_it_joined(&dir);

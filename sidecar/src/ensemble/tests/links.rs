@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::*;
 use crate::ensemble::{
-    membership::registered_disks::RegisteredDisks,
+    identity::registered_disks::RegisteredDisks,
     peers::{
         link::{LinkError, PeerLink},
         socket::PeerSockets,

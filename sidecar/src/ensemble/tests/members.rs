@@ -1,14 +1,14 @@
 //! Members that operators add, remove, replace and move.
 
 use super::*;
-use crate::ensemble::MembersError;
+use crate::ensemble::handle::members::MembersError;
 
 impl Cluster {
     /// A further machine, which runs nothing yet.
     fn machine(&mut self, member: u8) -> String {
         let address = format!("127.0.0.1:{}", free_port());
         self.peers.insert(MemberId(member), address.clone());
-        self.places.insert(member, Place { data_dir: tempfile::tempdir().unwrap(), running: None });
+        self.hosts.insert(member, Host { data_dir: tempfile::tempdir().unwrap(), running: None });
         address
     }
 
@@ -31,8 +31,8 @@ impl Cluster {
     async fn settled(&self, by: u8, members: &[u8]) {
         self.eventually("the members that are wanted", || {
             let seats = self.member(by).ensemble.seats().seats;
-            let voters: Vec<u8> = seats.iter().filter(|seat| seat.voter).map(|seat| seat.member.0).collect();
-            (voters == members && seats.iter().all(|seat| seat.waits_for.is_none())).then_some(())
+            let voters: Vec<u8> = seats.iter().filter(|entry| entry.voter).map(|entry| entry.member.0).collect();
+            (voters == members && seats.iter().all(|entry| entry.waits_for.is_none())).then_some(())
         })
         .await;
     }
@@ -141,7 +141,7 @@ async fn a_member_that_was_removed_ends_and_comes_back_as_a_new_disk() {
     cluster
         .eventually("a member that would like to be added", || {
             let seats = cluster.member(others[0]).ensemble.seats().seats;
-            seats.iter().any(|seat| seat.member.0 == leader && !seat.wanted).then_some(())
+            seats.iter().any(|entry| entry.member.0 == leader && !entry.wanted).then_some(())
         })
         .await;
     assert_ne!(disk(&cluster, leader), before);
@@ -164,10 +164,10 @@ async fn a_member_is_found_at_its_new_address() {
     cluster.start(moved).await;
 
     cluster.ready().await;
-    let places = |member: u8| cluster.member(member).ensemble.seats().seats;
+    let hosts = |member: u8| cluster.member(member).ensemble.seats().seats;
     for member in 1..=3 {
         cluster
-            .eventually("the new address", || places(member).iter().any(|seat| seat.address == address).then_some(()))
+            .eventually("the new address", || hosts(member).iter().any(|entry| entry.address == address).then_some(()))
             .await;
     }
     cluster.stop().await;

@@ -12,8 +12,13 @@ use tokio::{
 };
 
 use super::{
-    DiskOptions, Ensemble, EnsembleConfig, EnsembleDisk, EnsembleError, Faults, NotReady, Readiness,
-    SNAPSHOT_LOG_BYTES_MIN, Status, peers::link::PeerLink,
+    config::EnsembleConfig,
+    error::EnsembleError,
+    handle::Ensemble,
+    health::status::{NotReady, Readiness, Status},
+    peers::{faults::Faults, link::PeerLink},
+    raft::compaction::SNAPSHOT_LOG_BYTES_MIN,
+    store::disk::{DiskOptions, EnsembleDisk},
 };
 use crate::{
     config::Address,
@@ -35,13 +40,13 @@ mod forged;
 mod forming;
 mod held_disk;
 mod joining;
-mod lanes;
 mod links;
 mod measure;
 mod members;
 mod observers;
 mod old_copies;
 mod peer_health;
+mod proposal_streams;
 mod sessions;
 mod snapshots;
 
@@ -69,7 +74,7 @@ fn replica(member: MemberId) -> Replica {
 
 /// Members of one ensemble, whether they run or not.
 struct Cluster {
-    places: BTreeMap<u8, Place>,
+    hosts: BTreeMap<u8, Host>,
     peers: BTreeMap<MemberId, String>,
     snapshot_log_bytes_min: u64,
     synced: bool,
@@ -81,7 +86,7 @@ struct Cluster {
 }
 
 /// What outlives a member.
-struct Place {
+struct Host {
     data_dir: TempDir,
     running: Option<Running>,
 }
@@ -99,13 +104,13 @@ impl Cluster {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
         let mut peers = BTreeMap::new();
-        let mut places = BTreeMap::new();
+        let mut hosts = BTreeMap::new();
         for member in 1..=members {
             peers.insert(MemberId(member), format!("127.0.0.1:{}", free_port()));
-            places.insert(member, Place { data_dir: tempfile::tempdir().unwrap(), running: None });
+            hosts.insert(member, Host { data_dir: tempfile::tempdir().unwrap(), running: None });
         }
         Self {
-            places,
+            hosts,
             peers,
             snapshot_log_bytes_min: SNAPSHOT_LOG_BYTES_MIN,
             synced: false,
@@ -124,7 +129,7 @@ impl Cluster {
     }
 
     async fn start_all(&mut self) {
-        let members: Vec<u8> = self.places.keys().copied().collect();
+        let members: Vec<u8> = self.hosts.keys().copied().collect();
         for member in members {
             self.start(member).await;
         }
@@ -137,8 +142,8 @@ impl Cluster {
 
     /// Starts a member with a list that may not be the others'.
     async fn try_start(&mut self, member: u8, peers: BTreeMap<MemberId, String>) -> Result<(), EnsembleError> {
-        let place = self.places.get_mut(&member).unwrap();
-        assert!(place.running.is_none());
+        let host = self.hosts.get_mut(&member).unwrap();
+        assert!(host.running.is_none());
         let id = MemberId(member);
         let faults = Arc::<Faults>::default();
         let address = self.peers[&id].parse::<Address>().unwrap();
@@ -160,21 +165,22 @@ impl Cluster {
         };
         let replica = Arc::new(replica(id));
         let bounds = Bounds { connections_max: 100, connections_per_address_max: 0 };
-        let door = Door::bind("peer", &address, bounds, Metrics::new(id).doors.of("peer")).await.unwrap().with_proof();
+        let listener =
+            Door::bind("peer", &address, bounds, Metrics::new(id).doors.of("peer")).await.unwrap().with_proof();
         let options =
             DiskOptions { unsynced: !self.synced, from_backup: self.from_backup.clone(), ..DiskOptions::default() };
-        let disk = EnsembleDisk::open(place.data_dir.path(), id, options).await.unwrap();
+        let disk = EnsembleDisk::open(host.data_dir.path(), id, options).await.unwrap();
         if self.disks_low {
             disk.space.set_nearly_full(true).unwrap();
         }
-        let ensemble = Ensemble::start(config, disk, replica.clone(), door, Some(faults.clone())).await?;
-        place.running = Some(Running { ensemble, replica, faults });
+        let ensemble = Ensemble::start(config, disk, replica.clone(), listener, Some(faults.clone())).await?;
+        host.running = Some(Running { ensemble, replica, faults });
         Ok(())
     }
 
     /// Ends a member without a goodbye: its sockets are reset.
     async fn kill(&mut self, member: u8) {
-        let running = self.places.get_mut(&member).unwrap().running.take().unwrap();
+        let running = self.hosts.get_mut(&member).unwrap().running.take().unwrap();
         running.faults.kill();
         running.ensemble.stop().await;
     }
@@ -186,17 +192,17 @@ impl Cluster {
 
     /// Another disk for a member that does not run; gives the one it had.
     fn replace(&mut self, member: u8, disk: TempDir) -> TempDir {
-        let place = self.places.get_mut(&member).unwrap();
-        assert!(place.running.is_none());
-        std::mem::replace(&mut place.data_dir, disk)
+        let host = self.hosts.get_mut(&member).unwrap();
+        assert!(host.running.is_none());
+        std::mem::replace(&mut host.data_dir, disk)
     }
 
     fn running(&self) -> impl Iterator<Item = (u8, &Running)> {
-        self.places.iter().filter_map(|(member, place)| Some((*member, place.running.as_ref()?)))
+        self.hosts.iter().filter_map(|(member, host)| Some((*member, host.running.as_ref()?)))
     }
 
     fn member(&self, member: u8) -> &Running {
-        self.places[&member].running.as_ref().unwrap()
+        self.hosts[&member].running.as_ref().unwrap()
     }
 
     /// Holds all traffic between a member and the others.
@@ -297,8 +303,8 @@ impl Cluster {
     }
 
     async fn stop(mut self) {
-        for place in self.places.values_mut() {
-            if let Some(running) = place.running.take() {
+        for host in self.hosts.values_mut() {
+            if let Some(running) = host.running.take() {
                 running.ensemble.stop().await;
             }
         }

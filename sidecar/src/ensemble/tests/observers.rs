@@ -15,10 +15,10 @@ use tokio::{net::TcpStream, time::timeout};
 use super::{PATIENCE, set};
 use crate::{
     ensemble::{
-        Ensemble, TouchError,
-        forward::{carried::WINDOW_BYTES, lane::FRAME_BYTES_MAX},
+        codec::{self, command::encode_proposal, types::Entry},
+        handle::Ensemble,
         peers,
-        raft::{codec, command_codec::encode_proposal, types::Entry},
+        pending::{keepalives::TouchError, proposal_stream::FRAME_BYTES_MAX, relayed::WINDOW_BYTES},
     },
     storage::{EntryId, LogEntry},
     testing::TestEnsemble,
@@ -51,10 +51,10 @@ async fn a_copy_that_differs_is_replaced() {
 }
 
 #[tokio::test]
-async fn what_was_open_in_a_lane_that_was_closed_is_applied_once_in_the_next() {
+async fn what_was_open_in_a_stream_that_was_closed_is_applied_once_in_the_next() {
     let (kit, member, observer) = member_and_observer().await;
     open_session(&observer).await;
-    let first = observer.parts.lane.incarnation();
+    let first = observer.parts.proposals.incarnation();
     kit.cut_off(2).unwrap();
 
     tokio::join!(open_session(&observer), async {
@@ -62,7 +62,7 @@ async fn what_was_open_in_a_lane_that_was_closed_is_applied_once_in_the_next() {
         kit.reconnect(2).unwrap();
     });
 
-    assert!(observer.parts.lane.incarnation() > first);
+    assert!(observer.parts.proposals.incarnation() > first);
     assert_eq!(kit.status(1).unwrap().sessions, 2);
 }
 
@@ -133,7 +133,7 @@ async fn who_joins_misses_nothing_at_whichever_moment_its_feeder_is_held() {
         for snapshots in [0, 3] {
             kit.kill(2);
             kit.wipe(2).unwrap();
-            until(|| member.parts.places.taken() == 0).await;
+            until(|| member.parts.slots.taken() == 0).await;
             open_session(&member).await;
             let (tell, mut held) = tokio::sync::mpsc::channel(1);
             fail::cfg_callback(point("held"), move || _ = tell.try_send(())).unwrap();
@@ -233,7 +233,7 @@ async fn heartbeats_and_reads_pass_three_hops_while_earlier_ones_are_unanswered(
     for nth in 1..=5 {
         reads.push(deepest.barrier());
         drop(deepest.touch(SessionId(7)));
-        until(|| top.parts.barriers.unanswered() >= nth && top.parts.touches.unanswered() >= nth).await;
+        until(|| top.parts.barriers.unanswered() >= nth && top.parts.keepalives.unanswered() >= nth).await;
     }
 
     kit.reconnect(1).unwrap();
@@ -243,23 +243,23 @@ async fn heartbeats_and_reads_pass_three_hops_while_earlier_ones_are_unanswered(
 #[tokio::test]
 async fn heartbeats_and_reads_from_below_share_the_next_question_of_a_relay_and_wait_for_its_answer() {
     let (kit, top, deepest) = three_hops_without_answers().await;
-    let (barriers, touches) = (&top.parts.barriers, &top.parts.touches);
+    let (barriers, keepalives) = (&top.parts.barriers, &top.parts.keepalives);
     let (mut reads, mut heartbeats) = (Vec::new(), Vec::new());
     // So many may be on their way.
     for nth in 1..=16 {
         reads.push(top.barrier().boxed());
         drop(top.touch(SessionId(7)));
-        until(|| barriers.unanswered() >= nth && touches.unanswered() >= nth).await;
+        until(|| barriers.unanswered() >= nth && keepalives.unanswered() >= nth).await;
     }
-    let before = (barriers.waiting(), touches.waiting());
+    let before = (barriers.waiting(), keepalives.waiting());
 
     for nth in 1..=5 {
         reads.push(deepest.barrier().boxed());
         heartbeats.push(deepest.touch(SessionId(100 + nth as u64)).boxed());
-        until(|| barriers.waiting() >= before.0 + nth && touches.waiting() >= before.1 + nth).await;
+        until(|| barriers.waiting() >= before.0 + nth && keepalives.waiting() >= before.1 + nth).await;
     }
 
-    assert_eq!((barriers.unanswered(), touches.unanswered()), (16, 16));
+    assert_eq!((barriers.unanswered(), keepalives.unanswered()), (16, 16));
     assert!(reads.iter_mut().all(|read| read.now_or_never().is_none()));
     assert!(heartbeats.iter_mut().all(|heartbeat| heartbeat.now_or_never().is_none()));
     kit.reconnect(1).unwrap();
@@ -273,16 +273,16 @@ async fn writes_wait_at_their_observer_and_heartbeats_and_reads_pass_them() {
     let (kit, top, deepest) = three_hops_without_answers().await;
     let mut writes = try_join_all((0..20).map(|_| deepest.ask(set("/", WINDOW_BYTES)))).boxed();
     assert!((&mut writes).now_or_never().is_none());
-    until(|| top.parts.carried.bytes() >= WINDOW_BYTES).await;
+    until(|| top.parts.relayed.bytes() >= WINDOW_BYTES).await;
 
     let mut reads = Vec::new();
     for nth in 1..=5 {
         reads.push(deepest.barrier());
         drop(deepest.touch(SessionId(7)));
-        until(|| top.parts.barriers.unanswered() >= nth && top.parts.touches.unanswered() >= nth).await;
+        until(|| top.parts.barriers.unanswered() >= nth && top.parts.keepalives.unanswered() >= nth).await;
     }
 
-    assert!(top.parts.carried.bytes() <= WINDOW_BYTES + FRAME_BYTES_MAX);
+    assert!(top.parts.relayed.bytes() <= WINDOW_BYTES + FRAME_BYTES_MAX);
     kit.reconnect(1).unwrap();
     timeout(PATIENCE, writes).await.unwrap().unwrap();
 }

@@ -7,7 +7,7 @@ use super::*;
 /// Copies the data of a member that does not run, as `cp -a` does.
 fn copy_of(cluster: &Cluster, member: u8) -> TempDir {
     let copy = tempfile::tempdir().unwrap();
-    copy_dir(cluster.places[&member].data_dir.path(), copy.path());
+    copy_dir(cluster.hosts[&member].data_dir.path(), copy.path());
     copy
 }
 
@@ -31,7 +31,7 @@ async fn is_refused(cluster: &mut Cluster, member: u8) {
     assert!(matches!(&*failed, EnsembleError::DataDir(DataDirError::OldCopy { .. })), "{failed:?}");
     assert!(!ensemble.readiness().borrow().is_ready());
     cluster.kill(member).await;
-    let path = cluster.places[&member].data_dir.path();
+    let path = cluster.hosts[&member].data_dir.path();
     let options = DiskOptions { unsynced: true, ..DiskOptions::default() };
     let refused = EnsembleDisk::open(path, MemberId(member), options).await.unwrap_err();
     assert!(matches!(&refused, EnsembleError::DataDir(DataDirError::OldCopy { .. })), "{refused:?}");
@@ -109,16 +109,16 @@ async fn old_copy_has_no_voice_from_when_it_hears_what_it_lacks() {
         cluster.member(leader).write(session, create(&format!("/n{i}"))).await;
     }
     cluster.agreed("/").await;
-    assert!(cluster.member(old).link(leader).has_voice());
+    assert!(cluster.member(old).link(leader).votes_now());
 
     cluster.kill(old).await;
     drop(cluster.replace(old, copy));
     cluster.start(old).await;
-    cluster.eventually("silence", || (!cluster.member(old).link(leader).has_voice()).then_some(())).await;
+    cluster.eventually("silence", || (!cluster.member(old).link(leader).votes_now()).then_some(())).await;
     // Nobody is left who could tell it again.
     cluster.kill(leader).await;
 
-    assert!(!cluster.member(old).link(leader).has_voice());
+    assert!(!cluster.member(old).link(leader).votes_now());
     cluster.stop().await;
 }
 

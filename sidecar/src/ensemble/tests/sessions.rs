@@ -3,7 +3,7 @@
 use quorate_tree::{EPHEMERALS_AT_ONCE, MultiOp};
 
 use super::*;
-use crate::ensemble::TouchError;
+use crate::ensemble::pending::keepalives::TouchError;
 
 /// Keeps a session alive through a member as long as the future is polled.
 async fn keep_alive(running: &Running, session: SessionId) -> TouchError {
@@ -152,7 +152,7 @@ async fn new_leader_grants_every_session_its_full_timeout() {
     // Longer than an election takes, shorter than two of them.
     let session = cluster.member(member).open_session(1000).await;
     cluster.member(member).write(session, create_as("/here", CreateMode::Ephemeral)).await;
-    let running = cluster.places.get_mut(&leader).unwrap().running.take().unwrap();
+    let running = cluster.hosts.get_mut(&leader).unwrap().running.take().unwrap();
 
     let fail_over = async {
         running.faults.kill();

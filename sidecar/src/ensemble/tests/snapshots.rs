@@ -6,8 +6,8 @@ use quorate_tree::Delete;
 
 use super::*;
 use crate::ensemble::{
-    raft::{codec, types::Vote},
-    snapshots::compaction::NODES_PER_PART,
+    codec::{self, types::Vote},
+    store::snapshot_writer::NODES_PER_PART,
 };
 
 /// Writes about `bytes` in total through a member.
@@ -20,7 +20,7 @@ async fn write_bytes(running: &Running, session: SessionId, bytes: usize) {
 
 /// Changes a byte of a member's newest snapshot.
 fn damage_newest(cluster: &Cluster, member: u8) {
-    let folder = cluster.places[&member].data_dir.path().join("snapshots");
+    let folder = cluster.hosts[&member].data_dir.path().join("snapshots");
     let mut files: Vec<_> = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.sort();
     let newest = files.last().unwrap();

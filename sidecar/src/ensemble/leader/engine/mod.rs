@@ -11,7 +11,7 @@
 
 mod confirmations;
 mod deadlines;
-mod own_lane;
+mod own_proposals;
 mod proposals;
 mod reads;
 mod reaper;
@@ -31,18 +31,19 @@ use self::{
     reaper::{Due, Reaper},
     sessions::Sessions,
 };
-pub(crate) use self::{
-    deadlines::Overdue,
-    proposals::{Entry, EntryInFlight},
-};
 use super::{
     queue::{Sender, StreamId},
     stamps::Lateness,
 };
 use crate::{
     clock::Moment,
-    ensemble::raft::command_codec::{CommandError, ProposalReader, decode_head},
+    ensemble::codec::command::{CommandError, ProposalReader, decode_head},
     telemetry::traces,
+};
+
+pub(crate) use self::{
+    deadlines::Overdue,
+    proposals::{Entry, EntryInFlight},
 };
 
 /// How often sessions are looked at when the time of one may be over soon.

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use quorate_tree::Op;
 use tracing::Span;
 
-use super::own_lane::OwnLane;
-use crate::ensemble::{leader::queue::StreamId, raft::command_codec::BatchWriter};
+use super::own_proposals::OwnProposals;
+use crate::ensemble::{codec::command::BatchWriter, leader::queue::StreamId};
 
 /// One log entry carries at most this many bytes of proposals, or a single proposal.
 const ENTRY_BYTES_MAX: usize = 1024 * 1024;
@@ -30,7 +30,7 @@ const PROPOSALS_MANY: usize = 128;
 /// The proposals of all members and of the leader itself, until they are in a log entry.
 #[derive(Debug)]
 pub(super) struct Proposals {
-    own: OwnLane,
+    own: OwnProposals,
     of_members: VecDeque<MemberProposal>,
     /// Counts the entries of this term.
     last_entry: u64,
@@ -69,7 +69,7 @@ pub(crate) struct EntryInFlight {
 impl Proposals {
     pub(super) fn new(term: u64) -> Self {
         Self {
-            own: OwnLane::new(term),
+            own: OwnProposals::new(term),
             of_members: VecDeque::new(),
             last_entry: 0,
             entries_in_flight: BTreeMap::new(),
@@ -78,7 +78,7 @@ impl Proposals {
         }
     }
 
-    pub(super) fn own(&self) -> &OwnLane {
+    pub(super) fn own(&self) -> &OwnProposals {
         &self.own
     }
 
@@ -188,8 +188,8 @@ mod tests {
 
     use super::*;
     use crate::ensemble::{
-        forward::lane::LEADER_LANE,
-        raft::command_codec::{decode_batch, encode_proposal},
+        codec::command::{decode_batch, encode_proposal},
+        pending::proposal_stream::LEADER_STREAM,
     };
 
     const NOW_MS: i64 = 1_000_000;
@@ -307,13 +307,13 @@ mod tests {
         let mut proposals = with(1);
         proposals.add_own(reap("/a"), i64::MIN);
         let closed = commands(proposals.next_entry(NOW_MS, false).unwrap());
-        assert!(closed.iter().map(|command| command.lane.member).eq([LEADER_LANE]));
+        assert!(closed.iter().map(|command| command.lane.member).eq([LEADER_STREAM]));
         assert!(proposals.next_entry(NOW_MS, false).is_none());
 
         proposals.add_own(reap("/b"), i64::MIN);
         let open = commands(proposals.next_entry(NOW_MS, true).unwrap());
 
-        assert!(open.iter().map(|command| command.lane.member).eq([LEADER_LANE, MemberId(1)]));
+        assert!(open.iter().map(|command| command.lane.member).eq([LEADER_STREAM, MemberId(1)]));
     }
 
     /// The times of all others would lie ahead as well.

@@ -4,9 +4,9 @@ use super::*;
 use crate::{
     clock::Clock,
     ensemble::{
-        forward::lane::LEADER_LANE,
+        codec::command::{decode_batch, encode_proposal},
         leader::stamps::Stamps,
-        raft::command_codec::{decode_batch, encode_proposal},
+        pending::proposal_stream::LEADER_STREAM,
     },
 };
 
@@ -210,7 +210,7 @@ fn nothing_is_proposed_while_leadership_is_handed_over() {
 }
 
 #[test]
-fn members_propose_only_in_their_own_lanes_and_what_all_can_apply() {
+fn members_propose_only_in_their_own_streams_and_what_all_can_apply() {
     let mut world = World::confirmed();
     let of_leader = Op::PublishConfig { servers: String::new() };
 
@@ -238,7 +238,7 @@ fn what_was_decided_for_another_term_is_not_proposed() {
 
     let commands = decode_batch(world.next_entry().unwrap().batch.finish()).unwrap().commands;
     let lanes = commands.iter().map(|command| command.lane);
-    assert!(lanes.eq([1, 2].map(|seq| Lane { member: LEADER_LANE, incarnation: 7, seq })), "together, in one entry");
+    assert!(lanes.eq([1, 2].map(|seq| Lane { member: LEADER_STREAM, incarnation: 7, seq })), "together, in one entry");
 }
 
 #[test]

@@ -1,0 +1,141 @@
+//! Authenticates the caller of a peer request, and checks that it may replicate to this member or ask for its vote.
+
+use quorate_proto::peer;
+use quorate_tree::MemberId;
+use tonic::{Extensions, Status, metadata::MetadataMap};
+
+use super::peer_service::{PeerService, ended};
+use crate::ensemble::{
+    identity::{handshake, list},
+    peers::socket::{self, PeerAtSocket},
+};
+
+impl PeerService {
+    /// Who calls, if this member speaks with them.
+    pub(super) async fn admit(
+        &self,
+        metadata: &MetadataMap,
+        extensions: &Extensions,
+    ) -> Result<(MemberId, peer::Greeting), Status> {
+        let (peer, greeting) = self.identity.admit(metadata)?;
+        let socket = extensions.get::<PeerAtSocket>();
+        if let Some(socket) = socket {
+            socket.admit(peer).await;
+        }
+        self.check_caller(peer, &greeting, socket).await?;
+        Ok((peer, greeting))
+    }
+
+    /// Refuses a caller that is not the member in whose name it speaks.
+    pub(super) async fn check_caller(
+        &self,
+        peer: MemberId,
+        greeting: &peer::Greeting,
+        socket: Option<&PeerAtSocket>,
+    ) -> Result<(), Status> {
+        let link = self.links.get(peer);
+        let link = link.ok_or_else(|| {
+            Status::unauthenticated(
+                "the caller's member id is this member's own or is unknown; check --id on each member",
+            )
+        })?;
+        if let Some(socket) = socket {
+            check_certificate(peer, &link.addresses(), socket)?;
+        }
+        link.proof().check(&greeting.call_key).await.map_err(|unproven| {
+            let me = self.identity.member();
+            Status::unauthenticated(format!(
+                "member {me} failed to verify that the caller is member {peer}: {unproven}"
+            ))
+        })?;
+        if let Some(socket) = socket {
+            socket.has_proved_itself();
+        }
+        Ok(())
+    }
+
+    /// Rejects a leader or candidate that has no ensemble id yet, unless its disk is registered here. It is bootstrapping a new ensemble
+    /// and would overwrite this member's log.
+    pub(super) fn check_ensemble(&self, peer: MemberId, greeting: &peer::Greeting) -> Result<(), Status> {
+        if greeting.ensemble_id == 0 && self.identity.joined() && self.disks.registered(peer) != Some(greeting.disk_id)
+        {
+            let (me, ours) = (self.identity.member(), self.identity.ensemble_id());
+            return Err(Status::failed_precondition(format!(
+                "member {me} belongs to ensemble {ours:016x}, which the disk of member {peer} has not joined; check \
+                 the --data-dir of member {peer}, or restart it with an empty data directory and --join"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Checks that a leader may write to this disk. An empty disk is tied to the leader's ensemble first, so that it never holds parts
+    /// of two logs.
+    pub(super) async fn admit_leader(&self, peer: MemberId, greeting: &peer::Greeting) -> Result<(), Status> {
+        self.check_ensemble(peer, greeting)?;
+        let theirs = greeting.ensemble_id;
+        if self.identity.joined() || theirs == 0 {
+            return Ok(());
+        }
+        let dir = self.dir.upgrade().ok_or_else(|| Status::unavailable("this member is shutting down"))?;
+        let bound = tokio::task::spawn_blocking(move || dir.bind(theirs)).await.map_err(ended)?;
+        self.identity.belongs_to(bound.map_err(|error| Status::internal(error.to_string()))?);
+        // A leader of another ensemble may have been faster.
+        self.identity.admit_greeted(greeting).map(drop)
+    }
+
+    /// Refuses to greet a caller by TLS that cannot be a member. One that this member does not know may be new, or removed.
+    pub(super) fn check_asker(&self, theirs: &peer::Greeting, socket: &PeerAtSocket) -> Result<(), Status> {
+        let asker = MemberId(u8::try_from(theirs.member_id).unwrap_or_default());
+        if self.was_removed(asker, theirs.disk_id) {
+            return Ok(());
+        }
+        let addresses = self.links.get(asker).map(|link| link.addresses()).unwrap_or_else(|| {
+            let listed = list::parse(&theirs.list).and_then(|mut list| list.remove(&asker));
+            listed.into_iter().chain([theirs.peer_address.clone()]).collect()
+        });
+        check_certificate(asker, &addresses, socket)
+    }
+
+    /// Whether a disk was a member's, and that member is none any more, nor has a say in what was agreed before.
+    pub(super) fn was_removed(&self, member: MemberId, disk_id: u64) -> bool {
+        let known = self.identity.known().now();
+        let takes_part = known.members.contains_key(&member) || known.in_raft.contains_key(&member);
+        known.is_agreed() && !takes_part && self.disks.registered(member) == Some(disk_id)
+    }
+
+    /// A disk that has not been accepted has no vote: it may have been another member's, or have lost what it promised.
+    pub(super) async fn check_vote(&self) -> Result<(), Status> {
+        // A member that founds the ensemble with the others may be a moment behind the one that asks.
+        let mut may_vote = self.identity.may_vote();
+        let patience = self.timing.call_timeout() / 2;
+        // What it resolves with holds a lock, which is looked at again below.
+        let may_vote = tokio::time::timeout(patience, may_vote.wait_for(|may_vote| *may_vote)).await.is_ok();
+        let member = self.identity.member();
+        if !may_vote {
+            return Err(Status::unavailable(format!(
+                "member {member} cannot vote: it has not joined the ensemble yet; if this persists, start the other \
+                 members"
+            )));
+        }
+        if !self.identity.votes_now() {
+            return Err(Status::unavailable(format!(
+                "member {member} cannot vote: it is missing log entries that it acknowledged; check its log for a \
+                 stale data directory"
+            )));
+        }
+        Ok(())
+    }
+}
+
+/// Refuses a caller by TLS whose certificate is not that of the member in whose name it speaks, which is at one of these addresses.
+fn check_certificate(peer: MemberId, addresses: &[String], socket: &PeerAtSocket) -> Result<(), Status> {
+    let Some(certificate) = socket.certificate() else { return Ok(()) };
+    let hosts: Vec<&str> = addresses.iter().map(|address| socket::host_of(address)).collect();
+    if hosts.iter().any(|host| certificate.is_of_member(peer.0, host, socket.own_certificate())) {
+        return Ok(());
+    }
+    let (names, host) = (certificate.names(), handshake::cut(hosts.first().unwrap_or(&"")));
+    Err(Status::unauthenticated(format!(
+        "the certificate for {names} is not valid for member {peer} at {host}; issue one for that member and host"
+    )))
+}

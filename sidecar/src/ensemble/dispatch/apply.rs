@@ -1,0 +1,140 @@
+//! Passes the state machine's events on to the components that track the applied log.
+
+use std::sync::{Arc, Weak};
+
+use quorate_tree::{Command, Lane, Op, SessionId, Tree, Zxid};
+use tracing::info;
+
+use crate::{
+    clock::Clock,
+    ensemble::{
+        health::divergence::DigestMarks,
+        identity::{MemberIdentity, registered_disks::RegisteredDisks},
+        leader::session_changes::SessionChanges,
+        pending::proposal_stream::{LEADER_STREAM, ProposalStream},
+        raft::state_machine::{Applied, ApplyListener, FollowUp},
+        store::{applied_log::AppliedLog, disk::is_start_of, snapshots::StoredSnapshot},
+    },
+    replica::{ApplyReport, Completion, Replica},
+    storage::DataDir,
+};
+
+/// The [`ApplyListener`] of a member.
+pub(crate) struct ApplyDispatcher {
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) proposals: Arc<ProposalStream>,
+    pub(crate) disks: Arc<RegisteredDisks>,
+    pub(crate) session_changes: Arc<SessionChanges>,
+    pub(crate) identity: Arc<MemberIdentity>,
+    /// Weak, because the state machine outlives its ensemble by a moment and must not keep the directory locked.
+    pub(crate) dir: Weak<DataDir>,
+    pub(crate) digests: Arc<DigestMarks>,
+    pub(crate) source: Arc<AppliedLog>,
+}
+
+impl ApplyListener for ApplyDispatcher {
+    fn take_completion(&self, position: &Lane) -> Option<Completion> {
+        self.proposals.take(position)
+    }
+
+    fn notify(&self, event: Applied<'_>) -> Option<FollowUp> {
+        match event {
+            Applied::Commands { before, commands, report } => return self.commands_applied(before, commands, report),
+            Applied::Snapshot(snapshot) => return self.snapshot_installed(snapshot),
+            Applied::Membership(membership) => {
+                self.disks.set_voters(membership);
+                self.identity.known().raft_has(membership);
+            }
+            Applied::UpTo(entry) => self.source.reach(entry, self.replica.read(Tree::digest)),
+        }
+        None
+    }
+}
+
+impl ApplyDispatcher {
+    fn commands_applied(&self, before: Zxid, commands: &[Command], report: &ApplyReport) -> Option<FollowUp> {
+        if report.own_gap {
+            self.proposals.gap_seen();
+        }
+        self.session_changes.stamps().applied(before.next(), commands, Clock::now());
+        self.digests.reached(&report.digest_marks);
+        self.session_changes.set_ending(report.some_are_ending);
+        let mut zxid = before;
+        for command in commands {
+            // Each command has its own zxid, also one that did nothing.
+            zxid = zxid.next();
+            if let Some(session) = session_of(command, zxid) {
+                self.session_changes.tell(session);
+            }
+            if let Op::RaiseLevel { level } = command.op {
+                info!(rules = level, "feature level raised");
+                self.identity.set_level(self.replica.read(Tree::level));
+            }
+        }
+
+        if commands.iter().any(|command| matches!(command.op, Op::ChangeMembers { .. })) {
+            self.adopt_desired_membership();
+            self.replica.read(|tree| self.disks.refresh(tree));
+        }
+        if commands.iter().any(|command| command.lane.member == LEADER_STREAM) {
+            self.replica.read(|tree| self.session_changes.leader_applied(tree));
+            if commands.iter().any(|command| matches!(command.op, Op::RegisterMember { .. })) {
+                return self.disks_changed();
+            }
+        }
+        None
+    }
+
+    fn snapshot_installed(&self, snapshot: &StoredSnapshot) -> Option<FollowUp> {
+        let (member, membership) = (self.identity.member(), snapshot.meta.last_membership.membership());
+        info!(%member, index = snapshot.index(), zxid = %snapshot.zxid, "installed snapshot from the leader");
+        self.digests.forget_own();
+        self.disks.set_voters(membership);
+        self.adopt_desired_membership();
+        self.identity.known().raft_has(membership);
+        let next = self.replica.read(|tree| match tree.newest_lane(member) {
+            // The member had another disk then, whose incarnations are unrelated to those of this one.
+            Some(newest) if !is_start_of(self.identity.disk_id(), newest.incarnation) => Some(1),
+            _ => tree.next_in_lane(member, self.identity.incarnation()),
+        });
+        self.proposals.stepped_to(next);
+        self.disks_changed()
+    }
+
+    fn adopt_desired_membership(&self) {
+        if let Some(desired) = self.replica.read(|tree| tree.roster().cloned()) {
+            self.identity.known().agreed(&desired);
+        }
+    }
+
+    /// Reads the member table again, and joins the ensemble if this member's disk is now registered.
+    fn disks_changed(&self) -> Option<FollowUp> {
+        let identity = self.identity.clone();
+        let ensemble_id = self.replica.read(|tree| {
+            self.disks.refresh(tree);
+            identity.set_level(tree.level());
+            identity.set_first_zxid(tree.first_zxid());
+            tree.ensemble_id()
+        });
+        let own = self.disks.registered(identity.member()) == Some(identity.disk_id());
+        let (ensemble_id, dir) = (ensemble_id.filter(|_| own && !identity.joined())?, self.dir.upgrade()?);
+        Some(Box::pin(async move { identity.join(dir, ensemble_id).await }))
+    }
+}
+
+/// The session that a command begins, moves or ends.
+fn session_of(command: &Command, zxid: Zxid) -> Option<SessionId> {
+    match &command.op {
+        Op::OpenSession { .. } => Some(SessionId::opened_by(command.lane.member, zxid)),
+        Op::AttachSession { session, .. } | Op::ExpireSession { session, .. } => Some(*session),
+        Op::CloseSession { .. } => Some(command.author.session),
+        Op::Create(_) | Op::SetData(_) | Op::SetAcl(_) | Op::Delete(_) | Op::Multi(_) => None,
+        Op::Reap(_)
+        | Op::PublishConfig { .. }
+        | Op::RegisterMember { .. }
+        | Op::RaiseLevel { .. }
+        | Op::SetAccess { .. }
+        | Op::ChangeMembers { .. }
+        | Op::EnrolObserver => None,
+    }
+}

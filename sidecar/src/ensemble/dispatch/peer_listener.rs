@@ -1,0 +1,109 @@
+//! The listener of the peer port. The first byte of a connection shows whether it carries gRPC requests or a framed
+//! stream.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::StreamExt;
+use quorate_proto::peer::peer_server::PeerServer;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Server;
+use tracing::{debug, warn};
+
+use super::peer_service::PeerService;
+use crate::{
+    config::limits,
+    ensemble::{
+        identity::handshake::GREETING_BYTES_MAX,
+        peers::{
+            link::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES},
+            socket::PeerSockets,
+            stream::{MAGIC, MESSAGE_BYTES_MAX},
+        },
+    },
+    net::{Connection, Door},
+    storage::CHUNK_BYTES_MAX,
+};
+
+/// Connections for calls that wait to be taken. When it is full, they wait in their own tasks, as many as the door has
+/// places.
+const CALLERS_MAX: usize = 16;
+
+/// The largest message of a call is a part of a snapshot; what else there is in it has room in a greeting's.
+const CALL_BYTES_MAX: usize = CHUNK_BYTES_MAX + GREETING_BYTES_MAX;
+
+/// Calls that a peer gave up before this member saw them; more, and the connection is closed and made anew.
+const RESETS_PENDING_MAX: usize = 1024;
+
+/// Serves peers until the service stops.
+pub(crate) async fn serve(listener: Door, sockets: PeerSockets, service: PeerService) {
+    let service = Arc::new(service);
+    let (callers, incoming) = mpsc::channel(CALLERS_MAX);
+    let taking_in = take_all_in(listener, sockets.clone(), service.clone(), callers);
+    let calls = ReceiverStream::new(incoming).map(|connection| Ok::<_, std::io::Error>(sockets.accepted(connection)));
+    let peer_server = PeerServer::from_arc(service.clone())
+        .max_decoding_message_size(CALL_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let serving = Server::builder()
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .http2_keepalive_interval(Some(service.timing.ping()))
+        .http2_keepalive_timeout(Some(service.timing.ping_timeout()))
+        // A member that stood still finds all the calls that were given up meanwhile; that is no attack.
+        .http2_max_pending_accept_reset_streams(Some(RESETS_PENDING_MAX))
+        .add_service(peer_server)
+        .serve_with_incoming_shutdown(calls, service.stop.clone().cancelled_owned());
+    let (served, ()) = tokio::join!(serving, taking_in);
+    if let Err(error) = served {
+        warn!(%error, "peer listener failed; restart this member so that its peers can connect again");
+    }
+}
+
+/// Takes in what comes until the service stops. Nobody listens from then on, which tells the others that this member
+/// is gone.
+async fn take_all_in(
+    mut listener: Door,
+    sockets: PeerSockets,
+    service: Arc<PeerService>,
+    callers: mpsc::Sender<Connection>,
+) {
+    loop {
+        tokio::select! {
+            biased;
+            () = service.stop.cancelled() => return,
+            connection = listener.accept() => {
+                service.tasks.spawn(take_in(connection, sockets.clone(), service.clone(), callers.clone()));
+            }
+        }
+    }
+}
+
+/// Serves a connection that carries a stream, and gives away one for calls.
+async fn take_in(
+    mut connection: Connection,
+    sockets: PeerSockets,
+    service: Arc<PeerService>,
+    callers: mpsc::Sender<Connection>,
+) {
+    // Members keep connections ready. They have no place yet, so those who come push them out if there are too many.
+    let patience = if connection.is_secured() { Duration::MAX } else { limits::CONNECTION_OPENING_MAX };
+    let first_byte = tokio::select! {
+        biased;
+        () = service.stop.cancelled() => return,
+        first_byte = tokio::time::timeout(patience, connection.first_byte()) => first_byte,
+    };
+    match first_byte {
+        Ok(Ok(Some(byte))) if byte == MAGIC[0] => {
+            if let Err(error) = service.serve_stream(sockets.accepted(connection)).await {
+                // It is the peer's to notice and to repair.
+                debug!(%error, "peer stream failed");
+            }
+        }
+        Ok(Ok(Some(_))) => {
+            // It is closed if nothing is served any more.
+            let _ = callers.send(connection.opening_http2()).await;
+        }
+        // Closed, broken, or silent for too long.
+        Ok(Ok(None) | Err(_)) | Err(_) => {}
+    }
+}

@@ -1,0 +1,340 @@
+//! Serves the requests and streams of peers, and passes each to Raft, the leader task or the snapshot store.
+
+use std::{
+    io,
+    sync::{Arc, Weak},
+};
+
+use futures_util::{Sink, SinkExt, Stream, StreamExt, stream};
+use openraft::{
+    errors::Fatal,
+    raft::{StreamAppendError, StreamAppendResult, TransferLeaderRequest, VoteRequest},
+};
+use quorate_proto::peer::{self, StreamKind, peer_server::Peer};
+use quorate_tree::{MemberId, Zxid};
+use tokio::sync::watch;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tonic::{Request, Response, Status, Streaming};
+use tracing::{debug, info, warn};
+
+use crate::{
+    config::limits,
+    ensemble::{
+        codec::{self, types::Types},
+        config::Timing,
+        forward::stream::serve_stream,
+        health::{divergence::DigestMarks, status::StatusView},
+        identity::{MemberIdentity, handshake, registered_disks::RegisteredDisks},
+        leader::queue::{LeaderGone, LeaderHandle, Sender},
+        leadership::{Contact, Leadership, vote_promise::VotePromise},
+        peers::{
+            links::Links,
+            socket::{PeerAtSocket, PeerIo},
+            stream::Caller,
+        },
+        raft::{
+            append_memory::{AppendMemory, Arrival},
+            batched_replies::BatchedReplies,
+            network::{append_from_proto, append_reply},
+            state_machine::{Raft, SnapshotFile, TypedSnapshot},
+        },
+        store::{
+            snapshot_writer,
+            snapshots::{SnapshotPoint, SnapshotStore},
+        },
+    },
+    net::Connection,
+    storage::{DataDir, DiskSpace},
+};
+
+/// The service for peers.
+pub(crate) struct PeerService {
+    pub(crate) raft: Raft,
+    pub(crate) identity: Arc<MemberIdentity>,
+    /// Weak, because a connection that lingers must not keep the directory locked.
+    pub(crate) dir: Weak<DataDir>,
+    pub(crate) links: Links,
+    pub(crate) disks: Arc<RegisteredDisks>,
+    pub(crate) view: Arc<StatusView>,
+    pub(crate) leadership: watch::Receiver<Leadership>,
+    pub(crate) contact: watch::Sender<Contact>,
+    pub(crate) promise: Arc<VotePromise>,
+    pub(crate) leader: LeaderHandle,
+    pub(crate) snapshot_store: Arc<SnapshotStore>,
+    pub(crate) space: DiskSpace,
+    pub(crate) digests: Arc<DigestMarks>,
+    pub(crate) append_memory: Arc<AppendMemory>,
+    pub(crate) timing: Timing,
+    pub(crate) tasks: TaskTracker,
+    /// Ends every stream.
+    pub(crate) stop: CancellationToken,
+}
+
+impl PeerService {
+    /// Serves the stream that a peer wants to open, until it ends.
+    pub(crate) async fn serve_stream(&self, socket: PeerIo<Connection>) -> io::Result<()> {
+        let at_socket = socket.peer();
+        let caller = Caller::read(socket, limits::CONNECTION_OPENING_MAX).await?;
+        if caller.opening.observer.is_some() {
+            let reason = "this is a peer port; an observer must join at a --feed-addr, and a new member needs an --id";
+            return caller.refuse(&Status::invalid_argument(reason)).await;
+        }
+        let arrival = self.append_memory.arrival();
+        let greeting = caller.opening.greeting.clone().unwrap_or_default();
+        let peer = match self.identity.admit_greeted(&greeting) {
+            Ok(peer) => peer,
+            Err(refused) => return caller.refuse(&refused).await,
+        };
+        let is_from_leader = matches!(caller.kind(), StreamKind::Append | StreamKind::Heartbeat);
+        // A test may hold it for longer than this member runs.
+        let admitted = async {
+            at_socket.admit(peer).await;
+            self.check_caller(peer, &greeting, Some(&at_socket)).await?;
+            if is_from_leader { self.admit_leader(peer, &greeting).await } else { Ok(()) }
+        };
+        tokio::select! {
+            biased;
+            () = self.stop.cancelled() => return Ok(()),
+            admitted = admitted => if let Err(refused) = admitted {
+                return caller.refuse(&refused).await;
+            },
+            () = at_socket.over() => return Ok(()),
+        }
+        let mut known = self.identity.known().subscribe();
+        tokio::select! {
+            // Its member was removed. The sender lives as long as this one.
+            _ = known.wait_for(|known| known.address(peer).is_none()) => Ok(()),
+            ended = self.serve_kind(caller, peer, greeting.incarnation, arrival) => ended,
+        }
+    }
+
+    async fn serve_kind(
+        &self,
+        caller: Caller<PeerIo<Connection>>,
+        peer: MemberId,
+        incarnation: u64,
+        arrival: Arrival,
+    ) -> io::Result<()> {
+        match caller.kind() {
+            StreamKind::Append => {
+                let Some(replaced) = self.append_memory.succeed(peer, arrival) else { return Ok(()) };
+                replaced.run_until_cancelled(self.append(caller)).await.unwrap_or(Ok(()))
+            }
+            StreamKind::Heartbeat => self.heartbeats(caller).await,
+            StreamKind::Forward => self.forward(Sender { member: peer, incarnation }, caller).await,
+            StreamKind::Unspecified | StreamKind::Uplink | StreamKind::Follow => {
+                let reason = "unsupported peer stream type; check that the members run compatible versions";
+                caller.refuse(&Status::unimplemented(reason)).await
+            }
+        }
+    }
+
+    /// Answers a leader that asks whether this member follows, and learns how the leader is.
+    async fn heartbeats(&self, caller: Caller<PeerIo<Connection>>) -> io::Result<()> {
+        let (mut replies, mut questions) = caller.accept::<peer::AppendReply, peer::AppendRequest>().await?;
+        let answering = async {
+            while let Some(question) = questions.next().await.transpose()? {
+                let leader = question.leader;
+                let question = append_from_proto(question).map_err(io::Error::other)?;
+                // A leader that was replaced is refused, and promised nothing.
+                let term = question.vote.leader_id.term;
+                if term >= self.leadership.borrow().term {
+                    self.promise.renew();
+                }
+                let answers = self.raft.stream_append(Box::pin(stream::once(std::future::ready(question))));
+                let Some(answer) = std::pin::pin!(answers).next().await else { return Ok(()) };
+                let answer = answer.map_err(io::Error::other)?;
+                let mut reply = append_reply(&answer);
+                if !matches!(answer, Err(StreamAppendError::HigherVote(_))) {
+                    reply.promise_ms = u32::try_from(self.promise.lasts().as_millis()).unwrap_or(0);
+                    reply.cannot_forward = self.contact.borrow().cannot_forward(term, self.timing);
+                    // A member that cannot forward must not look ready, however well it hears the leader.
+                    if let Some(leader) = leader.filter(|_| !reply.cannot_forward) {
+                        Contact::told(&self.contact, &leader, self.timing);
+                    }
+                }
+                replies.send(reply).await?;
+            }
+            Ok(())
+        };
+        tokio::select! {
+            biased;
+            () = self.stop.cancelled() => Ok(()),
+            ended = answering => ended,
+        }
+    }
+
+    /// Takes a leader's requests, and answers each.
+    async fn append(&self, caller: Caller<PeerIo<Connection>>) -> io::Result<()> {
+        let (replies, requests) = caller.accept::<peer::AppendReply, peer::AppendRequest>().await?;
+        let append_memory = self.append_memory.clone();
+        let requests = requests.then(move |request| {
+            let append_memory = append_memory.clone();
+            async move { append_from_proto(append_memory.admit(request?).await).map_err(io::Error::other) }
+        });
+        let end = self.stop.child_token();
+        let requests = requests.take_until(end.clone().cancelled_owned()).scan((), |(), request| {
+            if let Err(error) = &request {
+                // A broken connection is the peer's to notice and to repair.
+                debug!(%error, "replication stream from the leader closed");
+            }
+            std::future::ready(request.ok())
+        });
+        // What reads the requests is another task, and would hold the connection.
+        let _end = end.drop_guard();
+        let results = Box::pin(self.raft.stream_append(Box::pin(requests)));
+        let sending = send_replies(BatchedReplies::new(results), replies);
+        tokio::select! {
+            biased;
+            // Whoever still waits for the core when that ends has it log an error, at every ordinary end of a member.
+            () = self.stop.cancelled() => Ok(()),
+            sent = sending => sent,
+        }
+    }
+
+    async fn forward(&self, from: Sender, caller: Caller<PeerIo<Connection>>) -> io::Result<()> {
+        let (answers, frames) = caller.accept::<peer::LeaderFrame, peer::ForwardFrame>().await?;
+        let end = self.stop.child_token();
+        let frames = frames.take_until(end.clone().cancelled_owned());
+        let _end = end.drop_guard();
+        match serve_stream(&self.leader, from, frames, &self.tasks).await {
+            Ok(given) => ReceiverStream::new(given).map(Ok).forward(answers).await,
+            // This member is stopping.
+            Err(LeaderGone) => Ok(()),
+        }
+    }
+}
+
+async fn send_replies(
+    results: impl Stream<Item = Result<StreamAppendResult<Types>, Fatal<Types>>>,
+    replies: impl Sink<peer::AppendReply, Error = io::Error>,
+) -> io::Result<()> {
+    results.map(|result| result.map(|result| append_reply(&result)).map_err(io::Error::other)).forward(replies).await
+}
+
+pub(super) fn ended<E: std::fmt::Display>(fatal: E) -> Status {
+    Status::unavailable(format!("this member has stopped: {fatal}; check its log and restart it"))
+}
+
+fn malformed(error: codec::CodecError) -> Status {
+    Status::invalid_argument(format!("invalid peer request: {error}; check that the members run compatible versions"))
+}
+
+fn missing(message: &'static str, field: &'static str) -> Status {
+    malformed(codec::CodecError::Missing { message, field })
+}
+
+#[tonic::async_trait]
+impl Peer for PeerService {
+    async fn greet(&self, request: Request<peer::Greeting>) -> Result<Response<peer::Greeting>, Status> {
+        let asker = u8::try_from(request.get_ref().member_id).ok().map(MemberId);
+        let socket = request.extensions().get::<PeerAtSocket>();
+        if let (Some(peer), Some(socket)) = (asker, socket) {
+            socket.admit(peer).await;
+        }
+        if let Some(socket) = socket {
+            self.check_asker(request.get_ref(), socket)?;
+        }
+        let theirs = request.get_ref();
+        handshake::check_size(theirs).map_err(|refusal| Status::invalid_argument(refusal.to_string()))?;
+        let removed = asker.is_some_and(|asker| self.was_removed(asker, theirs.disk_id));
+        if !removed {
+            // Whatever the answer: the caller compares too, and both tell their operators.
+            let _ = self.identity.note(theirs);
+        }
+        let leader = self.leadership.borrow().leader;
+        let report = Some(self.view.report());
+        let link = asker.and_then(|asker| self.links.get(asker));
+        if let (Some(link), Some(socket)) = (&link, socket)
+            && link.proof().is_known(&theirs.call_key)
+        {
+            socket.has_proved_itself();
+        }
+        let call_key_hash = link.map(|link| link.proof().own_key_hash()).unwrap_or_default();
+        let own = self.identity.greeting(leader, theirs.disk_id);
+        let established = self.disks.writes_open();
+        Ok(Response::new(peer::Greeting { report, call_key_hash, removed, established, ..own }))
+    }
+
+    async fn vote(&self, request: Request<peer::VoteRequest>) -> Result<Response<peer::VoteReply>, Status> {
+        let (peer, greeting) = self.admit(request.metadata(), request.extensions()).await?;
+        self.check_ensemble(peer, &greeting)?;
+        self.check_vote().await?;
+        let request = request.into_inner();
+        let vote = request.vote.ok_or_else(|| missing("vote request", "vote"))?;
+        let asked: VoteRequest<Types> = VoteRequest {
+            vote: codec::vote_from_proto(&vote).map_err(malformed)?,
+            last_log_id: codec::optional_log_id_from_proto(request.last_log_id.as_ref()).map_err(malformed)?,
+            leadership_transfer: request.leadership_transfer,
+        };
+        let term = self.raft.with_raft_state(|state| state.vote_ref().leader_id.term).await.map_err(ended)?;
+        // An offer that comes late was not made by the leader of now.
+        let is_offered = asked.leadership_transfer && asked.vote.leader_id.term == term + 1;
+        let answer = if request.pre { self.raft.pre_vote(asked).await } else { self.raft.vote(asked).await };
+        let answer = answer.map_err(ended)?;
+        if answer.vote_granted && !request.pre && !is_offered {
+            // Whoever asked leads once it knows.
+            self.promise.over().await;
+        }
+        Ok(Response::new(peer::VoteReply {
+            vote: Some(codec::vote_to_proto(&answer.vote)),
+            granted: answer.vote_granted,
+            last_log_id: answer.last_log_id.as_ref().map(codec::log_id_to_proto),
+        }))
+    }
+
+    async fn install_snapshot(
+        &self,
+        request: Request<Streaming<peer::SnapshotPart>>,
+    ) -> Result<Response<peer::SnapshotReply>, Status> {
+        let (peer, greeting) = self.admit(request.metadata(), request.extensions()).await?;
+        self.admit_leader(peer, &greeting).await?;
+        let mut parts = Box::pin(request.into_inner().take_until(self.stop.clone().cancelled_owned()));
+        let head = parts.next().await.transpose()?.and_then(|part| part.head);
+        let head = head.ok_or_else(|| missing("snapshot stream", "header"))?;
+        let vote = head.vote.ok_or_else(|| missing("snapshot header", "vote"))?;
+        let vote = codec::vote_from_proto(&vote).map_err(malformed)?;
+        let meta = head.meta.ok_or_else(|| missing("snapshot header", "metadata"))?;
+        info!(%peer, bytes = meta.bytes, "receiving snapshot");
+        let point = SnapshotPoint::from_proto(&meta).map_err(malformed)?;
+        let chunks = parts.map(|part| part.map(|part| part.data).map_err(io::Error::other));
+        let received =
+            snapshot_writer::receive(self.snapshot_store.clone(), self.space.clone(), point, meta.bytes, chunks);
+        let (stored, tree) = received.await.map_err(|error| Status::internal(error.to_string()))?;
+        self.identity.received_snapshot(stored.index());
+        let (meta, snapshot) = (stored.meta.clone(), SnapshotFile { stored, tree: Some(Box::new(tree)) });
+        let answer = self.raft.install_full_snapshot(vote, TypedSnapshot { meta, snapshot }).await.map_err(ended)?;
+        Ok(Response::new(peer::SnapshotReply { vote: Some(codec::vote_to_proto(&answer.vote)) }))
+    }
+
+    async fn transfer_leadership(
+        &self,
+        request: Request<peer::TransferRequest>,
+    ) -> Result<Response<peer::TransferReply>, Status> {
+        let (peer, _) = self.admit(request.metadata(), request.extensions()).await?;
+        let request = request.into_inner();
+        let from = request.from.ok_or_else(|| missing("leadership transfer request", "vote"))?;
+        let from = codec::vote_from_proto(&from).map_err(malformed)?;
+        let last_log_id = codec::optional_log_id_from_proto(request.last_log_id.as_ref()).map_err(malformed)?;
+        let request = TransferLeaderRequest::new(from, request.to, last_log_id);
+        let refused = match self.raft.handle_transfer_leader(request).await.map_err(ended)? {
+            Ok(()) => String::new(),
+            Err(refused) => {
+                warn!(
+                    %peer, %refused,
+                    "failed to accept a leadership transfer; retry the transfer once this member has caught up"
+                );
+                refused.to_string()
+            }
+        };
+        Ok(Response::new(peer::TransferReply { refused }))
+    }
+
+    async fn compare_digest(&self, request: Request<peer::DigestMark>) -> Result<Response<peer::DigestMark>, Status> {
+        let (peer, _) = self.admit(request.metadata(), request.extensions()).await?;
+        let peer::DigestMark { zxid, digest, known: _ } = request.into_inner();
+        let ours = self.digests.told(peer, Zxid(zxid), digest);
+        Ok(Response::new(peer::DigestMark { zxid, digest: ours.unwrap_or_default(), known: ours.is_some() }))
+    }
+}

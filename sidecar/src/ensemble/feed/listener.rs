@@ -1,0 +1,230 @@
+//! The listener of the observer port: authorizes each observer, offers it a slot, and starts its two streams.
+//!
+//! Tasks: the listener, and one per connection.
+
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+
+use futures_util::{FutureExt, SinkExt, StreamExt};
+use quorate_proto::peer::{self, StreamKind};
+use quorate_tls::Certificate;
+use quorate_tree::{MemberId, OBSERVER_LEVEL};
+use tokio::{sync::Semaphore, time::timeout};
+use tonic::Status;
+use tracing::{Instrument, debug, info};
+
+use super::{HOPS_MAX, pace::Pace, relay::Relay, sender::LogSender};
+use crate::{
+    config::{Address, limits},
+    ensemble::{
+        handle::Ensemble,
+        identity::lineage::Lineage,
+        peers::{socket::PeerIo, stream::Caller},
+        topology::member_feeds::ADDRESS_BYTES_MAX,
+    },
+    net::{Connection, Door},
+};
+
+/// So many snapshots are sent at a time; other observers wait.
+const SNAPSHOTS_AT_ONCE: usize = 2;
+
+/// Observers get signs of life no more often than this, whatever they ask for.
+const STATE_EVERY_MIN: Duration = Duration::from_millis(20);
+
+/// Where a sidecar feeds observers, and whom.
+pub(crate) struct FeedDoor {
+    pub(crate) door: Door,
+    pub(crate) places_max: usize,
+    /// Whether a caller by TLS may follow: it gets every node, and speaks for its clients.
+    pub(crate) admits: Admits,
+}
+
+type Admits = Box<dyn Fn(&Certificate) -> bool + Send + Sync>;
+
+struct Service {
+    ensemble: Ensemble,
+    places_max: usize,
+    admits: Admits,
+    pace: Pace,
+    snapshot_turns: Semaphore,
+}
+
+impl Ensemble {
+    /// Feeds observers from now on.
+    pub(crate) fn feed(&self, listener: FeedDoor) {
+        let serving = self.parts.stop.clone().run_until_cancelled_owned(listener.serve(self.clone()));
+        self.parts.spawn("observer listener", serving.map(drop));
+    }
+}
+
+impl FeedDoor {
+    /// Ends only when it is dropped. Connections end when the ensemble stops.
+    async fn serve(self, ensemble: Ensemble) {
+        let Self { door: mut listener, places_max, admits } = self;
+        let service = Arc::new(Service {
+            ensemble,
+            places_max,
+            admits,
+            pace: Pace::default(),
+            snapshot_turns: Semaphore::new(SNAPSHOTS_AT_ONCE),
+        });
+        let parts = service.ensemble.parts.clone();
+        loop {
+            let (connection, service) = (listener.accept().await, service.clone());
+            let serving = async move {
+                let from = connection.peer();
+                if let Err(error) = service.serve(connection).await {
+                    // It is the observer's to notice and to repair.
+                    debug!(%from, %error, "observer stream closed");
+                }
+            };
+            parts.tasks.spawn(parts.stop.child_token().run_until_cancelled_owned(serving).in_current_span());
+        }
+    }
+}
+
+impl Service {
+    async fn serve(&self, mut connection: Connection) -> io::Result<()> {
+        let parts = &self.ensemble.parts;
+        timeout(limits::CONNECTION_OPENING_MAX, connection.first_byte()).await??;
+        let (from, is_secured) = (connection.peer(), connection.is_secured());
+        let socket = parts.sockets.accepted(connection);
+        let at_socket = socket.peer();
+        let caller = Caller::read(socket, limits::CONNECTION_OPENING_MAX).await?;
+        let Some(observer) = caller.opening.observer.clone() else {
+            return caller
+                .refuse(&Status::invalid_argument(
+                    "this is an observer port (--feed-addr), not a peer port; members must connect to the peer address",
+                ))
+                .await;
+        };
+        if is_secured && !at_socket.certificate().is_some_and(&self.admits) {
+            let reason = "the client certificate is not authorized for observers; issue one with `quorate tls issue \
+                 --observer`, or allow this one with --feed-to";
+            return caller.refuse(&Status::permission_denied(reason)).await;
+        }
+        at_socket.admit(MemberId::OBSERVER).await;
+        match (caller.kind(), parts.slots.get(observer.process)) {
+            (StreamKind::Uplink, _) => self.uplink(caller, &observer, from, || at_socket.has_proved_itself()).await,
+            (StreamKind::Follow, Some(slot)) => {
+                at_socket.has_proved_itself();
+                let _ends_both = slot.end.clone().drop_guard();
+                let (frames, requests) = caller.accept().await?;
+                let sender = LogSender {
+                    ensemble: &self.ensemble,
+                    slot: &slot,
+                    pace: &self.pace,
+                    snapshot_turns: &self.snapshot_turns,
+                };
+                slot.end.run_until_cancelled(sender.run(requests, frames)).await.unwrap_or(Ok(()))
+            }
+            (StreamKind::Follow, None) => {
+                caller.refuse(&Status::permission_denied("the observer's slot is no longer reserved; reconnect")).await
+            }
+            _ => {
+                let reason = "unsupported observer stream type; check that both sides run compatible versions";
+                caller.refuse(&Status::unimplemented(reason)).await
+            }
+        }
+    }
+
+    async fn uplink(
+        &self,
+        caller: Caller<PeerIo<Connection>>,
+        observer: &peer::Observer,
+        from: SocketAddr,
+        on_slot_taken: impl FnOnce(),
+    ) -> io::Result<()> {
+        let (mut down, mut up) = caller.accept::<peer::DownFrame, peer::UpFrame>().await?;
+        let relay = relay_address(&observer.feed_address, from);
+        let taking = async {
+            let offer = self.offer(observer, relay.is_some()).await;
+            let has_slot = offer.refusal.is_empty();
+            let state = Some(self.ensemble.feed_state());
+            down.send(peer::DownFrame { offer: Some(offer), state, ..Default::default() }).await?;
+            io::Result::Ok(has_slot && up.next().await.transpose()?.is_some())
+        };
+        if !timeout(limits::CONNECTION_OPENING_MAX, taking).await?? {
+            return Ok(());
+        }
+        let Some(slot) = self.ensemble.parts.slots.take(observer.process, relay, self.places_max) else {
+            return Ok(());
+        };
+        let _ends_both = slot.end.clone().drop_guard();
+        on_slot_taken();
+        info!(%from, "replicating to a downstream observer");
+        let state_every = Duration::from_millis(observer.state_every_ms.into()).max(STATE_EVERY_MIN);
+        let relay = Relay::new(&self.ensemble, &slot, &self.pace);
+        slot.end.run_until_cancelled(relay.run(up, down, state_every)).await.unwrap_or(Ok(()))
+    }
+
+    async fn offer(&self, observer: &peer::Observer, is_relay: bool) -> peer::Offer {
+        let parts = &self.ensemble.parts;
+        let (refusal, relays) = match self.check(observer).await {
+            Err(refusal) => (refusal, Vec::new()),
+            Ok(()) => match parts.slots.offer(observer.process, is_relay, self.places_max) {
+                Ok(()) => Default::default(),
+                Err(relays) => (
+                    format!(
+                        "all {} observer slots are in use; add capacity by running observers with --feed-addr as \
+                         relays",
+                        self.places_max
+                    ),
+                    relays,
+                ),
+            },
+        };
+        let Lineage { ensemble_id, first_zxid } = parts.replica.read(Lineage::of);
+        peer::Offer { ensemble_id, refusal, relays, first_zxid: first_zxid.0 }
+    }
+
+    /// Why this sidecar cannot feed that observer now. The first one has the ensemble follow the rules that know observers.
+    async fn check(&self, observer: &peer::Observer) -> Result<(), String> {
+        let parts = &self.ensemble.parts;
+        if let Some(missing) = parts.readiness.borrow().missing.first() {
+            return Err(missing.to_string());
+        }
+        let path = self.ensemble.feed_state().path;
+        if path.is_empty() || path.len() > HOPS_MAX || path.contains(&observer.process) {
+            return Err("the upstream has no usable route to a member (disconnected, too many hops, or a loop)".into());
+        }
+        let level = parts.replica.read(|tree| tree.level());
+        if observer.level_max < level.max(OBSERVER_LEVEL) {
+            return Err(format!(
+                "the observer does not support feature level {level}; upgrade it to the version that the members run"
+            ));
+        }
+        if level < OBSERVER_LEVEL {
+            let raised = self.ensemble.raise_level_of_all(OBSERVER_LEVEL).await;
+            raised.map_err(|error| {
+                format!("all members must be reachable and upgraded before the first observer can connect: {error}")
+            })?;
+        }
+        Ok(())
+    }
+}
+
+/// Where others find a relay that says so much of itself.
+fn relay_address(said: &str, from: SocketAddr) -> Option<String> {
+    let said: Address = Some(said).filter(|said| said.len() <= ADDRESS_BYTES_MAX)?.parse().ok()?;
+    let from = from.ip().to_canonical();
+    if said.is_unspecified() {
+        return Some(SocketAddr::new(from, said.port()).to_string());
+    }
+    (from.is_loopback() || !said.is_loopback()).then(|| said.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_relay_is_named_where_others_can_reach_it() {
+        let named = |said| relay_address(said, "10.0.0.7:40000".parse().unwrap());
+
+        assert_eq!(named("0.0.0.0:7501").as_deref(), Some("10.0.0.7:7501"));
+        assert_eq!(named("web-3:7501").as_deref(), Some("web-3:7501"));
+        for useless in ["", "127.0.0.1:7501", "no address"] {
+            assert_eq!(named(useless), None, "{useless}");
+        }
+    }
+}

@@ -1,0 +1,311 @@
+//! [`Ensemble`], the handle through which the rest of the server uses a running member or observer.
+
+pub(super) mod members;
+pub(super) mod upgrade;
+
+use std::{path::PathBuf, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use quorate_proto::peer;
+use quorate_tree::{Author, MemberId, Op, SessionId};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tracing::warn;
+
+use super::{
+    config::Timing,
+    error::{EnsembleError, Failure, IsObserver, Stopped},
+    health::{
+        liveness::{Liveness, Part},
+        stall::StallDetector,
+        status::{NotReady, Readiness, Status, StatusView},
+    },
+    leader::transfer::{LeadershipTransfer, TransferError},
+    peers::{links::Links, socket::PeerSockets},
+    pending::{
+        barriers::PendingBarriers,
+        keepalives::{PendingKeepalives, TouchError},
+        proposal_stream::ProposalStream,
+        relayed::RelayedProposals,
+    },
+    raft::state_machine::Raft,
+    store::{
+        applied_log::AppliedLog,
+        snapshots::{SnapshotCopy, SnapshotRequest, SnapshotWriteError, StoredSnapshot},
+    },
+    topology::{member_feeds::FeedDirectory, slots::Slots, upstream::UpstreamView},
+};
+use crate::{
+    planted::planted,
+    replica::{Completion, Replica, Settled},
+    status::Role,
+    storage::{DataDir, DiskSpace},
+};
+
+/// How long a server that was told to stop lets calls end by themselves.
+const GOODBYE: Duration = Duration::from_millis(200);
+
+/// The part of a member or an observer in the ensemble. Clones are handles to the same part.
+#[derive(Clone, Debug)]
+pub(crate) struct Ensemble {
+    pub(super) parts: Arc<Parts>,
+}
+
+/// What members and observers have alike.
+#[derive(Debug)]
+pub(super) struct Parts {
+    pub(super) kind: Kind,
+    /// Tells this start of a sidecar from all others, so that observers find out when they follow each other in a circle.
+    pub(super) process: u64,
+    pub(super) timing: Timing,
+    pub(super) replica: Arc<Replica>,
+    pub(super) proposals: Arc<ProposalStream>,
+    pub(super) relayed: Arc<RelayedProposals>,
+    pub(super) keepalives: Arc<PendingKeepalives>,
+    pub(super) barriers: Arc<PendingBarriers>,
+    pub(super) source: Arc<AppliedLog>,
+    pub(super) slots: Slots,
+    pub(super) space: DiskSpace,
+    pub(super) sockets: PeerSockets,
+    pub(super) readiness: watch::Receiver<Readiness>,
+    pub(super) liveness: Arc<Liveness>,
+    pub(super) stall: StallDetector,
+    pub(super) member_feeds: Arc<FeedDirectory>,
+    pub(super) snapshot_requests: mpsc::Sender<SnapshotRequest>,
+    pub(super) failure: Arc<Failure>,
+    pub(super) tasks: TaskTracker,
+    pub(super) stop: CancellationToken,
+    pub(super) hangup: CancellationToken,
+}
+
+#[derive(Debug)]
+pub(super) enum Kind {
+    Voter(Voter),
+    Observer(Arc<UpstreamView>),
+}
+
+/// What only a member has.
+#[derive(Debug)]
+pub(super) struct Voter {
+    pub(super) raft: Raft,
+    /// Until the ensemble is stopped.
+    pub(super) dir: Mutex<Option<Arc<DataDir>>>,
+    pub(super) view: Arc<StatusView>,
+    pub(super) hand_over: LeadershipTransfer,
+    pub(super) links: Links,
+}
+
+impl Parts {
+    pub(super) fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(self.failure.guard(name, task));
+    }
+}
+
+impl Ensemble {
+    /// What observers are told of this sidecar.
+    pub(super) fn feed_state(&self) -> peer::FeedState {
+        let parts = &self.parts;
+        let (path, leads, leader, term) = match &parts.kind {
+            Kind::Voter(voter) => {
+                let now = *voter.view.leadership.borrow();
+                (vec![parts.process], now.leads, now.leader.map_or(0, |leader| leader.0.into()), now.term)
+            }
+            Kind::Observer(view) => {
+                let peer::FeedState { mut path, leader, term, .. } = view.upstream_state();
+                path.extend((!path.is_empty()).then_some(parts.process));
+                (path, false, leader, term)
+            }
+        };
+        let (serves, applied_index) = (parts.readiness.borrow().is_ready(), parts.replica.applied().borrow().log_index);
+        peer::FeedState { path, serves, leads, leader, term, writes_refused: self.writes_refused(), applied_index }
+    }
+
+    pub(super) fn voter(&self) -> Result<&Voter, IsObserver> {
+        match &self.parts.kind {
+            Kind::Voter(voter) => Ok(voter),
+            Kind::Observer(_) => Err(IsObserver),
+        }
+    }
+
+    /// Proposes a command in the order of the calls. Never waits: callers hold permits that bound what is open.
+    /// The completion is used when this member applies the command, and dropped when that cannot be known.
+    pub(crate) fn propose(&self, author: Author, op: Op, traceparent: Option<String>, completion: Completion) {
+        self.parts.proposals.propose(author, op, traceparent.unwrap_or_default(), completion);
+    }
+
+    /// Proposes a command of this member's own and waits for what becomes of it.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the command goes on, and nobody learns what becomes of it.
+    pub(crate) async fn ask(&self, op: Op) -> Result<Settled, Stopped> {
+        let (ticket, settled) = oneshot::channel();
+        self.propose(Author::default(), op, None, Completion::Ticket(ticket));
+        settled.await.map_err(|_dropped| Stopped)
+    }
+
+    /// Renews a session. Resolves when a majority has confirmed the leader since this call, and the local replica has applied what the
+    /// leader had committed then. Never resolves without such a leader or on a stalled replica, so callers need a deadline. The session
+    /// is renewed even if the future is dropped.
+    pub(crate) fn touch(
+        &self,
+        session: SessionId,
+    ) -> impl Future<Output = Result<(), TouchError>> + Send + 'static + use<> {
+        let (renewed, parts) = (self.parts.keepalives.touch(session), self.parts.clone());
+        async move {
+            let index = renewed.await?;
+            if !planted("heartbeat-from-stalled-replica") {
+                parts.stall.wait_for(&parts.replica, index, parts.timing).await;
+            }
+            Ok(())
+        }
+    }
+
+    /// Whether heartbeats are held up because the local replica does not apply the log.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.parts.stall.is_stalled(&self.parts.replica, self.parts.timing)
+    }
+
+    /// The log index from which on a read of this member's copy is linearizable with respect to this call.
+    /// Never resolves while there is no leader with a majority: callers have deadlines.
+    pub(crate) fn barrier(&self) -> impl Future<Output = Result<u64, Stopped>> + Send + 'static + use<> {
+        self.parts.barriers.wait()
+    }
+
+    /// Resolves when this member's copy has all that was acknowledged before this call. Never resolves while there is no leader
+    /// with a majority: callers have deadlines.
+    pub(crate) fn catch_up(&self) -> impl Future<Output = Result<(), Stopped>> + Send + 'static + use<> {
+        let (barrier, mut applied) = (self.barrier(), self.parts.replica.applied());
+        async move {
+            let index = if planted("read-without-the-leader") { 0 } else { barrier.await? };
+            applied.wait_for(|applied| applied.log_index >= index).await.map(drop).map_err(|_ended| Stopped)
+        }
+    }
+
+    /// Whether writes must be declined before they are proposed: the disks behind the quorum are nearly full.
+    pub(crate) fn writes_refused(&self) -> bool {
+        match &self.parts.kind {
+            Kind::Voter(voter) => voter.view.contact.borrow().writes_refused,
+            Kind::Observer(view) => view.writes_refused(),
+        }
+    }
+
+    /// How things stand.
+    pub(crate) fn status(&self) -> Status {
+        let status = match &self.parts.kind {
+            Kind::Voter(voter) => voter.view.status(),
+            Kind::Observer(view) => observer_status(view, &self.parts),
+        };
+        Status { fed: self.parts.slots.taken(), ..status }
+    }
+
+    /// Where data is kept that this member could not use any more.
+    pub(crate) fn kept_aside(&self) -> Option<PathBuf> {
+        match &self.parts.kind {
+            Kind::Voter(voter) => voter.dir.lock().as_ref()?.kept_aside(),
+            Kind::Observer(view) => view.kept_aside(),
+        }
+    }
+
+    /// The disk of this member. A test may make it pass for nearly full.
+    pub(crate) fn disk_space(&self) -> &DiskSpace {
+        &self.parts.space
+    }
+
+    /// Whether this member can serve clients, now and from now on.
+    pub(crate) fn readiness(&self) -> watch::Receiver<Readiness> {
+        self.parts.readiness.clone()
+    }
+
+    /// Whether a part of this member makes progress, whatever the others do.
+    pub(crate) fn beats(&self, part: Part) -> bool {
+        self.parts.liveness.beats(part)
+    }
+
+    /// Resolves when this member must not go on: its disk failed, or its state is not that of the others.
+    pub(crate) async fn failed(&self) -> Arc<EnsembleError> {
+        self.parts.failure.failed().await
+    }
+
+    /// Writes a snapshot now. Returns its zxid and size in bytes when it is on disk.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the snapshot is written all the same.
+    pub(crate) async fn take_snapshot(&self) -> Result<(quorate_tree::Zxid, u64), SnapshotWriteError> {
+        let snapshot = self.write_snapshot().await?;
+        Ok((snapshot.zxid, snapshot.bytes))
+    }
+
+    /// Writes a snapshot now, and opens its file.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the snapshot is written all the same.
+    pub(crate) async fn back_up(&self) -> Result<SnapshotCopy, SnapshotWriteError> {
+        let (snapshot, snapshots) = (self.write_snapshot().await?, self.parts.source.snapshots());
+        let opening = tokio::task::spawn_blocking(move || snapshots.copy(&snapshot));
+        Ok(opening.await.map_err(|_panicked| SnapshotWriteError::Stopped)??)
+    }
+
+    async fn write_snapshot(&self) -> Result<StoredSnapshot, SnapshotWriteError> {
+        let (request, answer) = oneshot::channel();
+        self.parts.snapshot_requests.send(request).await.map_err(|_closed| SnapshotWriteError::Stopped)?;
+        answer.await.map_err(|_dropped| SnapshotWriteError::Stopped)?
+    }
+
+    /// On the leader: holds new proposals, waits until the target has everything, and makes it the leader.
+    /// `None` picks the most advanced voter. On others, nothing is done and `Ok` returned if `to` is `None`.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: proposals are held for a bounded time only.
+    pub(crate) async fn hand_over(&self, to: Option<MemberId>) -> Result<(), TransferError> {
+        match self.voter() {
+            Ok(voter) => voter.hand_over.run(to).await,
+            Err(observer) => to.map_or(Ok(()), |_| Err(observer.into())),
+        }
+    }
+
+    /// Ends all tasks, having flushed the log, and waits for them.
+    pub(crate) async fn stop(&self) {
+        self.parts.stop.cancel();
+        if let Ok(voter) = self.voter()
+            && let Err(error) = voter.raft.shutdown().await
+        {
+            warn!(%error, "Raft did not shut down cleanly; check the log for an earlier error before restarting");
+        }
+        self.parts.tasks.close();
+        let goodbye = tokio::time::timeout(GOODBYE, self.parts.tasks.wait()).await;
+        // Connections that nobody closed by now are cut, on both sides.
+        self.parts.hangup.cancel();
+        if goodbye.is_err() {
+            self.parts.tasks.wait().await;
+        }
+        self.parts.source.log().close().await;
+        if let Ok(voter) = self.voter() {
+            drop(voter.dir.lock().take());
+        }
+    }
+}
+
+fn observer_status(view: &UpstreamView, parts: &Parts) -> Status {
+    let (log, applied_index) = (parts.source.log(), parts.replica.applied().borrow().log_index);
+    let has_leader = !parts.readiness.borrow().missing.contains(&NotReady::NoLeader);
+    let disk_free_bytes = parts.space.measure().ok().map(|space| space.free_bytes);
+    let link = view.link();
+    let link = link.borrow();
+    Status {
+        role: Role::Observer,
+        ensemble_id: view.lineage.lock().ensemble_id,
+        leader: u8::try_from(link.state.leader).ok().filter(|id| has_leader && *id != 0).map(MemberId),
+        term: link.state.term,
+        last_log_index: applied_index,
+        commit_index: link.state.applied_index.max(applied_index),
+        applied_index,
+        log_bytes: log.bytes_after(None),
+        disk_free_bytes,
+        snapshot_index: parts.source.snapshots().current().map_or(0, |snapshot| snapshot.index()),
+        purged_index: log.state().purged.map_or(0, |purged| purged.index),
+        members: view.members.lock().clone(),
+        upstream: Some(link.upstream.ok_or_else(|| link.trouble.clone())),
+        hops: link.state.path.len(),
+        ..Status::default()
+    }
+}

@@ -1,0 +1,66 @@
+//! Raises the feature level of the ensemble, after checking that the members support it.
+
+use quorate_tree::{LEVEL_MAX, MemberId, Op};
+
+use super::{Ensemble, Voter};
+use crate::ensemble::error::{IsObserver, Stopped};
+
+/// Attempts to read a member's version. It may be busy, or at another of its addresses.
+const ASKED_MAX: usize = 3;
+
+/// Why the ensemble cannot follow newer rules yet.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UpgradeError {
+    #[error(
+        "failed to check the version of member {member}: {reason}; make sure that it is running and reachable at its \
+         peer address, then retry"
+    )]
+    Silent { member: MemberId, reason: String },
+    #[error("member {member} runs version {version}, which does not support this feature level; upgrade it first")]
+    Older { member: MemberId, version: String },
+    #[error(transparent)]
+    Observer(#[from] IsObserver),
+    #[error(transparent)]
+    Stopped(#[from] Stopped),
+}
+
+impl Ensemble {
+    /// Has the ensemble follow the newest level of the rules that all members know, who must all answer. Gives that level.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the level is raised all the same once that was proposed.
+    pub(crate) async fn finish_upgrade(&self) -> Result<u32, UpgradeError> {
+        self.raise_level_of_all(LEVEL_MAX).await?;
+        Ok(LEVEL_MAX)
+    }
+
+    /// Raises the feature level if every member responds and supports it.
+    pub(in crate::ensemble) async fn raise_level_of_all(&self, level: u32) -> Result<(), UpgradeError> {
+        let voter = self.voter()?;
+        for member in voter.view.identity.known().now().members.keys() {
+            voter.check_level(*member, level).await?;
+        }
+        self.ask(Op::RaiseLevel { level }).await?;
+        Ok(())
+    }
+}
+
+impl Voter {
+    /// Asks a member whether it supports a feature level.
+    pub(super) async fn check_level(&self, member: MemberId, level: u32) -> Result<(), UpgradeError> {
+        if member == self.view.identity.member() {
+            return Ok(());
+        }
+        let silent = |reason: String| UpgradeError::Silent { member, reason };
+        let link = self.links.get(member).ok_or_else(|| silent("no address is known for it".into()))?;
+        let mut response = link.greet(None).await;
+        for _ in 1..ASKED_MAX {
+            if response.is_err() {
+                response = link.greet(None).await;
+            }
+        }
+        let theirs = response.map_err(|error| silent(error.to_string()))?;
+        let version = theirs.report.map_or_else(|| "0.1.0".into(), |report| report.version);
+        if theirs.level_max >= level { Ok(()) } else { Err(UpgradeError::Older { member, version }) }
+    }
+}

@@ -1,0 +1,411 @@
+//! Builds this member's handshake (`peer.Greeting`), and decides whether to accept the handshake of a peer.
+//!
+//! Any host can send a request, so only a response from a listed address can change what this member believes about the
+//! ensemble.
+
+use std::sync::atomic::Ordering;
+
+use prost::Message;
+use quorate_proto::peer::Greeting;
+use quorate_tree::{LEVEL_MAX, MemberId, Zxid};
+use tonic::{
+    Status,
+    metadata::{BinaryMetadataValue, MetadataMap},
+};
+
+use super::{Dismissal, MemberIdentity, known::Known, lineage::Lineage, list, refusal::PeerRefusal, refusal_log::Side};
+use crate::{
+    ensemble::{codec::command, config},
+    planted::planted,
+};
+
+/// The version of what members say to each other. 2: the log and what goes to the leader are streams without HTTP/2.
+/// 3: heartbeats too. 4: sessions that own very many nodes end in parts.
+const FORMAT: u32 = 4;
+
+// Another format of batches, and other rules for what they do, are another format of what is said.
+const _: () = assert!(command::FORMAT == 1 && quorate_tree::RULES == 2 && FORMAT == 4);
+
+/// No greeting is larger: the list in it has some hundred bytes a member at most.
+pub(crate) const GREETING_BYTES_MAX: usize = 64 * 1024;
+
+/// So much of what others say is kept, shown and logged.
+const TOLD_BYTES_MAX: usize = 1024;
+
+/// The metadata key that carries the greeting of the caller.
+const GREETING_KEY: &str = "quorate-greeting-bin";
+
+impl MemberIdentity {
+    /// Dismisses this member if `response` comes from a successor of its ensemble that has accepted writes.
+    ///
+    /// `addresses` are those of the current member that was called, and the responder must be configured with one of them: an IP
+    /// address may have been reassigned while a DNS record is stale, and a copy that was restored for a test must not stop the
+    /// original. Requests never count, because any host can claim to be a successor.
+    /// A successor that has never accepted writes does not count either:
+    /// restoring a backup onto one member by mistake must not stop the others.
+    pub(crate) fn check_superseded(&self, response: &Greeting, addresses: &[String]) {
+        let replaces_this =
+            response.joined && response.established && Lineage::from(response).supersedes(self.lineage());
+        let is_configured_there = || {
+            let responder = MemberId(u8::try_from(response.member_id).unwrap_or_default());
+            let own = list::parse(&response.list).and_then(|mut list| list.remove(&responder));
+            own.is_some_and(|own| addresses.iter().any(|called| list::may_be(&own, called)))
+        };
+        if replaces_this && is_configured_there() && self.joined() && !planted("return-to-predecessor") {
+            self.dismissal.send_replace(Some(Dismissal::Superseded { successor: response.ensemble_id }));
+        }
+    }
+
+    /// What this member says of itself, and of the disk it says it to.
+    pub(crate) fn greeting(&self, leader: Option<MemberId>, to_disk_id: u64) -> Greeting {
+        let known = self.known.now();
+        Greeting {
+            format: FORMAT,
+            member_id: self.member.0.into(),
+            disk_id: self.disk_id,
+            ensemble_id: self.ensemble_id(),
+            list_hash: known.hash,
+            list: known.text.clone(),
+            list_version: known.version.0,
+            awaits_members: !self.joined() && !self.may_bootstrap(),
+            leaving: list::text(&known.leaving()),
+            peer_address: self.peer_address.clone(),
+            incarnation: self.incarnation(),
+            joined: self.joined(),
+            leader: leader.map_or(0, |leader| leader.0.into()),
+            to_disk_id,
+            zookeeper_address: self.zookeeper_address.clone(),
+            past: self.stale_disk.get().and_then(|check| check.of(to_disk_id)),
+            level_max: LEVEL_MAX,
+            first_zxid: self.lineage().first_zxid.0,
+            feed_address: self.feed_address.clone(),
+            ..Greeting::default()
+        }
+    }
+
+    /// Who calls, if this member speaks with them.
+    pub(crate) fn admit(&self, metadata: &MetadataMap) -> Result<(MemberId, Greeting), Status> {
+        let bytes = metadata.get_bin(GREETING_KEY).and_then(|value| value.to_bytes().ok()).ok_or_else(|| {
+            Status::invalid_argument(
+                "missing peer handshake metadata quorate-greeting-bin; this port is only for members, so connect \
+                 clients to the client port",
+            )
+        })?;
+        let greeting = Greeting::decode(bytes).map_err(|error| {
+            Status::invalid_argument(format!(
+                "failed to decode the peer handshake: {error}; check that the caller is a member that runs a \
+                 compatible version"
+            ))
+        })?;
+        let peer = self.admit_greeted(&greeting)?;
+        Ok((peer, greeting))
+    }
+
+    /// Who calls with this greeting, if this member speaks with them.
+    pub(crate) fn admit_greeted(&self, greeting: &Greeting) -> Result<MemberId, Status> {
+        self.note(greeting).map_err(|refusal| Status::failed_precondition(refusal.to_string()))
+    }
+
+    /// Finds out whether this member speaks with a peer that called, and tells the operator when that changes.
+    pub(crate) fn note(&self, greeting: &Greeting) -> Result<MemberId, PeerRefusal> {
+        check_size(greeting)?;
+        if greeting.joined && greeting.format == FORMAT {
+            self.sightings.saw_joined();
+        }
+        let accepted = self.accept(greeting).and_then(|peer| {
+            if let (Some(check), Some(said)) = (self.stale_disk.get(), &greeting.past) {
+                let checked = check.doubt(said, self.disk_id, self.joined());
+                checked.map_err(|doubt| PeerRefusal::StaleDisk { me: self.member, doubt })?;
+            }
+            Ok(peer)
+        });
+        match &accepted {
+            Ok(peer) => {
+                self.sightings.came_in(*peer);
+                self.refusals.reconciled(*peer, Side::Us, greeting.disk_id);
+            }
+            // Nothing is wrong with that.
+            Err(PeerRefusal::NotListed { .. }) if greeting.awaits_members => {
+                self.sightings.record_applicant(greeting.member_id, cut(&greeting.peer_address));
+            }
+            // It was removed, or added while this member was away: one of the two learns that from the next greeting.
+            Err(PeerRefusal::NotListed { .. })
+                if greeting.joined && greeting.ensemble_id == self.ensemble_id() && greeting.list_version > 0 => {}
+            Err(refusal) => {
+                // The zoo.cfg of a new server lists it beside the members.
+                if matches!(refusal, PeerRefusal::NotListed { .. }) && !greeting.joined {
+                    self.sightings.record_applicant(greeting.member_id, cut(&greeting.peer_address));
+                }
+                if let Ok(peer) = u8::try_from(greeting.member_id) {
+                    self.refusals.refused(MemberId(peer), Side::Us, greeting.disk_id, refusal);
+                }
+            }
+        }
+        accepted
+    }
+
+    /// Finds out whether this member speaks with a peer that answered its own call, and whether its disk is what the peer
+    /// knows it to be.
+    pub(crate) fn hear(&self, answer: &Greeting) -> Result<MemberId, PeerRefusal> {
+        let (ours, theirs) = (self.ensemble_id(), answer.ensemble_id);
+        if answer.joined && ours == 0 {
+            self.sightings.saw_ensemble(answer.into());
+        }
+        let is_trusted = answer.joined && (ours == 0 || ours == theirs) && self.successor_of(answer).is_none();
+        if is_trusted && self.is_own_version(Zxid(answer.list_version)) {
+            self.known.heard(theirs, &answer.list, Zxid(answer.list_version), self.joined());
+            self.sightings.saw_joined();
+            if answer.list_version >= self.known.now().version.0 {
+                self.known.heard_of_leaving(&answer.leaving);
+                // Only a leader with a majority knows that this one was not added again since.
+                let leads =
+                    answer.leader == answer.member_id && answer.report.as_ref().is_some_and(|report| report.ready);
+                if answer.removed && leads && self.joined() {
+                    self.dismissal.send_replace(Some(Dismissal::Removed));
+                }
+            }
+        }
+        let peer = self.accept(answer)?;
+        if let (Some(check), Some(known)) = (self.stale_disk.get(), &answer.past) {
+            let checked = check.check(known, self.disk_id, self.joined());
+            checked.map_err(|doubt| PeerRefusal::StaleDisk { me: self.member, doubt })?;
+        }
+        Ok(peer)
+    }
+
+    /// The successor of a peer's ensemble, if this disk is still free to choose between the two.
+    fn successor_of(&self, greeting: &Greeting) -> Option<Lineage> {
+        let is_free = self.ensemble_id() == 0 && greeting.joined && !planted("trust-foreign-members");
+        self.sightings.successor_of(greeting.into()).filter(|_| is_free)
+    }
+
+    /// Whether this member speaks with a peer, by what that is.
+    fn accept(&self, greeting: &Greeting) -> Result<MemberId, PeerRefusal> {
+        let me = self.member;
+        if greeting.format != FORMAT {
+            let (peer, theirs) = (greeting.member_id, greeting.format);
+            return Err(PeerRefusal::OtherFormat { me, ours: FORMAT, peer, theirs });
+        }
+        let known = self.known.now();
+        let peer = u8::try_from(greeting.member_id).map(MemberId).ok();
+        let peer = peer.filter(|peer| *peer == me || known.address(*peer).is_some());
+        let Some(peer) = peer else {
+            return Err(PeerRefusal::NotListed { me, peer: greeting.member_id, list: known.text.clone() });
+        };
+        if peer == me && greeting.disk_id != self.disk_id {
+            return Err(PeerRefusal::SameId { id: me });
+        }
+        if greeting.list_hash != known.hash && !self.may_differ(peer, greeting, &known) {
+            let (ours, theirs) = (known.text.clone(), cut(&greeting.list).to_owned());
+            return Err(PeerRefusal::OtherList { me, ours, peer, theirs });
+        }
+        let (ours, theirs) = (self.ensemble_id(), greeting.ensemble_id);
+        let own_successor = Some(self.lineage()).filter(|own| greeting.joined && own.supersedes(greeting.into()));
+        if let Some(successor) = own_successor.or_else(|| self.successor_of(greeting)) {
+            return Err(PeerRefusal::Predecessor { peer, theirs, successor: successor.ensemble_id });
+        }
+        if ours != 0 && theirs != 0 && ours != theirs {
+            return Err(PeerRefusal::OtherEnsemble { me, ours, peer, theirs });
+        }
+        let level = self.level.load(Ordering::Relaxed);
+        if greeting.level_max < level {
+            return Err(PeerRefusal::OlderRules { me, peer, level });
+        }
+        if greeting.to_disk_id != 0 && greeting.to_disk_id != self.disk_id {
+            return Err(PeerRefusal::OtherDisk { me, peer });
+        }
+        Ok(peer)
+    }
+
+    /// Whether this member speaks with one whose list has another text. Their limits must be the same. Those that would found an
+    /// ensemble together must mean the same members. Of those that have joined one may be behind the other, and only what an empty
+    /// disk says of itself must fit: it may have been started for another ensemble.
+    fn may_differ(&self, peer: MemberId, greeting: &Greeting, known: &Known) -> bool {
+        if greeting.list_hash != config::list_hash(&greeting.list, self.limits) {
+            return false;
+        }
+        let (ours, theirs) = (&known.members, list::parse(&greeting.list).unwrap_or_default());
+        match (self.joined(), greeting.joined) {
+            (true, true) => true,
+            (false, false) if self.may_bootstrap() && !greeting.awaits_members => {
+                list::agree((self.member, ours), (peer, &theirs))
+            }
+            (false, false) => true,
+            (joined, _) => {
+                let empty = if joined { peer } else { self.member };
+                let said = ours.get(&empty).zip(theirs.get(&empty));
+                said.is_none_or(|(ours, theirs)| list::may_be(ours, theirs))
+            }
+        }
+    }
+
+    /// A peer said why it does not speak with this member, or this member found out by itself.
+    pub(crate) fn refused_by(&self, peer: MemberId, refusal: &PeerRefusal) {
+        // One that is being removed has to expect it.
+        if !self.known.now().leaving().contains_key(&self.member) {
+            self.refusals.refused(peer, Side::Them, self.disk_id, refusal);
+        }
+    }
+
+    /// A peer answered.
+    pub(crate) fn heard_from(&self, peer: MemberId) {
+        self.refusals.reconciled(peer, Side::Them, self.disk_id);
+    }
+
+    /// Who does not speak with whom, and why.
+    pub(crate) fn refused_peers(&self) -> Vec<PeerRefusal> {
+        self.refusals.current()
+    }
+}
+
+/// A call that says who makes it.
+pub(crate) fn request<T>(message: T, greeting: &Greeting) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    let greeting = BinaryMetadataValue::from_bytes(&greeting.encode_to_vec());
+    request.metadata_mut().insert_bin(GREETING_KEY, greeting);
+    request
+}
+
+/// Refuses a greeting that no member makes. Nothing of it is kept.
+pub(crate) fn check_size(greeting: &Greeting) -> Result<(), PeerRefusal> {
+    let (bytes, bytes_max) = (greeting.encoded_len(), GREETING_BYTES_MAX);
+    if bytes <= bytes_max { Ok(()) } else { Err(PeerRefusal::TooLarge { bytes, bytes_max }) }
+}
+
+/// The beginning of what somebody else said.
+pub(crate) fn cut(text: &str) -> &str {
+    let mut end = text.len().min(TOLD_BYTES_MAX);
+    while !text.is_char_boundary(end) {
+        end -= 1;
+    }
+    &text[..end]
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::{
+        ensemble::{config::EnsembleConfig, store::disk::Credentials},
+        telemetry::metrics::Metrics,
+    };
+    use quorate_tree::Limits;
+
+    pub(crate) fn identity(member: u8, list: &[(u8, &str)], ensemble_id: u64) -> MemberIdentity {
+        let config = EnsembleConfig {
+            member: MemberId(member),
+            peers: list.iter().map(|(member, address)| (MemberId(*member), (*address).to_owned())).collect(),
+            zookeeper_address: None,
+            client_address: None,
+            election_timeout_ms: 600,
+            limits: Limits::DEFAULT,
+            reap_period: Duration::from_secs(60),
+            snapshot_log_bytes_min: 1,
+            metrics: Metrics::new(MemberId(member)).ensemble,
+            join: Vec::new(),
+            peer_address: "0.0.0.0:1".into(),
+            security: None,
+            feed_address: None,
+            session_timeout_max: Duration::from_secs(2),
+        };
+        let disk_id = 1000 + u64::from(member);
+        let credentials = Credentials { disk_id, incarnation: 1, joined: false, ensemble_id, replaces_lost: false };
+        MemberIdentity::new(&config, credentials, None)
+    }
+
+    const LIST: [(u8, &str); 3] = [(1, "a:1"), (2, "b:2"), (3, "c:3")];
+
+    fn refusal(ours: &MemberIdentity, theirs: &MemberIdentity, to_disk_id: u64) -> Option<PeerRefusal> {
+        let greeting = theirs.greeting(None, to_disk_id);
+        let refused = ours.note(&greeting).err();
+        // Who calls says the same of itself, and is told why it is refused.
+        let told = ours.admit(request((), &greeting).metadata()).err().map(|status| status.message().to_owned());
+        assert_eq!(told, refused.as_ref().map(ToString::to_string));
+        refused
+    }
+
+    #[test]
+    fn members_with_equal_lists_speak_with_each_other() {
+        assert_eq!(refusal(&identity(1, &LIST, 0), &identity(2, &LIST, 0), 1001), None);
+        assert_eq!(refusal(&identity(1, &LIST, 7), &identity(2, &LIST, 0), 1001), None, "it may join");
+        assert_eq!(refusal(&identity(1, &LIST, 7), &identity(2, &LIST, 7), 0), None);
+    }
+
+    #[test]
+    fn what_a_member_calls_itself_need_not_say_where_it_is() {
+        let everywhere = identity(2, &[(1, "A:1"), (2, "0.0.0.0:2"), (3, "c:3")], 0);
+
+        assert_eq!(refusal(&identity(1, &LIST, 0), &everywhere, 1001), None);
+        assert_eq!(refusal(&everywhere, &identity(1, &LIST, 0), 1002), None);
+        let other_limits = Greeting { list_hash: 1, ..everywhere.greeting(None, 1001) };
+        assert!(matches!(identity(1, &LIST, 0).accept(&other_limits), Err(PeerRefusal::OtherList { .. })));
+    }
+
+    #[test]
+    fn members_that_differ_refuse_each_other_and_say_so() {
+        let ours = identity(1, &LIST, 7);
+        let other_list = [(1, "a:1"), (2, "b:99"), (3, "c:3")];
+        let fewer = [(2, "b:2"), (3, "c:3")];
+        let (me, peer) = (MemberId(1), MemberId(2));
+
+        let (list, theirs) = (ours.known().now().text.clone(), "1=a:1,2=b:99,3=c:3".to_owned());
+        let differs = PeerRefusal::OtherList { me, ours: list, peer, theirs };
+        assert_eq!(refusal(&ours, &identity(2, &other_list, 7), 1001), Some(differs));
+        let unknown = PeerRefusal::NotListed { me: MemberId(3), peer: 1, list: "2=b:2,3=c:3".to_owned() };
+        assert_eq!(refusal(&identity(3, &fewer, 0), &ours, 1003), Some(unknown));
+        let foreign = PeerRefusal::OtherEnsemble { me, ours: 7, peer, theirs: 8 };
+        assert_eq!(refusal(&ours, &identity(2, &LIST, 8), 1001), Some(foreign));
+        assert_eq!(refusal(&ours, &identity(2, &LIST, 7), 9), Some(PeerRefusal::OtherDisk { me, peer }));
+        assert_eq!(ours.refused_peers().len(), 1, "the last reason of each peer is remembered");
+    }
+
+    #[test]
+    fn a_stray_process_is_told_once_while_the_member_whose_name_it_bears_is_well() {
+        let ours = identity(1, &LIST, 7);
+        let stray = Greeting { disk_id: 99, ..identity(2, &[(1, "a:1"), (2, "b:99")], 7).greeting(None, 0) };
+        let member = identity(2, &LIST, 7).greeting(None, 0);
+
+        let refusal = ours.note(&stray).unwrap_err();
+        ours.note(&member).unwrap();
+        assert_eq!(ours.refused_peers(), [refusal], "it is still there");
+
+        ours.note(&Greeting { disk_id: 99, ..member }).unwrap();
+        assert_eq!(ours.refused_peers(), [], "it was set right");
+    }
+
+    #[test]
+    fn earlier_versions_are_refused_once_the_rules_are_newer_than_they_know() {
+        let ours = identity(1, &LIST, 7);
+        let earlier = Greeting { level_max: 0, ..identity(2, &LIST, 7).greeting(None, 0) };
+        ours.note(&earlier).unwrap();
+
+        ours.set_level(1);
+
+        let refusal = ours.note(&earlier).unwrap_err().to_string();
+        assert!(refusal.starts_with("member 2 runs an older version that does not support feature level"), "{refusal}");
+        ours.note(&identity(2, &LIST, 7).greeting(None, 0)).unwrap();
+    }
+
+    #[test]
+    fn only_an_established_successor_configured_at_the_called_address_dismisses_a_member() {
+        let ours = identity(1, &LIST, 7);
+        ours.joined.store(true, Ordering::Relaxed);
+        let successor = identity(2, &[(2, "b:2")], 8).greeting(None, 0);
+        let successor = Greeting { joined: true, established: true, first_zxid: 1, ..successor };
+
+        ours.check_superseded(&successor, &["elsewhere:2".into()]);
+        ours.check_superseded(&Greeting { established: false, ..successor.clone() }, &["b:2".into()]);
+        assert_eq!(*ours.dismissal().borrow(), None);
+
+        ours.check_superseded(&successor, &["b:2".into()]);
+        assert_eq!(*ours.dismissal().borrow(), Some(Dismissal::Superseded { successor: 8 }));
+    }
+
+    #[test]
+    fn call_without_a_greeting_is_refused() {
+        let ours = identity(1, &LIST, 0);
+
+        assert!(ours.admit(&MetadataMap::new()).is_err());
+    }
+}

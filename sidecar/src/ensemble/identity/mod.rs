@@ -1,0 +1,244 @@
+//! Which ensemble this member belongs to, and who else is in it. Only this module decides that; the layers above report
+//! what they have read from disk, applied or received.
+//!
+//! - [`MemberIdentity`]: this member's id, disk and ensemble, and whether it may vote;
+//! - [`known`] and [`registered_disks`]: the members, their addresses and their disks;
+//! - [`lineage`]: whether one ensemble supersedes another;
+//! - [`handshake`]: what members exchange about all this, and whether a peer is accepted;
+//! - [`stale_disk`]: whether this member's data directory is an outdated copy.
+
+pub(super) mod handshake;
+pub(super) mod known;
+pub(super) mod lineage;
+pub(super) mod list;
+pub(super) mod refusal;
+mod refusal_log;
+pub(super) mod registered_disks;
+mod sightings;
+pub(super) mod stale_disk;
+
+use std::{
+    io,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
+    },
+};
+
+use quorate_tree::{Limits, MemberId, Zxid};
+use tokio::sync::watch;
+use tracing::info;
+
+use self::{
+    known::KnownMembers, lineage::Lineage, list::Addresses, refusal_log::RefusalLog, sightings::Sightings,
+    stale_disk::StaleDiskCheck,
+};
+use super::{config::EnsembleConfig, store::disk::Credentials};
+use crate::{planted::planted, storage::DataDir};
+
+/// Who this member is, as far as it matters to the others.
+#[derive(Debug)]
+pub(crate) struct MemberIdentity {
+    member: MemberId,
+    disk_id: u64,
+    incarnation: AtomicU64,
+    limits: Limits,
+    known: Arc<KnownMembers>,
+    zookeeper_address: String,
+    feed_address: String,
+    /// Where it listens for the others, as far as that says anything.
+    peer_address: String,
+    joined: AtomicBool,
+    ensemble_id: AtomicU64,
+    first_zxid: AtomicU64,
+    /// Whether this disk may found an ensemble with others: it stands for no other one, and the list names its member.
+    may_bootstrap: bool,
+    /// The list of its settings, unless they also name places where it can ask for the members.
+    only_list: Option<Addresses>,
+    sightings: Sightings,
+    /// Set when this member learns that it must stop for good.
+    dismissal: watch::Sender<Option<Dismissal>>,
+    /// Of the rules that the ensemble follows.
+    level: AtomicU32,
+    may_vote: watch::Sender<bool>,
+    /// From when it speaks with others.
+    stale_disk: OnceLock<Arc<StaleDiskCheck>>,
+    refusals: RefusalLog,
+}
+
+/// Why a member must stop and never start with its data directory again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Dismissal {
+    /// An operator removed it.
+    Removed,
+    /// A restore or recovery replaced its ensemble.
+    Superseded { successor: u64 },
+}
+
+impl MemberIdentity {
+    /// `accepted` is the list with which the disk joined, if it did.
+    pub(crate) fn new(config: &EnsembleConfig, credentials: Credentials, accepted: Option<Addresses>) -> Self {
+        // What stood for nowhere may have been put right since.
+        let accepted = accepted.filter(|accepted| !list::is_still(accepted, &config.peers));
+        let members = accepted.unwrap_or_else(|| config.peers.clone());
+        let known = Arc::new(KnownMembers::new(config.member, members, config.limits));
+        if credentials.ensemble_id != 0 {
+            known.bind(credentials.ensemble_id);
+        }
+        Self {
+            member: config.member,
+            disk_id: credentials.disk_id,
+            incarnation: AtomicU64::new(credentials.incarnation),
+            limits: config.limits,
+            known,
+            feed_address: config.feed_address.clone().unwrap_or_default(),
+            zookeeper_address: config.zookeeper_address.clone().unwrap_or_default(),
+            peer_address: Some(&config.peer_address).filter(|own| !list::is_wildcard(own)).cloned().unwrap_or_default(),
+            joined: AtomicBool::new(credentials.joined),
+            ensemble_id: AtomicU64::new(credentials.ensemble_id),
+            first_zxid: AtomicU64::new(0),
+            may_bootstrap: !credentials.replaces_lost && config.peers.contains_key(&config.member),
+            only_list: config.join.is_empty().then(|| config.peers.clone()),
+            sightings: Sightings::default(),
+            dismissal: watch::Sender::default(),
+            level: AtomicU32::new(0),
+            may_vote: watch::Sender::new(credentials.joined || planted("let-an-empty-disk-vote")),
+            stale_disk: OnceLock::new(),
+            refusals: RefusalLog::new(config.member),
+        }
+    }
+
+    pub(crate) fn member(&self) -> MemberId {
+        self.member
+    }
+
+    pub(crate) fn disk_id(&self) -> u64 {
+        self.disk_id
+    }
+
+    pub(crate) fn incarnation(&self) -> u64 {
+        self.incarnation.load(Ordering::Relaxed)
+    }
+
+    /// This member goes on as after a further start, which its identity file counts already.
+    pub(crate) fn set_incarnation(&self, incarnation: u64) {
+        self.incarnation.store(incarnation, Ordering::Relaxed);
+    }
+
+    pub(crate) fn joined(&self) -> bool {
+        self.joined.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn ensemble_id(&self) -> u64 {
+        self.ensemble_id.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn lineage(&self) -> Lineage {
+        Lineage { ensemble_id: self.ensemble_id(), first_zxid: Zxid(self.first_zxid.load(Ordering::Relaxed)) }
+    }
+
+    pub(crate) fn set_first_zxid(&self, zxid: Zxid) {
+        self.first_zxid.store(zxid.0, Ordering::Relaxed);
+    }
+
+    /// Whether a version of the member list can belong to this ensemble. Version 0.2.0 could copy the list of a predecessor into a
+    /// restored ensemble, and save it there.
+    pub(crate) fn is_own_version(&self, version: Zxid) -> bool {
+        version == Zxid(0) || version >= self.lineage().first_zxid || planted("trust-foreign-members")
+    }
+
+    /// Where this member replicates to observers; empty if it does not.
+    pub(crate) fn feed_address(&self) -> &str {
+        &self.feed_address
+    }
+
+    /// Who the members are, and where.
+    pub(crate) fn known(&self) -> &Arc<KnownMembers> {
+        &self.known
+    }
+
+    /// Whether this disk may found an ensemble with others.
+    pub(crate) fn may_bootstrap(&self) -> bool {
+        let known = self.known.now();
+        self.may_bootstrap && !known.is_agreed() && known.members.contains_key(&self.member)
+    }
+
+    /// The list of its settings, if that is all it would know with an empty disk.
+    pub(crate) fn only_list(&self) -> Option<&Addresses> {
+        self.only_list.as_ref()
+    }
+
+    pub(crate) fn sightings(&self) -> &Sightings {
+        &self.sightings
+    }
+
+    /// Whether the leader has reported that this member was removed.
+    pub(crate) fn is_removed(&self) -> bool {
+        *self.dismissal.borrow() == Some(Dismissal::Removed)
+    }
+
+    /// Subscribes to the reason why this member must stop for good.
+    pub(crate) fn dismissal(&self) -> watch::Receiver<Option<Dismissal>> {
+        self.dismissal.subscribe()
+    }
+
+    /// Where clients of ZooKeeper connect to this member; empty if they cannot.
+    pub(crate) fn zookeeper_address(&self) -> &str {
+        &self.zookeeper_address
+    }
+
+    /// The disk has the data of this ensemble, whether it has joined or not: it speaks with no other one.
+    pub(crate) fn belongs_to(&self, ensemble_id: u64) {
+        self.ensemble_id.store(ensemble_id, Ordering::Relaxed);
+        self.known.bind(ensemble_id);
+    }
+
+    /// The disk was accepted into an ensemble, whose members are those that are known now.
+    pub(crate) async fn join(&self, dir: Arc<DataDir>, ensemble_id: u64) -> io::Result<()> {
+        // First, so that the saved list is not one that another ensemble supplied.
+        self.known.bind(ensemble_id);
+        // On disk before it is told: a vote that was given counts.
+        let list = self.known.now().text.clone();
+        let recorded = tokio::task::spawn_blocking(move || dir.set_joined(ensemble_id, &list)).await;
+        recorded.map_err(io::Error::other)?.map_err(io::Error::other)?;
+        self.belongs_to(ensemble_id);
+        self.joined.store(true, Ordering::Relaxed);
+        self.may_vote.send_replace(true);
+        info!(member = %self.member, ensemble = format_args!("{ensemble_id:016x}"), "joined the ensemble");
+        Ok(())
+    }
+
+    /// The ensemble follows this level of the rules: members that do not know it are refused.
+    pub(crate) fn set_level(&self, level: u32) {
+        self.level.store(level, Ordering::Relaxed);
+    }
+
+    /// This disk may vote although it does not know yet that it was accepted: nobody was anywhere, so that it may help to
+    /// found the ensemble, or its log says so.
+    pub(crate) fn let_vote(&self) {
+        self.may_vote.send_replace(true);
+    }
+
+    /// Whether this disk may vote and campaign, now and from now on.
+    pub(crate) fn may_vote(&self) -> watch::Receiver<bool> {
+        self.may_vote.subscribe()
+    }
+
+    /// Whether this disk takes part in elections now: it may vote, and has all that it acknowledged, as far as is known.
+    pub(crate) fn votes_now(&self) -> bool {
+        *self.may_vote.borrow() && !self.stale_disk.get().is_some_and(|check| check.has_forgotten())
+    }
+
+    /// From now on this member compares its past with what the others know of it, and tells them theirs.
+    pub(crate) fn set_stale_disk_check(&self, check: Arc<StaleDiskCheck>) {
+        // There is one for each start.
+        let _ = self.stale_disk.set(check);
+    }
+
+    /// Records that a leader's snapshot up to `index` is on this disk.
+    pub(crate) fn received_snapshot(&self, index: u64) {
+        if let Some(check) = self.stale_disk.get() {
+            check.received_snapshot.fetch_max(index, Ordering::Relaxed);
+        }
+    }
+}

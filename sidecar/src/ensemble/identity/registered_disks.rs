@@ -1,0 +1,180 @@
+//! Which disk is registered for each member: a copy of the tree's member table that can be read without the tree's
+//! lock.
+//!
+//! After a start it also includes the registrations in the log that are not applied yet, because a leader needs a
+//! majority of these disks to commit anything.
+//!
+//! An acknowledgement counts only if it comes from the registered disk, because a member that lost its disk has lost
+//! what it acknowledged. Until a majority of the disks is registered, no client write is accepted, so nothing can be
+//! lost and every member receives the log.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
+
+use futures_core::Stream;
+use futures_util::TryStreamExt;
+use openraft::EntryPayload;
+use parking_lot::RwLock;
+use quorate_tree::{Lane, MemberId, Op, Tree};
+use tokio::sync::Notify;
+
+use super::known::KnownMembers;
+use crate::ensemble::codec::{
+    command::decode_batch,
+    types::{BatchBytes, Entry, Membership},
+};
+
+/// The registered disks.
+#[derive(Debug)]
+pub(crate) struct RegisteredDisks {
+    known: Arc<KnownMembers>,
+    table: RwLock<Table>,
+    /// Members that have a vote.
+    voters: AtomicUsize,
+    /// Rung when the tree was looked at because it may have changed.
+    changed: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Table {
+    registered: BTreeMap<MemberId, u64>,
+    /// An operator has changed the members: that was agreed on, so writes were taken before.
+    has_desired_membership: bool,
+    /// How many there are.
+    members: usize,
+    writes_open: bool,
+}
+
+impl RegisteredDisks {
+    /// For these members.
+    pub(crate) fn new(known: Arc<KnownMembers>) -> Self {
+        Self { known, table: RwLock::default(), voters: AtomicUsize::new(0), changed: Notify::new() }
+    }
+
+    /// Takes over what the tree says after it changed.
+    pub(crate) fn refresh(&self, tree: &Tree) {
+        // Both at once: who sees that writes are taken sees also whom it may not feed any more.
+        *self.table.write() = self.table_of(tree.disks().collect(), tree.roster().is_some());
+        self.changed.notify_one();
+    }
+
+    /// Resolves when disks were registered since the last time, or the tree was replaced. For one who waits.
+    ///
+    /// Cancel safe.
+    pub(crate) async fn changed(&self) {
+        self.changed.notified().await;
+    }
+
+    /// Takes over what the log says behind that, in its order. Gives the newest lane of each member in it, with the seq
+    /// that comes next.
+    pub(crate) async fn scan_log(
+        &self,
+        entries: impl Stream<Item = io::Result<Entry>>,
+    ) -> io::Result<BTreeMap<MemberId, Lane>> {
+        let mut entries = std::pin::pin!(entries);
+        let mut positions = BTreeMap::new();
+        while let Some(entry) = entries.try_next().await? {
+            let EntryPayload::Normal(BatchBytes(batch)) = entry.payload else { continue };
+            for command in decode_batch(batch).map_err(io::Error::other)?.commands {
+                let next = Lane { seq: command.lane.seq + 1, ..command.lane };
+                let newest = positions.entry(next.member).or_insert(next);
+                // What is sent again comes behind what came after it.
+                if newest.incarnation != next.incarnation || newest.seq < next.seq {
+                    *newest = next;
+                }
+                if let Op::RegisterMember { member, disk_id, .. } = command.op {
+                    let mut table = self.table.write();
+                    let mut registered = std::mem::take(&mut table.registered);
+                    registered.insert(member, disk_id);
+                    *table = self.table_of(registered, table.has_desired_membership);
+                }
+            }
+            // It may be a long log.
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(positions)
+    }
+
+    fn table_of(&self, registered: BTreeMap<MemberId, u64>, has_desired_membership: bool) -> Table {
+        let known = self.known.now();
+        let count = known.members.keys().filter(|member| registered.contains_key(member)).count();
+        let members = known.members.len();
+        let has_desired_membership = has_desired_membership || known.is_agreed();
+        Table {
+            registered,
+            has_desired_membership,
+            members,
+            writes_open: has_desired_membership || count > members / 2,
+        }
+    }
+
+    /// So many members have a vote from now on.
+    pub(crate) fn set_voters(&self, membership: &Membership) {
+        let joint = membership.get_joint_config().iter();
+        self.voters.store(joint.map(BTreeSet::len).min().unwrap_or_default(), Ordering::Relaxed);
+    }
+
+    /// Whether client writes may be taken: a majority of disks is registered, and has votes. An ensemble that begins with a backup
+    /// has one voter, which would acknowledge writes that are on no other disk.
+    pub(crate) fn writes_open(&self) -> bool {
+        let table = self.table.read();
+        table.has_desired_membership || table.writes_open && self.voters.load(Ordering::Relaxed) > table.members / 2
+    }
+
+    pub(crate) fn registered(&self, member: MemberId) -> Option<u64> {
+        self.table.read().registered.get(&member).copied()
+    }
+
+    /// The member a disk is registered for.
+    pub(crate) fn member_with(&self, disk_id: u64) -> Option<MemberId> {
+        let table = self.table.read();
+        table.registered.iter().find_map(|(member, registered)| (*registered == disk_id).then_some(*member))
+    }
+
+    /// Whether a disk may be given the log, and has a say.
+    pub(crate) fn may_feed(&self, member: MemberId, disk_id: u64) -> bool {
+        let table = self.table.read();
+        match table.registered.get(&member) {
+            Some(registered) => *registered == disk_id,
+            None => !table.writes_open,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_tree::Limits;
+
+    use super::*;
+
+    fn table(registered: &[(u8, u64)]) -> RegisteredDisks {
+        let members = [1, 2, 3].map(|id| (MemberId(id), format!("host{id}:1"))).into();
+        let disks = RegisteredDisks::new(KnownMembers::new(MemberId(1), members, Limits::DEFAULT).into());
+        let registered: BTreeMap<_, _> = registered.iter().map(|(member, disk)| (MemberId(*member), *disk)).collect();
+        *disks.table.write() = disks.table_of(registered, false);
+        disks
+    }
+
+    #[test]
+    fn everybody_is_fed_until_client_writes_are_taken() {
+        let disks = table(&[(1, 11)]);
+
+        assert!(disks.may_feed(MemberId(2), 22));
+        assert!(!disks.may_feed(MemberId(1), 12), "but not another disk than the registered one");
+    }
+
+    #[test]
+    fn only_registered_disks_are_fed_once_client_writes_are_taken() {
+        let disks = table(&[(1, 11), (2, 22)]);
+
+        assert!(disks.may_feed(MemberId(2), 22));
+        assert!(!disks.may_feed(MemberId(2), 23));
+        assert!(!disks.may_feed(MemberId(3), 33));
+    }
+}

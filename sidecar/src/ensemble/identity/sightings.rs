@@ -1,0 +1,76 @@
+//! What other servers have recently claimed about themselves. The claims are unverified: they are shown to operators,
+//! and can delay a bootstrap.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use parking_lot::Mutex;
+use quorate_tree::MemberId;
+
+use super::lineage::Lineage;
+use crate::clock::{Clock, Moment};
+
+/// Anybody may say that it would like to be a member.
+const APPLICANTS_MAX: usize = 16;
+
+/// Whoever still runs calls again well within this time.
+const REMEMBERED_FOR: Duration = Duration::from_secs(10);
+
+/// Who was seen lately.
+#[derive(Debug, Default)]
+pub(crate) struct Sightings {
+    /// Those that would like to be added, with where they say that they are, and when they last called.
+    applicants: Mutex<BTreeMap<MemberId, (String, Moment)>>,
+    /// When a member that has joined was seen last, whoever that was.
+    joined: Mutex<Option<Moment>>,
+    /// The latest ensemble that responded to a request of this member, and when it last did.
+    latest: Mutex<Option<(Lineage, Moment)>>,
+}
+
+impl Sightings {
+    pub(super) fn saw_joined(&self) {
+        *self.joined.lock() = Some(Clock::now());
+    }
+
+    /// Whether there seems to be an ensemble already.
+    pub(crate) fn has_seen_joined(&self) -> bool {
+        self.joined.lock().is_some_and(is_recent)
+    }
+
+    /// Records that a member of this ensemble responded.
+    pub(super) fn saw_ensemble(&self, lineage: Lineage) {
+        if self.successor_of(lineage).is_none() {
+            *self.latest.lock() = Some((lineage, Clock::now()));
+        }
+    }
+
+    /// An ensemble that responded recently and supersedes this one.
+    pub(super) fn successor_of(&self, lineage: Lineage) -> Option<Lineage> {
+        let (latest, at) = (*self.latest.lock())?;
+        (is_recent(at) && latest.supersedes(lineage)).then_some(latest)
+    }
+
+    pub(super) fn record_applicant(&self, member: u32, address: &str) {
+        let Some(member) = u8::try_from(member).ok().filter(|id| (1..=254).contains(id)).map(MemberId) else { return };
+        let mut applicants = self.applicants.lock();
+        applicants.retain(|_, (_, at)| is_recent(*at));
+        if applicants.len() < APPLICANTS_MAX || applicants.contains_key(&member) {
+            applicants.insert(member, (address.to_owned(), Clock::now()));
+        }
+    }
+
+    /// It is a member by now.
+    pub(super) fn came_in(&self, member: MemberId) {
+        self.applicants.lock().remove(&member);
+    }
+
+    /// Those that would like to be added, and where they say that they are.
+    pub(crate) fn applicants(&self) -> BTreeMap<MemberId, String> {
+        let applicants = self.applicants.lock();
+        let recent = applicants.iter().filter(|(_, (_, at))| is_recent(*at));
+        recent.map(|(member, (address, _))| (*member, address.clone())).collect()
+    }
+}
+
+fn is_recent(at: Moment) -> bool {
+    Clock::now().since(at) < REMEMBERED_FOR
+}

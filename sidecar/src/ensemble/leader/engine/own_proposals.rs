@@ -1,0 +1,146 @@
+//! The commands that the leader itself proposes in one term, in order.
+//!
+//! They use the proposal stream of member 0 with the term as its incarnation, so a decision of one leader is never
+//! applied in the term of another, which may have renewed the session. A command stays here until it is applied, and is
+//! proposed again if its entry is rejected.
+//!
+//! Limits: one batch of session expirations, one batch of reaped nodes, and the disk registrations.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use quorate_tree::{Author, Lane, Op};
+
+use crate::ensemble::{codec::command::encode_proposal, pending::proposal_stream::LEADER_STREAM};
+
+/// The open proposals of the leader itself.
+#[derive(Debug)]
+pub(super) struct OwnProposals {
+    term: u64,
+    /// The seq of the first in the list; the others follow without holes.
+    first: u64,
+    open: VecDeque<OwnProposal>,
+    /// So many of them are in log entries.
+    sent: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct OwnProposal {
+    pub(super) proposal: Bytes,
+    /// An entry with this stamp or a later one does what it says.
+    pub(super) stamp_ms_min: i64,
+}
+
+impl OwnProposals {
+    pub(super) fn new(term: u64) -> Self {
+        Self { term, first: 1, open: VecDeque::new(), sent: 0 }
+    }
+
+    /// Puts a command at the end, and says its seq. With an earlier stamp than this the command would be refused.
+    pub(super) fn propose(&mut self, op: Op, stamp_ms_min: i64) -> u64 {
+        let seq = self.first + self.open.len() as u64;
+        let lane = Lane { member: LEADER_STREAM, incarnation: self.term, seq };
+        let proposal = encode_proposal(lane, Author::default(), op, String::new());
+        self.open.push_back(OwnProposal { proposal, stamp_ms_min });
+        seq
+    }
+
+    /// The first that is in no log entry.
+    pub(super) fn next_unsent(&self) -> Option<&OwnProposal> {
+        self.open.get(self.sent)
+    }
+
+    /// What [`Self::next_unsent`] shows is in a log entry now.
+    pub(super) fn sent_one(&mut self) {
+        self.sent += 1;
+    }
+
+    /// All before `next` were applied.
+    pub(super) fn applied_below(&mut self, next: u64) {
+        let applied = next.saturating_sub(self.first).min(self.open.len() as u64);
+        self.first += applied;
+        let applied = usize::try_from(applied).expect("it is at most a length");
+        self.open.drain(..applied);
+        self.sent = self.sent.saturating_sub(applied);
+    }
+
+    /// The oldest seq that is not applied, if there is one.
+    pub(super) fn oldest(&self) -> Option<u64> {
+        (!self.open.is_empty()).then_some(self.first)
+    }
+
+    /// All that is open goes into log entries again, with any stamp: what needed a later one may be refused, and is found
+    /// due again.
+    pub(super) fn send_again(&mut self) {
+        self.sent = 0;
+        for own in &mut self.open {
+            own.stamp_ms_min = i64::MIN;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_tree::SessionId;
+
+    use super::*;
+    use crate::ensemble::codec::command::decode_head;
+
+    fn propose(stream: &mut OwnProposals, stamp_ms_min: i64) -> u64 {
+        stream.propose(Op::ExpireSession { session: SessionId(1), attachment: 1, nodes_max: 1 }, stamp_ms_min)
+    }
+
+    fn send_all(stream: &mut OwnProposals) -> Vec<(Lane, i64)> {
+        let mut sent = Vec::new();
+        while let Some(own) = stream.next_unsent() {
+            sent.push((decode_head(&own.proposal).unwrap().lane, own.stamp_ms_min));
+            stream.sent_one();
+        }
+        sent
+    }
+
+    /// The tree applies nothing of an earlier incarnation once it has heard of a later one.
+    #[test]
+    fn incarnation_of_the_leaders_stream_is_its_term() {
+        let mut stream = OwnProposals::new(7);
+        let seqs = [propose(&mut stream, 0), propose(&mut stream, 0)];
+
+        let lanes = send_all(&mut stream).into_iter().map(|(stream, _)| stream);
+
+        assert_eq!(seqs, [1, 2]);
+        assert!(lanes.eq([1, 2].map(|seq| Lane { member: LEADER_STREAM, incarnation: 7, seq })));
+    }
+
+    #[test]
+    fn what_is_not_applied_goes_again_after_a_refusal_with_any_stamp() {
+        let mut stream = OwnProposals::new(7);
+        for stamp_ms_min in [10, 20, 30] {
+            propose(&mut stream, stamp_ms_min);
+        }
+        assert_eq!(send_all(&mut stream).len(), 3);
+
+        stream.applied_below(2);
+        assert_eq!((stream.oldest(), send_all(&mut stream).len()), (Some(2), 0));
+        stream.send_again();
+
+        let again = send_all(&mut stream).into_iter().map(|(stream, stamp_ms_min)| (stream.seq, stamp_ms_min));
+        assert!(again.eq([(2, i64::MIN), (3, i64::MIN)]));
+        stream.applied_below(4);
+        assert_eq!((stream.oldest(), propose(&mut stream, 0)), (None, 4));
+    }
+
+    /// A refused entry may have been applied all the same.
+    #[test]
+    fn what_is_applied_before_it_went_again_does_not_go() {
+        let mut stream = OwnProposals::new(7);
+        for _ in 0..3 {
+            propose(&mut stream, 0);
+        }
+        send_all(&mut stream);
+        stream.send_again();
+
+        stream.applied_below(3);
+
+        assert!(send_all(&mut stream).iter().map(|(stream, _)| stream.seq).eq([3]));
+    }
+}

@@ -1,0 +1,74 @@
+//! A follower's promise, given with each heartbeat response, not to vote for another member for a short time. The
+//! promises of a majority let the leader answer reads without a round trip
+//! (`docs/decisions/0017-fewer-round-trips.md`).
+//!
+//! openraft has a longer lease, which is discarded when the leader's process has exited. This promise always holds,
+//! unless the leader itself transfers leadership.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::{
+    clock::{Clock, Moment},
+    planted::planted,
+};
+
+/// The promise of this member.
+#[derive(Debug)]
+pub(crate) struct VotePromise {
+    lasts: Duration,
+    given: Mutex<Moment>,
+}
+
+impl VotePromise {
+    /// What this member promised before it was restarted holds as well.
+    pub(crate) fn new(lasts: Duration) -> Self {
+        Self { lasts, given: Mutex::new(Clock::now()) }
+    }
+
+    /// Before the Raft core sees a heartbeat: what it accepts after that is promised.
+    pub(crate) fn renew(&self) {
+        *self.given.lock() = Clock::now();
+    }
+
+    pub(crate) fn lasts(&self) -> Duration {
+        self.lasts
+    }
+
+    pub(crate) fn is_over(&self) -> bool {
+        self.remaining().is_zero() || planted("vote-during-a-read-lease")
+    }
+
+    /// Resolves when this member may vote.
+    ///
+    /// Cancel safe.
+    pub(crate) async fn over(&self) {
+        while !self.is_over() {
+            tokio::time::sleep(self.remaining()).await;
+        }
+    }
+
+    fn remaining(&self) -> Duration {
+        (*self.given.lock() + self.lasts).remaining()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn promise_lasts_from_the_last_heartbeat_on() {
+        const LASTS: Duration = Duration::from_millis(20);
+        let promise = VotePromise::new(LASTS);
+        promise.over().await;
+        assert!(promise.is_over());
+
+        let before = Clock::now();
+        promise.renew();
+        promise.over().await;
+
+        assert!(Clock::now().since(before) >= LASTS);
+    }
+}

@@ -1,0 +1,144 @@
+//! Checks that query the other members before this one starts: whether its disk belongs to their ensemble, and whether
+//! an unusable disk may be replaced.
+//!
+//! A damaged or outdated disk may still be the best copy that is left. It is therefore kept until a majority of the
+//! members serves without it, which proves that they have every acknowledged write.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    time::Duration,
+};
+
+use quorate_proto::peer::Greeting;
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use super::{finder::ask_at, tracker::saved_membership};
+use crate::{
+    ensemble::{
+        config::EnsembleConfig,
+        error::EnsembleError,
+        identity::{MemberIdentity, list},
+        peers::socket::PeerSockets,
+        store::disk::Credentials,
+    },
+    storage::{Unusable, set_aside},
+};
+
+/// How often the others are asked whether they serve.
+const ASKED_EVERY: Duration = Duration::from_millis(500);
+
+/// How often they are asked before a start goes on without an answer.
+const ASKED_AT_START_MAX: usize = 3;
+
+/// Refuses a disk whose ensemble is another one than that of the members in the settings. An ensemble of one would serve its own data
+/// to their clients.
+pub(crate) async fn refuse_foreign(
+    config: &EnsembleConfig,
+    identity: &MemberIdentity,
+    sockets: &PeerSockets,
+) -> Result<(), EnsembleError> {
+    let known = identity.known().now();
+    if !identity.joined() || list::is_still(&known.members, &config.peers) {
+        return Ok(());
+    }
+    let others = config.peers.iter().filter(|(member, _)| **member != config.member);
+    let others: Vec<&String> = others.map(|(_, address)| address).collect();
+    let mut answers = Vec::new();
+    for _ in 0..ASKED_AT_START_MAX {
+        answers = ask_at(others.clone(), identity, sockets, config.timing()).await;
+        if answers.iter().any(Result::is_ok) {
+            break;
+        }
+    }
+    let ours = identity.ensemble_id();
+    // Addresses of an old list may have gone to others since, who know nothing of this member.
+    let expects_this = |answer: &&Greeting| {
+        let theirs = list::parse(&answer.list).unwrap_or_default();
+        let addresses = theirs.get(&config.member).zip(config.peers.get(&config.member));
+        answer.joined && addresses.is_some_and(|(theirs, own)| list::may_be(theirs, own))
+    };
+    let found: BTreeSet<u64> = answers.iter().flatten().filter(expects_this).map(|answer| answer.ensemble_id).collect();
+    match found.first() {
+        Some(theirs) if !found.contains(&ours) => {
+            Err(EnsembleError::OtherEnsemble { ours, list: known.text.clone(), theirs: *theirs })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Waits until a majority of the members serves without this one, which must not run, and then sets aside what its directory holds.
+/// Says `false` at once, and changes nothing, where that is an operator's decision.
+///
+/// # Cancel safety
+/// Cancel safe: the next start ends what was begun.
+pub(crate) async fn replace_disk(config: &EnsembleConfig, dir: &Path, reason: &str) -> Result<bool, EnsembleError> {
+    let (settings, path) = (config.clone(), dir.to_owned());
+    let Some((identity, was_removed)) = tokio::task::spawn_blocking(move || successor(&settings, &path)).await? else {
+        return Ok(false);
+    };
+    let member = config.member;
+    warn!(
+        %member, reason,
+        "data directory is unusable; it will be quarantined and rebuilt once the other members have a quorum"
+    );
+    let hangup = CancellationToken::new();
+    let sockets = PeerSockets::new(hangup.clone(), None, config.timing(), config.security.clone());
+    let _hangup = hangup.drop_guard();
+    let mut told = None;
+    loop {
+        let serving = serving(config, &identity, &sockets).await;
+        // Nobody counts on a removed disk, and most of the roster may be such disks that are added again.
+        let needed = if was_removed { 1 } else { identity.known().now().members.len() / 2 + 1 };
+        if serving >= needed {
+            break;
+        }
+        if told.replace(serving) != Some(serving) {
+            warn!(
+                %member, serving, needed,
+                "waiting for the other members to form a quorum before quarantining the data directory"
+            );
+        }
+        tokio::time::sleep(ASKED_EVERY).await;
+    }
+    let (dir, reason) = (dir.to_owned(), reason.to_owned());
+    let kept = tokio::task::spawn_blocking(move || set_aside(&dir, &reason, true)).await??;
+    warn!(%member, kept = %kept.display(), "quarantined the data directory; rejoining with an empty one");
+    Ok(true)
+}
+
+/// Who asks in the place of the disk, with what that knew of the members, and whether it was removed. `None` if it is not to be
+/// replaced. Blocks on the disk.
+fn successor(config: &EnsembleConfig, dir: &Path) -> Option<(MemberIdentity, bool)> {
+    let Unusable { identity: lost, was_removed } = Unusable::look(dir)?;
+    if lost.as_ref().is_some_and(|lost| lost.member_id != config.member) {
+        return None;
+    }
+    let ensemble_id = lost.as_ref().map_or(0, |lost| lost.ensemble_id);
+    let credentials = Credentials { disk_id: 0, incarnation: 0, joined: false, ensemble_id, replaces_lost: true };
+    let identity = MemberIdentity::new(config, credentials, lost.and_then(|lost| list::parse(&lost.list)));
+    if let Some(desired) = saved_membership(dir, ensemble_id) {
+        identity.known().agreed(&desired);
+    }
+    let (members, joins) = (identity.known().now().members.len(), !config.join.is_empty());
+    // With one member or two there is no majority without this disk.
+    let may = if was_removed || members == 0 { joins } else { members > 2 };
+    may.then_some((identity, was_removed))
+}
+
+/// How many other members of this ensemble serve, under a leader that is not this member.
+async fn serving(config: &EnsembleConfig, identity: &MemberIdentity, sockets: &PeerSockets) -> usize {
+    let (known, me) = (identity.known().now(), u32::from(config.member.0));
+    let addresses: BTreeSet<&String> =
+        known.members.values().chain(config.peers.values()).chain(&config.join).collect();
+    let answers = ask_at(addresses, identity, sockets, config.timing()).await;
+    let answers: BTreeMap<u32, Greeting> =
+        answers.into_iter().flatten().map(|answer| (answer.member_id, answer)).collect();
+    let serves = |answer: &&Greeting| {
+        // The first release does not say whether it is ready.
+        let is_ready = answer.report.as_ref().is_none_or(|report| report.ready);
+        answer.joined && identity.hear(answer).is_ok() && is_ready && ![0, me].contains(&answer.leader)
+    };
+    answers.values().filter(serves).count()
+}

@@ -1,0 +1,320 @@
+//! Runs on the leader, and moves Raft's membership toward the desired one: every desired member votes, with its
+//! registered disk. [`next_step`](super::next_step) chooses each step.
+//!
+//! It also keeps `/zookeeper/config` up to date.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use openraft::{BasicNode, ChangeMembers, async_runtime::watch::WatchReceiver};
+use quorate_tree::{MemberId, Op};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, info, warn};
+
+use super::{
+    config_lines::member_lines,
+    next_step::{Disk, Present, Step, View},
+};
+use crate::{
+    ensemble::{
+        codec::{log_id_of, types::Membership},
+        config::Timing,
+        identity::{MemberIdentity, list::Addresses, registered_disks::RegisteredDisks},
+        leader::{queue::LeaderHandle, transfer::LeadershipTransfer},
+        leadership::Leadership,
+        peers::links::Links,
+        raft::state_machine::Raft,
+    },
+    replica::Replica,
+};
+
+/// A learner that lacks no more entries than this has caught up: so many are under way at any time.
+const LAG_MAX: u64 = 64;
+
+/// How soon the members are looked at again when all is as it should be. A peer is asked who it is no more often.
+const SETTLED_PAUSE: Duration = Duration::from_secs(1);
+
+/// Compares the members with what they should be.
+pub(crate) struct MembershipReconciler {
+    pub(crate) raft: Raft,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) identity: Arc<MemberIdentity>,
+    pub(crate) disks: Arc<RegisteredDisks>,
+    pub(crate) links: Links,
+    pub(crate) leader: LeaderHandle,
+    pub(crate) leadership: watch::Receiver<Leadership>,
+    pub(crate) hand_over: LeadershipTransfer,
+    pub(crate) timing: Timing,
+}
+
+type Change = ChangeMembers<u64, BasicNode>;
+
+impl MembershipReconciler {
+    /// Runs until stopped; idle while another member leads.
+    pub(crate) async fn run(mut self, stop: CancellationToken) {
+        loop {
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                term = Self::next_reign(&mut self.leadership) => match term {
+                    Some(term) => self.keep(term, &stop).await,
+                    None => return,
+                },
+            }
+        }
+    }
+
+    async fn next_reign(leadership: &mut watch::Receiver<Leadership>) -> Option<u64> {
+        let leads = leadership.wait_for(|leadership| leadership.leads).await.ok()?;
+        Some(leads.term)
+    }
+
+    /// As long as this member leads in `term`.
+    async fn keep(&self, term: u64, stop: &CancellationToken) {
+        let (mut leadership, mut known) = (self.leadership.clone(), self.identity.known().subscribe());
+        let ended = leadership.wait_for(|leadership| !leadership.leads || leadership.term != term);
+        let mut proposed = HashSet::new();
+        let keep = async {
+            self.has_applied(term).await;
+            loop {
+                while self.compare(term, &mut proposed).await {}
+                self.publish(term).await;
+                let pause = if self.is_settled() { SETTLED_PAUSE } else { self.timing.reconcile_every() };
+                // An operator who has changed the members waits for this.
+                _ = tokio::time::timeout_at(crate::clock::next_with_others(pause), known.changed()).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => {}
+            _ = ended => {}
+            () = keep => {}
+        }
+    }
+
+    /// Resolves when an entry of this term is applied. Until then the roster and the disks may be those of long ago.
+    async fn has_applied(&self, term: u64) {
+        let mut metrics = self.raft.metrics();
+        loop {
+            let applied = metrics.borrow_and_update().last_applied;
+            if applied.is_some_and(|applied| applied >= log_id_of(term, 0)) {
+                return;
+            }
+            if metrics.changed().await.is_err() {
+                // The reign ends with the core.
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
+    /// Gives Raft the new addresses of members whose disks answer there: they are not looked for at the old ones any more. Says whether
+    /// there were any.
+    async fn relocate(&self) -> bool {
+        let moving = self.identity.known().now().moving(&self.membership());
+        let asked = moving.into_iter().map(|(member, address)| async move {
+            self.links.find_at(member, &address).await.ok()?;
+            info!(%member, address, "member is reachable at its new address");
+            Some((member.0.into(), BasicNode::new(address)))
+        });
+        let found: BTreeMap<u64, BasicNode> = join_all(asked).await.into_iter().flatten().collect();
+        // No other node can take the place of one by this: every call names the disk that it is for.
+        !found.is_empty() && self.change(ChangeMembers::SetNodes(found), "update addresses").await
+    }
+
+    /// Whether every member answers, and votes with the disk that is registered for it, and nobody else does.
+    fn is_settled(&self) -> bool {
+        let (membership, known, links) = (self.membership(), self.identity.known().now(), self.links.all());
+        let is_as_registered = |member: &MemberId| {
+            *member == self.identity.member()
+                || links
+                    .get(member)
+                    .and_then(|link| link.known())
+                    .is_some_and(|greeting| self.disks.registered(*member) == Some(greeting.disk_id))
+        };
+        let wanted: BTreeSet<u64> = known.members.keys().map(|member| member.0.into()).collect();
+        let is_one_set = matches!(&membership.get_joint_config()[..], [voters] if *voters == wanted);
+        is_one_set
+            && known.leaving().is_empty()
+            && known.moving(&membership).is_empty()
+            && known.members.keys().all(is_as_registered)
+    }
+
+    /// Lets clients of ZooKeeper see who the members are, if what they see differs.
+    async fn publish(&self, term: u64) {
+        // Before, nobody is served.
+        if !self.disks.writes_open() {
+            return;
+        }
+        let published = self.replica.read(|tree| tree.published_config());
+        let own = (self.identity.member(), self.identity.zookeeper_address().to_owned());
+        let links = self.links.all();
+        let theirs = links.iter().filter_map(|(member, link)| Some((*member, link.known()?.zookeeper_address)));
+        let told: BTreeMap<MemberId, String> = theirs.chain([own]).collect();
+        let servers = member_lines(&self.shown(), &told, &published);
+        if servers != published {
+            // What is not taken is found to differ again.
+            self.leader.propose_own(term, vec![Op::PublishConfig { servers }]).await;
+        }
+    }
+
+    /// The members as they are found by others: what this one calls itself may say nothing of where it is. Those that an operator has
+    /// added are shown when they vote.
+    fn shown(&self) -> Addresses {
+        let (me, known) = (self.identity.member(), self.identity.known().now());
+        let mut shown = known.members.clone();
+        if known.is_agreed() {
+            let membership = self.membership();
+            shown.retain(|member, _| membership.voter_ids().any(|voter| voter == u64::from(member.0)));
+        } else {
+            self.links.name_as_others_do(me, &mut shown);
+        }
+        shown
+    }
+
+    /// Takes the next step. Says whether there may be another one at once.
+    pub(crate) async fn compare(&self, term: u64, proposed: &mut HashSet<(MemberId, u64)>) -> bool {
+        let present = self.present().await;
+        let step = self.view(present).next_step();
+        match step {
+            None => self.relocate().await,
+            Some(Step::Register(disks)) => {
+                self.register(term, disks, proposed).await;
+                // They count when that is applied.
+                false
+            }
+            Some(Step::EndChange) => {
+                self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), "leave the joint configuration").await
+            }
+            Some(Step::TakeOut(member)) => {
+                warn!(member, "member has a new disk; it cannot vote until it has caught up");
+                let change = if self.membership().voter_ids().any(|voter| voter == member) {
+                    ChangeMembers::RemoveVoters(BTreeSet::from([member]))
+                } else {
+                    ChangeMembers::RemoveNodes(BTreeSet::from([member]))
+                };
+                self.change(change, "remove a member whose disk was replaced").await
+            }
+            Some(Step::Feed(member)) => {
+                let known = self.identity.known().now();
+                let address = u8::try_from(member).ok().and_then(|member| known.members.get(&MemberId(member)));
+                let Some(address) = address else { return false };
+                info!(member, "adding member as a learner");
+                let learner = BTreeMap::from([(member, BasicNode::new(address))]);
+                self.change(ChangeMembers::AddNodes(learner), "add a learner").await
+            }
+            Some(Step::LetVote(voters)) => {
+                info!(?voters, "changing the set of voters");
+                self.change(ChangeMembers::ReplaceAllVoters(voters), "change the voters").await
+            }
+            Some(Step::HandOver(to)) => {
+                info!(to, "transferring leadership because this member is being removed");
+                let to = u8::try_from(to).ok().map(MemberId);
+                if let Err(error) = self.hand_over.run(to).await {
+                    warn!(%error, "failed to transfer leadership before removing this member; retrying");
+                }
+                false
+            }
+            Some(Step::Forget(member)) => {
+                let change = ChangeMembers::RemoveNodes(BTreeSet::from([member]));
+                self.change(change, "remove a learner").await
+            }
+        }
+    }
+
+    fn view(&self, present: Vec<(MemberId, u64)>) -> View {
+        let (membership, known) = (self.membership(), self.identity.known().now());
+        let present = present.into_iter().map(|(member, disk_id)| {
+            let disk = match self.disks.registered(member) {
+                Some(registered) if registered == disk_id => Disk::Registered,
+                Some(_) => Disk::Another,
+                None => Disk::New,
+            };
+            let id = member.0.into();
+            (id, Present { disk_id, disk, has_caught_up: self.has_caught_up(member) })
+        });
+        View {
+            leader: self.identity.member().0.into(),
+            wanted: known.members.keys().map(|member| member.0.into()).collect(),
+            is_agreed: known.is_agreed(),
+            voters: membership.get_joint_config().clone(),
+            learners: membership.learner_ids().collect(),
+            present: present.collect(),
+        }
+    }
+
+    /// The members that answer, with their disks.
+    async fn present(&self) -> Vec<(MemberId, u64)> {
+        let leader = Some(self.identity.member());
+        let links = self.links.all();
+        let asked = links.iter().map(|(member, link)| async move {
+            // Asked anew only if it had not joined, or calls to it failed since: a disk does not change under a connection.
+            let known = link.known().filter(|greeting| greeting.joined);
+            let greeting = match known {
+                Some(greeting) => greeting,
+                None => link.greet(leader).await.ok()?,
+            };
+            Some((*member, greeting.disk_id))
+        });
+        let mut present: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
+        present.push((self.identity.member(), self.identity.disk_id()));
+        present
+    }
+
+    /// All in one log entry.
+    async fn register(&self, term: u64, disks: Vec<(u64, u64)>, proposed: &mut HashSet<(MemberId, u64)>) {
+        // What has come to pass can come again: a disk that was replaced may be put back.
+        proposed.retain(|(member, disk_id)| self.disks.registered(*member) != Some(*disk_id));
+        let disks =
+            disks.into_iter().filter_map(|(member, disk_id)| Some((MemberId(u8::try_from(member).ok()?), disk_id)));
+        let disks: Vec<_> = disks.filter(|disk| !proposed.contains(disk)).collect();
+        if disks.is_empty() {
+            return;
+        }
+        // An ensemble that has a name keeps it.
+        let named = self.replica.read(|tree| tree.ensemble_id());
+        let ensemble_id = named.unwrap_or_else(|| rand::random_range(1..=u64::MAX));
+        let registration = |&(member, disk_id): &(MemberId, u64)| Op::RegisterMember { member, disk_id, ensemble_id };
+        // The leader's task may learn of its reign later than this one does: what it does not take is proposed again.
+        if self.leader.propose_own(term, disks.iter().map(registration).collect()).await {
+            for (member, disk_id) in &disks {
+                info!(%member, disk = format_args!("{disk_id:016x}"), "registering member disk");
+            }
+            proposed.extend(disks);
+        }
+    }
+
+    /// Whether a member can do a voter's work. One that has not applied its own registration gives no vote, and could not learn of it
+    /// without a leader.
+    fn has_caught_up(&self, member: MemberId) -> bool {
+        if member == self.identity.member() {
+            return true;
+        }
+        if !self.links.get(member).and_then(|link| link.known()).is_some_and(|greeting| greeting.joined) {
+            return false;
+        }
+        let id = u64::from(member.0);
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let matched = metrics.replication.as_ref().and_then(|replication| replication.get(&id)).copied().flatten();
+        matched.is_some_and(|matched| matched.index + LAG_MAX >= metrics.last_log_index.unwrap_or_default())
+    }
+
+    fn membership(&self) -> Membership {
+        self.raft.metrics().borrow_watched().membership_config.membership().clone()
+    }
+
+    /// Says whether it was made.
+    async fn change(&self, change: Change, what: &'static str) -> bool {
+        // Removed voters are removed altogether: as learners they would still be fed.
+        let changed = self.raft.change_membership(change, false).await;
+        if let Err(error) = &changed {
+            debug!(%error, what, "membership change failed; retrying");
+        }
+        changed.is_ok()
+    }
+}

@@ -1,0 +1,88 @@
+//! Computes an observer's liveness and readiness.
+
+use std::sync::Arc;
+
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    time::{Instant, sleep_until},
+};
+use tracing::info;
+
+use crate::ensemble::{
+    handle::Parts,
+    health::{
+        disk_space::monitor_observer_disk,
+        liveness::{CHECK_EVERY, Part},
+        status::{NotReady, Readiness},
+    },
+    topology::upstream::UpstreamView,
+};
+
+/// Runs until the observer stops.
+pub(super) async fn check_health(
+    parts: Arc<Parts>,
+    view: Arc<UpstreamView>,
+    readiness: watch::Sender<Readiness>,
+    follower: mpsc::Sender<oneshot::Sender<()>>,
+) {
+    // A log that hangs holds the follower up, too.
+    let liveness = parts.liveness.probe(Part::Applier, CHECK_EVERY, || async {
+        let (ask, answer) = oneshot::channel();
+        tokio::select! {
+            biased;
+            () = view.progress.notified() => {}
+            _ = async { (follower.send(ask).await, answer.await) } => {}
+        }
+    });
+    let all = async {
+        tokio::join!(liveness, watch_readiness(&view, &parts, &readiness), monitor_observer_disk(&parts.space))
+    };
+    parts.stop.run_until_cancelled(all).await;
+    readiness.send_replace(Readiness { missing: vec![NotReady::NoLeader, NotReady::NotJoined] });
+}
+
+/// Publishes what stands in the way of serving clients. Ends only when it is dropped.
+///
+/// An observer is ready while an upstream serves, and it has in good time what that had. This asks nothing of the leader.
+async fn watch_readiness(view: &UpstreamView, parts: &Parts, readiness: &watch::Sender<Readiness>) {
+    let (mut link, mut applied) = (view.link(), parts.replica.applied());
+    // An index that the upstream had, and when. The next one is noted when it is reached here.
+    let mut goal: Option<(u64, Instant)> = None;
+    let mut current_until = None;
+    loop {
+        let (heard, is_verified, theirs) = {
+            let link = link.borrow_and_update();
+            (link.heard, link.is_verified, link.state.applied_index)
+        };
+        let (now, ours) = (Instant::now(), applied.borrow_and_update().log_index);
+        let lost_at = heard.map(|heard| heard + parts.timing.observer_contact_lost()).filter(|at| now < *at);
+        if lost_at.is_none() || !is_verified {
+            (goal, current_until) = (None, None);
+        } else {
+            let (index, since) = goal.take().filter(|_| ours < theirs).unwrap_or((theirs, now));
+            if ours >= index || current_until.is_some_and(|until| now < until) {
+                current_until = Some(since + parts.timing.lag_max());
+            }
+            goal = (ours < index).then_some((index, since));
+        }
+        let missing = match lost_at {
+            // Clients that read without a majority must not take an empty tree for the last state.
+            None if ours == 0 => vec![NotReady::NoLeader, NotReady::NotJoined],
+            None => vec![NotReady::NoLeader],
+            Some(_) if current_until.is_some_and(|until| now < until) => Vec::new(),
+            Some(_) => vec![NotReady::CatchingUp],
+        };
+        let is_catching_up = missing == [NotReady::CatchingUp];
+        if readiness.borrow().missing != missing {
+            info!(ready = missing.is_empty(), ?missing, "readiness");
+            readiness.send_replace(Readiness { missing });
+        }
+        // Both senders live as long as the ensemble.
+        tokio::select! {
+            biased;
+            _ = link.changed() => {}
+            _ = applied.changed(), if is_catching_up => {}
+            () = sleep_until(lost_at.unwrap_or(now)), if lost_at.is_some() => {}
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! Proposals that this server relays for its downstream observers.
+//!
+//! They are kept until they are applied here and are resent on each new stream, so an observer is not affected when the
+//! route above its upstream changes. When an observer's connection closes, its proposals are dropped and the observer
+//! resends them.
+//!
+//! Limits: [`WINDOW_BYTES`] plus one frame per directly connected observer.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quorate_tree::{Lane, Tree};
+use tokio::sync::Notify;
+
+/// An observer sends no further proposals while so many bytes of them are not applied. So its upstream never has to stop reading,
+/// and heartbeats pass however much is written.
+pub(crate) const WINDOW_BYTES: usize = 256 << 10;
+
+/// Proposals that are not applied yet, in the order in which they travel.
+#[derive(Debug, Default)]
+pub(crate) struct Window {
+    proposals: VecDeque<(Lane, Bytes)>,
+    bytes: usize,
+}
+
+/// What all observers below have proposed.
+#[derive(Debug, Default)]
+pub(crate) struct RelayedProposals {
+    queues: Mutex<Queues>,
+    wake: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Queues {
+    by_id: BTreeMap<u64, Queue>,
+    last_id: u64,
+    /// Those with something to send, in their turns.
+    due: VecDeque<u64>,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    window: Window,
+    /// So many at its front were sent on the present stream.
+    sent: usize,
+}
+
+/// The queue of one connection, which is gone when this is dropped.
+#[derive(Debug)]
+pub(crate) struct Intake {
+    relayed: Arc<RelayedProposals>,
+    id: u64,
+}
+
+impl Window {
+    pub(crate) fn push(&mut self, lane: Lane, proposal: Bytes) {
+        self.bytes += proposal.len();
+        self.proposals.push_back((lane, proposal));
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) fn oldest(&self) -> Option<Lane> {
+        self.proposals.front().map(|(lane, _)| *lane)
+    }
+
+    /// Drops those at the front that are applied or never will be, and says how many.
+    pub(crate) fn release(&mut self, tree: &Tree) -> usize {
+        let is_over = |lane: &Lane| tree.next_in_lane(lane.member, lane.incarnation).is_none_or(|next| lane.seq < next);
+        let count = self.proposals.iter().take_while(|(lane, _)| is_over(lane)).count();
+        self.bytes -= self.proposals.drain(..count).map(|(_, proposal)| proposal.len()).sum::<usize>();
+        count
+    }
+}
+
+impl RelayedProposals {
+    pub(crate) fn open(self: &Arc<Self>) -> Intake {
+        let mut queues = self.queues.lock();
+        queues.last_id += 1;
+        Intake { relayed: self.clone(), id: queues.last_id }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn bytes(&self) -> usize {
+        self.queues.lock().by_id.values().map(|queue| queue.window.bytes).sum()
+    }
+
+    pub(crate) fn has_unsent(&self) -> bool {
+        !self.queues.lock().due.is_empty()
+    }
+
+    /// Adds about a window of what is unsent to a frame. Connections take turns.
+    pub(crate) fn fill(&self, frame: &mut Vec<Bytes>) {
+        let Queues { by_id, due, .. } = &mut *self.queues.lock();
+        let mut bytes = 0;
+        while bytes < WINDOW_BYTES
+            && let Some(id) = due.pop_front()
+        {
+            let Some(queue) = by_id.get_mut(&id) else { continue };
+            let Some((_, proposal)) = queue.window.proposals.get(queue.sent) else { continue };
+            bytes += proposal.len();
+            frame.push(proposal.clone());
+            queue.sent += 1;
+            due.push_back(id);
+        }
+    }
+
+    /// A new stream begins: everything is unsent.
+    pub(crate) fn rewind(&self) {
+        let Queues { by_id, due, .. } = &mut *self.queues.lock();
+        by_id.values_mut().for_each(|queue| queue.sent = 0);
+        *due = by_id.keys().copied().collect();
+    }
+
+    /// Resolves when something has come since the last time.
+    ///
+    /// Cancel safe.
+    pub(crate) async fn woken(&self) {
+        self.wake.notified().await;
+    }
+}
+
+impl Intake {
+    pub(crate) fn add(&self, proposals: Vec<(Lane, Bytes)>) {
+        let mut queues = self.relayed.queues.lock();
+        let window = &mut queues.by_id.entry(self.id).or_default().window;
+        proposals.into_iter().for_each(|(lane, proposal)| window.push(lane, proposal));
+        if !queues.due.contains(&self.id) {
+            queues.due.push_back(self.id);
+        }
+        drop(queues);
+        self.relayed.wake.notify_one();
+    }
+
+    /// Drops what is applied. Says whether there was any, and how many bytes are left.
+    pub(crate) fn release(&self, tree: &Tree) -> (bool, usize) {
+        let mut queues = self.relayed.queues.lock();
+        let Some(queue) = queues.by_id.get_mut(&self.id) else { return (false, 0) };
+        let count = queue.window.release(tree);
+        queue.sent = queue.sent.saturating_sub(count);
+        (count > 0, queue.window.bytes)
+    }
+}
+
+impl Drop for Intake {
+    fn drop(&mut self) {
+        let mut queues = self.relayed.queues.lock();
+        queues.by_id.remove(&self.id);
+        queues.due.retain(|id| *id != self.id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_tree::MemberId;
+
+    use super::*;
+
+    fn proposals(names: &[u8], bytes: usize) -> Vec<(Lane, Bytes)> {
+        let lane = Lane { member: MemberId::OBSERVER, incarnation: 1, seq: 1 };
+        names.iter().map(|name| (lane, vec![*name; bytes].into())).collect()
+    }
+
+    fn next(relayed: &RelayedProposals) -> Vec<u8> {
+        let mut frame = Vec::new();
+        relayed.fill(&mut frame);
+        frame.iter().map(|proposal| proposal[0]).collect()
+    }
+
+    #[test]
+    fn connections_take_turns_and_a_new_stream_gets_all_of_those_that_are_left() {
+        let relayed = Arc::<RelayedProposals>::default();
+        let (busy, quiet) = (relayed.open(), relayed.open());
+        busy.add(proposals(b"abc", WINDOW_BYTES / 2));
+        quiet.add(proposals(b"xy", 1));
+
+        assert_eq!(next(&relayed), b"axb");
+        assert_eq!(next(&relayed), b"yc");
+        assert!(!relayed.has_unsent());
+
+        drop(busy);
+        relayed.rewind();
+        assert_eq!(next(&relayed), b"xy");
+    }
+}

@@ -1,0 +1,84 @@
+//! Publishes the current leader from openraft's metrics, and reports when Raft stops.
+
+use std::time::Duration;
+
+use openraft::{ServerState, async_runtime::watch::WatchReceiver};
+use quorate_tree::MemberId;
+use tokio::{sync::watch, time::Instant};
+use tokio_util::sync::CancellationToken;
+
+use super::state_machine::Raft;
+use crate::{
+    clock::Clock,
+    ensemble::{
+        config::Timing,
+        error::EnsembleError,
+        leadership::{Contact, Leadership},
+    },
+    telemetry::metrics::EnsembleMetrics,
+};
+
+/// Publishes every change until told to stop, or until the Raft core ends; then says why. Measures how long there is no
+/// leader that a majority answers: the crate goes on naming one that has lost it.
+pub(crate) async fn follow(
+    raft: Raft,
+    leadership: watch::Sender<Leadership>,
+    mut contact: watch::Receiver<Contact>,
+    timing: Timing,
+    changes: EnsembleMetrics,
+    stop: CancellationToken,
+) -> Option<EnsembleError> {
+    let mut server = raft.server_metrics();
+    let mut last_leader = None;
+    // Since when, and how long before that the leader had been silent already.
+    let mut leaderless = Some((Clock::now(), Duration::ZERO));
+    loop {
+        let now = {
+            let metrics = server.borrow_and_update();
+            let leader = metrics.current_leader.filter(|_leader| metrics.vote.committed);
+            Leadership {
+                term: metrics.vote.leader_id.term,
+                leader: leader.and_then(|leader| u8::try_from(leader).ok()).map(MemberId),
+                leads: metrics.state == ServerState::Leader && leader == Some(metrics.id),
+            }
+        };
+        leadership.send_if_modified(|known| std::mem::replace(known, now) != now);
+        if now.leader.is_some() && now.leader != last_leader {
+            last_leader = now.leader;
+            changes.leader_changed();
+        }
+        let heard = *contact.borrow_and_update();
+        let lost_at = heard.lost_at(timing);
+        let silent = lost_at.is_some() && !heard.is_held(timing);
+        match (now.leader.filter(|_| !silent), leaderless) {
+            (Some(_), Some((since, silence))) => {
+                changes.leaderless.record(Clock::now().since(since) + silence);
+                leaderless = None;
+            }
+            (None, None) => {
+                let silence = heard.heard.filter(|_| silent).map(|heard| heard.elapsed());
+                leaderless = Some((Clock::now(), silence.unwrap_or_default()));
+            }
+            (Some(_), None) | (None, Some(_)) => {}
+        }
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => return None,
+            Ok(()) = contact.changed(), if silent => {}
+            () = tokio::time::sleep_until(lost_at.unwrap_or_else(Instant::now)), if lost_at.is_some() && !silent => {}
+            changed = server.changed() => {
+                if changed.is_err() {
+                    leadership.send_modify(|known| *known = Leadership { term: known.term, ..Leadership::default() });
+                    return Some(why_ended(&raft));
+                }
+            }
+        }
+    }
+}
+
+fn why_ended(raft: &Raft) -> EnsembleError {
+    match &raft.metrics().borrow_watched().running_state {
+        Ok(()) => EnsembleError::Ended,
+        Err(fatal) => EnsembleError::Raft(fatal.clone()),
+    }
+}

@@ -1,0 +1,182 @@
+//! The connection on which the leader replicates the log to one follower.
+//!
+//! A new leader finds the end of a follower's log by binary search. openraft opens a stream for each step, and commits
+//! nothing in the meantime. A stream whose requests have all been answered therefore passes its connection on to the
+//! next one.
+
+use std::{
+    fmt,
+    sync::Arc,
+    task::{Poll, ready},
+};
+
+use futures_util::{
+    Stream, StreamExt,
+    stream::{self, BoxStream},
+};
+use parking_lot::Mutex;
+use quorate_proto::peer::{AppendReply, AppendRequest, StreamKind, append_reply};
+use tonic::Status;
+
+use crate::ensemble::peers::{
+    link::{LinkError, PeerLink},
+    socket::PeerIo,
+    stream::PeerStream,
+};
+
+type Connection = PeerStream<PeerIo<quorate_tls::Stream>, BoxStream<'static, AppendRequest>, AppendReply>;
+
+/// Between two streams it holds the connection, and the disk at its other end.
+#[derive(Default)]
+pub(super) struct ReplicationStream(Arc<Mutex<Option<(Connection, u64)>>>);
+
+#[derive(Default, PartialEq)]
+struct Sent {
+    requests: u64,
+    is_all: bool,
+}
+
+impl ReplicationStream {
+    /// Sends these to a disk of the peer, and gives the replies. Cancel safe: the connection is closed.
+    pub(super) async fn exchange<S: Stream<Item = AppendRequest> + Send + Unpin + 'static>(
+        &self,
+        link: &PeerLink,
+        disk_id: u64,
+        requests: S,
+    ) -> Result<impl Stream<Item = Result<AppendReply, Status>> + use<S>, LinkError> {
+        let (sent, kept) = (Arc::<Mutex<Sent>>::default(), self.0.clone());
+        let requests = counted(requests, sent.clone()).boxed();
+        let left = kept.lock().take().filter(|(_, leads_to)| *leads_to == disk_id);
+        let mut connection = Some(match left {
+            Some((mut connection, _)) => {
+                connection.go_on_with(requests);
+                connection
+            }
+            None => link.exchange(StreamKind::Append, disk_id, requests).await?,
+        });
+        // After any other reply the follower ends the stream.
+        let mut matched = 0;
+        Ok(stream::poll_fn(move |cx| {
+            let Some(open) = &mut connection else { return Poll::Ready(None) };
+            let reply = open.poll_next_unpin(cx);
+            match &reply {
+                Poll::Ready(Some(Ok(AppendReply { result: Some(append_reply::Result::Matched(_)), .. }))) => {
+                    matched += 1
+                }
+                Poll::Pending if *sent.lock() == (Sent { requests: matched, is_all: true }) => {
+                    open.go_on_with(stream::pending().boxed());
+                    *kept.lock() = connection.take().map(|connection| (connection, disk_id));
+                    return Poll::Ready(None);
+                }
+                _ => {}
+            }
+            reply
+        }))
+    }
+}
+
+/// It ends, and the connection with it, only if there is no request at all: the crate would begin the next stream without ever
+/// having waited.
+fn counted<S: Stream + Unpin>(requests: S, sent: Arc<Mutex<Sent>>) -> impl Stream<Item = S::Item> {
+    let mut requests = requests.fuse();
+    stream::poll_fn(move |cx| {
+        let request = ready!(requests.poll_next_unpin(cx));
+        let mut sent = sent.lock();
+        sent.requests += u64::from(request.is_some());
+        sent.is_all = request.is_none() && sent.requests > 0;
+        if sent.is_all { Poll::Pending } else { Poll::Ready(request) }
+    })
+}
+
+impl fmt::Debug for ReplicationStream {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LogLine").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use futures_util::FutureExt;
+    use quorate_proto::peer::{LogId, Matched};
+    use quorate_tree::MemberId;
+    use tokio::{
+        net::{TcpListener, TcpStream},
+        time::timeout,
+    };
+
+    use super::*;
+    use crate::ensemble::{
+        config::Timing,
+        identity::{handshake::tests::identity, registered_disks::RegisteredDisks},
+        peers::{socket::PeerSockets, stream::Caller},
+    };
+
+    const PATIENCE: Duration = Duration::from_secs(60);
+
+    /// A link to a follower whose log is empty. Its replies have the number of their connection in place of a promise.
+    async fn link() -> PeerLink {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        tokio::spawn(async move {
+            for number in 1..=u32::MAX {
+                tokio::spawn(follow(listener.accept().await.unwrap().0, number));
+            }
+        });
+        let (identity, timing) = (Arc::new(identity(1, &[(1, "a:1"), (2, &address)], 0)), Timing::of(PATIENCE * 2));
+        let disks = Arc::new(RegisteredDisks::new(identity.known().clone()));
+        let sockets = PeerSockets::new(Default::default(), None, timing, None);
+        PeerLink::new(MemberId(2), &[address], identity, disks, &sockets, timing)
+    }
+
+    async fn follow(socket: TcpStream, number: u32) -> std::io::Result<()> {
+        let (replies, requests) = Caller::read(socket, PATIENCE).await?.accept::<AppendReply, AppendRequest>().await?;
+        let reply = |request: AppendRequest| {
+            let matched = append_reply::Result::Matched(Matched::default());
+            AppendReply {
+                result: Some(request.prev.map_or(matched, append_reply::Result::Conflict)),
+                promise_ms: number,
+                ..Default::default()
+            }
+        };
+        requests.map(|request| request.map(reply)).forward(replies).await
+    }
+
+    /// The connections on which two requests that match are answered.
+    async fn connections(line: &ReplicationStream, link: &PeerLink, disk_id: u64) -> Vec<u32> {
+        let requests = stream::repeat(AppendRequest::default()).take(2);
+        let replies = line.exchange(link, disk_id, requests).await.unwrap();
+        timeout(PATIENCE, replies.map(|reply| reply.unwrap().promise_ms).collect()).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_stream_that_was_answered_to_its_end_leaves_its_connection_to_the_next() {
+        let (line, link) = (ReplicationStream::default(), link().await);
+
+        assert_eq!(connections(&line, &link, 7).await, [1, 1]);
+        assert_eq!(connections(&line, &link, 7).await, [1, 1]);
+    }
+
+    #[tokio::test]
+    async fn another_disk_gets_another_connection() {
+        let (line, link) = (ReplicationStream::default(), link().await);
+
+        assert_eq!(connections(&line, &link, 7).await, [1, 1]);
+        assert_eq!(connections(&line, &link, 8).await, [2, 2]);
+    }
+
+    #[tokio::test]
+    async fn a_connection_is_not_kept_after_a_conflict() {
+        let (line, link) = (ReplicationStream::default(), link().await);
+        let request = AppendRequest { prev: Some(LogId::default()), ..Default::default() };
+        let mut replies = line.exchange(&link, 7, stream::iter([request])).await.unwrap();
+
+        let reply = timeout(PATIENCE, replies.next()).await.unwrap().unwrap().unwrap();
+
+        assert!(matches!(reply.result, Some(append_reply::Result::Conflict(_))));
+        assert!(replies.next().now_or_never().is_none(), "it is for the follower to end the stream");
+        drop(replies);
+        assert_eq!(connections(&line, &link, 7).await, [2, 2]);
+    }
+}

@@ -1,0 +1,122 @@
+//! Reads a member's identity, newest snapshot and log at startup.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use openraft::RaftLogReader;
+use quorate_tree::{Lane, MemberId, Roster, Tree};
+use tracing::info;
+
+use crate::{
+    ensemble::{
+        config::EnsembleConfig,
+        error::EnsembleError,
+        identity::{MemberIdentity, list, registered_disks::RegisteredDisks},
+        membership::tracker,
+        store::{
+            disk::EnsembleDisk,
+            log::LogStore,
+            snapshots::{SnapshotStore, align_log},
+        },
+    },
+    replica::Replica,
+    storage::{DataDir, DiskSpace, Log},
+};
+
+/// What is on disk, opened.
+pub(super) struct LoadedDisk {
+    pub(super) dir: Arc<DataDir>,
+    pub(super) log: Log,
+    pub(super) space: DiskSpace,
+    pub(super) snapshots: Arc<SnapshotStore>,
+    pub(super) identity: Arc<MemberIdentity>,
+    pub(super) disks: Arc<RegisteredDisks>,
+    /// The newest lanes in the log.
+    pub(super) logged_positions: BTreeMap<MemberId, Lane>,
+    /// The ensemble in which the snapshot has this disk registered.
+    pub(super) registered_in: Option<u64>,
+}
+
+impl LoadedDisk {
+    /// Fills the replica with it.
+    pub(super) async fn on(
+        disk: EnsembleDisk,
+        config: &EnsembleConfig,
+        replica: &Arc<Replica>,
+    ) -> Result<Self, EnsembleError> {
+        let accepted = list::parse(&disk.dir.identity().list);
+        let identity = Arc::new(MemberIdentity::new(config, disk.credentials(), accepted));
+        let EnsembleDisk { dir, log, snapshots, space } = disk;
+        if !identity.joined() && !config.peers.contains_key(&config.member) && config.join.is_empty() {
+            log.close().await;
+            return Err(EnsembleError::NotListed { member: config.member, list: list::text(&config.peers) });
+        }
+        let saved = tracker::saved_membership(dir.path(), identity.ensemble_id());
+        let disks = Arc::new(RegisteredDisks::new(identity.known().clone()));
+        let snapshots = Arc::new(SnapshotStore::new(snapshots, config.limits));
+        let logged_positions = load(&snapshots, &log, replica, &identity, &disks, saved).await;
+        if logged_positions.is_err() {
+            // It holds the directory, which may be set aside next.
+            log.close().await;
+        }
+        let logged_positions = logged_positions?;
+        let known = identity.known().now();
+        if identity.joined() && !list::is_still(&known.members, &config.peers) && !config.peers.is_empty() {
+            let (settings, members) = (list::text(&config.peers), &known.text);
+            info!(
+                settings,
+                members,
+                "the configured member list differs from the ensemble's membership; using it only to discover \
+                     members"
+            );
+        }
+        if disks.registered(config.member) == Some(identity.disk_id()) {
+            // It may have acknowledged writes before it applied its registration, and stopped in between.
+            identity.let_vote();
+        }
+        let own = (config.member, identity.disk_id());
+        let registered_in = replica.read(|tree| tree.ensemble_id().filter(|_| tree.disks().any(|disk| disk == own)));
+        if let Some(ensemble_id) = registered_in.filter(|_| !identity.joined()) {
+            identity.belongs_to(ensemble_id);
+        }
+        Ok(Self { dir: Arc::new(dir), log, space, snapshots, identity, disks, logged_positions, registered_in })
+    }
+}
+
+/// Fills the replica from the newest snapshot that is usable, and brings the log in line with it. Gives the newest lanes
+/// that are in the log.
+async fn load(
+    snapshot_store: &Arc<SnapshotStore>,
+    log: &Log,
+    replica: &Arc<Replica>,
+    identity: &MemberIdentity,
+    disks: &RegisteredDisks,
+    saved: Option<Roster>,
+) -> Result<BTreeMap<MemberId, Lane>, EnsembleError> {
+    let loading = {
+        let (snapshot_store, log, replica) = (snapshot_store.clone(), log.clone(), replica.clone());
+        move || -> Result<(), EnsembleError> {
+            if let Some((snapshot, tree)) = snapshot_store.load_newest(&log)? {
+                replica.install(tree, snapshot.index());
+            }
+            Ok(())
+        }
+    };
+    tokio::task::spawn_blocking(loading).await??;
+    identity.set_level(replica.read(Tree::level));
+    identity.set_first_zxid(replica.read(Tree::first_zxid));
+    if let Some(desired) = saved.filter(|desired| identity.is_own_version(desired.zxid)) {
+        identity.known().agreed(&desired);
+    }
+    let mut behind = 0;
+    if let Some(snapshot) = snapshot_store.current() {
+        align_log(log, &snapshot).await?;
+        if let Some(desired) = replica.read(|tree| tree.roster().cloned()) {
+            identity.known().agreed(&desired);
+        }
+        replica.read(|tree| disks.refresh(tree));
+        behind = snapshot.index() + 1;
+    }
+    let mut log = LogStore::new(log.clone());
+    let entries = log.entries_stream(behind..).await;
+    disks.scan_log(entries).await.map_err(EnsembleError::Log)
+}

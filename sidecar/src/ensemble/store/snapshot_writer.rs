@@ -1,0 +1,95 @@
+//! Writes a snapshot file, either from the local replica or from the chunks that another server sends.
+
+use std::{io, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::{Stream, TryStreamExt};
+use quorate_tree::Tree;
+use tokio::sync::mpsc;
+use tracing::warn;
+
+use super::{
+    rate_limiter::{DiskRateLimiter, Stopped},
+    snapshots::{SnapshotPoint, SnapshotStore, SnapshotWriteError, StoredSnapshot},
+};
+use crate::{clock::Clock, ensemble::error::SnapshotStoreError, replica::Replica, storage::DiskSpace};
+
+/// Nodes, sessions and outcomes visited under one hold of the replica's lock.
+pub(crate) const NODES_PER_PART: usize = 500;
+
+/// The chunks of a snapshot that may be buffered between its file and the socket.
+pub(crate) const PARTS_MAX: usize = 4;
+
+/// Writes the frozen state part by part; commands are applied between the parts.
+pub(crate) fn walk(
+    snapshot_store: &SnapshotStore,
+    replica: &Replica,
+    point: SnapshotPoint,
+    mut pace: DiskRateLimiter<impl Fn() -> Option<u64>>,
+    same_copy: impl Fn() -> bool,
+) -> Result<(StoredSnapshot, Duration), SnapshotWriteError> {
+    let mut draft = snapshot_store.begin(point)?;
+    let mut longest_hold = Duration::ZERO;
+    let mut next_part = || {
+        replica.with_tree_mut(|tree| {
+            let held_from = Clock::now();
+            let part = tree.frozen_part(NODES_PER_PART);
+            longest_hold = longest_hold.max(Clock::now().since(held_from));
+            part
+        })
+    };
+    while let Some(part) = next_part() {
+        // Where many nodes were deleted, a part may have visited none that is left.
+        if !part.is_empty() {
+            let began = Clock::now();
+            draft.write(&part)?;
+            pace.rest(Clock::now().since(began)).map_err(|Stopped| SnapshotWriteError::Stopped)?;
+        }
+    }
+    // A copy that was put in meanwhile is not frozen, and so looks like one that was walked to its end.
+    if !same_copy() {
+        return Err(SnapshotWriteError::Replaced);
+    }
+    Ok((draft.finish()?, longest_hold))
+}
+
+/// Writes a snapshot of `bytes` bytes to disk as its chunks arrive, and loads it. Only a complete and valid snapshot is kept.
+pub(crate) async fn receive(
+    store: Arc<SnapshotStore>,
+    space: DiskSpace,
+    point: SnapshotPoint,
+    bytes: u64,
+    chunks: impl Stream<Item = io::Result<Bytes>>,
+) -> io::Result<(StoredSnapshot, Tree)> {
+    // When it is full, the socket is not read.
+    let (sender, mut queue) = mpsc::channel::<Bytes>(PARTS_MAX);
+    let writing = tokio::task::spawn_blocking(move || {
+        store.make_room(bytes, &space)?;
+        let (mut draft, mut received) = (store.begin(point)?, 0);
+        while received <= bytes
+            && let Some(chunk) = queue.blocking_recv()
+        {
+            received += chunk.len() as u64;
+            draft.write(&chunk)?;
+        }
+        if received != bytes {
+            return Err(SnapshotStoreError::Incomplete { received, promised: bytes });
+        }
+        let stored = draft.finish()?;
+        let tree = store.load(&stored).inspect_err(|_| store.set_aside(&stored))?;
+        Ok((stored, tree))
+    });
+    let reading = async move {
+        let mut chunks = std::pin::pin!(chunks);
+        // A writer that has failed returns the reason.
+        while let Some(chunk) = chunks.try_next().await?
+            && sender.send(chunk).await.is_ok()
+        {}
+        io::Result::Ok(())
+    };
+    // The writer is awaited in every case, so that its temporary file is gone before the next attempt.
+    let (read, written) = (reading.await, writing.await?);
+    read.and(written.map_err(io::Error::from)).inspect_err(|error| {
+        warn!(%error, "failed to receive a snapshot; if this repeats, check free disk space and the network");
+    })
+}

@@ -1,0 +1,154 @@
+//! What an observer knows about its upstream, its ensemble and the members.
+
+use std::{net::SocketAddr, path::PathBuf};
+
+use parking_lot::Mutex;
+use quorate_proto::peer;
+use quorate_tree::{MemberId, Roster};
+use tokio::{
+    sync::{Notify, watch},
+    time::Instant,
+};
+
+use crate::{
+    ensemble::{
+        codec::types::Membership,
+        identity::{lineage::Lineage, list::Addresses},
+    },
+    planted::planted,
+    status::MemberStatus,
+};
+
+/// Written by the uplink and the follower.
+#[derive(Debug, Default)]
+pub(crate) struct UpstreamView {
+    link: watch::Sender<Link>,
+    pub(crate) members: Mutex<Vec<MemberStatus>>,
+    /// The ensemble that this observer follows. It only ever changes to a successor.
+    pub(crate) lineage: Mutex<Lineage>,
+    /// Where this process has set a copy aside.
+    pub(crate) set_aside: Mutex<Option<PathBuf>>,
+    /// Rung by the follower in the middle of long work.
+    pub(crate) progress: Notify,
+}
+
+/// The way to the members.
+#[derive(Debug, Default)]
+pub(crate) struct Link {
+    pub(crate) upstream: Option<SocketAddr>,
+    /// Why there is none.
+    pub(crate) trouble: String,
+    /// What the upstream said last; without its path once it is lost.
+    pub(crate) state: peer::FeedState,
+    /// When an upstream last served; none if one has said since that it does not.
+    pub(crate) heard: Option<Instant>,
+    /// Whether the copy was found to be equal to an upstream's.
+    pub(crate) is_verified: bool,
+}
+
+impl Link {
+    /// Whether the upstream serves, and has a way to a member.
+    pub(crate) fn serves(&self) -> bool {
+        self.state.serves && !self.state.path.is_empty()
+    }
+
+    pub(crate) fn is_worse_than(&self, other: &peer::FeedState) -> bool {
+        !self.serves() || self.state.leads && !other.leads
+    }
+
+    fn take(&mut self, state: peer::FeedState) {
+        self.state = state;
+        // A relay that looks for another upstream serves a little longer, and so do those below it.
+        self.heard = if self.serves() { Some(Instant::now()) } else { self.heard.filter(|_| self.state.serves) };
+    }
+}
+
+impl UpstreamView {
+    pub(crate) fn link(&self) -> watch::Receiver<Link> {
+        self.link.subscribe()
+    }
+
+    /// Checks that this observer may follow a sidecar of the given ensemble.
+    pub(crate) fn check_lineage(&self, theirs: Lineage) -> Result<(), String> {
+        let ours = *self.lineage.lock();
+        let (our_id, their_id) = (ours.ensemble_id, theirs.ensemble_id);
+        if [0, their_id].contains(&our_id) || theirs.supersedes(ours) || planted("return-to-predecessor") {
+            Ok(())
+        } else if ours.supersedes(theirs) {
+            Err(format!("belongs to ensemble {their_id:016x}, which was superseded by ensemble {our_id:016x}; stop it"))
+        } else {
+            Err(format!(
+                "belongs to ensemble {their_id:016x}, which is unrelated to this observer's ensemble {our_id:016x}; check --join, or \
+                 restart the observer with an empty data directory to follow that ensemble"
+            ))
+        }
+    }
+
+    /// Follows the given ensemble from now on, if [`Self::check_lineage`] allows it.
+    pub(crate) fn follow(&self, theirs: Lineage) -> Result<(), String> {
+        self.check_lineage(theirs)?;
+        let mut ours = self.lineage.lock();
+        // An upstream of version 0.2.0 does not send the first zxid.
+        if ours.ensemble_id != theirs.ensemble_id || ours.first_zxid < theirs.first_zxid {
+            *ours = theirs;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn connected(&self, upstream: SocketAddr, state: peer::FeedState) {
+        self.link.send_modify(|link| {
+            link.upstream = Some(upstream);
+            link.take(state);
+        });
+    }
+
+    pub(crate) fn told(&self, state: peer::FeedState) {
+        self.link.send_modify(|link| link.take(state));
+    }
+
+    pub(crate) fn lost(&self, trouble: String) {
+        self.link.send_modify(|link| {
+            (link.upstream, link.trouble) = (None, trouble);
+            link.state.path.clear();
+        });
+    }
+
+    pub(crate) fn set_verified(&self, now: bool) {
+        self.link.send_if_modified(|link| std::mem::replace(&mut link.is_verified, now) != now);
+    }
+
+    pub(crate) fn made_progress(&self) {
+        self.progress.notify_waiters();
+    }
+
+    /// Gives the addresses of the voters.
+    pub(crate) fn set_members(&self, membership: &Membership, desired: Option<Roster>) -> Addresses {
+        let mut moved = desired.unwrap_or_default().members;
+        let members = membership.nodes().filter_map(|(number, node)| {
+            let id = MemberId(u8::try_from(*number).ok()?);
+            let voter = membership.get_joint_config().iter().all(|voters| voters.contains(number));
+            Some(MemberStatus {
+                id,
+                peer_address: moved.remove(&id).unwrap_or_else(|| node.addr.clone()),
+                voter,
+                ..MemberStatus::default()
+            })
+        });
+        let mut known = self.members.lock();
+        *known = members.collect();
+        known.iter().filter(|member| member.voter).map(|member| (member.id, member.peer_address.clone())).collect()
+    }
+
+    pub(crate) fn kept_aside(&self) -> Option<PathBuf> {
+        self.set_aside.lock().clone().filter(|kept| kept.exists())
+    }
+
+    pub(crate) fn writes_refused(&self) -> bool {
+        self.link.borrow().state.writes_refused
+    }
+
+    /// What the upstream said last.
+    pub(crate) fn upstream_state(&self) -> peer::FeedState {
+        self.link.borrow().state.clone()
+    }
+}
