@@ -52,15 +52,19 @@ pub(crate) struct Timing {
 
 impl EnsembleConfig {
     pub(crate) fn check(&self) -> Result<(), EnsembleError> {
-        if self.member.0 == 0 || self.peers.keys().any(|member| member.0 == 0 || member.0 == 255) {
-            return Err(EnsembleError::MemberId);
+        let listed = self.peers.keys().find(|member| [0, 255].contains(&member.0));
+        if let Some(&id) = listed.or(Some(&self.member).filter(|member| member.0 == 0)) {
+            return Err(EnsembleError::MemberId { id });
         }
         let is_address = |address: &&String| address.parse::<Address>().is_ok();
         if let Some((member, address)) = self.peers.iter().find(|(_, address)| !is_address(address)) {
             return Err(EnsembleError::PeerAddress { member: *member, address: address.clone() });
         }
         if self.election_timeout_ms < ELECTION_TIMEOUT_MS_MIN {
-            return Err(EnsembleError::ElectionTimeout { ms_min: ELECTION_TIMEOUT_MS_MIN });
+            return Err(EnsembleError::ElectionTimeout {
+                ms: self.election_timeout_ms,
+                ms_min: ELECTION_TIMEOUT_MS_MIN,
+            });
         }
         Ok(())
     }
@@ -226,7 +230,7 @@ impl Timing {
         self.election / 60
     }
 
-    /// How long a gap in the own lane may stay before everything is sent again.
+    /// How long a gap in the own stream may stay before everything is sent again.
     pub(crate) fn gap_patience(self) -> Duration {
         self.election / 2
     }

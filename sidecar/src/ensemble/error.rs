@@ -14,20 +14,21 @@ use crate::storage::{DataDirError, NoRoom, OpenError, SnapshotError};
 /// Why an ensemble could not be started, or had to stop.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EnsembleError {
+    #[error("invalid member id {id}: expected a number from 1 to 254; correct --id or --ensemble")]
+    MemberId { id: MemberId },
     #[error(
-        "invalid member id: expected a number from 1 to 254; check --id and --ensemble (an observer has no --id and \
-         needs --join)"
+        "cannot start an observer without --join; pass the --feed-addr of a member, or pass --id to start a member"
     )]
-    MemberId,
-    #[error("member {member} is not in the member list ({list}); check --id and --ensemble")]
+    NoJoin,
+    #[error("cannot start member {member}: it is not in the member list ({list}); check --id and --ensemble")]
     NotListed { member: MemberId, list: String },
     #[error(
         "the data directory belongs to ensemble {ours:016x} ({list}), but the configured members belong to ensemble \
          {theirs:016x}; check --data-dir and --ensemble"
     )]
     OtherEnsemble { ours: u64, list: String, theirs: u64 },
-    #[error("election timeout is too short: it must be at least {ms_min} ms; raise --election-timeout-ms")]
-    ElectionTimeout { ms_min: u64 },
+    #[error("invalid election timeout {ms} ms: expected at least {ms_min} ms; raise --election-timeout-ms")]
+    ElectionTimeout { ms: u64, ms_min: u64 },
     #[error("invalid peer address {address} for member {member}: expected host:port; correct it in --ensemble")]
     PeerAddress { member: MemberId, address: String },
     #[error(
@@ -41,6 +42,8 @@ pub(crate) enum EnsembleError {
     OpenLog(#[from] OpenError),
     #[error("failed to read or write the Raft log (check the disk and its free space, then restart)")]
     Log(#[source] io::Error),
+    #[error("failed to decode an entry of the Raft log (run the version of Quorate that the members run)")]
+    Undecodable(#[source] Box<dyn Error + Send + Sync>),
     #[error(transparent)]
     Snapshot(#[from] SnapshotStoreError),
     #[error("failed to read the snapshot (check the disk and restart)")]
@@ -55,13 +58,13 @@ pub(crate) enum EnsembleError {
          directory away and restart with an empty one to rejoin the ensemble"
     )]
     Diverged { zxid: Zxid },
-    #[error(transparent)]
+    #[error("failed to derive the Raft timeouts (use the default --election-timeout-ms, and report this as a bug)")]
     RaftConfig(#[from] ConfigError),
-    #[error(transparent)]
+    #[error("Raft stopped after a fatal error (check the disk and the earlier log messages, then restart)")]
     Raft(#[from] Fatal<Types>),
     #[error("background task {task:?} panicked; restart the member and report this as a bug")]
     TaskPanicked { task: &'static str },
-    #[error(transparent)]
+    #[error("a task that accesses the data directory did not complete (restart, and report this as a bug)")]
     Panicked(#[from] JoinError),
     #[error("Raft stopped unexpectedly; restart the member and report this as a bug")]
     Ended,
@@ -74,7 +77,9 @@ impl EnsembleError {
             Self::DataDir(error) => error.is_damage(),
             Self::OpenLog(error) => error.is_damage(),
             Self::SnapshotLost { .. } | Self::Diverged { .. } => true,
-            Self::MemberId
+            Self::MemberId { .. }
+            | Self::NoJoin
+            | Self::Undecodable(_)
             | Self::NotListed { .. }
             | Self::OtherEnsemble { .. }
             | Self::ElectionTimeout { .. }
@@ -111,13 +116,13 @@ impl EnsembleError {
 pub(crate) enum SnapshotStoreError {
     #[error(transparent)]
     File(#[from] SnapshotError),
-    #[error("invalid snapshot header: {0}")]
+    #[error("invalid snapshot header: {0}; if this is a backup, use another copy or take a new one")]
     Head(#[from] codec::CodecError),
-    #[error("invalid snapshot content: {0}")]
+    #[error("failed to load a snapshot: {0}; use another copy, or the version of Quorate that wrote it")]
     Content(#[from] LoadError),
     #[error(transparent)]
     NoRoom(#[from] NoRoom),
-    #[error("incomplete snapshot: received {received} of {promised} bytes")]
+    #[error("incomplete snapshot: received {received} of {promised} bytes; check the network and the sender's log")]
     Incomplete { received: u64, promised: u64 },
     #[error(
         "inconsistent snapshot: the header is at zxid {head}, but the content is at zxid {content}; if this is a \
@@ -145,7 +150,7 @@ impl SnapshotStoreError {
 
 /// The ensemble has been stopped: what was asked will not be answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this member has stopped; retry on another member")]
+#[error("cannot complete the request: this member has stopped; retry on another member")]
 pub(crate) struct Stopped;
 
 /// Only a member can do that.
@@ -220,7 +225,7 @@ mod tests {
              device",
         );
         let head = SnapshotStoreError::Incomplete { received: 1, promised: 2 };
-        check(head.into(), "incomplete snapshot: received 1 of 2 bytes");
+        check(head.into(), "incomplete snapshot: received 1 of 2 bytes; check the network and the sender's log");
     }
 
     #[test]

@@ -46,11 +46,12 @@ fn first_zxid(tree: &Tree, now_ms: i64) -> Result<Zxid, BackupError> {
     if zxid > tree.zxid() && now_ms + CLOCKS_DIFFER_MS_MAX > tree.last_written_ms() {
         return Ok(zxid);
     }
-    Err(BackupError::Refused(
-        "this machine's clock is behind the timestamps in the data being restored; correct the clock and retry, \
-         because fencing tokens are derived from it"
-            .into(),
-    ))
+    Err(BackupError::Refused(format!(
+        "cannot restore: this machine's clock (Unix time {now_ms} ms) is behind the data (last written at {} ms, zxid \
+         {}); correct the clock and retry, because fencing tokens are derived from it",
+        tree.last_written_ms(),
+        tree.zxid()
+    )))
 }
 
 /// The entry that the snapshot stands for. Members compare their logs by terms and indexes: one that founds another ensemble, and has

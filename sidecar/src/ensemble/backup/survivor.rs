@@ -74,10 +74,11 @@ pub(super) async fn load(dir: &StoppedDir) -> Result<LastState, BackupError> {
         }
     }
     let last = last.ok_or_else(|| {
-        BackupError::Refused(
-            "the data directory contains no snapshot or log entries; recover from another member or restore a backup"
-                .into(),
-        )
+        BackupError::Refused(format!(
+            "cannot recover from member {}: its data directory contains no snapshot or log entries; recover from \
+             another member or restore a backup",
+            dir.identity().member_id
+        ))
     })?;
     let members = match tree.roster() {
         Some(desired) => voters.unwrap_or_else(|| desired.members.clone()),

@@ -33,7 +33,7 @@ pub(crate) enum CommandError {
     Format { found: u32 },
     #[error("{message} is missing its {field}")]
     Missing { message: &'static str, field: &'static str },
-    #[error("{what} {number} is not supported by this version")]
+    #[error("{what} {number} is not supported by this version; upgrade this server")]
     Unknown { what: &'static str, number: u64 },
     #[error("proposal of {bytes} bytes exceeds the limit of {PROPOSAL_BYTES_MAX} bytes")]
     TooLarge { bytes: usize },
@@ -182,7 +182,7 @@ pub(crate) fn encode_proposal(lane: Lane, author: Author, op: Op, traceparent: S
     bytes.into()
 }
 
-/// The same proposal at another place.
+/// The same proposal at another position.
 pub(crate) fn renumber_proposal(proposal: &Bytes, lane: Lane) -> Bytes {
     let proposal = EncodedProposal::decode(proposal.clone()).expect("it was encoded here");
     let renumbered =

@@ -20,7 +20,7 @@ use self::types::{BatchBytes, Entry, LeaderId, LogId, Membership, Vote};
 pub(crate) enum CodecError {
     #[error("{message} is missing its {field}")]
     Missing { message: &'static str, field: &'static str },
-    #[error("log entry has a payload type that this version does not support")]
+    #[error("log entry has a payload type that this version does not support; upgrade this server")]
     UnknownPayload,
     #[error("invalid membership: {0}")]
     Membership(String),

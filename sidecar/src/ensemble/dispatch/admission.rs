@@ -35,9 +35,9 @@ impl PeerService {
     ) -> Result<(), Status> {
         let link = self.links.get(peer);
         let link = link.ok_or_else(|| {
-            Status::unauthenticated(
-                "the caller's member id is this member's own or is unknown; check --id on each member",
-            )
+            Status::unauthenticated(format!(
+                "cannot accept a request from member {peer}: that id is unknown or is this member's own; check --id"
+            ))
         })?;
         if let Some(socket) = socket {
             check_certificate(peer, &link.addresses(), socket)?;

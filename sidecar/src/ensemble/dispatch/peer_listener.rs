@@ -25,8 +25,8 @@ use crate::{
     storage::CHUNK_BYTES_MAX,
 };
 
-/// Connections for calls that wait to be taken. When it is full, they wait in their own tasks, as many as the door has
-/// places.
+/// Connections for calls that wait to be taken. When it is full, they wait in their own tasks, as many as the listener has
+/// slots.
 const CALLERS_MAX: usize = 16;
 
 /// The largest message of a call is a part of a snapshot; what else there is in it has room in a greeting's.
@@ -85,7 +85,7 @@ async fn take_in(
     service: Arc<PeerService>,
     callers: mpsc::Sender<Connection>,
 ) {
-    // Members keep connections ready. They have no place yet, so those who come push them out if there are too many.
+    // Members keep connections ready. They have no slot yet, so those who come push them out if there are too many.
     let patience = if connection.is_secured() { Duration::MAX } else { limits::CONNECTION_OPENING_MAX };
     let first_byte = tokio::select! {
         biased;

@@ -12,7 +12,7 @@ use tokio::{sync::Semaphore, time::timeout};
 use tonic::Status;
 use tracing::{Instrument, debug, info};
 
-use super::{HOPS_MAX, pace::Pace, relay::Relay, sender::LogSender};
+use super::{HOPS_MAX, NO_ROUTE, pace::Pace, relay::Relay, sender::LogSender};
 use crate::{
     config::{Address, limits},
     ensemble::{
@@ -185,7 +185,7 @@ impl Service {
         }
         let path = self.ensemble.feed_state().path;
         if path.is_empty() || path.len() > HOPS_MAX || path.contains(&observer.process) {
-            return Err("the upstream has no usable route to a member (disconnected, too many hops, or a loop)".into());
+            return Err(NO_ROUTE.into());
         }
         let level = parts.replica.read(|tree| tree.level());
         if observer.level_max < level.max(OBSERVER_LEVEL) {

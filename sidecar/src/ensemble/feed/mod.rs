@@ -11,3 +11,7 @@ mod sender;
 
 /// No observer is further from a voter.
 pub(super) const HOPS_MAX: usize = 8;
+
+/// Why an observer cannot use an upstream whose path is empty, too long or circular.
+pub(super) const NO_ROUTE: &str =
+    "the upstream has no usable route to a member (disconnected, too many hops, or a loop); check its log";

@@ -25,7 +25,7 @@ use crate::ensemble::{
 /// More than an observer leaves unanswered. Beyond it, it is not read.
 const QUESTIONS_MAX: usize = 64;
 
-/// An observer that says nothing to so many signs of life loses its place: a process that stands still keeps its connections.
+/// An observer that says nothing to so many signs of life loses its slot: a process that stands still keeps its connections.
 const UNANSWERED_SIGNS_MAX: u32 = 6;
 
 /// The uplink of one observer, seen from above.

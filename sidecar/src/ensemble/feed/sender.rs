@@ -1,6 +1,6 @@
 //! Sends one observer what is applied here, at the pace at which it reads.
 //!
-//! Bounds: a place in the log and one frame. Nothing is kept for a slow observer: behind the beginning of the log it gets a
+//! Bounds: a position in the log and one frame. Nothing is kept for a slow observer: behind the beginning of the log it gets a
 //! snapshot.
 
 use std::{io, time::Duration};

@@ -38,10 +38,10 @@ use crate::{
     storage::EntryId,
 };
 
-/// Frames that wait to be sent. When it is full, nothing more is put into frames: what is open waits in the books.
+/// Frames that wait to be sent. When it is full, nothing more is put into frames: what is open waits in the queues.
 const FRAMES_MAX: usize = 4;
 
-/// Sends what the books hold to the leader.
+/// Sends what the queues hold to the leader.
 pub(crate) struct Forwarder {
     pub(crate) proposals: Arc<ProposalStream>,
     pub(crate) relayed: Arc<RelayedProposals>,
@@ -92,7 +92,7 @@ enum StreamEnd {
 }
 
 impl Forwarder {
-    /// Runs until stopped; then the books are closed.
+    /// Runs until stopped; then the queues are closed.
     pub(crate) async fn run(mut self, mut leadership: watch::Receiver<Leadership>, stop: CancellationToken) {
         let mut last_reign = None;
         let mut patience = self.timing.lag_checked_every();
@@ -135,7 +135,7 @@ impl Forwarder {
         self.proposals.close();
         self.keepalives.close();
         self.barriers.close();
-        // After the books, so that nobody begins to wait again.
+        // After the queues, so that nobody begins to wait again.
         self.replica.forget_waiting();
     }
 

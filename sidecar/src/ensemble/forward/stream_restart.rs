@@ -22,7 +22,7 @@ use crate::{
     storage::{DataDir, DataDirError},
 };
 
-/// Compares the lane with the tree whenever a disk was registered or the lane has begun.
+/// Compares the stream with the tree whenever a disk was registered or the stream has begun.
 pub(crate) struct StreamRestarter {
     pub(crate) proposals: Arc<ProposalStream>,
     pub(crate) replica: Arc<Replica>,
@@ -33,11 +33,11 @@ pub(crate) struct StreamRestarter {
     pub(crate) failure: Arc<Failure>,
 }
 
-/// What the tree says of the lane.
+/// What the tree says of the stream.
 enum Shown {
-    /// It has the lane of another disk, or of a later start: whoever looks for old copies finds that.
+    /// It has the stream of another disk, or of a later start: whoever looks for old copies finds that.
     Another,
-    /// It expects the lane from its beginning, although more of it was applied.
+    /// It expects the stream from its beginning, although more of it was applied.
     Forgotten,
     /// All is well; whether this member's disk is the registered one.
     Known { registered: bool },
@@ -60,7 +60,7 @@ impl StreamRestarter {
         }
     }
 
-    /// `installs` were there when the present lane began.
+    /// `installs` were there when the present stream began.
     async fn follow(&self, just_registered: bool, installs: &mut u64) -> Result<(), DataDirError> {
         match self.shown() {
             Shown::Another => {}
@@ -71,7 +71,7 @@ impl StreamRestarter {
             }
             Shown::Forgotten => {
                 let dir = self.dir.clone();
-                // On disk before it is told: no later start may have the same lane.
+                // On disk before it is told: no later start may have the same stream.
                 let start = tokio::task::spawn_blocking(move || dir.count_start()).await;
                 let incarnation = incarnation(self.identity.disk_id(), start.expect("it does not panic")?);
                 info!(
@@ -90,7 +90,7 @@ impl StreamRestarter {
         Ok(())
     }
 
-    /// Nothing is applied meanwhile, so tree and lane belong together.
+    /// Nothing is applied meanwhile, so tree and stream belong together.
     fn shown(&self) -> Shown {
         let member = self.identity.member();
         self.replica.read(|tree| match tree.next_in_lane(member, self.proposals.incarnation()) {

@@ -11,13 +11,10 @@ const ASKED_MAX: usize = 3;
 /// Why the ensemble cannot follow newer rules yet.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UpgradeError {
-    #[error(
-        "failed to check the version of member {member}: {reason}; make sure that it is running and reachable at its \
-         peer address, then retry"
-    )]
+    #[error("failed to check the version of member {member}: {reason}")]
     Silent { member: MemberId, reason: String },
-    #[error("member {member} runs version {version}, which does not support this feature level; upgrade it first")]
-    Older { member: MemberId, version: String },
+    #[error("member {member} runs version {version}, which does not support feature level {level}; upgrade it first")]
+    Older { member: MemberId, version: String, level: u32 },
     #[error(transparent)]
     Observer(#[from] IsObserver),
     #[error(transparent)]
@@ -52,7 +49,7 @@ impl Voter {
             return Ok(());
         }
         let silent = |reason: String| UpgradeError::Silent { member, reason };
-        let link = self.links.get(member).ok_or_else(|| silent("no address is known for it".into()))?;
+        let link = self.links.get(member).ok_or_else(|| silent("no address is known for it yet; retry".into()))?;
         let mut response = link.greet(None).await;
         for _ in 1..ASKED_MAX {
             if response.is_err() {
@@ -61,6 +58,6 @@ impl Voter {
         }
         let theirs = response.map_err(|error| silent(error.to_string()))?;
         let version = theirs.report.map_or_else(|| "0.1.0".into(), |report| report.version);
-        if theirs.level_max >= level { Ok(()) } else { Err(UpgradeError::Older { member, version }) }
+        if theirs.level_max >= level { Ok(()) } else { Err(UpgradeError::Older { member, version, level }) }
     }
 }

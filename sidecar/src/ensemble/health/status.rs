@@ -1,4 +1,4 @@
-//! How things stand with a member, for operators and for the doors.
+//! How things stand with a member, for operators and for the frontends.
 
 use std::{fmt, sync::Arc};
 

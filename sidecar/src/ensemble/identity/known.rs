@@ -93,7 +93,7 @@ impl Known {
         leaving
     }
 
-    /// The members that Raft has at another address than the roster, with the roster's.
+    /// The members that Raft has at another address than the desired membership, with the desired membership's.
     pub(crate) fn moving(&self, membership: &Membership) -> Addresses {
         let mut moving = self.members.clone();
         moving.retain(|member, address| {

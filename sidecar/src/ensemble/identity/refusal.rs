@@ -51,7 +51,7 @@ pub(crate) enum PeerRefusal {
          otherwise check the --data-dir of member {me}"
     )]
     OtherDisk { me: MemberId, peer: MemberId },
-    #[error("member {me} may have a stale data directory: {doubt}")]
+    #[error("member {me} may have a stale data directory: {doubt}; check its log and its --data-dir")]
     StaleDisk { me: MemberId, doubt: DiskDoubt },
     #[error("the peer address of member {peer} belongs to member {found}; check the addresses in --ensemble")]
     OtherMember { peer: MemberId, found: MemberId },

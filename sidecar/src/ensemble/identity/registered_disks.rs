@@ -71,7 +71,7 @@ impl RegisteredDisks {
         self.changed.notified().await;
     }
 
-    /// Takes over what the log says behind that, in its order. Gives the newest lane of each member in it, with the seq
+    /// Takes over what the log says behind that, in its order. Gives the newest stream position of each member in it, with the seq
     /// that comes next.
     pub(crate) async fn scan_log(
         &self,

@@ -48,7 +48,7 @@ pub(crate) struct StaleDiskCheck {
     pub(crate) log: Log,
     pub(crate) replica: Arc<Replica>,
     pub(crate) disks: Arc<RegisteredDisks>,
-    /// The newest lanes in the log as it was at the start: it may not be applied for a while.
+    /// The newest stream positions in the log as it was at the start: it may not be applied for a while.
     pub(crate) logged_positions: BTreeMap<MemberId, Lane>,
     pub(crate) metrics: WatchReceiverOf<Types, RaftMetrics<Types>>,
     /// The index up to which a leader knew entries to be acknowledged, when this disk did not have them.
@@ -57,7 +57,7 @@ pub(crate) struct StaleDiskCheck {
     pub(crate) received_snapshot: AtomicU64,
     /// Why this disk is an old copy, once that was found.
     pub(crate) is_old: watch::Sender<Option<Gap>>,
-    /// The newest lanes that were seen to be applied.
+    /// The newest stream positions that were seen to be applied.
     pub(crate) applied: Mutex<BTreeMap<MemberId, Lane>>,
     /// Held by who looks for them.
     pub(crate) looking: Mutex<()>,
@@ -98,7 +98,7 @@ impl StaleDiskCheck {
         Some(peer::Past { incarnation, next_seq, acknowledged: self.acknowledged_by(member).unwrap_or_default() })
     }
 
-    /// The newest lane of a member that was applied. All members ask for this all the time: while something else holds the
+    /// The newest stream position of a member that was applied. All members ask for this all the time: while something else holds the
     /// tree, one of them waits for it, and the others get what was known before.
     fn applied_position(&self, member: MemberId) -> Option<Lane> {
         let Some(_looking) = self.looking.try_lock() else { return self.applied.lock().get(&member).copied() };
@@ -219,7 +219,7 @@ impl fmt::Debug for StaleDiskCheck {
     }
 }
 
-/// What of two lanes on one disk comes later.
+/// What of two streams on one disk comes later.
 fn order(lane: &Lane) -> (u64, u64) {
     (lane.incarnation, lane.seq)
 }

@@ -75,7 +75,7 @@ pub(crate) struct LeaderStream {
 pub(crate) struct LeaderGone;
 
 impl LeaderHandle {
-    /// A door and the queue behind it.
+    /// A handle and the queue behind it.
     pub(crate) fn new() -> (Self, LeaderQueue) {
         // When it is full, senders wait: their streams are not read, and the members' frames stay in the sockets.
         let (events, queue) = mpsc::channel(EVENTS_MAX);

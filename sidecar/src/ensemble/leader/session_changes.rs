@@ -1,5 +1,5 @@
 //! What the applier tells the leader's task: sessions that began, moved or ended, whether some are ending, how far its own
-//! lane is, and which clocks stamped the log.
+//! stream is, and which clocks stamped the log.
 //!
 //! Not a channel, because the applier must never wait. Empty while this member does not lead; what is collected while
 //! it leads is taken at every turn of the leader's task. Only the clocks are noted by every member, for it may lead next.
@@ -56,7 +56,7 @@ impl SessionChanges {
         }
     }
 
-    /// All before this seq in the leader's own lane were applied.
+    /// All before this seq in the leader's own stream were applied.
     pub(crate) fn next_of_leader(&self) -> u64 {
         self.leader_position.lock().next
     }

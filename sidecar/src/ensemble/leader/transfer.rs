@@ -30,15 +30,15 @@ pub(crate) struct LeadershipTransfer {
 /// Why leadership stays where it is.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum TransferError {
-    #[error("member {member} is not the leader; send the request to the current leader")]
+    #[error("cannot transfer leadership: member {member} is not the leader; send the request to the leader")]
     NotLeader { member: MemberId },
-    #[error("member {member} is not a voter; choose a voter as the new leader")]
+    #[error("cannot transfer leadership to member {member}: it is not a voter; choose a voter")]
     NoVote { member: MemberId },
     #[error(
         "member {member} did not become leader within {within:?}; check that it is reachable and caught up, then retry"
     )]
     NotTaken { member: MemberId, within: Duration },
-    #[error("this member is shutting down; retry on another member")]
+    #[error("cannot transfer leadership: this member is shutting down; retry on another member")]
     Stopping,
     #[error(transparent)]
     Observer(#[from] IsObserver),

@@ -97,7 +97,7 @@ impl MembershipReconciler {
         }
     }
 
-    /// Resolves when an entry of this term is applied. Until then the roster and the disks may be those of long ago.
+    /// Resolves when an entry of this term is applied. Until then the desired membership and the disks may be those of long ago.
     async fn has_applied(&self, term: u64) {
         let mut metrics = self.raft.metrics();
         loop {

@@ -1,6 +1,6 @@
-//! Keeps what is [known](crate::ensemble::identity::known) of the members in step with the log, and the newest roster on disk.
+//! Keeps what is [known](crate::ensemble::identity::known) of the members in step with the log, and the newest desired membership on disk.
 //!
-//! A member that starts applies nothing before a leader is elected, and needs the roster to find those who elect one.
+//! A member that starts applies nothing before a leader is elected, and needs the desired membership to find those who elect one.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,7 +20,7 @@ use crate::{
 /// How often hearsay about members that leave is checked for its age.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// The roster that a member of this ensemble last saved in the directory. Blocks on the disk.
+/// The desired membership that a member of this ensemble last saved in the directory. Blocks on the disk.
 pub(crate) fn saved_membership(dir: &std::path::Path, ensemble_id: u64) -> Option<Roster> {
     let saved = SavedRoster::read(dir).filter(|saved| saved.ensemble_id == ensemble_id)?;
     Some(Roster { members: list::parse(&saved.list)?, zxid: Zxid(saved.version) })

@@ -1,6 +1,6 @@
 //! An observer's replica, together with the log and snapshots from which it is rebuilt after a restart.
 
-use std::{io, path::Path, sync::Arc};
+use std::{path::Path, sync::Arc};
 
 use bytes::Bytes;
 use openraft::EntryPayload;
@@ -235,5 +235,5 @@ fn id_of(entry: &Entry) -> EntryId {
 
 /// A later version wrote it.
 fn unreadable(error: impl std::error::Error + Send + Sync + 'static) -> EnsembleError {
-    EnsembleError::Log(io::Error::other(error))
+    EnsembleError::Undecodable(error.into())
 }

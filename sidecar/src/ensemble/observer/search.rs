@@ -33,7 +33,7 @@ const ADDRESSES_MAX: usize = 8;
 /// One search asks no more relays than this.
 const RELAYS_ASKED_MAX: usize = 48;
 
-/// Frames that wait to be sent. When it is full, what is open waits in the books.
+/// Frames that wait to be sent. When it is full, what is open waits in the queues.
 const FRAMES_MAX: usize = 4;
 
 /// Where to look, and what to say there.
@@ -128,7 +128,9 @@ impl Search {
     fn resolve(&self, name: String) -> Question<'_> {
         async move {
             let found = timeout(self.parts.timing.lag_max(), lookup_host(name.clone())).await;
-            let found = found.unwrap_or_else(|late| Err(late.into())).map_err(|error| format!("{name}: {error}"))?;
+            let found = found
+                .unwrap_or_else(|late| Err(late.into()))
+                .map_err(|error| format!("failed to resolve {name}: {error}"))?;
             let targets = found.map(|at| Target { name: name.clone(), at });
             Ok(Finding::Addresses(targets.choose_multiple(&mut rand::rng(), ADDRESSES_MAX)))
         }

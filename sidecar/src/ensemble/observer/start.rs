@@ -40,7 +40,7 @@ impl Ensemble {
     ) -> Result<Self, EnsembleError> {
         config.check()?;
         if config.join.is_empty() {
-            return Err(EnsembleError::MemberId);
+            return Err(EnsembleError::NoJoin);
         }
         let (timing, metrics) = (config.timing(), config.metrics);
         let (proposals, view) =

@@ -19,7 +19,7 @@ use super::{
 use crate::{
     ensemble::{
         codec::command::decode_head,
-        feed::HOPS_MAX,
+        feed::{HOPS_MAX, NO_ROUTE},
         handle::Parts,
         pending::{
             proposal_stream::NOT_ENROLLED,
@@ -57,7 +57,7 @@ struct Sent {
 }
 
 impl Uplink {
-    /// Runs until stopped; then the books are closed.
+    /// Runs until stopped; then the queues are closed.
     pub(super) async fn run(self) {
         let parts = &self.parts;
         parts.stop.run_until_cancelled(self.stay_connected()).await;
@@ -132,7 +132,7 @@ impl Uplink {
         }
     }
 
-    /// Takes the place that was offered, and has the follower ask for the log.
+    /// Takes the slot that was offered, and has the follower ask for the log.
     async fn take_slot(&self, upstream: &mut Candidate) -> io::Result<watch::Receiver<bool>> {
         self.view.follow((&upstream.offer).into()).map_err(io::Error::other)?;
         let taking = async {
@@ -151,7 +151,7 @@ impl Uplink {
         Ok(is_in_step)
     }
 
-    /// Cancel safe: what is open stays in the books.
+    /// Cancel safe: what is open stays in the queues.
     async fn speak(&self, mut upstream: Candidate) -> io::Result<Infallible> {
         let mut in_step = self.take_slot(&mut upstream).await?;
         let Parts { proposals, relayed, keepalives, barriers, replica, timing, .. } = &*self.parts;
@@ -163,7 +163,7 @@ impl Uplink {
             Sent { window: Window::default(), oldest: None, is_enrolling: false, signs: 0, next_touch: Instant::now() };
         let (mut applied, mut silence) = (replica.applied(), pin!(sleep(timing.upstream_lost())));
         loop {
-            // Lanes and log indexes mean nothing in another history.
+            // Streams and log indexes mean nothing in another history.
             let may_send = *in_step.borrow_and_update();
             let enrol = !sent.is_enrolling && proposals.incarnation() == NOT_ENROLLED && proposals.oldest().is_some();
             let proposes = sent.window.bytes() < WINDOW_BYTES && (proposals.has_unsent() || relayed.has_unsent());
@@ -238,9 +238,7 @@ impl Uplink {
         let Some(state) = frame.state else { return Ok(()) };
         sent.signs += 1;
         if state.path.contains(&parts.process) || state.path.len() > HOPS_MAX {
-            return Err(io::Error::other(
-                "the upstream has no usable route to a member (disconnected, too many hops, or a loop)",
-            ));
+            return Err(io::Error::other(NO_ROUTE));
         }
         let oldest = sent.window.oldest().filter(|_| state.serves);
         if sent.oldest.map(|(lane, _)| lane) != oldest {

@@ -65,12 +65,12 @@ struct Calls {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LinkError {
     /// Not there, or gone while it was asked.
-    #[error("member {peer} does not answer: {}", status.message())]
-    Unreachable { peer: MemberId, status: Status },
+    #[error("member {peer} does not answer: {}; check that it is running and reachable at {address}", status.message())]
+    Unreachable { peer: MemberId, address: Arc<str>, status: Status },
     #[error(transparent)]
     Refused(PeerRefusal),
     /// Its disk is not the one that is registered for it, so what it stores does not count.
-    #[error("the disk of member {peer} is not registered with the ensemble yet")]
+    #[error("the disk of member {peer} is not registered with the ensemble yet; wait for the leader to register it")]
     Unregistered { peer: MemberId },
 }
 
@@ -347,6 +347,6 @@ impl PeerLink {
             self.identity.refused_by(self.peer, &refusal);
             return LinkError::Refused(refusal);
         }
-        LinkError::Unreachable { peer: self.peer, status }
+        LinkError::Unreachable { peer: self.peer, address: self.connector.address(), status }
     }
 }

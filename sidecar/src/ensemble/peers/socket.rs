@@ -80,7 +80,7 @@ struct Passage {
     gate: Option<FaultGate>,
 }
 
-/// What carries the bytes: a socket of our own making, or one that came in by a door.
+/// What carries the bytes: a socket of our own making, or one that came in by a listener.
 pub(crate) trait PeerSocket: AsyncRead + AsyncWrite + Unpin {
     fn as_socket(&self) -> SockRef<'_>;
 }
@@ -89,7 +89,7 @@ pub(crate) trait PeerSocket: AsyncRead + AsyncWrite + Unpin {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PeerAtSocket {
     peer: Arc<AtomicU8>,
-    /// Of a socket that came in by a door.
+    /// Of a socket that came in by a listener.
     visit: Option<Arc<Visit>>,
     /// What may hold a caller from when it is known.
     faults: Option<Arc<Faults>>,

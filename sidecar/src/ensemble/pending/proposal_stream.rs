@@ -28,16 +28,16 @@ use crate::{
     telemetry::metrics::{EnsembleMetrics, ProposalEnd},
 };
 
-/// The lane of the leader's own commands: no member has this id.
+/// The stream of the leader's own commands: no member has this id.
 pub(crate) const LEADER_STREAM: MemberId = MemberId(0);
 
-/// In place of the number of an observer's lane while it has none.
+/// In place of the number of an observer's stream while it has none.
 pub(crate) const NOT_ENROLLED: u64 = 0;
 
 /// One frame carries at most this many bytes of proposals, or a single proposal.
 pub(crate) const FRAME_BYTES_MAX: usize = 1024 * 1024;
 
-/// The open proposals of one lane.
+/// The open proposals of one stream.
 #[derive(Debug)]
 pub(crate) struct ProposalStream {
     member: MemberId,
@@ -45,9 +45,9 @@ pub(crate) struct ProposalStream {
     metrics: Option<EnsembleMetrics>,
     /// Rung when there is something to send.
     wake: Notify,
-    /// Rung when a proposal of this lane was applied before one that comes earlier.
+    /// Rung when a proposal of this stream was applied before one that comes earlier.
     gap: Notify,
-    /// Rung when a proposal of this lane was applied that was not made here.
+    /// Rung when a proposal of this stream was applied that was not made here.
     of_another: Notify,
     /// Rung when the first proposal was applied.
     begun: Notify,
@@ -55,7 +55,7 @@ pub(crate) struct ProposalStream {
 
 #[derive(Debug)]
 struct Open {
-    /// Tells the lanes of one member apart.
+    /// Tells the streams of one member apart.
     incarnation: u64,
     stage: Stage,
     /// The incarnation for which the present stream was opened: it carries no other.
@@ -70,7 +70,7 @@ struct Open {
     closed: bool,
 }
 
-/// How much of a lane may be sent.
+/// How much of a stream may be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     /// Nothing yet.
@@ -120,7 +120,7 @@ impl Open {
 }
 
 impl ProposalStream {
-    /// A lane in which nothing has been proposed, and everything may be sent.
+    /// A stream in which nothing has been proposed, and everything may be sent.
     pub(crate) fn new(member: MemberId, incarnation: u64) -> Self {
         let open = Open {
             incarnation,
@@ -143,7 +143,7 @@ impl ProposalStream {
         }
     }
 
-    /// The lane of a start of a member: it holds the proposal that begins it, which is not sent before
+    /// The stream of a start of a member: it holds the proposal that begins it, which is not sent before
     /// [`Self::announce`].
     pub(crate) fn of_start(member: MemberId, incarnation: u64) -> Self {
         let stream = Self::new(member, incarnation);
@@ -154,15 +154,15 @@ impl ProposalStream {
         stream
     }
 
-    /// The lane of an observer: nothing is sent before it has a number.
+    /// The stream of an observer: nothing is sent before it has a number.
     pub(crate) fn of_observer() -> Self {
         let stream = Self::new(MemberId::OBSERVER, NOT_ENROLLED);
         stream.open.lock().stage = Stage::Silent;
         stream
     }
 
-    /// Has an observer go on in the lane of this number with all that is open, or wait for one. None of it may ever be applied in
-    /// the lane before.
+    /// Has an observer go on in the stream of this number with all that is open, or wait for one. None of it may ever be applied in
+    /// the stream before.
     pub(crate) fn renumber(&self, number: u64) {
         let mut open = self.open.lock();
         for (proposal, seq) in open.proposals.iter_mut().zip(1..) {
@@ -173,7 +173,7 @@ impl ProposalStream {
         self.wake.notify_one();
     }
 
-    /// Has an observer leave its lane and all that is open: its copy was replaced, so what became of that is unknown.
+    /// Has an observer leave its stream and all that is open: its copy was replaced, so what became of that is unknown.
     pub(crate) fn abandon(&self) {
         let mut open = self.open.lock();
         let passed = std::mem::take(&mut open.proposals);
@@ -198,7 +198,7 @@ impl ProposalStream {
         (open.incarnation, open.sent_below)
     }
 
-    /// Puts a proposal at the end and says its seq. Never waits. A closed lane drops the completion at once.
+    /// Puts a proposal at the end and says its seq. Never waits. A closed stream drops the completion at once.
     pub(crate) fn propose(&self, author: Author, op: Op, traceparent: String, completion: Completion) -> u64 {
         let mut open = self.open.lock();
         let seq = open.next();
@@ -234,12 +234,12 @@ impl ProposalStream {
         self.begun.notified().await;
     }
 
-    /// Whether the tree has forgotten this lane, if that is the seq it expects next of it.
+    /// Whether the tree has forgotten this stream, if that is the seq it expects next of it.
     pub(crate) fn is_forgotten(&self, expected: u64) -> bool {
         expected < self.open.lock().first
     }
 
-    /// This member's disk is the registered one, perhaps only since this moment, and the tree has not forgotten its lane:
+    /// This member's disk is the registered one, perhaps only since this moment, and the tree has not forgotten its stream:
     /// the rest may follow the first proposal once that was applied.
     pub(crate) fn registered(&self, just_now: bool) {
         let mut open = self.open.lock();
@@ -249,14 +249,14 @@ impl ProposalStream {
         if open.first > 1 {
             open.stage = Stage::Open;
         } else if just_now {
-            // It may have come while the lane of another disk was in its place, and done nothing.
+            // It may have come while the stream of another disk was in its place, and done nothing.
             open.unsent = open.first;
         }
         drop(open);
         self.wake.notify_one();
     }
 
-    /// Goes on in a lane of a later incarnation, with all that is open, because the tree has forgotten this one. Nothing
+    /// Goes on in a stream of a later incarnation, with all that is open, because the tree has forgotten this one. Nothing
     /// is sent before there is a stream for it.
     pub(crate) fn begin_again(&self, incarnation: u64) {
         let mut open = self.open.lock();
@@ -276,7 +276,7 @@ impl ProposalStream {
         self.wake.notify_one();
     }
 
-    /// The completion of a proposal that is being applied in its turn. `None` if it is not an open one of this lane.
+    /// The completion of a proposal that is being applied in its turn. `None` if it is not an open one of this stream.
     pub(crate) fn take(&self, lane: &Lane) -> Option<Completion> {
         if lane.member != self.member {
             return None;
@@ -313,7 +313,7 @@ impl ProposalStream {
         drop(passed);
     }
 
-    /// A snapshot shows the lane with this seq as the next; `None` if a later start of the member has one already.
+    /// A snapshot shows the stream with this seq as the next; `None` if a later start of the member has one already.
     pub(crate) fn stepped_to(&self, next: Option<u64>) {
         if next.is_none_or(|next| next > self.reached().1) {
             self.of_another.notify_one();
@@ -323,14 +323,14 @@ impl ProposalStream {
         }
     }
 
-    /// Resolves when it is seen that this lane is also that of another start of the member, or of one before a later one.
+    /// Resolves when it is seen that this stream is also that of another start of the member, or of one before a later one.
     ///
     /// Cancel safe.
     pub(crate) async fn used_by_another(&self) {
         self.of_another.notified().await;
     }
 
-    /// Drops all that was ever sent: a snapshot was installed after which the tree has forgotten the lane, and what
+    /// Drops all that was ever sent: a snapshot was installed after which the tree has forgotten the stream, and what
     /// became of it before is unknown.
     pub(crate) fn forget_sent(&self) {
         self.forget_below(self.reached().1);
@@ -423,7 +423,7 @@ impl ProposalStream {
     }
 }
 
-/// The first proposal of a member's lane: it ends a session that there is not.
+/// The first proposal of a member's stream: it ends a session that there is not.
 fn beginning(member: MemberId, incarnation: u64) -> Proposal {
     let nothing = Op::ExpireSession { session: SessionId(0), attachment: 0, nodes_max: 1 };
     let bytes = encode_proposal(Lane { member, incarnation, seq: 1 }, Author::default(), nothing, String::new());

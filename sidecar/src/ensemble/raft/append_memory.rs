@@ -33,7 +33,7 @@ pub(crate) struct AppendMemory {
     streams: Mutex<BTreeMap<MemberId, (Arrival, CancellationToken)>>,
 }
 
-/// The place of a stream among all that have come.
+/// The position of a stream among all that have come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Arrival(u64);
 

@@ -90,7 +90,7 @@ fn counted<S: Stream + Unpin>(requests: S, sent: Arc<Mutex<Sent>>) -> impl Strea
 
 impl fmt::Debug for ReplicationStream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LogLine").finish_non_exhaustive()
+        f.debug_struct("ReplicationStream").finish_non_exhaustive()
     }
 }
 

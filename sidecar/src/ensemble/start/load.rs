@@ -30,7 +30,7 @@ pub(super) struct LoadedDisk {
     pub(super) snapshots: Arc<SnapshotStore>,
     pub(super) identity: Arc<MemberIdentity>,
     pub(super) disks: Arc<RegisteredDisks>,
-    /// The newest lanes in the log.
+    /// The newest stream positions in the log.
     pub(super) logged_positions: BTreeMap<MemberId, Lane>,
     /// The ensemble in which the snapshot has this disk registered.
     pub(super) registered_in: Option<u64>,
@@ -82,7 +82,7 @@ impl LoadedDisk {
     }
 }
 
-/// Fills the replica from the newest snapshot that is usable, and brings the log in line with it. Gives the newest lanes
+/// Fills the replica from the newest snapshot that is usable, and brings the log in line with it. Gives the newest stream positions
 /// that are in the log.
 async fn load(
     snapshot_store: &Arc<SnapshotStore>,

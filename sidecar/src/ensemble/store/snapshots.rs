@@ -67,11 +67,11 @@ pub(crate) struct SnapshotCopy {
 /// Why there is no new snapshot.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SnapshotWriteError {
-    #[error("no log entries have been applied yet; retry once this server is ready")]
+    #[error("cannot write a snapshot: no log entries have been applied yet; retry once this server is ready")]
     Nothing,
-    #[error("this member is shutting down; retry on another member")]
+    #[error("cannot write a snapshot: this member is shutting down; retry on another member")]
     Stopped,
-    #[error("a snapshot from another member replaced the replica in the meantime; retry")]
+    #[error("cannot write a snapshot: one from the leader replaced the replica in the meantime; retry")]
     Replaced,
     #[error(transparent)]
     Store(#[from] SnapshotStoreError),

@@ -30,7 +30,7 @@ async fn created(ticket: oneshot::Receiver<Settled>) -> String {
     }
 }
 
-/// Every proposal has made exactly one node, and each lane's are in the order of its proposals.
+/// Every proposal has made exactly one node, and each stream's are in the order of its proposals.
 pub(super) async fn complete_in_order_and_once(cluster: &Cluster, streams: &[Vec<String>]) {
     let made = cluster.agreed("/q").await;
     for names in streams {

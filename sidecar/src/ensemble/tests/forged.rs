@@ -89,7 +89,7 @@ async fn streams_of_strangers_and_of_unknown_kinds_are_refused_with_the_reason()
     cluster.stop().await;
 }
 
-/// One proposal in the lane of a member once ended that member for good.
+/// One proposal in the stream of a member once ended that member for good.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn caller_that_knows_all_that_members_tell_is_no_member() {
     let mut cluster = Cluster::started(3).await;
@@ -220,7 +220,7 @@ async fn strangers_who_fill_the_peer_ports_keep_no_member_out() {
     let follower = cluster.followers(leader)[0];
     cluster.kill(follower).await;
 
-    // More than a door has places for. They stay, for they answer pings.
+    // More than a listener has slots for. They stay, for they answer pings.
     let mut strangers = Vec::new();
     for (member, _) in cluster.running() {
         for _ in 0..150 {

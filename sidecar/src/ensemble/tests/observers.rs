@@ -218,7 +218,7 @@ async fn three_hops_without_answers() -> (TestEnsemble, Ensemble, Ensemble) {
     let at = |hops| kit.observers().find(|id| kit.status(*id).unwrap().hops == hops);
     until(|| at(3).is_some()).await;
     let [top, deepest] = [1, 3].map(|hops| kit.parts(at(hops).unwrap()).0.ensemble().clone());
-    // It has a lane then.
+    // It has a stream then.
     open_session(&deepest).await;
     kit.cut_off(1).unwrap();
     (kit, top, deepest)

@@ -8,10 +8,10 @@ use rand::seq::IteratorRandom;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// So many relays are named to who finds no place.
+/// So many relays are named to who finds no slot.
 pub(crate) const RELAYS_NAMED: usize = 3;
 
-/// The places, by the process that has each.
+/// The slots, by the process that has each.
 #[derive(Debug, Default)]
 pub(crate) struct Slots(Mutex<BTreeMap<u64, Arc<Slot>>>);
 
@@ -40,7 +40,7 @@ impl Slots {
         self.0.lock().get(&process).cloned()
     }
 
-    /// Whether [`Self::take`] would give a place; otherwise some relays to ask.
+    /// Whether [`Self::take`] would give a slot; otherwise some relays to ask.
     pub(crate) fn offer(&self, process: u64, is_relay: bool, slots_max: usize) -> Result<(), Vec<String>> {
         let mut slots = self.0.lock();
         if slot_for(&mut slots, process, is_relay, slots_max).is_some() {
@@ -62,7 +62,7 @@ impl Slots {
     }
 }
 
-/// Whose place a process gets: its own if there is room. A relay gets that of an observer that feeds nobody, which can follow the
+/// Whose slot a process gets: its own if there is room. A relay gets that of an observer that feeds nobody, which can follow the
 /// relay then. Otherwise those that start first could keep all others out.
 fn slot_for(slots: &mut BTreeMap<u64, Arc<Slot>>, process: u64, is_relay: bool, slots_max: usize) -> Option<u64> {
     slots.retain(|_, slot| !slot.end.is_cancelled());

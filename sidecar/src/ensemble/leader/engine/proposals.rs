@@ -1,6 +1,6 @@
 //! What waits to be proposed, and what of it becomes the next log entry.
 //!
-//! Bounds: what members sent, by their permits (`member_inflight_max`) and the windows of their observers, and the leader's own lane.
+//! Bounds: what members sent, by their permits (`member_inflight_max`) and the windows of their observers, and the leader's own stream.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -170,7 +170,7 @@ impl Proposals {
         entry.restarts == self.restarts
     }
 
-    /// Forgets all that came from members, who send it again, and begins the own lane anew.
+    /// Forgets all that came from members, who send it again, and begins the own stream anew.
     pub(super) fn restart(&mut self) {
         self.restarts += 1;
         self.of_members.clear();

@@ -21,7 +21,7 @@ pub(crate) struct SessionEnds {
     overdue: VecDeque<Overdue>,
     /// Those of the batch that is not applied yet.
     proposed: HashSet<SessionId>,
-    /// The place of its last proposal in the leader's lane.
+    /// The position of its last proposal in the leader's stream.
     last_seq: u64,
     /// The last of the sessions that are ending which had its turn: the next ones come first.
     had_turn: SessionId,
@@ -48,7 +48,7 @@ impl SessionEnds {
         self.proposed.iter().copied().chain(self.overdue.iter().map(|overdue| overdue.session)).collect()
     }
 
-    /// How far the leader's lane is applied: `oldest` is the first proposal that is not. An end that met a newer attachment
+    /// How far the leader's stream is applied: `oldest` is the first proposal that is not. An end that met a newer attachment
     /// has ended nothing, and is over too.
     pub(crate) fn applied(&mut self, oldest: Option<u64>) {
         if oldest.is_none_or(|oldest| oldest > self.last_seq) {
@@ -75,7 +75,7 @@ impl SessionEnds {
         batch
     }
 
-    /// The place of the last proposal of the batch.
+    /// The position of the last proposal of the batch.
     pub(crate) fn proposed_up_to(&mut self, seq: u64) {
         self.last_seq = seq;
     }

@@ -105,7 +105,7 @@ impl Sessions {
         tree.read(|tree| self.ends.next(tree))
     }
 
-    /// The place of the last proposal about what [`Self::next_ends`] found.
+    /// The position of the last proposal about what [`Self::next_ends`] found.
     pub(super) fn ends_proposed_up_to(&mut self, seq: u64) {
         self.ends.proposed_up_to(seq);
     }
