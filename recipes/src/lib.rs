@@ -35,9 +35,6 @@ mod error;
 pub mod fence;
 #[cfg(feature = "schedule")]
 pub mod job;
-mod line {
-    pub(crate) use crate::{process::host, session::next_change};
-}
 pub mod lock;
 mod mirror;
 pub mod partitions;

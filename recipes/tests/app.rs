@@ -539,3 +539,21 @@ fn advertised_address_can_set_the_port() {
     assert_eq!(uri(instance.clone().port(81)), "http://orders.example:81");
     assert_eq!(uri(instance.address("10.0.0.1")), format!("http://10.0.0.1:{port}"));
 }
+
+#[tokio::test]
+async fn a_service_can_become_ready_without_the_ensemble_and_registers_later() {
+    let mut ensemble = ensemble(1).await;
+    ensemble.kill(1);
+    let owner = Client::builder(ensemble.endpoints()).build().unwrap();
+    let service = Service::run(App::new(&owner, orders("10.0.0.1")).ready_offline_after(Duration::ZERO)).await;
+
+    soon("readiness", service.app.health().ready()).await;
+    let (code, text) = service.app.health().response();
+    assert!(code == 200 && text.contains("stale"), "{code} {text}");
+    assert!(!service.app.freshness().is_fresh());
+
+    ensemble.restart(1).await.unwrap();
+    listed(&view(&client(&ensemble).await).await, vec!["10.0.0.1"]).await;
+    assert!(service.app.freshness().is_fresh());
+    service.end().await;
+}

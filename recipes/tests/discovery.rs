@@ -8,8 +8,8 @@ use std::{
 use futures_util::{Stream, StreamExt, future::join_all};
 use quorate::{Acl, ChangeReason, Client, DataEvent, Error, Node, Permissions, RetryPolicy, SessionId, clock::Clock};
 use quorate_recipes::discovery::{
-    Change, Discovery, DiscoveryError, Instance, InstanceBuilder, LeastBusy, OnConflict, PayloadProfile, Random,
-    Registration, RegistrationState, Registry, RoundRobin, ServiceView, Status,
+    Change, Discovery, DiscoveryError, HealthStatus, Instance, InstanceBuilder, LeastBusy, OnConflict, PayloadProfile,
+    Random, Registration, RegistrationState, Registry, RoundRobin, ServiceSummary, ServiceView, Status,
 };
 use quorate_sidecar::testing::TestEnsemble;
 use serde_json::Value;
@@ -983,4 +983,132 @@ async fn what_others_registered_at_an_odd_address_is_read_and_not_called() {
     assert_eq!(uris, ["http://pay.example/v1", "http://10.0.0.7:8001"]);
     assert_eq!((view.all().len(), view.skipped()), (7, 0));
     assert!(view.all().iter().any(|instance| instance.address() == Some("fe80::7%eth0")));
+}
+
+/// Waits until the only instance of the view has this status and reason.
+async fn status_when(view: &ServiceView, status: Status, reason: Option<&str>) {
+    soon(status.as_str(), async {
+        loop {
+            let snapshot = view.snapshot();
+            if snapshot.all().any(|one| (one.effective_status(), one.failed_checks()) == (status, reason)) {
+                return;
+            }
+            view.changed_since(snapshot.revision()).await.unwrap();
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_revision_is_the_zxid_of_the_latest_change() {
+    let ensemble = ensemble(1).await;
+    let client = client(&ensemble).await;
+    let view = view(&client).await;
+    let empty = view.revision();
+    assert_ne!(empty, 0);
+
+    let registration = Registry::spring(&client).register(payments("a", 8001).status(Status::Starting)).await.unwrap();
+    let added = soon("the addition", view.changed_since(empty)).await.unwrap();
+    assert_eq!(added, client.get(&path("a")).await.unwrap().stat.czxid);
+    assert_eq!((view.snapshot().usable_count(), view.snapshot().total_count()), (0, 1));
+    assert_eq!(self::view(&client).await.revision(), added);
+
+    registration.deregister().await.unwrap();
+    let removed = soon("the removal", view.changed_since(added)).await.unwrap();
+    assert!(removed > added);
+
+    let _ = client.close(PATIENCE).await.unwrap();
+    assert!(soon("the view to close", view.changed_since(removed)).await.is_err());
+}
+
+#[tokio::test]
+async fn the_list_of_services_follows_instances_tags_and_nested_names() {
+    let ensemble = ensemble(1).await;
+    let client = client(&ensemble).await;
+    let list = Discovery::spring(&client).watch_services().await.unwrap();
+    let listed = async |expected: &str| loop {
+        let (revision, services) = list.services();
+        let line = |one: &ServiceSummary| format!("{} {}/{} {:?};", one.name, one.up, one.instances, one.tags);
+        if services.iter().map(line).collect::<String>() == expected {
+            return;
+        }
+        soon(expected, list.changed_since(revision)).await.unwrap();
+    };
+
+    let registry = Registry::spring(&client);
+    let _a = registry.register(payments("a", 8001).tag("blue")).await.unwrap();
+    let b = registry.register(payments("b", 8002).tag("blue").tag("x,y").status(Status::Down)).await.unwrap();
+    let nested = registry.register(Instance::builder("Shop/cart").address("h").port(1)).await.unwrap();
+    listed(r#"Shop 0/0 [];Shop/cart 1/1 [];payments 1/2 ["blue", "x,y"];"#).await;
+    assert_eq!(list.find_ignoring_case("SHOP").as_deref(), Some("Shop"));
+
+    b.deregister().await.unwrap();
+    nested.deregister().await.unwrap();
+    listed(r#"Shop 0/0 [];payments 1/1 ["blue"];"#).await;
+}
+
+#[tokio::test]
+async fn an_override_outranks_health_and_applies_to_the_next_registration() {
+    let ensemble = ensemble(1).await;
+    let (owner, operator) = (Registry::spring(&client(&ensemble).await), client(&ensemble).await);
+    let (view, operator) = (view(&operator).await, Registry::spring(&operator));
+    let registration = owner.register_with_health(payments("a", 8001), HealthStatus::Starting).await.unwrap();
+    status_when(&view, Status::Starting, None).await;
+
+    let overridden = operator.set_status("payments", "a", Status::OutOfService).await.unwrap();
+    assert_eq!(overridden.effective_status(), Status::OutOfService);
+    registration.set_health(HealthStatus::Failing { reason: "db".into() });
+    registration.update(|_| payments("a", 8002)).await.unwrap();
+    status_when(&view, Status::OutOfService, Some("db")).await;
+
+    // Lifting the override does not make a failing instance up.
+    assert_eq!(operator.set_status("payments", "a", Status::Up).await.unwrap().effective_status(), Status::Down);
+    registration.set_health(HealthStatus::Passing);
+    status_when(&view, Status::Up, None).await;
+
+    operator.set_status("payments", "a", Status::OutOfService).await.unwrap();
+    registration.deregister().await.unwrap();
+    let registration = owner.register_with_health(payments("a", 8001), HealthStatus::Passing).await.unwrap();
+    assert_eq!(registration.instance().effective_status(), Status::OutOfService);
+
+    registration.deregister().await.unwrap();
+    let absent = operator.set_status("payments", "a", Status::Up).await;
+    assert!(matches!(absent, Err(DiscoveryError::NotFound { .. })), "{absent:?}");
+    let registration = owner.register_with_health(payments("a", 8001), HealthStatus::Passing).await.unwrap();
+    assert!(registration.instance().is_up());
+}
+
+#[tokio::test]
+async fn only_the_named_session_is_replaced() {
+    let ensemble = ensemble(1).await;
+    let (old, new) = (client(&ensemble).await, client(&ensemble).await);
+    let _old = Registry::spring(&old).register(payments("a", 8001)).await.unwrap();
+    let replacing = |session| Registry::spring(&new).on_conflict(OnConflict::Replace(session));
+
+    let refused = replacing(session(&new)).register(payments("a", 8001)).await;
+    assert!(matches!(refused, Err(DiscoveryError::Conflict { .. })), "{refused:?}");
+
+    let _new = replacing(session(&old)).register(payments("a", 8001)).await.unwrap();
+    assert_eq!(new.get(&path("a")).await.unwrap().stat.ephemeral_owner, Some(session(&new)));
+}
+
+#[tokio::test]
+async fn a_view_starts_from_its_cache_and_catches_up() {
+    let mut ensemble = ensemble(1).await;
+    let cache = tempfile::tempdir().unwrap();
+    let open =
+        async |client: &Client| Discovery::spring(client).service("payments").cache_in(cache.path()).watch().await;
+    let owner = client(&ensemble).await;
+    let _a = Registry::spring(&owner).register(payments("a", 8001)).await.unwrap();
+    drop(open(&owner).await.unwrap());
+
+    ensemble.kill(1);
+    let view = open(&Client::builder(ensemble.endpoints()).build().unwrap()).await.unwrap();
+    assert!(!view.freshness().is_fresh());
+    assert_eq!(view.balancer(RoundRobin).pick().unwrap().instance().uri(), "http://10.0.0.7:8001");
+
+    ensemble.restart(1).await.unwrap();
+    let _b = Registry::spring(&owner).register(payments("b", 8002)).await.unwrap();
+    view.wait_for(2, PATIENCE).await.unwrap();
+    assert!(view.freshness().is_fresh());
 }

@@ -62,7 +62,8 @@ impl Health {
         Self { state }
     }
 
-    /// Checks whether the service is ready: it has registered, and its [status](super::Running::status) is up.
+    /// Checks whether the service is ready: it has registered or [started offline](super::App::ready_offline_after),
+    /// and its [status](super::Running::status) is up.
     ///
     /// # Errors
     /// Returns the reason why the service is not ready.
@@ -74,7 +75,8 @@ impl Health {
     #[must_use]
     pub fn response(&self) -> (StatusCode, String) {
         match self.check() {
-            Ok(()) => (StatusCode::OK, "ready".into()),
+            Ok(()) if self.state.read(|state| state.was_registered) => (StatusCode::OK, "ready".into()),
+            Ok(()) => (StatusCode::OK, "ready, but stale: started without the ensemble and not registered yet".into()),
             Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason.to_string()),
         }
     }
@@ -97,7 +99,7 @@ impl Health {
 
     /// Logs every change of readiness after the registration.
     pub(super) async fn log_changes(&self) -> Infallible {
-        self.state.wait_until(|state| state.was_registered).await;
+        self.state.wait_until(|state| state.was_registered || state.started_offline).await;
         loop {
             let (id, readiness) = self.state.read(|state| (state.id.clone(), state.readiness()));
             match &readiness {

@@ -26,7 +26,8 @@
 //! # Startup
 //!
 //! The service listens first and then registers. If the ensemble is unavailable, the service runs, registers as soon as
-//! it can, and is not ready until then. A service that restarts with the same id, such as a container after a crash,
+//! it can, and is not ready until then, unless it uses [`App::ready_offline_after`].
+//! A service that restarts with the same id, such as a container after a crash,
 //! takes over its old registration immediately.
 //!
 //! # Status and readiness
@@ -69,12 +70,12 @@
 //! asked to stop in the first step, and is awaited like a request in flight.
 
 mod check;
+mod connectivity;
 mod health;
 mod registrar;
 mod running;
 mod signals;
 mod state;
-mod status_override;
 
 use std::{fmt::Display, future::IntoFuture, io, pin::pin, time::Duration};
 
@@ -106,6 +107,7 @@ pub struct App<C = Check<'static>> {
     drain_for: Duration,
     stop_within: Duration,
     stop_on: CancellationToken,
+    ready_offline_after: Option<Duration>,
 }
 
 /// The reason why a service failed to start or stopped with an error.
@@ -139,6 +141,7 @@ impl<'a> App<Check<'a>> {
             drain_for: Duration::from_secs(5),
             stop_within: Duration::from_secs(15),
             stop_on: CancellationToken::new(),
+            ready_offline_after: None,
         }
     }
 
@@ -194,6 +197,17 @@ impl<'a> App<Check<'a>> {
         self
     }
 
+    /// Lets the service become ready without a registration if the ensemble is still unreachable after this time. Its
+    /// health checks still have to pass, and it registers when the ensemble is back. Until then, it cannot read an
+    /// operator's status override. By default, a service is not ready before it has registered.
+    ///
+    /// Together with [`cache_in`](crate::discovery::ServiceBuilder::cache_in) for its views and settings, this lets a
+    /// service restart during an outage. [`Running::freshness`] and the readiness response report that it is stale.
+    pub fn ready_offline_after(mut self, time: Duration) -> Self {
+        self.ready_offline_after = Some(time);
+        self
+    }
+
     /// Also shuts the service down when this token is cancelled.
     pub fn stop_on(mut self, token: &CancellationToken) -> Self {
         self.stop_on = token.clone();
@@ -215,7 +229,7 @@ impl<'a> App<Check<'a>> {
         S: IntoFuture<Output = Result<(), E>>,
         E: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
-        let Self { client, registry, instance, checks, drain_for, stop_within, stop_on } = self;
+        let Self { client, registry, instance, checks, drain_for, stop_within, stop_on, ready_offline_after } = self;
         // From here on, a signal no longer terminates the process.
         let mut signals = Signals::listen()?;
         let names = checks.iter().map(|check| check.name().to_owned()).collect();
@@ -237,6 +251,7 @@ impl<'a> App<Check<'a>> {
             () = stop_on.cancelled() => None,
             never = check::monitor(&checks, &client, &state) => match never {},
             never = registrar.run(&client) => match never {},
+            never = connectivity::monitor(&client, &state, ready_offline_after) => match never {},
             never = health.log_changes() => match never {},
         };
         registrar.begin_shutdown();

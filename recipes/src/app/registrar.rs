@@ -8,9 +8,10 @@ use quorate::Client;
 use super::{
     NotReady,
     state::{SharedState, State},
-    status_override,
 };
-use crate::discovery::{DiscoveryError, Instance, InstanceBuilder, Registration, RegistrationState, Registry, Status};
+use crate::discovery::{
+    DiscoveryError, Instance, InstanceBuilder, Registration, RegistrationState, Registry, Status, overrides,
+};
 
 /// The pause after a failed registration.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -45,9 +46,9 @@ impl Registrar {
     pub(super) async fn run(&mut self, client: &Client) -> Infallible {
         let state = self.state.clone();
         loop {
-            let path = self.registry.override_path(&self.instance);
+            let path = self.registry.override_path(self.instance.name(), self.instance.id());
             tokio::select! {
-                never = status_override::synchronize(client, &path, &state) => match never {},
+                never = overrides::synchronize(client, &path, &state.0) => match never {},
                 () = self.register_until_id_is_taken(client) => {}
             }
             // The process that registers last keeps the id, because it cannot know whether the earlier one is alive.
@@ -57,13 +58,13 @@ impl Registrar {
             tracing::warn!(new_id = id, "another process has registered with the same id; switching to a new id");
             state.update(|state| {
                 id.clone_into(&mut state.id);
-                state.is_override_unsaved = state.overridden.is_some();
+                state.overridden.is_unsaved = state.overridden.status.is_some();
             });
         }
     }
 
     async fn register_until_id_is_taken(&mut self, client: &Client) {
-        self.state.wait_until(|state| state.is_override_loaded).await;
+        self.state.wait_until(|state| state.overridden.is_loaded).await;
         while !client.shutdown_token().is_cancelled() {
             let mut instance = self.instance.clone();
             apply_status(&self.state, &mut instance, None);
@@ -79,7 +80,7 @@ impl Registrar {
     /// Marks the service as not ready for good.
     pub(super) fn begin_shutdown(&self) {
         if let Some(registration) = &self.registration {
-            registration.reconcile(|_, edit| self.state.update(|state| state.adopt(edit)));
+            registration.reconcile(|_, edit| self.state.update(|state| state.overridden.adopt(edit)));
         }
         self.state.update(|state| state.is_shutting_down = true);
     }
@@ -107,10 +108,9 @@ impl Registrar {
 
     /// Removes the instance, and saves a status override that an operator set just before the shutdown.
     pub(super) async fn deregister(self, client: &Client) -> Result<(), DiscoveryError> {
-        let path = self.registry.override_path(&self.instance);
+        let path = self.registry.override_path(self.instance.name(), self.instance.id());
         let Some(registration) = self.registration else { return Ok(()) };
-        let (saved, removed) =
-            tokio::join!(status_override::save(client, &path, &self.state), registration.deregister());
+        let (saved, removed) = tokio::join!(overrides::save(client, &path, &self.state.0), registration.deregister());
         if let Err(error) = saved {
             tracing::warn!(path, %error, "failed to save the status override; set it again after the restart");
         }
@@ -144,7 +144,7 @@ async fn maintain(registration: &Registration, state: &SharedState) -> Interrupt
 /// Takes an operator's edit into the state, and writes the resulting status to `instance`.
 fn apply_status(state: &SharedState, instance: &mut Instance, edit: Option<Status>) {
     state.update(|state| {
-        state.adopt(edit);
+        state.overridden.adopt(edit);
         // Without metadata, `enabled` stores the status itself.
         state.is_switched_off = instance.status().is_some() && instance.is_switched_off();
         let (status, reason) = state.status();

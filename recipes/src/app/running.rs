@@ -6,7 +6,7 @@ use quorate::Client;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{Health, state::SharedState};
-use crate::discovery::Status;
+use crate::discovery::{Freshness, Status};
 
 /// A handle to a running service, which [`App::run`](super::App::run) passes to the server. It is cheap to clone.
 #[derive(Clone, Debug)]
@@ -63,6 +63,13 @@ impl Running {
     /// ```
     pub fn set_status(&self, status: Status) {
         self.state.update(|state| state.own = status);
+    }
+
+    /// Returns whether the service is connected to the ensemble. While it is not, its registration, its views and its
+    /// settings are stale.
+    #[must_use]
+    pub fn freshness(&self) -> Freshness {
+        self.state.read(|state| state.stale_since).map_or(Freshness::Fresh, |since| Freshness::Stale { since })
     }
 
     /// Returns the readiness of the service, for probes.

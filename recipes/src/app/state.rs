@@ -1,9 +1,14 @@
 //! The inputs that decide the status and the readiness of a service, and their order of precedence.
 
+use std::time::Instant;
+
 use tokio::sync::watch;
 
 use super::NotReady;
-use crate::discovery::Status;
+use crate::discovery::{
+    Status,
+    overrides::{Overridable, Override},
+};
 
 /// The result of one health check, after its thresholds have been applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,12 +30,11 @@ pub(super) struct State {
     pub(super) own: Status,
     /// Whether the instance is disabled or has weight 0.
     pub(super) is_switched_off: bool,
-    /// The status that an operator has set.
-    pub(super) overridden: Option<Status>,
-    /// Whether `overridden` has been read from the ensemble.
-    pub(super) is_override_loaded: bool,
-    /// Whether `overridden` has yet to be written to the ensemble.
-    pub(super) is_override_unsaved: bool,
+    pub(super) overridden: Override,
+    /// Since when the client has been disconnected.
+    pub(super) stale_since: Option<Instant>,
+    /// Whether the service may be ready without a registration, because the ensemble was unreachable at startup.
+    pub(super) started_offline: bool,
     pub(super) checks: Vec<(String, CheckState)>,
 }
 
@@ -43,9 +47,9 @@ impl State {
             is_shutting_down: false,
             own,
             is_switched_off: false,
-            overridden: None,
-            is_override_loaded: false,
-            is_override_unsaved: false,
+            overridden: Override::default(),
+            stale_since: Some(Instant::now()),
+            started_offline: false,
             checks: checks.into_iter().map(|name| (name, CheckState::Pending)).collect(),
         }
     }
@@ -55,7 +59,7 @@ impl State {
         if self.is_shutting_down {
             return (Status::OutOfService, Some(NotReady::Leaving));
         }
-        if let Some(status) = self.overridden.filter(|status| *status != Status::Up) {
+        if let Some(status) = self.overridden.status.filter(|status| *status != Status::Up) {
             return (status, Some(NotReady::Overridden { status }));
         }
         let own = if self.is_switched_off { Status::OutOfService } else { self.own };
@@ -63,7 +67,7 @@ impl State {
             return (own, Some(NotReady::NotUp { status: own }));
         }
         let (failing, pending) = (self.checks_in(&CheckState::Failing), self.checks_in(&CheckState::Pending));
-        if self.overridden.is_some() || failing.is_empty() && pending.is_empty() {
+        if self.overridden.status.is_some() || failing.is_empty() && pending.is_empty() {
             (Status::Up, None)
         } else if failing.is_empty() {
             (Status::Starting, Some(NotReady::ChecksPending { checks: pending }))
@@ -73,18 +77,11 @@ impl State {
     }
 
     pub(super) fn readiness(&self) -> Result<(), NotReady> {
-        if !self.was_registered && !self.is_shutting_down {
+        let may_wait = self.started_offline && self.registration_error.is_none();
+        if !self.was_registered && !may_wait && !self.is_shutting_down {
             return Err(NotReady::Starting { trouble: self.registration_error.clone() });
         }
         self.status().1.map_or(Ok(()), Err)
-    }
-
-    /// Applies the status that an operator has written to the instance node. There, `UP` means "back to normal".
-    pub(super) fn adopt(&mut self, edit: Option<Status>) {
-        if let Some(status) = edit {
-            self.overridden = (status != Status::Up).then_some(status);
-            self.is_override_unsaved = true;
-        }
     }
 
     fn checks_in(&self, wanted: &CheckState) -> Vec<String> {
@@ -92,9 +89,19 @@ impl State {
     }
 }
 
+impl Overridable for State {
+    fn status_override(&self) -> Override {
+        self.overridden
+    }
+
+    fn set_status_override(&mut self, value: Override) {
+        self.overridden = value;
+    }
+}
+
 /// The state that all parts of a running service share.
 #[derive(Clone, Debug)]
-pub(super) struct SharedState(watch::Sender<State>);
+pub(super) struct SharedState(pub(super) watch::Sender<State>);
 
 impl SharedState {
     pub(super) fn new(state: State) -> Self {

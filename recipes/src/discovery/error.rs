@@ -24,6 +24,13 @@ pub enum DiscoveryError {
         /// The session that owns the node, or `None` if the node is persistent.
         owner: Option<SessionId>,
     },
+    /// The instance is not registered.
+    #[error("no valid instance is registered at {path}; check the service name and the instance id")]
+    #[non_exhaustive]
+    NotFound {
+        /// The path of the instance.
+        path: String,
+    },
     /// The instance was deregistered, or the client was closed.
     #[error(
         "cannot change the registration: the instance was deregistered or its client was closed; register it again with an open client"
@@ -77,7 +84,11 @@ impl DiscoveryError {
         match self {
             Self::Client(error) => error.is_retryable(),
             Self::Conflict { .. } | Self::NotTold { .. } | Self::TooFew { .. } => true,
-            Self::Instance(_) | Self::Ended | Self::Timeout { .. } | Self::LeftToSession { .. } => false,
+            Self::Instance(_)
+            | Self::NotFound { .. }
+            | Self::Ended
+            | Self::Timeout { .. }
+            | Self::LeftToSession { .. } => false,
         }
     }
 

@@ -64,11 +64,12 @@ pub use instance::{
     UriSpecError,
 };
 use quorate::Client;
-pub use registration::{OnConflict, Registration, RegistrationState, Registry};
-pub use view::{Change, ServiceBuilder, ServiceView};
+pub(crate) use registration::overrides;
+pub use registration::{HealthStatus, OnConflict, Registration, RegistrationState, Registry};
+pub use view::{Change, ServiceBuilder, ServiceList, ServiceSnapshot, ServiceSummary, ServiceView};
 
 pub use crate::mirror::Freshness;
-use crate::mirror::join;
+use crate::paths::join;
 
 /// Where Spring Cloud Zookeeper registers.
 const SPRING_ROOT: &str = "/services";
@@ -107,5 +108,40 @@ impl Discovery {
     /// This method is cancel safe.
     pub async fn services(&self) -> Result<Vec<String>, DiscoveryError> {
         Ok(self.client.children(&self.base).opt().await?.map_or_else(Vec::new, |list| list.names))
+    }
+
+    /// Reads one instance, whatever its status. Returns `None` if its node is missing or is not a valid instance.
+    ///
+    /// # Errors
+    /// Fails if the name or the id is invalid, or if the client cannot read the node.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn instance(&self, service: &str, id: &str) -> Result<Option<Instance>, DiscoveryError> {
+        let service = service.trim_start_matches('/');
+        instance::check_names(service, id)?;
+        let node = self.client.get(&join(&join(&self.base, service), id)).opt().await?;
+        Ok(node.and_then(|node| instance::json::read(service, id, &node.data).ok()))
+    }
+
+    /// Reads all services and keeps watching them. The list has the complete name of each service and counts its
+    /// instances, so it reads every instance below the root.
+    ///
+    /// ```
+    /// # async fn example(discovery: quorate_recipes::Discovery) -> anyhow::Result<()> {
+    /// let (_revision, services) = discovery.watch_services().await?.services();
+    /// for service in services {
+    ///     println!("{}: {} of {} up", service.name, service.up, service.instances);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Fails like [`ServiceBuilder::watch`].
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn watch_services(&self) -> Result<ServiceList, DiscoveryError> {
+        ServiceList::watch(&self.client, &self.base).await
     }
 }

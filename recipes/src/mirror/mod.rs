@@ -28,7 +28,6 @@ use tokio::{
 pub use self::freshness::Freshness;
 pub(crate) use self::root::Mirrored;
 use self::{cache_file::CacheFile, root::Root};
-pub(crate) use crate::paths::{join, name};
 
 /// How many rounds of reads are made before a tree that keeps changing is published anyway.
 const ROUNDS_MAX: usize = 16;
@@ -121,7 +120,6 @@ impl Mirror {
     }
 
     /// Sets whether the cache file is left as it is, for an owner that doubts the current nodes.
-    #[allow(dead_code, reason = "service views are about to use it")]
     pub(crate) fn pause_saving(&mut self, paused: bool) {
         if let Some(cache) = &self.cache {
             cache.pause(paused);

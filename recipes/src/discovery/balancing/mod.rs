@@ -1,6 +1,6 @@
 //! Picks an instance for each request.
 //!
-//! Instances that have failed recently are ejected, unless no others remain. See [`EndpointStats`].
+//! Instances that have failed recently are ejected, unless no others remain. The `stats` module has the rules.
 
 mod strategy;
 
@@ -14,13 +14,10 @@ use tokio::time::Instant;
 pub use self::strategy::{Candidates, LeastBusy, Random, RoundRobin, Strategy};
 use super::{
     Instance, NoInstances, ServiceView,
-    endpoints::{
-        pool::{Pool, Usable},
-        stats::EndpointStats,
-    },
+    endpoints::{Endpoint, list::EndpointList, pool::Pool},
 };
 
-/// Draws from the whole pool before the untried instances are collected, which takes linear time.
+/// Draws from the whole pool before the untried instances are put into a pool of their own.
 const DRAWS_MAX: usize = 4;
 
 /// Picks instances from a view. Created by [`ServiceView::balancer`]. It is cheap to clone, and clones share one
@@ -85,7 +82,7 @@ impl<S: Strategy + ?Sized> Balancer<S> {
     /// # Errors
     /// Fails if every available instance has been tried.
     pub fn pick_other(&self, failed: &Pick) -> Result<Pick, NoInstances> {
-        self.pick_untried(failed.tried.iter().chain([&failed.stats]).cloned().collect())
+        self.pick_untried(failed.tried.iter().chain([&failed.endpoint]).cloned().collect())
     }
 
     /// Picks an instance that is ejected for unanswered calls and due for a trial call. `is_hedged` is true if a healthy
@@ -93,46 +90,50 @@ impl<S: Strategy + ?Sized> Balancer<S> {
     #[cfg(any(feature = "grpc", feature = "http"))]
     pub(crate) fn pick_trial(&self, is_hedged: bool) -> Option<Pick> {
         let pool = self.view.listing().pool();
-        let (instance, stats) =
-            pool.unresponsive.iter().find(|(_, stats)| stats.begin_trial(Instant::now(), is_hedged))?;
-        Some(Pick::of(instance, stats, Vec::new()))
+        let endpoint =
+            pool.unresponsive.iter().find(|endpoint| endpoint.stats.begin_trial(Instant::now(), is_hedged))?;
+        Some(Pick::new(endpoint, Vec::new()))
     }
 
     /// Whether there is more than one instance to pick from.
     #[cfg(any(feature = "grpc", feature = "http"))]
     pub(crate) fn has_several(&self) -> bool {
-        self.view.listing().usable.instances.len() > 1
+        self.view.listing().endpoints.len() > 1
     }
 
-    fn pick_untried(&self, tried: Vec<Arc<EndpointStats>>) -> Result<Pick, NoInstances> {
+    fn pick_untried(&self, tried: Vec<Arc<Endpoint>>) -> Result<Pick, NoInstances> {
         let listing = self.view.listing();
         let pool = listing.pool();
-        let is_tried = |stats: &Arc<EndpointStats>| tried.iter().any(|tried| Arc::ptr_eq(tried, stats));
-        if !pool.among.instances.is_empty() {
+        let is_tried = |endpoint: &Arc<Endpoint>| tried.iter().any(|tried| Arc::ptr_eq(&tried.stats, &endpoint.stats));
+        if !pool.among.is_empty() {
             for _ in 0..DRAWS_MAX {
-                let index = self.choose(&pool);
-                if !is_tried(&pool.among.stats[index]) {
-                    return Ok(Pick::new(&pool, index, tried));
+                let endpoint = self.choose(&pool);
+                if !is_tried(endpoint) {
+                    return Ok(Pick::new(endpoint, tried));
                 }
             }
         }
-        let untried: Usable = pool.among.iter().filter(|(_, stats)| !is_tried(stats)).collect();
-        let untried = if untried.instances.is_empty() {
-            // An ejected instance is better than none.
-            Pool::new(listing.usable.iter().filter(|(_, stats)| !is_tried(stats)).collect(), Arc::default())
-        } else {
-            Pool::new(untried, pool.left_out.clone())
+        let without_tried = |list: &EndpointList| {
+            let mut untried = list.clone();
+            for endpoint in tried.iter().filter(|endpoint| list.get(endpoint.node()).is_some_and(is_tried)) {
+                untried.remove(endpoint.node());
+            }
+            Arc::new(untried)
         };
-        if untried.among.instances.is_empty() {
-            let (service, listed) = (self.view.service().to_owned(), self.view.all().len());
+        let mut untried = Pool::new(without_tried(&pool.among), pool.ejected.clone());
+        if untried.among.is_empty() {
+            // An ejected instance is better than none.
+            untried = Pool::new(without_tried(&listing.endpoints), Arc::default());
+        }
+        if untried.among.is_empty() {
+            let (service, listed) = (self.view.service().to_owned(), self.view.snapshot().total_count());
             return Err(NoInstances { service, listed, tried: tried.len() });
         }
-        let index = self.choose(&untried);
-        Ok(Pick::new(&untried, index, tried))
+        Ok(Pick::new(self.choose(&untried), tried))
     }
 
-    fn choose(&self, pool: &Pool) -> usize {
-        self.strategy.choose_among(self.turn.fetch_add(1, Ordering::Relaxed), &Candidates { pool })
+    fn choose<'a>(&self, pool: &'a Pool) -> &'a Arc<Endpoint> {
+        pool.among.at(self.strategy.choose_among(self.turn.fetch_add(1, Ordering::Relaxed), &Candidates { pool }))
     }
 
     /// Returns the view that this balancer picks from.
@@ -145,46 +146,41 @@ impl<S: Strategy + ?Sized> Balancer<S> {
 /// [`Pick::success`] or [`Pick::failure`]. Dropping it reports nothing.
 #[derive(Debug)]
 pub struct Pick {
-    instance: Arc<Instance>,
-    stats: Arc<EndpointStats>,
+    endpoint: Arc<Endpoint>,
     /// The instances that were picked earlier for the same request.
-    tried: Vec<Arc<EndpointStats>>,
+    tried: Vec<Arc<Endpoint>>,
 }
 
 impl Pick {
-    fn new(pool: &Pool, index: usize, tried: Vec<Arc<EndpointStats>>) -> Self {
-        Self::of(&pool.among.instances[index], &pool.among.stats[index], tried)
-    }
-
-    fn of(instance: &Arc<Instance>, stats: &Arc<EndpointStats>, tried: Vec<Arc<EndpointStats>>) -> Self {
-        stats.begin();
-        Self { instance: instance.clone(), stats: stats.clone(), tried }
+    fn new(endpoint: &Arc<Endpoint>, tried: Vec<Arc<Endpoint>>) -> Self {
+        endpoint.stats.begin();
+        Self { endpoint: endpoint.clone(), tried }
     }
 
     /// Returns the picked instance.
     pub fn instance(&self) -> &Arc<Instance> {
-        &self.instance
+        &self.endpoint.instance
     }
 
     #[cfg(any(feature = "grpc", feature = "http"))]
-    pub(crate) fn stats(&self) -> &Arc<EndpointStats> {
-        &self.stats
+    pub(crate) fn stats(&self) -> &Arc<super::EndpointStats> {
+        &self.endpoint.stats
     }
 
     /// Reports that the instance has responded, which clears its earlier failures.
     pub fn success(self) {
-        self.stats.succeeded();
+        self.endpoint.stats.succeeded();
     }
 
     /// Reports that the instance was unreachable or failed the request. Two failures within 30 s eject it until those
     /// 30 s have passed.
     pub fn failure(self) {
-        self.stats.failed(Instant::now());
+        self.endpoint.stats.failed(Instant::now());
     }
 }
 
 impl Drop for Pick {
     fn drop(&mut self) {
-        self.stats.end();
+        self.endpoint.stats.end();
     }
 }

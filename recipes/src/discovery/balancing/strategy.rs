@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use crate::discovery::{
     Instance,
-    endpoints::pool::{Drawn, Pool, Weights},
+    endpoints::{
+        pool::Pool,
+        weights::{Drawn, Weights},
+    },
 };
 
 /// Chooses one of several instances.
@@ -25,19 +28,33 @@ pub struct Candidates<'a> {
 }
 
 impl<'a> Candidates<'a> {
-    /// Returns the instances to choose from. There is at least one.
+    /// Returns the instances to choose from. There is at least one. The first call after a change of the view takes
+    /// linear time, which [`Candidates::count`] and [`Candidates::instance`] avoid.
     pub fn instances(&self) -> &'a [Arc<Instance>] {
-        &self.pool.among.instances
+        self.pool.instances()
+    }
+
+    /// Returns the number of instances to choose from, which is at least one.
+    pub fn count(&self) -> usize {
+        self.pool.among.len()
+    }
+
+    /// Returns the instance at this index.
+    ///
+    /// # Panics
+    /// Panics unless `index` is less than [`Candidates::count`].
+    pub fn instance(&self, index: usize) -> &'a Arc<Instance> {
+        &self.pool.among.at(index).instance
     }
 
     /// Returns the number of calls in flight to the instance at this index, counted over all balancers of the view.
     pub fn under_way(&self, index: usize) -> usize {
-        self.pool.among.stats[index].in_flight()
+        self.pool.among.at(index).stats.in_flight()
     }
 
     /// Returns the instances that are up but ejected because they have failed recently.
     pub fn left_out(&self) -> &'a [Arc<Instance>] {
-        &self.pool.left_out
+        &self.pool.ejected
     }
 }
 
@@ -49,6 +66,10 @@ impl Strategy for RoundRobin {
     fn choose(&self, turn: usize, candidates: &[Arc<Instance>]) -> usize {
         turn % candidates.len()
     }
+
+    fn choose_among(&self, turn: usize, candidates: &Candidates<'_>) -> usize {
+        turn % candidates.count()
+    }
 }
 
 /// Chooses any instance at random, ignoring weights and zones. [`LeastBusy`] respects them.
@@ -58,6 +79,10 @@ pub struct Random;
 impl Strategy for Random {
     fn choose(&self, _: usize, candidates: &[Arc<Instance>]) -> usize {
         fastrand::usize(0..candidates.len())
+    }
+
+    fn choose_among(&self, _: usize, candidates: &Candidates<'_>) -> usize {
+        fastrand::usize(0..candidates.count())
     }
 }
 
@@ -99,19 +124,24 @@ impl LeastBusy {
 
 impl Strategy for LeastBusy {
     fn choose(&self, turn: usize, candidates: &[Arc<Instance>]) -> usize {
-        let all = Weights::of(candidates.iter().enumerate());
-        let is_near = |instance: &Instance, zone| instance.zone().is_some_and(|its| its.eq_ignore_ascii_case(zone));
-        let near = self
-            .zone
-            .as_deref()
-            .map(|zone| Weights::of(candidates.iter().enumerate().filter(|(_, instance)| is_near(instance, zone))));
-        near.filter(|near| near.len() > 0).unwrap_or(all).at(self.part(turn)).index
+        let weights_in = |zone: Option<&str>| -> Weights {
+            let is_in =
+                |one: &Instance| zone.is_none_or(|zone| one.zone().is_some_and(|its| its.eq_ignore_ascii_case(zone)));
+            candidates
+                .iter()
+                .enumerate()
+                .filter(|(_, one)| is_in(one))
+                .map(|(index, one)| (index, one.weight()))
+                .collect()
+        };
+        let near = Some(weights_in(self.zone.as_deref()));
+        near.filter(|near| near.len() > 0).unwrap_or_else(|| weights_in(None)).at(self.part(turn)).index
     }
 
     fn choose_among(&self, turn: usize, candidates: &Candidates<'_>) -> usize {
         let pool = candidates.pool;
         let zone = self.zone.as_deref().and_then(|zone| pool.zone(zone));
-        let zone = zone.filter(|zone| zone.weights.len() >= zone.left_out);
+        let zone = zone.filter(|zone| zone.weights.len() >= zone.ejected);
         let weights = zone.map_or_else(|| pool.weights(), |zone| &zone.weights);
         let (first, second) = (weights.at(self.part(turn)), weights.at(fastrand::f64()));
         // Compares load per weight without dividing.
@@ -123,7 +153,7 @@ impl Strategy for LeastBusy {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::discovery::endpoints::{pool::Usable, stats::EndpointStats};
+    use crate::discovery::endpoints::Endpoint;
 
     /// Instances by id, weight and zone.
     fn instances(all: &[(&str, u32, &str)]) -> Vec<Arc<Instance>> {
@@ -136,11 +166,11 @@ mod tests {
 
     /// How often each instance is chosen in a thousand turns, with the given numbers of calls in flight.
     fn chosen(strategy: &impl Strategy, all: &[Arc<Instance>], ill: &[Arc<Instance>], busy: &[usize]) -> Vec<usize> {
-        let stats: Vec<_> = all.iter().map(|_| Arc::new(EndpointStats::default())).collect();
-        for (stats, busy) in stats.iter().zip(busy) {
-            (0..*busy).for_each(|_| stats.begin());
+        let endpoint = |instance: &Arc<Instance>| Endpoint::of(Instance::clone(instance).into(), &Arc::default());
+        let pool = Pool::new(Arc::new(all.iter().map(endpoint).collect()), ill.into());
+        for (endpoint, busy) in pool.among.iter().zip(busy) {
+            (0..*busy).for_each(|_| endpoint.stats.begin());
         }
-        let pool = Pool::new(Usable::from_iter(all.iter().zip(&stats)), ill.into());
         let mut counts = vec![0; all.len()];
         for turn in 0..1000 {
             counts[strategy.choose_among(turn, &Candidates { pool: &pool })] += 1;

@@ -1,4 +1,38 @@
-//! The call statistics of instances, and the pools that balancers pick from. A view owns them for all its balancers.
+//! Instances with their call statistics, and the pools that balancers pick from. A view owns them for all its balancers.
 
+pub(super) mod list;
 pub(super) mod pool;
 pub(super) mod stats;
+pub(super) mod weights;
+
+use std::sync::Arc;
+
+use self::stats::EndpointStats;
+use super::Instance;
+
+/// One version of an instance in a view. Later versions share its statistics until the instance moves or restarts.
+#[derive(Debug)]
+pub(super) struct Endpoint {
+    pub(super) instance: Arc<Instance>,
+    pub(super) stats: Arc<EndpointStats>,
+    /// The parsed weight. Balancers never see an instance with weight 0, so it is at least 1.
+    weight: u32,
+}
+
+impl Endpoint {
+    pub(super) fn new(instance: Instance, stats: Arc<EndpointStats>) -> Arc<Self> {
+        Arc::new(Self { weight: instance.weight().max(1), instance: Arc::new(instance), stats })
+    }
+
+    /// The name of the instance's node.
+    pub(super) fn node(&self) -> &str {
+        self.stats.node()
+    }
+
+    #[cfg(test)]
+    pub(super) fn of(instance: super::InstanceBuilder, index: &Arc<stats::FailureIndex>) -> Arc<Self> {
+        let instance = instance.address("h").port(1).build().unwrap();
+        let stats = Arc::new(EndpointStats::new(instance.id(), index.clone()));
+        Self::new(instance, stats)
+    }
+}

@@ -6,6 +6,7 @@
 //! The `calls` module distinguishes instances that are unreachable, that leave calls unanswered, and that return errors.
 
 use std::{
+    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
@@ -45,14 +46,42 @@ pub(crate) fn backoff(earlier_failures: u32) -> Duration {
     Duration::from_secs(1 << earlier_failures.min(5)).min(EJECT_FOR)
 }
 
+/// The instances of a view that have failed, so that building a pool does not visit the others.
+#[derive(Debug, Default)]
+pub(crate) struct FailureIndex {
+    /// Counts health changes.
+    changes: AtomicU64,
+    /// How many statistics with a record exist for each node. A call can keep those of a replaced instance alive.
+    nodes: Mutex<BTreeMap<Arc<str>, usize>>,
+}
+
+impl FailureIndex {
+    pub(super) fn changes(&self) -> u64 {
+        self.changes.load(Ordering::Acquire)
+    }
+
+    pub(super) fn nodes(&self) -> Vec<Arc<str>> {
+        self.nodes.lock().keys().cloned().collect()
+    }
+
+    fn set(&self, node: &Arc<str>, has_record: bool) {
+        let mut nodes = self.nodes.lock();
+        let count = nodes.entry(node.clone()).or_default();
+        *count = if has_record { *count + 1 } else { *count - 1 };
+        if *count == 0 {
+            nodes.remove(node);
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct EndpointStats {
+    node: Arc<str>,
     in_flight: AtomicUsize,
     /// Whether `record` differs from its default. Most instances have never failed, and need no lock.
     has_record: AtomicBool,
     record: Mutex<Record>,
-    /// Counts the health changes of all instances in the view.
-    changes: Arc<AtomicU64>,
+    index: Arc<FailureIndex>,
     #[cfg(any(feature = "grpc", feature = "http"))]
     responses: AtomicU64,
     #[cfg(any(feature = "grpc", feature = "http"))]
@@ -117,9 +146,23 @@ impl Record {
     }
 }
 
+impl Drop for EndpointStats {
+    fn drop(&mut self) {
+        if *self.has_record.get_mut() {
+            self.index.set(&self.node, false);
+        }
+    }
+}
+
 impl EndpointStats {
-    pub(crate) fn new(changes: Arc<AtomicU64>) -> Self {
-        Self { changes, ..Self::default() }
+    pub(crate) fn new(node: &str, index: Arc<FailureIndex>) -> Self {
+        let mut stats = Self::default();
+        (stats.node, stats.index) = (node.into(), index);
+        stats
+    }
+
+    pub(super) fn node(&self) -> &str {
+        &self.node
     }
 
     pub(crate) fn begin(&self) {
@@ -142,9 +185,12 @@ impl EndpointStats {
         let mut record = self.record.lock();
         let before = record.health(now);
         let result = change(&mut record);
-        self.has_record.store(*record != Record::default(), Ordering::Release);
+        let has_record = *record != Record::default();
+        if self.has_record.swap(has_record, Ordering::AcqRel) != has_record {
+            self.index.set(&self.node, has_record);
+        }
         if record.health(now) != before {
-            self.changes.fetch_add(1, Ordering::Release);
+            self.index.changes.fetch_add(1, Ordering::Release);
         }
         result
     }

@@ -7,7 +7,7 @@ use uuid::Uuid;
 use super::{
     Instance, InstanceError, Listener, Payload, PayloadProfile, ServiceType, Status, UriSpec, address, advertise, key,
 };
-use crate::line;
+use crate::process;
 
 /// Builds an [`Instance`].
 #[derive(Debug, Clone)]
@@ -58,7 +58,7 @@ impl InstanceBuilder {
     /// Defaults the id to the host name and port, which stay the same when the process restarts.
     pub(crate) fn with_host_port_id(mut self) -> Self {
         let port = self.port.or(self.tls_port).or(self.listening.map(|at| at.port()));
-        if let (None, Some(host), Some(port)) = (&self.id, line::host(), port) {
+        if let (None, Some(host), Some(port)) = (&self.id, process::host(), port) {
             let is_plain = |letter: char| letter.is_ascii_alphanumeric() || matches!(letter, '-' | '_' | '.');
             let host = host.replace(|letter| !is_plain(letter), "-");
             self.id = Some(format!("{host}-{port}"));
@@ -167,12 +167,18 @@ impl InstanceBuilder {
         self.meta(key::VERSION, version)
     }
 
-    /// Adds a tag.
+    /// Adds a tag. Tags are stored as a comma-separated list in the metadata key `tags`, and each tag that itself contains
+    /// a comma in a key `tag.<n>`.
     pub fn tag(mut self, tag: impl Into<String>) -> Self {
         let tag = tag.into();
-        if tag.trim().is_empty() || tag.contains(',') {
+        if tag.trim().is_empty() {
             self.error.get_or_insert(InstanceError::Tag { tag });
             return self;
+        }
+        if tag.contains(',') {
+            let mut keys = (0..).map(|n: usize| format!("{}{n}", key::TAG_PREFIX));
+            let free = keys.find(|key| !self.metadata.contains_key(key)).expect("the range is unbounded");
+            return self.meta(free, tag.trim());
         }
         let tags = self.metadata.entry(key::TAGS.to_owned()).or_default();
         if !tags.is_empty() {
@@ -222,12 +228,7 @@ impl InstanceBuilder {
             return Err(error);
         }
         let id = self.id.unwrap_or_else(|| Uuid::new_v4().to_string());
-        if self.name.split('/').any(str::is_empty) {
-            return Err(InstanceError::Name { what: "service", value: self.name });
-        }
-        if id.is_empty() || id.contains('/') {
-            return Err(InstanceError::Name { what: "id", value: id });
-        }
+        super::check_names(&self.name, &id)?;
         let (address, published) = match (self.address.filter(|address| !address.is_empty()), self.listening) {
             (Some(address), _) => (address, None),
             (None, Some(at)) => advertise::address(at.ip())?,
@@ -254,7 +255,7 @@ impl InstanceBuilder {
             None => UriSpec::plain(),
         });
         Ok(Instance {
-            payload: profile.payload(&id, &self.name, metadata),
+            payload: profile.payload(&id, &self.name, metadata).into(),
             name: self.name,
             id,
             address: Some(address),
@@ -273,7 +274,7 @@ impl From<Instance> for InstanceBuilder {
     fn from(instance: Instance) -> Self {
         // The port of an instance with nothing but TLS is filled in, so that it follows a change.
         let port = instance.port.filter(|port| instance.tls_port != Some(*port));
-        let metadata = match instance.payload {
+        let metadata = match instance.payload.unpack().into_owned() {
             Payload::Spring { metadata, .. } => metadata,
             _ => BTreeMap::new(),
         };

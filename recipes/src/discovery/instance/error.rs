@@ -51,8 +51,8 @@ pub enum InstanceError {
     /// The instance has no port, which would make Java clients fail.
     #[error("the instance has no port; set one with InstanceBuilder::port or InstanceBuilder::tls_port")]
     NoPort,
-    /// The tag is empty or has a comma. Tags are stored as a comma-separated list.
-    #[error("invalid tag {tag:?}: a tag must not be empty or contain a comma")]
+    /// The tag is empty.
+    #[error("invalid tag {tag:?}: a tag must not be empty; remove it")]
     Tag {
         /// The tag given.
         tag: String,

@@ -5,6 +5,7 @@ mod advertise;
 mod builder;
 mod error;
 pub(super) mod json;
+mod packed;
 mod payload;
 mod uri;
 
@@ -13,6 +14,7 @@ use std::borrow::Cow;
 pub use advertise::Listener;
 pub use builder::InstanceBuilder;
 pub use error::InstanceError;
+use packed::PackedPayload;
 pub use payload::{Payload, PayloadProfile};
 pub use uri::{UriSpec, UriSpecError};
 
@@ -24,9 +26,15 @@ pub(crate) mod key {
     pub(crate) const WEIGHT: &str = "weight";
     pub(crate) const VERSION: &str = "version";
     pub(crate) const TAGS: &str = "tags";
+    /// Followed by a number. Each such key holds one tag that contains a comma.
+    pub(crate) const TAG_PREFIX: &str = "tag.";
     pub(crate) const PROTOCOL: &str = "protocol";
     pub(crate) const FAILED_CHECKS: &str = "failed_checks";
     pub(crate) const NONCE: &str = "nonce";
+
+    pub(super) fn is_tag(key: &str) -> bool {
+        key.strip_prefix(TAG_PREFIX).is_some_and(|n| !n.is_empty() && n.bytes().all(|digit| digit.is_ascii_digit()))
+    }
 }
 
 /// One instance of a service.
@@ -39,7 +47,7 @@ pub struct Instance {
     pub(crate) address: Option<String>,
     pub(crate) port: Option<u16>,
     pub(crate) tls_port: Option<u16>,
-    pub(crate) payload: Payload,
+    pub(crate) payload: PackedPayload,
     pub(crate) registered_at_ms: i64,
     pub(crate) service_type: ServiceType,
     pub(crate) uri_spec: Option<UriSpec>,
@@ -136,9 +144,10 @@ impl Instance {
         self.tls_port
     }
 
-    /// The data that the instance carries besides its address.
+    /// The data that the instance carries besides its address. The first call unpacks it, which about doubles the memory
+    /// of the instance; [`Instance::metadata`] and [`Instance::metadata_entries`] do not.
     pub fn payload(&self) -> &Payload {
-        &self.payload
+        self.payload.get()
     }
 
     /// When the instance was first registered, by its own clock, in milliseconds since 1970.
@@ -166,6 +175,31 @@ impl Instance {
         self.payload.metadata(key)
     }
 
+    /// All metadata keys and their values.
+    pub fn metadata_entries(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.payload.entries()
+    }
+
+    /// The metadata without the keys that store the status, the zone, the weight, the tags and internal state.
+    pub fn custom_metadata(&self) -> impl Iterator<Item = (&str, &str)> {
+        let reserved = [key::STATUS, key::FAILED_CHECKS, key::NONCE, key::TAGS, key::ZONE, key::WEIGHT];
+        self.metadata_entries().filter(move |(key, value)| !reserved.contains(key) && !is_comma_tag(key, value))
+    }
+
+    /// The status as callers treat it. It is [`Status::Up`] exactly if the instance [is up](Instance::is_up). A disabled
+    /// instance, one with weight 0 and one with an unknown status are out of service.
+    pub fn effective_status(&self) -> Status {
+        match self.parsed_status() {
+            Status::Up if self.is_switched_off() => Status::OutOfService,
+            status => status,
+        }
+    }
+
+    /// The health checks that the instance reports as failing.
+    pub fn failed_checks(&self) -> Option<&str> {
+        self.metadata(key::FAILED_CHECKS)
+    }
+
     /// The stored status. A missing status counts as `UP`.
     pub fn status(&self) -> Option<&str> {
         self.metadata(key::STATUS).filter(|status| !status.is_empty())
@@ -187,7 +221,7 @@ impl Instance {
 
     /// Whether failing health checks are the only reason why the instance is not up.
     pub(crate) fn is_failing_checks(&self) -> bool {
-        self.parsed_status() == Status::Down && self.metadata(key::FAILED_CHECKS).is_some() && !self.is_switched_off()
+        self.parsed_status() == Status::Down && self.failed_checks().is_some() && !self.is_switched_off()
     }
 
     pub(crate) fn set_failed_checks(&mut self, checks: Option<&[String]>) {
@@ -233,7 +267,8 @@ impl Instance {
     /// The tags of the instance.
     pub fn tags(&self) -> impl Iterator<Item = &str> {
         let tags = self.metadata(key::TAGS).unwrap_or_default();
-        tags.split(',').map(str::trim).filter(|tag| !tag.is_empty())
+        let with_commas = self.metadata_entries().filter(|(key, value)| is_comma_tag(key, value)).map(|(_, tag)| tag);
+        tags.split(',').map(str::trim).filter(|tag| !tag.is_empty()).chain(with_commas)
     }
 
     /// Whether the instance has this tag.
@@ -290,21 +325,43 @@ impl Instance {
     }
 
     pub(crate) fn set_metadata(&mut self, key: &str, value: Option<&str>) {
-        if let Payload::Spring { metadata, .. } = &mut self.payload {
+        if self.metadata(key) == value {
+            return;
+        }
+        let mut payload = self.payload.unpack().into_owned();
+        if let Payload::Spring { metadata, .. } = &mut payload {
             match value {
                 Some(value) => metadata.insert(key.to_owned(), value.to_owned()),
                 None => metadata.remove(key),
             };
+            self.payload = payload.into();
         }
     }
 
     /// Stores the status in the metadata, or in `enabled` if the payload has no metadata.
     pub(crate) fn set_status(&mut self, status: Status) {
-        match &self.payload {
-            Payload::Spring { .. } => self.set_metadata(key::STATUS, Some(status.as_str())),
-            _ => self.enabled = status == Status::Up,
+        if self.payload.is_spring() {
+            self.set_metadata(key::STATUS, Some(status.as_str()));
+        } else {
+            self.enabled = status == Status::Up;
         }
     }
+}
+
+/// Other clients may use keys such as `tag.1` for something else, so only a value with a comma counts.
+fn is_comma_tag(key: &str, value: &str) -> bool {
+    key::is_tag(key) && value.contains(',')
+}
+
+/// Checks that a service name and an instance id can form the path of a node.
+pub(super) fn check_names(service: &str, id: &str) -> Result<(), InstanceError> {
+    if service.split('/').any(str::is_empty) {
+        return Err(InstanceError::Name { what: "service", value: service.to_owned() });
+    }
+    if id.is_empty() || id.contains('/') {
+        return Err(InstanceError::Name { what: "id", value: id.to_owned() });
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -87,8 +87,30 @@ fn what_is_said_can_be_asked() {
 }
 
 #[test]
-fn a_tag_with_a_comma_is_refused() {
-    assert_eq!(orders().tag("a,b").build(), Err(InstanceError::Tag { tag: "a,b".into() }));
+fn tags_may_contain_commas_but_must_not_be_empty() {
+    let built = orders().tag("a,b").tag("plain").tag("Host(`a`,`b`)").meta("tag.7", "other").build().unwrap();
+    let instance = json::read("", "", &json::write(&built)).unwrap();
+
+    assert_eq!(instance.tags().collect::<Vec<_>>(), ["plain", "a,b", "Host(`a`,`b`)"]);
+    assert_eq!(instance.metadata("tags"), Some("plain"));
+    assert_eq!(instance.custom_metadata().collect::<Vec<_>>(), [("tag.7", "other")]);
+    assert_eq!(orders().tag(" ").build(), Err(InstanceError::Tag { tag: " ".into() }));
+}
+
+#[test]
+fn unpacked_payload_follows_later_changes() {
+    let mut instance = orders().zone("eu-1").meta("", "").build().unwrap();
+    let copy = instance.clone();
+    assert_eq!(instance.payload().metadata("zone"), Some("eu-1"));
+    assert_eq!(instance, copy);
+
+    instance.set_status(Status::Down);
+
+    assert_eq!(instance.payload().metadata("instance_status"), Some("DOWN"));
+    assert_eq!(
+        instance.metadata_entries().collect::<Vec<_>>(),
+        [("", ""), ("instance_status", "DOWN"), ("zone", "eu-1")]
+    );
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! URI templates, as Curator stores them with an instance: `{scheme}://{address}:{port}`.
 
-use std::{borrow::Cow, fmt, net::Ipv6Addr, str::FromStr};
+use std::{borrow::Cow, fmt, net::Ipv6Addr, str::FromStr, sync::LazyLock};
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +13,7 @@ use super::Instance;
 /// a value is omitted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UriSpec {
-    parts: Vec<UriPart>,
+    parts: Cow<'static, [UriPart]>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,12 +36,21 @@ pub struct UriSpecError {
 impl UriSpec {
     /// Spring's default, for services without TLS.
     pub fn plain() -> Self {
-        "{scheme}://{address}:{port}".parse().expect("the template is valid")
+        static PLAIN: LazyLock<UriSpec> =
+            LazyLock::new(|| "{scheme}://{address}:{port}".parse().expect("the template is valid"));
+        Self { parts: Cow::Borrowed(&PLAIN.parts) }
     }
 
     /// The template for services with TLS. Spring's default template would render `https` with the plaintext port.
     pub fn tls() -> Self {
-        "{scheme}://{address}:{ssl-port}".parse().expect("the template is valid")
+        static TLS: LazyLock<UriSpec> =
+            LazyLock::new(|| "{scheme}://{address}:{ssl-port}".parse().expect("the template is valid"));
+        Self { parts: Cow::Borrowed(&TLS.parts) }
+    }
+
+    /// The same template, without memory of its own if it is one of the defaults.
+    pub(super) fn shared(self) -> Self {
+        [Self::plain(), Self::tls()].into_iter().find(|default| *default == self).unwrap_or(self)
     }
 
     pub(super) fn has_variable(&self, name: &str) -> bool {
@@ -57,7 +66,7 @@ impl UriSpec {
     /// Like [`UriSpec::render`], but `variable` can override the instance's values and define additional variables.
     pub fn render_with<'a>(&self, instance: &'a Instance, variable: impl Fn(&str) -> Option<Cow<'a, str>>) -> String {
         let mut uri = String::new();
-        for part in &self.parts {
+        for part in &*self.parts {
             if !part.variable {
                 uri.push_str(&part.value);
             } else if let Some(value) = variable(&part.value).or_else(|| value_of(instance, &part.value)) {
@@ -116,7 +125,7 @@ impl FromStr for UriSpec {
         if !rest.is_empty() {
             parts.push(UriPart { value: rest.to_owned(), variable: false });
         }
-        Ok(Self { parts })
+        Ok(Self { parts: parts.into() })
     }
 }
 

@@ -24,9 +24,11 @@ pub(super) fn requested_status(before: &Instance, after: &Instance) -> Option<St
         (!before.is_switched_off()).then_some(Status::OutOfService)
     } else if before.status() == after.status() {
         before.is_switched_off().then_some(Status::Up)
+    } else if after.is_failing_checks() {
+        // Either an override was lifted while checks fail, or our earlier status was written back from an outdated copy.
+        (before.parsed_status() == Status::OutOfService && before.failed_checks().is_some()).then_some(Status::Up)
     } else {
-        // `DOWN` with failed checks is our own earlier status, written back from an outdated copy of the node.
-        (!after.is_failing_checks()).then(|| after.parsed_status())
+        Some(after.parsed_status())
     }
 }
 

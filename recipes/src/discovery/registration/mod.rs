@@ -3,6 +3,7 @@
 //! A [`Registration`] is the owner's handle. It records the desired state, and a background task writes that to the node.
 
 mod edits;
+pub(crate) mod overrides;
 mod registry;
 mod state;
 mod task;
@@ -18,14 +19,15 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::{
     edits::merge,
-    state::{Desired, Report},
+    overrides::Overridable,
+    state::{Desired, Report, StatusInputs},
     task::Task,
 };
 pub use self::{
     registry::Registry,
-    state::{OnConflict, RegistrationState},
+    state::{HealthStatus, OnConflict, RegistrationState},
 };
-use super::{DiscoveryError, Instance, InstanceBuilder, InstanceError, PayloadProfile, Status};
+use super::{DiscoveryError, Instance, InstanceBuilder, InstanceError, PayloadProfile, Status, instance::key};
 
 /// The minimum time that draining waits for an unavailable ensemble.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -72,6 +74,7 @@ impl Registration {
         on_conflict: OnConflict,
         timeouts: Timeouts,
         desired: Desired,
+        override_path: Option<String>,
     ) -> Self {
         let path: Arc<str> = path.into();
         let declared = client.declare("service", &path, desired.instance.uri());
@@ -80,7 +83,7 @@ impl Registration {
         let (reporter, report) = watch::channel(Report::default());
         let released = CancellationToken::new();
         let task = Task::new(client.unowned(), path.clone(), on_conflict, desired.clone(), reporter, released.clone());
-        client.spawn_keeper(task.run());
+        client.spawn_keeper(task.run(override_path));
         let (client, released) = (client.clone(), released.drop_guard());
         Self {
             path,
@@ -171,8 +174,21 @@ impl Registration {
     /// # Cancel safety
     /// See [`Registration::update`].
     pub async fn set_status(&self, status: Status) -> Result<(), DiscoveryError> {
-        let revision = self.desire(|desired| desired.instance.set_status(status));
+        let revision = self.desire(|desired| desired.set_own_status(status));
         self.updated(revision).await
+    }
+
+    /// Reports the result of the instance's health checks. It decides the status only while neither the owner nor an
+    /// operator has set one, so it never undoes [`Registration::drain`] or an override. A changed status is written in
+    /// the background, at most once per second. See [`Registry::register_with_health`].
+    pub fn set_health(&self, health: HealthStatus) {
+        self.desired.send_if_modified(|desired| {
+            let (own, overridden) = (desired.own_instance().parsed_status(), desired.status_override());
+            desired.inputs = Some(StatusInputs { own, health, overridden });
+            let is_changed = desired.derive_status();
+            desired.revision += u64::from(is_changed);
+            is_changed
+        });
     }
 
     /// Updates the instance and waits until the change is written. Updates are batched and written at most once per
@@ -204,14 +220,17 @@ impl Registration {
     fn change(&self, change: impl FnOnce(InstanceBuilder) -> InstanceBuilder) -> Result<u64, InstanceError> {
         let _serialized = self.updating.lock();
         // Works on a copy, so that `change` does not block readers.
-        let before = self.instance();
-        let after = change(before.clone().into()).build_for(&self.profile)?;
+        let before = self.desired.borrow().own_instance();
+        let mut after = change(before.clone().into()).build_for(&self.profile)?;
+        // `change` may return a new builder.
+        after.set_metadata(key::NONCE, before.metadata(key::NONCE));
         if (after.name(), after.id()) != (before.name(), before.id()) {
             return Err(InstanceError::Renamed);
         }
         Ok(self.desire(|desired| {
-            let now = std::mem::replace(&mut desired.instance, after);
-            merge(&mut desired.instance, &before, &now);
+            merge(&mut after, &before, &desired.own_instance());
+            desired.set_own_status(after.parsed_status());
+            desired.instance = after;
         }))
     }
 
@@ -230,7 +249,7 @@ impl Registration {
     /// If the future is dropped, the instance remains out of service.
     pub async fn drain(&self, delay: Duration) -> Result<(), DiscoveryError> {
         let revision = self.desire(|desired| {
-            desired.instance.set_status(Status::OutOfService);
+            desired.set_own_status(Status::OutOfService);
             desired.urgent = true;
         });
         let within = delay.max(DRAIN_TIMEOUT);
@@ -296,6 +315,7 @@ impl Registration {
         let mut revision = 0;
         self.desired.send_modify(|desired| {
             change(desired);
+            desired.derive_status();
             desired.revision += 1;
             revision = desired.revision;
         });

@@ -2,12 +2,20 @@
 
 use std::{sync::Arc, time::Duration};
 
-use quorate::Client;
+use quorate::{Client, Error};
 
-use super::{OnConflict, Registration, Timeouts, state::Desired, task::PROCESS_NONCE};
+use super::{
+    HealthStatus, OnConflict, Registration, Timeouts,
+    overrides::{self, Override},
+    state::{Desired, StatusInputs},
+    task::PROCESS_NONCE,
+};
 use crate::{
-    discovery::{DiscoveryError, Instance, InstanceBuilder, InstanceError, PayloadProfile, SPRING_ROOT, instance::key},
-    mirror::join,
+    discovery::{
+        DiscoveryError, Instance, InstanceBuilder, InstanceError, PayloadProfile, SPRING_ROOT, Status,
+        instance::{check_names, json, key},
+    },
+    paths::join,
 };
 
 /// Must fit into the 30 s that Kubernetes allows for a shutdown.
@@ -81,15 +89,103 @@ impl Registry {
         Ok(registration)
     }
 
+    /// Like [`Registry::register`], for an instance whose health the caller checks and reports with
+    /// [`Registration::set_health`].
+    ///
+    /// The status follows the same [precedence](crate::app#status-and-readiness) as that of an [`App`](crate::App). An
+    /// operator's override outranks the health, and also applies to a later registration with the same id.
+    ///
+    /// ```
+    /// # use quorate_recipes::discovery::{HealthStatus, InstanceBuilder, Registry};
+    /// # async fn example(registry: Registry, postgres: InstanceBuilder) -> anyhow::Result<()> {
+    /// let registration = registry.register_with_health(postgres, HealthStatus::Starting).await?;
+    /// registration.set_health(HealthStatus::Passing);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// See [`Registry::register`].
+    ///
+    /// # Cancel safety
+    /// See [`Registry::register`].
+    pub async fn register_with_health(
+        &self,
+        instance: InstanceBuilder,
+        health: HealthStatus,
+    ) -> Result<Registration, DiscoveryError> {
+        let instance = self.build(instance)?;
+        let inputs = StatusInputs { own: instance.parsed_status(), health, overridden: Override::default() };
+        let registration = self.spawn(instance, Some(inputs));
+        registration.established(self.within).await?;
+        Ok(registration)
+    }
+
+    /// Overrides the status of any instance, as an operator does, and returns the instance. [`Status::Up`] removes the
+    /// override, after which the instance's health checks decide again.
+    ///
+    /// The status is written to the instance's node, and to the persistent node `<root>-overrides/<service>/<id>`. An
+    /// [`App`](crate::App) and a [registration with health](Registry::register_with_health) keep it across restarts.
+    /// Other instances, including Spring's, keep it until they write their own status.
+    ///
+    /// ```
+    /// # use quorate_recipes::discovery::{Registry, Status};
+    /// # async fn example(registry: Registry) -> anyhow::Result<()> {
+    /// registry.set_status("orders", "web1-8080", Status::OutOfService).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Returns [`DiscoveryError::NotFound`] if the instance is not registered; [`Status::Up`] still removes its override.
+    /// Also fails if the name or the id is invalid, or if the ensemble rejects the write.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, only the instance's node may have been written. Calling it again is safe.
+    pub async fn set_status(&self, service: &str, id: &str, status: Status) -> Result<Instance, DiscoveryError> {
+        let service = service.trim_start_matches('/');
+        check_names(service, id)?;
+        let (path, override_path) = (self.path(service, id), self.override_path(service, id));
+        self.client.sync(&path).await?;
+        let is_overridden = self.client.exists(&override_path).await.is_ok_and(|stat| stat.is_some());
+        let instance = loop {
+            let Some(node) = self.client.get(&path).opt().await? else { break None };
+            let Ok(before) = json::read(service, id, &node.data) else { break None };
+            let after = with_override(before.clone(), status, is_overridden);
+            if after == before {
+                break Some(after);
+            }
+            match self.client.set(&path, json::write(&after)).version(node.stat.version).await {
+                Ok(_) => break Some(after.as_stored().into_owned()),
+                Err(Error::BadVersion { .. } | Error::NoNode { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
+        };
+        let needs_write = if status == Status::Up { is_overridden } else { instance.is_some() };
+        if needs_write {
+            match overrides::write(&self.client, &override_path, (status != Status::Up).then_some(status)).await {
+                // The owner of the instance saves the override if it has the permission.
+                Err(Error::NoAuth { .. }) if instance.is_some() && !is_overridden => {}
+                written => written?,
+            }
+        }
+        instance.ok_or(DiscoveryError::NotFound { path })
+    }
+
     /// Builds an instance in the payload format of this registry.
     pub(crate) fn build(&self, instance: InstanceBuilder) -> Result<Instance, InstanceError> {
         instance.build_for(&self.profile)
     }
 
     /// Starts to register an instance in the background.
-    pub(crate) fn start(&self, mut instance: Instance) -> Registration {
+    pub(crate) fn start(&self, instance: Instance) -> Registration {
+        self.spawn(instance, None)
+    }
+
+    fn spawn(&self, mut instance: Instance, inputs: Option<StatusInputs>) -> Registration {
         instance.set_metadata(key::NONCE, Some(&PROCESS_NONCE));
-        let path = join(&join(&self.base, instance.name()), instance.id());
+        let path = self.path(instance.name(), instance.id());
+        let override_path = inputs.is_some().then(|| self.override_path(instance.name(), instance.id()));
+        let mut desired = Desired { inputs, ..Desired::first(instance) };
+        desired.derive_status();
         let timeouts =
             Timeouts { update: self.within.or(self.client.retry_policy().max_elapsed()), leave: self.leave_within };
         Registration::start(
@@ -98,13 +194,31 @@ impl Registry {
             self.profile.clone(),
             self.on_conflict,
             timeouts,
-            Desired::first(instance),
+            desired,
+            override_path,
         )
+    }
+
+    fn path(&self, service: &str, id: &str) -> String {
+        join(&join(&self.base, service), id)
     }
 
     /// The path of the node that stores an operator's status override. It is outside the root, because Java clients
     /// treat every node below the root as a service or an instance.
-    pub(crate) fn override_path(&self, instance: &Instance) -> String {
-        format!("/{}-overrides/{}/{}", self.base.trim_matches('/'), instance.name(), instance.id())
+    pub(crate) fn override_path(&self, service: &str, id: &str) -> String {
+        format!("/{}-overrides/{service}/{id}", self.base.trim_matches('/'))
     }
+}
+
+/// The instance as it is after an operator has set `status`.
+fn with_override(mut instance: Instance, status: Status, is_overridden: bool) -> Instance {
+    if status != Status::Up {
+        instance.set_status(status);
+        if status != Status::OutOfService {
+            instance.set_metadata(key::FAILED_CHECKS, None);
+        }
+    } else if is_overridden || instance.parsed_status() == Status::OutOfService {
+        instance.set_status(if instance.failed_checks().is_some() { Status::Down } else { Status::Up });
+    }
+    instance
 }

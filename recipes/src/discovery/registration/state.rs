@@ -2,7 +2,8 @@
 
 use quorate::SessionId;
 
-use crate::discovery::{DiscoveryError, Instance, Status};
+use super::overrides::{Overridable, Override};
+use crate::discovery::{DiscoveryError, Instance, Status, instance::key};
 
 /// The state of a registration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,6 +42,34 @@ pub enum OnConflict {
     /// Replace the node when the instance first registers. If another owner replaces it later, wait until that node is
     /// removed.
     Steal,
+    /// Replace the node if this session owns it, and otherwise fail with [`DiscoveryError::Conflict`].
+    /// A process that has stored its session id can thus resume its registrations after a restart, without a gap and
+    /// without taking the node of another process.
+    Replace(SessionId),
+}
+
+/// The result of an instance's health checks, for [`Registration::set_health`](super::Registration::set_health).
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum HealthStatus {
+    /// All checks pass.
+    Passing,
+    /// A check has not passed yet. The instance is [`Status::Starting`].
+    Starting,
+    /// A check is failing. The instance is [`Status::Down`].
+    Failing {
+        /// What is failing. Every caller can read it with [`Instance::failed_checks`], so it must not contain secrets.
+        reason: String,
+    },
+}
+
+/// The independent inputs from which a registration with health checks derives its status.
+#[derive(Debug, Clone)]
+pub(super) struct StatusInputs {
+    /// The status that the owner has set.
+    pub(super) own: Status,
+    pub(super) health: HealthStatus,
+    pub(super) overridden: Override,
 }
 
 /// The state that the owner wants.
@@ -55,11 +84,68 @@ pub(super) struct Desired {
     pub(super) is_edited: bool,
     /// The status that those edits ask for.
     pub(super) operator_status: Option<Status>,
+    /// If set, these decide the status in `instance`.
+    pub(super) inputs: Option<StatusInputs>,
 }
 
 impl Desired {
     pub(super) fn first(instance: Instance) -> Self {
-        Self { revision: 1, instance, urgent: false, is_edited: false, operator_status: None }
+        Self { revision: 1, instance, urgent: false, is_edited: false, operator_status: None, inputs: None }
+    }
+
+    /// Derives the status of the instance from the inputs. Returns whether that changed the instance.
+    pub(super) fn derive_status(&mut self) -> bool {
+        let Some(StatusInputs { own, health, overridden }) = &self.inputs else { return false };
+        // Without metadata, `enabled` stores the status itself.
+        let is_switched_off = self.instance.status().is_some() && self.instance.is_switched_off();
+        let own = if is_switched_off { Status::OutOfService } else { *own };
+        let forced = overridden.status.filter(|status| *status != Status::Up);
+        let forced = forced.or((own != Status::Up).then_some(own)).or(overridden.status);
+        let (status, reason) = match (forced, health) {
+            // The reason tells an operator who lifts the override that the instance must not be up.
+            (Some(Status::OutOfService), HealthStatus::Starting) => (Status::OutOfService, Some("not passed yet")),
+            (Some(Status::OutOfService), HealthStatus::Failing { reason }) => (Status::OutOfService, Some(&**reason)),
+            (Some(status), _) => (status, None),
+            (None, HealthStatus::Passing) => (Status::Up, None),
+            (None, HealthStatus::Starting) => (Status::Starting, None),
+            (None, HealthStatus::Failing { reason }) => (Status::Down, Some(&**reason)),
+        };
+        let before = self.instance.clone();
+        self.instance.set_status(status);
+        self.instance.set_metadata(key::FAILED_CHECKS, reason);
+        self.instance != before
+    }
+
+    /// The instance with the status that its owner has set.
+    pub(super) fn own_instance(&self) -> Instance {
+        let mut instance = self.instance.clone();
+        if let Some(inputs) = &self.inputs {
+            instance.set_status(inputs.own);
+            instance.set_metadata(key::FAILED_CHECKS, None);
+        }
+        instance
+    }
+
+    pub(super) fn set_own_status(&mut self, status: Status) {
+        match &mut self.inputs {
+            Some(inputs) => inputs.own = status,
+            None => self.instance.set_status(status),
+        }
+    }
+}
+
+impl Overridable for Desired {
+    fn status_override(&self) -> Override {
+        self.inputs.as_ref().map_or(Override { is_loaded: true, ..Override::default() }, |inputs| inputs.overridden)
+    }
+
+    fn set_status_override(&mut self, value: Override) {
+        let Some(inputs) = &mut self.inputs else { return };
+        inputs.overridden = value;
+        if self.derive_status() {
+            self.revision += 1;
+            self.urgent = true;
+        }
     }
 }
 

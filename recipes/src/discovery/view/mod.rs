@@ -1,40 +1,32 @@
-//! A caller's view of the instances of a service.
+//! A caller's view of the instances of a service, and of the list of services.
 //!
-//! One task per view maintains a [`Mirror`] of the service and publishes the result. It stops when the last clone of
-//! the view is dropped or the client closes.
+//! A background task publishes immutable snapshots that share most of their memory, so a change costs the task and every
+//! reader time in proportion to the change.
 
+mod contents;
 mod protection;
+mod services;
+mod watcher;
 
-use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    fmt,
-    panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, atomic::AtomicU64},
-    time::Duration,
-};
+use std::{collections::VecDeque, fmt, path::PathBuf, sync::Arc, time::Duration};
 
 use arc_swap::{ArcSwap, Guard};
 use futures_core::Stream;
 use futures_util::{FutureExt, StreamExt, stream};
 use quorate::Client;
-use tokio::{
-    runtime::{Handle, RuntimeFlavor},
-    sync::watch,
-    task::block_in_place,
-    time::{Instant, sleep_until},
-};
+use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use self::protection::{Listed, Protection};
+use self::{contents::Contents, watcher::Watcher};
+pub use self::{
+    contents::ServiceSnapshot,
+    services::{ServiceList, ServiceSummary},
+};
 use super::{
     DiscoveryError, Instance,
-    endpoints::{pool::Listing, stats::EndpointStats},
-    instance::json,
+    endpoints::{list::EndpointList, pool::Listing},
 };
-use crate::{
-    Freshness,
-    mirror::{Mirror, Step, name},
-};
+use crate::mirror::Freshness;
 
 type Filter = Arc<dyn Fn(&Instance) -> bool + Send + Sync>;
 
@@ -47,6 +39,7 @@ pub struct ServiceBuilder {
     service: Arc<str>,
     filter: Option<Filter>,
     grace: Option<Duration>,
+    cache: Option<PathBuf>,
 }
 
 impl fmt::Debug for ServiceBuilder {
@@ -57,11 +50,11 @@ impl fmt::Debug for ServiceBuilder {
 
 impl ServiceBuilder {
     pub(super) fn new(client: &Client, path: String, service: &str) -> Self {
-        Self { client: client.clone(), path, service: service.into(), filter: None, grace: None }
+        Self { client: client.clone(), path, service: service.into(), filter: None, grace: None, cache: None }
     }
 
-    /// Restricts the view to instances for which `filter` returns true. The filter is called often and should be fast.
-    /// If it panics, that instance is excluded.
+    /// Restricts the view to instances for which `filter` returns true. It is called when an instance appears or
+    /// changes, so its result should depend only on the instance. If it panics, that instance is excluded.
     pub fn filter(mut self, filter: impl Fn(&Instance) -> bool + Send + Sync + 'static) -> Self {
         self.filter = Some(Arc::new(filter));
         self
@@ -75,54 +68,51 @@ impl ServiceBuilder {
         self
     }
 
+    /// Keeps a copy of the instances in a file in this directory. If no member responds within three seconds,
+    /// [`ServiceBuilder::watch`] starts from that file, and the view is [stale](ServiceView::freshness) until the
+    /// ensemble is back. A missing or corrupt file is ignored.
+    ///
+    /// ```no_run
+    /// # async fn example() -> anyhow::Result<()> {
+    /// let client = quorate::Client::from_env().build()?; // does not wait for a connection
+    /// let discovery = quorate_recipes::Discovery::spring(&client);
+    /// let payments = discovery.service("payments").cache_in("/var/lib/orders").watch().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn cache_in(mut self, directory: impl Into<PathBuf>) -> Self {
+        self.cache = Some(directory.into());
+        self
+    }
+
     /// Reads the service and keeps watching it. If the service has no instances, or does not exist, the view is empty.
     ///
     /// # Errors
     /// Fails if the name is not valid in a path, if the client has no permission to read the service, or if no member
-    /// is reachable within the limit of the client's retry policy, which defaults to 60 s.
+    /// is reachable within the limit of the client's retry policy, which defaults to 60 s, and there is no cache file.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn watch(self) -> Result<ServiceView, DiscoveryError> {
-        // The view keeps the client open, and its background task must not.
-        let client = self.client.unowned();
-        let mut mirror = Mirror::new(&client, std::slice::from_ref(&self.path), 1, Duration::ZERO);
-        mirror.fill().await?;
-        let timeout = self.client.session().map_or(Duration::ZERO, |session| session.negotiated_timeout());
-        let mut watcher = Watcher {
-            client,
-            path: self.path,
-            service: self.service.clone(),
-            filter: self.filter,
-            protection: Protection::new(self.grace.unwrap_or(timeout)),
-            mirror,
-            nodes: BTreeMap::new(),
-            session_epoch: self.client.session().map(|session| session.epoch()),
-            shaken_until: None,
-            doubted_since: None,
-            told: BTreeSet::new(),
-            skipped: 0,
-            endpoints: Endpoints::default(),
-        };
-        watcher.list();
-        let first = watcher.snapshot();
-        let (publish, view) = ServiceView::new(self.service, first, Some(self.client.clone()));
-        self.client.spawn_keeper(watcher.run(publish, view.inner.ended.clone()));
+        let (client, service) = (self.client.clone(), self.service.clone());
+        let (watcher, first) = Watcher::start(self).await?;
+        let (publisher, view) = ServiceView::new(service, first, Some(client.clone()));
+        client.spawn_keeper(watcher.run(publisher, view.inner.ended.clone()));
         Ok(view)
     }
 }
 
 /// The published state of a view.
-#[derive(Debug)]
-struct Snapshot {
-    /// By the names of the nodes.
-    all: Listed,
-    usable: BTreeMap<String, Arc<Instance>>,
-    /// What balancers pick from: the usable instances or, if there are none, those with failing health checks.
-    list: Arc<Listing>,
+struct Published {
+    snapshot: ServiceSnapshot,
     skipped: usize,
     settled_epoch: u64,
-    doubted_since: Option<std::time::Instant>,
+    stale_since: Option<std::time::Instant>,
+}
+
+impl From<ServiceSnapshot> for Published {
+    fn from(snapshot: ServiceSnapshot) -> Self {
+        Self { snapshot, skipped: 0, settled_epoch: 0, stale_since: None }
+    }
 }
 
 /// A continuously updated list of the instances of a service. Clones share one watch.
@@ -136,7 +126,7 @@ pub struct ServiceView {
 
 struct Inner {
     service: Arc<str>,
-    snapshot: watch::Receiver<Arc<Snapshot>>,
+    state: watch::Receiver<Published>,
     /// The listing of the snapshot, for balancers, because reading a watch channel takes a lock.
     listing: Arc<ArcSwap<Listing>>,
     ended: CancellationToken,
@@ -150,23 +140,26 @@ struct Inner {
 /// Publishes new snapshots to a view.
 struct Publisher {
     listing: Arc<ArcSwap<Listing>>,
-    snapshot: watch::Sender<Arc<Snapshot>>,
+    state: watch::Sender<Published>,
 }
 
 impl Publisher {
-    fn publish(&self, snapshot: Snapshot) {
-        // Stored first, because a task that the snapshot wakes picks from the listing.
-        self.listing.store(snapshot.list.clone());
-        self.snapshot.send_replace(Arc::new(snapshot));
+    fn snapshot(&self) -> ServiceSnapshot {
+        self.state.borrow().snapshot.clone()
+    }
+
+    fn publish(&self, state: Published) {
+        // Stored first, because a task that the new state wakes picks from the listing.
+        self.listing.store(state.snapshot.listing.clone());
+        self.state.send_replace(state);
     }
 }
 
 impl fmt::Debug for ServiceView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let snapshot = self.snapshot();
         f.debug_struct("ServiceView")
             .field("service", &self.inner.service)
-            .field("instances", &snapshot.usable.keys())
+            .field("snapshot", &self.snapshot())
             .finish_non_exhaustive()
     }
 }
@@ -184,15 +177,15 @@ pub enum Change {
 }
 
 impl ServiceView {
-    fn new(service: Arc<str>, first: Snapshot, client: Option<Client>) -> (Publisher, Self) {
-        let listing = Arc::new(ArcSwap::new(first.list.clone()));
+    fn new(service: Arc<str>, first: Published, client: Option<Client>) -> (Publisher, Self) {
+        let listing = Arc::new(ArcSwap::new(first.snapshot.listing.clone()));
         // A watch channel holds only the latest value, so it cannot fill up.
-        let (sender, snapshot) = watch::channel(Arc::new(first));
+        let (sender, state) = watch::channel(first);
         let ended = CancellationToken::new();
         let _end = ended.clone().drop_guard();
         let inner = Inner {
             service,
-            snapshot,
+            state,
             listing: listing.clone(),
             ended,
             _end,
@@ -200,7 +193,7 @@ impl ServiceView {
             budget: Default::default(),
             client,
         };
-        (Publisher { listing, snapshot: sender }, Self { inner: Arc::new(inner) })
+        (Publisher { listing, state: sender }, Self { inner: Arc::new(inner) })
     }
 
     /// Creates a view of a fixed set of instances, without an ensemble. Use it in tests and for services at known
@@ -215,9 +208,9 @@ impl ServiceView {
     /// # Ok(()) }
     /// ```
     pub fn fixed(service: &str, instances: impl IntoIterator<Item = Instance>) -> Self {
-        let all = instances.into_iter().map(|instance| (instance.id.clone(), Arc::new(instance))).collect();
-        let snapshot = Snapshot::of(all, &mut Endpoints::default(), |_| true);
-        Self::new(service.into(), snapshot, None).1
+        let mut contents = Contents::default();
+        instances.into_iter().for_each(|instance| contents.insert(&instance.id.clone(), instance, |_| true));
+        Self::new(service.into(), contents.snapshot(1).into(), None).1
     }
 
     /// The name of the service.
@@ -227,27 +220,63 @@ impl ServiceView {
 
     /// Returns the usable instances, sorted by id. An instance is usable if it is [up](Instance::is_up), has a valid
     /// address, and passes the filter.
+    ///
+    /// The first call after a change copies one pointer per instance. [`ServiceView::snapshot`] avoids that.
     pub fn instances(&self) -> Arc<[Arc<Instance>]> {
         let snapshot = self.snapshot();
-        if snapshot.is_fallback() { Arc::default() } else { snapshot.list.usable.instances.clone() }
+        if snapshot.is_fallback() { Arc::default() } else { snapshot.listing.instances().clone() }
     }
 
     /// All instances, usable or not.
     pub fn all(&self) -> Vec<Arc<Instance>> {
-        self.snapshot().all.values().cloned().collect()
+        self.snapshot().all().cloned().collect()
+    }
+
+    /// Returns the current instances together with their revision, in constant time.
+    pub fn snapshot(&self) -> ServiceSnapshot {
+        self.inner.state.borrow().snapshot.clone()
+    }
+
+    /// Returns a number that grows with every change to the instances, whether or not they are usable. It is based on
+    /// the zxid of the latest change, and is never zero.
+    pub fn revision(&self) -> u64 {
+        self.inner.state.borrow().snapshot.revision()
+    }
+
+    /// Waits until the [revision](ServiceView::revision) differs from `revision`, and returns the new one.
+    ///
+    /// ```
+    /// # async fn example(payments: quorate_recipes::ServiceView) -> anyhow::Result<()> {
+    /// loop {
+    ///     let snapshot = payments.snapshot();
+    ///     println!("{} of {} instances are up", snapshot.usable_count(), snapshot.total_count());
+    ///     payments.changed_since(snapshot.revision()).await?;
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Fails if the revision can no longer change, because the client is closed or the view is fixed.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn changed_since(&self, revision: u64) -> Result<u64, DiscoveryError> {
+        let mut state = self.inner.state.clone();
+        let state = state.wait_for(|state| state.snapshot.revision() != revision).await;
+        Ok(state.map_err(|_| quorate::Error::Closed)?.snapshot.revision())
     }
 
     /// Returns the number of nodes that were skipped because they are not valid instances.
     pub fn skipped(&self) -> usize {
-        self.snapshot().skipped
+        self.inner.state.borrow().skipped
     }
 
     /// Returns whether the view is up to date. It is stale while the client is disconnected, and while it retains
     /// instances that are no longer listed ([`ServiceBuilder::grace`]).
     pub fn freshness(&self) -> Freshness {
-        let snapshot = self.snapshot();
+        let state = self.inner.state.borrow();
         match &self.inner.client {
-            Some(client) => Freshness::of(client, snapshot.settled_epoch, snapshot.doubted_since),
+            Some(client) => Freshness::of(client, state.settled_epoch, state.stale_since),
             None => Freshness::Fresh,
         }
     }
@@ -256,12 +285,12 @@ impl ServiceView {
     /// existing instance. There is no backlog: a slow consumer receives the difference between the last state that it
     /// saw and the latest one. The stream closes with the client.
     pub fn changes(&self) -> impl Stream<Item = Change> + Send + Unpin + use<> {
-        self.changes_after(BTreeMap::new())
+        self.changes_after(Arc::default())
     }
 
     /// Like [`ServiceView::changes`], but without the initial events for existing instances.
     pub fn changes_from_now(&self) -> impl Stream<Item = Change> + Send + Unpin + use<> {
-        self.changes_after(self.snapshot().usable.clone())
+        self.changes_after(self.snapshot().usable().clone())
     }
 
     /// Increments a counter for this service, if the client has a metrics recorder.
@@ -272,30 +301,26 @@ impl ServiceView {
         }
     }
 
-    fn changes_after(
-        &self,
-        told: BTreeMap<String, Arc<Instance>>,
-    ) -> impl Stream<Item = Change> + Send + Unpin + use<> {
+    fn changes_after(&self, reported: Arc<EndpointList>) -> impl Stream<Item = Change> + Send + Unpin + use<> {
         struct Changes {
-            view: ServiceView,
-            snapshot: watch::Receiver<Arc<Snapshot>>,
-            told: BTreeMap<String, Arc<Instance>>,
-            untold: VecDeque<Change>,
+            /// Keeps the watch alive.
+            _view: ServiceView,
+            state: watch::Receiver<Published>,
+            reported: Arc<EndpointList>,
+            pending: VecDeque<Change>,
         }
-        let mut snapshot = self.inner.snapshot.clone();
-        snapshot.mark_changed();
-        let changes = Changes { view: self.clone(), snapshot, told, untold: VecDeque::new() };
+        let mut state = self.inner.state.clone();
+        state.mark_changed();
+        let changes = Changes { _view: self.clone(), state, reported, pending: VecDeque::new() };
         let changes = stream::unfold(changes, |mut changes| async move {
             loop {
-                if let Some(change) = changes.untold.pop_front() {
+                if let Some(change) = changes.pending.pop_front() {
                     return Some((change, changes));
                 }
-                changes.snapshot.changed().await.ok()?;
-                let newest = changes.snapshot.borrow_and_update().usable.clone();
-                changes.untold = differences(&changes.told, &newest);
-                changes.told = newest;
-                // The stream keeps the view, and with it the watch.
-                let _ = &changes.view;
+                changes.state.changed().await.ok()?;
+                let newest = changes.state.borrow_and_update().snapshot.usable().clone();
+                changes.pending = differences(&changes.reported, &newest);
+                changes.reported = newest;
             }
         });
         Box::pin(changes.fuse())
@@ -309,8 +334,10 @@ impl ServiceView {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn wait_for(&self, n: usize, within: Duration) -> Result<(), DiscoveryError> {
-        let mut snapshot = self.inner.snapshot.clone();
-        let enough = snapshot.wait_for(|snapshot| snapshot.usable.len() >= n);
+        let mut state = self.inner.state.clone();
+        let enough = state.wait_for(|state| state.snapshot.usable_count() >= n);
+        // Releases the lock on the state.
+        let enough = enough.map(|found| found.map(drop));
         let enough = match &self.inner.client {
             Some(client) => client.within(within, enough).await,
             // A fixed view never changes.
@@ -320,7 +347,7 @@ impl ServiceView {
             Some(Ok(_)) => Ok(()),
             Some(Err(_)) if self.inner.client.is_some() => Err(quorate::Error::Closed.into()),
             _ => {
-                let (service, present) = (self.service().to_owned(), self.instances().len());
+                let (service, present) = (self.service().to_owned(), self.snapshot().usable_count());
                 Err(DiscoveryError::TooFew { service, wanted: n, present, within })
             }
         }
@@ -336,7 +363,7 @@ impl ServiceView {
         let ended = self.inner.ended.clone();
         let Some(client) = &self.inner.client else {
             // A call can be dropped outside of a runtime.
-            if let Ok(runtime) = Handle::try_current() {
+            if let Ok(runtime) = tokio::runtime::Handle::try_current() {
                 runtime.spawn(async move { ended.run_until_cancelled(task).await });
             }
             return;
@@ -350,9 +377,9 @@ impl ServiceView {
     /// Waits for the next change. Never completes for a view that no longer changes.
     #[cfg(any(feature = "grpc", feature = "http"))]
     pub(crate) async fn changed(&self) {
-        let mut snapshot = self.inner.snapshot.clone();
-        snapshot.mark_unchanged();
-        if snapshot.changed().await.is_err() {
+        let mut state = self.inner.state.clone();
+        state.mark_unchanged();
+        if state.changed().await.is_err() {
             std::future::pending().await
         }
     }
@@ -362,246 +389,78 @@ impl ServiceView {
     pub(crate) fn budget(&self) -> &quorate::retry::RetryBudget {
         &self.inner.budget
     }
-
-    fn snapshot(&self) -> Arc<Snapshot> {
-        self.inner.snapshot.borrow().clone()
-    }
 }
 
-fn differences(told: &BTreeMap<String, Arc<Instance>>, newest: &BTreeMap<String, Arc<Instance>>) -> VecDeque<Change> {
-    let removed = told.iter().filter(|(node, _)| !newest.contains_key(*node));
-    let removed = removed.map(|(_, instance)| Change::Removed(instance.clone()));
-    let others = newest.iter().filter_map(|(node, instance)| match told.get(node) {
-        None => Some(Change::Added(instance.clone())),
-        Some(before) if before != instance => Some(Change::Updated(instance.clone())),
-        Some(_) => None,
-    });
-    removed.chain(others).collect()
+/// The revision after a change. It also grows when no node has changed, as when retained instances are released.
+fn next_revision(revision: u64, zxid: u64) -> u64 {
+    zxid.max(revision + 1)
 }
 
-/// The task of a view.
-struct Watcher {
-    client: Client,
-    path: String,
-    service: Arc<str>,
-    filter: Option<Filter>,
-    mirror: Mirror,
-    nodes: BTreeMap<String, crate::mirror::Mirrored>,
-    protection: Protection,
-    session_epoch: Option<u64>,
-    /// Until when the last session loss counts as recent.
-    shaken_until: Option<Instant>,
-    doubted_since: Option<std::time::Instant>,
-    /// The creation zxids of invalid or unconnectable instances, so that each is logged once.
-    told: BTreeSet<u64>,
-    /// The number of nodes that are not valid instances.
-    skipped: usize,
-    endpoints: Endpoints,
-}
-
-/// Call statistics by node name.
-#[derive(Default)]
-struct Endpoints {
-    by_node: BTreeMap<String, Endpoint>,
-    changes: Arc<AtomicU64>,
-}
-
-/// The statistics of an instance. They are reset when it changes its address or restarts.
-struct Endpoint {
-    address: Option<String>,
-    ports: [Option<u16>; 2],
-    registered_at_ms: i64,
-    stats: Arc<EndpointStats>,
-}
-
-impl Endpoint {
-    fn of(instance: &Instance, changes: &Arc<AtomicU64>) -> Self {
-        let (address, ports) = (instance.address.clone(), [instance.port, instance.tls_port]);
-        let stats = Arc::new(EndpointStats::new(changes.clone()));
-        Self { address, ports, registered_at_ms: instance.registered_at_ms, stats }
-    }
-
-    fn is_of(&self, instance: &Instance) -> bool {
-        self.address == instance.address
-            && self.ports == [instance.port, instance.tls_port]
-            && self.registered_at_ms == instance.registered_at_ms
-    }
-}
-
-impl Watcher {
-    async fn run(mut self, publisher: Publisher, stop: CancellationToken) {
-        let shutdown = self.client.shutdown_token();
-        loop {
-            let release_at = self.protection.until();
-            let step = tokio::select! {
-                biased;
-                () = shutdown.cancelled() => return,
-                () = stop.cancelled() => return,
-                step = self.mirror.next() => Some(step),
-                () = sleep_until(release_at.unwrap_or_else(Instant::now)), if release_at.is_some() => None,
-            };
-            match step {
-                Some(Step::Settled) => {
-                    self.doubted_since = None;
-                    self.list();
-                }
-                Some(Step::Suspended) => self.doubt(),
-                Some(Step::Failed(error)) => {
-                    tracing::warn!(service = %self.service, %error, "failed to read the service; using the last known instances");
-                    self.doubt();
-                }
-                Some(Step::Ended) => return,
-                None => self.protection.release(Instant::now()),
+/// The changes that lead from one list to the other, with the removals first.
+fn differences(older: &EndpointList, newer: &EndpointList) -> VecDeque<Change> {
+    let (mut removed, mut others) = (VecDeque::new(), VecDeque::new());
+    for difference in newer.differences(older) {
+        match difference {
+            (Some(old), None) => removed.push_back(Change::Removed(old.instance.clone())),
+            (None, Some(new)) => others.push_back(Change::Added(new.instance.clone())),
+            (Some(old), Some(new)) if old.instance != new.instance => {
+                others.push_back(Change::Updated(new.instance.clone()));
             }
-            // The filter is user code and may block, and other tasks keep sessions alive on these threads.
-            let aside = self.filter.is_some() && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
-            let snapshot = if aside { block_in_place(|| self.snapshot()) } else { self.snapshot() };
-            if snapshot.is_fallback() && !publisher.snapshot.borrow().is_fallback() {
-                tracing::warn!(service = %self.service, "no instance is up; calling instances with failing health checks");
-            }
-            publisher.publish(snapshot);
+            _ => {}
         }
     }
-
-    fn doubt(&mut self) {
-        self.doubted_since.get_or_insert_with(std::time::Instant::now);
-    }
-
-    /// Applies the current contents of the mirror.
-    fn list(&mut self) {
-        let now = Instant::now();
-        if let Some(session) = self.client.session() {
-            let before = self.session_epoch.replace(session.epoch());
-            if before.is_some_and(|before| before != session.epoch()) {
-                self.shaken_until = Some(now + session.negotiated_timeout());
-            }
-        }
-        let shaken = self.shaken_until.is_some_and(|until| now < until);
-        let mut listed = Listed::new();
-        let (mut told, mut skipped) = (BTreeSet::new(), 0);
-        for change in self.mirror.take_changes() {
-            match change.node {
-                Some(node) => self.nodes.insert(change.path, node),
-                None => self.nodes.remove(&change.path),
-            };
-        }
-        for (path, node) in self.nodes.iter().filter(|(path, _)| **path != self.path) {
-            let fault = match json::read(&self.service, name(path), &node.data) {
-                Ok(instance) => {
-                    let fault = instance.address_error();
-                    listed.insert(name(path).to_owned(), Arc::new(instance));
-                    fault.map(|fault| fault.to_string())
-                }
-                // The parent node of a service with a longer name.
-                Err(_) if node.data.is_empty() => None,
-                Err(error) => {
-                    skipped += 1;
-                    Some(error.to_string())
-                }
-            };
-            if let Some(fault) = fault {
-                told.insert(node.czxid);
-                if !self.told.contains(&node.czxid) {
-                    tracing::warn!(path, fault, "ignoring an invalid service instance");
-                }
-            }
-        }
-        (self.told, self.skipped) = (told, skipped);
-        self.protection.list(listed, shaken, now);
-    }
-
-    fn snapshot(&mut self) -> Snapshot {
-        let takes = |instance: &Instance| {
-            let taken = self.filter.as_ref().map(|filter| catch_unwind(AssertUnwindSafe(|| filter(instance))));
-            taken.unwrap_or(Ok(true)).unwrap_or_else(|_| {
-                tracing::error!(service = %self.service, id = instance.id(), "instance filter panicked; excluding the instance");
-                false
-            })
-        };
-        Snapshot {
-            skipped: self.skipped,
-            settled_epoch: self.mirror.settled_epoch(),
-            doubted_since: self.doubted_since.or(self.protection.since().map(Instant::into_std)),
-            ..Snapshot::of(self.protection.in_view(), &mut self.endpoints, takes)
-        }
-    }
-}
-
-impl Snapshot {
-    fn is_fallback(&self) -> bool {
-        self.usable.is_empty() && !self.list.usable.instances.is_empty()
-    }
-
-    fn of(all: Listed, endpoints: &mut Endpoints, takes: impl Fn(&Instance) -> bool) -> Self {
-        let Endpoints { by_node, changes } = endpoints;
-        by_node.retain(|node, endpoint| all.get(node).is_some_and(|instance| endpoint.is_of(instance)));
-        for (node, instance) in &all {
-            by_node.entry(node.clone()).or_insert_with(|| Endpoint::of(instance, changes));
-        }
-        let select = |has_status: fn(&Instance) -> bool| -> BTreeMap<_, _> {
-            let selected = all.iter().filter(|(_, one)| has_status(one) && one.address_error().is_none() && takes(one));
-            selected.map(|(node, instance)| (node.clone(), instance.clone())).collect()
-        };
-        let usable = select(Instance::is_up);
-        // If all instances fail their checks, the cause is probably shared, and some calls may still succeed.
-        let fallback = if usable.is_empty() { select(Instance::is_failing_checks) } else { BTreeMap::new() };
-        let list = usable.iter().chain(&fallback).map(|(node, instance)| (instance, &by_node[node].stats)).collect();
-        let list = Arc::new(Listing::new(list, changes.clone()));
-        Self { list, usable, all, skipped: 0, settled_epoch: 0, doubted_since: None }
-    }
+    removed.append(&mut others);
+    removed
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn instance(id: &str, weight: u32) -> (String, Arc<Instance>) {
-        let instance = Instance::builder("orders").id(id).address("h").port(1).weight(weight).registered_at_ms(0);
-        (id.to_owned(), Arc::new(instance.build().unwrap()))
+    fn instance(id: &str, weight: u32) -> Instance {
+        Instance::builder("orders").id(id).address("h").port(1).weight(weight).registered_at_ms(0).build().unwrap()
+    }
+
+    fn snapshot(instances: &[(&str, u32)]) -> ServiceSnapshot {
+        ServiceView::fixed("orders", instances.iter().map(|(id, weight)| instance(id, *weight))).snapshot()
     }
 
     #[test]
-    fn only_what_differs_is_told() {
-        let told = BTreeMap::from([instance("a", 1), instance("b", 1), instance("c", 1)]);
-        let newest = BTreeMap::from([instance("b", 1), instance("c", 2), instance("d", 1)]);
+    fn only_differences_are_reported() {
+        let older = snapshot(&[("b", 1), ("c", 1), ("e", 1)]);
+        let newer = snapshot(&[("b", 1), ("c", 2), ("d", 1)]);
 
-        let changes = differences(&told, &newest);
+        let changes = differences(older.usable(), newer.usable());
 
         let expected = [
-            Change::Removed(instance("a", 1).1),
-            Change::Updated(instance("c", 2).1),
-            Change::Added(instance("d", 1).1),
+            Change::Removed(instance("e", 1).into()),
+            Change::Updated(instance("c", 2).into()),
+            Change::Added(instance("d", 1).into()),
         ];
         assert_eq!(changes, expected);
-        assert!(differences(&newest, &newest).is_empty());
+        assert!(differences(newer.usable(), newer.usable()).is_empty());
     }
 
     #[cfg(any(feature = "grpc", feature = "http"))]
     #[tokio::test]
-    async fn who_waits_for_a_change_does_not_hear_of_earlier_ones() {
-        let snapshot = || Snapshot::of(Listed::new(), &mut Endpoints::default(), |_| true);
-        let (publisher, view) = ServiceView::new("orders".into(), snapshot(), None);
-        publisher.publish(snapshot());
+    async fn waiting_for_a_change_ignores_earlier_ones() {
+        let (publisher, view) = ServiceView::new("orders".into(), snapshot(&[]).into(), None);
+        publisher.publish(snapshot(&[]).into());
 
         let changed = view.changed();
         tokio::pin!(changed);
         assert!(changed.as_mut().now_or_never().is_none());
 
-        publisher.publish(snapshot());
+        publisher.publish(snapshot(&[]).into());
         changed.await;
     }
 
     #[tokio::test]
-    async fn from_now_on_only_what_is_new_is_a_change() {
-        let mut endpoints = Endpoints::default();
-        // Each once: an instance has the time at which it was built.
-        let instance = |id: &str| Instance::builder("orders").id(id).address("10.0.0.7").port(80).build().unwrap();
-        let [a, b] = ["a", "b"].map(|id| (id.to_owned(), Arc::new(instance(id))));
-        let mut snapshot = |all: Listed| Snapshot::of(all, &mut endpoints, |_| true);
-        let (publisher, view) = ServiceView::new("orders".into(), snapshot([a.clone()].into()), None);
+    async fn changes_from_now_omits_existing_instances() {
+        let (publisher, view) = ServiceView::new("orders".into(), snapshot(&[("a", 1)]).into(), None);
         let (mut all, mut new) = (view.changes(), view.changes_from_now());
 
-        publisher.publish(snapshot([a, b].into()));
+        publisher.publish(snapshot(&[("a", 1), ("b", 1)]).into());
 
         let is_added = |change: &Change, id| matches!(change, Change::Added(instance) if instance.id() == id);
         assert!(is_added(&all.next().await.unwrap(), "a") && is_added(&all.next().await.unwrap(), "b"));

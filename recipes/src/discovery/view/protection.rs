@@ -4,54 +4,66 @@
 //! After a long outage of the ensemble, the sessions of healthy instances expire. They register again within seconds,
 //! but a caller that trusted the empty list would fail until then.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
 use tokio::time::Instant;
 
+use super::contents::Contents;
 use crate::discovery::Instance;
 
-/// Instances by the names of their nodes.
-pub(super) type Listed = BTreeMap<String, Arc<Instance>>;
-
-/// The latest listing, and the instances that are retained although they are no longer listed.
-#[derive(Debug)]
+/// The instances that stay in the view although they are no longer listed.
+#[derive(Debug, Default)]
 pub(super) struct Protection {
-    listed: Listed,
-    held: Listed,
+    /// The names of their nodes. All of them were up.
+    retained: BTreeSet<String>,
     /// When retention started, and when it stops.
     since: Option<Instant>,
     until: Option<Instant>,
-    grace: Duration,
 }
 
 impl Protection {
-    pub(super) fn new(grace: Duration) -> Self {
-        Self { listed: Listed::new(), held: Listed::new(), since: None, until: None, grace }
-    }
-
-    /// Applies a new listing. `shaken` is true if this client lost its session recently.
-    pub(super) fn list(&mut self, listed: Listed, shaken: bool, now: Instant) {
-        let were_up = self.listed.values().filter(|instance| instance.is_up()).count();
-        let vanished = self.listed.iter().filter(|(node, instance)| instance.is_up() && !listed.contains_key(*node));
-        let vanished: Vec<_> = vanished.map(|(node, instance)| (node.clone(), instance.clone())).collect();
-        let all_at_once = listed.is_empty() && shaken;
-        let most_at_once = vanished.len() > 1 && vanished.len() * 2 > were_up;
-        if !vanished.is_empty() && (all_at_once || most_at_once) && !self.grace.is_zero() {
-            self.held.extend(vanished);
+    /// Applies changes that were observed together: for each node, its new instance or `None`. `lost_session` is true if
+    /// this client lost its session recently.
+    pub(super) fn apply(
+        &mut self,
+        contents: &mut Contents,
+        changes: Vec<(String, Option<Instance>)>,
+        filter: impl Fn(&Instance) -> bool,
+        lost_session: bool,
+        grace: Duration,
+        now: Instant,
+    ) {
+        let were_up = contents.up() - self.retained.len();
+        let mut vanished = Vec::new();
+        for (node, instance) in changes {
+            match instance {
+                Some(instance) => {
+                    self.retained.remove(&node);
+                    contents.insert(&node, instance, &filter);
+                }
+                None if self.retained.contains(&node) => {}
+                None if contents.get(&node).is_some_and(Instance::is_up) => vanished.push(node),
+                None => contents.remove(&node),
+            }
+        }
+        let all_vanished = lost_session && contents.len() == self.retained.len() + vanished.len();
+        let most_vanished = vanished.len() > 1 && vanished.len() * 2 > were_up;
+        if !vanished.is_empty() && (all_vanished || most_vanished) && !grace.is_zero() {
+            self.retained.extend(vanished);
             self.since.get_or_insert(now);
-            self.until = Some(now + self.grace);
+            self.until = Some(now + grace);
+        } else {
+            vanished.iter().for_each(|node| contents.remove(node));
         }
-        self.held.retain(|node, _| !listed.contains_key(node));
-        self.listed = listed;
-        self.release(now);
+        self.release(contents, now);
     }
 
-    /// Drops the retained instances once the grace period has passed.
-    pub(super) fn release(&mut self, now: Instant) {
+    /// Removes the retained instances once the grace period has passed.
+    pub(super) fn release(&mut self, contents: &mut Contents, now: Instant) {
         if self.until.is_some_and(|until| until <= now) {
-            self.held.clear();
+            std::mem::take(&mut self.retained).iter().for_each(|node| contents.remove(node));
         }
-        if self.held.is_empty() {
+        if self.retained.is_empty() {
             (self.since, self.until) = (None, None);
         }
     }
@@ -65,11 +77,6 @@ impl Protection {
     pub(super) fn until(&self) -> Option<Instant> {
         self.until
     }
-
-    /// The listed and the retained instances.
-    pub(super) fn in_view(&self) -> Listed {
-        self.held.iter().chain(&self.listed).map(|(node, instance)| (node.clone(), instance.clone())).collect()
-    }
 }
 
 #[cfg(test)]
@@ -79,103 +86,89 @@ mod tests {
 
     const GRACE: Duration = Duration::from_secs(10);
 
-    fn listed(nodes: &[&str]) -> Listed {
-        let instance = |node: &&str| {
-            let instance = Instance::builder("orders").id(*node).address("h").port(1).registered_at_ms(0).build();
-            (node.to_string(), Arc::new(instance.unwrap()))
-        };
-        nodes.iter().map(instance).collect()
+    /// A view whose instances have ids of one letter.
+    struct View {
+        protection: Protection,
+        contents: Contents,
+        grace: Duration,
+        now: Instant,
     }
 
-    fn in_view(protection: &Protection) -> Vec<String> {
-        protection.in_view().into_keys().collect()
-    }
-
-    fn protection(nodes: &[&str], now: Instant) -> Protection {
-        let mut protection = Protection::new(GRACE);
-        protection.list(listed(nodes), false, now);
-        protection
-    }
-
-    #[test]
-    fn one_that_leaves_is_gone_at_once() {
-        let now = Instant::now();
-        let mut protection = protection(&["a", "b", "c"], now);
-
-        protection.list(listed(&["a", "c"]), false, now);
-        assert_eq!(in_view(&protection), ["a", "c"]);
-
-        protection.list(listed(&["a"]), false, now);
-        protection.list(listed(&[]), false, now);
-        assert!(in_view(&protection).is_empty());
-        assert_eq!(protection.until(), None);
-    }
-
-    #[test]
-    fn most_that_vanish_at_once_are_held_for_the_grace() {
-        let now = Instant::now();
-        let mut protection = protection(&["a", "b", "c"], now);
-
-        protection.list(listed(&["b"]), false, now);
-        assert_eq!(in_view(&protection), ["a", "b", "c"]);
-        assert_eq!((protection.since(), protection.until()), (Some(now), Some(now + GRACE)));
-
-        protection.release(now + GRACE / 2);
-        assert_eq!(in_view(&protection), ["a", "b", "c"]);
-
-        protection.release(now + GRACE);
-        assert_eq!(in_view(&protection), ["b"]);
-        assert_eq!((protection.since(), protection.until()), (None, None));
-    }
-
-    #[test]
-    fn the_last_that_vanishes_with_our_session_is_held() {
-        let now = Instant::now();
-        let mut protection = protection(&["a"], now);
-
-        protection.list(listed(&[]), true, now);
-
-        assert_eq!(in_view(&protection), ["a"]);
-    }
-
-    #[test]
-    fn those_that_come_back_are_not_held_any_more() {
-        let now = Instant::now();
-        let mut protection = protection(&["a", "b"], now);
-        protection.list(listed(&[]), false, now);
-
-        protection.list(listed(&["a"]), false, now);
-        assert_eq!(in_view(&protection), ["a", "b"]);
-        protection.list(listed(&["a", "b"]), false, now);
-
-        assert_eq!(protection.until(), None);
-        protection.list(listed(&["a"]), false, now);
-        assert_eq!(in_view(&protection), ["a"]);
-    }
-
-    #[test]
-    fn those_that_said_goodbye_are_not_held() {
-        let now = Instant::now();
-        let mut nodes = listed(&["a", "b"]);
-        for instance in nodes.values_mut() {
-            Arc::make_mut(instance).set_status(Status::OutOfService);
+    impl View {
+        fn of(ids: &str, status: Status) -> Self {
+            let (protection, contents) = Default::default();
+            let mut view = Self { protection, contents, grace: GRACE, now: Instant::now() };
+            view.add(ids, status);
+            view
         }
-        let mut protection = Protection::new(GRACE);
-        protection.list(nodes, false, now);
 
-        protection.list(listed(&[]), false, now);
+        fn add(&mut self, ids: &str, status: Status) {
+            let instance =
+                |id: char| Instance::builder("orders").id(id).address("h").port(1).status(status).build().ok();
+            let changes = ids.chars().map(|id| (id.to_string(), instance(id))).collect();
+            self.protection.apply(&mut self.contents, changes, |_| true, false, self.grace, self.now);
+        }
 
-        assert!(in_view(&protection).is_empty());
+        fn delete(&mut self, ids: &str, lost_session: bool) -> String {
+            let changes = ids.chars().map(|id| (id.to_string(), None)).collect();
+            self.protection.apply(&mut self.contents, changes, |_| true, lost_session, self.grace, self.now);
+            self.ids_after(Duration::ZERO)
+        }
+
+        fn ids_after(&mut self, time: Duration) -> String {
+            self.protection.release(&mut self.contents, self.now + time);
+            self.contents.snapshot(1).all().map(|instance| instance.id()).collect()
+        }
     }
 
     #[test]
-    fn without_a_grace_nothing_is_held() {
-        let now = Instant::now();
-        let mut protection = Protection::new(Duration::ZERO);
-        protection.list(listed(&["a", "b"]), false, now);
+    fn instances_that_leave_one_by_one_are_removed_immediately() {
+        let mut view = View::of("abc", Status::Up);
 
-        protection.list(listed(&[]), true, now);
+        assert_eq!([view.delete("b", false), view.delete("c", false), view.delete("a", false)], ["ac", "a", ""]);
+        assert_eq!(view.protection.until(), None);
+    }
 
-        assert!(in_view(&protection).is_empty());
+    #[test]
+    fn a_majority_that_vanishes_together_is_retained_for_the_grace_period() {
+        let mut view = View::of("abc", Status::Up);
+
+        assert_eq!(view.delete("ac", false), "abc");
+        assert_eq!((view.protection.since(), view.protection.until()), (Some(view.now), Some(view.now + GRACE)));
+        assert_eq!(view.ids_after(GRACE / 2), "abc");
+
+        assert_eq!(view.ids_after(GRACE), "b");
+        assert_eq!((view.protection.since(), view.protection.until()), (None, None));
+    }
+
+    #[test]
+    fn the_last_instance_is_retained_after_a_session_loss() {
+        assert_eq!(View::of("a", Status::Up).delete("a", true), "a");
+        assert_eq!(View::of("ab", Status::Up).delete("a", true), "b");
+    }
+
+    #[test]
+    fn instances_that_return_are_no_longer_retained() {
+        let mut view = View::of("ab", Status::Up);
+        view.delete("ab", false);
+
+        view.add("a", Status::Up);
+        assert_eq!(view.ids_after(Duration::ZERO), "ab");
+        view.add("b", Status::Up);
+
+        assert_eq!(view.protection.until(), None);
+        assert_eq!(view.delete("b", false), "a");
+    }
+
+    #[test]
+    fn drained_instances_are_not_retained() {
+        assert_eq!(View::of("ab", Status::OutOfService).delete("ab", false), "");
+    }
+
+    #[test]
+    fn nothing_is_retained_without_a_grace_period() {
+        let mut view = View { grace: Duration::ZERO, ..View::of("ab", Status::Up) };
+
+        assert_eq!(view.delete("ab", true), "");
     }
 }

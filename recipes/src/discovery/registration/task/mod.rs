@@ -24,6 +24,7 @@ use uuid::Uuid;
 
 use super::{
     edits::{merge, requested_status},
+    overrides::{self, Overridable},
     state::{Desired, OnConflict, RegistrationState, Report},
 };
 use crate::{
@@ -31,7 +32,7 @@ use crate::{
         DiscoveryError, Instance,
         instance::{json, key},
     },
-    line::next_change,
+    session::next_change,
 };
 
 /// A random value that marks all instances of this process, so that it recognizes nodes from its earlier sessions.
@@ -149,13 +150,22 @@ impl Task {
         }
     }
 
-    pub(super) async fn run(mut self) {
+    /// Runs the task. With `override_path`, it also synchronizes the status override with that node.
+    pub(super) async fn run(mut self, override_path: Option<String>) {
         let (released, shutdown) = (self.released.clone(), self.client.shutdown_token());
+        let (client, desired) = (self.client.clone(), self.desired.clone());
+        let follow_override = async move {
+            match override_path {
+                Some(path) => overrides::synchronize(&client, &path, &desired).await,
+                None => std::future::pending().await,
+            }
+        };
         tokio::select! {
             biased;
             () = shutdown.cancelled() => {}
             () = released.cancelled() => {}
             () = self.maintain() => return,
+            never = follow_override => match never {},
         }
         let removal = self.remove().await;
         if let Err(error) = &removal {
@@ -231,6 +241,10 @@ impl Task {
             };
         }
         let wanted = self.desired.borrow().clone();
+        // An overridden instance must never appear as up.
+        if !wanted.status_override().is_loaded {
+            return Next::Wait(None);
+        }
         let failed = self.report.borrow().is_final(wanted.revision);
         match &self.observed {
             Observed::Unknown => Next::Wait(None),
@@ -361,6 +375,9 @@ impl Task {
         // If there was one of ours, it is gone.
         self.own = None;
         let owner = node.stat.ephemeral_owner;
+        if owner.is_some_and(|owner| self.on_conflict == OnConflict::Replace(owner)) {
+            return self.steal(wanted, node).await;
+        }
         let now = Instant::now();
         let since = match self.conflict {
             Some((czxid, since)) if czxid == node.stat.czxid => since,
@@ -370,7 +387,9 @@ impl Task {
                 now
             }
         };
-        if is_predecessor(&wanted.instance, node) {
+        // The owner of a new registration has named the only predecessor that it expects.
+        let may_have_predecessor = self.established || !matches!(self.on_conflict, OnConflict::Replace(_));
+        if may_have_predecessor && is_predecessor(&wanted.instance, node) {
             let timeout = self.client.session().map_or(Duration::ZERO, |session| session.negotiated_timeout());
             let until = since + timeout + EXPIRY_SLACK;
             if now < until {
@@ -379,7 +398,7 @@ impl Task {
             }
         }
         match self.on_conflict {
-            OnConflict::Fail => {
+            OnConflict::Fail | OnConflict::Replace(_) => {
                 let path = self.path.to_string();
                 self.give_up(DiscoveryError::Conflict { path, owner })
             }
@@ -567,8 +586,12 @@ impl Task {
                 self.desired.send_if_modified(|desired| {
                     let is_changed = merge(&mut desired.instance, &before, &after);
                     desired.is_edited |= is_changed;
-                    desired.operator_status = requested_status(&before, &after).or(desired.operator_status);
-                    is_changed
+                    let requested = requested_status(&before, &after);
+                    desired.operator_status = requested.or(desired.operator_status);
+                    let mut overridden = desired.status_override();
+                    overridden.adopt(requested);
+                    desired.set_status_override(overridden);
+                    is_changed || requested.is_some()
                 });
                 // It was disabled or enabled in a form that Spring ignores, so the status must follow.
                 if own.instance.as_stored().status() != after.status() {
