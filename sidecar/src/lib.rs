@@ -48,6 +48,14 @@ pub mod internal {
         };
     }
 
+    /// What the `quorate-gateway` crate needs of the sidecar.
+    pub mod gateway {
+        pub use crate::front::{
+            http::HttpCaller,
+            local::{Host, Plugin, Principal, Rejection, SessionKind, StartError, Started, StoredPrincipal},
+        };
+    }
+
     /// The response of `/api/v1/status`.
     pub mod status {
         pub use crate::status::{DoorStatus, MemberStatus, Role, Status, StatusReport};

@@ -9,8 +9,8 @@ use tracing::Instrument;
 use crate::{
     config::{BuildOptions, Config, Settings},
     ensemble::{EnsembleError, Faults},
-    front::{Access, Context, Member, admin, grpc, zookeeper},
-    net::Security,
+    front::{Access, Context, Member, admin, grpc, local::Plugin, zookeeper},
+    net::{Listener, Security},
     replica::Replica,
     session::{Authenticator, JwtKeys, Sessions},
     storage::{DataDir, StoppedDir},
@@ -19,6 +19,7 @@ use crate::{
 
 mod consensus;
 mod error;
+mod gateway;
 mod listeners;
 mod running;
 
@@ -67,7 +68,13 @@ impl Sidecar {
     /// # Cancel safety
     /// Not cancel safe: components that have already started keep running.
     pub async fn start(settings: Settings) -> Result<Running, ServerError> {
-        assemble(&settings, Listeners::bind(&settings).await?, TestFaults::default()).await
+        assemble(&settings, Listeners::bind(&settings).await?, None, TestFaults::default()).await
+    }
+
+    /// Like [`Sidecar::start`], and also starts a gateway.
+    #[doc(hidden)]
+    pub async fn start_with_gateway(settings: Settings, gateway: Arc<dyn Plugin>) -> Result<Running, ServerError> {
+        assemble(&settings, Listeners::bind(&settings).await?, Some(gateway), TestFaults::default()).await
     }
 
     /// Checks whether a member could start with these settings, without starting it or changing any data.
@@ -136,10 +143,11 @@ impl Sidecar {
     }
 }
 
-/// Builds the subsystems from the bottom up. Nothing can fail after consensus has started.
+/// Builds the subsystems from the bottom up. Only the gateway can fail after consensus has started.
 pub(crate) async fn assemble(
     settings: &Settings,
     listeners: Listeners,
+    plugin: Option<Arc<dyn Plugin>>,
     faults: TestFaults,
 ) -> Result<Running, ServerError> {
     let (id, metrics) = (settings.id, listeners.metrics.clone());
@@ -152,6 +160,7 @@ pub(crate) async fn assemble(
     let mut listeners = listeners.secured(security.as_deref(), &audit);
     let (addresses, feed_address, occupancies) =
         (listeners.addresses(), listeners.feed_address(), listeners.occupancies());
+    let bound = listeners.all().map(Listener::address).collect();
 
     let replica = Replica::build(id, metrics.sessions.clone(), audit.clone());
     let ensemble = consensus::build(settings, &mut listeners, security.as_deref(), replica.clone(), faults).await?;
@@ -193,7 +202,20 @@ pub(crate) async fn assemble(
         ("zookeeper", zookeeper::build(listeners.zookeeper, listeners.zookeeper_tls, settings, &context).map(spawn)),
     ];
     let admin_server = listeners.admin.map(|listener| spawn(admin::build(listener, &context)));
-    Ok(Running { addresses, feed_address, context, client_servers, admin_server })
+    let mut running =
+        Running { addresses, feed_address, context, client_servers, admin_server, gateway: Default::default() };
+    let Some(plugin) = plugin else { return Ok(running) };
+    match gateway::start(&*plugin, listeners.http, bound, settings, &running.context).await {
+        Ok((shutdown, server)) => {
+            running.gateway = shutdown;
+            running.client_servers.push(("http", Some(server)));
+            Ok(running)
+        }
+        Err(error) => {
+            running.shutdown_with_all().await;
+            Err(ServerError::Gateway(error))
+        }
+    }
 }
 
 fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {

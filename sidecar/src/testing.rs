@@ -169,6 +169,12 @@ impl TestEnsemble {
         &self.members[&member].config
     }
 
+    /// Returns the names and addresses of the listeners of a running member's gateway.
+    #[doc(hidden)]
+    pub fn gateway_listeners(&self, member: u8) -> Result<Vec<(&'static str, std::net::SocketAddr)>, TestError> {
+        Ok(self.running(member)?.member.gateway.listeners.lock().clone())
+    }
+
     /// Returns the ids of all members, including stopped ones.
     pub fn members(&self) -> impl Iterator<Item = u8> + '_ {
         self.members.iter().filter(|(_, entry)| !entry.config.is_observer()).map(|(id, _)| *id)

@@ -246,7 +246,10 @@ impl Settings {
     fn check_listeners(&self) -> Result<Vec<CheckWarning>, CheckError> {
         let mut seen = BTreeMap::new();
         let mut warnings = Vec::new();
-        if self.listeners.client_addr.is_none() && self.zookeeper.address.is_none() {
+        if [&self.listeners.client_addr, &self.listeners.http_addr, &self.zookeeper.address]
+            .iter()
+            .all(|it| it.is_none())
+        {
             warnings.push(CheckWarning::NoClients);
         }
         for (door, address) in self.listen_addresses() {

@@ -220,6 +220,7 @@ impl BuildOptions {
             listeners: ListenerSettings {
                 client_addr: config.client_addr,
                 admin_addr: config.admin_addr,
+                http_addr: None,
                 connections_per_address: config.connections_per_address,
                 insecure: config.insecure,
             },

@@ -127,6 +127,15 @@ pub const ADMIN_CLOSE_GRACE: Duration = Duration::from_secs(5);
 /// Maximum number of sessions on one page of `/api/v1/sessions`.
 pub const ADMIN_SESSIONS_PAGE_MAX: usize = 1_000;
 
+/// Connections of the HTTP port. Each blocking query occupies one.
+pub const HTTP_CONNECTIONS_MAX: usize = 4_096;
+/// The head of a request on the HTTP port, which may carry a JWT and a browser's cookies.
+pub const HTTP_HEAD_BYTES_MAX: usize = 64 * 1024;
+/// How long a connection of the HTTP port may wait for a request. Common clients close idle connections earlier.
+pub const HTTP_IDLE_MAX: Duration = Duration::from_secs(120);
+/// How long requests on the HTTP port may take to finish at shutdown.
+pub const HTTP_CLOSE_GRACE: Duration = Duration::from_secs(1);
+
 const _: () = {
     assert!(FRAME_BYTES_MAX > 2 * quorate_tree::Limits::DEFAULT.node_bytes_max, "a node must fit into a frame");
     assert!(REPLY_BYTES_MAX > 2 * quorate_tree::Limits::DEFAULT.node_bytes_max, "a node must fit into an answer");

@@ -85,6 +85,9 @@ pub struct ListenerSettings {
     /// The listen address for health checks, metrics and status; `None` disables the listener. Default:
     /// `127.0.0.1:7301`.
     pub admin_addr: Option<Address>,
+    /// The listen address for the HTTP API, which the `quorate-gateway` crate serves. Default: none.
+    #[doc(hidden)]
+    pub http_addr: Option<Address>,
     /// Maximum number of client connections from one address. Default: 0, which is unlimited.
     pub connections_per_address: usize,
     /// Whether listeners may accept plaintext connections from other machines.
@@ -174,6 +177,7 @@ impl Settings {
             ("client-addr", self.listeners.client_addr.as_ref()),
             ("peer-addr", Some(&self.ensemble.peer_addr).filter(|_| !self.is_observer())),
             ("admin-addr", self.listeners.admin_addr.as_ref()),
+            ("http-addr", self.listeners.http_addr.as_ref()),
             ("zookeeper-addr", self.zookeeper.address.as_ref()),
         ];
         addresses.into_iter().filter_map(|(flag, address)| Some((flag, address?)))

@@ -7,6 +7,7 @@ use std::{sync::Arc, time::SystemTime};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_tree::{AccessMode, Identity, Wish};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     config::Settings,
@@ -18,6 +19,16 @@ use crate::{
 
 /// The transport of a client and the identities that it has authenticated.
 pub(crate) type Requester = (Transport, Principal);
+
+/// The gateway, on a connection through which it acts for one caller that has already been identified.
+#[derive(Clone, Debug)]
+pub(crate) struct InProcessCaller {
+    pub(crate) requester: Requester,
+    /// Whether sessions on this connection are local to this sidecar.
+    pub(crate) is_read_only: bool,
+    /// Disconnects those sessions.
+    pub(crate) disconnect: CancellationToken,
+}
 
 /// The reason for a denial, for the client to display.
 #[derive(Debug)]
@@ -85,6 +96,11 @@ impl Access {
             provisional.has_proved_itself();
         }
         Ok((transport, principal))
+    }
+
+    /// Whether the credentials by which a caller was identified have neither expired nor been revoked.
+    pub(crate) fn is_valid(&self, (_, principal): &Requester) -> bool {
+        self.authenticator.is_valid(principal)
     }
 
     /// Lets a caller who may begin `op`, which is written down with its outcome.

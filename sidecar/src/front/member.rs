@@ -1,11 +1,13 @@
 //! One member as operators see it: what the gRPC and the HTTP listener show of the parts below them.
 
 use std::{
-    collections::HashSet,
+    collections::{BTreeMap, HashSet},
+    net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use quorate_tree::{MemberId, SessionId, Tree};
 use tokio_util::sync::CancellationToken;
 
@@ -33,6 +35,15 @@ pub(crate) struct Member {
     listeners: Vec<Occupancy>,
     security: Option<Arc<Security>>,
     storage: StorageMetrics,
+    pub(crate) gateway: GatewayStatus,
+}
+
+/// What the gateway reports about itself.
+#[derive(Debug, Default)]
+pub(crate) struct GatewayStatus {
+    /// By the key under which they were set.
+    pub(crate) warnings: Mutex<BTreeMap<String, String>>,
+    pub(crate) listeners: Mutex<Vec<(&'static str, SocketAddr)>>,
 }
 
 impl Member {
@@ -45,7 +56,17 @@ impl Member {
         security: Option<Arc<Security>>,
         storage: StorageMetrics,
     ) -> Self {
-        Self { id, ensemble, replica, leaving, since: Instant::now(), listeners, security, storage }
+        Self {
+            id,
+            ensemble,
+            replica,
+            leaving,
+            since: Instant::now(),
+            listeners,
+            security,
+            storage,
+            gateway: GatewayStatus::default(),
+        }
     }
 
     pub(crate) fn id(&self) -> MemberId {
@@ -118,6 +139,7 @@ impl Member {
             .chain(kept)
             .chain(unapplied)
             .chain(lease_wait)
+            .chain(self.gateway.warnings.lock().clone().into_values())
             // The flags are compared with the desired membership, which a pending change has not reached yet.
             .chain(self.ensemble.unfinished_change(ensemble).or_else(|| self.ensemble.outdated_list()))
             .chain(self.ensemble.lost_redundancy(ensemble))

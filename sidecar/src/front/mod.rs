@@ -9,6 +9,8 @@ use crate::{session::Sessions, telemetry::metrics::Metrics};
 mod access;
 pub(crate) mod admin;
 pub(crate) mod grpc;
+pub(crate) mod http;
+pub(crate) mod local;
 mod member;
 pub(crate) mod zookeeper;
 

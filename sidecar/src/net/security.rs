@@ -186,12 +186,21 @@ impl Security {
 
     /// The settings of the gRPC listener.
     pub(crate) fn client_listener(&self) -> ListenerTls {
+        self.application_listener(HTTP2)
+    }
+
+    /// The settings of the HTTP listener, which authenticates like the gRPC listener.
+    pub(crate) fn http_listener(&self) -> ListenerTls {
+        self.application_listener(HTTP1)
+    }
+
+    fn application_listener(&self, protocol: &'static [u8]) -> ListenerTls {
         let clients = match self.client_auth {
             ClientAuth::Certificate => Clients::HaveCertificates,
             ClientAuth::Required | ClientAuth::Optional => Clients::MayHaveCertificates,
         };
         let requires_authentication = self.client_auth == ClientAuth::Required;
-        ListenerTls { requires_authentication, ..self.listener(&self.clients, clients, &[HTTP2], self.plain) }
+        ListenerTls { requires_authentication, ..self.listener(&self.clients, clients, &[protocol], self.plain) }
     }
 
     /// The settings of a ZooKeeper listener. That protocol opens a session before a token can be sent.

@@ -7,7 +7,11 @@ use quorate_micro::suite;
 use quorate_tree::{Acl, Author, Change, Create, CreateMode, Limits, Op, Reply, SetData};
 use tokio::sync::Semaphore;
 
-use super::{read::ReadContext, watches::WatchTable, *};
+use super::{
+    read::ReadContext,
+    watches::{ConnId, WatchTable},
+    *,
+};
 use crate::telemetry::metrics::Metrics;
 
 const ME: MemberId = MemberId(1);

@@ -37,7 +37,6 @@ use crate::{
 };
 use attached::Attached;
 use queue::Run;
-use watches::ConnId;
 
 /// Digests are compared between members at every zxid that this divides.
 pub(crate) const DIGEST_MARK_EVERY: u64 = 4096;
@@ -57,6 +56,8 @@ pub(crate) struct Replica {
     applied: watch::Sender<AppliedTo>,
     /// When the rules of access and the tokens were set.
     access: watch::Sender<Zxid>,
+    /// Counts the changes of the access policy, of tokens and of ACLs.
+    permissions: watch::Sender<u64>,
     /// Told when a connection has gone whose watches have not.
     to_sweep: Notify,
     metrics: SessionMetrics,
@@ -155,6 +156,7 @@ impl Replica {
             attached: Mutex::new(attached),
             applied: watch::channel(applied).0,
             access: watch::channel(Zxid(0)).0,
+            permissions: watch::Sender::new(0),
             to_sweep: Notify::new(),
             metrics,
         }
@@ -183,6 +185,11 @@ impl Replica {
     /// Says when the rules of access or the tokens have changed.
     pub(crate) fn access_changes(&self) -> watch::Receiver<Zxid> {
         self.access.subscribe()
+    }
+
+    /// Like [`Replica::access_changes`], but also reports changed ACLs.
+    pub(crate) fn permission_changes(&self) -> watch::Receiver<u64> {
+        self.permissions.subscribe()
     }
 
     /// Applies the commands of one log entry under one lock. `completion` is asked for each command of this member
@@ -233,6 +240,9 @@ impl Replica {
                         );
                     }
                     attached.fire(&changes, &tree, &mut to_wake, &self.metrics);
+                    if matches!(command.op, Op::SetAccess { .. } | Op::SetAcl(_)) && outcome.is_ok() {
+                        self.permissions.send_modify(|count| *count += 1);
+                    }
                     let settled = Settled { zxid, outcome };
                     match (completion, told_after) {
                         (Some(completion), None) => attached.complete(completion, settled, &tree, &mut to_wake),
@@ -286,6 +296,7 @@ impl Replica {
         drop(current);
         self.applied.send_replace(applied);
         self.access.send_replace(access);
+        self.permissions.send_modify(|count| *count += 1);
         for queue in to_wake {
             queue.wake();
         }
@@ -436,11 +447,12 @@ impl Replica {
         self.attached.lock().by_session.keys().copied().collect()
     }
 
-    /// The same, and whether each waits for answers.
+    /// The sessions of other processes that are attached here, and whether each waits for responses.
     pub(crate) fn attached_sessions_waiting(&self) -> Vec<(SessionId, bool)> {
         let attached = self.attached.lock();
-        let waits = |conn: &ConnId| attached.by_conn.get(conn).is_some_and(|queue| queue.in_flight() > 0);
-        attached.by_session.iter().map(|(session, conn)| (*session, waits(conn))).collect()
+        let queues = attached.by_session.values().filter_map(|conn| attached.by_conn.get(conn));
+        let external = queues.filter(|queue| !queue.is_in_process.load(std::sync::atomic::Ordering::Relaxed));
+        external.map(|queue| (queue.session, queue.in_flight() > 0)).collect()
     }
 
     /// Whose copy it is.

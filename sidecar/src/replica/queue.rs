@@ -42,6 +42,8 @@ pub(crate) struct SlotId(pub(crate) u64);
 pub(crate) struct SessionQueue {
     pub(crate) session: SessionId,
     pub(crate) conn: ConnId,
+    /// Whether the session belongs to the gateway.
+    pub(crate) is_in_process: AtomicBool,
     common: Arc<Common>,
     state: Mutex<State>,
     /// Whether the connection is to look, and what wakes it.
@@ -209,7 +211,7 @@ impl SessionQueue {
             woken: false,
         };
         let (rung, waker) = (AtomicBool::new(false), AtomicWaker::new());
-        Self { session, conn, common, state: Mutex::new(state), rung, waker }
+        Self { session, conn, common, state: Mutex::new(state), is_in_process: AtomicBool::new(false), rung, waker }
     }
 
     /// What the connection has authenticated as.

@@ -92,9 +92,27 @@ impl Sessions {
     ///
     /// Cancel safe in that nothing breaks: a session opened for a client that is gone expires after its timeout.
     pub(crate) async fn attach(self: &Arc<Self>, request: AttachRequest) -> Result<Attachment, AttachError> {
-        self.admit()?;
         // First, so that who comes while this member begins to leave is sent away with the others.
         let sent_away = self.sent_away(request.numbered);
+        self.attach_until(request, sent_away).await
+    }
+
+    /// Opens or resumes a session of the gateway. A graceful shutdown neither disconnects it nor waits for it, because it
+    /// has no other endpoint and the gateway decides itself how long to wait.
+    pub(crate) async fn attach_in_process(
+        self: &Arc<Self>,
+        request: AttachRequest,
+        disconnect: CancellationToken,
+    ) -> Result<Attachment, AttachError> {
+        self.attach_until(request, disconnect).await.map(Attachment::in_process)
+    }
+
+    async fn attach_until(
+        self: &Arc<Self>,
+        request: AttachRequest,
+        sent_away: CancellationToken,
+    ) -> Result<Attachment, AttachError> {
+        self.admit()?;
         self.check_stays(&request)?;
         self.check_ready().await?;
         let within = attach_within(self.clamp_timeout_ms(request.timeout_ms));
@@ -233,6 +251,23 @@ impl Sessions {
         if request.last_zxid > zxid || request.resume.is_some() {
             return Err(AttachError::NoQuorum);
         }
+        Ok(self.open_local(AttachRequest { numbered: false, ..request }, zxid, self.sent_away(false)))
+    }
+
+    /// Opens a local read-only session for the gateway, with or without a quorum. It costs the ensemble nothing, so it is
+    /// not rate-limited.
+    pub(crate) fn attach_reader(
+        self: &Arc<Self>,
+        request: AttachRequest,
+        disconnect: CancellationToken,
+    ) -> Result<Attachment, AttachError> {
+        if request.resume.is_some() {
+            return Err(AttachError::Expired);
+        }
+        Ok(self.open_local(request, self.replica.read(Tree::zxid), disconnect).in_process())
+    }
+
+    fn open_local(self: &Arc<Self>, request: AttachRequest, zxid: Zxid, sent_away: CancellationToken) -> Attachment {
         // Members number the sessions of the ensemble from their own id on, which is never 0.
         let session = SessionId(rand::rng().random_range(1..1 << 56));
         let granted = Granted {
@@ -244,9 +279,9 @@ impl Sessions {
             next_write: 1,
         };
         let queue = self.replica.attach_here(session);
-        let sent_away = self.sent_away(false);
-        let client = Client { numbered: false, transport: request.transport, principal: request.principal, sent_away };
-        Ok(Attachment::new_here(self.clone(), queue, granted, Clock::now(), client))
+        let AttachRequest { numbered, transport, principal, .. } = request;
+        let client = Client { numbered, transport, principal, sent_away };
+        Attachment::new_here(self.clone(), queue, granted, Clock::now(), client)
     }
 
     /// What the session that is resumed over gRPC has at least: its client counts the lease by the timeout it was opened

@@ -1,6 +1,10 @@
 //! One attached session: requests in, answers and events out, in the order that was promised.
 
-use std::{pin::Pin, sync::Arc, time::Duration};
+use std::{
+    pin::Pin,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
@@ -160,6 +164,12 @@ impl Attachment {
         attachment
     }
 
+    /// Marks the session as one of the gateway.
+    pub(super) fn in_process(self) -> Self {
+        self.queue.is_in_process.store(true, Relaxed);
+        self
+    }
+
     pub(crate) fn granted(&self) -> &Granted {
         &self.granted
     }
@@ -199,8 +209,15 @@ impl Attachment {
         let mut submits = Vec::with_capacity(requests.len());
         let mut writes = Vec::new();
         let mut barrier = false;
-        for request in requests {
+        for mut request in requests {
             let tag = request.tag;
+            if self.here_alone
+                && self.queue.is_in_process.load(Relaxed)
+                && let RequestKind::Read { linearizable, .. } = &mut request.kind
+            {
+                // The gateway serves the local replica, and reports how stale that is.
+                *linearizable = false;
+            }
             if self.here_alone
                 && let Some(answer) = without_majority(&request.kind)
             {

@@ -39,6 +39,9 @@ pub enum ServerError {
     /// The member was removed from the ensemble.
     #[error(transparent)]
     Removed(Arc<dyn Error + Send + Sync>),
+    /// The gateway could not read its files or bind its listeners.
+    #[error(transparent)]
+    Gateway(Box<dyn Error + Send + Sync>),
 }
 
 impl From<SecurityError> for ServerError {
@@ -97,7 +100,7 @@ impl From<ServerError> for SidecarError {
         match error {
             ServerError::Bind(error) => Self::Bind(error),
             ServerError::Credentials(_) => Self::Tls(text),
-            ServerError::AuditLog { .. } | ServerError::Ensemble(_) => Self::Ensemble(text),
+            ServerError::AuditLog { .. } | ServerError::Ensemble(_) | ServerError::Gateway(_) => Self::Ensemble(text),
             ServerError::Damaged(_) => Self::Damaged(text),
             ServerError::Removed(_) => Self::Removed(text),
         }

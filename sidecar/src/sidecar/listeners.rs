@@ -29,6 +29,7 @@ pub(crate) struct Listeners {
     pub(super) peer: Option<Listener>,
     pub(super) feed: Option<Listener>,
     pub(super) admin: Option<Listener>,
+    pub(super) http: Option<Listener>,
     pub(super) zookeeper: Option<Listener>,
     /// The ZooKeeper listener that accepts only TLS.
     pub(super) zookeeper_tls: Option<Listener>,
@@ -42,19 +43,22 @@ impl Listeners {
         let peer = Some(&settings.ensemble.peer_addr).filter(|_| !settings.is_observer());
         let feed = settings.ensemble.feed.as_ref().map(|feed| &feed.address);
         let admin = settings.listeners.admin_addr.as_ref();
+        let http = settings.listeners.http_addr.as_ref();
         let (zookeeper, zookeeper_tls) = (settings.zookeeper.address.as_ref(), settings.tls.zookeeper_addr.as_ref());
 
-        // The client listeners divide one share equally.
+        // The client listeners divide one share. The HTTP port has a lower limit, and leaves the rest to the others.
         let client_listeners = 1 + [zookeeper, zookeeper_tls].into_iter().flatten().count();
+        let http_wanted = http.map_or(0, |_| limits::HTTP_CONNECTIONS_MAX);
         let wanted = Shares {
-            clients: limits::CLIENT_CONNECTIONS_MAX * client_listeners,
+            clients: limits::CLIENT_CONNECTIONS_MAX * client_listeners + http_wanted,
             overflow: limits::OVERFLOW_CONNECTIONS_MAX,
             peers: limits::PEER_CONNECTIONS_MAX,
             admin: limits::ADMIN_CONNECTIONS_MAX,
         };
         let shares = wanted.within(net::open_files_max());
+        let http_max = http_wanted.min(shares.clients / (client_listeners + 1));
         let (clients_max, per_address) =
-            (shares.clients / client_listeners, settings.listeners.connections_per_address);
+            ((shares.clients - http_max) / client_listeners, settings.listeners.connections_per_address);
         let feed_max = feed.map_or(0, |_| shares.peers / 2);
         // One address must not be able to lock the others out.
         let admin_per_address = limits::ADMIN_CONNECTIONS_PER_ADDRESS_MAX.min(shares.admin.div_ceil(2));
@@ -67,6 +71,7 @@ impl Listeners {
             peer: bind("peer", peer, shares.peers - feed_max, 0).await?.map(Listener::with_proof),
             feed: bind("feed", feed, feed_max, 0).await?.map(Listener::with_proof),
             admin: bind("admin", admin, shares.admin, admin_per_address).await?,
+            http: bind("http", http, http_max, per_address).await?,
             zookeeper: bind("zookeeper", zookeeper, clients_max, per_address).await?,
             zookeeper_tls: bind("zookeeper-tls", zookeeper_tls, clients_max, per_address).await?,
             metrics,
@@ -87,8 +92,12 @@ impl Listeners {
     }
 
     pub(super) fn occupancies(&self) -> Vec<Occupancy> {
-        let all = [&self.client, &self.peer, &self.admin, &self.feed, &self.zookeeper, &self.zookeeper_tls];
-        all.into_iter().flatten().map(Listener::occupancy).collect()
+        self.all().map(Listener::occupancy).collect()
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = &Listener> {
+        let Self { client, peer, admin, feed, zookeeper, zookeeper_tls, http, metrics: _ } = self;
+        [client, peer, admin, feed, zookeeper, zookeeper_tls, http].into_iter().flatten()
     }
 
     /// Enables TLS on every listener, if it is configured.
@@ -102,6 +111,7 @@ impl Listeners {
             peer: if security.for_peers().is_some() { secured(self.peer, security.peer_listener()) } else { self.peer },
             feed: secured(self.feed, security.peer_listener()),
             admin: secured(self.admin, security.admin_listener()),
+            http: secured(self.http, security.http_listener()),
             zookeeper: secured(self.zookeeper, security.zookeeper_listener(false)),
             zookeeper_tls: secured(self.zookeeper_tls, security.zookeeper_listener(true)),
             metrics: self.metrics,

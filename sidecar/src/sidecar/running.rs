@@ -5,7 +5,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::task::JoinHandle;
 use tracing::{info, warn};
 
-use super::{Addresses, ServerError, SidecarError};
+use super::{Addresses, ServerError, SidecarError, gateway::GatewayShutdown};
 use crate::{
     config::limits,
     ensemble::Readiness,
@@ -22,6 +22,7 @@ pub struct Running {
     /// The accept loop of each client frontend that is enabled, by name.
     pub(super) client_servers: Vec<(&'static str, Option<JoinHandle<()>>)>,
     pub(super) admin_server: Option<JoinHandle<()>>,
+    pub(super) gateway: GatewayShutdown,
 }
 
 impl Running {
@@ -41,6 +42,13 @@ impl Running {
     #[must_use]
     pub fn feed_address(&self) -> Option<SocketAddr> {
         self.feed_address
+    }
+
+    /// Returns the names and addresses of the gateway's listeners, such as `http`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn gateway_listeners(&self) -> Vec<(&'static str, SocketAddr)> {
+        self.context.member.gateway.listeners.lock().clone()
     }
 
     /// Waits until the member is ready to serve clients: it has joined, knows a leader and has caught up.
@@ -83,7 +91,7 @@ impl Running {
     /// Not cancel safe; see [`Running::shutdown`].
     pub async fn shutdown_within(self, leave_within: Duration) {
         info!(?leave_within, "leaving");
-        tokio::join!(self.hand_over(), self.context.sessions.part(leave_within));
+        tokio::join!(self.hand_over(), self.context.sessions.part(leave_within), self.gateway.leave(leave_within));
         self.end(Successor::Wanted).await;
     }
 
@@ -126,6 +134,7 @@ impl Running {
 
     async fn drain(self, successor: Successor) {
         info!("shutting down");
+        self.gateway.stop().await;
         self.context.stop_clients.cancel();
         self.context.tracker.close();
         if tokio::time::timeout(limits::CLIENTS_DRAIN_MAX, self.context.tracker.wait()).await.is_err() {

@@ -47,6 +47,8 @@ pub(crate) struct Metrics {
     registry: Registry,
     // Ends the collection when it is dropped.
     _provider: SdkMeterProvider,
+    /// For the instruments of the gateway.
+    pub(crate) meter: Meter,
     levels: LevelInstruments,
     pub(crate) storage: StorageMetrics,
     pub(crate) ensemble: EnsembleMetrics,
@@ -204,6 +206,7 @@ impl Metrics {
             audit: AuditMetrics::new(&meter),
             zookeeper: ZookeeperMetrics::new(&meter),
             _provider: provider,
+            meter,
         }
     }
 

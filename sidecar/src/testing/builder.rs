@@ -3,13 +3,17 @@
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
 use quorate_tree::MemberId;
 
 use super::{TestEnsemble, TestError, free_port, member::TestMember};
-use crate::config::{Address, Audited, Config, Feed, Settings, Voters, limits};
+use crate::{
+    config::{Address, Audited, Config, Feed, Settings, Voters, limits},
+    front::local::Plugin,
+};
 
 /// How long a port that the kit chose may stay in use. A child process that a test is starting holds copies of the
 /// sockets of a killed member until it calls `exec`.
@@ -30,6 +34,7 @@ pub struct TestEnsembleBuilder {
     port_base: Option<u16>,
     leave_within: Duration,
     settings: fn(&mut Config),
+    gateways: BTreeMap<u8, Arc<dyn Plugin>>,
 }
 
 impl TestEnsembleBuilder {
@@ -46,6 +51,7 @@ impl TestEnsembleBuilder {
             port_base: None,
             leave_within: limits::LEAVE_WITHIN,
             settings: |_as_they_are| {},
+            gateways: BTreeMap::new(),
         }
     }
 
@@ -147,6 +153,13 @@ impl TestEnsembleBuilder {
         self
     }
 
+    /// Gives each member and observer a gateway and an HTTP port. Set their numbers first.
+    #[doc(hidden)]
+    pub fn gateway(mut self, gateway: impl Fn(u8) -> Arc<dyn Plugin>) -> Self {
+        self.gateways = (1..=self.members.saturating_add(self.observers)).map(|id| (id, gateway(id))).collect();
+        self
+    }
+
     /// Starts the members and waits until all of them are ready to serve clients.
     ///
     /// # Errors
@@ -167,6 +180,7 @@ impl TestEnsembleBuilder {
         for id in 1..=self.members.saturating_add(self.observers) {
             let config = self.config(id, &root);
             let entry = TestMember {
+                gateway: self.gateways.get(&id).cloned(),
                 settings: self.member_settings(id, &config),
                 config,
                 synced: self.synced,
@@ -202,6 +216,7 @@ impl TestEnsembleBuilder {
     fn member_settings(&self, id: u8, config: &Config) -> Settings {
         let port = |offset: u16| self.port_base.map_or_else(free_port, |base| base + offset + u16::from(id));
         let mut settings = Settings::from(config.clone());
+        settings.listeners.http_addr = self.gateways.get(&id).map(|_| Address::loopback(port(500)));
         settings.storage.snapshot_log_bytes = self.snapshot_log_bytes;
         settings.ensemble.feed = (self.observers > 0)
             .then(|| Feed { observers_max: self.feed_max, ..Feed::new(Address::loopback(port(400))) });

@@ -15,7 +15,7 @@ use super::TestError;
 use crate::{
     config::{Config, Settings},
     ensemble::{Faults, Readiness},
-    front::Member,
+    front::{Member, local::Plugin},
     net::BindError,
     sidecar::{Listeners, ServerError, TestFaults, assemble},
 };
@@ -26,6 +26,7 @@ pub(super) struct TestMember {
     /// What [`TestEnsemble::config`](super::TestEnsemble::config) returns. The member runs with `settings`.
     pub(super) config: Config,
     pub(super) settings: Settings,
+    pub(super) gateway: Option<Arc<dyn Plugin>>,
     pub(super) synced: bool,
     pub(super) leave_within: Duration,
     /// How long a start waits for a port that is taken.
@@ -90,10 +91,10 @@ pub(super) async fn start_member(id: u8, entry: &TestMember) -> Result<RunningMe
     let (started, start) = oneshot::channel();
     let faults = Arc::new(Faults::default());
     let injected = TestFaults { network: Some(faults.clone()), unsynced: !entry.synced };
-    let (settings, ports_within) = (entry.settings.clone(), entry.ports_within);
+    let (settings, gateway, ports_within) = (entry.settings.clone(), entry.gateway.clone(), entry.ports_within);
     let thread = std::thread::Builder::new()
         .name(format!("member {id}"))
-        .spawn(move || run_member(settings, injected, ports_within, started, controls))
+        .spawn(move || run_member(settings, gateway, injected, ports_within, started, controls))
         .map_err(|source| TestError::Machine { what: "failed to start the member's thread", source })?;
     let (member, readiness) =
         start.await.map_err(|_gone| TestError::NotRunning { member: id })?.map_err(|source| failed(id, source))?;
@@ -105,6 +106,7 @@ type Started = Result<(Arc<Member>, watch::Receiver<Readiness>), ServerError>;
 /// A member's thread: builds it, obeys orders, and drops everything where it stands when killed.
 fn run_member(
     settings: Settings,
+    gateway: Option<Arc<dyn Plugin>>,
     faults: TestFaults,
     ports_within: Duration,
     started: oneshot::Sender<Started>,
@@ -113,7 +115,7 @@ fn run_member(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime can be made");
     runtime.block_on(async {
         let built = match bind_listeners(&settings, ports_within).await {
-            Ok(listeners) => assemble(&settings, listeners, faults).await,
+            Ok(listeners) => assemble(&settings, listeners, gateway, faults).await,
             Err(error) => Err(error.into()),
         };
         let running = match built {

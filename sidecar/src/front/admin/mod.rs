@@ -27,6 +27,8 @@ use crate::{
 
 mod routes;
 
+pub(super) use routes::{check_host, sessions_page};
+
 /// Builds the admin frontend. The future serves `listener` until the end of the shutdown.
 pub(crate) fn build(listener: Listener, context: &Context) -> impl Future<Output = ()> + use<> {
     let Context { member, access, metrics, stop_admin, .. } = context.clone();

@@ -75,13 +75,19 @@ async fn authorize(State(access): State<Access>, request: Request, next: Next) -
 /// Refuses what the script of a web page asks of a member on the reader's own machine under a name that is not this
 /// machine's: any site can have its own name lead here.
 pub(super) async fn not_for_pages(request: Request, next: Next) -> Response {
-    if let Some(name) = foreign_name(request.headers()) {
-        let message = format!(
-            "rejected a browser request for host {name}, which is not this machine; use localhost or an IP address"
-        );
-        return Refused { status: StatusCode::FORBIDDEN, message }.into_response();
+    match check_host(request.headers()) {
+        Ok(()) => next.run(request).await,
+        Err(message) => Refused { status: StatusCode::FORBIDDEN, message }.into_response(),
     }
-    next.run(request).await
+}
+
+/// Fails if a browser's script addresses this machine by another site's host name.
+pub(crate) fn check_host(headers: &HeaderMap) -> Result<(), String> {
+    foreign_name(headers).map_or(Ok(()), |name| {
+        Err(format!(
+            "rejected a browser request for host {name}, which is not this machine; use localhost or an IP address"
+        ))
+    })
 }
 
 /// The name for which a script asks, if it is one of somebody else.
@@ -146,7 +152,7 @@ struct SessionsQuery {
 }
 
 #[derive(Serialize)]
-struct SessionsPage {
+pub(crate) struct SessionsPage {
     sessions: Vec<SessionStatus>,
     /// What to give as `after` for the next page; null on the last one.
     next: Option<String>,
@@ -157,20 +163,29 @@ async fn sessions(
     query: Result<Query<SessionsQuery>, QueryRejection>,
 ) -> Result<Json<SessionsPage>, Refused> {
     let Query(query) = query.map_err(|error| Refused::bad(error.body_text()))?;
-    let after = match &query.after {
+    sessions_page(&*shared.source, query.after.as_deref(), query.limit).map(Json).map_err(Refused::bad)
+}
+
+/// Fails if `after` is not a session id.
+pub(crate) fn sessions_page(
+    source: &dyn StatusSource,
+    after: Option<&str>,
+    limit: Option<usize>,
+) -> Result<SessionsPage, String> {
+    let after = match after {
         Some(text) => session_id(text).ok_or_else(|| {
-            Refused::bad(format!("invalid session id `{text}`: expected the `id` of a session that this path lists"))
+            format!("invalid session id `{text}`: expected the `id` of a session that this path lists")
         })?,
         None => SessionId::NONE,
     };
-    let limit = query.limit.unwrap_or(limits::ADMIN_SESSIONS_PAGE_MAX).clamp(1, limits::ADMIN_SESSIONS_PAGE_MAX);
+    let limit = limit.unwrap_or(limits::ADMIN_SESSIONS_PAGE_MAX).clamp(1, limits::ADMIN_SESSIONS_PAGE_MAX);
 
     // One more than asked for tells whether there is a next page.
-    let mut sessions = shared.source.sessions(after, limit + 1);
+    let mut sessions = source.sessions(after, limit + 1);
     let more = sessions.len() > limit;
     sessions.truncate(limit);
     let next = sessions.last().filter(|_| more).map(|last| last.id.to_string());
-    Ok(Json(SessionsPage { sessions, next }))
+    Ok(SessionsPage { sessions, next })
 }
 
 fn session_id(text: &str) -> Option<SessionId> {

@@ -4,7 +4,7 @@ use tonic::{Request, Status};
 
 use super::{
     Access,
-    access::{Denied, Requester},
+    access::{Denied, InProcessCaller, Requester},
 };
 use crate::net::Caller;
 
@@ -17,7 +17,7 @@ mod server;
 mod session;
 
 use admin::AdminService;
-pub(crate) use server::build;
+pub(crate) use server::{build, serve_in_process};
 use session::SessionService;
 
 impl From<Denied> for Status {
@@ -28,6 +28,10 @@ impl From<Denied> for Status {
 
 /// Who makes a call, if it has shown what the port asks for.
 fn identify<T>(access: &Access, request: &Request<T>) -> Result<Requester, Status> {
+    if let Some(InProcessCaller { requester, .. }) = request.extensions().get() {
+        let invalid = || Status::permission_denied("the credential has expired or was revoked; retry with a new one");
+        return access.is_valid(requester).then(|| requester.clone()).ok_or_else(invalid);
+    }
     let authorization = request.metadata().get("authorization").map(|header| header.as_encoded_bytes());
     Ok(access.identify(request.extensions().get::<Caller>(), authorization)?)
 }

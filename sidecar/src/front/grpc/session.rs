@@ -20,7 +20,7 @@ use tracing::{Span, debug, warn};
 
 use super::{convert, identify};
 use crate::{
-    front::Access,
+    front::{Access, access::InProcessCaller},
     net::Caller,
     replica::{Item, QueueEnd},
     session::{
@@ -95,6 +95,7 @@ impl Session for SessionService {
                 "member {member} has reached the connection limit of its client port; try another member"
             )));
         }
+        let in_process = request.extensions().get::<InProcessCaller>().cloned();
         let mut inbound = request.into_inner();
         let first = tokio::time::timeout(FIRST_FRAME_WITHIN, inbound.message())
             .await
@@ -108,7 +109,15 @@ impl Session for SessionService {
             })?;
         let (wanted, requests) = (first.attach, first.requests);
         let wanted = wanted.ok_or_else(|| Status::invalid_argument("the first frame must carry `attach`"))?;
-        let mut attachment = self.sessions.attach(attach_request(wanted, requester)).await.map_err(status_of)?;
+        let wanted = attach_request(wanted, requester);
+        let attached = match in_process {
+            None => self.sessions.attach(wanted).await,
+            Some(InProcessCaller { is_read_only: true, disconnect, .. }) => {
+                self.sessions.attach_reader(wanted, disconnect)
+            }
+            Some(InProcessCaller { disconnect, .. }) => self.sessions.attach_in_process(wanted, disconnect).await,
+        };
+        let mut attachment = attached.map_err(status_of)?;
         debug!(session = %attachment.granted().session, "session attached");
 
         let (frames, outbound) = mpsc::channel(FRAMES_WAITING);

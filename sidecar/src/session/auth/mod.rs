@@ -169,6 +169,23 @@ impl Authenticator {
         self.superusers.is_guess(&credential.scheme, &credential.secret)
     }
 
+    /// Whether the principal's credentials have neither expired nor been revoked.
+    pub(crate) fn is_valid(&self, principal: &Principal) -> bool {
+        principal.validity.iter().all(|validity| match validity {
+            Validity::Until(end) => SystemTime::now() < *end,
+            Validity::Token(hash) => self.replica.read(|tree| tree.access().token(hash).is_some()),
+        })
+    }
+
+    /// Whether `--operators` or `--super-digest` names one of these identities.
+    pub(crate) fn lists_as_operator(&self, identities: &[Identity]) -> bool {
+        let Superusers { digest, operators, .. } = &self.superusers;
+        identities.iter().any(|Identity { scheme, id }| {
+            operators.iter().any(|operator| operator.split_once(':') == Some((scheme, id)))
+                || scheme == "digest" && digest.as_ref().is_some_and(|digest| digest.0 == *id)
+        })
+    }
+
     /// Whether `--super-digest` is set.
     pub(crate) fn has_super_digest(&self) -> bool {
         self.superusers.digest.is_some()
@@ -219,6 +236,19 @@ fn time_until_disconnect(end: SystemTime) -> Duration {
 }
 
 impl Principal {
+    /// A principal that stays valid until one of its tokens is revoked.
+    pub(crate) fn persistent(identities: Vec<Identity>, tokens: impl IntoIterator<Item = [u8; 32]>) -> Self {
+        Self { identities, validity: tokens.into_iter().map(Validity::Token).collect() }
+    }
+
+    /// The hashes of its tokens.
+    pub(crate) fn tokens(&self) -> impl Iterator<Item = [u8; 32]> {
+        self.validity.iter().filter_map(|validity| match validity {
+            Validity::Token(hash) => Some(*hash),
+            Validity::Until(_) => None,
+        })
+    }
+
     /// Adds new identities. Returns `false` and adds nothing if they would exceed the size limit.
     pub(crate) fn add(&mut self, more: Self) -> bool {
         let known = self.identities.len();

@@ -1,0 +1,261 @@
+//! The in-process frontend, through which the gateway uses this sidecar on behalf of its callers.
+//!
+//! The gateway is an ordinary SDK client. It speaks gRPC over in-memory streams, and each stream carries the
+//! [`Principal`] of one caller, so ACLs, the access policy and the audit log apply as on the client port.
+
+use std::{
+    error::Error,
+    fmt,
+    net::{Ipv4Addr, SocketAddr},
+    ops::RangeInclusive,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures_util::future::BoxFuture;
+use opentelemetry::metrics::Meter;
+use tokio::{io::DuplexStream, sync::watch};
+
+use self::{availability::Availability, transport::Transport};
+use super::{
+    Context,
+    access::{Denied, InProcessCaller},
+    admin,
+};
+use crate::{
+    net::Caller,
+    session::Right,
+    status::{StatusReport, StatusSource},
+};
+
+mod availability;
+mod principal;
+mod transport;
+
+pub use principal::{Principal, StoredPrincipal};
+
+/// Why a [`Plugin`] failed to start.
+pub type StartError = Box<dyn Error + Send + Sync>;
+
+/// Starts the gateway, which is a separate crate because it depends on the SDK and the recipes.
+pub trait Plugin: fmt::Debug + Send + Sync {
+    /// Called once per start of the sidecar, before it is ready.
+    fn start(&self, host: Host) -> BoxFuture<'_, Result<Started, StartError>>;
+}
+
+/// A running gateway.
+pub struct Started {
+    /// Served on the HTTP port, with an [`HttpCaller`](super::http::HttpCaller) in each request.
+    pub routes: axum::Router,
+    /// Polled when a graceful shutdown begins. The sidecar keeps serving until it completes or the time is up.
+    pub leave: BoxFuture<'static, ()>,
+    /// Awaited directly before the sidecar stops serving sessions.
+    pub stop: BoxFuture<'static, ()>,
+}
+
+/// The kind of session that an in-process connection opens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SessionKind {
+    /// A session of the ensemble.
+    Replicated,
+    /// A session that only this sidecar knows. It opens without a quorum, and its `sync` returns immediately.
+    ReadOnly,
+}
+
+/// Why a request was rejected.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum Rejection {
+    /// The caller presented an invalid credential, or none where one is required.
+    #[error("{0}")]
+    Unauthenticated(String),
+    /// The caller lacks the permission.
+    #[error("{0}")]
+    Forbidden(String),
+    /// The `after` parameter is invalid.
+    #[error("{0}")]
+    InvalidCursor(String),
+    /// The replica may lack the current tokens and access policy.
+    #[error("this sidecar has no usable replica yet; retry when it is ready")]
+    NotReady,
+}
+
+/// The sidecar, as the gateway sees it.
+#[derive(Clone, Debug)]
+pub struct Host(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    context: Context,
+    data_dir: PathBuf,
+    addresses: Vec<SocketAddr>,
+    availability: Arc<Availability>,
+    transport: Transport,
+    permission_changes: watch::Receiver<u64>,
+}
+
+impl Host {
+    /// Returns the host and the task that serves its connections until `context.stop_clients` is cancelled.
+    pub(crate) fn new(
+        context: &Context,
+        data_dir: PathBuf,
+        addresses: Vec<SocketAddr>,
+    ) -> (Self, impl Future<Output = ()> + use<>) {
+        let availability = Arc::new(Availability::new(context));
+        let (transport, serving) = Transport::new(context);
+        let permission_changes = context.member.replica().permission_changes();
+        let following = context.stop_clients.clone().run_until_cancelled_owned(availability.clone().follow());
+        let inner =
+            Inner { context: context.clone(), data_dir, addresses, availability, transport, permission_changes };
+        (Self(Arc::new(inner)), async { _ = tokio::join!(serving, following) })
+    }
+
+    /// Opens a connection to the gRPC services, on which every call is made as `principal`.
+    ///
+    /// # Errors
+    /// Fails if the sidecar has stopped, or for a read-only session if [`Host::can_read`] is false.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn connect(&self, principal: &Principal, kind: SessionKind) -> std::io::Result<DuplexStream> {
+        let disconnect = match kind {
+            SessionKind::Replicated => self.0.context.stop_clients.clone(),
+            SessionKind::ReadOnly if self.can_read() => self.0.availability.until_quorum_returns(),
+            SessionKind::ReadOnly => return Err(std::io::Error::other(Rejection::NotReady)),
+        };
+        let (requester, is_read_only) = (principal.requester().clone(), kind == SessionKind::ReadOnly);
+        self.0.transport.connect(InProcessCaller { requester, is_read_only, disconnect }).await
+    }
+
+    /// Identifies a program on this machine that presents `token`, if any.
+    ///
+    /// # Errors
+    /// Fails if the token is invalid.
+    pub fn local_principal(&self, token: Option<&str>) -> Result<Principal, Rejection> {
+        let caller = Caller {
+            address: (Ipv4Addr::LOCALHOST, 0).into(),
+            is_secured: false,
+            certificate: None,
+            needs_authentication: false,
+            is_overflow: false,
+            provisional: None,
+        };
+        self.identify(&caller, token.map(|token| format!("Bearer {token}")).as_deref().map(str::as_bytes))
+    }
+
+    pub(super) fn identify(&self, caller: &Caller, authorization: Option<&[u8]>) -> Result<Principal, Rejection> {
+        match self.0.context.access.identify(Some(caller), authorization) {
+            Ok(requester) => Ok(Principal::new(requester)),
+            Err(_) if authorization.is_some() && !self.can_read() => Err(Rejection::NotReady),
+            Err(Denied(reason)) => Err(Rejection::Unauthenticated(reason)),
+        }
+    }
+
+    /// Returns whether the principal's credentials have neither expired nor been revoked.
+    #[must_use]
+    pub fn is_valid(&self, principal: &Principal) -> bool {
+        self.0.context.access.is_valid(principal.requester())
+    }
+
+    /// Restores a stored principal. It is an operator only if this sidecar's settings still list it as one.
+    #[must_use]
+    pub fn restore(&self, stored: StoredPrincipal) -> Principal {
+        stored.restore(self.0.context.sessions.authenticator())
+    }
+
+    /// Returns a counter that grows whenever the access policy, a token or an ACL changes.
+    #[must_use]
+    pub fn permission_changes(&self) -> watch::Receiver<u64> {
+        self.0.permission_changes.clone()
+    }
+
+    /// Returns whether the sidecar is ready to serve clients.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        self.0.availability.is_ready()
+    }
+
+    /// Waits until the sidecar is ready to serve clients.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn ready(&self) {
+        self.0.availability.ready().await;
+    }
+
+    /// Returns for how long the sidecar has not been ready, or zero if it is.
+    #[must_use]
+    pub fn stale_for(&self) -> Duration {
+        self.0.availability.stale_for()
+    }
+
+    /// Returns whether the replica holds a state of the ensemble that may be served, even if it is stale.
+    #[must_use]
+    pub fn can_read(&self) -> bool {
+        self.0.availability.can_read()
+    }
+
+    /// Returns the response of `/api/v1/status`.
+    #[must_use]
+    pub fn status(&self) -> StatusReport {
+        self.source().report()
+    }
+
+    /// Returns the response of `/api/v1/sessions`.
+    ///
+    /// # Errors
+    /// Fails if `principal` may not list sessions, or if `after` is not a session id.
+    pub fn sessions(
+        &self,
+        principal: &Principal,
+        after: Option<&str>,
+        limit: Option<usize>,
+    ) -> Result<impl serde::Serialize + use<>, Rejection> {
+        let allowed = self.0.context.access.check(principal.requester(), Right::Sessions, "list_sessions");
+        allowed.map_err(|Denied(reason)| Rejection::Forbidden(reason))?;
+        admin::sessions_page(self.source(), after, limit).map_err(Rejection::InvalidCursor)
+    }
+
+    fn source(&self) -> &(dyn StatusSource + 'static) {
+        &*self.0.context.member
+    }
+
+    /// Sets or clears a warning in the sidecar's status.
+    pub fn set_warning(&self, key: &str, text: Option<String>) {
+        let mut warnings = self.0.context.member.gateway.warnings.lock();
+        match text {
+            Some(text) => warnings.insert(key.into(), text),
+            None => warnings.remove(key),
+        };
+    }
+
+    /// Reports a listener of the gateway, so that its address is printed at startup.
+    pub fn announce(&self, name: &'static str, address: SocketAddr) {
+        self.0.context.member.gateway.listeners.lock().push((name, address));
+    }
+
+    /// Returns the meter whose instruments are served at `/metrics`.
+    #[must_use]
+    pub fn meter(&self) -> &Meter {
+        &self.0.context.metrics.meter
+    }
+
+    /// Returns the sidecar's data directory.
+    #[must_use]
+    pub fn data_dir(&self) -> &Path {
+        &self.0.data_dir
+    }
+
+    /// Returns the addresses of the sidecar's own listeners, including the HTTP port.
+    #[must_use]
+    pub fn addresses(&self) -> &[SocketAddr] {
+        &self.0.addresses
+    }
+
+    /// Returns the range to which session timeouts are clamped.
+    #[must_use]
+    pub fn session_timeouts(&self) -> RangeInclusive<Duration> {
+        let limits = self.0.context.sessions.limits();
+        Duration::from_millis(limits.timeout_ms_min.into())..=Duration::from_millis(limits.timeout_ms_max.into())
+    }
+}
