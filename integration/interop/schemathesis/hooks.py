@@ -1,0 +1,43 @@
+"""Keeps Schemathesis's requests from blocking, and their health checks on the test's own loopback listener.
+
+Only values that are valid are replaced, so an invalid request stays invalid.
+"""
+
+import os
+from typing import Any
+
+import schemathesis
+
+CHECK_PORT = int(os.environ["CHECK_PORT"])
+
+
+def replace_number(fields: dict[str, Any], name: str, value: int, low: int, high: int) -> None:
+    number = fields.get(name)
+    if isinstance(number, (int, float)) and not isinstance(number, bool) and low <= number <= high:
+        fields[name] = value
+
+
+def confine_registration(body: dict[str, Any]) -> None:
+    if isinstance(body.get("address"), str) and body["address"]:
+        body["address"] = "127.0.0.1"
+    checks = body.get("checks")
+    for target in [body, *(checks if isinstance(checks, list) else [])]:
+        if not isinstance(target, dict):
+            continue
+        replace_number(target, "port", CHECK_PORT, 1, 65535)
+        if isinstance(target.get("http"), str):
+            target["http"] = "/health"
+        if isinstance(target.get("tcp"), str):
+            target["tcp"] = f"127.0.0.1:{CHECK_PORT}"
+
+
+@schemathesis.hook
+def before_call(context: schemathesis.HookContext, case: schemathesis.Case, kwargs: dict[str, Any]) -> None:
+    if case.query and "index" in case.query:
+        wait = str(case.query.get("wait_ms", 0))
+        if wait.isascii() and wait.isdigit():
+            case.query["wait_ms"] = 0
+    if isinstance(case.body, dict):
+        replace_number(case.body, "wait_ms", 0, 0, 2**64 - 1)
+        if case.path.endswith("/register"):
+            confine_registration(case.body)

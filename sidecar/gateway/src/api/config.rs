@@ -1,0 +1,165 @@
+//! `GET config` and `POST config`.
+
+use std::collections::BTreeSet;
+
+use axum::{extract::State, response::Response};
+use quorate_recipes::config::ConfigError;
+use serde::{Deserialize, Deserializer, Serialize};
+
+use super::check_name;
+use crate::{
+    error::ApiError,
+    extract::{Caller, Json, Page, Query},
+    gateway::Gateway,
+    pool::Purpose,
+    sources::Configuration,
+    views::Blocking,
+};
+
+/// Each profile adds two watches to a view.
+const PROFILES_MAX: usize = 16;
+const EDIT_BYTES_MAX: usize = 1 << 20;
+const CHANGES_MAX: usize = 1_000;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ReadQuery {
+    at: String,
+    profile: Option<String>,
+    after: Option<String>,
+    limit: Option<usize>,
+    index: Option<u64>,
+    wait_ms: Option<u64>,
+}
+
+#[derive(Serialize)]
+struct SettingPage<'a> {
+    revision: u64,
+    settings: Vec<SettingJson<'a>>,
+    next: Option<String>,
+}
+
+#[derive(Serialize)]
+struct SettingJson<'a> {
+    key: &'a str,
+    value: Option<&'a str>,
+    raw: Option<&'a str>,
+    from: String,
+}
+
+pub(super) async fn read(
+    State(gateway): State<Gateway>,
+    Caller(principal): Caller,
+    Query(query): Query<ReadQuery>,
+) -> Result<Response, ApiError> {
+    check_name("at", &query.at)?;
+    let profiles = query.profile.iter().flat_map(|list| list.split(',')).map(str::trim);
+    let profiles: Vec<_> = profiles.filter(|profile| !profile.is_empty()).collect();
+    if profiles.len() > PROFILES_MAX {
+        return Err(ApiError::invalid("profile", format!("expected at most {PROFILES_MAX} profiles")));
+    }
+    profiles.iter().try_for_each(|profile| check_name("profile", profile))?;
+    let key = Configuration::key(&query.at, &profiles);
+    let (page, blocking) = (Page::new(query.after, query.limit)?, Blocking::new(query.index, query.wait_ms));
+    let snapshot = gateway.views().read::<Configuration>(&principal, &key, blocking).await?;
+    Ok(gateway.respond(&snapshot, ("config", &page), || {
+        let config = &snapshot.value.0;
+        // The recipe's order ignores case and punctuation.
+        let mut settings: Vec<_> = config.settings().collect();
+        settings.sort_by_key(|setting| setting.key);
+        let (settings, next) = page.of(settings, |setting| setting.key);
+        let settings = settings.into_iter();
+        let settings = settings.map(|one| SettingJson {
+            key: one.key,
+            value: one.value,
+            raw: one.raw,
+            from: one.origin.to_string(),
+        });
+        SettingPage { revision: config.revision(), settings: settings.collect(), next }
+    }))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Edit {
+    application: String,
+    profile: Option<String>,
+    changes: Vec<Change>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Change {
+    key: String,
+    /// Absent for an unconditional change, and null if the key must not be set.
+    #[serde(default, deserialize_with = "present")]
+    before: Option<Option<String>>,
+    /// Required, so that forgetting it does not remove the key.
+    #[serde(deserialize_with = "Option::deserialize")]
+    value: Option<String>,
+}
+
+fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<String>>, D::Error> {
+    Option::deserialize(deserializer).map(Some)
+}
+
+#[derive(Serialize)]
+pub(super) struct Edited {
+    revision: u64,
+}
+
+pub(super) async fn edit(
+    State(gateway): State<Gateway>,
+    Caller(principal): Caller,
+    Json(request): Json<Edit, EDIT_BYTES_MAX>,
+) -> Result<axum::Json<Edited>, ApiError> {
+    request.check()?;
+    let writer = gateway.pool().writer(&principal, Purpose::Requests)?;
+    writer.connected().await?;
+    let config = Configuration::view(&writer, &request.application, request.profile.as_slice()).await?;
+    let mut edit = config.edit();
+    if let Some(profile) = &request.profile {
+        edit = edit.profile(profile);
+    }
+    for Change { key, before, value } in &request.changes {
+        if let Some(before) = before {
+            edit = edit.expect(key, before.as_deref());
+        }
+        edit = match value {
+            Some(value) => edit.set(key, value),
+            None => edit.remove(key),
+        };
+    }
+    let revision = match edit.commit().await {
+        Ok(revision) => revision,
+        // A request that is repeated after a lost response succeeds again.
+        Err(ConfigError::Mismatch { current, .. }) if request.is_applied(&current) => {
+            config.refresh().await?;
+            config.revision()
+        }
+        Err(error) => return Err(error.into()),
+    };
+    Ok(axum::Json(Edited { revision }))
+}
+
+impl Edit {
+    fn check(&self) -> Result<(), ApiError> {
+        check_name("application", &self.application)?;
+        self.profile.iter().try_for_each(|profile| check_name("profile", profile))?;
+        if !(1..=CHANGES_MAX).contains(&self.changes.len()) {
+            return Err(ApiError::invalid("changes", format!("expected from 1 to {CHANGES_MAX} changes")));
+        }
+        let mut keys = BTreeSet::new();
+        match self.changes.iter().position(|change| !keys.insert(&change.key)) {
+            Some(at) => Err(ApiError::invalid(&format!("changes[{at}].key"), "expected each key at most once")),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether every key is known to have its new value.
+    fn is_applied(&self, current: &[(String, Option<String>)]) -> bool {
+        self.changes
+            .iter()
+            .all(|change| current.iter().any(|(key, value)| *key == change.key && *value == change.value))
+    }
+}

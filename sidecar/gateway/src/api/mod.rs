@@ -1,0 +1,46 @@
+//! The routes that read services, read and edit settings, and report the sidecar's status.
+
+use axum::{
+    Router,
+    http::{Method, StatusCode, Uri},
+    routing::get,
+};
+
+use crate::{error::ApiError, gateway::Gateway};
+
+mod config;
+pub(crate) mod services;
+mod status;
+
+const NAME_BYTES_MAX: usize = 1_024;
+
+pub(crate) fn routes(gateway: &Gateway) -> Router {
+    Router::new()
+        .route("/api/v1/services", get(services::list))
+        .route("/api/v1/instances", get(services::instances))
+        .route("/api/v1/config", get(config::read).post(config::edit))
+        .route("/api/v1/status", get(status::status))
+        .route("/api/v1/sessions", get(status::sessions))
+        .with_state(gateway.clone())
+}
+
+pub(crate) async fn unknown_path(uri: Uri) -> ApiError {
+    ApiError::not_found(format!("unknown path {}; /api/v1/openapi.json lists the available paths", uri.path()))
+}
+
+pub(crate) async fn unknown_method(method: Method, uri: Uri) -> ApiError {
+    let message = format!("{} does not support {method}; use a method from the `Allow` header", uri.path());
+    ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", message)
+}
+
+/// Checks the name of a service, an application or a profile. The SDK checks its characters.
+pub(crate) fn check_name(field: &str, name: &str) -> Result<(), ApiError> {
+    if name.len() > NAME_BYTES_MAX {
+        return Err(ApiError::invalid(field, format!("the name exceeds the limit of {NAME_BYTES_MAX} bytes")));
+    }
+    if name.split('/').any(|segment| matches!(segment, "" | "." | "..")) {
+        let expected = "expected a name such as `orders` or `shop/orders`";
+        return Err(ApiError::invalid(field, format!("{expected}, not {name:?}")));
+    }
+    Ok(())
+}

@@ -1,0 +1,186 @@
+//! The error responses of the HTTP API.
+
+use axum::{
+    http::{HeaderValue, StatusCode, header},
+    response::{IntoResponse, Response},
+};
+use quorate::Error;
+use quorate_recipes::{config::ConfigError, discovery::DiscoveryError};
+use quorate_sidecar::internal::gateway::Rejection;
+use serde_json::{Map, Value, json};
+
+/// A failed request. Its response is `{"error": "a sentence", "code": "a_word"}`, with further fields for some codes.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct ApiError {
+    status: StatusCode,
+    code: &'static str,
+    message: String,
+    details: Vec<(&'static str, Value)>,
+}
+
+impl ApiError {
+    /// Creates an error with any status and code.
+    pub fn new(status: StatusCode, code: &'static str, message: impl ToString) -> Self {
+        Self { status, code, message: message.to_string(), details: Vec::new() }
+    }
+
+    /// Adds a field to the response.
+    #[must_use]
+    pub fn with(mut self, field: &'static str, value: impl Into<Value>) -> Self {
+        self.details.push((field, value.into()));
+        self
+    }
+
+    /// 400: a field or query parameter is invalid. `message` says what was expected.
+    pub fn invalid(field: &str, message: impl ToString) -> Self {
+        Self::bad_request(format!("invalid `{field}`: {}", message.to_string())).with("field", field)
+    }
+
+    /// 400, where no single field is at fault.
+    pub fn bad_request(message: impl ToString) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, "invalid", message)
+    }
+
+    /// 401: the credential is invalid or missing.
+    pub fn unauthenticated(message: impl ToString) -> Self {
+        Self::new(StatusCode::UNAUTHORIZED, "unauthenticated", message)
+    }
+
+    /// 403: the caller lacks a permission.
+    pub fn forbidden(message: impl ToString) -> Self {
+        Self::new(StatusCode::FORBIDDEN, "forbidden", message)
+    }
+
+    /// 404.
+    pub fn not_found(message: impl ToString) -> Self {
+        Self::new(StatusCode::NOT_FOUND, "not_found", message)
+    }
+
+    /// 409: the current state does not allow the request.
+    pub fn conflict(message: impl ToString) -> Self {
+        Self::new(StatusCode::CONFLICT, "conflict", message)
+    }
+
+    /// 413: the request exceeds a fixed limit.
+    pub fn too_large(message: impl ToString) -> Self {
+        Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", message)
+    }
+
+    /// 429: a capacity is exhausted for now.
+    pub fn limit(message: impl ToString) -> Self {
+        Self::new(StatusCode::TOO_MANY_REQUESTS, "limit", message)
+    }
+
+    /// 503: the request was not applied, and may succeed later.
+    pub fn unavailable(message: impl ToString) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", message)
+    }
+
+    /// 504: the request may have been applied.
+    pub fn outcome_unknown(message: impl ToString) -> Self {
+        Self::new(StatusCode::GATEWAY_TIMEOUT, "outcome_unknown", message)
+    }
+
+    /// Returns the HTTP status.
+    #[must_use]
+    pub fn status(&self) -> StatusCode {
+        self.status
+    }
+
+    /// Returns the value of the `code` field.
+    #[must_use]
+    pub fn code(&self) -> &'static str {
+        self.code
+    }
+}
+
+impl IntoResponse for ApiError {
+    fn into_response(self) -> Response {
+        let fields = [("error", self.message.into()), ("code", self.code.into())].into_iter().chain(self.details);
+        let body: Map<_, _> = fields.map(|(name, value)| (name.to_owned(), value)).collect();
+        let mut response = (self.status, axum::Json(body)).into_response();
+        let mut add = |name, value| response.headers_mut().insert(name, HeaderValue::from_static(value));
+        match self.status {
+            StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => _ = add(header::RETRY_AFTER, "1"),
+            StatusCode::UNAUTHORIZED => {
+                add(header::WWW_AUTHENTICATE, "Bearer");
+                // Another certificate can only be presented on another connection.
+                add(header::CONNECTION, "close");
+            }
+            _ => {}
+        }
+        response
+    }
+}
+
+impl From<Rejection> for ApiError {
+    fn from(rejection: Rejection) -> Self {
+        match rejection {
+            Rejection::Unauthenticated(_) => Self::unauthenticated(rejection),
+            Rejection::Forbidden(_) => Self::forbidden(rejection),
+            Rejection::InvalidCursor(_) => Self::invalid("after", rejection),
+            Rejection::NotReady => Self::unavailable(rejection),
+        }
+    }
+}
+
+impl From<&Error> for ApiError {
+    fn from(error: &Error) -> Self {
+        match error {
+            _ if error.is_unknown_outcome() => {
+                Self::outcome_unknown("the write was not confirmed and may have been applied; repeat the same request")
+            }
+            Error::Txn { source, .. } => Self::from(&**source),
+            Error::NoAuth { .. } | Error::NotPermitted { .. } => Self::forbidden(error),
+            Error::NoNode { .. } => Self::not_found(error),
+            Error::NodeExists { .. }
+            | Error::BadVersion { .. }
+            | Error::NotEmpty { .. }
+            | Error::NoChildrenForEphemerals { .. }
+            | Error::Refused { .. } => Self::conflict(error),
+            Error::InvalidPath { .. } | Error::InvalidAcl { .. } | Error::BadArguments { .. } => {
+                Self::bad_request(error)
+            }
+            Error::LimitExceeded { .. } | Error::RequestTooLarge { .. } => Self::too_large(error),
+            Error::Busy { .. } | Error::QuotaExceeded { .. } => Self::limit(error),
+            Error::Closed => Self::unavailable("the sidecar is shutting down; retry after it has restarted"),
+            _ => Self::unavailable(error),
+        }
+    }
+}
+
+impl From<Error> for ApiError {
+    fn from(error: Error) -> Self {
+        Self::from(&error)
+    }
+}
+
+impl From<DiscoveryError> for ApiError {
+    fn from(error: DiscoveryError) -> Self {
+        match error {
+            DiscoveryError::Client(error) => Self::from(&*error),
+            DiscoveryError::Instance(_) => Self::bad_request(error),
+            DiscoveryError::Conflict { .. } => Self::conflict(error),
+            DiscoveryError::NotFound { .. } => Self::not_found(error),
+            _ if error.is_unknown_outcome() => Self::outcome_unknown(error),
+            _ => Self::unavailable(error),
+        }
+    }
+}
+
+impl From<ConfigError> for ApiError {
+    fn from(error: ConfigError) -> Self {
+        match &error {
+            ConfigError::Client(error) => Self::from(&**error),
+            ConfigError::Mismatch { current, .. } => {
+                let current: Vec<_> =
+                    current.iter().map(|(key, value)| json!({ "key": key, "value": value })).collect();
+                Self::conflict(&error).with("current", current)
+            }
+            ConfigError::Conflict { .. } | ConfigError::Duplicate { .. } => Self::conflict(error),
+            ConfigError::TooLarge { .. } => Self::too_large(error),
+            _ => Self::bad_request(error),
+        }
+    }
+}

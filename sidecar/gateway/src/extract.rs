@@ -1,0 +1,150 @@
+//! Extracts the caller, the query and the body of a request. Invalid input is rejected with the name of its field.
+
+use std::{error::Error as _, time::Duration};
+
+use axum::{
+    extract::{FromRequest, FromRequestParts, Request},
+    http::{HeaderValue, StatusCode, header, request::Parts},
+};
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use hyper::body::Body as _;
+use quorate_sidecar::internal::gateway::{HttpCaller, Principal};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::{error::ApiError, strict::Strict};
+
+const BODY_BYTES_MAX: usize = 64 * 1024;
+/// The time that a caller has to send a body.
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+const PAGE_DEFAULT: usize = 1_000;
+const PAGE_MAX: usize = 10_000;
+
+/// The authenticated caller of a request. A handler has no other way to get a principal.
+#[derive(Clone, Debug)]
+pub struct Caller(pub Principal);
+
+impl<S: Sync> FromRequestParts<S> for Caller {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
+        let connection = parts.extensions.get::<HttpCaller>().expect("the listener adds the caller to each request");
+        let consul_token = || {
+            let token = parts.headers.get("x-consul-token").filter(|token| !token.is_empty())?;
+            HeaderValue::from_bytes(&[b"Bearer ", token.as_bytes()].concat()).ok()
+        };
+        let authorization = parts.headers.get(header::AUTHORIZATION).cloned().or_else(consul_token);
+        Ok(Self(connection.identify(authorization.as_ref())?))
+    }
+}
+
+/// The query string of a request. `T` should deny unknown fields.
+#[derive(Debug)]
+pub struct Query<T>(pub T);
+
+impl<T: DeserializeOwned, S: Sync> FromRequestParts<S> for Query<T> {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
+        let query = axum::extract::Query::try_from_uri(&parts.uri).map_err(|rejection| {
+            let reason = rejection.source().map_or_else(|| rejection.body_text(), ToString::to_string);
+            // The reason starts with the parameter, unless that is missing or repeated.
+            match reason.split_once(": ") {
+                Some((field, reason)) => ApiError::invalid(field, reason),
+                None => invalid_within(None, &reason),
+            }
+        })?;
+        Ok(Self(query.0))
+    }
+}
+
+/// A request body that is a JSON object of at most `BYTES_MAX` bytes. `T` should deny unknown fields.
+#[derive(Debug)]
+pub struct Json<T, const BYTES_MAX: usize = BODY_BYTES_MAX>(pub T);
+
+impl<T: DeserializeOwned, S: Sync, const BYTES_MAX: usize> FromRequest<S> for Json<T, BYTES_MAX> {
+    type Rejection = ApiError;
+
+    async fn from_request(request: Request, _: &S) -> Result<Self, ApiError> {
+        // A web page cannot send this type to another site without a preflight request, which is never granted.
+        let content_type = request.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
+        let media_type = content_type.and_then(|value| value.split(';').next()).unwrap_or_default();
+        if !media_type.trim().eq_ignore_ascii_case("application/json") {
+            let message = "the request body must be JSON; send the header `Content-Type: application/json`";
+            return Err(ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "not_json", message));
+        }
+        parse(&body(request, BYTES_MAX).await?).map(Self)
+    }
+}
+
+/// Reads the body of a request.
+///
+/// # Errors
+/// Fails if the body is longer than `bytes_max`, or does not arrive within ten seconds.
+///
+/// # Cancel safety
+/// Cancel safe.
+pub async fn body(request: Request, bytes_max: usize) -> Result<Bytes, ApiError> {
+    let too_large = || ApiError::too_large(format!("the request body exceeds the limit of {bytes_max} bytes"));
+    let body = request.into_body();
+    if body.size_hint().lower() > bytes_max as u64 {
+        return Err(too_large());
+    }
+    match tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, bytes_max).collect()).await {
+        Ok(Ok(body)) => Ok(body.to_bytes()),
+        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
+        Ok(Err(error)) => Err(ApiError::bad_request(format!("failed to read the request body: {error}"))),
+        Err(_) => Err(ApiError::bad_request(format!("timed out after {BODY_TIMEOUT:?} reading the request body"))),
+    }
+}
+
+fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<T, ApiError> {
+    // Some editors and shells on Windows write a byte order mark.
+    let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
+    let value: Value = serde_json::from_slice(json)
+        .map_err(|error| ApiError::bad_request(format!("invalid JSON in the request body: {error}")))?;
+    serde_path_to_error::deserialize(Strict(&value)).map_err(|error| {
+        let path = error.path().iter().next().map(|_| error.path().to_string());
+        invalid_within(path.as_deref(), &error.inner().to_string())
+    })
+}
+
+/// Serde reports a missing or repeated field at the path of its object.
+fn invalid_within(path: Option<&str>, reason: &str) -> ApiError {
+    let named = ["missing field `", "duplicate field `"].iter().find_map(|prefix| reason.strip_prefix(prefix));
+    let field: Vec<_> = path.into_iter().chain(named.and_then(|rest| rest.split('`').next())).collect();
+    if field.is_empty() {
+        return ApiError::bad_request(format!("invalid request: {reason}"));
+    }
+    ApiError::invalid(&field.join("."), reason)
+}
+
+/// The part of a sorted list that a request asks for.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Page {
+    after: Option<String>,
+    limit: usize,
+}
+
+impl Page {
+    /// Creates a page from the query parameters of the same names.
+    ///
+    /// # Errors
+    /// Fails if `limit` is out of range.
+    pub fn new(after: Option<String>, limit: Option<usize>) -> Result<Self, ApiError> {
+        match limit.unwrap_or(PAGE_DEFAULT) {
+            limit @ 1..=PAGE_MAX => Ok(Self { after, limit }),
+            limit => Err(ApiError::invalid("limit", format!("expected a number from 1 to {PAGE_MAX}, not {limit}"))),
+        }
+    }
+
+    /// Returns this page of `items`, which are sorted by `key`, and the `after` of the next page if there is one.
+    pub fn of<T>(&self, items: impl IntoIterator<Item = T>, key: impl Fn(&T) -> &str) -> (Vec<T>, Option<String>) {
+        let is_earlier = |item: &T| self.after.as_deref().is_some_and(|after| key(item) <= after);
+        let mut rest = items.into_iter().skip_while(is_earlier);
+        let page: Vec<_> = rest.by_ref().take(self.limit).collect();
+        let next = rest.next().and(page.last()).map(|last| key(last).to_owned());
+        (page, next)
+    }
+}

@@ -1,0 +1,193 @@
+//! The state that all features of the gateway share, and its shutdown sequence.
+
+use std::{fmt, hash::Hash, net::SocketAddr, sync::Arc, time::Duration};
+
+use axum::{
+    body::Body,
+    http::{HeaderValue, header},
+    response::Response,
+};
+use futures_util::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
+use quorate_sidecar::internal::gateway::{Host, Principal, StartError};
+use serde::Serialize;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+use crate::{
+    error::ApiError,
+    local_token::LocalToken,
+    pool::Pool,
+    settings::Settings,
+    views::{Snapshot, Views},
+};
+
+const SWEEP_PERIOD: Duration = Duration::from_secs(30);
+/// How a cached response begins.
+const FRESH_PREFIX: &str = r#"{"stale_ms":0"#;
+
+/// A handle to the gateway's clients, views and tasks.
+#[derive(Clone)]
+pub struct Gateway(Arc<Inner>);
+
+struct Inner {
+    host: Host,
+    pool: Pool,
+    views: Views,
+    local_token: LocalToken,
+    tasks: TaskTracker,
+    leave_hooks: Mutex<Vec<BoxFuture<'static, ()>>>,
+    leaving: CancellationToken,
+    stopped: CancellationToken,
+}
+
+impl Gateway {
+    pub(crate) async fn start(host: Host, settings: &Settings) -> Result<Self, StartError> {
+        let local_token = LocalToken::load(host.clone(), settings.token_file.clone()).await?;
+        let tasks = TaskTracker::new();
+        let pool = Pool::new(host.clone(), tasks.clone());
+        let gateway = Self(Arc::new(Inner {
+            views: Views::new(host.clone(), pool.clone()),
+            host,
+            pool,
+            local_token,
+            tasks,
+            leave_hooks: Mutex::default(),
+            leaving: CancellationToken::new(),
+            stopped: CancellationToken::new(),
+        }));
+        gateway.observe("quorate_gateway_clients", "Sessions that the gateway keeps for its callers.", |inner| {
+            inner.pool.len()
+        });
+        gateway.observe("quorate_gateway_view_bytes", "Estimated memory of the gateway's cached views.", |inner| {
+            inner.views.bytes()
+        });
+        gateway.spawn(gateway.clone().sweep());
+        Ok(gateway)
+    }
+
+    fn observe(&self, name: &'static str, description: &'static str, read: fn(&Inner) -> usize) {
+        let inner = Arc::downgrade(&self.0);
+        let gauge = self.host().meter().u64_observable_gauge(name).with_description(description);
+        let gauge = gauge.with_callback(move |gauge| {
+            inner.upgrade().inspect(|inner| gauge.observe(read(inner) as u64, &[]));
+        });
+        gauge.build();
+    }
+
+    async fn sweep(self) {
+        loop {
+            tokio::time::sleep(SWEEP_PERIOD).await;
+            self.views().sweep();
+            self.pool().sweep();
+        }
+    }
+
+    /// Returns the sidecar in which the gateway runs.
+    #[must_use]
+    pub fn host(&self) -> &Host {
+        &self.0.host
+    }
+
+    /// Returns the clients.
+    #[must_use]
+    pub fn pool(&self) -> &Pool {
+        &self.0.pool
+    }
+
+    /// Returns the cached views.
+    #[must_use]
+    pub fn views(&self) -> &Views {
+        &self.0.views
+    }
+
+    /// Returns the identity of a program on this machine, with the token in `--gateway-token-file` if that is set.
+    ///
+    /// # Errors
+    /// Fails if the token is invalid or cannot be verified yet.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn local_principal(&self) -> Result<Principal, ApiError> {
+        self.0.local_token.principal().await
+    }
+
+    /// Responds to a blocking read with the JSON object that `body` returns, and with `index` and `stale_ms`. The
+    /// response is serialized once per snapshot and `variant`.
+    pub fn respond<T, B: Serialize>(
+        &self,
+        snapshot: &Snapshot<T>,
+        variant: impl Hash,
+        body: impl FnOnce() -> B,
+    ) -> Response {
+        #[derive(Serialize)]
+        struct Indexed<B> {
+            stale_ms: u64,
+            index: u64,
+            #[serde(flatten)]
+            body: B,
+        }
+        let mut json = snapshot.render(variant, || {
+            let indexed = Indexed { stale_ms: 0, index: snapshot.index, body: body() };
+            serde_json::to_vec(&indexed).expect("a response is a JSON object")
+        });
+        let stale_ms = self.host().stale_for().as_millis();
+        if stale_ms > 0 {
+            json = [format!(r#"{{"stale_ms":{stale_ms}"#).as_bytes(), &json[FRESH_PREFIX.len()..]].concat().into();
+        }
+        let mut response = Response::new(Body::from(json));
+        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        response
+    }
+
+    /// Runs a task until the gateway has [stopped](Gateway::stopped).
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.0.tasks.spawn(self.0.stopped.child_token().run_until_cancelled_owned(task));
+    }
+
+    /// Adds work to a graceful shutdown. The sidecar keeps serving until all such work has finished or
+    /// `--leave-within-ms` has passed.
+    pub fn on_leave(&self, work: impl Future<Output = ()> + Send + 'static) {
+        self.0.leave_hooks.lock().push(Box::pin(work));
+    }
+
+    /// Returns the token that is cancelled when a shutdown begins. From then on, no new session can be opened.
+    #[must_use]
+    pub fn leaving(&self) -> &CancellationToken {
+        &self.0.leaving
+    }
+
+    /// Returns the token that is cancelled when the clients have stopped. From then on, dropping a lock or a registration
+    /// deletes nothing.
+    #[must_use]
+    pub fn stopped(&self) -> &CancellationToken {
+        &self.0.stopped
+    }
+
+    /// Reports a further listener, so that its address is printed at startup.
+    pub fn announce(&self, name: &'static str, address: SocketAddr) {
+        self.host().announce(name, address);
+    }
+
+    pub(crate) async fn leave(self) {
+        self.0.leaving.cancel();
+        let hooks = std::mem::take(&mut *self.0.leave_hooks.lock());
+        join_all(hooks).await;
+    }
+
+    pub(crate) async fn stop(self) {
+        self.0.leaving.cancel();
+        self.0.pool.stop();
+        self.0.stopped.cancel();
+        self.0.views.clear();
+        // Hooks that never ran hold handles to the gateway.
+        drop(std::mem::take(&mut *self.0.leave_hooks.lock()));
+        self.0.tasks.close();
+        self.0.tasks.wait().await;
+    }
+}
+
+impl fmt::Debug for Gateway {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Gateway").finish_non_exhaustive()
+    }
+}

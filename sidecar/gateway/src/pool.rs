@@ -1,0 +1,255 @@
+//! The SDK clients through which the gateway acts, one per caller identity and purpose.
+//!
+//! A session is closed only if no [`Pooled`] handle of its client exists. Otherwise it is abandoned at shutdown and
+//! expires by its timeout, so that leases and registrations that depend on it last as long as was promised.
+
+use std::{
+    collections::HashMap,
+    hash::{Hash, Hasher},
+    ops::Deref,
+    sync::Arc,
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use quorate::{Admin, Client, RetryPolicy};
+use quorate_sidecar::internal::gateway::{Host, Principal, Rejection, SessionKind};
+use tokio::{runtime::Handle, time::Instant};
+use tokio_util::task::TaskTracker;
+
+use crate::error::ApiError;
+
+const CLIENTS_MAX: usize = 1_024;
+/// Clients and views are dropped when they have not been used for this long.
+pub(crate) const IDLE_MAX: Duration = Duration::from_secs(5 * 60);
+const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
+/// Limits each request of a client, and its retries.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a write waits for the sidecar to become ready. An election usually takes less.
+const READY_WITHIN: Duration = Duration::from_secs(1);
+const CONNECT_WITHIN: Duration = Duration::from_secs(5);
+const CLOSE_WITHIN: Duration = Duration::from_secs(1);
+
+/// What a session of the ensemble is used for. Each purpose has its own, because their lifetimes differ.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Purpose {
+    /// Writes that leave no ephemeral nodes.
+    Requests,
+    /// The nodes of service instances.
+    Registrations,
+    /// Locks and elections.
+    Locks {
+        /// The session timeout.
+        ttl: Duration,
+    },
+}
+
+/// The clients of a gateway.
+#[derive(Clone, Debug)]
+pub struct Pool {
+    host: Host,
+    runtime: Handle,
+    tasks: TaskTracker,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    clients: HashMap<Key, Arc<Entry>>,
+    opened: u64,
+    is_stopped: bool,
+}
+
+#[derive(Clone, Debug, Eq)]
+struct Key {
+    principal: Principal,
+    /// `None` for a reader.
+    purpose: Option<Purpose>,
+}
+
+impl PartialEq for Key {
+    fn eq(&self, other: &Self) -> bool {
+        self.purpose == other.purpose
+            && self.principal == other.principal
+            && self.principal.has_same_token(&other.principal)
+    }
+}
+
+impl Hash for Key {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (&self.principal, self.purpose).hash(state);
+    }
+}
+
+#[derive(Debug)]
+struct Entry {
+    id: u64,
+    client: Client,
+    host: Host,
+    /// When a handle was last dropped.
+    used_at: Mutex<Instant>,
+}
+
+/// A client of the pool. Its session stays open while this handle, or a clone of it, exists.
+#[derive(Clone, Debug)]
+pub struct Pooled(Arc<Entry>);
+
+impl Pool {
+    pub(crate) fn new(host: Host, tasks: TaskTracker) -> Self {
+        Self { host, runtime: Handle::current(), tasks, state: Arc::default() }
+    }
+
+    /// Returns a client that can only read. Its session is local to this sidecar, so it works without a quorum.
+    ///
+    /// # Errors
+    /// Fails if the sidecar has no usable replica or has stopped, or if the pool is full.
+    pub fn reader(&self, principal: &Principal) -> Result<Pooled, ApiError> {
+        if !self.host.can_read() {
+            return Err(Rejection::NotReady.into());
+        }
+        self.get(Key { principal: principal.clone(), purpose: None })
+    }
+
+    /// Returns a client with a session of the ensemble. A new client connects in the background; see
+    /// [`Pooled::connected`].
+    ///
+    /// # Errors
+    /// Fails if the sidecar has stopped or the pool is full.
+    pub fn writer(&self, principal: &Principal, purpose: Purpose) -> Result<Pooled, ApiError> {
+        self.get(Key { principal: principal.clone(), purpose: Some(purpose) })
+    }
+
+    /// Returns a client of the administration API.
+    #[must_use]
+    pub fn admin(&self, principal: &Principal) -> Admin {
+        let (host, principal) = (self.host.clone(), principal.clone());
+        Admin::with_connector(move || {
+            let (host, principal) = (host.clone(), principal.clone());
+            async move { host.connect(&principal, SessionKind::Replicated).await }
+        })
+    }
+
+    fn get(&self, key: Key) -> Result<Pooled, ApiError> {
+        let mut state = self.state.lock();
+        if let Some(entry) = state.clients.get(&key) {
+            return Ok(Pooled(entry.clone()));
+        }
+        if state.is_stopped {
+            return Err(quorate::Error::Closed.into());
+        }
+        if state.clients.len() >= CLIENTS_MAX {
+            let idle = state.clients.iter().filter(|(_, entry)| is_idle(entry));
+            let Some(oldest) = idle.min_by_key(|(_, entry)| *entry.used_at.lock()).map(|(key, _)| key.clone()) else {
+                return Err(ApiError::limit(format!(
+                    "this sidecar has reached its limit of {CLIENTS_MAX} sessions for HTTP callers; retry later"
+                )));
+            };
+            state.clients.remove(&oldest).inspect(|entry| self.close(&oldest, entry));
+        }
+        state.opened += 1;
+        let (id, client, host) = (state.opened, self.open(&key)?, self.host.clone());
+        let entry = Arc::new(Entry { id, client, host, used_at: Mutex::new(Instant::now()) });
+        state.clients.insert(key, entry.clone());
+        Ok(Pooled(entry))
+    }
+
+    fn open(&self, key: &Key) -> quorate::Result<Client> {
+        let (kind, name, timeout) = match key.purpose {
+            None => (SessionKind::ReadOnly, "reads", SESSION_TIMEOUT),
+            Some(Purpose::Requests) => (SessionKind::Replicated, "requests", SESSION_TIMEOUT),
+            Some(Purpose::Registrations) => (SessionKind::Replicated, "registrations", SESSION_TIMEOUT),
+            Some(Purpose::Locks { ttl }) => (SessionKind::Replicated, "locks", ttl),
+        };
+        // Each request is authenticated, so the session may outlive the certificate or JWT of the first one.
+        let (host, principal) = (self.host.clone(), key.principal.persistent());
+        let connect = move || {
+            let (host, principal) = (host.clone(), principal.clone());
+            async move { host.connect(&principal, kind).await }
+        };
+        Client::with_connector(connect)
+            .runtime(self.runtime.clone())
+            .client_name(format!("gateway {name} for {}", key.principal))
+            .session_timeout(timeout)
+            .request_timeout(REQUEST_TIMEOUT)
+            .retry(RetryPolicy::builder().max_elapsed(REQUEST_TIMEOUT).build()?)
+            .build()
+    }
+
+    fn close(&self, key: &Key, entry: &Entry) {
+        let client = entry.client.clone();
+        if key.purpose.is_none() {
+            return client.abandon();
+        }
+        // If closing fails, the session expires.
+        self.tasks.spawn_on(async move { _ = client.close(CLOSE_WITHIN).await }, &self.runtime);
+    }
+
+    /// Closes the clients that have been idle for too long, and the idle ones whose token was revoked.
+    pub(crate) fn sweep(&self) {
+        self.state.lock().clients.retain(|key, entry| {
+            let is_obsolete =
+                || entry.used_at.lock().elapsed() >= IDLE_MAX || !self.host.is_valid(&key.principal.persistent());
+            let is_dropped = is_idle(entry) && is_obsolete();
+            if is_dropped {
+                self.close(key, entry);
+            }
+            !is_dropped
+        });
+    }
+
+    pub(crate) fn stop(&self) {
+        let mut state = self.state.lock();
+        state.is_stopped = true;
+        for (key, entry) in state.clients.drain() {
+            if is_idle(&entry) { self.close(&key, &entry) } else { entry.client.clone().abandon() }
+        }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.state.lock().clients.len()
+    }
+}
+
+/// Under the pool's lock, an idle entry cannot get a new handle.
+fn is_idle(entry: &Arc<Entry>) -> bool {
+    Arc::strong_count(entry) == 1
+}
+
+impl Pooled {
+    /// Waits briefly until the client can write.
+    ///
+    /// # Errors
+    /// Fails if the sidecar is not ready or no session could be opened.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn connected(&self) -> Result<(), ApiError> {
+        let Entry { client, host, .. } = &*self.0;
+        if !host.is_ready() && tokio::time::timeout(READY_WITHIN, host.ready()).await.is_err() {
+            let reasons = host.status().not_ready.join(", ");
+            return Err(ApiError::unavailable(format!(
+                "cannot write: this sidecar is not ready ({reasons}); retry later"
+            )));
+        }
+        Ok(client.ready(CONNECT_WITHIN).await?)
+    }
+
+    /// Distinguishes this client from all others that the pool has opened.
+    pub(crate) fn id(&self) -> u64 {
+        self.0.id
+    }
+}
+
+impl Deref for Pooled {
+    type Target = Client;
+
+    fn deref(&self) -> &Client {
+        &self.0.client
+    }
+}
+
+impl Drop for Pooled {
+    fn drop(&mut self) {
+        *self.0.used_at.lock() = Instant::now();
+    }
+}

@@ -1,0 +1,27 @@
+//! The settings of the gateway.
+
+use std::path::PathBuf;
+
+/// The settings of the gateway. The address of the HTTP port is among the sidecar's listener settings.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Settings {
+    /// A file with the token under which the gateway acts where there is no caller to identify.
+    pub token_file: Option<PathBuf>,
+    // registrar
+
+    // dns
+}
+
+impl Settings {
+    /// Returns whether a feature is enabled that needs the gateway even if the HTTP port is closed.
+    #[must_use]
+    pub fn is_enabled(&self) -> bool {
+        let features: &[bool] = &[
+            // registrar
+
+            // dns
+        ];
+        features.contains(&true)
+    }
+}

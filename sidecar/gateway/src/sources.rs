@@ -1,0 +1,160 @@
+//! The views of services and settings.
+
+use std::{sync::Arc, time::Duration};
+
+use quorate::Client;
+use quorate_recipes::{
+    config::{Config, ConfigSnapshot},
+    discovery::{Discovery, Instance, ServiceList, ServiceSummary, ServiceView},
+};
+
+use crate::{error::ApiError, views::Source};
+
+/// Estimates of the memory that the recipes use.
+const INSTANCE_BYTES: usize = 1_024;
+const LISTED_BYTES: usize = 256;
+const SETTING_BYTES: usize = 512;
+
+/// The view of one service's instances. Its key is the name of the service.
+#[derive(Debug)]
+pub struct Instances {
+    view: ServiceView,
+    revision: u64,
+}
+
+/// The instances of a service, sorted by id.
+#[derive(Debug, PartialEq)]
+pub struct ServiceInstances {
+    /// All instances.
+    pub all: Vec<Arc<Instance>>,
+    /// The instances that are up and have a valid address.
+    pub up: Vec<Arc<Instance>>,
+}
+
+impl Source for Instances {
+    type Value = ServiceInstances;
+
+    async fn open(client: &Client, key: &str) -> Result<Self, ApiError> {
+        Ok(Self { view: Discovery::spring(client).service(key).watch().await?, revision: 0 })
+    }
+
+    fn read(&mut self) -> (u64, ServiceInstances) {
+        let snapshot = self.view.snapshot();
+        self.revision = snapshot.revision();
+        // The recipe sorts by node name, which other clients need not keep equal to the id.
+        let by_id = |mut instances: Vec<Arc<Instance>>| {
+            instances.sort_by(|one, other| one.id().cmp(other.id()));
+            instances
+        };
+        let (all, up) = (by_id(snapshot.all().cloned().collect()), by_id(snapshot.instances().cloned().collect()));
+        (self.revision, ServiceInstances { all, up })
+    }
+
+    async fn changed(&mut self) -> Result<(), ApiError> {
+        Ok(self.view.changed_since(self.revision).await.map(drop)?)
+    }
+
+    fn bytes(value: &ServiceInstances) -> usize {
+        let metadata = value.all.iter().flat_map(|instance| instance.metadata_entries());
+        value.all.len() * INSTANCE_BYTES + metadata.map(|(key, value)| key.len() + value.len()).sum::<usize>()
+    }
+}
+
+/// The view of the list of services. Its key is empty.
+#[derive(Debug)]
+pub struct Services {
+    list: ServiceList,
+    revision: u64,
+}
+
+/// The list of services.
+#[derive(Debug)]
+pub struct Catalog {
+    /// The services, sorted by name.
+    pub services: Vec<ServiceSummary>,
+    /// The live list, which may be newer.
+    pub list: ServiceList,
+}
+
+impl PartialEq for Catalog {
+    fn eq(&self, other: &Self) -> bool {
+        self.services == other.services
+    }
+}
+
+impl Source for Services {
+    type Value = Catalog;
+
+    async fn open(client: &Client, _key: &str) -> Result<Self, ApiError> {
+        Ok(Self { list: Discovery::spring(client).watch_services().await?, revision: 0 })
+    }
+
+    fn read(&mut self) -> (u64, Catalog) {
+        let (revision, services) = self.list.services();
+        self.revision = revision;
+        (revision, Catalog { services, list: self.list.clone() })
+    }
+
+    async fn changed(&mut self) -> Result<(), ApiError> {
+        Ok(self.list.changed_since(self.revision).await.map(drop)?)
+    }
+
+    fn bytes(value: &Catalog) -> usize {
+        value.services.iter().map(|service| (service.instances + 1) * LISTED_BYTES).sum()
+    }
+}
+
+/// The view of an application's effective settings. See [`Configuration::key`].
+#[derive(Debug)]
+pub struct Configuration {
+    config: Config,
+    revision: u64,
+}
+
+/// The effective settings of an application. Two values are equal if they have the same revision.
+#[derive(Debug)]
+pub struct ConfigValue(pub Arc<ConfigSnapshot>);
+
+impl PartialEq for ConfigValue {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.revision() == other.0.revision()
+    }
+}
+
+impl Configuration {
+    /// Returns the key of the view for an application and its active profiles.
+    pub fn key(application: &str, profiles: &[impl AsRef<str>]) -> String {
+        let names: Vec<_> = [application].into_iter().chain(profiles.iter().map(AsRef::as_ref)).collect();
+        serde_json::to_string(&names).expect("strings can be serialized")
+    }
+
+    /// Reads the settings without reporting as a replica, and without resolving the sidecar's environment variables.
+    pub(crate) async fn view(client: &Client, application: &str, profiles: &[String]) -> Result<Config, ApiError> {
+        let config = Config::spring(client).application(application).profiles(profiles);
+        Ok(config.viewer().debounce(Duration::ZERO).await?)
+    }
+}
+
+impl Source for Configuration {
+    type Value = ConfigValue;
+
+    async fn open(client: &Client, key: &str) -> Result<Self, ApiError> {
+        let names: Vec<String> = serde_json::from_str(key).expect("the key comes from `Configuration::key`");
+        Ok(Self { config: Self::view(client, &names[0], &names[1..]).await?, revision: 0 })
+    }
+
+    fn read(&mut self) -> (u64, ConfigValue) {
+        let snapshot = self.config.snapshot();
+        self.revision = snapshot.revision();
+        (self.revision, ConfigValue(snapshot))
+    }
+
+    async fn changed(&mut self) -> Result<(), ApiError> {
+        Ok(self.config.changed_since(self.revision).await.map(drop)?)
+    }
+
+    fn bytes(value: &ConfigValue) -> usize {
+        let length = |text: Option<&str>| text.map_or(0, str::len);
+        value.0.settings().map(|setting| SETTING_BYTES + length(setting.raw) + length(setting.value)).sum()
+    }
+}

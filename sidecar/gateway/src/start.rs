@@ -1,0 +1,61 @@
+//! The composition root of the gateway.
+
+use std::sync::Arc;
+
+use futures_util::{FutureExt as _, future::BoxFuture};
+use quorate_sidecar::{
+    Running, ServerError, Sidecar,
+    internal::gateway::{Host, Plugin, StartError, Started},
+};
+
+use crate::{api, gateway::Gateway, openapi, settings::Settings};
+
+/// Starts a sidecar, with a gateway if the HTTP port or another feature of the gateway is enabled.
+///
+/// # Errors
+/// See [`Sidecar::start`]. Also fails if the gateway cannot read its files or bind its listeners.
+///
+/// # Cancel safety
+/// Not cancel safe: components that have already started keep running.
+pub async fn start(sidecar: quorate_sidecar::Settings, gateway: Settings) -> Result<Running, ServerError> {
+    if sidecar.listeners.http_addr.is_none() && !gateway.is_enabled() {
+        return Sidecar::start(sidecar).await;
+    }
+    Sidecar::start_with_gateway(sidecar, Arc::new(gateway)).await
+}
+
+impl Plugin for Settings {
+    fn start(&self, host: Host) -> BoxFuture<'_, Result<Started, StartError>> {
+        async move {
+            let gateway = Gateway::start(host, self).await?;
+            match start_features(gateway.clone(), self).await {
+                Ok(routes) => {
+                    Ok(Started { routes, leave: gateway.clone().leave().boxed(), stop: gateway.stop().boxed() })
+                }
+                Err(error) => {
+                    gateway.stop().await;
+                    Err(error)
+                }
+            }
+        }
+        .boxed()
+    }
+}
+
+async fn start_features(gateway: Gateway, settings: &Settings) -> Result<axum::Router, StartError> {
+    let _ = settings;
+    let mut routes = api::routes(&gateway);
+    routes = routes.merge(openapi::routes());
+
+    // registrar
+
+    // holds
+
+    // console
+
+    // dns
+
+    // consul
+
+    Ok(routes.fallback(api::unknown_path).method_not_allowed_fallback(api::unknown_method))
+}

@@ -1,0 +1,155 @@
+//! HTTP callers get the same access decisions as gRPC clients.
+
+use std::time::Duration;
+
+use hyper::Method;
+use quorate::{Acl, Admin, Client, Error, Permissions};
+use quorate_recipes::{
+    config::{Config, ConfigError},
+    discovery::{Discovery, DiscoveryError},
+};
+use quorate_sidecar::testing::TestEnsemble;
+use serde_json::json;
+
+use crate::harness::{Harness, Http};
+
+const ORDERS: &str = "/api/v1/instances?at=orders";
+
+/// A policy with this rule, under which programs on this machine may change the policy.
+fn policy(mode: &str, rule: &str) -> String {
+    format!("mode = \"{mode}\"\n[operators]\nwho = [\"local\"]\nensemble = [\"access\"]\n[tested]\n{rule}\n")
+}
+
+async fn start() -> (Harness, Admin) {
+    let h = Harness::with(TestEnsemble::builder().members(1).tick(Duration::from_secs(2)), |_, _| {}).await;
+    let client = h.client().await;
+    for path in ["/services/orders", "/config/orders", "/config/application"] {
+        client.create(path).parents().await.unwrap();
+    }
+    let admin = client.admin();
+    admin.finish_upgrade().await.unwrap();
+    (h, admin)
+}
+
+/// Whether a caller may read instances, list services, read settings, edit settings and list sessions.
+type Decisions = [bool; 5];
+
+async fn over_http(http: &Http) -> Decisions {
+    let edit = json!({ "application": "orders", "changes": [{ "key": "a", "value": new_value() }] });
+    let replies = [
+        http.get(ORDERS).await,
+        http.get("/api/v1/services").await,
+        http.get("/api/v1/config?at=orders").await,
+        http.post("/api/v1/config", edit).await,
+        http.get("/api/v1/sessions").await,
+    ];
+    replies.map(|reply| {
+        assert!(reply.status == 200 || reply.code() == "forbidden", "{}", reply.text);
+        reply.status == 200
+    })
+}
+
+/// A value that differs from the stored one, so that an edit has to write.
+fn new_value() -> String {
+    rand::random::<u64>().to_string()
+}
+
+async fn over_grpc(client: &Client) -> Decisions {
+    fn is_denial(error: &Error) -> bool {
+        match error {
+            Error::Txn { source, .. } => is_denial(source),
+            error => matches!(error, Error::NoAuth { .. } | Error::NotPermitted { .. }),
+        }
+    }
+    let discovered = |result: Result<(), DiscoveryError>| match result {
+        Err(DiscoveryError::Client(error)) if is_denial(&error) => false,
+        other => other.map(|()| true).unwrap(),
+    };
+    let configured = |result: Result<(), ConfigError>| match result {
+        Err(ConfigError::Client(error)) if is_denial(&error) => false,
+        other => other.map(|()| true).unwrap(),
+    };
+    let config = async || Config::spring(client).application("orders").viewer().await;
+    let edit = async { config().await?.edit().set("a", new_value()).commit().await };
+    [
+        discovered(Discovery::spring(client).service("orders").watch().await.map(drop)),
+        discovered(Discovery::spring(client).watch_services().await.map(drop)),
+        configured(config().await.map(drop)),
+        configured(edit.await.map(drop)),
+        client.admin().sessions().await.inspect_err(|error| assert!(is_denial(error), "{error}")).is_ok(),
+    ]
+}
+
+#[tokio::test]
+async fn each_policy_gives_the_same_decisions_over_grpc_and_http() {
+    let (h, admin) = start().await;
+    let token = admin.issue_token("web").await.unwrap();
+    let builder = || Client::builder(h.ensemble.endpoints());
+    let callers = [
+        (builder().token(&token).connect().await.unwrap(), h.http(1).token(&token)),
+        (builder().connect().await.unwrap(), h.http(1)),
+    ];
+    let (all, none, yes, no) = ([true; 5], [false; 5], true, false);
+
+    // Each row withdraws what the previous one granted, while the gateway has views and sessions from that one.
+    for (mode, rule, expected) in [
+        ("off", "who = ['token:web']\nread = ['/x']", [all, all]),
+        ("on", "who = ['token:web']\nwrite = ['/']\nensemble = ['sessions']", [all, none]),
+        ("on", "who = ['token:web']\nread = ['/services/orders']", [[yes, no, no, no, no], none]),
+        ("on", "who = ['known']\nread = ['/config']", [[no, no, yes, no, no], none]),
+        ("on", "who = ['local']\nread = ['/services']", [[yes, yes, no, no, no]; 2]),
+        ("on", "who = ['anyone']\nread = ['/config']\nwrite = ['/config/orders']", [[no, no, yes, yes, no]; 2]),
+        ("on", "who = ['token:other']\nwrite = ['/']", [none, none]),
+        ("trial", "who = ['token:other']\nwrite = ['/']", [all, all]),
+    ] {
+        admin.set_access(&policy(mode, rule), None).await.unwrap();
+        for ((client, http), expected) in callers.iter().zip(expected) {
+            assert_eq!((over_grpc(client).await, over_http(http).await), (expected, expected), "{mode}: {rule}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_changed_acl_applies_to_a_cached_view() {
+    let (h, _admin) = start().await;
+    let owner = Client::builder(h.ensemble.endpoints()).auth("digest", "u:p").connect().await.unwrap();
+    let http = h.http(1);
+    http.get(ORDERS).await.ok();
+
+    owner.set_acl("/services/orders", [Acl::creator(Permissions::ALL)]).await.unwrap();
+
+    assert_eq!(http.get(ORDERS).await.code(), "forbidden");
+    http.header("authorization", "Basic dTpw").get(ORDERS).await.ok();
+}
+
+#[tokio::test]
+async fn a_blocked_reader_is_rejected_when_it_loses_its_permission_or_token() {
+    let (h, admin) = start().await;
+    let token = admin.issue_token("web").await.unwrap();
+    let granted = policy("on", "who = ['token:web']\nread = ['/services']");
+    let http = h.http(1).token(&token);
+
+    for revoke in [false, true] {
+        admin.set_access(&granted, None).await.unwrap();
+        // The connection has been identified once, which must not outlast the token.
+        let mut idle = http.connect().await.unwrap();
+        let index = http.send_on(&mut idle, Method::GET, ORDERS, "").await.unwrap().ok()["index"].clone();
+        let blocking = format!("{ORDERS}&index={index}");
+        let (blocked, ()) = tokio::join!(http.get(&blocking), async {
+            http.get(&format!("{blocking}&wait_ms=100")).await.ok();
+            if revoke {
+                admin.end_tokens("web", None).await.unwrap();
+            } else {
+                admin.set_access(&policy("on", "who = ['token:other']\nread = ['/']"), None).await.unwrap();
+            }
+        });
+
+        let expected = if revoke { "unauthenticated" } else { "forbidden" };
+        assert_eq!(blocked.code(), expected, "{}", blocked.text);
+        assert_eq!(http.send_on(&mut idle, Method::GET, ORDERS, "").await.unwrap().code(), expected);
+    }
+
+    // A token that is issued under the same name gets its own sessions.
+    let reissued = h.http(1).header("x-consul-token", &admin.issue_token("web").await.unwrap());
+    reissued.get(ORDERS).await.ok();
+}

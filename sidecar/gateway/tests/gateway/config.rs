@@ -1,0 +1,67 @@
+//! Reads and edits of settings.
+
+use serde_json::{Value, json};
+
+use crate::harness::Harness;
+
+const CONFIG: &str = "/api/v1/config";
+
+fn edit(changes: Value) -> Value {
+    json!({ "application": "orders", "changes": changes })
+}
+
+#[tokio::test]
+async fn effective_settings_name_their_origin_and_follow_changes() {
+    let h = Harness::start(1).await;
+    let (client, http) = (h.client().await, h.http(1));
+    for (path, value) in [
+        ("application/db/host", "shared"),
+        ("orders/db/url", "${db.host}:${PATH}"),
+        ("orders/size", "10"),
+        ("orders,prod/size", "50"),
+    ] {
+        client.set(&format!("/config/{path}"), value).or_create().await.unwrap();
+    }
+
+    let body = http.get("/api/v1/config?at=orders&profile=prod").await.ok();
+
+    // The sidecar's environment variables are not disclosed.
+    let expected = json!([
+        { "key": "db.host", "value": "shared", "raw": "shared", "from": "/config/application/db/host" },
+        { "key": "db.url", "value": "shared:${PATH}", "raw": "${db.host}:${PATH}", "from": "/config/orders/db/url" },
+        { "key": "size", "value": "50", "raw": "50", "from": "/config/orders,prod/size" },
+    ]);
+    assert_eq!(body["settings"], expected);
+    let page = http.get("/api/v1/config?at=orders&after=db.url").await.ok();
+    assert_eq!((&page["settings"][0]["value"], &page["next"]), (&json!("10"), &Value::Null));
+
+    let blocking = format!("/api/v1/config?at=orders&profile=prod&index={}", body["index"]);
+    let change = json!({ "application": "orders", "profile": "prod", "changes": [{ "key": "size", "value": "60" }] });
+    let (changed, edited) = tokio::join!(http.get(&blocking), http.post(CONFIG, change));
+    assert_eq!(changed.ok()["settings"][2]["value"], "60");
+    assert_eq!(changed.ok()["revision"], edited.ok()["revision"]);
+}
+
+#[tokio::test]
+async fn an_edit_applies_all_changes_or_none_and_can_be_repeated() {
+    let h = Harness::start(1).await;
+    let (client, http) = (h.client().await, h.http(1));
+    let stored =
+        async |key: &str| client.get(&format!("/config/orders/{key}")).opt().await.unwrap().map(|node| node.data);
+    let first =
+        edit(json!([{ "key": "a", "before": null, "value": "1" }, { "key": "b", "before": null, "value": "2" }]));
+
+    let revision = http.post(CONFIG, first.clone()).await.ok();
+    assert_eq!(http.post(CONFIG, first).await.ok(), revision);
+
+    let late = edit(json!([{ "key": "a", "before": "1", "value": "5" }, { "key": "b", "before": "0", "value": null }]));
+    let conflict = http.post(CONFIG, late).await;
+    assert_eq!((conflict.status, conflict.code()), (409, "conflict"));
+    assert_eq!(conflict.json["current"], json!([{ "key": "a", "value": "1" }, { "key": "b", "value": "2" }]));
+    assert_eq!((stored("a").await, stored("b").await), (Some("1".into()), Some("2".into())));
+
+    http.post(CONFIG, edit(json!([{ "key": "a", "value": "5" }, { "key": "b", "before": "2", "value": null }])))
+        .await
+        .ok();
+    assert_eq!((stored("a").await, stored("b").await), (Some("5".into()), None));
+}

@@ -1,0 +1,53 @@
+//! Schemathesis checks the responses to generated requests against the OpenAPI document.
+
+use std::{net::TcpListener, path::Path};
+
+use quorate_integration::peers;
+use quorate_recipes::discovery::{Instance, Registry};
+use tokio::process::Command;
+
+use crate::harness::Harness;
+
+#[tokio::test]
+async fn responses_conform_to_the_openapi_document() {
+    run_schemathesis(&["--phases=examples,fuzzing", "--max-examples=10"]).await;
+}
+
+#[tokio::test]
+#[ignore = "takes minutes"]
+async fn responses_conform_to_the_openapi_document_in_a_long_run() {
+    run_schemathesis(&["--phases=examples,coverage,fuzzing", "--max-examples=200"]).await;
+}
+
+async fn run_schemathesis(arguments: &[&str]) {
+    let Some(environment) = peers::find(peers::SCHEMATHESIS).unwrap() else { return };
+    let h = Harness::start(1).await;
+    let client = h.client().await;
+    let instance = Instance::builder("orders").address("127.0.0.1").port(8080).tag("canary");
+    let _registered = Registry::spring(&client).register(instance).await.unwrap();
+    client.set("/config/orders/size", "10").or_create().await.unwrap();
+    let (check_target, directory) = (TcpListener::bind("127.0.0.1:0").unwrap(), tempfile::tempdir().unwrap());
+    let hooks = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../integration/interop/schemathesis/hooks.py");
+
+    let output = Command::new(environment.join("bin/schemathesis"))
+        .args(["run", &format!("{}/api/v1/openapi.json", h.url(1)), "--url", &h.url(1)])
+        // A schema cannot say which names are valid in a path, so a request that matches it may be rejected.
+        .args(["--checks=all", "--exclude-checks=positive_data_acceptance"])
+        // Generated tokens would end most requests with status 401.
+        .args(["--generation-with-security-parameters=false", "--generation-deterministic", "--no-color"])
+        .arg("--suppress-health-check=all")
+        .args(arguments)
+        .env_clear()
+        .env("SCHEMATHESIS_HOOKS", hooks)
+        .env("CHECK_PORT", check_target.local_addr().unwrap().port().to_string())
+        .env("PYTHONDONTWRITEBYTECODE", "1")
+        .current_dir(&directory)
+        .kill_on_drop(true)
+        .output()
+        .await
+        .unwrap();
+
+    let (report, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "{report}{errors}");
+    println!("{report}");
+}

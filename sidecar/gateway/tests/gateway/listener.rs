@@ -1,0 +1,95 @@
+//! Invalid requests, limits and the checks against browsers.
+
+use hyper::Method;
+use serde_json::json;
+
+use crate::harness::Harness;
+
+#[tokio::test]
+async fn invalid_input_names_its_field_and_changes_nothing() {
+    let h = Harness::start(1).await;
+    let http = h.http(1);
+
+    for (query, field) in [
+        ("instances", "at"),
+        ("instances?at=", "at"),
+        ("instances?at=../config", "at"),
+        ("instances?at=a&at=b", "at"),
+        ("instances?at=a&colour=red", "colour"),
+        ("instances?at=a&index=-1", "index"),
+        ("instances?at=a&all=maybe", "all"),
+        ("services?limit=0", "limit"),
+        ("config?at=a&profile=a,b,c,d,e,f,g,h,i,j,k,l,m,n,o,p,q", "profile"),
+        ("sessions?after=x", "after"),
+    ] {
+        let reply = http.get(&format!("/api/v1/{query}")).await;
+        assert_eq!((reply.status, reply.code(), &reply.json["field"]), (400, "invalid", &json!(field)), "{query}");
+    }
+    assert_eq!(http.get("/api/v1/instances?at=a%00b").await.code(), "invalid");
+
+    let change = json!({ "key": "a", "value": "1" });
+    for (body, field) in [
+        (json!({ "changes": [change] }), "application"),
+        (json!({ "application": "a", "changes": [change], "colour": 1 }), "colour"),
+        (json!({ "application": "a", "changes": [] }), "changes"),
+        (json!({ "application": "a", "changes": [change, change] }), "changes[1].key"),
+        (json!({ "application": "a", "changes": [change, { "key": "b" }] }), "changes[1].value"),
+        (json!({ "application": "a", "changes": [{ "key": "a", "value": 1 }] }), "changes[0].value"),
+        (json!({ "application": "a", "changes": [["a", null, "1"]] }), "changes[0]"),
+    ] {
+        let reply = http.post("/api/v1/config", body).await;
+        assert_eq!((reply.status, &reply.json["field"]), (400, &json!(field)), "{}", reply.text);
+    }
+    let valid = json!({ "application": "a", "changes": [change] }).to_string();
+    for body in [String::new(), "{".into(), "[]".into(), format!("{valid} x")] {
+        assert_eq!(http.send(Method::POST, "/api/v1/config", body).await.code(), "invalid");
+    }
+    let form = http.header("content-type", "text/plain").send(Method::POST, "/api/v1/config", valid).await;
+    assert_eq!((form.status, form.code()), (415, "not_json"));
+    // The announced length is enough to reject a body.
+    let large = http.header("content-length", "1048577").send(Method::POST, "/api/v1/config", "{").await;
+    assert_eq!((large.status, large.code()), (413, "too_large"));
+    assert_eq!(http.get("/api/v1/nothing").await.code(), "not_found");
+    let deleted = http.send(Method::DELETE, "/api/v1/config", "").await;
+    assert_eq!((deleted.status, deleted.headers["allow"].to_str().unwrap()), (405, "GET,HEAD,POST"));
+
+    assert!(h.client().await.exists("/config").await.unwrap().is_none());
+}
+
+#[tokio::test]
+async fn pages_of_other_sites_are_rejected() {
+    let h = Harness::start(1).await;
+    let (http, url) = (h.http(1), h.url(1));
+    let browser = http.header("accept-language", "en");
+
+    for (client, status) in [
+        (browser.clone(), 200),
+        (browser.header("origin", &url), 200),
+        (browser.header("origin", "http://other.example"), 403),
+        (browser.header("origin", "null"), 403),
+        // A site whose name was made to resolve to this machine.
+        (browser.header("host", "other.example").header("origin", "http://other.example"), 403),
+        (http.header("host", "sidecar.example"), 200),
+    ] {
+        let reply = client.get("/api/v1/services").await;
+        assert_eq!(reply.status, status, "{client:?}");
+        assert_eq!(reply.headers["cache-control"], "no-store");
+        assert!(!reply.headers.contains_key("access-control-allow-origin"));
+    }
+}
+
+#[tokio::test]
+async fn every_operation_of_the_openapi_document_has_a_route() {
+    let h = Harness::start(1).await;
+    let http = h.http(1);
+
+    let document = http.get("/api/v1/openapi.json").await.ok();
+
+    for (path, operations) in document["paths"].as_object().unwrap() {
+        for method in operations.as_object().unwrap().keys() {
+            let reply = http.send(method.to_uppercase().parse().unwrap(), path, "").await;
+            assert!(reply.status != 405 && !reply.text.contains("unknown path"), "{method} {path}: {}", reply.text);
+            assert!(operations[method]["responses"].get(reply.status.to_string()).is_some(), "{method} {path}");
+        }
+    }
+}
