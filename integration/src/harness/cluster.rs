@@ -47,6 +47,8 @@ pub struct Options {
     pub election_timeout_ms: u64,
     /// Whether the doors stand behind proxies that can be cut.
     pub proxied: bool,
+    /// Whether the HTTP port is open.
+    pub http: bool,
     /// Further arguments of every member.
     pub arguments: Vec<String>,
 }
@@ -54,7 +56,7 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Self {
         // An election that ends well within the shortest session, on a machine with other things to do.
-        Self { members: 3, tick_ms: 500, election_timeout_ms: 600, proxied: false, arguments: Vec::new() }
+        Self { members: 3, tick_ms: 500, election_timeout_ms: 600, proxied: false, http: false, arguments: Vec::new() }
     }
 }
 
@@ -79,6 +81,7 @@ struct Member {
     peer: SocketAddr,
     admin: SocketAddr,
     zookeeper: SocketAddr,
+    http: SocketAddr,
     /// Where others find them: the same, or proxies.
     client_found_at: SocketAddr,
     peer_found_at: SocketAddr,
@@ -125,7 +128,7 @@ impl Cluster {
     }
 
     async fn make_machine(&mut self, id: u8) -> Result<()> {
-        let [client, peer, admin, zookeeper] = [(); 4].map(|()| free_address());
+        let [client, peer, admin, zookeeper, http] = [(); 5].map(|()| free_address());
         let (mut client_found_at, mut peer_found_at) = (client, peer);
         if self.options.proxied {
             (client_found_at, peer_found_at) = (free_address(), free_address());
@@ -142,6 +145,7 @@ impl Cluster {
             peer,
             admin,
             zookeeper,
+            http,
             client_found_at,
             peer_found_at,
             finds_by: None,
@@ -213,6 +217,11 @@ impl Cluster {
         self.member(id).zookeeper
     }
 
+    /// The address of a member's HTTP API, if [`Options::http`] is set.
+    pub fn http_address(&self, id: u8) -> SocketAddr {
+        self.member(id).http
+    }
+
     /// Those of all members, as ZooKeeper's clients are told of them.
     pub fn zookeeper_doors(&self) -> String {
         let doors: Vec<_> = self.members.values().map(|member| member.zookeeper.to_string()).collect();
@@ -245,6 +254,9 @@ impl Cluster {
         flag("peer-addr", member.peer.to_string());
         flag("admin-addr", member.admin.to_string());
         flag("zookeeper-addr", member.zookeeper.to_string());
+        if self.options.http {
+            flag("http-addr", member.http.to_string());
+        }
         flag("tick-ms", self.options.tick_ms.to_string());
         flag("election-timeout-ms", self.options.election_timeout_ms.to_string());
         flag("log-format", "human".into());
