@@ -9,7 +9,7 @@ use std::{
 use clap::{Args, value_parser};
 use futures_util::future;
 use quorate_sidecar::{
-    Address, BindError, Feed, Running, ServerError, Settings, Sidecar, Tls, internal::limits, raise_open_files,
+    Address, BindError, Feed, Running, ServerError, Settings, Tls, internal::limits, raise_open_files,
 };
 use quorate_tree::MemberId;
 use tempfile::TempDir;
@@ -29,6 +29,7 @@ const PEER_OFFSET: u16 = 100;
 const ADMIN_OFFSET: u16 = 200;
 const ZOOKEEPER_OFFSET: u16 = 300;
 const FEED_OFFSET: u16 = 400;
+const HTTP_OFFSET: u16 = 500;
 /// The highest offset: the ZooKeeper port of the last member.
 const BLOCK: u16 = 300 + limits::VOTERS_MAX as u16;
 
@@ -44,8 +45,8 @@ pub(super) struct Dev {
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = value_parser!(u8).range(..=90))]
     observers: u8,
 
-    /// Base port. Member i listens on base+i for gRPC clients, base+100+i for peers, base+200+i for the admin API and
-    /// base+300+i for ZooKeeper clients
+    /// Base port. Member i listens on base+i for gRPC clients, base+100+i for peers, base+200+i for the admin API,
+    /// base+300+i for ZooKeeper clients and, if that port is free, base+500+i for the HTTP API
     #[arg(long, value_name = "PORT", default_value_t = 7100, value_parser = value_parser!(u16).range(1..=i64::from(u16::MAX - BLOCK)))]
     port_base: u16,
 
@@ -106,7 +107,7 @@ impl Dev {
             select! {
                 biased;
                 () = stop.requested() => return Ok(ExitCode::SUCCESS),
-                built = Sidecar::start(config.clone()).instrument(of_member(number)) => {
+                built = quorate_gateway::start(config.clone(), self.gateway(number.0)).instrument(of_member(number)) => {
                     members.push((number, built.map_err(|error| not_started(&error))?));
                 }
             }
@@ -144,11 +145,23 @@ impl Dev {
         };
         settings.listeners.client_addr = Some(at(0, number));
         settings.listeners.admin_addr = Some(at(ADMIN_OFFSET, number));
+        settings.listeners.http_addr = Some(Address::loopback(self.free_port(HTTP_OFFSET, number)));
         settings.zookeeper.address = Some(at(ZOOKEEPER_OFFSET, number));
         settings.ensemble.peer_addr = at(PEER_OFFSET, number);
         settings.ensemble.feed = (self.observers > 0).then(|| Feed::new(at(FEED_OFFSET, number)));
         settings.tls = tls.clone();
         settings
+    }
+
+    /// The settings of the gateway of member or observer `number`.
+    fn gateway(&self, _number: u8) -> quorate_gateway::Settings {
+        quorate_gateway::Settings::default()
+    }
+
+    /// The port at `offset`, or 0 for any port if it is taken: scripts that choose a --port-base may not know of it.
+    fn free_port(&self, offset: u16, number: u8) -> u16 {
+        let port = self.port_base.checked_add(offset + u16::from(number));
+        port.filter(|port| std::net::TcpListener::bind((std::net::Ipv4Addr::LOCALHOST, *port)).is_ok()).unwrap_or(0)
     }
 }
 
@@ -254,6 +267,11 @@ async fn print_when_ready(
         pki.exports().iter().for_each(output::message);
     }
     output::message("  quorate status  |  quorate tree /  |  quorate lock build -- make\n");
+    for (name, address) in members[0].1.gateway_listeners() {
+        if name == "http" {
+            output::message(format_args!("  HTTP API: {scheme}://{address}/api/v1/services\n"));
+        }
+    }
     output::message("Press Ctrl-C to shut down all members, or twice to exit immediately.");
     future::pending().await
 }

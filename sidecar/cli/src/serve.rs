@@ -86,7 +86,7 @@ impl Serve {
         raise_open_files();
         let mut settings = resolved.settings;
         settings.storage.from_backup = self.from_backup;
-        let outcome = serve(out, settings, resolved.leave_within).await;
+        let outcome = serve(out, settings, resolved.gateway, resolved.leave_within).await;
         telemetry.shutdown(outcome.is_ok()).await;
         outcome.or_else(|failure| out.end(failure))
     }
@@ -140,7 +140,12 @@ fn backup_name(text: &str) -> Result<String, &'static str> {
     }
 }
 
-async fn serve(out: StartupOutput, settings: Settings, leave_within: Option<Duration>) -> Result<ExitCode, Failure> {
+async fn serve(
+    out: StartupOutput,
+    settings: Settings,
+    gateway: quorate_gateway::Settings,
+    leave_within: Option<Duration>,
+) -> Result<ExitCode, Failure> {
     let mut stop = Stop::listen()?;
     let mut replaced = 0;
     let running = loop {
@@ -148,7 +153,7 @@ async fn serve(out: StartupOutput, settings: Settings, leave_within: Option<Dura
             biased;
             // Nothing has been acknowledged yet, so the process can simply exit.
             () = stop.requested() => return Ok(ExitCode::SUCCESS),
-            built = Sidecar::start(settings.clone()) => built,
+            built = quorate_gateway::start(settings.clone(), gateway.clone()) => built,
         };
         let (reason, failure) = match built {
             Err(error @ ServerError::Damaged(_)) => (error_chain(&error), not_started(&error)),
@@ -240,7 +245,11 @@ fn listener_lines(running: &Running, tls: &Tls) -> String {
         zookeeper.map(|zookeeper| format!("zookeeper door: {zookeeper} ({tls})")),
         running.feed_address().map(|feed| format!("feed door: {feed} ({tls})")),
     ];
-    lines.into_iter().flatten().collect::<Vec<_>>().join("\n")
+    let of_gateway = running.gateway_listeners().into_iter().map(|(name, address)| match name {
+        "http" => format!("http door: {http}://{address}"),
+        _ => format!("{name} door: {address}"),
+    });
+    lines.into_iter().flatten().chain(of_gateway).collect::<Vec<_>>().join("\n")
 }
 
 /// Prints from a blocking thread, so that a stalled reader cannot block the member's runtime.
@@ -275,7 +284,7 @@ pub(super) fn fatal(error: &ServerError) -> Failure {
 fn exit_of(error: &ServerError) -> Exit {
     match error {
         ServerError::Damaged(_) => Exit::Damaged,
-        ServerError::Credentials(_) => Exit::Usage,
+        ServerError::Credentials(_) | ServerError::Gateway(_) => Exit::Usage,
         _ => Exit::Refused,
     }
 }

@@ -103,6 +103,21 @@ pub(crate) struct Layer {
     )]
     pub(crate) admin_addr: Option<Address>,
 
+    /// Listen address for the HTTP API for services, locks and settings, by convention port 7601 [default: closed]
+    #[arg(
+        long,
+        env = "QUORATE_HTTP_ADDR",
+        value_parser = typed::<Address>(),
+        value_name = "HOST:PORT",
+        help_heading = "Network"
+    )]
+    pub(crate) http_addr: Option<Address>,
+
+    /// File with the token under which the sidecar answers DNS queries and registers services from files [default: it
+    /// acts as a local program without a token]
+    #[arg(long, env = "QUORATE_GATEWAY_TOKEN_FILE", value_parser = path(), value_name = "FILE", help_heading = "Gateway")]
+    pub(crate) gateway_token_file: Option<PathBuf>,
+
     /// Listen address for ZooKeeper clients, by convention port 2181 [default: closed]
     #[arg(
         long,
@@ -415,6 +430,8 @@ impl Layer {
             feed_max: self.feed_max.or(below.feed_max),
             feed_to: self.feed_to.or(below.feed_to),
             admin_addr: self.admin_addr.or(below.admin_addr),
+            http_addr: self.http_addr.or(below.http_addr),
+            gateway_token_file: self.gateway_token_file.or(below.gateway_token_file),
             insecure: self.insecure.or(below.insecure),
             connections_per_address: self.connections_per_address.or(below.connections_per_address),
             sessions_per_second: self.sessions_per_second.or(below.sessions_per_second),

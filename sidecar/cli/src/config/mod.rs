@@ -12,6 +12,7 @@ use crate::telemetry::{self, LogFormat};
 
 mod environment;
 mod file;
+mod gateway;
 mod layer;
 mod secret;
 mod text;
@@ -27,6 +28,7 @@ use zoo_cfg::ZooCfgError;
 #[derive(Debug)]
 pub(crate) struct Resolved {
     pub(crate) settings: Settings,
+    pub(crate) gateway: quorate_gateway::Settings,
     /// How long a member that is shutting down serves clients with no other endpoint, if set.
     pub(crate) leave_within: Option<Duration>,
     pub(crate) telemetry: telemetry::Options,
@@ -94,6 +96,7 @@ pub(crate) fn resolve(
         (notes, zookeeper_request_bytes_max) = (zoo.notes, zoo.request_bytes_max);
     }
     let leave_within = layer.leave_within_ms.map(Duration::from_millis);
+    let gateway = gateway::settle(&layer);
     let (mut settings, telemetry) = settle(layer.clone())?;
     stores.apply(&mut settings.tls);
     settings.zookeeper.request_bytes_max = zookeeper_request_bytes_max;
@@ -107,7 +110,7 @@ pub(crate) fn resolve(
         return Err(ConfigError::FeedToWithoutTls);
     }
     let warnings = settings.check()?;
-    Ok(Resolved { settings, leave_within, telemetry, warnings, notes })
+    Ok(Resolved { settings, gateway, leave_within, telemetry, warnings, notes })
 }
 
 /// Fills in the defaults.
@@ -124,6 +127,9 @@ fn settle(layer: Layer) -> Result<(Settings, telemetry::Options), ConfigError> {
         feed_max,
         feed_to,
         admin_addr,
+        http_addr,
+        // Read by `gateway::settle`.
+        gateway_token_file: _,
         insecure,
         connections_per_address,
         sessions_per_second,
@@ -186,6 +192,7 @@ fn settle(layer: Layer) -> Result<(Settings, telemetry::Options), ConfigError> {
 
     set(&mut listeners.client_addr, client_addr.map(Some));
     set(&mut listeners.admin_addr, admin_addr.map(Some));
+    listeners.http_addr = http_addr;
     set(&mut listeners.connections_per_address, connections_per_address);
     set(&mut listeners.insecure, insecure);
 

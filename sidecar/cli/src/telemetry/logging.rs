@@ -41,7 +41,8 @@ pub(crate) fn log_level_of_env() -> Option<String> {
 
 /// What these crates say of themselves matters only when it is bad; what it means for the member is ours to say. A
 /// filter that names them wins.
-const QUIET: &str = "openraft=error,opentelemetry=warn,opentelemetry_sdk=warn,opentelemetry-otlp=warn";
+const QUIET: &str =
+    "openraft=error,quorate::connection=error,opentelemetry=warn,opentelemetry_sdk=warn,opentelemetry-otlp=warn";
 
 /// Reads a level or a list of filters; a bad one is refused whole.
 pub(super) fn filter(text: &str) -> Result<EnvFilter, TelemetryError> {

@@ -1,6 +1,7 @@
 //! The command line. One program, so that it is linked once and its tests wait side by side.
 
 mod bench;
+mod http;
 mod import;
 mod lock;
 mod logs;
