@@ -39,30 +39,6 @@ impl<K, V> SharedMap<K, V> {
         }
     }
 
-    #[allow(dead_code, reason = "service views are about to use it")]
-    pub(crate) fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
-    where
-        K: Borrow<Q>,
-    {
-        self.get(key).is_some()
-    }
-
-    /// The entry at this position in key order.
-    #[allow(dead_code, reason = "service views are about to use it")]
-    pub(crate) fn nth(&self, mut index: usize) -> Option<(&K, &V)> {
-        let mut node = self.0.as_deref()?;
-        loop {
-            let smaller = node.children[0].len();
-            let order = index.cmp(&smaller);
-            match order {
-                Ordering::Equal => return Some((&node.key, &node.value)),
-                Ordering::Greater => index -= smaller + 1,
-                Ordering::Less => {}
-            }
-            node = node.children[usize::from(order.is_gt())].0.as_deref()?;
-        }
-    }
-
     pub(crate) fn iter(&self) -> Iter<'_, K, V> {
         let mut iter = Iter(Vec::new());
         iter.push(self);
@@ -84,11 +60,6 @@ impl<K, V> SharedMap<K, V> {
             tree = &node.children[usize::from(is_skipped)];
         }
         iter
-    }
-
-    #[allow(dead_code, reason = "service views are about to use it")]
-    pub(crate) fn keys(&self) -> impl Iterator<Item = &K> {
-        self.iter().map(|(key, _)| key)
     }
 
     pub(crate) fn values(&self) -> impl Iterator<Item = &V> {
@@ -337,7 +308,6 @@ mod tests {
             assert!(map.iter().eq(&model) && old.iter().eq(&old_model));
             let key = rng.u16(..200);
             assert_eq!(map.get(&key), model.get(&key));
-            assert_eq!(map.nth(key.into()), model.iter().nth(key.into()));
             assert!(map.iter_from(&key).eq(model.range(key..)));
             let expected = (0..200).map(|key| (key, old_model.get(&key), model.get(&key)));
             let expected = expected.filter(|(_, before, after)| before != after);

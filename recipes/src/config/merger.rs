@@ -94,8 +94,11 @@ impl Merger {
                 Some(node) => nodes.insert(path.as_str().into(), node),
                 None => nodes.remove(path.as_str()),
             };
-            // Whether an empty node sets a key depends on its children.
-            paths.extend([(root, parent(&path).to_owned()), (root, path)]);
+            // Whether an empty node sets a key depends on its descendants, whose parent may not be readable.
+            let mut affected = path.as_str();
+            while paths.insert((root, affected.to_owned())) && affected.len() > self.contexts[root].path.len() {
+                affected = parent(affected);
+            }
         }
         for (root, path) in paths {
             self.define_node(root, path);
