@@ -14,10 +14,12 @@ import net.javacrumbs.shedlock.provider.zookeeper.curator.ZookeeperCuratorLockPr
 import org.apache.curator.framework.CuratorFramework;
 import org.apache.curator.framework.CuratorFrameworkFactory;
 import org.apache.curator.retry.RetryNTimes;
+import org.springframework.boot.context.config.ConfigDataEnvironmentPostProcessor;
 import org.springframework.boot.context.properties.bind.Bindable;
 import org.springframework.boot.context.properties.bind.Binder;
 import org.springframework.boot.context.properties.source.ConfigurationPropertySources;
 import org.springframework.cloud.zookeeper.config.ZookeeperPropertySource;
+import org.springframework.core.env.MapPropertySource;
 import org.springframework.core.env.StandardEnvironment;
 import org.springframework.scheduling.support.CronExpression;
 import org.springframework.util.StringUtils;
@@ -43,6 +45,7 @@ public class Reference {
       Map.entry("strings", Bindable.listOf(String.class)),
       Map.entry("ints", Bindable.listOf(Integer.class)),
       Map.entry("map", Bindable.mapOf(String.class, Integer.class)),
+      Map.entry("texts", Bindable.mapOf(String.class, String.class)),
       Map.entry("server", Bindable.of(Server.class)),
       Map.entry("servers", Bindable.listOf(Server.class)));
 
@@ -76,6 +79,7 @@ public class Reference {
     return switch (request[0]) {
       case "cron" -> dueTimes(request[1], request[2], Long.parseLong(request[3]), Integer.parseInt(request[4]));
       case "bind" -> bind(request[1], request[2], request[3]);
+      case "file" -> bindFile(request[1], request[2], request[3]);
       case "lock" -> {
         var configuration = new LockConfiguration(Instant.now(), request[1], Duration.ofHours(1), Duration.ZERO);
         var acquired = new ZookeeperCuratorLockProvider(curator).lock(configuration);
@@ -105,6 +109,19 @@ public class Reference {
     for (var context : List.of("/orders", "/application")) {
       environment.getPropertySources().addLast(new ZookeeperPropertySource(root + context, curator));
     }
+    return bind(environment, key, type);
+  }
+
+  /** Binds the key `v` from a file, which is loaded as at the start of an application with these profiles. */
+  private static Object bindFile(String path, String profiles, String type) {
+    var environment = new StandardEnvironment();
+    var options = Map.<String, Object>of("spring.config.location", "file:" + path, "spring.profiles.active", profiles);
+    environment.getPropertySources().addFirst(new MapPropertySource("options", options));
+    ConfigDataEnvironmentPostProcessor.applyTo(environment);
+    return bind(environment, "v", type);
+  }
+
+  private static Object bind(StandardEnvironment environment, String key, String type) {
     ConfigurationPropertySources.attach(environment);
     Object value = Binder.get(environment).bind(key, TYPES.get(type)).orElse(null);
     if (value instanceof Duration duration) return Map.of("secs", duration.getSeconds(), "nanos", duration.getNano());

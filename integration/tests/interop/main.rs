@@ -3,12 +3,14 @@
 //! `.ci/peers` fetches them; where one is missing, its tests say that they were skipped.
 
 mod company;
+mod counter;
 mod java;
 mod kazoo;
 mod program;
 mod reconfig;
 mod rust_client;
 mod spring;
+mod spring_files;
 mod spring_reference;
 mod tls;
 mod tls_problems;

@@ -26,13 +26,13 @@ use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use crate::{options, program::Program, spring::compile};
+use crate::{options, program::Program, spring::compile, spring_files::compare_files};
 
 /// `spring/Reference.java`.
-struct Java(Program);
+pub(crate) struct Java(Program);
 
 impl Java {
-    async fn ask(&mut self, request: &[&str]) -> Result<Value> {
+    pub(crate) async fn ask(&mut self, request: &[&str]) -> Result<Value> {
         self.0.tell(&json!(request).to_string()).await?;
         Ok(serde_json::from_str(&self.0.says("result ").await?)?)
     }
@@ -52,6 +52,7 @@ fn jobs_and_settings_behave_as_in_spring_and_shedlock() {
 
         let mut differences = compare_cron_expressions(&client, &mut java).await?;
         differences.extend(compare_settings(&client, &mut java).await?);
+        differences.extend(compare_files(&client, &mut java).await?);
         ensure!(differences.is_empty(), "{} differences:\n{}", differences.len(), differences.join("\n"));
         share_a_job_with_shedlock(&client, &mut java).await?;
         close(client).await
@@ -228,27 +229,33 @@ async fn compare_settings(client: &Client, java: &mut Java) -> Result<Vec<String
 
     let mut differences = Vec::new();
     for ((config, root), (kind, orders, _)) in configs.await?.into_iter().zip(&cases) {
-        let ours = match *kind {
-            "string" => bind::<String>(&config),
-            "int" => bind::<i32>(&config),
-            "double" => bind::<f64>(&config),
-            "bool" => bind::<bool>(&config),
-            "enum" => bind::<Mode>(&config),
-            "duration" => bind::<Duration>(&config),
-            "size" => bind::<u64>(&config),
-            "strings" => bind::<Vec<String>>(&config),
-            "ints" => bind::<Vec<i32>>(&config),
-            "map" => bind::<BTreeMap<String, i32>>(&config),
-            "server" => bind::<Server>(&config),
-            "servers" => bind::<Vec<Server>>(&config),
-            other => unreachable!("unknown type {other}"),
-        };
+        let ours = bind_as(kind, &config);
         let spring = java.ask(&["bind", &root, "v", kind]).await?;
         if ours != spring {
             differences.push(format!("{kind} from {orders:?}: {spring} in Spring, {ours} here"));
         }
     }
     Ok(differences)
+}
+
+/// Binds the key `v` to one of the types of `Reference.java`.
+pub(crate) fn bind_as(kind: &str, config: &Config) -> Value {
+    match kind {
+        "string" => bind::<String>(config),
+        "int" => bind::<i32>(config),
+        "double" => bind::<f64>(config),
+        "bool" => bind::<bool>(config),
+        "enum" => bind::<Mode>(config),
+        "duration" => bind::<Duration>(config),
+        "size" => bind::<u64>(config),
+        "strings" => bind::<Vec<String>>(config),
+        "ints" => bind::<Vec<i32>>(config),
+        "map" => bind::<BTreeMap<String, i32>>(config),
+        "texts" => bind::<BTreeMap<String, String>>(config),
+        "server" => bind::<Server>(config),
+        "servers" => bind::<Vec<Server>>(config),
+        other => unreachable!("unknown type {other}"),
+    }
 }
 
 fn bind<T: DeserializeOwned + Serialize>(config: &Config) -> Value {

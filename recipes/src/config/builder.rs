@@ -9,6 +9,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     Config, ConfigError, Env, Precedence,
     contexts::Contexts,
+    defaults::{self, Defaults},
     handle::Inner,
     merger::Merger,
     placeholders::{Placeholders, Variables},
@@ -26,6 +27,7 @@ const DEBOUNCE: Duration = Duration::from_millis(300);
 pub struct ConfigBuilder {
     client: Client,
     contexts: Contexts,
+    defaults: Vec<Defaults>,
     env: Vec<Env>,
     resolve_placeholders: bool,
     variables: Variables,
@@ -39,6 +41,7 @@ impl ConfigBuilder {
         Self {
             client: client.clone(),
             contexts: Contexts::default(),
+            defaults: Vec::new(),
             env: Vec::new(),
             resolve_placeholders: true,
             variables: |name| std::env::var(name).ok(),
@@ -81,6 +84,24 @@ impl ConfigBuilder {
     /// Sets the text between a context and a profile. Default: a comma.
     pub fn profile_separator(mut self, separator: impl Into<String>) -> Self {
         self.contexts.separator = separator.into();
+        self
+    }
+
+    /// Adds the fields of a struct or map as defaults. All contexts override them, and so do defaults that are added
+    /// later. A field that is `None` sets nothing.
+    pub fn defaults(mut self, defaults: impl serde::Serialize) -> Self {
+        self.defaults.push(Defaults::Value(serde_json::to_value(defaults).map_err(|error| error.to_string())));
+        self
+    }
+
+    /// Adds the settings in a `.toml`, `.yml`, `.yaml` or `.properties` file as [defaults](ConfigBuilder::defaults).
+    /// The file must exist, and is read once. Requires the `config-files` feature.
+    ///
+    /// As in Spring Boot, a document with `spring.config.activate.on-profile` applies only to matching profiles, and a
+    /// file for an active profile, such as `application-prod.yml` next to `application.yml`, overrides the file.
+    #[cfg(feature = "config-files")]
+    pub fn defaults_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.defaults.push(Defaults::File(path.into()));
         self
     }
 
@@ -134,12 +155,14 @@ impl ConfigBuilder {
     /// Reads the settings and keeps watching them. A context that does not exist has no settings.
     ///
     /// # Errors
-    /// Returns an error if a name is not valid in a path, if the client lacks permission to read a context, or if no
-    /// member is reachable within the limit of the client's retry policy.
+    /// Returns an error if the defaults are invalid, if a name is not valid in a path, if the client lacks permission to
+    /// read a context, or if no member is reachable within the limit of the client's retry policy and there is no
+    /// [cache file](ConfigBuilder::cache_in).
     ///
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn build(self) -> Result<Config, ConfigError> {
+        let defaults = defaults::load(&self.defaults, &self.contexts.profiles)?;
         let paths = self.contexts.paths();
         // The background task must not keep the client open; only `Config` handles do.
         let client = self.client.unowned();
@@ -148,7 +171,7 @@ impl ConfigBuilder {
         mirror.fill().await?;
         let declared = client.declare("config", &paths.join(","), format!("revision {}", mirror.zxid()));
         let placeholders = self.resolve_placeholders.then(|| Placeholders::new(self.variables));
-        let mut merger = Merger::new(Vec::new(), paths, self.env, placeholders);
+        let mut merger = Merger::new(defaults, paths, self.env, placeholders);
         // A watch channel holds only the latest value, so it cannot fill up.
         let (publish, state) = watch::channel(State::next(&mut mirror, &mut merger));
         let (requests, requested) = watch::channel(0);

@@ -14,7 +14,8 @@ pub enum ConfigError {
     /// A value is missing or has the wrong type.
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// The values failed a [`LiveBuilder::validate`](super::LiveBuilder::validate) check.
+    /// The values failed a [`LiveBuilder::validate`](super::LiveBuilder::validate) check, or the
+    /// [defaults](super::ConfigBuilder::defaults) cannot be serialized.
     #[error("invalid settings under {prefix:?}: {message}")]
     Invalid {
         /// The prefix of the rejected values.
@@ -22,6 +23,10 @@ pub enum ConfigError {
         /// The message from the check.
         message: String,
     },
+    /// A file with defaults cannot be read or is invalid.
+    #[cfg(feature = "config-files")]
+    #[error(transparent)]
+    File(#[from] super::files::FileError),
     /// The key is invalid.
     #[error("invalid setting key {key:?}: {reason}")]
     Key {

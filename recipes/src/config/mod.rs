@@ -2,7 +2,8 @@
 //!
 //! Each setting is a node below a context such as `/config/orders`. The path below the context, with dots instead of
 //! slashes, is the key, and the data is the value. An application reads several contexts, and the more specific ones
-//! override the others.
+//! override the others. [Defaults](ConfigBuilder::defaults) are below all contexts, and
+//! [environment variables](ConfigBuilder::override_with) above them.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -50,7 +51,7 @@
 //! **Values** are converted as in Spring Boot. A `Duration` is `10s` or `PT10S`, a 64-bit integer can be a size such as
 //! `10MB`, and a list is `a,b`, `hosts[0]` or the child node `hosts/0`. An empty value counts as unset, except for
 //! strings and lists. `${db.host}:${db.port:5432}` [refers to other settings](ConfigBuilder::resolve_placeholders).
-//! YAML and JSON documents are not parsed: binding one to a struct, map or list is an error.
+//! YAML and JSON documents in nodes are not parsed: binding one to a struct, map or list is an error.
 //!
 //! **Guarantees.** Each change is reported once, and the latest state is never missed. A transaction that changes
 //! several keys appears as one change, unless settings keep changing faster than they can be read. A reconnect is not
@@ -62,9 +63,12 @@
 mod bind;
 mod builder;
 mod contexts;
+mod defaults;
 mod edit;
 mod env;
 mod error;
+#[cfg(feature = "config-files")]
+pub mod files;
 mod handle;
 mod key;
 mod layers;

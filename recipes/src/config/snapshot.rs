@@ -1,6 +1,6 @@
 //! The effective keys and values at one revision.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, path::PathBuf, sync::Arc};
 
 use super::key::{Key, Part, spell, squeeze, without_brackets};
 use crate::shared_map::SharedMap;
@@ -19,6 +19,15 @@ pub enum Origin {
         /// The name of the variable.
         variable: String,
     },
+    /// A line of a file with defaults.
+    File {
+        /// The file.
+        path: PathBuf,
+        /// The line, counted from 1.
+        line: usize,
+    },
+    /// The value that was passed to [`ConfigBuilder::defaults`](super::ConfigBuilder::defaults).
+    Default,
 }
 
 impl fmt::Display for Origin {
@@ -26,6 +35,8 @@ impl fmt::Display for Origin {
         match self {
             Self::Node { path } => f.write_str(path),
             Self::Environment { variable } => write!(f, "${variable}"),
+            Self::File { path, line } => write!(f, "{}:{line}", path.display()),
+            Self::Default => f.write_str("the defaults"),
         }
     }
 }

@@ -1,9 +1,11 @@
 //! Settings, caches and shared values on real members.
 
 mod cache;
+mod defaults;
 mod edits;
 #[path = "../logs/mod.rs"]
 mod logs;
+mod offline;
 mod reports;
 mod shared;
 

@@ -20,14 +20,13 @@ use super::{Layer, file, text};
 mod error;
 mod keys;
 mod limits;
-mod properties;
 mod servers;
 mod tls;
 
 use error::Problem;
 pub(crate) use error::ZooCfgError;
 use keys::Reason;
-use properties::Property;
+use quorate_recipes::config::files::properties::{self, Property};
 use servers::{client_addr, ensemble};
 pub(super) use tls::Stores;
 

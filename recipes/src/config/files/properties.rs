@@ -1,48 +1,87 @@
 //! Java's properties format: `key=value` lines with comments, continuation and escapes.
 //!
-//! The rules are those of `java.util.Properties.load`. Text that is not UTF-8 is read as Latin-1, Java's default. Keys
-//! and values are trimmed, as in ZooKeeper.
+//! The rules are those of `java.util.Properties.load`, and text that is not UTF-8 is read as Latin-1, Java's default.
+//! The `quorate` command reads `zoo.cfg` with [`parse`]. Settings files also have Spring Boot's extensions: `#---`
+//! between documents, and `key[]=a,b` for a list.
 
 use std::{iter::Peekable, str::Chars};
 
-use crate::config::text;
+use super::{Collector, Problem, problem, text};
 
 /// One `key=value`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Property {
-    pub(super) key: String,
-    pub(super) value: String,
-    /// Where it begins, counted from 1.
-    pub(super) line: usize,
+pub struct Property {
+    /// The key.
+    pub key: String,
+    /// The value.
+    pub value: String,
+    /// The line where it begins, counted from 1.
+    pub line: usize,
 }
 
-/// A `\u` that four hexadecimal digits do not follow.
+/// A `\u` that is not followed by four hexadecimal digits.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`\\u` must be followed by four hexadecimal digits of a character")]
-pub(super) struct BadEscape {
-    pub(super) line: usize,
+pub struct BadEscape {
+    /// The line, counted from 1.
+    pub line: usize,
 }
 
-/// Reads all properties, in their order, repeated ones included.
-pub(super) fn parse(bytes: &[u8]) -> Result<Vec<Property>, BadEscape> {
-    let text = text::decode(bytes).unwrap_or_else(|| bytes.iter().copied().map(char::from).collect());
-    logical_lines(&text).into_iter().map(|(line, text)| property(line, &text).ok_or(BadEscape { line })).collect()
+/// Reads all properties in order, including repeated ones. Keys and values are trimmed, as in ZooKeeper.
+pub fn parse(bytes: &[u8]) -> Result<Vec<Property>, BadEscape> {
+    let text = text::decode(bytes).unwrap_or_else(|| text::latin1(bytes));
+    let lines = logical_lines(&text).into_iter().filter(|(_, text)| !is_comment(text));
+    let properties = lines.map(|(line, text)| property(line, &text).ok_or(BadEscape { line }));
+    properties.map(|one| one.map(|one| Property { value: trimmed(&one.value).to_owned(), ..one })).collect()
 }
 
-/// Lines put together where a `\` continues them, without comments and empty ones.
+/// Reads the documents of a Spring Boot properties file, where values keep their trailing spaces.
+pub(super) fn collect(text: &str, collector: &mut Collector) -> Result<(), Problem> {
+    // As in Spring, `#---` is an ordinary comment if a comment of its kind precedes it, or if a comment follows it.
+    let (mut starts_document, mut last_comment) = (true, None);
+    for (line, text) in logical_lines(text) {
+        if is_comment(&text) {
+            let prefix = text.trim_start().chars().next();
+            let is_adjacent = last_comment == Some((line - 1, prefix));
+            let is_separator = matches!(text.trim_end(), "#---" | "!---") && !is_adjacent;
+            starts_document = is_separator || collector.documents.is_empty();
+            last_comment = (!is_separator).then_some((line, prefix));
+            continue;
+        }
+        let Some(Property { key, value, .. }) = property(line, &text) else {
+            return problem(line, format!("{}; write a backslash as `\\\\`", BadEscape { line }));
+        };
+        if std::mem::take(&mut starts_document) {
+            collector.start_document();
+        }
+        match key.strip_suffix("[]") {
+            Some(list) => {
+                for (index, item) in value.split(',').enumerate() {
+                    collector.add(format!("{list}[{index}]"), item.trim_start().to_owned(), line)?;
+                }
+            }
+            None if key.is_empty() => {}
+            None => collector.add(key, value, line)?,
+        }
+    }
+    Ok(())
+}
+
+/// The lines that are not empty, joined where a `\` continues them. Only comments keep their indentation.
 fn logical_lines(text: &str) -> Vec<(usize, String)> {
     let mut lines = Vec::new();
     let mut open: Option<(usize, String)> = None;
     let unix = text.replace("\r\n", "\n").replace('\r', "\n");
-    for (number, natural) in (1..).zip(unix.split('\n')) {
-        let natural = natural.trim_start_matches(is_blank);
-        if open.is_none() && (natural.is_empty() || natural.starts_with(['#', '!'])) {
+    for (number, indented) in (1..).zip(unix.split('\n')) {
+        let natural = indented.trim_start_matches(is_blank);
+        if open.is_none() && (natural.is_empty() || is_comment(natural)) {
+            lines.extend((!natural.is_empty()).then(|| (number, indented.to_owned())));
             continue;
         }
         let (start, mut line) = open.take().unwrap_or((number, String::new()));
         // An even number of backslashes stands for half as many.
-        let goes_on = natural.chars().rev().take_while(|c| *c == '\\').count() % 2 == 1;
-        if goes_on {
+        let is_continued = natural.chars().rev().take_while(|c| *c == '\\').count() % 2 == 1;
+        if is_continued {
             line.push_str(&natural[..natural.len() - 1]);
             open = Some((start, line));
         } else {
@@ -52,6 +91,10 @@ fn logical_lines(text: &str) -> Vec<(usize, String)> {
     }
     lines.extend(open);
     lines
+}
+
+fn is_comment(line: &str) -> bool {
+    line.trim_start_matches(is_blank).starts_with(['#', '!'])
 }
 
 fn is_blank(c: char) -> bool {
@@ -73,7 +116,7 @@ fn property(line: usize, text: &str) -> Option<Property> {
     while let Some(c) = rest.next() {
         value.push(unescaped(c, &mut rest)?);
     }
-    Some(Property { key: trimmed(&key).to_owned(), value: trimmed(&value).to_owned(), line })
+    Some(Property { key: trimmed(&key).to_owned(), value, line })
 }
 
 /// Java also trims control characters, such as the end-of-file mark that some editors append.
@@ -92,17 +135,21 @@ fn unescaped(first: char, rest: &mut Peekable<Chars<'_>>) -> Option<char> {
         Some('r') => '\r',
         Some('f') => '\x0c',
         Some('u') => {
-            let mut code = 0;
-            for _ in 0..4 {
-                code = code * 16 + rest.next()?.to_digit(16)?;
+            let mut units = vec![code_unit(rest)?];
+            // A character outside of the basic plane is written as a surrogate pair.
+            if (0xd800..0xdc00).contains(&units[0]) && rest.next()? == '\\' && rest.next()? == 'u' {
+                units.push(code_unit(rest)?);
             }
-            // Half of a surrogate pair is no character; nothing in a zoo.cfg needs one.
-            char::from_u32(code)?
+            char::decode_utf16(units).next()?.ok()?
         }
         Some(other) => other,
         // At the end of the file.
         None => '\\',
     })
+}
+
+fn code_unit(digits: &mut Peekable<Chars<'_>>) -> Option<u16> {
+    (0..4).try_fold(0, |unit, _| Some(unit * 16 + digits.next()?.to_digit(16)? as u16))
 }
 
 #[cfg(test)]
@@ -148,6 +195,7 @@ mod tests {
     #[test]
     fn escapes_stand_for_characters() {
         check(r"dir=C\:\\data\tx\u00e9", &[("dir", "C:\\data\tx\u{e9}", 1)]);
+        check(r"a=\ud83d\ude00", &[("a", "\u{1f600}", 1)]);
         check(r"a\ b\=c=d", &[("a b=c", "d", 1)]);
         for text in ["a=\\u12", "a=\\u12g4", "a=\\ud800"] {
             assert_eq!(parse(format!("\n{text}").as_bytes()), Err(BadEscape { line: 2 }), "{text}");
