@@ -248,7 +248,7 @@ fn not_served(error: &Error) -> Failure {
 }
 
 impl Failure {
-    fn from_client(error: &Error) -> Self {
+    pub(super) fn from_client(error: &Error) -> Self {
         let exit = match error {
             Error::NoNode { .. } => Exit::NotFound,
             Error::NoAuth { .. } | Error::NotPermitted { .. } | Error::AuthFailed => Exit::NotPermitted,

@@ -31,6 +31,7 @@ mod recover;
 mod reference;
 mod serve;
 mod session;
+mod settings;
 mod signals;
 mod snapshot;
 mod status;
@@ -76,6 +77,8 @@ enum Command {
     Watchdog(lock::Watchdog),
     #[command(subcommand)]
     Session(session::Session),
+    #[command(subcommand)]
+    Config(Box<settings::Settings>),
     #[command(subcommand)]
     Tls(tls::Tls),
     #[command(subcommand)]
@@ -175,6 +178,7 @@ impl Command {
             Self::Lock(lock) => on_this_thread(lock.format(), lock.run()),
             Self::Watchdog(watchdog) => on_this_thread(Format::Table, watchdog.run()),
             Self::Session(session) => on_this_thread(session.format(), session.run()),
+            Self::Config(config) => on_this_thread(config.format(), config.run()),
             Self::Access(access) => on_this_thread(access.format(), access.run()),
             Self::Upgrade(upgrade) => on_this_thread(upgrade.format(), upgrade.run()),
             Self::Member(member) => on_this_thread(member.format(), member.run()),

@@ -98,7 +98,7 @@ pub(super) fn table<const N: usize>(head: [&str; N], right: [bool; N], rows: Vec
 }
 
 /// Escapes control characters, because cells can hold untrusted text such as client names.
-fn plain(text: String) -> String {
+pub(super) fn plain(text: String) -> String {
     if !text.contains(char::is_control) {
         return text;
     }

@@ -12,6 +12,7 @@ mod nodes;
 mod process;
 mod released;
 mod serve;
+mod settings;
 mod signals;
 mod status;
 mod tls;

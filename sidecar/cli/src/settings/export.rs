@@ -1,0 +1,93 @@
+//! `quorate config export`: prints stored settings as a properties file.
+
+use clap::Args;
+use quorate::Client;
+use quorate_recipes::config::applications;
+use serde_json::json;
+
+use super::target::Target;
+use crate::{
+    exit::{Exit, Failure},
+    output::{self, Format},
+};
+
+/// Print the stored settings of an application and its profiles, as a properties file that `import` and Spring read
+#[derive(Args, Debug)]
+pub(crate) struct Export {
+    /// The application; `application` has the settings that all share
+    application: String,
+
+    /// Print only the settings of this profile
+    #[arg(long)]
+    profile: Option<String>,
+
+    #[command(flatten)]
+    pub(super) target: Target,
+}
+
+/// The profile of a context, and its keys and values.
+type Stored = (Option<String>, Vec<(String, String)>);
+
+impl Export {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let contexts = self.target.ensemble.with_client(async |client: &Client| self.read(client).await).await?;
+        if contexts.is_empty() {
+            let context = self.target.context(&self.application, self.profile.as_deref());
+            return Err(Failure::new(Exit::NotFound, format_args!("cannot export {context:?}: it has no settings"))
+                .next("run `quorate config show` to list the applications and their profiles"));
+        }
+        for (key, _) in
+            contexts.iter().flat_map(|(_, settings)| settings).filter(|(_, value)| value.contains('\u{fffd}'))
+        {
+            output::message(format_args!(
+                "warning: {key:?} may not be UTF-8; run `quorate get` on its node for the exact data"
+            ));
+        }
+        if self.target.ensemble.output == Format::Json {
+            let context = |(profile, settings): Stored| {
+                let settings: Vec<_> =
+                    settings.iter().map(|(key, value)| json!({ "key": key, "value": value })).collect();
+                let context = self.target.context(&self.application, profile.as_deref());
+                json!({ "context": context, "profile": profile, "settings": settings })
+            };
+            return Ok(output::json(&contexts.into_iter().map(context).collect::<Vec<_>>())?);
+        }
+        let document = |(profile, settings): Stored| {
+            let activation = profile.filter(|_| self.profile.is_none());
+            let activation = activation.map(|profile| ("spring.config.activate.on-profile".to_owned(), profile));
+            let line = |(key, value): (String, String)| format!("{}={}", escaped(&key, true), escaped(&value, false));
+            activation.into_iter().chain(settings).map(line).collect::<Vec<_>>().join("\n")
+        };
+        Ok(output::line(&contexts.into_iter().map(document).collect::<Vec<_>>().join("\n#---\n"))?)
+    }
+
+    async fn read(&self, client: &Client) -> Result<Vec<Stored>, Failure> {
+        let Self { target, application, .. } = self;
+        let mut profiles = vec![self.profile.clone()];
+        if self.profile.is_none() {
+            let all = target.within(applications(client, &target.root)).await?;
+            profiles.extend(all.into_iter().filter(|(name, _)| name == application).flat_map(|(_, all)| all).map(Some));
+        }
+        let config = target.within(target.viewer(client, application, profiles.iter().flatten())).await?;
+        let stored = |profile: Option<String>| {
+            let settings = config.stored(&target.context(application, profile.as_deref()));
+            (!settings.is_empty()).then_some((profile, settings))
+        };
+        Ok(profiles.into_iter().filter_map(stored).collect())
+    }
+}
+
+/// Escapes a key or a value. The result is printable ASCII, because Spring reads properties files as Latin-1.
+fn escaped(text: &str, is_key: bool) -> String {
+    let mut escaped = String::new();
+    for (at, c) in text.char_indices() {
+        match c {
+            '\n' => escaped.push_str("\\n"),
+            '\\' => escaped.push_str("\\\\"),
+            ' ' | '=' | ':' | '#' | '!' if is_key || at == 0 => escaped.extend(['\\', c]),
+            ' '..='~' => escaped.push(c),
+            _ => escaped.extend(c.encode_utf16(&mut [0; 2]).iter().map(|unit| format!("\\u{unit:04x}"))),
+        }
+    }
+    escaped
+}

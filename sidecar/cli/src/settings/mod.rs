@@ -1,0 +1,54 @@
+//! `quorate config`: reads and changes the live settings of applications, and shows which replicas use them.
+
+mod change;
+mod export;
+mod import;
+mod replicas;
+mod show;
+mod target;
+
+use std::process::ExitCode;
+
+use clap::Subcommand;
+
+use crate::{exit::Failure, output::Format};
+
+/// Read and change the live settings of applications
+#[derive(Debug, Subcommand)]
+pub(super) enum Settings {
+    Show(show::Show),
+    Get(show::Get),
+    Set(change::Set),
+    Unset(change::Unset),
+    Diff(import::Diff),
+    Import(import::Import),
+    Export(export::Export),
+}
+
+impl Settings {
+    pub(super) fn format(&self) -> Format {
+        let target = match self {
+            Self::Show(show) => &show.target,
+            Self::Get(get) => &get.target,
+            Self::Set(set) => &set.target,
+            Self::Unset(unset) => &unset.target,
+            Self::Diff(diff) => &diff.source.target,
+            Self::Import(import) => &import.source.target,
+            Self::Export(export) => &export.target,
+        };
+        target.ensemble.output
+    }
+
+    pub(super) async fn run(self) -> Result<ExitCode, Failure> {
+        match self {
+            Self::Show(show) => show.run().await,
+            Self::Get(get) => get.run().await,
+            Self::Set(set) => set.run().await,
+            Self::Unset(unset) => unset.run().await,
+            Self::Diff(diff) => diff.run().await,
+            Self::Import(import) => import.run().await,
+            Self::Export(export) => export.run().await,
+        }?;
+        Ok(ExitCode::SUCCESS)
+    }
+}

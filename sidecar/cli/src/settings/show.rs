@@ -1,0 +1,207 @@
+//! `quorate config show` and `get`: effective settings and where they come from.
+
+use std::collections::BTreeMap;
+
+use clap::{Args, ValueEnum};
+use quorate::Client;
+use quorate_recipes::config::{self, Config, Precedence, ReplicaState, Setting};
+use serde::Serialize;
+use serde_json::json;
+
+use super::{
+    replicas,
+    target::{SHARED, Target},
+};
+use crate::{
+    exit::{Exit, Failure},
+    output::{self, Format},
+};
+
+/// Show an application's effective settings, their origins, and which replicas have applied or rejected them
+///
+/// Without an application, lists all applications. A replica's own defaults and environment variables are not shown.
+#[derive(Args, Debug)]
+pub(crate) struct Show {
+    /// The application; `application` has the settings that all share
+    application: Option<String>,
+
+    #[command(flatten)]
+    view: View,
+
+    #[command(flatten)]
+    pub(super) target: Target,
+}
+
+/// Print the effective value of one setting
+///
+/// Control characters other than line breaks and tabs are escaped; `-o json` has the exact value.
+#[derive(Args, Debug)]
+pub(crate) struct Get {
+    /// The application; `application` has the settings that all share
+    application: String,
+
+    /// The key, such as db.pool.max-size
+    key: String,
+
+    #[command(flatten)]
+    view: View,
+
+    #[command(flatten)]
+    pub(super) target: Target,
+}
+
+/// Which contexts apply, and in which order.
+#[derive(Args, Debug)]
+struct View {
+    /// Comma-separated active profiles; a later one overrides an earlier one
+    #[arg(long, value_name = "PROFILE,...", value_delimiter = ',')]
+    profile: Vec<String>,
+
+    /// The order in which contexts override each other
+    #[arg(long, value_enum, value_name = "ORDER", default_value = "bootstrap")]
+    precedence: Order,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Order {
+    /// The application's settings override all shared ones
+    Bootstrap,
+    /// Settings of a profile override all without one, as with spring.config.import
+    ConfigImport,
+}
+
+#[derive(Serialize)]
+struct Row<'a> {
+    key: &'a str,
+    value: Option<&'a str>,
+    raw: Option<&'a str>,
+    from: String,
+}
+
+#[derive(Default, Serialize)]
+struct Summary {
+    application: String,
+    profiles: Vec<String>,
+    applied: usize,
+    pending: usize,
+    rejected: usize,
+}
+
+const UNUSABLE: &str = "not UTF-8, or its placeholders are circular or too large";
+
+impl View {
+    async fn read(&self, target: &Target, client: &Client, application: &str) -> Result<Config, Failure> {
+        let precedence = match self.precedence {
+            Order::Bootstrap => Precedence::Bootstrap,
+            Order::ConfigImport => Precedence::ConfigImport,
+        };
+        target.within(target.viewer(client, application, &self.profile).precedence(precedence)).await
+    }
+}
+
+impl Show {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let command = async |client: &Client| match &self.application {
+            Some(application) => self.show(client, application).await,
+            None => self.list(client).await,
+        };
+        self.target.ensemble.with_client(command).await
+    }
+
+    async fn show(&self, client: &Client, application: &str) -> Result<(), Failure> {
+        let config = self.view.read(&self.target, client, application).await?;
+        let reports = replicas::read_if_permitted(&self.target, client, Some(application)).await?;
+        let snapshot = config.snapshot();
+        let rows: Vec<_> = snapshot.settings().map(row).collect();
+        if self.target.ensemble.output == Format::Json {
+            return Ok(output::json(&json!({
+                "application": application,
+                "profiles": self.view.profile,
+                "contexts": config.contexts(),
+                "revision": snapshot.revision(),
+                "settings": rows,
+                "replicas": replicas::json(&reports),
+            }))?);
+        }
+        if rows.is_empty() {
+            output::message("no settings; run `quorate config show` to list the applications and their profiles");
+        } else {
+            let cells = |row: Row<'_>| [row.key.into(), row.value.map_or(format!("({UNUSABLE})"), abridged), row.from];
+            output::line(&output::table(["KEY", "VALUE", "FROM"], [false; 3], rows.into_iter().map(cells).collect()))?;
+        }
+        output::line(&format!("\nrevision {}: {}", snapshot.revision(), replicas::table(&reports)))?;
+        Ok(())
+    }
+
+    async fn list(&self, client: &Client) -> Result<(), Failure> {
+        let mut all = BTreeMap::<String, Summary>::new();
+        for (application, profiles) in self.target.within(config::applications(client, &self.target.root)).await? {
+            all.entry(application).or_default().profiles = profiles;
+        }
+        for report in replicas::read_if_permitted(&self.target, client, None).await? {
+            let summary = all.entry(report.application).or_default();
+            *match report.state {
+                ReplicaState::Applied => &mut summary.applied,
+                ReplicaState::Rejected => &mut summary.rejected,
+                _ => &mut summary.pending,
+            } += 1;
+        }
+        let all: Vec<_> = all.into_iter().map(|(application, summary)| Summary { application, ..summary }).collect();
+        match self.target.ensemble.output {
+            Format::Json => output::json(&all)?,
+            Format::Table if all.is_empty() => {
+                output::message(format_args!("no settings; run `quorate config set {SHARED} KEY VALUE` to add one"));
+            }
+            Format::Table => {
+                let cells = |one: Summary| {
+                    let [applied, pending, rejected] = [one.applied, one.pending, one.rejected].map(|n| n.to_string());
+                    [one.application, one.profiles.join(","), applied, pending, rejected]
+                };
+                let head = ["APPLICATION", "PROFILES", "APPLIED", "PENDING", "REJECTED"];
+                output::line(&output::table(
+                    head,
+                    [false, false, true, true, true],
+                    all.into_iter().map(cells).collect(),
+                ))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Get {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let read =
+            async |client: &Client| Ok(self.view.read(&self.target, client, &self.application).await?.snapshot());
+        let snapshot = self.target.ensemble.with_client(read).await?;
+        let failure =
+            |exit, problem| Failure::new(exit, format_args!("cannot get setting {:?}: it is {problem}", self.key));
+        let Some(row) = snapshot.setting(&self.key).map(row) else {
+            return Err(failure(Exit::NotFound, "not set").next("run `quorate config show` to list the settings"));
+        };
+        match (self.target.ensemble.output, row.value) {
+            (Format::Json, _) => output::json(&row)?,
+            (Format::Table, Some(value)) => {
+                let line =
+                    |line: &str| line.split('\t').map(|cell| output::plain(cell.into())).collect::<Vec<_>>().join("\t");
+                output::line(&value.split('\n').map(line).collect::<Vec<_>>().join("\n"))?;
+            }
+            (Format::Table, None) => {
+                return Err(failure(Exit::Refused, UNUSABLE).next("run `quorate config set` to replace it"));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn row(setting: Setting<'_>) -> Row<'_> {
+    Row { key: setting.key, value: setting.value, raw: setting.raw, from: setting.origin.to_string() }
+}
+
+/// Cuts a value, so that one certificate does not widen the whole table.
+fn abridged(value: &str) -> String {
+    match value.char_indices().nth(100) {
+        Some((end, _)) => format!("{}... ({} bytes)", &value[..end], value.len()),
+        None => value.to_owned(),
+    }
+}

@@ -1,0 +1,70 @@
+//! The options that all `config` commands share, and the mapping of settings errors to exit codes.
+
+use std::time::Duration;
+
+use clap::Args;
+use quorate::{Client, Error};
+use quorate_recipes::config::{Config, ConfigBuilder, ConfigError};
+
+use crate::{
+    ensemble::Ensemble,
+    exit::{Exit, Failure},
+    output,
+};
+
+/// The context whose settings all applications share.
+pub(super) const SHARED: &str = "application";
+
+/// Where the settings are.
+#[derive(Args, Debug)]
+pub(super) struct Target {
+    /// The node above all contexts
+    #[arg(long, value_name = "PATH", default_value = "/config")]
+    pub(super) root: String,
+
+    #[command(flatten)]
+    pub(super) ensemble: Ensemble,
+}
+
+impl Target {
+    /// Reads an application's settings without counting as one of its replicas.
+    pub(super) fn viewer<'a>(
+        &self,
+        client: &Client,
+        application: &str,
+        profiles: impl IntoIterator<Item = &'a String>,
+    ) -> ConfigBuilder {
+        let builder = Config::spring(client).root(&self.root).application(application).profiles(profiles);
+        builder.viewer().debounce(Duration::ZERO)
+    }
+
+    /// Applies --timeout to an operation on the settings.
+    pub(super) async fn within<T>(
+        &self,
+        operation: impl IntoFuture<Output = Result<T, ConfigError>>,
+    ) -> Result<T, Failure> {
+        Ok(self.ensemble.within(operation.into_future()).await??)
+    }
+
+    /// The path of a context.
+    pub(super) fn context(&self, application: &str, profile: Option<&str>) -> String {
+        let path = format!("{}/{application}", self.root.trim_end_matches('/'));
+        profile.map_or(path.clone(), |profile| format!("{path},{profile}"))
+    }
+}
+
+impl From<ConfigError> for Failure {
+    fn from(error: ConfigError) -> Self {
+        let exit = match &error {
+            ConfigError::Client(error) => {
+                return match &**error {
+                    Error::Txn { source, .. } => Self::from_client(source),
+                    error => Self::from_client(error),
+                };
+            }
+            ConfigError::Key { .. } | ConfigError::TooLarge { .. } | ConfigError::File(_) => Exit::Usage,
+            _ => Exit::Refused,
+        };
+        Self::new(exit, output::plain(error.to_string()))
+    }
+}

@@ -1,0 +1,162 @@
+//! `quorate config`, as processes against a real ensemble with running replicas.
+
+use std::{fs, time::Duration};
+
+use quorate::Client;
+use quorate_recipes::{Config, Live};
+use quorate_sidecar::testing::TestEnsemble;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tokio::runtime::Runtime;
+
+use crate::process::{Finished, eventually, quorate, run};
+
+struct Fixture {
+    client: Client,
+    ensemble: TestEnsemble,
+    runtime: Runtime,
+    directory: TempDir,
+}
+
+impl Fixture {
+    fn start() -> Self {
+        let runtime = Runtime::new().unwrap();
+        let ensemble = runtime.block_on(TestEnsemble::start(1)).unwrap();
+        let client = runtime.block_on(Client::builder(ensemble.endpoints()).connect()).unwrap();
+        Self { client, ensemble, runtime, directory: TempDir::new().unwrap() }
+    }
+
+    fn run(&self, args: &[&str]) -> Finished {
+        let mut command = quorate(["config"].iter().chain(args));
+        run(command.env("QUORATE_ENDPOINT", self.ensemble.endpoint(1)).current_dir(self.directory.path()))
+    }
+
+    #[track_caller]
+    fn out(&self, args: &[&str]) -> String {
+        let output = self.run(args);
+        assert_eq!((output.code, output.err.as_str()), (Some(0), ""), "{args:?}: {output:?}");
+        output.out
+    }
+
+    #[track_caller]
+    fn json(&self, args: &[&str]) -> Value {
+        serde_json::from_str(&self.out(&[args, &["-o", "json"]].concat())).unwrap()
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        fs::write(self.directory.path().join(name), text).unwrap();
+    }
+
+    /// Starts a replica of `orders` that binds `pool.max`, and waits until it is the application's `count`-th.
+    fn replica(&self, profile: &str, debounce: Duration, count: usize) -> Live<u32> {
+        let builder = Config::spring(&self.client).application("orders").profiles([profile]).debounce(debounce);
+        let live = self.runtime.block_on(async { builder.await.unwrap().live("pool.max").await.unwrap() });
+        let replicas = || self.json(&["show", "orders"])["replicas"].as_array().map(Vec::len);
+        eventually("the replica reports", || replicas().filter(|replicas| *replicas == count));
+        live
+    }
+}
+
+#[test]
+fn settings_are_shown_with_their_origin() {
+    let fixture = Fixture::start();
+    fixture.out(&["set", "application", "db.host=shared", "url=${db.host}/${HOME}"]);
+    fixture.out(&["set", "orders", "--profile", "prod", "db.host", "a=b"]);
+    fixture.out(&["set", "orders", "offset", "-1"]);
+
+    let shown = fixture.json(&["show", "orders", "--profile", "prod"]);
+
+    let expected = json!([
+        { "key": "db.host", "value": "a=b", "raw": "a=b", "from": "/config/orders,prod/db.host" },
+        { "key": "offset", "value": "-1", "raw": "-1", "from": "/config/orders/offset" },
+        { "key": "url", "value": "a=b/${HOME}", "raw": "${db.host}/${HOME}", "from": "/config/application/url" },
+    ]);
+    assert_eq!((&shown["settings"], &shown["replicas"]), (&expected, &json!([])));
+    assert_eq!(fixture.out(&["get", "orders", "DB.HOST"]), "shared\n");
+    assert_eq!(fixture.json(&["show"])[1]["profiles"], json!(["prod"]));
+
+    assert!(
+        fixture.out(&["unset", "orders", "offset"]).starts_with("/config/orders\n- offset=-1\ncommitted as revision")
+    );
+    fixture.run(&["get", "orders", "offset"]).refused(3, "it is not set");
+    fixture.run(&["set", "orders", "a"]).refused(2, "an argument has no value");
+    fixture.run(&["set", "orders", "a..b", "1"]).refused(2, "invalid setting key");
+}
+
+#[test]
+fn waiting_fails_when_a_replica_rejects_the_value_or_does_not_read_it() {
+    let fixture = Fixture::start();
+    fixture.out(&["set", "orders", "pool.max", "1", "--wait"]);
+    let pool = fixture.replica("prod", Duration::ZERO, 1);
+
+    assert!(fixture.out(&["set", "orders", "pool.max", "2", "--wait"]).contains("1 applied"));
+    assert_eq!(*pool.load(), 2);
+
+    // Setting the same invalid value again is no success either.
+    for _ in 0..2 {
+        let rejected = fixture.run(&["set", "orders", "pool.max", "2O", "--wait"]);
+        assert!(rejected.code == Some(1) && rejected.err.contains("1 of 1 replicas rejected"), "{rejected:?}");
+        assert!(rejected.out.contains("expected a number of type u32"), "{rejected:?}");
+    }
+    assert!(fixture.out(&["show", "orders"]).contains("expected a number of type u32"));
+    assert_eq!(fixture.json(&["show"])[0]["rejected"], 1);
+    fixture.out(&["set", "application", "unrelated", "1", "--wait"]);
+    fixture.out(&["set", "orders", "pool.max", "3", "--wait"]);
+
+    let _slow = fixture.replica("test", Duration::from_secs(3_600), 2);
+    fixture.out(&["set", "orders", "--profile", "prod", "pool.max", "4", "--wait"]);
+    let late =
+        fixture.run(&["set", "orders", "--profile", "test", "pool.max", "5", "--wait", "--wait-timeout", "100ms"]);
+    assert!(late.code == Some(6) && late.out.contains("1 pending"), "{late:?}");
+}
+
+#[test]
+fn an_import_of_several_profiles_is_one_transaction() {
+    let fixture = Fixture::start();
+    fixture.out(&["set", "orders", "hosts[0]=x", "hosts[1]=y", "old=1"]);
+    let text = "\u{feff}hosts:\r\n  - a\r\n---\r\nspring.config.activate.on-profile: prod\r\npool:\r\n  max: 5\r\n";
+    fixture.write("application.yml", text);
+
+    let differences = "/config/orders\n- hosts[0]=x\n+ hosts[0]=a\n- hosts[1]=y\n/config/orders,prod\n+ pool.max=5\n";
+    assert_eq!(fixture.out(&["diff", "orders", "application.yml"]), differences);
+    let revision = fixture.json(&["import", "orders", "application.yml"])["revision"].clone();
+
+    for path in ["/config/orders/hosts[0]", "/config/orders,prod/pool.max"] {
+        assert_eq!(fixture.runtime.block_on(fixture.client.get(path).into_future()).unwrap().stat.mzxid, revision);
+    }
+    assert_eq!(fixture.out(&["import", "orders", "application.yml"]), "no changes\n");
+    assert_eq!(fixture.out(&["diff", "orders", "application.yml", "--prune"]), "/config/orders\n- old=1\n");
+    fixture.write("application-eu.properties", "a=1");
+    assert_eq!(fixture.out(&["diff", "orders", "application-eu.properties"]), "/config/orders,eu\n+ a=1\n");
+
+    let exported = fixture.out(&["export", "orders"]);
+    for (text, error) in [
+        ("new: 1\nb:\n\tc: 2", "bad.yml:3"),
+        ("new: 1\n---\nspring.config.activate.on-profile: '!prod'\nb: 1", "bad.yml:3"),
+        ("new: 1\n'[/a]': 1", "bad.yml:2"),
+        ("# nothing", "it has no settings"),
+    ] {
+        fixture.write("bad.yml", text);
+        fixture.run(&["import", "orders", "bad.yml", "--prune"]).refused(2, error);
+    }
+    assert_eq!(fixture.out(&["export", "orders"]), exported);
+}
+
+#[test]
+fn any_text_survives_an_export_and_stays_text_in_the_terminal() {
+    let fixture = Fixture::start();
+    let (key, value) = ("#a b:\u{202e}c", " \u{1b}[2J\u{9b}\u{202e}\\ é \u{1f600}\r\n#--- ");
+    let mut printed = fixture.out(&["set", "orders", key, value]);
+    fixture.out(&["set", "orders", "--profile", "prod", "empty="]);
+
+    let exported = fixture.out(&["export", "orders"]);
+    fixture.write("copy.properties", &exported);
+    printed += &fixture.out(&["import", "copy", "copy.properties"]);
+
+    assert_eq!(fixture.out(&["export", "copy"]), exported);
+    assert_eq!(fixture.json(&["get", "copy", key])["value"], value);
+    for args in [&["show", "copy"][..], &["show", "copy", "-o", "json"], &["get", "copy", key], &["export", "copy"]] {
+        printed += &fixture.out(args);
+    }
+    assert!(!printed.contains(['\u{1b}', '\u{9b}', '\u{202e}', '\r']), "{printed:?}");
+}
