@@ -61,6 +61,8 @@ pub(crate) struct Plan {
     pub(crate) has_jobs: bool,
     /// Whether an operator deletes the nodes of lock holders.
     pub(crate) has_evictions: bool,
+    /// Whether clients share a counter and a cache.
+    pub(crate) has_shared_values: bool,
     /// The bursts of the lease scenario.
     pub(crate) bursts: Vec<Burst>,
     /// The disaster of the recovery scenario. Its faults hit the new ensemble.
@@ -151,6 +153,7 @@ impl Plan {
             watched: Vec::new(),
             has_jobs: random.u8(..4) == 0,
             has_evictions: random.u8(..4) == 0,
+            has_shared_values: seed % 4 == 1,
             bursts: Vec::new(),
             disaster: None,
             trouble: TROUBLE,

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result};
 use quorate_integration::{
     ensemble::Ensemble,
-    work::{Done, Evictions, Jobs, Work},
+    work::{Done, Evictions, Jobs, SharedValues, Work},
 };
 use tracing::info;
 
@@ -44,6 +44,7 @@ async fn with_all_workloads(plan: &Plan, mut members: Members) -> Result<Report>
     let mut clients = Clients::start(plan.clients_host().into(), owners);
     let jobs = if plan.has_jobs { Jobs::start(&members).await? } else { Jobs::default() };
     let evictions = if plan.has_evictions { Evictions::start(&members).await? } else { Evictions::default() };
+    let shared = if plan.has_shared_values { SharedValues::start(&members).await? } else { SharedValues::default() };
     let trouble = Trouble::new(plan);
     let liveness = Liveness::start(&members, &plan.watched, trouble.health.subscribe()).await?;
     info!("all workloads are running");
@@ -58,6 +59,7 @@ async fn with_all_workloads(plan: &Plan, mut members: Members) -> Result<Report>
         async { jobs.finish().await.context("jobs") },
         async { evictions.finish().await.context("evictions") },
     )?;
+    shared.finish().await.context("counter and cache")?;
     let status = members.converged().await?;
     causes.check_replicas(&members).await?;
     Ok(Report { requests, grants, terms: status.term })

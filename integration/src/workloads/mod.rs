@@ -21,10 +21,11 @@ mod locks;
 mod order;
 mod owners;
 mod presence;
+mod shared;
 mod watches;
 mod zookeeper;
 
-pub use self::{evictions::Evictions, jobs::Jobs, owners::Owners};
+pub use self::{evictions::Evictions, jobs::Jobs, owners::Owners, shared::SharedValues};
 
 const CREATED: &str = "/created";
 
