@@ -16,6 +16,8 @@ mod manual {
     #[doc = include_str!("../../docs/concepts/sessions.md")]
     mod sessions {}
 
+    #[doc = include_str!("../../docs/guides/caches-and-counters.md")]
+    mod caches_and_counters {}
     #[doc = include_str!("../../docs/guides/calling-services.md")]
     mod calling_services {}
     #[doc = include_str!("../../docs/guides/jobs.md")]
@@ -30,6 +32,8 @@ mod manual {
     mod registration_and_health {}
     #[doc = include_str!("../../docs/guides/settings.md")]
     mod settings {}
+    #[doc = include_str!("../../docs/guides/starting-without-the-ensemble.md")]
+    mod starting_without_the_ensemble {}
     #[doc = include_str!("../../docs/guides/testing.md")]
     mod testing {}
 }
