@@ -52,6 +52,11 @@ impl Tree {
         let from = after.map_or(Unbounded, |(due_from_ms, id)| Excluded((due_from_ms, NodeId(id))));
         self.reaping.0.range((from, Unbounded)).map(|&(due_from_ms, id)| Reapable { tree: self, due_from_ms, id })
     }
+
+    /// Like [`Tree::reapable`], but only the empty containers, which precede all TTL nodes.
+    pub fn empty_containers(&self, after: Option<(i64, u32)>) -> impl Iterator<Item = Reapable<'_>> {
+        self.reapable(after).take_while(|node| node.due_from_ms == i64::MIN)
+    }
 }
 
 impl Reapable<'_> {
@@ -80,6 +85,12 @@ impl Reapable<'_> {
     #[must_use]
     pub fn set_by(&self) -> Zxid {
         self.tree.nodes.get(self.id).mzxid
+    }
+
+    /// The change that deleted its last child.
+    #[must_use]
+    pub fn emptied_by(&self) -> Zxid {
+        self.tree.nodes.get(self.id).pzxid()
     }
 
     /// What reaps this very node.

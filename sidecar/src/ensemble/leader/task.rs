@@ -106,6 +106,7 @@ impl LeaderTask {
         expiry.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut reaping = interval(self.reap_period);
         reaping.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut backlog = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
         self.leadership.mark_changed();
         loop {
             if let Some(leading) = &mut leading {
@@ -163,6 +164,11 @@ impl LeaderTask {
                     if let Some(leading) = &mut leading {
                         let lateness = self.leader.session_changes().stamps().lateness(Clock::now());
                         reaping.reset_after(leading.engine.reap(&lateness, &*self.replica));
+                    }
+                }
+                () = &mut backlog, if leading.is_some() => {
+                    if let Some(leading) = &mut leading {
+                        backlog.set(tokio::time::sleep(leading.engine.reap_backlog(&*self.replica)));
                     }
                 }
                 Some(event) = self.queue.0.recv() => {

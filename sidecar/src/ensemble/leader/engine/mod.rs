@@ -343,6 +343,16 @@ impl LeaderEngine {
         }
         next_look
     }
+
+    /// Proposes to delete the next batch of a backlog of empty containers. Returns the time until the next call.
+    pub(crate) fn reap_backlog(&mut self, tree: &impl ReadTree) -> Duration {
+        let is_busy = self.sessions.is_none() || self.reaper.is_under_way(self.proposals.own().oldest());
+        let (reaps, pause) = tree.read(|tree| self.reaper.next_batch(tree, is_busy));
+        for reap in reaps {
+            self.reaper.proposed_up_to(self.proposals.add_own(Op::Reap(reap), i64::MIN));
+        }
+        pause
+    }
 }
 
 /// A proposal's way into the log of a majority, as a part of its caller's trace.

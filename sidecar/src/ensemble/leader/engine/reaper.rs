@@ -1,16 +1,34 @@
-//! Finds the container and ttl nodes that are due, for the leader, and says when it looks for them.
+//! Finds the container and TTL nodes that the leader should delete, and decides when to check again.
+//!
+//! A periodic sweep deletes a limited number of nodes, as in ZooKeeper. Locks with a key per order or user can leave empty
+//! containers much faster than that, so a backlog of them is deleted continuously and without a rate limit.
 
 use std::time::Duration;
 
-use quorate_tree::{Reap, Tree};
+use quorate_tree::{Reap, Tree, Zxid};
 
 use crate::ensemble::leader::stamps::Lateness;
 
-/// Nodes reaped in a minute at most, as ZooKeeper's `maxPerMinute`.
+/// The most nodes that the periodic sweep deletes in a minute, as ZooKeeper's `maxPerMinute`.
 const REAPED_PER_MINUTE_MAX: u128 = 10_000;
 
 /// How soon nodes are looked for again when there was no time for it.
 const RETRY: Duration = Duration::from_secs(1);
+
+/// Up to this many empty containers are left to the periodic sweep.
+const BACKLOG_MAX: usize = 10_000;
+/// How often the backlog is checked. A container must stay empty for this long before it is deleted early, because
+/// Curator and kazoo fail if a lock's node disappears just before they join its queue.
+const BACKLOG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause between two batches of one pass over the backlog.
+const BATCH_PAUSE: Duration = Duration::from_millis(2);
+/// A pass takes at most this many batches, so a batch grows with the backlog and keeps up with any rate of new keys...
+const BATCHES_PER_PASS: usize = 16;
+/// ...up to a size that does not stall other writes.
+const BATCH_MAX: usize = 20_000;
+
+/// The position that separates the empty containers from the TTL nodes in [`Tree::reapable`].
+const AFTER_CONTAINERS: Option<(i64, u32)> = Some((i64::MIN, u32::MAX));
 
 /// When and where it looks next.
 #[derive(Debug)]
@@ -21,6 +39,17 @@ pub(crate) struct Reaper {
     /// Behind the nodes that should be due first, by the clocks that stamped them, it looks at some of the others each time,
     /// for a clock may have been set since. This is the place of the last of them.
     last: Option<(i64, u32)>,
+    /// The tree's zxid at the end of the previous check of the backlog.
+    checked_at: Zxid,
+    pass: Option<Pass>,
+}
+
+/// A pass over the backlog of empty containers.
+#[derive(Debug)]
+struct Pass {
+    batch: usize,
+    /// The position of the last container that was proposed.
+    after: Option<(i64, u32)>,
 }
 
 /// Nodes that are due.
@@ -34,7 +63,7 @@ pub(crate) struct Due {
 impl Reaper {
     /// Looks every `period`.
     pub(crate) fn new(period: Duration) -> Self {
-        Self { period, last_seq: 0, last: None }
+        Self { period, last_seq: 0, last: None, checked_at: Zxid(0), pass: None }
     }
 
     /// Whether nodes that were found due are not reaped yet: they would be found again. `oldest` is the first of the leader's
@@ -69,21 +98,49 @@ impl Reaper {
         self.period.min(Duration::from_secs(60))
     }
 
-    /// Finds up to `limit` nodes that are due. Looks at no more than twice as many.
+    /// Finds up to `limit` nodes that are due. TTL nodes come first, so that a stream of empty containers cannot delay them.
     pub(crate) fn look(&mut self, tree: &Tree, lateness: &Lateness, limit: usize) -> Due {
         let latest_ms = lateness.latest_ms();
-        let first = || tree.reapable(None).take_while(|node| node.due_from_ms() <= latest_ms).take(limit);
+        let first = || tree.reapable(AFTER_CONTAINERS).take_while(|node| node.due_from_ms() <= latest_ms).take(limit);
         let seen = first().last().map(|node| node.place());
-        let others = self.last.max(seen);
+        let others = self.last.max(seen).max(AFTER_CONTAINERS);
         let looked_at = first().chain(tree.reapable(others).take(limit));
         let due = looked_at.filter(|node| lateness.is_due(node.set_by(), node.due_from_ms(), node.ttl_ms()));
-        let (reaps, due_from_ms): (Vec<_>, Vec<_>) =
+        let (mut reaps, due_from_ms): (Vec<_>, Vec<_>) =
             due.take(limit).map(|node| (node.reap(), node.due_from_ms())).unzip();
         // If there are that many, not all of the others were looked at. After the last one it begins again.
         if reaps.len() < limit {
             self.last = tree.reapable(others).nth(limit - 1).map(|node| node.place());
         }
+        reaps.extend(tree.empty_containers(None).take(limit - reaps.len()).map(|node| node.reap()));
         Due { reaps, stamp_ms_min: due_from_ms.into_iter().max().unwrap_or(i64::MIN) }
+    }
+
+    /// Returns the next batch of the backlog, if there is one, and the time until the next call.
+    ///
+    /// `is_busy` means that earlier deletions are not applied yet. Their nodes would be found again.
+    pub(crate) fn next_batch(&mut self, tree: &Tree, is_busy: bool) -> (Vec<Reap>, Duration) {
+        if is_busy {
+            return (Vec::new(), if self.pass.is_some() { BATCH_PAUSE } else { BACKLOG_CHECK_INTERVAL });
+        }
+        let pass = self.pass.take().or_else(|| {
+            let backlog = tree.empty_containers(None).take(BATCH_MAX * BATCHES_PER_PASS).count();
+            (backlog > BACKLOG_MAX).then_some(Pass { batch: backlog / BATCHES_PER_PASS, after: None })
+        });
+        let mut reaps = Vec::new();
+        if let Some(mut pass) = pass {
+            let idle = tree.empty_containers(pass.after).filter(|node| node.emptied_by() <= self.checked_at);
+            for node in idle.take(pass.batch) {
+                pass.after = Some(node.place());
+                reaps.push(node.reap());
+            }
+            if reaps.len() == pass.batch {
+                self.pass = Some(pass);
+                return (reaps, BATCH_PAUSE);
+            }
+        }
+        self.checked_at = tree.zxid();
+        (reaps, BACKLOG_CHECK_INTERVAL)
     }
 }
 
@@ -164,6 +221,30 @@ mod tests {
 
         fn create_for(&mut self, path: &str, ttl_ms: i64) {
             self.create(path, CreateMode::PersistentWithTtl { ttl_ms: ttl_ms.cast_unsigned() });
+        }
+
+        /// Leaves an empty container, as a lock that was released does.
+        fn use_container(&mut self, path: &str) {
+            if !self.tree.contains(path) {
+                self.create(path, CreateMode::Container);
+            }
+            self.create(&format!("{path}/child"), CreateMode::Persistent);
+            self.apply(self.wall_ms, Op::Delete(Delete { path: format!("{path}/child"), version: -1 }));
+        }
+
+        /// Runs one pass over the backlog, and returns the number of containers that it deleted.
+        fn reap_backlog(&mut self) -> usize {
+            let mut deleted = 0;
+            loop {
+                let (reaps, pause) = self.reaper.next_batch(&self.tree, false);
+                deleted += reaps.len();
+                for reap in reaps {
+                    self.apply(self.wall_ms, Op::Reap(reap));
+                }
+                if pause == BACKLOG_CHECK_INTERVAL {
+                    return deleted;
+                }
+            }
         }
 
         /// Reaps what is due, as the leader does, and says what that was.
@@ -263,6 +344,32 @@ mod tests {
         world.apply(world.wall_ms, Op::Delete(Delete { path: "/c/child".to_owned(), version: -1 }));
 
         assert_eq!(world.reap(), ["/c"]);
+    }
+
+    #[test]
+    fn a_backlog_of_containers_is_deleted_except_those_in_use() {
+        let mut world = World::new();
+        (0..BACKLOG_MAX).for_each(|key| world.use_container(&format!("/{key}")));
+        assert_eq!(world.reap_backlog() + world.reap_backlog(), 0, "these are left to the periodic sweep");
+
+        world.use_container("/0");
+        world.use_container("/new");
+
+        assert!(world.reaper.next_batch(&world.tree, true).0.is_empty());
+        assert_eq!(world.reap_backlog(), BACKLOG_MAX - 1);
+        assert_eq!(world.reap(), ["/0", "/new"]);
+    }
+
+    #[test]
+    fn empty_containers_do_not_delay_ttl_nodes() {
+        let mut world = World::new();
+        (0..250).for_each(|key| world.use_container(&format!("/{key}")));
+        world.create_for("/t", 1);
+        world.pass(2);
+
+        let reaped = world.reap();
+
+        assert_eq!((reaped[0].as_str(), reaped.len()), ("/t", 100));
     }
 
     #[test]
