@@ -26,6 +26,8 @@ mod manual {
     mod leader_election {}
     #[doc = include_str!("../../docs/guides/locks.md")]
     mod locks {}
+    #[doc = include_str!("../../docs/guides/shared-locks.md")]
+    mod shared_locks {}
     #[doc = include_str!("../../docs/guides/partitions.md")]
     mod partitions {}
     #[doc = include_str!("../../docs/guides/registration-and-health.md")]

@@ -7,9 +7,10 @@
 //! | Module | Entry point | Purpose |
 //! |---|---|---|
 //! | [`app`] | [`App`] | Registration, health checks and graceful shutdown of a service |
-//! | [`lock`] | [`Mutex`] | A fair distributed lock |
+//! | [`lock`] | [`Mutex`], [`RwLock`], [`Semaphore`], [`lock_all`] | Fair distributed locks |
 //! | [`election`] | [`Election`] | Electing and observing a leader |
 //! | [`partitions`] | [`Partitions`] | Dividing work among the replicas of a service |
+//! | [`inspect`] | [`inspect::read`] | Listing and evicting the contenders of any lock or election |
 //! | [`discovery`] | [`Registry`], [`Discovery`] | Registering and finding service instances |
 //! | `calls` (features `grpc` and `http`) | [`Balancer`](discovery::Balancer) | Load-balanced calls with retries; the `otel` feature adds trace propagation |
 //! | `job` (feature `schedule`) | `Job` | Scheduled work that runs on one replica |
@@ -33,12 +34,12 @@ pub mod discovery;
 pub mod election;
 mod error;
 pub mod fence;
+pub mod inspect;
 #[cfg(feature = "schedule")]
 pub mod job;
 pub mod lock;
 mod mirror;
 pub mod partitions;
-#[allow(dead_code, reason = "the other recipes still have their own copies")]
 mod paths;
 mod process;
 mod queue;
@@ -57,7 +58,7 @@ pub use error::{Error, Result};
 pub use fence::{FencedClient, FencingToken};
 #[cfg(feature = "schedule")]
 pub use job::Job;
-pub use lock::{LockGuard, Mutex, SharedGuard};
+pub use lock::{LockGuard, MultiGuard, Mutex, RwLock, Semaphore, SharedGuard, WriteGuard, lock_all, try_lock_all};
 pub use mirror::Freshness;
 pub use partitions::{Partition, Partitions};
 pub use queue::{Hold, HoldState, HolderInfo, Participant};

@@ -15,10 +15,14 @@ pub(crate) fn host() -> Option<&'static str> {
 }
 
 /// The file name of the executable.
-pub(crate) fn program() -> Option<String> {
-    let program = std::env::args().next()?;
-    let name = program.rsplit(['/', '\\']).next()?;
-    (!name.is_empty()).then(|| name.to_owned())
+pub(crate) fn program() -> Option<&'static str> {
+    static PROGRAM: OnceLock<Option<String>> = OnceLock::new();
+    let read = || {
+        let program = std::env::args_os().next()?;
+        let name = program.to_string_lossy().rsplit(['/', '\\']).next()?.to_owned();
+        (!name.is_empty()).then_some(name)
+    };
+    PROGRAM.get_or_init(read).as_deref()
 }
 
 /// The host name and process ID, as `host[pid]`.

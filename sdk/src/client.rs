@@ -79,6 +79,11 @@ impl Client {
         Ok(Self { janitor: self.janitor.in_namespace(ns.clone()), ns, ..self.clone() })
     }
 
+    /// Returns `true` if both handles use the same session and namespace, so that a path means the same node to both.
+    pub fn same_scope(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.core, &other.core) && self.ns.prefix() == other.ns.prefix()
+    }
+
     pub(crate) fn without_namespace(&self) -> Self {
         let ns = Namespace::default();
         Self { janitor: self.janitor.in_namespace(ns.clone()), ns, ..self.clone() }

@@ -74,7 +74,7 @@ impl<'a> Enter<'a> {
         options.listeners.0.insert(0, Box::new(publish_position));
         let (queue, id) = (&shared.queue, shared.id.clone());
         let acquire = |mode, mut listeners| async move { acquire(queue, id, mode, &mut listeners).await };
-        let held = options.run(queue, "leader", acquire).await;
+        let held = options.run(queue.client(), queue.path(), "leader", acquire).await;
         match held {
             Ok(held) => {
                 held.keep_data(shared.id.clone());

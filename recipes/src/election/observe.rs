@@ -13,7 +13,7 @@ use quorate::{ChangeReason, ChildrenEvent, DataEvent, StateStream, WatchStream};
 
 use crate::{
     Error, Result,
-    queue::{FencingToken, Label, WaitQueue, id_of},
+    queue::{FencingToken, WaitQueue, id_of},
     retry::retry_through_outages,
     session::next_change,
 };
@@ -155,7 +155,7 @@ async fn next_event(queue: &WaitQueue, head: &mut Head) -> Result<LeaderEvent> {
             },
             Head::Empty(watch) => match watch.next().await {
                 Some(Ok(ChildrenEvent::Set(list))) => {
-                    if !Label::in_order(list.names).is_empty() {
+                    if !queue.in_order(list.names).is_empty() {
                         *head = Head::Unknown;
                     }
                 }

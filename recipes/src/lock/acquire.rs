@@ -1,8 +1,10 @@
 //! Acquiring a lock.
 
-use std::{fmt, future::IntoFuture, pin::Pin};
+use std::{fmt, future::IntoFuture};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use quorate::Client;
 
 use super::LockGuard;
 use crate::{
@@ -10,7 +12,8 @@ use crate::{
     queue::{HolderInfo, Listeners, WaitEvent, WaitMode, WaitOptions, WaitQueue, acquire, wait_options_methods},
 };
 
-/// A request to acquire a lock, returned by [`Mutex::lock`](crate::Mutex::lock). Await it to get a [`LockGuard`].
+/// A request to acquire a lock or permits, returned by [`Mutex::lock`](crate::Mutex::lock) and its counterparts. Await it
+/// to get the guard `G`.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -50,22 +53,60 @@ use crate::{
 /// [`Error::Cancelled`]: crate::Error::Cancelled
 /// [`Error::Client`]: crate::Error::Client
 #[must_use = "the lock is not requested unless you `.await` this"]
-pub struct Lock {
-    queue: WaitQueue,
+pub struct Lock<G = LockGuard> {
+    /// The error of an invalid argument is returned when the request is awaited.
+    target: Result<Target<G>>,
     data: Option<Bytes>,
     revocable: bool,
     options: WaitOptions,
 }
 
-impl fmt::Debug for Lock {
+/// Acquires with this node data. Returns `None` only in [`WaitMode::Once`].
+type Acquire<G> = Box<dyn FnOnce(Bytes, WaitMode, Listeners) -> BoxFuture<'static, Result<Option<G>>> + Send>;
+
+/// What a request acquires.
+pub(super) struct Target<G> {
+    client: Client,
+    /// The path that errors and spans name.
+    path: String,
+    recipe: &'static str,
+    acquire: Acquire<G>,
+}
+
+impl<G> Target<G> {
+    pub(super) fn new<Fut>(
+        client: &Client,
+        path: &str,
+        recipe: &'static str,
+        acquire: impl FnOnce(Bytes, WaitMode, Listeners) -> Fut + Send + 'static,
+    ) -> Self
+    where
+        Fut: Future<Output = Result<Option<G>>> + Send + 'static,
+    {
+        let acquire: Acquire<G> = Box::new(|data, mode, listeners| Box::pin(acquire(data, mode, listeners)));
+        Self { client: client.clone(), path: path.to_owned(), recipe, acquire }
+    }
+}
+
+impl<G> fmt::Debug for Lock<G> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Lock").field("path", &self.queue.path()).finish_non_exhaustive()
+        f.debug_struct("Lock").field("path", &self.target.as_ref().map(|target| &target.path)).finish_non_exhaustive()
     }
 }
 
 impl Lock {
-    pub(super) fn new(queue: WaitQueue) -> Self {
-        Self { queue, data: None, revocable: false, options: WaitOptions::default() }
+    /// A request for one entry in `queue`.
+    pub(super) fn in_queue(queue: &WaitQueue, recipe: &'static str) -> Self {
+        let owned = queue.clone();
+        Self::new(Ok(Target::new(queue.client(), queue.path(), recipe, |data, mode, mut listeners| async move {
+            Ok(acquire(&owned, data, mode, &mut listeners).await?.map(LockGuard::new))
+        })))
+    }
+}
+
+impl<G> Lock<G> {
+    pub(super) fn new(target: Result<Target<G>>) -> Self {
+        Self { target, data: None, revocable: false, options: WaitOptions::default() }
     }
 
     wait_options_methods!();
@@ -85,8 +126,9 @@ impl Lock {
         self
     }
 
-    pub(super) async fn try_once(self) -> Result<Option<LockGuard>> {
-        Ok(acquire(&self.queue, self.node_data(), WaitMode::Once, &mut Listeners::default()).await?.map(LockGuard::new))
+    pub(super) async fn try_once(self) -> Result<Option<G>> {
+        let data = self.node_data();
+        (self.target?.acquire)(data, WaitMode::Once, Listeners::default()).await
     }
 
     fn node_data(&self) -> Bytes {
@@ -97,16 +139,16 @@ impl Lock {
         }
     }
 
-    async fn run(self) -> Result<LockGuard> {
-        let (data, queue) = (self.node_data(), &self.queue);
-        let acquire = |mode, mut listeners| async move { acquire(queue, data, mode, &mut listeners).await };
-        self.options.run(queue, "mutex", acquire).await.map(LockGuard::new)
+    async fn run(self) -> Result<G> {
+        let data = self.node_data();
+        let Target { client, path, recipe, acquire } = self.target?;
+        self.options.run(&client, &path, recipe, |mode, listeners| acquire(data, mode, listeners)).await
     }
 }
 
-impl IntoFuture for Lock {
-    type Output = Result<LockGuard>;
-    type IntoFuture = Pin<Box<dyn Future<Output = Result<LockGuard>> + Send>>;
+impl<G: Send + 'static> IntoFuture for Lock<G> {
+    type Output = Result<G>;
+    type IntoFuture = BoxFuture<'static, Result<G>>;
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(self.run())

@@ -4,7 +4,7 @@ use std::{ops::Deref, sync::Arc};
 
 use crate::{Hold, Result, queue::OwnedHold};
 
-/// A guard for an acquired lock, returned by [`Mutex::lock`](crate::Mutex::lock). It dereferences to [`Hold`], which
+/// A guard for an acquired [`Mutex`](crate::Mutex), read lock or set of permits. It dereferences to [`Hold`], which
 /// provides the fencing token and the ways to detect loss.
 ///
 /// Dropping the guard releases the lock in the background. That works on any thread, even outside a runtime. Use

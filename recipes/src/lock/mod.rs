@@ -1,4 +1,13 @@
-//! A fair distributed lock with fencing tokens.
+//! Fair distributed locks with fencing tokens.
+//!
+//! | Use | To admit |
+//! |---|---|
+//! | [`Mutex`] | One holder |
+//! | [`RwLock`] | Many readers or one writer |
+//! | [`Semaphore`] | Holders of a limited number of permits |
+//! | [`lock_all`] | One holder of several mutexes, without deadlocks |
+//!
+//! All of them take the options of [`Lock`], and return guards that dereference to [`Hold`](crate::Hold).
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -35,7 +44,7 @@
 //!
 //! # Compatibility
 //!
-//! The node layout is that of Curator's `InterProcessMutex`. Each contender creates an ephemeral sequential child named
+//! The node layout of a mutex is that of Curator's `InterProcessMutex`. Each contender creates an ephemeral sequential child named
 //! `_c_<uuid>-lock-NNNNNNNNNN`. The first child holds the lock and each other one watches its predecessor, so the lock
 //! is granted in order of arrival and a release wakes one waiter.
 //!
@@ -49,10 +58,16 @@
 
 mod acquire;
 mod guard;
+mod multi;
+mod rw;
+mod semaphore;
 
 pub use acquire::Lock;
 pub use guard::{LockGuard, SharedGuard};
+pub use multi::{MultiGuard, lock_all, try_lock_all};
 use quorate::Client;
+pub use rw::{RwLock, WriteGuard};
+pub use semaphore::Semaphore;
 
 pub use crate::queue::WaitEvent;
 use crate::{
@@ -92,10 +107,12 @@ impl Mutex {
     /// The wait continues through lost connections, member failures and lost sessions. See [`Lock`] for timeouts,
     /// errors and cancel safety.
     pub fn lock(&self) -> Lock {
-        Lock::new(self.queue.clone())
+        Lock::in_queue(&self.queue, "mutex")
     }
 
     /// Acquires the lock if it has no holder and no waiters, and returns `None` otherwise.
+    ///
+    /// To poll a lock, reuse the `Mutex`. After a failed attempt, it writes nothing until the lock is free.
     ///
     /// # Errors
     ///

@@ -1,83 +1,131 @@
-//! Creates an entry in the wait queue.
+//! Creates and deletes an entry in the wait queue.
 //!
-//! An entry is an ephemeral sequential node. A lock's entry has a second node for kazoo's locks to wait for. Both are
-//! created in one transaction, so that no contender gets between them, and are deleted together.
+//! An entry is an ephemeral sequential node, or one for each permit of a semaphore. A mutex's entry has a second node
+//! for kazoo's locks to wait for. All nodes of an entry are created in one transaction, so that no contender gets
+//! between them, and are deleted together.
 
 use bytes::Bytes;
-use quorate::{CreateMode, Created, Release, ReleaseOnDrop, SessionView, StateStream, TxnOp};
+use futures_util::future::join_all;
+use quorate::{Client, CreateMode, Release, ReleaseOnDrop, SessionView, StateStream, TxnOp};
 
-use super::{FencingToken, WaitQueue, name::EntryId};
+use super::{
+    FencingToken, WaitQueue,
+    name::{EntryId, TRY_MARKER},
+    own_node::OwnNode,
+};
 use crate::{Error, Result, paths};
 
 /// Near `i32::MAX`, the counter wraps and clients disagree about the order. See [`Error::SequenceNearOverflow`].
 const SEQUENCE_MAX: i64 = 2_000_000_000;
 const SEQUENCE_WARN: i64 = 1_500_000_000;
-/// An empty queue's container node can be deleted between two requests, but not plausibly this many times in a row.
-const ROUNDS_MAX: usize = 8;
+
+/// Describes the entry to create.
+#[derive(Debug, Clone)]
+pub(super) struct Request {
+    pub(super) data: Bytes,
+    /// The number of nodes with the queue's label. Only a semaphore has more than one.
+    pub(super) count: usize,
+    /// The number of such nodes that can hold at the same time, if the queue is a semaphore's.
+    pub(super) limit: Option<usize>,
+    /// Whether to create [`TRY_MARKER`], and fail with [`quorate::Error::NodeExists`] if it exists.
+    pub(super) with_marker: bool,
+}
+
+impl Request {
+    pub(super) fn new(data: Bytes) -> Self {
+        Self { data, count: 1, limit: None, with_marker: false }
+    }
+}
 
 /// This contender's entry in the queue. Dropping it deletes the nodes.
-#[derive(Debug)]
-pub(crate) struct Entry {
+pub(super) struct Entry {
     pub(super) nodes: Nodes,
     pub(super) token: FencingToken,
+    /// See [`Request::limit`].
+    pub(super) limit: Option<usize>,
     /// The session that owns the nodes.
     pub(super) session: SessionView,
+    /// The client's state changes since just before the nodes were created.
+    pub(super) states: StateStream,
+    pub(super) own: OwnNode,
     pub(super) release: ReleaseOnDrop,
-    /// A listing of the queue that includes this entry, if one was read while creating it.
+    /// The names of all children including this entry, if they were read while creating it.
     pub(super) seen: Option<Vec<String>>,
 }
 
 /// The nodes of an entry.
 #[derive(Debug)]
 pub(super) struct Nodes {
-    /// The first node. Deleting it removes the entry from the queue.
-    pub(super) path: String,
-    second: Option<String>,
+    paths: Vec<String>,
+    /// The number of leading paths that make up the hold. The others are auxiliary, and may be deleted by anyone.
+    essential: usize,
+    /// The zxid of their creation.
+    pub(super) czxid: u64,
 }
 
 impl Entry {
-    pub(super) fn name(&self) -> &str {
-        paths::name(&self.nodes.path)
+    /// Deletes the nodes now, since a background deletion could leave them visible to the caller.
+    pub(super) async fn leave(self, client: &Client) {
+        // Stop watching first, so that the deletion is not reported.
+        drop(self.own);
+        match self.nodes.delete(client).await {
+            Ok(()) | Err(quorate::Error::NoNode { .. }) => self.release.disarm(),
+            Err(error) => {
+                tracing::debug!(path = self.nodes.first(), %error, "delete failed; retrying in the background")
+            }
+        }
     }
 }
 
 impl Nodes {
-    /// Deletes both nodes, starting with the first, whose error takes precedence.
-    ///
-    /// Not cancel safe: if dropped after its first poll, the deletion may or may not take effect.
-    pub(super) async fn delete(&self, client: &quorate::Client) -> quorate::Result<()> {
-        let second = async {
-            match &self.second {
-                Some(second) => client.delete(second).await,
-                None => Ok(()),
-            }
-        };
-        let (first, second) = tokio::join!(async { client.delete(&self.path).await }, second);
-        match second {
-            // Another client deleted the second node, which does not affect the entry.
-            Err(quorate::Error::NoNode { .. }) => first,
-            second => first.and(second),
-        }
+    pub(super) fn single(path: String, czxid: u64) -> Self {
+        Self { paths: vec![path], essential: 1, czxid }
     }
 
-    fn release(&self) -> Release {
-        let first = Release::node(&self.path);
-        match &self.second {
-            Some(second) => first.and(Release::node(second)),
-            None => first,
-        }
+    /// The path of the node that represents the entry.
+    pub(super) fn first(&self) -> &str {
+        &self.paths[0]
+    }
+
+    /// The paths of the nodes whose deletion ends the hold, in queue order.
+    pub(super) fn essential(&self) -> &[String] {
+        &self.paths[..self.essential]
+    }
+
+    /// See [`delete_nodes`].
+    pub(super) async fn delete(&self, client: &Client) -> quorate::Result<()> {
+        delete_nodes(client, &self.paths).await
+    }
+
+    pub(super) fn release(&self) -> Release {
+        self.paths[1..].iter().map(Release::node).fold(Release::node(self.first()), Release::and)
     }
 }
 
+/// Deletes the nodes of an entry in one transaction. Fails with [`quorate::Error::NoNode`], after deleting the others,
+/// if the first is missing.
+///
+/// Not cancel safe: if dropped after its first poll, the deletion may or may not take effect.
+pub(super) async fn delete_nodes(client: &Client, paths: &[String]) -> quorate::Result<()> {
+    match paths.iter().fold(client.txn(), quorate::Txn::delete).commit().await {
+        Ok(_) => return Ok(()),
+        Err(quorate::Error::Txn { source, .. }) if matches!(*source, quorate::Error::NoNode { .. }) => {}
+        Err(quorate::Error::Txn { source, .. }) => return Err(*source),
+        Err(error) => return Err(error),
+    }
+    let mut results = join_all(paths.iter().map(|path| client.delete(path).into_future())).await.into_iter();
+    let first = results.next().unwrap_or(Ok(()));
+    results.filter(|result| !matches!(result, Err(quorate::Error::NoNode { .. }))).fold(first, Result::and)
+}
+
 impl WaitQueue {
-    /// Joins the back of the queue. Returns the entry and the client's state changes since just before, or `None` if
-    /// the entry's session has already been lost.
+    /// Joins the back of the queue. Returns `None` if the entry's session has already been lost.
     ///
     /// Cancel safe: dropping the future leaves no node behind.
-    pub(super) async fn enter(&self, data: Bytes) -> Result<Option<(Entry, StateStream)>> {
-        let mut delays = self.client.retry_policy().delays();
+    pub(super) async fn enter(&self, request: &Request) -> Result<Option<Entry>> {
+        let mut delays = None;
         loop {
-            let error = match self.try_enter(&data).await {
+            let error = match self.try_enter(request).await {
                 Err(Error::Client(error)) => error,
                 settled => return settled,
             };
@@ -91,29 +139,20 @@ impl WaitQueue {
             {
                 return Err(over.into());
             }
+            let delays = delays.get_or_insert_with(|| self.client.retry_policy().delays());
             let Some(delay) = delays.next_delay() else { return Err(error.into()) };
             self.client.sleep(delay).await;
         }
     }
 
-    async fn try_enter(&self, data: &Bytes) -> Result<Option<(Entry, StateStream)>> {
+    async fn try_enter(&self, request: &Request) -> Result<Option<Entry>> {
         let slot = self.client.janitor().reserve().await?;
         let states = self.client.states();
-        let id = EntryId::new();
-        let (first, second) = (id.first(), self.label.is_seen_by_kazoo().then(|| id.second()));
-        let mut left = Release::protected(self.path(), &first);
-        if let Some(second) = &second {
-            left = left.and(Release::protected(self.path(), second));
-        }
+        let (ops, cleanup) = self.plan(request);
         // Unless disarmed or replaced below, the guard finds and deletes whatever this attempt created.
-        let release = slot.on_drop(left);
-        let node = |name: &str| TxnOp::create(self.child(name), data.clone()).mode(CreateMode::EphemeralSequential);
-        let mut ops = vec![node(&format!("{first}{}", self.label.as_str()))];
-        ops.extend(second.as_deref().map(node));
-        // Pipeline the listing behind the create to save a round trip. A listing without the entry is discarded.
-        let (created, names) = tokio::join!(self.create(ops), self.names());
-        let mut created = match created {
-            Ok(created) => created.into_iter(),
+        let release = slot.on_drop(cleanup);
+        let (created, children) = match self.create(ops).await {
+            Ok(created) => created,
             Err(error) => {
                 if error.definitely_not_applied() {
                     release.disarm();
@@ -121,44 +160,53 @@ impl WaitQueue {
                 return Err(error.into());
             }
         };
-        let first = created.next().ok_or_else(|| quorate::Error::Protocol("the create reply has no result".into()))?;
-        let nodes = Nodes { path: first.path.clone(), second: created.next().map(|second| second.path) };
+        let last = created.get(request.count - 1).ok_or_else(|| {
+            quorate::Error::Protocol(format!("the reply to joining the queue at {} lacks a result", self.path()))
+        })?;
+        let (stat, sequence) = (last.stat, last.sequence().unwrap_or_default());
+        let paths = created.into_iter().map(|created| created.path).collect();
+        let nodes = Nodes { paths, essential: request.count, czxid: stat.czxid };
         let release = release.instead(nodes.release());
-        let sequence = first.sequence().unwrap_or_default();
+        self.check_sequence(sequence)?;
+        // The current session may not be the one that created the nodes.
+        let session = self.client.session().filter(|session| stat.ephemeral_owner == Some(session.id()));
+        let seen = children.filter(|names| names.iter().any(|name| name == paths::name(nodes.first())));
+        let (token, limit, own) = (FencingToken(stat.czxid), request.limit, OwnNode::default());
+        Ok(session.map(|session| Entry { nodes, token, limit, session, states, own, release, seen }))
+    }
+
+    /// Returns the operations that create an entry with a new ID, and the cleanup for an unknown outcome.
+    fn plan(&self, request: &Request) -> (Vec<TxnOp>, Release) {
+        let node = |name: &str, data| TxnOp::create(self.child(name), data).mode(CreateMode::EphemeralSequential);
+        let id = EntryId::new();
+        let prefix = id.first();
+        let name = [&prefix, self.label.as_str()].concat();
+        let mut cleanup = Release::protected(self.path(), prefix);
+        let mut ops = vec![node(&name, request.data.clone())];
+        ops.extend((1..request.count).map(|_| node(&name, Bytes::new())));
+        if self.label.is_seen_by_kazoo() {
+            let second = id.second();
+            ops.push(node(&second, request.data.clone()));
+            cleanup = cleanup.and(Release::protected(self.path(), second));
+        }
+        if request.with_marker {
+            ops.push(node(TRY_MARKER, Bytes::new()).mode(CreateMode::Ephemeral));
+            cleanup = cleanup.and(Release::node(self.child(TRY_MARKER)));
+        }
+        (ops, cleanup)
+    }
+
+    fn check_sequence(&self, sequence: i64) -> Result<()> {
         if sequence >= SEQUENCE_MAX {
-            return Err(Error::SequenceNearOverflow { path: self.path.to_string(), sequence });
+            return Err(Error::SequenceNearOverflow { path: self.path().to_owned(), sequence });
         }
         if sequence >= SEQUENCE_WARN {
             tracing::warn!(
-                path = %self.path,
+                path = self.path(),
                 sequence,
                 "sequence counter is approaching overflow; delete the node while it has no contenders"
             );
         }
-        // The current session may not be the one that created the node.
-        let session = self.client.session().filter(|session| first.stat.ephemeral_owner == Some(session.id()));
-        Ok(session.map(|session| {
-            let mut entry = Entry { nodes, token: FencingToken(first.stat.czxid), session, release, seen: None };
-            entry.seen = names.ok().filter(|names| names.iter().any(|name| name == entry.name()));
-            (entry, states)
-        }))
-    }
-
-    /// Creates the nodes atomically, creating the queue's parent node first if it is missing.
-    async fn create(&self, ops: Vec<TxnOp>) -> quorate::Result<Vec<Created>> {
-        for _ in 0..ROUNDS_MAX {
-            let txn = ops.iter().cloned().fold(self.client.txn(), quorate::Txn::op);
-            match txn.commit().await {
-                Ok(results) => return (0..results.len()).map(|index| results.created(index).cloned()).collect(),
-                Err(quorate::Error::Txn { source, .. }) if matches!(*source, quorate::Error::NoNode { .. }) => {}
-                Err(quorate::Error::Txn { source, .. }) => return Err(*source),
-                Err(error) => return Err(error),
-            }
-            match self.client.create(self.path()).mode(CreateMode::Container).parents().await {
-                Ok(_) | Err(quorate::Error::NodeExists { .. }) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Err(quorate::Error::NoNode { path: self.path().to_owned() })
+        Ok(())
     }
 }

@@ -128,24 +128,26 @@ impl FencedClient {
             Error::Client(quorate::Error::Txn { source, .. }) => Error::Client(*source),
             error => error,
         })?;
-        results.pop().ok_or_else(|| quorate::Error::Protocol("the transaction reply has no result".into()).into())
+        results.pop().ok_or_else(|| quorate::Error::Protocol("the reply to a fenced write has no result".into()).into())
     }
 
     /// Applies several operations atomically. The results, and the index of a failed operation, refer to positions in
     /// `ops`.
     pub async fn transact(&self, ops: impl IntoIterator<Item = TxnOp>) -> Result<Vec<TxnResult>> {
         self.hold.check()?;
-        let txn = self.hold.client().txn().op(self.hold.check_op());
-        let txn = ops.into_iter().fold(txn, quorate::Txn::op);
-        match txn.commit().await {
-            Ok(results) => Ok(results.iter().skip(1).cloned().collect()),
-            Err(quorate::Error::Txn { index: 0, source }) => Err(self.hold.explain(*source)),
-            Err(quorate::Error::Txn { index, source }) => Err(quorate::Error::Txn { index: index - 1, source }.into()),
+        let parts: Vec<_> = self.hold.parts().collect();
+        let checks = parts.iter().map(|part| part.check_op());
+        match checks.chain(ops).fold(self.hold.client().txn(), quorate::Txn::op).commit().await {
+            Ok(results) => Ok(results.iter().skip(parts.len()).cloned().collect()),
+            Err(quorate::Error::Txn { index, source }) => Err(match parts.get(index) {
+                Some(part) => part.explain(*source),
+                None => quorate::Error::Txn { index: index - parts.len(), source }.into(),
+            }),
             Err(error) => Err(self.hold.explain(error)),
         }
     }
 }
 
 fn mismatch(result: &TxnResult) -> Error {
-    quorate::Error::Protocol(format!("unexpected result {result:?} for this operation")).into()
+    quorate::Error::Protocol(format!("unexpected result {result:?} for a fenced write")).into()
 }

@@ -8,7 +8,7 @@ use std::{future::pending, time::Duration};
 use futures_util::StreamExt;
 use quorate::ChildrenEvent;
 
-use super::WaitQueue;
+use super::{Label, WaitQueue};
 
 /// The delay before the first check, and the minimum interval between checks. Shorter holds cost no extra request.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -21,8 +21,11 @@ impl WaitQueue {
 
     /// Waits until a contender that ignores this queue's nodes appears, and returns its name. Cancel safe.
     pub(super) async fn disregarded(&self) -> String {
+        if self.label == Label::LEASE {
+            return pending().await;
+        }
         self.client.sleep(CHECK_INTERVAL).await;
-        let mut children = self.client.watch(&self.path).children();
+        let mut children = self.client.watch(self.path()).children();
         while let Some(event) = children.next().await {
             if let Ok(ChildrenEvent::Set(list)) = event
                 && let Some(name) = self.disregarded_by(&list.names)

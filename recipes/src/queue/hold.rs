@@ -1,12 +1,11 @@
 //! An acquired lock or leadership, and the detection of its loss.
 //!
-//! Each hold has one task, [`monitor`], which exits when the hold is over. It is spawned on the client, so closing
-//! the client waits for it. It publishes the state through a watch channel.
+//! The state is published through a watch channel, which the hold's [`monitor`] task updates.
 
 use std::{
     future::{Future, pending, poll_fn},
     pin::pin,
-    sync::Arc,
+    sync::{Arc, OnceLock, Weak},
     task::Poll,
     time::Duration,
 };
@@ -16,7 +15,7 @@ use futures_core::Stream;
 use futures_util::StreamExt;
 use parking_lot::Mutex;
 use quorate::{
-    Client, Declared, LostReason, ReleaseOnDrop, SessionState, SessionView, StateStream, TxnOp,
+    Client, Declared, LostReason, ReleaseOnDrop, SessionView, TxnOp,
     clock::{BootInstant, Clock},
 };
 use tokio::sync::watch;
@@ -26,9 +25,9 @@ use tokio_util::sync::CancellationToken;
 use super::{
     FencedClient, FencingToken, WaitQueue,
     entry::{Entry, Nodes},
-    own_node::{NodeState, OwnNode},
+    monitor::monitor,
 };
-use crate::{Error, Result, retry::retry_through_outages, session::next_change};
+use crate::{Error, Result, retry::retry_through_outages};
 
 /// The state of an acquired lock or leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,13 +85,13 @@ impl HoldState {
 /// [`Hold::fenced`], or pass [`Hold::token`] to a resource that compares tokens.
 #[derive(Debug)]
 pub struct Hold {
-    inner: Arc<Inner>,
+    pub(super) inner: Arc<Inner>,
 }
 
 #[derive(Debug)]
-struct Inner {
+pub(super) struct Inner {
     client: Client,
-    nodes: Nodes,
+    pub(super) nodes: Nodes,
     token: FencingToken,
     session: SessionView,
     state: watch::Sender<HoldState>,
@@ -103,12 +102,16 @@ struct Inner {
     /// Cancelled when the hold is over, when the holder is asked to stop, and when the client starts closing.
     cancellation: CancellationToken,
     /// Stops the task.
-    over: CancellationToken,
-    revocation: CancellationToken,
+    pub(super) over: CancellationToken,
+    pub(super) revocation: CancellationToken,
     /// Taken by the first caller that releases the entry.
-    release: Mutex<Option<ReleaseOnDrop>>,
+    pub(super) release: Mutex<Option<ReleaseOnDrop>>,
     /// The node's data, to restore after a revocation request has overwritten it.
     kept_data: Mutex<Option<Bytes>>,
+    /// The other holds that this one stands for. See [`Hold::link`].
+    linked: OnceLock<Vec<Hold>>,
+    /// The hold that stands for this one.
+    representative: OnceLock<Weak<Inner>>,
 }
 
 /// The owning handle of a hold. Dropping it releases the hold.
@@ -134,11 +137,11 @@ impl Drop for OwnedHold {
 }
 
 impl Hold {
-    /// Turns the entry at the head of the queue into a hold.
-    pub(super) fn grant(queue: &WaitQueue, entry: Entry, own: OwnNode, states: StateStream) -> OwnedHold {
+    /// Turns an entry that is granted into a hold.
+    pub(super) fn grant(queue: &WaitQueue, entry: Entry) -> OwnedHold {
         let (client, queue) = (queue.client().clone(), queue.unowned());
         let recipe = queue.recipe();
-        let declared = client.declare(recipe, &entry.nodes.path, format!("token {}", entry.token));
+        let declared = client.declare(recipe, entry.nodes.first(), format!("token {}", entry.token));
         let inner = Arc::new(Inner {
             client: queue.client().clone(),
             nodes: entry.nodes,
@@ -153,14 +156,39 @@ impl Hold {
             revocation: CancellationToken::new(),
             release: Mutex::new(Some(entry.release)),
             kept_data: Mutex::new(None),
+            linked: OnceLock::new(),
+            representative: OnceLock::new(),
         });
-        tracing::debug!(path = inner.nodes.path, token = %inner.token, "granted");
+        tracing::debug!(path = inner.nodes.first(), token = %inner.token, "granted");
         let hold = Self { inner };
-        if own.is_revoked() {
-            revoked(&hold);
+        if entry.own.is_revoked() {
+            hold.on_revocation();
         }
-        client.spawn_keeper(monitor(hold.handle(), queue, own, states));
+        client.spawn_keeper(monitor(hold.handle(), queue, entry.own, entry.states));
         OwnedHold { hold, _client: client }
+    }
+
+    /// Makes this hold stand for `others` of the same session too. It is then lost when one of them is, reports their
+    /// revocation requests, and checks all of them in [`Hold::verify`] and [`Hold::fenced`].
+    pub(crate) fn link(&self, others: Vec<Self>) {
+        for other in self.inner.linked.get_or_init(|| others) {
+            other.inner.representative.get_or_init(|| Arc::downgrade(&self.inner));
+            if other.inner.revocation.is_cancelled() {
+                self.inner.revocation.cancel();
+            }
+            if let HoldState::Lost(reason) = other.now() {
+                self.end(HoldState::Lost(reason), false);
+            }
+        }
+    }
+
+    /// This hold and those that are linked to it.
+    pub(super) fn parts(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(self.inner.linked.get().into_iter().flatten())
+    }
+
+    fn representative(&self) -> Option<Self> {
+        self.inner.representative.get()?.upgrade().map(|inner| Self { inner })
     }
 
     /// Returns a non-owning handle to the same hold.
@@ -179,7 +207,7 @@ impl Hold {
 
     /// Returns the path of the holder's node.
     pub fn path(&self) -> &str {
-        &self.inner.nodes.path
+        self.inner.nodes.first()
     }
 
     /// Returns the session that owns the hold, which gives access to its ID and lease.
@@ -278,16 +306,18 @@ impl Hold {
     pub async fn verify(&self) -> Result<()> {
         self.check()?;
         let client = self.client();
-        let look = retry_through_outages(client, || async { Ok(client.exists(self.path()).linearizable().await?) });
-        let found = tokio::select! {
-            biased;
-            reason = self.lost() => return Err(self.lost_for(reason)),
-            found = look => found?,
-        };
-        match found {
-            Some(stat) if stat.czxid == self.token().0 => self.check(),
-            _ => Err(self.mark_node_gone()),
+        for part in self.parts() {
+            let read = retry_through_outages(client, || async { Ok(client.exists(part.path()).linearizable().await?) });
+            let found = tokio::select! {
+                biased;
+                reason = self.lost() => return Err(self.lost_for(reason)),
+                found = read => found?,
+            };
+            if found.is_none_or(|stat| stat.czxid != part.inner.nodes.czxid) {
+                return Err(part.mark_node_gone());
+            }
         }
+        self.check()
     }
 
     /// Runs `work` until it completes or the hold is lost.
@@ -367,8 +397,23 @@ impl Hold {
     pub(crate) fn keep_data(&self, data: Bytes) {
         let first = self.inner.kept_data.lock().replace(data).is_none();
         if first && self.inner.revocation.is_cancelled() {
-            revoked(self);
+            self.on_revocation();
         }
+    }
+
+    /// Reports that another client has requested a release.
+    pub(super) fn on_revocation(&self) {
+        tracing::debug!(path = self.path(), "another client requested a release");
+        self.inner.revocation.cancel();
+        self.representative().inspect(|representative| representative.inner.revocation.cancel());
+        let Some(data) = self.inner.kept_data.lock().clone() else { return };
+        let hold = self.handle();
+        // The task exits after this one request.
+        self.client().spawn_keeper(async move {
+            if let Err(error) = hold.client().set(hold.path(), data).await {
+                tracing::debug!(path = hold.path(), %error, "failed to restore the node's data after a revocation request");
+            }
+        });
     }
 
     /// Releases the hold, and leaves the deletion to the janitor.
@@ -394,7 +439,7 @@ impl Hold {
             }
             Err(quorate::Error::NoNode { .. }) => {
                 release.disarm();
-                Err(self.lost_for(self.inner.session.lost_reason().unwrap_or(LostReason::NodeDeleted)))
+                Err(self.lost_with_node())
             }
             // The delete was never sent, and the node is deleted with the session.
             Err(quorate::Error::SessionLost { reason, ambiguous: false }) => {
@@ -405,15 +450,20 @@ impl Hold {
         }
     }
 
-    fn lost_for(&self, reason: LostReason) -> Error {
+    pub(super) fn lost_for(&self, reason: LostReason) -> Error {
         Error::Lost { path: self.path().to_owned(), reason }
+    }
+
+    /// The error for a missing node. If the session was lost, that is why the node is gone.
+    pub(super) fn lost_with_node(&self) -> Error {
+        self.lost_for(self.inner.session.lost_reason().unwrap_or(LostReason::NodeDeleted))
     }
 
     fn now(&self) -> HoldState {
         effective_state(*self.inner.state.borrow(), &self.inner.session)
     }
 
-    fn step(&self, to: HoldState) -> bool {
+    pub(super) fn step(&self, to: HoldState) -> bool {
         self.inner.state.send_if_modified(|state| {
             let changed = !state.is_over() && *state != to;
             if changed {
@@ -423,17 +473,24 @@ impl Hold {
         })
     }
 
-    fn finish(&self, last: HoldState) {
+    /// Ends the hold, unless it is already over.
+    pub(super) fn finish(&self, last: HoldState) {
+        // Delete the remaining nodes now. They would block other contenders for as long as the guard is kept.
+        self.end(last, matches!(last, HoldState::Lost(LostReason::NodeDeleted | LostReason::Disregarded)));
+    }
+
+    fn end(&self, last: HoldState, delete_nodes: bool) {
         if !self.step(last) {
             return;
         }
         if let HoldState::Lost(reason) = last {
             tracing::warn!(path = self.path(), token = %self.token(), %reason, "lock or leadership lost");
+            // The other locks stay acquired until their guard is dropped, which gives the work time to stop.
+            self.representative().inspect(|representative| representative.end(last, false));
         }
         self.inner.cancellation.cancel();
         self.inner.over.cancel();
-        if let HoldState::Lost(LostReason::NodeDeleted | LostReason::Disregarded) = last {
-            // Delete the remaining nodes now. They would block other contenders for as long as the guard is kept.
+        if delete_nodes {
             drop(self.inner.release.lock().take());
         }
         // Last, because the recorder runs application code.
@@ -453,59 +510,4 @@ fn effective_state(state: HoldState, session: &SessionView) -> HoldState {
         return state;
     }
     HoldState::Lost(session.lost_reason().unwrap_or(LostReason::LocalDeadline))
-}
-
-/// Updates the hold's state until it is over.
-async fn monitor(hold: Hold, queue: WaitQueue, mut own: OwnNode, mut states: StateStream) {
-    let inner = &*hold.inner;
-    let shutdown = inner.client.shutdown_token();
-    let mut lost = pin!(inner.session.lost());
-    let mut disregarded = pin!(queue.disregarded());
-    loop {
-        tokio::select! {
-            biased;
-            () = inner.over.cancelled() => return,
-            reason = &mut lost => return hold.finish(HoldState::Lost(reason)),
-            // Closing the client waits for this task, and then for the janitor.
-            () = shutdown.cancelled() => {
-                hold.finish(HoldState::Lost(LostReason::ClientClosed));
-                return hold.release_in_background();
-            }
-            state = own.next() => match state {
-                NodeState::Present => {}
-                NodeState::Deleted => return hold.finish(HoldState::Lost(LostReason::NodeDeleted)),
-                NodeState::Revoked => revoked(&hold),
-            },
-            other = &mut disregarded => {
-                tracing::error!(path = hold.path(), other, "giving up the lock or leadership because an incompatible \
-                    contender ignores it; give each kind of lock or election its own path");
-                return hold.finish(HoldState::Lost(LostReason::Disregarded));
-            }
-            change = next_change(&mut states) => match change.to {
-                SessionState::Suspended { .. } => {
-                    hold.step(HoldState::Suspended { until: inner.session.lease_until() });
-                }
-                SessionState::Connected { .. } => {
-                    hold.step(HoldState::Held);
-                    // Read the node again rather than rely on the restored watch alone.
-                    own = OwnNode::new(&inner.client, hold.path(), inner.token);
-                }
-                _ => {}
-            },
-        }
-    }
-}
-
-fn revoked(hold: &Hold) {
-    tracing::debug!(path = hold.path(), "another client requested a release");
-    hold.inner.revocation.cancel();
-    let Some(data) = hold.inner.kept_data.lock().clone() else { return };
-    let hold = hold.handle();
-    let client = hold.client().clone();
-    // The task exits after this one request.
-    client.spawn_keeper(async move {
-        if let Err(error) = hold.client().set(hold.path(), data).await {
-            tracing::debug!(path = hold.path(), %error, "failed to restore the node's data after a revocation request");
-        }
-    });
 }

@@ -47,7 +47,7 @@ impl HolderInfo {
             v: 1,
             host: host().map(str::to_owned),
             pid: Some(std::process::id()),
-            service: program(),
+            service: program().map(str::to_owned),
             instance: None,
             task: None,
             since_ms: since.and_then(|since| u64::try_from(since.as_millis()).ok()),

@@ -1,27 +1,33 @@
 //! The wait queue that locks and elections share: the ephemeral sequential children of one node, in sequence order.
 //!
-//! The first contender is the holder. Each other one watches its predecessor, so a departure wakes one waiter. Locks
-//! and elections differ only in the label of their nodes and in what they do once granted. Contenders of other recipes
-//! and client libraries share the queue; see [`name`].
+//! An exclusive contender holds when it is first, a reader when only readers are ahead, and the permits of a semaphore
+//! when they are within its limit; see [`position`]. A waiter watches the nearest entry that blocks it, so a departure
+//! wakes only those that may be next. Contenders of other recipes and client libraries share the queue; see [`name`].
 //!
-//! A contender knows that it is first from a listing read after its own node was created. A session's reads are
+//! A contender learns its position from a listing read after its own node was created. A session's reads are
 //! monotonic, so a predecessor missing from that listing has left for good. The holder knows that it still holds from
 //! the session's lease.
 //!
-//! Each hold has one task, `hold::monitor`, owned by the client. Waiting needs no task: dropping its future
-//! deletes the node through the janitor.
+//! Each hold has one task, [`monitor`], owned by the client. Waiting needs no task: dropping its future deletes the
+//! nodes through the janitor.
 
+mod downgrade;
 mod entry;
 mod fenced;
 mod foreign;
+mod handoff;
 mod hold;
 mod holder;
+mod monitor;
 mod name;
 mod options;
 mod own_node;
+mod parent;
+mod permits;
+mod position;
 mod wait;
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::AtomicBool};
 
 use bytes::Bytes;
 use entry::Entry;
@@ -33,6 +39,8 @@ pub use holder::HolderInfo;
 pub(crate) use name::Label;
 pub use options::WaitEvent;
 pub(crate) use options::{Listeners, WaitMode, WaitOptions, wait_options_methods};
+use parent::ParentHint;
+pub(crate) use permits::Permits;
 use quorate::{Client, SessionId};
 pub(crate) use wait::acquire;
 
@@ -47,9 +55,18 @@ pub(crate) const REVOKE: &[u8] = b"__REVOKE__";
 #[derive(Debug, Clone)]
 pub(crate) struct WaitQueue {
     client: Client,
-    path: Arc<str>,
     label: Label,
     recipe: &'static str,
+    shared: Arc<Shared>,
+}
+
+/// The path of a queue, and what the clones of a handle have learned about it.
+#[derive(Debug)]
+struct Shared {
+    path: String,
+    parent: ParentHint,
+    /// Whether the last attempt to acquire without waiting failed.
+    was_busy: AtomicBool,
 }
 
 /// A holder of, or a waiter for, a lock or leadership.
@@ -90,7 +107,13 @@ impl WaitQueue {
     pub(crate) fn new(client: &Client, path: impl Into<String>, label: Label, recipe: &'static str) -> Result<Self> {
         let path = path.into();
         paths::validate(client, &path)?;
-        Ok(Self { client: client.clone(), path: path.into(), label, recipe })
+        let shared = Arc::new(Shared { path, parent: ParentHint::default(), was_busy: AtomicBool::new(false) });
+        Ok(Self { client: client.clone(), label, recipe, shared })
+    }
+
+    /// A handle to the same queue whose entries have another label.
+    pub(crate) fn with_label(&self, label: Label) -> Self {
+        Self { label, ..self.clone() }
     }
 
     pub(crate) fn client(&self) -> &Client {
@@ -103,7 +126,7 @@ impl WaitQueue {
     }
 
     pub(crate) fn path(&self) -> &str {
-        &self.path
+        &self.shared.path
     }
 
     fn recipe(&self) -> &'static str {
@@ -111,19 +134,28 @@ impl WaitQueue {
     }
 
     pub(crate) fn child(&self, name: &str) -> String {
-        paths::join(&self.path, name)
+        paths::join(self.path(), name)
+    }
+
+    /// The names of all children, in byte order.
+    async fn children(&self) -> quorate::Result<Vec<String>> {
+        Ok(self.client.children(self.path()).opt().await?.map(|list| list.names).unwrap_or_default())
+    }
+
+    /// Filters the names to contenders and sorts them into queue order.
+    pub(crate) fn in_order(&self, names: Vec<String>) -> Vec<String> {
+        self.label.in_order(names)
     }
 
     /// The contenders' node names, in queue order.
     pub(crate) async fn names(&self) -> quorate::Result<Vec<String>> {
-        let list = self.client.children(&self.path).opt().await?;
-        Ok(list.map(|list| Label::in_order(list.names)).unwrap_or_default())
+        Ok(self.in_order(self.children().await?))
     }
 
     /// Like [`WaitQueue::names`], with a linearizable read.
     pub(crate) async fn linearizable_names(&self) -> quorate::Result<Vec<String>> {
-        let list = self.client.children(&self.path).linearizable().opt().await?;
-        Ok(list.map(|list| Label::in_order(list.names)).unwrap_or_default())
+        let list = self.client.children(self.path()).linearizable().opt().await?;
+        Ok(list.map(|list| self.in_order(list.names)).unwrap_or_default())
     }
 
     /// The contenders and their data. Those that leave during the call are omitted.
@@ -148,11 +180,27 @@ impl WaitQueue {
         let node = self.client.get(&path).opt().await?;
         Ok(node.map(|node| Participant {
             path,
-            token: FencingToken(node.stat.czxid),
+            token: name::token_in(&name).unwrap_or(FencingToken(node.stat.czxid)),
             session: node.stat.ephemeral_owner,
             since_ms: node.stat.ctime_ms,
             data: Bytes::copy_from_slice(&node.data),
         }))
+    }
+
+    /// Deletes all nodes of a participant's entry, which are those that were created together.
+    pub(crate) async fn evict(&self, participant: &Participant) -> Result<()> {
+        let name = paths::name(&participant.path);
+        let mut nodes = vec![participant.path.clone()];
+        let others = self.children().await?.into_iter().filter(|other| name::may_share_entry(name, other));
+        for path in others.map(|other| self.child(&other)) {
+            if self.client.exists(&path).await?.is_some_and(|stat| stat.czxid == participant.token.0) {
+                nodes.push(path);
+            }
+        }
+        match entry::delete_nodes(&self.client, &nodes).await {
+            Ok(()) | Err(quorate::Error::NoNode { .. }) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Asks a contender to release. Succeeds if it has already left.

@@ -11,12 +11,22 @@
 //! | `latch-` | this crate's elections, Curator's `LeaderLatch` | `latch-` |
 //! | `__lock__` | kazoo's `Lock`, `WriteLock` and `Election` | `__lock__`; `WriteLock` also for `__rlock__` |
 //! | `__rlock__` | kazoo's `ReadLock` | `__lock__` |
-//! | `__WRIT__`, `__READ__` | Curator's `InterProcessReadWriteLock` | both of these |
+//! | `__WRIT__`, `__READ__` | this crate's `RwLock`, Curator's `InterProcessReadWriteLock` | both of these |
 //!
 //! This crate waits for all labels, and shows that with a [`EntryId`] in its names. A lock has a second node with kazoo's
 //! label, so that kazoo waits for it.
+//!
+//! The permits of a semaphore, labelled `lease-`, have a parent of their own and never share a queue with these.
 
 use uuid::{Builder, Uuid, Version};
+
+use super::FencingToken;
+
+/// The name of a node that an entry of `try_lock` creates in addition. A second such entry then fails atomically instead
+/// of joining the queue, so that clients which poll a lock cannot keep its queue from emptying.
+///
+/// Exclusion does not depend on this node. Every library ignores it or sorts it last.
+pub(super) const TRY_MARKER: &str = "_c_try__lock__9999999999";
 
 /// The part of a node name that precedes the sequence number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,8 +39,12 @@ impl Label {
     pub(crate) const LATCH: Self = Self("latch-");
     const KAZOO_LOCK: Self = Self("__lock__");
     const KAZOO_READ: Self = Self("__rlock__");
-    const WRITE: Self = Self("__WRIT__");
-    const READ: Self = Self("__READ__");
+    /// A writer of Curator's `InterProcessReadWriteLock`.
+    pub(crate) const WRITE: Self = Self("__WRIT__");
+    /// A reader of Curator's `InterProcessReadWriteLock`.
+    pub(crate) const READ: Self = Self("__READ__");
+    /// A permit of Curator's `InterProcessSemaphoreV2`.
+    pub(crate) const LEASE: Self = Self("lease-");
 
     const ALL: [Self; 6] = [Self::LOCK, Self::LATCH, Self::KAZOO_LOCK, Self::KAZOO_READ, Self::WRITE, Self::READ];
 
@@ -43,24 +57,44 @@ impl Label {
         self == Self::LOCK
     }
 
-    /// Returns a name's label and the offset of its sort key, or `None` if the child is not a contender.
+    /// Whether entries with this label hold together with other readers.
+    pub(crate) fn is_reader(self) -> bool {
+        self == Self::READ || self == Self::KAZOO_READ
+    }
+
+    /// Returns a name's label and its sort key, or `None` if the child is not a contender.
     ///
     /// The key is everything after the last label, compared bytewise. Sequence numbers that have wrapped around
     /// therefore sort first. That order is wrong, but it is the one that all other clients use.
-    fn of(name: &str) -> Option<(Self, usize)> {
-        let digits = name.bytes().rev().take_while(u8::is_ascii_digit).count();
-        if digits < 10 {
-            return None;
+    fn of(name: &str) -> Option<(Self, &str)> {
+        let (stem, digits) = split_sequence(name)?;
+        // The usual case needs no search, which matters in a long queue.
+        if let Some(label) = Self::ALL.into_iter().find(|label| stem.ends_with(label.0)) {
+            return Some((label, digits));
         }
-        let found = |label: Self| name.rfind(label.0).map(|at| (label, at + label.0.len()));
-        Self::ALL.into_iter().filter_map(found).max_by_key(|(_, key_at)| *key_at)
+        let found = |label: Self| name.rfind(label.0).map(|at| (label, &name[at + label.0.len()..]));
+        Self::ALL.into_iter().filter_map(found).min_by_key(|(_, key)| key.len())
     }
 
-    /// Filters the names to contenders and sorts them into queue order.
-    pub(crate) fn in_order(names: Vec<String>) -> Vec<String> {
-        let entries = names.into_iter().filter(|name| !is_second(name));
+    /// Returns the label and sort key of a child that represents an entry in a queue with this label.
+    pub(crate) fn contender(self, name: &str) -> Option<(Self, &str)> {
+        if self == Self::LEASE {
+            let key = &name[name.rfind(self.0)? + self.0.len()..];
+            return split_sequence(key).map(|_| (self, key));
+        }
+        Self::of(name).filter(|(label, _)| !is_auxiliary(name, *label))
+    }
+
+    /// Whether a node with this name is part of an entry of a lock or election.
+    pub(crate) fn is_in(name: &str) -> bool {
+        Self::of(name).is_some()
+    }
+
+    /// Filters the names to the contenders of a queue with this label, and sorts them into queue order.
+    pub(crate) fn in_order(self, names: Vec<String>) -> Vec<String> {
         // Compute each key once, because a long queue needs many comparisons.
-        let mut entries: Vec<_> = entries.filter_map(|name| Some((Self::of(&name)?.1, name))).collect();
+        let keyed = |name: String| Some((name.len() - self.contender(&name)?.1.len(), name));
+        let mut entries: Vec<_> = names.into_iter().filter_map(keyed).collect();
         // A stable sort, as in Curator.
         entries.sort_by(|(one_at, one), (other_at, other)| one[*one_at..].cmp(&other[*other_at..]));
         entries.into_iter().map(|(_, name)| name).collect()
@@ -71,15 +105,44 @@ impl Label {
         let Some((theirs, _)) = Self::of(name) else { return false };
         let counts_us = match theirs {
             Self::KAZOO_LOCK | Self::KAZOO_READ => self.is_seen_by_kazoo(),
+            Self::WRITE | Self::READ => self == Self::WRITE || self == Self::READ,
             theirs => theirs == self,
         };
-        !counts_us && !EntryId::is_in(name) && !is_second(name)
+        let is_compatible = self == Self::LEASE || (self.is_reader() && theirs.is_reader());
+        !counts_us && !is_compatible && !EntryId::is_in(name) && !is_auxiliary(name, theirs)
     }
 }
 
-/// Whether this is the second node of an entry, which is represented by its first.
-fn is_second(name: &str) -> bool {
-    name.starts_with(PREFIX) && matches!(Label::of(name), Some((Label::KAZOO_LOCK, _)))
+/// Splits a name before its sequence number, which has at least ten digits.
+fn split_sequence(name: &str) -> Option<(&str, &str)> {
+    let digits = name.bytes().rev().take_while(u8::is_ascii_digit).count();
+    (digits >= 10).then(|| name.split_at(name.len() - digits))
+}
+
+/// Whether this is an additional node of an entry, which is represented by its first.
+fn is_auxiliary(name: &str, label: Label) -> bool {
+    label == Label::KAZOO_LOCK && name.starts_with(PREFIX)
+}
+
+/// Returns the name of the read node that replaces the write node `name` in a downgrade.
+///
+/// It has the same sequence number, so it keeps the position. It includes the writer's fencing token, because its own
+/// `czxid` is higher than the tokens of the contenders behind it.
+pub(super) fn downgraded(name: &str, token: FencingToken) -> String {
+    name.replace(Label::WRITE.0, &format!("{token}-{}", Label::READ.0))
+}
+
+/// Returns the fencing token in a name that [`downgraded`] has made.
+pub(super) fn token_in(name: &str) -> Option<FencingToken> {
+    let rest = name.get(PREFIX.len() + 37..).filter(|_| EntryId::is_in(name))?;
+    rest.split_once("-__READ__")?.0.parse().ok().map(FencingToken)
+}
+
+/// Whether `other` can be another node of the entry whose first node is `first`.
+pub(super) fn may_share_entry(first: &str, other: &str) -> bool {
+    // Both forms of a UUID start with the same eight digits.
+    let start = ..PREFIX.len() + 8;
+    other != first && (other == TRY_MARKER || other.get(start) == first.get(start))
 }
 
 /// Curator's prefix for the ID of a protected node.
@@ -120,7 +183,7 @@ mod tests {
     use super::*;
 
     fn ordered(names: &[&str]) -> Vec<String> {
-        Label::in_order(names.iter().map(|name| (*name).to_owned()).collect())
+        Label::LOCK.in_order(names.iter().map(|name| (*name).to_owned()).collect())
     }
 
     #[test]
@@ -145,8 +208,8 @@ mod tests {
 
     #[test]
     fn the_last_label_counts() {
-        assert_eq!(Label::of("_c_x-lock-lock-0000000007"), Some((Label::LOCK, "_c_x-lock-lock-".len())));
-        assert_eq!(Label::of("_c_x-lock-a__lock__0000000007"), Some((Label::KAZOO_LOCK, "_c_x-lock-a__lock__".len())));
+        assert_eq!(Label::of("_c_x-lock-lock-0000000007"), Some((Label::LOCK, "0000000007")));
+        assert_eq!(Label::of("_c_x-lock-a__lock__0000000007"), Some((Label::KAZOO_LOCK, "0000000007")));
         assert_eq!(Label::of("no label 0000000007"), None);
     }
 
@@ -170,11 +233,22 @@ mod tests {
     #[test]
     fn children_that_do_not_contend_have_no_place() {
         let second = format!("{}0000000003", EntryId::new().second());
-        let names = ["stray", "lock-", "lock-123", "0000000001", "locks", "leases", &second];
+        let names = ["stray", "lock-", "lock-123", "0000000001", "locks", "leases", &second, TRY_MARKER];
 
         assert_eq!(ordered(&names), Vec::<String>::new());
         // A lease of kazoo's semaphore.
         assert_eq!(ordered(&["0a1b2c3d4e5f60718293a41234567890"]), Vec::<String>::new());
+    }
+
+    #[test]
+    fn a_downgraded_name_keeps_its_position_and_its_token() {
+        let writer = format!("{}__WRIT__0000000007", EntryId::new().first());
+
+        let reader = downgraded(&writer, FencingToken(42));
+
+        assert_eq!(Label::of(&reader), Some((Label::READ, "0000000007")));
+        assert_eq!((token_in(&reader), token_in(&writer)), (Some(FencingToken(42)), None));
+        assert_eq!(token_in(&writer.replace("__WRIT__", "__READ__")), None);
     }
 
     #[test]

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use quorate::LostReason;
+use quorate::{Client, LostReason};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, field};
 
-use super::WaitQueue;
 use crate::{Error, Result};
 
 /// A progress event of a contender that is waiting for a lock or leadership.
@@ -58,10 +57,12 @@ pub(crate) struct WaitOptions {
 }
 
 impl WaitOptions {
-    /// Runs `acquire` until it completes, times out or is cancelled. `recipe` labels the span.
+    /// Runs `acquire` until it completes, times out or is cancelled. `root` is the path that errors name, and
+    /// `recipe` labels the span.
     pub(crate) async fn run<T, Fut>(
         self,
-        queue: &WaitQueue,
+        client: &Client,
+        root: &str,
         recipe: &'static str,
         acquire: impl FnOnce(WaitMode, Listeners) -> Fut,
     ) -> Result<T>
@@ -69,7 +70,6 @@ impl WaitOptions {
         Fut: Future<Output = Result<Option<T>>>,
     {
         let Self { timeout, cancel, mut listeners } = self;
-        let root = queue.path();
         let span =
             tracing::debug_span!("quorate.lock.acquire", recipe, root, position = field::Empty, outcome = field::Empty);
         let record = span.clone();
@@ -82,7 +82,7 @@ impl WaitOptions {
         let timed = async {
             let acquired = acquire(mode, listeners);
             let granted = match timeout.filter(|_| mode == WaitMode::UntilGranted) {
-                Some(after) => queue.client().within(after, acquired).await.transpose()?.flatten(),
+                Some(after) => client.within(after, acquired).await.transpose()?.flatten(),
                 None => acquired.await?,
             };
             granted.ok_or_else(|| Error::Timeout { path: root.to_owned(), after: timeout.unwrap_or_default() })

@@ -1,9 +1,12 @@
-//! The watch on a contender's own node, while it waits and while it holds.
+//! The watch on a contender's own nodes, while it waits and while it holds.
 
-use futures_util::StreamExt;
+use futures_util::{
+    StreamExt,
+    stream::{SelectAll, select_all},
+};
 use quorate::{Client, DataEvent, Error, WatchStream};
 
-use super::{FencingToken, REVOKE};
+use super::{REVOKE, entry::Nodes};
 
 /// The state of the contender's node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,16 +19,17 @@ pub(super) enum NodeState {
     Revoked,
 }
 
+/// A watch that is set by the first call of [`OwnNode::next`].
+#[derive(Default)]
 pub(super) struct OwnNode {
-    /// `None` once the watch can report nothing more.
-    watch: Option<WatchStream<DataEvent>>,
-    token: FencingToken,
+    /// Empty once the watches can report nothing more.
+    watches: Option<SelectAll<WatchStream<DataEvent>>>,
     revoked: bool,
 }
 
 impl OwnNode {
-    pub(super) fn new(client: &Client, path: &str, token: FencingToken) -> Self {
-        Self { watch: Some(client.unowned().watch(path).data()), token, revoked: false }
+    pub(super) fn is_watching(&self) -> bool {
+        self.watches.is_some()
     }
 
     /// Whether [`NodeState::Revoked`] has been returned.
@@ -33,26 +37,24 @@ impl OwnNode {
         self.revoked
     }
 
-    /// Returns the current state on the first call, and then waits for each change. Never completes once the watch has
-    /// stopped; the caller detects session loss separately. Cancel safe.
-    pub(super) async fn next(&mut self) -> NodeState {
-        while let Some(watch) = &mut self.watch {
-            match watch.next().await {
-                Some(Ok(DataEvent::Value(node))) => {
-                    return match &*node.data {
-                        _ if node.stat.czxid != self.token.0 => NodeState::Deleted,
-                        REVOKE => {
-                            self.revoked = true;
-                            NodeState::Revoked
-                        }
-                        _ => NodeState::Present,
-                    };
+    /// Returns the current state of each node at first, and then waits for each change. Never completes once the watch
+    /// has stopped; the caller detects session loss separately. Cancel safe.
+    pub(super) async fn next(&mut self, client: &Client, nodes: &Nodes) -> NodeState {
+        let watch = |path: &String| client.unowned().watch(path).data();
+        let watches = self.watches.get_or_insert_with(|| select_all(nodes.essential().iter().map(watch)));
+        while let Some(event) = watches.next().await {
+            match event {
+                Ok(DataEvent::Value(node)) if node.stat.czxid != nodes.czxid => return NodeState::Deleted,
+                Ok(DataEvent::Value(node)) if node.data == REVOKE => {
+                    self.revoked = true;
+                    return NodeState::Revoked;
                 }
-                Some(Ok(DataEvent::Absent)) => return NodeState::Deleted,
+                Ok(DataEvent::Value(_)) => return NodeState::Present,
+                Ok(DataEvent::Absent) => return NodeState::Deleted,
                 // The ACL does not let this client read its own node. Listing the queue still shows whether it exists.
-                Some(Err(Error::NoAuth { .. })) | None => self.watch = None,
+                Err(Error::NoAuth { .. }) => watches.clear(),
                 // The watch retries after a backoff.
-                Some(Ok(_) | Err(_)) => {}
+                Ok(_) | Err(_) => {}
             }
         }
         std::future::pending().await

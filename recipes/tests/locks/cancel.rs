@@ -6,10 +6,11 @@ use std::{
     task::Poll,
 };
 
-use quorate_recipes::{Election, Mutex};
+use quorate::Client;
+use quorate_recipes::{Election, Mutex, RwLock, Semaphore, lock::Lock, lock_all};
 use tokio::sync::mpsc;
 
-use crate::support::{assert_line_is_empty, client, in_time, patient_ensemble, places};
+use crate::support::{assert_line_is_empty, children, client, in_time, patient_ensemble, places};
 
 const PATH: &str = "/locks/dropped";
 
@@ -132,4 +133,84 @@ async fn a_campaign_that_is_dropped_at_any_await_point_leaves_no_node() {
             break;
         }
     }
+}
+
+/// Drops the request after each number of polls, until it is granted or has nothing left to do but wait. Each time, the
+/// children of `parents` must return to what they were.
+async fn drop_at_each_await<G: Send + 'static>(client: &Client, parents: &[&str], request: impl Fn() -> Lock<G>) {
+    let nodes = async || {
+        in_time(client.janitor().idle()).await;
+        futures_util::future::join_all(parents.iter().map(|parent| children(client, parent))).await
+    };
+    let before = nodes().await;
+    for times in 0.. {
+        let (sender, mut events) = mpsc::channel(64);
+        let request = request().on_event(move |event| sender.try_send(event).unwrap());
+        let waiting = async {
+            events.recv().await.unwrap();
+            client.sync("/").await.unwrap();
+        };
+        let is_last = tokio::select! {
+            biased;
+            granted = polled_at_most(times, request.into_future()) => granted.map(Result::unwrap).is_some(),
+            () = waiting => true,
+        };
+        assert_eq!(nodes().await, before, "dropped after {times} polls");
+        if is_last {
+            return assert!(times > 1);
+        }
+    }
+}
+
+#[tokio::test]
+async fn readers_and_writers_that_are_dropped_at_any_await_point_leave_no_node() {
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let lock = RwLock::new(&client, PATH).unwrap();
+
+    for is_held in [false, true] {
+        let _guard = if is_held { Some(lock.write().await.unwrap()) } else { None };
+        drop_at_each_await(&client, &[PATH], || lock.read()).await;
+        drop_at_each_await(&client, &[PATH], || lock.write()).await;
+    }
+}
+
+#[tokio::test]
+async fn a_downgrade_that_is_dropped_at_any_await_point_leaves_no_node() {
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let lock = RwLock::new(&client, PATH).unwrap();
+
+    for times in 0.. {
+        let writer = lock.write().await.unwrap();
+        let is_done = in_time(polled_at_most(times, writer.downgrade())).await.map(Result::unwrap).is_some();
+        assert_line_is_empty(&client, PATH).await;
+        if is_done {
+            break;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_request_for_permits_that_is_dropped_at_any_await_point_leaves_no_node() {
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let semaphore = Semaphore::new(&client, PATH, 3).unwrap();
+    let parents = ["/locks/dropped/locks", "/locks/dropped/leases"];
+
+    drop_at_each_await(&client, &parents, || semaphore.acquire(2)).await;
+    let _held = semaphore.acquire(2).await.unwrap();
+    drop_at_each_await(&client, &parents, || semaphore.acquire(2)).await;
+}
+
+#[tokio::test]
+async fn a_request_for_several_locks_that_is_dropped_at_any_await_point_leaves_no_node() {
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let paths = ["/locks/a", "/locks/b"];
+    let mutexes = paths.map(|path| Mutex::new(&client, path).unwrap());
+
+    drop_at_each_await(&client, &paths, || lock_all(&mutexes)).await;
+    let _held = mutexes[1].lock().await.unwrap();
+    drop_at_each_await(&client, &paths, || lock_all(&mutexes)).await;
 }

@@ -2,12 +2,17 @@
 
 mod cancel;
 mod company;
+mod cost;
 mod election;
 mod exclusion;
 mod fallback;
 mod fence;
+mod inspect;
 mod lock;
 mod loss;
+mod multi;
 mod partitions;
 mod replaced;
+mod rw;
+mod semaphore;
 mod support;

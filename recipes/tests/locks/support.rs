@@ -3,7 +3,10 @@
 use std::{future::Future, time::Duration};
 
 use quorate::{Client, ClientBuilder, SessionState};
-use quorate_recipes::{HoldState, LockGuard, Mutex, lock::WaitEvent};
+use quorate_recipes::{
+    HoldState, LockGuard, Mutex,
+    lock::{Lock, WaitEvent},
+};
 use quorate_sidecar::testing::TestEnsemble;
 use tokio::{sync::mpsc, task::JoinHandle, time::timeout};
 
@@ -60,25 +63,31 @@ pub(crate) async fn assert_line_is_empty(client: &Client, path: &str) {
 }
 
 /// One that waits for a lock, in a task.
-pub(crate) struct Waiter {
-    pub(crate) task: JoinHandle<quorate_recipes::Result<LockGuard>>,
+pub(crate) struct Waiter<G = LockGuard> {
+    pub(crate) task: JoinHandle<quorate_recipes::Result<G>>,
     pub(crate) events: mpsc::Receiver<WaitEvent>,
 }
 
 impl Waiter {
     /// Returns once it stands in the line, behind somebody.
     pub(crate) async fn queued(client: &Client, path: &str) -> Self {
-        let mutex = Mutex::new(client, path).unwrap();
+        Self::of(Mutex::new(client, path).unwrap().lock()).await
+    }
+}
+
+impl<G: Send + 'static> Waiter<G> {
+    /// Starts the request, and returns once it has to wait.
+    pub(crate) async fn of(lock: Lock<G>) -> Self {
         // No test makes as many events as there is room for.
         let (tell, mut events) = mpsc::channel(64);
-        let lock = mutex.lock().on_event(move |event| tell.try_send(event).unwrap());
+        let lock = lock.on_event(move |event| tell.try_send(event).unwrap());
         let task = tokio::spawn(lock.into_future());
         let first = in_time(events.recv()).await.unwrap();
         assert!(matches!(first, WaitEvent::Queued { position: 1.. }), "{first:?}");
         Self { task, events }
     }
 
-    pub(crate) async fn granted(self) -> (LockGuard, Vec<WaitEvent>) {
+    pub(crate) async fn granted(self) -> (G, Vec<WaitEvent>) {
         let Self { task, mut events } = self;
         let guard = in_time(task).await.unwrap().unwrap();
         let mut told = Vec::new();

@@ -1,0 +1,194 @@
+//! Shows who holds and who waits for any lock or election, and evicts them. This is meant for operators' tools, which do
+//! not know in advance which recipe uses a path.
+//!
+//! ```
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let ensemble = quorate_sidecar::testing::TestEnsemble::start(1).await?;
+//! # let client = quorate::Client::builder(ensemble.endpoints()).connect().await?;
+//! use quorate_recipes::{Mutex, inspect};
+//!
+//! let guard = Mutex::new(&client, "/locks/report")?.lock().await?;
+//! assert_eq!(inspect::lock_path(guard.path()), Some("/locks/report"));
+//!
+//! let queue = inspect::read(&client, "/locks/report").await?.expect("it has a holder");
+//! assert_eq!(queue.kind, inspect::Kind::Mutex);
+//!
+//! inspect::evict(&client, "/locks/report", queue.entries[0].participant.token).await?;
+//! guard.lost().await;
+//! # client.close(std::time::Duration::from_secs(5)).await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! The contenders of Curator and kazoo are included, except those of kazoo's semaphore.
+
+use futures_util::future::try_join;
+use quorate::Client;
+
+use crate::{
+    FencingToken, Participant, Result, paths,
+    queue::{Label, Permits, WaitQueue},
+};
+
+/// The recipe that uses a path, as far as its nodes show.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Kind {
+    /// An exclusive lock. Jobs, elections with [`Layout::Selector`](crate::election::Layout::Selector), Curator's
+    /// `LeaderSelector`, and kazoo's `WriteLock` and `Election` have the same nodes.
+    Mutex,
+    /// An election with the default layout, or Curator's `LeaderLatch`.
+    Election,
+    /// A read-write lock.
+    ReadWriteLock,
+    /// A semaphore.
+    Semaphore,
+}
+
+impl Kind {
+    /// Returns `mutex`, `election`, `read-write-lock` or `semaphore`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Mutex => "mutex",
+            Self::Election => "election",
+            Self::ReadWriteLock => "read-write-lock",
+            Self::Semaphore => "semaphore",
+        }
+    }
+}
+
+/// What a contender holds or waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Access {
+    /// A mutex, a write lock or the leadership.
+    Exclusive,
+    /// A read lock.
+    Shared,
+    /// This many permits. Only the first waiter has published its number; the others are reported as 1.
+    Permits(usize),
+}
+
+/// The contenders of a lock or election.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Queue {
+    /// The path of the lock or election.
+    pub path: String,
+    /// The recipe that uses the path.
+    pub kind: Kind,
+    /// The holders, followed by the waiters in order of arrival. Never empty.
+    pub entries: Vec<Entry>,
+}
+
+/// One contender of a [`Queue`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Entry {
+    /// Its node, fencing token, session, creation time and data. A waiter for a semaphore gets a new token when it is
+    /// granted.
+    pub participant: Participant,
+    /// What it holds or waits for.
+    pub access: Access,
+    /// Whether it holds rather than waits.
+    pub is_holder: bool,
+}
+
+/// Returns the path to [`read`] for the lock or election that a node belongs to, or `None` if the node's name is not a
+/// contender's. This does no I/O.
+pub fn lock_path(node: &str) -> Option<&str> {
+    let (parent, name) = (paths::parent(node), paths::name(node));
+    if paths::name(parent) == Permits::LEASES && Label::LEASE.contender(name).is_some() {
+        return Some(paths::parent(parent));
+    }
+    Label::is_in(name).then_some(parent)
+}
+
+/// Reads the queue of the lock or election at `path`. Returns `None` if it has no contenders.
+///
+/// For the `locks` or `leases` child of a semaphore, this returns the semaphore, so [`Queue::path`] can differ from
+/// `path`. The result reflects every earlier write. It is not an atomic snapshot: contenders that leave during the call
+/// are omitted.
+///
+/// # Errors
+///
+/// Returns [`Error::Client`](crate::Error::Client) if `path` is invalid or a read fails.
+///
+/// # Cancel safety
+///
+/// This function is cancel safe.
+pub async fn read(client: &Client, path: &str) -> Result<Option<Queue>> {
+    let queue = WaitQueue::new(client, path, Label::LOCK, "lock")?;
+    if [Permits::WAITERS, Permits::LEASES].contains(&paths::name(path))
+        && let Some(semaphore) = read_semaphore(client, paths::parent(path)).await?
+    {
+        return Ok(Some(semaphore));
+    }
+    let participants = queue.participants().await?;
+    if participants.is_empty() {
+        return read_semaphore(client, path).await;
+    }
+    let mut kind = Kind::Mutex;
+    let mut only_readers = true;
+    let mut entries = Vec::new();
+    for participant in participants {
+        let label = Label::LOCK.contender(paths::name(&participant.path)).map_or(Label::LOCK, |(label, _)| label);
+        if label.is_reader() || label == Label::WRITE {
+            kind = Kind::ReadWriteLock;
+        } else if label == Label::LATCH && entries.is_empty() {
+            kind = Kind::Election;
+        }
+        only_readers &= label.is_reader();
+        let access = if label.is_reader() { Access::Shared } else { Access::Exclusive };
+        entries.push(Entry { participant, access, is_holder: entries.is_empty() || only_readers });
+    }
+    Ok(Some(Queue { path: path.to_owned(), kind, entries }))
+}
+
+async fn read_semaphore(client: &Client, path: &str) -> Result<Option<Queue>> {
+    let permits = Permits::new(client, path)?;
+    // Without this node, `locks` is an ordinary mutex.
+    if client.exists(permits.leases.path()).linearizable().await?.is_none() {
+        return Ok(None);
+    }
+    let (waiters, leases) = try_join(permits.waiters.participants(), permits.leases.participants()).await?;
+    // The permits of one request are created together.
+    let holder = |permits: &[Participant]| Entry {
+        participant: permits[0].clone(),
+        access: Access::Permits(permits.len()),
+        is_holder: true,
+    };
+    let mut entries: Vec<_> = leases.chunk_by(|one, other| one.token == other.token).map(holder).collect();
+    for (index, participant) in waiters.into_iter().enumerate() {
+        // The first waiter has already created the permits that it is waiting for.
+        let is_pending = |last: &mut Entry| {
+            index == 0 && last.participant.session == participant.session && last.participant.token > participant.token
+        };
+        let access = entries.pop_if(is_pending).map_or(Access::Permits(1), |pending| pending.access);
+        entries.push(Entry { participant, access, is_holder: false });
+    }
+    Ok((!entries.is_empty()).then(|| Queue { path: path.to_owned(), kind: Kind::Semaphore, entries }))
+}
+
+/// Deletes the entry with this fencing token from the queue at `path`, and returns it. Returns `None` if there is no such
+/// entry, so a later holder is never evicted by mistake.
+///
+/// The next waiter is granted immediately, possibly before the evicted holder has stopped. That holder loses its lock
+/// with [`LostReason::NodeDeleted`](crate::LostReason::NodeDeleted); holders that use Curator or kazoo are not notified.
+/// An evicted waiter rejoins the queue at the back.
+///
+/// # Errors
+///
+/// Returns [`Error::Client`](crate::Error::Client) if `path` is invalid or a request fails.
+///
+/// # Cancel safety
+///
+/// If the future is dropped after its first poll, the entry may or may not be deleted.
+pub async fn evict(client: &Client, path: &str, token: FencingToken) -> Result<Option<Entry>> {
+    let entries = read(client, path).await?.map(|queue| queue.entries).unwrap_or_default();
+    let Some(entry) = entries.into_iter().find(|entry| entry.participant.token == token) else { return Ok(None) };
+    let queue = WaitQueue::new(client, paths::parent(&entry.participant.path), Label::LOCK, "lock")?;
+    queue.evict(&entry.participant).await?;
+    Ok(Some(entry))
+}

@@ -1,0 +1,153 @@
+//! Acquires several mutexes together.
+
+use std::ops::Deref;
+
+use bytes::Bytes;
+use futures_util::future::{join_all, select_all};
+use quorate::LostReason;
+
+use super::{Lock, Mutex, acquire::Target};
+use crate::{
+    FencingToken, Hold, Result, paths,
+    queue::{Listeners, OwnedHold, WaitEvent, WaitMode, WaitQueue, acquire},
+};
+
+/// Requests several mutexes, and grants all of them or none.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let ensemble = quorate_sidecar::testing::TestEnsemble::start(1).await?;
+/// # let client = quorate::Client::builder(ensemble.endpoints()).connect().await?;
+/// use quorate_recipes::{Mutex, lock_all};
+///
+/// let from = Mutex::new(&client, "/locks/accounts/17")?;
+/// let to = Mutex::new(&client, "/locks/accounts/4")?;
+///
+/// let guard = lock_all([&from, &to]).await?;
+/// assert_ne!(guard.token_of(&from), guard.token_of(&to));
+/// guard.scope(async { println!("transferring") }).await?;
+/// guard.release().await?;
+/// # client.close(std::time::Duration::from_secs(5)).await?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// The mutexes are acquired in the order of their paths, so two calls cannot deadlock. A path that occurs twice is
+/// acquired once. A timeout applies to the whole request, and a request that fails releases what it has acquired. If a
+/// lock is lost while the request waits for a later one, the request starts over.
+///
+/// See [`Lock`] for options, errors and cancel safety. The request fails with [`quorate::Error::BadArguments`] if there
+/// is no mutex, or if the mutexes belong to different clients or namespaces.
+pub fn lock_all<'a>(mutexes: impl IntoIterator<Item = &'a Mutex>) -> Lock<MultiGuard> {
+    Lock::new(target(mutexes.into_iter().map(|mutex| mutex.queue.clone()).collect()))
+}
+
+/// Like [`lock_all`], but returns `None` if any of the mutexes has a holder or a waiter.
+///
+/// # Errors
+///
+/// Returns [`Error::Client`](crate::Error::Client) if the mutexes are not valid for [`lock_all`] or a request fails.
+///
+/// # Cancel safety
+///
+/// This function is cancel safe. If the future is dropped, any nodes it created are deleted in the background.
+pub async fn try_lock_all<'a>(mutexes: impl IntoIterator<Item = &'a Mutex>) -> Result<Option<MultiGuard>> {
+    lock_all(mutexes).try_once().await
+}
+
+/// A guard for several mutexes, returned by [`lock_all`]. Dropping it releases all of them.
+///
+/// It dereferences to a [`Hold`] that is lost as soon as any of the locks is, and whose [`fenced`](Hold::fenced) writes
+/// check all of them. The other locks stay acquired until the guard is dropped.
+///
+/// Each lock has its own fencing token; see [`MultiGuard::token_of`]. [`Hold::token`], [`Hold::path`] and
+/// [`Hold::check_op`] refer to the lock whose path sorts first.
+#[derive(Debug)]
+#[must_use = "dropping the guard releases the locks"]
+pub struct MultiGuard {
+    /// In the order of their paths. Never empty.
+    holds: Vec<OwnedHold>,
+}
+
+impl MultiGuard {
+    /// Returns the fencing token for the resource that `mutex` protects, or `None` if the guard does not include it.
+    pub fn token_of(&self, mutex: &Mutex) -> Option<FencingToken> {
+        self.holds.iter().find(|hold| paths::parent(hold.path()) == mutex.path()).map(|hold| hold.token())
+    }
+
+    /// Releases all locks and waits for the ensemble to confirm it.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Lost`](crate::Error::Lost) if any lock had already been lost. After any error, the remaining
+    /// locks are released in the background.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the future is dropped, the release continues in the background.
+    pub async fn release(self) -> Result<()> {
+        // In reverse, so that the error names the lock that was lost rather than the one that stands for all.
+        join_all(self.holds.iter().rev().map(|hold| hold.release())).await.into_iter().collect()
+    }
+}
+
+impl Deref for MultiGuard {
+    type Target = Hold;
+
+    fn deref(&self) -> &Hold {
+        &self.holds[0]
+    }
+}
+
+fn target(mut queues: Vec<WaitQueue>) -> Result<Target<MultiGuard>> {
+    let invalid = |message: String| Err(quorate::Error::BadArguments { message }.into());
+    let Some(first) = queues.first().cloned() else {
+        return invalid("cannot lock an empty list of mutexes; pass at least one".into());
+    };
+    if let Some(other) = queues.iter().find(|queue| !queue.client().same_scope(first.client())) {
+        let (one, other) = (first.path(), other.path());
+        return invalid(format!("cannot lock {one} together with {other}; create both with one client and namespace"));
+    }
+    queues.sort_by(|one, other| one.path().cmp(other.path()));
+    queues.dedup_by(|one, other| one.path() == other.path());
+    let paths = queues.iter().map(WaitQueue::path).collect::<Vec<_>>().join(", ");
+    Ok(Target::new(first.client(), &paths, "mutex", |data, mode, listeners| acquire_all(queues, data, mode, listeners)))
+}
+
+async fn acquire_all(
+    queues: Vec<WaitQueue>,
+    data: Bytes,
+    mode: WaitMode,
+    mut listeners: Listeners,
+) -> Result<Option<MultiGuard>> {
+    let mut holds = Vec::new();
+    while let Some(queue) = queues.get(holds.len()) {
+        let next = tokio::select! {
+            biased;
+            reason = any_lost(&holds) => Err(reason),
+            next = acquire(queue, data.clone(), mode, &mut listeners) => Ok(next?),
+        };
+        match next {
+            Ok(Some(hold)) => holds.push(hold),
+            Err(reason) if mode == WaitMode::UntilGranted => {
+                holds.clear();
+                listeners.notify(WaitEvent::Requeued { reason });
+            }
+            Ok(None) | Err(_) => {
+                // Wait, so that the caller's next attempt does not find its own nodes. The janitor retries failures.
+                join_all(holds.iter().map(|hold| hold.release())).await;
+                return Ok(None);
+            }
+        }
+    }
+    holds[0].link(holds[1..].iter().map(|hold| hold.handle()).collect());
+    Ok(Some(MultiGuard { holds }))
+}
+
+async fn any_lost(holds: &[OwnedHold]) -> LostReason {
+    if holds.is_empty() {
+        return std::future::pending().await;
+    }
+    select_all(holds.iter().map(|hold| Box::pin(hold.lost()))).await.0
+}

@@ -1,0 +1,99 @@
+//! The counting semaphore.
+
+use quorate::Client;
+
+use super::{Lock, LockGuard, acquire::Target};
+use crate::{Error, Result, paths, queue::Permits};
+
+/// The most permits in one request. Each is a node, and all are created in one transaction.
+const COUNT_MAX: usize = 1000;
+
+/// A fair distributed semaphore, which limits how many permits are held at the same time.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let ensemble = quorate_sidecar::testing::TestEnsemble::start(1).await?;
+/// # let client = quorate::Client::builder(ensemble.endpoints()).connect().await?;
+/// use quorate_recipes::Semaphore;
+///
+/// let exports = Semaphore::new(&client, "/locks/exports", 3)?;
+/// let large = exports.acquire(2).await?;
+/// assert!(exports.try_acquire(2).await?.is_none());
+///
+/// let small = exports.acquire(1).await?;
+/// large.release().await?;
+/// # drop(small);
+/// # client.close(std::time::Duration::from_secs(5)).await?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// A request gets all of its permits or none. Waiters are granted in order of arrival, so a large request is not starved
+/// by small ones. A task that holds permits and requests more can therefore deadlock; request all of them at once.
+///
+/// The limit is not stored in the ensemble. **All clients must use the same limit**, or the highest one applies.
+///
+/// The node layout is that of Curator's `InterProcessSemaphoreV2`, with which the semaphore can share a path. It does
+/// not exclude a [`Mutex`](crate::Mutex) or [`RwLock`](crate::RwLock) at the same path.
+#[derive(Debug, Clone)]
+pub struct Semaphore {
+    permits: Permits,
+    limit: usize,
+}
+
+impl Semaphore {
+    /// Creates a handle to the semaphore at `path`, which has `limit` permits. This sends no request.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `path` is not a valid absolute path, or if `limit` is zero.
+    pub fn new(client: &Client, path: impl Into<String>, limit: usize) -> Result<Self> {
+        let path = path.into();
+        if limit == 0 {
+            let message = format!("cannot create semaphore {path} with 0 permits; use a limit of at least 1");
+            return Err(quorate::Error::BadArguments { message }.into());
+        }
+        Ok(Self { permits: Permits::new(client, &path)?, limit })
+    }
+
+    /// Returns the path of the semaphore.
+    pub fn path(&self) -> &str {
+        paths::parent(self.permits.leases.path())
+    }
+
+    /// Returns the total number of permits.
+    pub fn limit(&self) -> usize {
+        self.limit
+    }
+
+    /// Requests `count` permits, which one guard holds and releases together. See [`Lock`] for options, errors and
+    /// cancel safety.
+    ///
+    /// The request fails with [`quorate::Error::BadArguments`] if `count` is zero, or exceeds the limit or 1,000.
+    pub fn acquire(&self, count: usize) -> Lock {
+        let (path, limit, most) = (self.path(), self.limit, self.limit.min(COUNT_MAX));
+        if !(1..=most).contains(&count) {
+            let message = format!("cannot acquire {count} permits of {path}; request from 1 to {most}");
+            return Lock::new(Err(Error::Client(quorate::Error::BadArguments { message })));
+        }
+        let permits = self.permits.clone();
+        let acquire = move |data, mode, mut listeners| async move {
+            Ok(permits.acquire((count, limit), data, mode, &mut listeners).await?.map(LockGuard::new))
+        };
+        Lock::new(Ok(Target::new(self.permits.leases.client(), path, "semaphore", acquire)))
+    }
+
+    /// Acquires `count` permits if they are free and no waiter needs them, and returns `None` otherwise.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Client`] if `count` is invalid or a request fails.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the future is dropped, any nodes it created are deleted in the background.
+    pub async fn try_acquire(&self, count: usize) -> Result<Option<LockGuard>> {
+        self.acquire(count).try_once().await
+    }
+}

@@ -1,0 +1,40 @@
+//! Turns the hold of a writer into that of a reader, without letting another writer in.
+
+use bytes::Bytes;
+use quorate::{CreateMode, Release};
+
+use super::{Entry, Hold, HoldState, OwnedHold, WaitQueue, entry::Nodes, name, own_node::OwnNode};
+use crate::{Error, Result, paths};
+
+impl OwnedHold {
+    /// Atomically replaces a write node by a read node at the same position in `readers`.
+    ///
+    /// Cancel safe: after an error, or if the future is dropped, both nodes are deleted in the background.
+    pub(crate) async fn downgrade(self, readers: &WaitQueue, data: Bytes) -> Result<Self> {
+        self.check()?;
+        let (client, write) = (readers.client(), self.path());
+        let read = readers.child(&name::downgraded(paths::name(write), self.token()));
+        // End this hold first, so that its monitor does not report the deletion as a loss.
+        self.finish(HoldState::Released);
+        let release = self.inner.release.lock().take().ok_or_else(|| self.lost_with_node())?;
+        let release = release.instead(Release::node(write).and(Release::node(&read)));
+        let states = client.states();
+        let czxid = match client.txn().delete(write).create(&read, data).mode(CreateMode::Ephemeral).await {
+            Ok(results) => results.stat(1)?.czxid,
+            Err(quorate::Error::Txn { index: 0, source }) if matches!(*source, quorate::Error::NoNode { .. }) => {
+                return Err(self.lost_with_node());
+            }
+            Err(quorate::Error::SessionLost { reason, .. }) => return Err(self.lost_for(reason)),
+            Err(quorate::Error::Txn { source, .. }) => return Err(Error::Client(*source)),
+            Err(error) => return Err(error.into()),
+        };
+        let nodes = Nodes::single(read, czxid);
+        let (release, session, own) = (release.instead(nodes.release()), self.session().clone(), OwnNode::default());
+        let entry = Entry { nodes, token: self.token(), limit: None, session, states, own, release, seen: None };
+        let reader = Hold::grant(readers, entry);
+        if self.inner.revocation.is_cancelled() {
+            reader.on_revocation();
+        }
+        reader.check().map(|()| reader)
+    }
+}

@@ -1,0 +1,61 @@
+//! The task that keeps the state of a hold up to date.
+//!
+//! It exits when the hold is over. It is spawned on the client, so closing the client waits for it.
+
+use std::{pin::pin, time::Duration};
+
+use quorate::{LostReason, SessionState, StateStream};
+
+use super::{
+    Hold, HoldState, WaitQueue,
+    own_node::{NodeState, OwnNode},
+};
+use crate::session::next_change;
+
+/// The delay before a holder that did not have to wait watches its own node. Shorter holds cost no extra request.
+const WATCH_DELAY: Duration = Duration::from_millis(20);
+
+/// Updates the hold's state until it is over.
+pub(super) async fn monitor(hold: Hold, queue: WaitQueue, mut own: OwnNode, mut states: StateStream) {
+    let (client, session) = (hold.client(), hold.session());
+    let mut over = pin!(hold.inner.over.cancelled());
+    let mut closing = pin!(async { client.shutdown_token().cancelled_owned().await });
+    let mut lost = pin!(async { session.lost().await });
+    let mut disregarded = pin!(queue.disregarded());
+    let mut watch_delay = pin!(async { client.sleep(WATCH_DELAY).await });
+    let mut is_watching = own.is_watching();
+    loop {
+        tokio::select! {
+            biased;
+            () = &mut over => return,
+            reason = &mut lost => return hold.finish(HoldState::Lost(reason)),
+            // Closing the client waits for this task, and then for the janitor.
+            () = &mut closing => {
+                hold.finish(HoldState::Lost(LostReason::ClientClosed));
+                return hold.release_in_background();
+            }
+            () = &mut watch_delay, if !is_watching => is_watching = true,
+            state = own.next(client, &hold.inner.nodes), if is_watching => match state {
+                NodeState::Present => {}
+                NodeState::Deleted => return hold.finish(HoldState::Lost(LostReason::NodeDeleted)),
+                NodeState::Revoked => hold.on_revocation(),
+            },
+            other = &mut disregarded => {
+                tracing::error!(path = hold.path(), other, "giving up the lock or leadership because an incompatible \
+                    contender ignores it; give each kind of lock or election its own path");
+                return hold.finish(HoldState::Lost(LostReason::Disregarded));
+            }
+            change = next_change(&mut states) => match change.to {
+                SessionState::Suspended { .. } => {
+                    hold.step(HoldState::Suspended { until: session.lease_until() });
+                }
+                SessionState::Connected { .. } => {
+                    hold.step(HoldState::Held);
+                    // Read the node again rather than rely on the restored watch alone.
+                    own = OwnNode::default();
+                }
+                _ => {}
+            },
+        }
+    }
+}

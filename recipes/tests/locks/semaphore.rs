@@ -1,0 +1,111 @@
+//! The semaphore.
+
+use std::{
+    sync::atomic::{AtomicUsize, Ordering},
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use quorate_recipes::{Error, LostReason, Semaphore, lock::WaitEvent};
+
+use crate::support::{Waiter, assert_line_is_empty, children, client, expire, in_time, patient_ensemble};
+
+const PATH: &str = "/locks/exports";
+const LEASES: &str = "/locks/exports/leases";
+
+#[tokio::test]
+async fn a_large_request_gets_all_its_permits_before_a_later_small_one() {
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let semaphore = Semaphore::new(&client, PATH, 3).unwrap();
+    let (first, second) = (semaphore.acquire(1).await.unwrap(), semaphore.acquire(1).await.unwrap());
+
+    let mut large = Waiter::of(semaphore.acquire(3)).await;
+    assert!(semaphore.try_acquire(1).await.unwrap().is_none(), "the free permit is the waiter's");
+    let small = Waiter::of(semaphore.acquire(1)).await;
+    second.release().await.unwrap();
+    in_time(large.events.recv()).await.unwrap();
+    assert!(!large.task.is_finished() && !small.task.is_finished());
+
+    first.release().await.unwrap();
+    let (large, _) = large.granted().await;
+    assert!(!small.task.is_finished());
+    let token = large.token();
+    large.release().await.unwrap();
+    assert!(small.granted().await.0.token() > token);
+    assert_line_is_empty(&client, LEASES).await;
+    assert_line_is_empty(&client, "/locks/exports/locks").await;
+}
+
+#[tokio::test]
+async fn concurrent_requests_never_exceed_the_limit_or_deadlock() {
+    let ensemble = patient_ensemble(3).await;
+    let in_use = AtomicUsize::new(0);
+    let work = async |count: usize| {
+        let client = client(&ensemble).await;
+        let semaphore = Semaphore::new(&client, PATH, 4).unwrap();
+        for _ in 0..10 {
+            let guard = semaphore.acquire(count).await.unwrap();
+            assert!(in_use.fetch_add(count, Ordering::SeqCst) + count <= 4);
+            guard.verify().await.unwrap();
+            in_use.fetch_sub(count, Ordering::SeqCst);
+        }
+    };
+
+    in_time(join_all([1, 1, 2, 3, 3].map(work))).await;
+}
+
+#[tokio::test]
+async fn concurrent_attempts_get_exactly_the_free_permits() {
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let semaphore = Semaphore::new(&client, PATH, 3).unwrap();
+
+    let attempts = in_time(join_all((0..8).map(|_| semaphore.try_acquire(1)))).await;
+
+    assert_eq!(attempts.iter().filter(|attempt| matches!(attempt, Ok(Some(_)))).count(), 3);
+    assert_eq!(children(&client, LEASES).await.len(), 3);
+}
+
+#[tokio::test]
+async fn losing_any_permit_loses_all_of_them() {
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let guard = Semaphore::new(&client, PATH, 3).unwrap().acquire(3).await.unwrap();
+
+    client.delete(&format!("{LEASES}/{}", children(&client, LEASES).await[1])).await.unwrap();
+
+    assert_eq!(in_time(guard.lost()).await, LostReason::NodeDeleted);
+    crate::support::eventually("the others are deleted", async || children(&client, LEASES).await.is_empty()).await;
+}
+
+#[tokio::test]
+async fn a_waiter_outlasts_its_session_and_a_timeout_leaves_no_permit() {
+    let ensemble = patient_ensemble(1).await;
+    let (one, other) = (client(&ensemble).await, client(&ensemble).await);
+    let held = Semaphore::new(&one, PATH, 2).unwrap().acquire(1).await.unwrap();
+    let semaphore = Semaphore::new(&other, PATH, 2).unwrap();
+    let late = semaphore.acquire(2).timeout(Duration::from_millis(50)).await;
+    assert!(matches!(late, Err(Error::Timeout { path, .. }) if path == PATH));
+    in_time(other.janitor().idle()).await;
+    assert_eq!(children(&one, LEASES).await.len(), 1);
+
+    let mut waiter = Waiter::of(semaphore.acquire(2)).await;
+    expire(&ensemble, &other).await;
+    while !matches!(in_time(waiter.events.recv()).await.unwrap(), WaitEvent::Requeued { .. }) {}
+    held.release().await.unwrap();
+
+    waiter.granted().await.0.verify().await.unwrap();
+}
+
+#[tokio::test]
+async fn counts_that_can_never_be_granted_are_rejected() {
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    assert!(Semaphore::new(&client, PATH, 0).is_err() && Semaphore::new(&client, "exports", 1).is_err());
+
+    for (limit, count) in [(3, 0), (3, 4), (usize::MAX, 1001)] {
+        let error = Semaphore::new(&client, PATH, limit).unwrap().acquire(count).await.unwrap_err();
+        assert!(error.to_string().contains(&format!("cannot acquire {count} permits of {PATH}")), "{error}");
+    }
+}
