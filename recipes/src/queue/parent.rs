@@ -59,7 +59,7 @@ impl WaitQueue {
                 async { if round == 0 && hint.should_create(now) { Some(create_parent().await) } else { None } };
             let txn = ops.iter().cloned().fold(client.txn(), quorate::Txn::op);
             // Requests are sent in the order in which they are first polled.
-            let (parent, results, children) = join3(parent, txn.commit(), self.children()).await;
+            let (parent, results, children) = client.pipeline(join3(parent, txn.commit(), self.children())).await;
             is_parent_new |= matches!(parent, Some(Ok(_)));
             match results {
                 Ok(results) => {

@@ -16,7 +16,7 @@ async fn commits<T>(client: &Client, work: impl Future<Output = T>) -> (T, u64) 
 }
 
 /// Requests that are sent in sequence can never share a log entry, so one entry also proves one round trip for the
-/// writes. Pipelined requests can be split by a thread switch, so the lowest of several counts is the one that matters.
+/// writes. Pipelined requests are occasionally split, for example by a heartbeat, so this checks the median.
 #[tokio::test]
 async fn an_uncontended_lock_takes_one_commit_whether_or_not_its_key_exists() {
     let ensemble = patient_ensemble(1).await;
@@ -37,7 +37,8 @@ async fn an_uncontended_lock_takes_one_commit_whether_or_not_its_key_exists() {
             released.unwrap();
             counts.push((to_acquire, to_release));
         }
-        assert_eq!(counts.iter().min(), Some(&(1, 1)), "exists: {exists}, tries: {tries}, {counts:?}");
+        counts.sort_unstable();
+        assert_eq!(counts[counts.len() / 2], (1, 1), "exists: {exists}, tries: {tries}, {counts:?}");
     }
 }
 

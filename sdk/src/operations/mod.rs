@@ -12,7 +12,7 @@ use self::{
     txn::Txn,
     watch::WatchBuilder,
 };
-use crate::{client::Client, error::Result, model::acl::Acl};
+use crate::{client::Client, error::Result, model::acl::Acl, runtime::wake_batcher::defer_wakes};
 
 pub(crate) mod call;
 pub(crate) mod children;
@@ -156,5 +156,25 @@ impl Client {
     /// Starts building an atomic transaction. See [`Txn`].
     pub fn txn(&self) -> Txn {
         Txn::new(self.clone())
+    }
+
+    /// Runs a future that starts several requests at once, and sends them together.
+    ///
+    /// Otherwise the first request can leave while the others are still being queued. Writes that are sent together
+    /// usually share one commit. They are not atomic; use [`Client::txn`] for that. `requests` must not block its thread.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
+    /// let both = async { tokio::try_join!(client.set("/a", "1"), client.set("/b", "2")) };
+    /// client.pipeline(both).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe if `requests` is.
+    pub async fn pipeline<T>(&self, requests: impl Future<Output = T>) -> T {
+        let mut requests = std::pin::pin!(requests);
+        std::future::poll_fn(|cx| defer_wakes(|| requests.as_mut().poll(cx))).await
     }
 }

@@ -11,6 +11,7 @@
 //! nothing is delayed.
 
 use std::{
+    cell::RefCell,
     future::poll_fn,
     mem,
     panic::{AssertUnwindSafe, catch_unwind},
@@ -235,13 +236,13 @@ impl CallWaker {
 
     /// Wakes the stream that sends the request, either now or on the next poll, which this schedules.
     pub(crate) fn wake_stream(&mut self, stream: Waker, cx: &Context<'_>) {
-        let Some((batcher, _)) = self.route() else { return stream.wake() };
+        let Some((batcher, _)) = self.route() else { return wake_or_defer(stream) };
         match batcher.hold(stream) {
             Ok(()) => {
                 self.is_holding = true;
                 cx.waker().wake_by_ref();
             }
-            Err(stream) => stream.wake(),
+            Err(stream) => wake_or_defer(stream),
         }
     }
 
@@ -264,6 +265,33 @@ impl CallWaker {
         }
         &self.last.as_ref().expect("it was set").1
     }
+}
+
+thread_local! {
+    /// The streams to wake when [`defer_wakes`] returns, while this thread is inside it.
+    static DEFERRED: RefCell<Option<Vec<Waker>>> = const { RefCell::new(None) };
+}
+
+/// Runs `queue_requests`, and only then wakes the streams that send them.
+pub(crate) fn defer_wakes<T>(queue_requests: impl FnOnce() -> T) -> T {
+    /// Restores the enclosing call's list, also after a panic.
+    struct Flush(Option<Vec<Waker>>);
+
+    impl Drop for Flush {
+        fn drop(&mut self) {
+            let streams = DEFERRED.try_with(|deferred| deferred.replace(self.0.take()));
+            streams.ok().flatten().into_iter().flatten().for_each(wake_or_defer);
+        }
+    }
+
+    let _flush = Flush(DEFERRED.try_with(|deferred| deferred.replace(Some(Vec::new()))).ok().flatten());
+    queue_requests()
+}
+
+fn wake_or_defer(stream: Waker) {
+    let mut stream = Some(stream);
+    _ = DEFERRED.try_with(|deferred| deferred.borrow_mut().as_mut().map(|streams| streams.extend(stream.take())));
+    stream.into_iter().for_each(Waker::wake);
 }
 
 impl Drop for CallWaker {
