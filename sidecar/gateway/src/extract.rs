@@ -12,12 +12,15 @@ use hyper::body::Body as _;
 use quorate_sidecar::internal::gateway::{HttpCaller, Principal};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use tokio::time::timeout;
 
 use crate::{error::ApiError, strict::Strict};
 
 const BODY_BYTES_MAX: usize = 64 * 1024;
 /// The time that a caller has to send a body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How much of a rejected body is read before the connection is closed.
+const DISCARDED_BYTES_MAX: usize = 64 << 20;
 const PAGE_DEFAULT: usize = 1_000;
 const PAGE_MAX: usize = 10_000;
 
@@ -86,17 +89,25 @@ impl<T: DeserializeOwned, S: Sync, const BYTES_MAX: usize> FromRequest<S> for Js
 /// # Cancel safety
 /// Cancel safe.
 pub async fn body(request: Request, bytes_max: usize) -> Result<Bytes, ApiError> {
-    let too_large = || ApiError::too_large(format!("the request body exceeds the limit of {bytes_max} bytes"));
-    let body = request.into_body();
-    if body.size_hint().lower() > bytes_max as u64 {
-        return Err(too_large());
+    let mut body = request.into_body();
+    if body.size_hint().lower() <= bytes_max as u64 {
+        match timeout(BODY_TIMEOUT, Limited::new(&mut body, bytes_max).collect()).await {
+            Ok(Ok(body)) => return Ok(body.to_bytes()),
+            Ok(Err(error)) if error.is::<LengthLimitError>() => {}
+            Ok(Err(error)) => return Err(ApiError::bad_request(format!("failed to read the request body: {error}"))),
+            Err(_) => {
+                return Err(ApiError::bad_request(format!(
+                    "timed out after {BODY_TIMEOUT:?} reading the request body"
+                )));
+            }
+        }
     }
-    match tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, bytes_max).collect()).await {
-        Ok(Ok(body)) => Ok(body.to_bytes()),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
-        Ok(Err(error)) => Err(ApiError::bad_request(format!("failed to read the request body: {error}"))),
-        Err(_) => Err(ApiError::bad_request(format!("timed out after {BODY_TIMEOUT:?} reading the request body"))),
-    }
+    // Many clients read the response only after they have sent everything, and would see a reset connection instead.
+    let mut rest = Limited::new(body, DISCARDED_BYTES_MAX);
+    tokio::spawn(timeout(BODY_TIMEOUT, async move { while let Some(Ok(_)) = rest.frame().await {} }));
+    Err(ApiError::too_large(format!(
+        "the request body exceeds the limit of {bytes_max} bytes; send less in one request"
+    )))
 }
 
 fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<T, ApiError> {

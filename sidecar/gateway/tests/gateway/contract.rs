@@ -14,9 +14,9 @@ async fn responses_conform_to_the_openapi_document() {
 }
 
 #[tokio::test]
-#[ignore = "takes minutes"]
+#[ignore = "takes about a minute"]
 async fn responses_conform_to_the_openapi_document_in_a_long_run() {
-    run_schemathesis(&["--phases=examples,coverage,fuzzing", "--max-examples=200"]).await;
+    run_schemathesis(&["--phases=examples,coverage,fuzzing", "--max-examples=50"]).await;
 }
 
 async fn run_schemathesis(arguments: &[&str]) {

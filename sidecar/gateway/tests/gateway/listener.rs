@@ -1,9 +1,14 @@
 //! Invalid requests, limits and the checks against browsers.
 
+use futures_util::{StreamExt as _, stream};
 use hyper::Method;
 use serde_json::json;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+};
 
-use crate::harness::Harness;
+use crate::harness::{Harness, eventually};
 
 #[tokio::test]
 async fn invalid_input_names_its_field_and_changes_nothing() {
@@ -92,4 +97,42 @@ async fn every_operation_of_the_openapi_document_has_a_route() {
             assert!(operations[method]["responses"].get(reply.status.to_string()).is_some(), "{method} {path}");
         }
     }
+}
+
+#[tokio::test]
+async fn a_client_that_sends_an_oversized_body_to_the_end_receives_the_error() {
+    let h = Harness::start(1).await;
+    let body = vec![b' '; 16 << 20];
+
+    for (framing, trailer) in [
+        (format!("content-length: {}\r\n\r\n", body.len()), ""),
+        (format!("transfer-encoding: chunked\r\n\r\n{:x}\r\n", body.len()), "\r\n0\r\n\r\n"),
+    ] {
+        let head = "POST /api/v1/config HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ncontent-type: application/json\r\n";
+        let mut socket = TcpStream::connect(h.address(1, "http")).await.unwrap();
+        socket.write_all(&[head.as_bytes(), framing.as_bytes(), &body, trailer.as_bytes()].concat()).await.unwrap();
+        let mut response = String::new();
+        socket.read_to_string(&mut response).await.unwrap();
+
+        assert!(response.starts_with("HTTP/1.1 413") && response.contains("1048576 bytes"), "{response}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "opens thousands of sessions and views"]
+async fn idle_sessions_and_views_make_space_for_new_ones() {
+    let h = Harness::start(1).await;
+    let http = &h.http(1);
+    let watches = async || http.get("/api/v1/status").await.ok()["watches"].as_u64().unwrap();
+
+    let services = stream::iter(0..4_200).map(async |n| http.get(&format!("/api/v1/instances?at=s{n}")).await.ok());
+    services.buffer_unordered(8).count().await;
+    eventually("the oldest views to be dropped", async || (4_000..=4_096).contains(&watches().await).then_some(()))
+        .await;
+
+    // Any four digits are valid Base64, and each credential is another identity.
+    let users = stream::iter(0..1_100)
+        .map(async |n| http.header("authorization", &format!("Basic dXU6{n:04}")).get("/api/v1/services").await.ok());
+    users.buffer_unordered(8).count().await;
+    eventually("the oldest sessions to be closed", async || (watches().await == 1_024).then_some(())).await;
 }

@@ -20,6 +20,16 @@ async fn register(client: &Client, instance: InstanceBuilder) -> Registration {
     Registry::spring(client).register(instance).await.unwrap()
 }
 
+/// Adds the instance `a` of `orders`, which does not depend on a session surviving an outage.
+async fn register_persistently(h: &Harness) {
+    let client = h.client().await;
+    let registered = register(&client, instance("orders", "a")).await;
+    let node = client.get("/services/orders/a").await.unwrap();
+    registered.deregister().await.unwrap();
+    client.create("/services/orders/a").data(node.data).parents().await.unwrap();
+    _ = client.close(Duration::from_secs(5)).await.unwrap();
+}
+
 fn ids(body: &Value) -> Vec<&str> {
     body["instances"].as_array().unwrap().iter().map(|instance| instance["id"].as_str().unwrap()).collect()
 }
@@ -107,13 +117,7 @@ async fn blocked_readers_return_with_the_next_change_and_write_nothing() {
 #[tokio::test]
 async fn views_open_without_a_quorum_and_follow_again_when_it_returns() {
     let mut h = Harness::with(TestEnsemble::builder().members(3).observers(1), |_, _| {}).await;
-    let client = h.client().await;
-    // A persistent copy of an instance's node does not depend on a session surviving the outage.
-    let registered = register(&client, instance("orders", "a")).await;
-    let node = client.get("/services/orders/a").await.unwrap();
-    registered.deregister().await.unwrap();
-    client.create("/services/orders/a").data(node.data).parents().await.unwrap();
-    _ = client.close(Duration::from_secs(5)).await.unwrap();
+    register_persistently(&h).await;
     h.ensemble.agreed().await.unwrap();
     h.ensemble.kill(2);
     h.ensemble.kill(3);
@@ -150,6 +154,32 @@ async fn views_open_without_a_quorum_and_follow_again_when_it_returns() {
         let http = h.http(sidecar);
         eventually("a fresh response", async || (http.get(ORDERS).await.json["stale_ms"] == 0).then_some(())).await;
     }
+}
+
+#[tokio::test]
+async fn a_service_that_empties_directly_after_an_outage_stays_listed() {
+    let mut h = Harness::with(TestEnsemble::builder().members(2).tick(Duration::from_secs(1)), |_, _| {}).await;
+    let http = h.http(1);
+    register_persistently(&h).await;
+    let before = listing(&http, &["a"]).await;
+
+    h.ensemble.kill(2);
+    eventually("a long outage", async || {
+        (http.get(ORDERS).await.ok()["stale_ms"].as_u64() > Some(1_000)).then_some(())
+    })
+    .await;
+    h.ensemble.restart(2).await.unwrap();
+    h.ensemble.ready().await.unwrap();
+    h.client().await.delete("/services/orders/a").await.unwrap();
+
+    // The list of services retains nothing, so it shows when the gateway has seen the deletion.
+    eventually("the deletion", async || {
+        let services = http.get("/api/v1/services").await.ok();
+        services["services"].as_array().unwrap().iter().all(|service| service["instances"] == 0).then_some(())
+    })
+    .await;
+    let after = http.get(&format!("{ORDERS}&index={}&wait_ms=200", before["index"])).await.ok();
+    assert_eq!(ids(&after), ["a"]);
 }
 
 #[tokio::test]
