@@ -6,7 +6,7 @@ Only values that are valid are replaced, so an invalid request stays invalid.
 import os
 from typing import Any
 
-import schemathesis
+import schemathesis  # type: ignore[import-not-found]
 
 CHECK_PORT = int(os.environ["CHECK_PORT"])
 
@@ -31,7 +31,7 @@ def confine_registration(body: dict[str, Any]) -> None:
             target["tcp"] = f"127.0.0.1:{CHECK_PORT}"
 
 
-@schemathesis.hook
+@schemathesis.hook  # type: ignore[untyped-decorator]
 def before_call(context: schemathesis.HookContext, case: schemathesis.Case, kwargs: dict[str, Any]) -> None:
     if case.query and "index" in case.query:
         wait = str(case.query.get("wait_ms", 0))

@@ -1,0 +1,3 @@
+module gateway-bench
+
+go 1.21
