@@ -32,7 +32,7 @@ pub(crate) fn report_commit(entry: CommittedEntry<'_>) {
 }
 
 /// Whether a test has injected the bug with this name.
-pub(crate) fn is_injected(bug: &str) -> bool {
+pub fn is_injected(bug: &str) -> bool {
     fail_point!(bug, |_| true);
     // Without the feature, the macro expands to nothing and the argument would be unused.
     _ = bug;

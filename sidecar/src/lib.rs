@@ -38,7 +38,7 @@ pub use sidecar::{Addresses, Running, ServerError, Sidecar, SidecarError};
 #[doc(hidden)]
 pub mod internal {
     pub use crate::config::{IncompleteJwt, limits, server_line};
-    pub use crate::injection::{CommittedEntry, ON_COMMIT};
+    pub use crate::injection::{CommittedEntry, ON_COMMIT, is_injected};
     pub use crate::telemetry::error_chain;
 
     /// Backup, restore and recovery.

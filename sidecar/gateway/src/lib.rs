@@ -20,11 +20,12 @@ mod views;
 
 // registrar
 
-// holds
+mod holds;
 
 // console
 
-// dns
+mod dns;
+pub use dns::{DnsSettings, Domain, InvalidDomain};
 
 // consul
 

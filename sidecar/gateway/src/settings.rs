@@ -9,8 +9,8 @@ pub struct Settings {
     /// A file with the token under which the gateway acts where there is no caller to identify.
     pub token_file: Option<PathBuf>,
     // registrar
-
-    // dns
+    /// The DNS server.
+    pub dns: crate::dns::DnsSettings,
 }
 
 impl Settings {
@@ -19,8 +19,7 @@ impl Settings {
     pub fn is_enabled(&self) -> bool {
         let features: &[bool] = &[
             // registrar
-
-            // dns
+            self.dns.addr.is_some(),
         ];
         features.contains(&true)
     }

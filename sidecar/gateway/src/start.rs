@@ -49,11 +49,11 @@ async fn start_features(gateway: Gateway, settings: &Settings) -> Result<axum::R
 
     // registrar
 
-    // holds
+    routes = routes.merge(crate::holds::routes(crate::holds::Holds::start(&gateway)));
 
     // console
 
-    // dns
+    crate::dns::start(&gateway, &settings.dns).await?;
 
     // consul
 

@@ -200,7 +200,8 @@ impl BuildOptions {
     }
 
     /// Combines these options with `config`.
-    pub(crate) fn apply_to(self, config: Config) -> Settings {
+    #[must_use]
+    pub fn apply_to(self, config: Config) -> Settings {
         Settings {
             id: config.id,
             storage: StorageSettings {

@@ -9,11 +9,11 @@ mod services;
 
 // registrar
 
-// holds
+mod locks;
 
 // console
 
-// dns
+mod dns;
 
 // consul
 

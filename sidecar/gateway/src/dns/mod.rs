@@ -1,0 +1,159 @@
+//! An authoritative DNS server for the healthy instances of services.
+//!
+//! This module has the settings and the UDP and TCP listeners. [`message`] decodes queries and encodes responses, [`zone`]
+//! turns the gateway's views into records, and [`resolver`] looks up instances that registered a host name.
+
+mod message;
+mod resolver;
+mod zone;
+
+use std::{io, net::SocketAddr, str::FromStr, sync::Arc, task::Poll, time::Duration};
+
+use hickory_proto::rr::Name;
+use ipnet::IpNet;
+use message::{Server, Transport};
+use quorate_sidecar::Address;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream, UdpSocket},
+    sync::Semaphore,
+    time::{sleep, timeout},
+};
+use zone::Zone;
+
+use crate::Gateway;
+
+const TCP_CONNECTIONS_MAX: usize = 256;
+const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The maximum number of UDP queries that wait for a view to open or for a host name. Others are answered immediately.
+const WAITING_QUERIES_MAX: usize = 256;
+/// Longer queries are cut off, and then fail to decode.
+const QUERY_BYTES_MAX: usize = 4096;
+/// Leaves space for the longest names in the zone, which have two labels of 63 bytes.
+const DOMAIN_BYTES_MAX: usize = 100;
+
+/// The settings of the DNS server.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct DnsSettings {
+    /// The UDP and TCP address. The server is off by default.
+    pub addr: Option<Address>,
+    /// The zone that the server is authoritative for.
+    pub domain: Domain,
+    /// The networks that may send queries, in addition to loopback addresses.
+    pub allow: Vec<IpNet>,
+}
+
+/// The name of a DNS zone. The default is `quorate.internal`.
+///
+/// ```
+/// assert!("consul".parse::<quorate_gateway::Domain>().is_ok());
+/// assert!("two words".parse::<quorate_gateway::Domain>().is_err());
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Domain(Name);
+
+/// The text is not a valid [`Domain`].
+#[derive(Debug, thiserror::Error)]
+#[error("{0:?} is not a valid DNS domain; use a name of at most {DOMAIN_BYTES_MAX} bytes, such as quorate.internal")]
+pub struct InvalidDomain(String);
+
+impl FromStr for Domain {
+    type Err = InvalidDomain;
+
+    fn from_str(text: &str) -> Result<Self, InvalidDomain> {
+        zone::host_name(text)
+            .filter(|_| text.len() <= DOMAIN_BYTES_MAX)
+            .map(Self)
+            .ok_or_else(|| InvalidDomain(text.into()))
+    }
+}
+
+impl Default for Domain {
+    fn default() -> Self {
+        "quorate.internal".parse().expect("it is a valid domain")
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("cannot listen for DNS queries on {address}; stop the process that uses the port, or change --dns-addr")]
+pub(crate) struct BindError {
+    address: Address,
+    source: io::Error,
+}
+
+pub(crate) async fn start(gateway: &Gateway, settings: &DnsSettings) -> Result<(), BindError> {
+    let Some(address) = &settings.addr else { return Ok(()) };
+    let (tcp, udp, local) = bind(address).await.map_err(|source| BindError { address: address.clone(), source })?;
+    let server = Arc::new(Server::new(
+        Zone::new(gateway, settings.domain.0.clone()),
+        settings.allow.clone(),
+        gateway.host().meter(),
+    ));
+    gateway.announce("dns", local);
+    gateway.spawn(serve_udp(gateway.clone(), server.clone(), Arc::new(udp)));
+    gateway.spawn(serve_tcp(gateway.clone(), server, tcp));
+    Ok(())
+}
+
+async fn bind(address: &Address) -> io::Result<(TcpListener, UdpSocket, SocketAddr)> {
+    let tcp = TcpListener::bind(address.to_string()).await?;
+    let local = tcp.local_addr()?;
+    Ok((tcp, UdpSocket::bind(local).await?, local))
+}
+
+async fn serve_udp(gateway: Gateway, server: Arc<Server>, socket: Arc<UdpSocket>) {
+    let waiting = Arc::new(Semaphore::new(WAITING_QUERIES_MAX));
+    let mut buffer = vec![0; QUERY_BYTES_MAX];
+    loop {
+        // An error concerns one datagram, such as an ICMP report about an earlier response.
+        let Ok((length, source)) = socket.recv_from(&mut buffer).await else { continue };
+        let (server, socket, query) = (server.clone(), socket.clone(), buffer[..length].to_vec());
+        let mut respond = Box::pin(async move {
+            if let Some(response) = server.respond(&query, source.ip(), Transport::Udp).await {
+                _ = socket.send_to(&response, source).await;
+            }
+        });
+        // A task for each query would cost more than the query. Beyond the limit, the query is dropped and retried.
+        if let Poll::Pending = futures_util::poll!(tokio::task::unconstrained(&mut respond))
+            && let Ok(permit) = waiting.clone().try_acquire_owned()
+        {
+            gateway.spawn(async move {
+                respond.await;
+                drop(permit);
+            });
+        }
+    }
+}
+
+async fn serve_tcp(gateway: Gateway, server: Arc<Server>, listener: TcpListener) {
+    let slots = Arc::new(Semaphore::new(TCP_CONNECTIONS_MAX));
+    loop {
+        let Ok((stream, source)) = listener.accept().await else {
+            // The process may be out of file descriptors.
+            sleep(Duration::from_millis(100)).await;
+            continue;
+        };
+        // Other sources must not be able to use up the connections.
+        if server.allows(source.ip())
+            && let Ok(slot) = slots.clone().try_acquire_owned()
+        {
+            let server = server.clone();
+            gateway.spawn(async move {
+                let mut stream = stream;
+                _ = stream.set_nodelay(true);
+                while let Ok(Ok(())) = timeout(TCP_IDLE_TIMEOUT, exchange(&server, &mut stream, source)).await {}
+                drop(slot);
+            });
+        }
+    }
+}
+
+/// Reads one query and writes its response. Each is preceded by its length.
+async fn exchange(server: &Server, stream: &mut TcpStream, source: SocketAddr) -> io::Result<()> {
+    let mut query = vec![0; stream.read_u16().await?.into()];
+    stream.read_exact(&mut query).await?;
+    let response = server.respond(&query, source.ip(), Transport::Tcp).await.ok_or(io::ErrorKind::InvalidData)?;
+    let length = u16::try_from(response.len()).expect("the encoder enforces the limit");
+    stream.write_all(&[&length.to_be_bytes()[..], &response].concat()).await
+}

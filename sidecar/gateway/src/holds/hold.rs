@@ -1,0 +1,335 @@
+//! One caller's wait for a lock, and its lease on it.
+//!
+//! Unless the holder releases the lock or an operator intervenes, the node outlives every deadline that a response has
+//! promised. A deadline is therefore never later than the session's lease, nor than the hold's expiry less a margin.
+
+use std::{future::pending, pin::pin, time::Duration};
+
+use axum::http::StatusCode;
+use quorate::{SessionView, clock::BootInstant};
+use quorate_recipes::{
+    Election, Error, FencingToken, HolderInfo, Leadership, LockGuard, LostReason, Mutex, lock::WaitEvent,
+};
+use quorate_sidecar::internal::is_injected;
+use serde::Deserialize;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use crate::{ApiError, Pooled};
+
+/// How long a request waits for the ensemble to confirm a queue entry or a release.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What a caller acquires. A repeated request must name the same target.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Target {
+    pub(super) path: String,
+    pub(super) kind: Kind,
+    pub(super) ttl: Duration,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Kind {
+    Lock,
+    Election,
+}
+
+/// Why an id holds no lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LossReason {
+    Expired,
+    Evicted,
+    SessionLost,
+    Released { held: bool },
+    Unknown,
+}
+
+/// The promise that a caller holds the lock for `valid_for` after its request arrived.
+pub(super) struct Lease {
+    pub(super) token: FencingToken,
+    pub(super) ttl: Duration,
+    pub(super) valid_for: Duration,
+}
+
+pub(super) struct Hold {
+    client: Pooled,
+    target: Target,
+    tries_once: bool,
+    state: watch::Sender<State>,
+    release: CancellationToken,
+}
+
+enum State {
+    Waiting {
+        /// When the latest request's wait runs out.
+        until: BootInstant,
+        /// The number of open requests, and when it last changed.
+        requests: (usize, BootInstant),
+        /// Whether another contender is known to be ahead.
+        is_queued: bool,
+    },
+    Held {
+        token: FencingToken,
+        session: SessionView,
+        expires: BootInstant,
+    },
+    /// The lock is about to be released, so nothing more is promised.
+    Releasing(LossReason),
+    Finished(Result<LossReason, ApiError>),
+}
+
+enum Guard {
+    Lock(LockGuard),
+    Election(Leadership),
+}
+
+impl Hold {
+    pub(super) fn new(client: Pooled, target: Target, wait: Duration) -> Self {
+        let now = client.clock().now();
+        let state = watch::Sender::new(State::Waiting { until: now + wait, requests: (0, now), is_queued: false });
+        Self { client, target, tries_once: wait.is_zero(), state, release: CancellationToken::new() }
+    }
+
+    pub(super) fn target(&self) -> &Target {
+        &self.target
+    }
+
+    /// Waits up to `wait` for the grant. If the future is dropped, the queue entry is kept for one TTL.
+    pub(super) async fn acquire(&self, wait: Duration) -> Result<Lease, ApiError> {
+        let arrival = self.now();
+        if let Some(_open) = OpenRequest::new(self, arrival + wait) {
+            _ = self.state.subscribe().wait_for(|state| !matches!(state, State::Waiting { .. })).await;
+        }
+        self.restart_ttl();
+        self.lease(arrival)
+    }
+
+    /// Restarts the TTL, and responds after `wait` or as soon as the lock is lost.
+    pub(super) async fn renew(&self, wait: Duration) -> Result<Lease, ApiError> {
+        let arrival = self.now();
+        self.restart_ttl();
+        let mut state = self.state.subscribe();
+        if !wait.is_zero() {
+            let lost = async { drop(state.wait_for(|state| !matches!(state, State::Held { .. })).await) };
+            self.client.within(wait.min(self.target.ttl / 3), lost).await;
+        }
+        self.lease(arrival)
+    }
+
+    /// Releases the lock or leaves the queue. Returns whether the lock was held until then.
+    pub(super) async fn release(&self) -> Result<bool, ApiError> {
+        self.release.cancel();
+        let mut state = self.state.subscribe();
+        let finished = async { drop(state.wait_for(|state| matches!(state, State::Finished(_))).await) };
+        self.client.within(CONFIRM_TIMEOUT, finished).await.ok_or_else(|| {
+            ApiError::outcome_unknown(format!(
+                "the ensemble has not confirmed the release of {:?}; it continues in the background, and repeating the request returns its result",
+                self.target.path
+            ))
+        })?;
+        Ok(matches!(*self.state.borrow(), State::Finished(Ok(LossReason::Released { held: true }))))
+    }
+
+    /// Waits for the lock, holds it until it is released, expired or lost, and calls `finish` before reporting that.
+    pub(super) async fn run(
+        &self,
+        holder: HolderInfo,
+        leaving: &CancellationToken,
+        finish: impl FnOnce(Option<LossReason>),
+    ) {
+        let granted = tokio::select! {
+            biased;
+            () = self.release.cancelled() => Err(Ok(LossReason::Released { held: false })),
+            () = leaving.cancelled() => Err(Err(self.unavailable("this sidecar is shutting down"))),
+            granted = self.contend(holder) => granted.map_err(Err),
+            error = self.wait_runs_out() => Err(Err(error)),
+        };
+        let result = match granted {
+            Ok(guard) => Ok(self.hold(guard, leaving).await),
+            Err(result) => result,
+        };
+        finish(result.as_ref().ok().copied());
+        self.state.send_replace(State::Finished(result));
+    }
+
+    async fn contend(&self, holder: HolderInfo) -> Result<Guard, ApiError> {
+        self.client.connected().await?;
+        let state = self.state.clone();
+        let on_event = move |event| {
+            state.send_if_modified(|state| {
+                let State::Waiting { is_queued, .. } = state else { return false };
+                let now_queued = matches!(event, WaitEvent::Queued { .. } | WaitEvent::Resumed);
+                std::mem::replace(is_queued, now_queued) != now_queued
+            });
+        };
+        // `wait_runs_out` enforces all other waits, because a repeated request can extend them.
+        let timeout = if self.tries_once { Duration::ZERO } else { Duration::MAX };
+        let path = &*self.target.path;
+        let granted = async {
+            Ok(match self.target.kind {
+                Kind::Lock => {
+                    let lock = Mutex::new(&self.client, path)?.lock();
+                    Guard::Lock(lock.data(holder).timeout(timeout).on_event(on_event).await?)
+                }
+                Kind::Election => {
+                    let id = holder.service.or(holder.host).unwrap_or_default();
+                    let election = Election::builder(&self.client, path).id(id).build()?;
+                    Guard::Election(election.enter().timeout(timeout).on_event(on_event).await?)
+                }
+            })
+        };
+        granted.await.map_err(|error| match error {
+            Error::Timeout { .. } => self.busy(),
+            error => super::routes::recipe_error(error),
+        })
+    }
+
+    /// Completes when the wait has run out, or when no request has been open for one TTL.
+    async fn wait_runs_out(&self) -> ApiError {
+        let mut state = self.state.subscribe();
+        loop {
+            let State::Waiting { until, requests, is_queued } = *state.borrow_and_update() else {
+                return pending().await;
+            };
+            // A short wait must not report a free lock as busy.
+            let mut until = if is_queued { until } else { until + CONFIRM_TIMEOUT };
+            if let (0, since) = requests {
+                until = until.min(since + self.target.ttl);
+            }
+            let left = until.saturating_duration_since(self.now());
+            if left.is_zero() {
+                return if is_queued { self.busy() } else { self.unavailable("the ensemble did not respond") };
+            }
+            self.client.within(left, state.changed()).await;
+        }
+    }
+
+    async fn hold(&self, guard: Guard, leaving: &CancellationToken) -> LossReason {
+        let held: &quorate_recipes::Hold = match &guard {
+            Guard::Lock(guard) => guard,
+            Guard::Election(guard) => guard,
+        };
+        let (token, session, expires) = (held.token(), held.session().clone(), self.now() + self.target.ttl);
+        self.state.send_replace(State::Held { token, session, expires });
+        let mut lost = pin!(held.lost());
+        let reason = loop {
+            let State::Held { expires, .. } = *self.state.borrow() else { unreachable!("only this task changes it") };
+            // From `expires` on, `restart_ttl` has no effect, so a renewal cannot race with this check.
+            let left = expires.saturating_duration_since(self.now());
+            if left.is_zero() && matches!(*self.state.borrow(), State::Held { expires: now, .. } if now == expires) {
+                break LossReason::Expired;
+            }
+            tokio::select! {
+                biased;
+                reason = &mut lost => return reason.into(),
+                () = self.release.cancelled() => break LossReason::Released { held: !left.is_zero() },
+                () = leaving.cancelled(), if is_injected("release-http-locks-on-shutdown") => break LossReason::SessionLost,
+                () = self.client.sleep(left) => {}
+            }
+        };
+        self.state.send_replace(State::Releasing(reason));
+        let released = match guard {
+            Guard::Lock(guard) => guard.release().await,
+            Guard::Election(guard) => guard.resign().await,
+        };
+        // After any other error, the client keeps retrying the release.
+        match released {
+            Err(Error::Lost { reason, .. }) => reason.into(),
+            _ => reason,
+        }
+    }
+
+    /// The task notices the new expiry when it wakes at the old one.
+    fn restart_ttl(&self) {
+        self.state.send_if_modified(|state| {
+            let now = self.now();
+            if let State::Held { expires, .. } = state
+                && now < *expires
+            {
+                *expires = now + self.target.ttl;
+            }
+            false
+        });
+    }
+
+    fn lease(&self, arrival: BootInstant) -> Result<Lease, ApiError> {
+        let ttl = self.target.ttl;
+        match &*self.state.borrow() {
+            State::Held { .. } if self.release.is_cancelled() => Err(LossReason::Released { held: true }.into()),
+            State::Held { expires, .. } if *expires <= self.now() => Err(LossReason::Expired.into()),
+            State::Held { session, .. } if !session.is_live() => Err(LossReason::SessionLost.into()),
+            State::Held { token, session, expires } => {
+                // The margin covers a caller whose clock runs slower.
+                let mut valid_for = expires.saturating_duration_since(arrival + ttl / 10);
+                if !is_injected("ignore-the-session-lease") {
+                    valid_for = valid_for.min(session.lease_until().saturating_duration_since(arrival));
+                }
+                Ok(Lease { token: *token, ttl, valid_for })
+            }
+            State::Releasing(reason) | State::Finished(Ok(reason)) => Err((*reason).into()),
+            State::Finished(Err(error)) => Err(error.clone()),
+            State::Waiting { .. } => Err(self.busy()),
+        }
+    }
+
+    fn now(&self) -> BootInstant {
+        self.client.clock().now()
+    }
+
+    fn busy(&self) -> ApiError {
+        let message = format!("{:?} is held by another client; acquire it with a longer wait_ms", self.target.path);
+        ApiError::new(StatusCode::CONFLICT, "lock_busy", message)
+    }
+
+    fn unavailable(&self, cause: &str) -> ApiError {
+        ApiError::unavailable(format!("cannot acquire {:?}: {cause}; retry later", self.target.path))
+    }
+}
+
+/// An `acquire` request that is waiting for the grant.
+struct OpenRequest<'a>(&'a Hold);
+
+impl<'a> OpenRequest<'a> {
+    fn new(hold: &'a Hold, wait_until: BootInstant) -> Option<Self> {
+        let is_waiting = hold.state.send_if_modified(|state| {
+            let State::Waiting { until, requests, .. } = state else { return false };
+            (*until, *requests) = (wait_until, (requests.0 + 1, hold.now()));
+            true
+        });
+        is_waiting.then(|| Self(hold))
+    }
+}
+
+impl Drop for OpenRequest<'_> {
+    fn drop(&mut self) {
+        self.0.state.send_if_modified(|state| {
+            let State::Waiting { requests, .. } = state else { return false };
+            *requests = (requests.0 - 1, self.0.now());
+            true
+        });
+    }
+}
+
+impl From<LostReason> for LossReason {
+    fn from(reason: LostReason) -> Self {
+        match reason {
+            LostReason::NodeDeleted | LostReason::Revoked | LostReason::Disregarded => Self::Evicted,
+            _ => Self::SessionLost,
+        }
+    }
+}
+
+impl From<LossReason> for ApiError {
+    fn from(reason: LossReason) -> Self {
+        let (reason, cause) = match reason {
+            LossReason::Expired => ("expired", "it was not renewed within its TTL"),
+            LossReason::Evicted => ("evicted", "another client has taken it away"),
+            LossReason::SessionLost => ("session_lost", "this sidecar has lost its session with the ensemble"),
+            LossReason::Released { .. } => ("released", "it was released"),
+            LossReason::Unknown => ("unknown", "this sidecar does not know the id, and may have restarted"),
+        };
+        let message = format!("the lock is not held: {cause}; stop the work, and acquire it again with a new id");
+        Self::new(StatusCode::GONE, "lock_lost", message).with("reason", reason)
+    }
+}

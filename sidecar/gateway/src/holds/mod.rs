@@ -1,0 +1,153 @@
+//! Locks and elections for HTTP callers.
+//!
+//! A caller has no session, so each hold is a lease that the gateway backs with a guard in a pooled session. Callers
+//! therefore share one wait queue and one sequence of fencing tokens with all other clients.
+//!
+//! This module keeps the table of holds, which makes requests idempotent. [`hold`] has the life of one hold.
+
+mod hold;
+mod routes;
+
+use std::{
+    collections::{HashMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
+
+use axum::http::StatusCode;
+use hold::{Hold, LossReason, Target};
+use parking_lot::Mutex;
+use quorate_recipes::HolderInfo;
+pub(crate) use routes::routes;
+use tokio::time::Instant;
+use tokio_util::task::TaskTracker;
+
+use crate::{ApiError, Gateway, Principal, Purpose};
+
+/// The maximum number of holders and waiters.
+const HOLDS_MAX: usize = 16_384;
+/// For this long, a delayed duplicate of `acquire` cannot acquire the lock again.
+const REMEMBER: Duration = Duration::from_secs(60);
+const REMEMBERED_MAX: usize = 65_536;
+
+/// Each identity has its own ids, so a caller cannot renew or release the hold of another.
+type Key = (Principal, Arc<str>);
+
+#[derive(Clone)]
+pub(crate) struct Holds {
+    gateway: Gateway,
+    table: Arc<Mutex<Table>>,
+    tasks: TaskTracker,
+}
+
+#[derive(Default)]
+struct Table {
+    active: HashMap<Key, Arc<Hold>>,
+    finished: HashMap<Key, LossReason>,
+    /// The keys of `finished`, oldest first.
+    finished_at: VecDeque<(Instant, Key)>,
+}
+
+impl Holds {
+    pub(crate) fn start(gateway: &Gateway) -> Self {
+        let holds = Self { gateway: gateway.clone(), table: Arc::default(), tasks: TaskTracker::new() };
+        // During a graceful shutdown, the sidecar keeps renewing until every holder has released.
+        let tasks = holds.tasks.clone();
+        gateway.on_leave(async move {
+            tasks.close();
+            tasks.wait().await;
+        });
+        let table = Arc::downgrade(&holds.table);
+        let gauge = gateway.host().meter().u64_observable_gauge("quorate_http_lock_contenders");
+        gauge
+            .with_description("Holders and waiters of locks and elections over HTTP")
+            .with_callback(move |gauge| {
+                gauge.observe(table.upgrade().map_or(0, |table| table.lock().active.len() as u64), &[])
+            })
+            .build();
+        holds
+    }
+
+    /// Finds the hold with this key, or joins the wait queue with a new one.
+    fn enter(&self, key: Key, target: Target, holder: HolderInfo, wait: Duration) -> Result<Arc<Hold>, ApiError> {
+        let mut table = self.table.lock();
+        match table.find(&key) {
+            Ok(hold) if *hold.target() == target => return Ok(hold),
+            Ok(hold) => {
+                let message = format!(
+                    "cannot acquire {:?}: the id {:?} is in use for {:?}, or with another kind or TTL; use a new id",
+                    target.path,
+                    key.1,
+                    hold.target().path
+                );
+                return Err(ApiError::new(StatusCode::CONFLICT, "id_in_use", message));
+            }
+            Err(LossReason::Unknown) => {}
+            Err(reason) => return Err(reason.into()),
+        }
+        if table.active.len() >= HOLDS_MAX {
+            let path = &target.path;
+            return Err(ApiError::limit(format!(
+                "cannot acquire {path:?}: this sidecar already has {HOLDS_MAX} holders and waiters; retry later"
+            )));
+        }
+        let client = self.gateway.pool().writer(&key.0, Purpose::Locks { ttl: target.ttl })?;
+        let hold = Arc::new(Hold::new(client, target, wait));
+        table.active.insert(key.clone(), hold.clone());
+        drop(table);
+
+        let (running, table, leaving) = (hold.clone(), self.table.clone(), self.gateway.leaving().clone());
+        self.gateway.spawn(self.tasks.track_future(async move {
+            // The table changes before any request sees the result, so a retry never finds the finished hold.
+            running.run(holder, &leaving, |reason| table.lock().finish(key, reason)).await;
+        }));
+        Ok(hold)
+    }
+
+    fn find(&self, key: &Key) -> Result<Arc<Hold>, LossReason> {
+        self.table.lock().find(key)
+    }
+
+    /// Returns whether the lock was held until it was released.
+    async fn release(&self, key: Key) -> Result<bool, ApiError> {
+        let hold = {
+            let mut table = self.table.lock();
+            match table.find(&key) {
+                Ok(hold) => hold,
+                // The `acquire` request may still be on its way.
+                Err(LossReason::Unknown) => {
+                    table.finish(key, Some(LossReason::Released { held: false }));
+                    return Ok(false);
+                }
+                Err(reason) => return Ok(reason == LossReason::Released { held: true }),
+            }
+        };
+        hold.release().await
+    }
+}
+
+impl Table {
+    fn find(&mut self, key: &Key) -> Result<Arc<Hold>, LossReason> {
+        self.forget_old();
+        self.active.get(key).cloned().ok_or_else(|| self.finished.get(key).copied().unwrap_or(LossReason::Unknown))
+    }
+
+    /// Without a reason, the lock was never granted, and the id can be used again.
+    fn finish(&mut self, key: Key, reason: Option<LossReason>) {
+        self.active.remove(&key);
+        if let Some(reason) = reason {
+            self.finished.insert(key.clone(), reason);
+            self.finished_at.push_back((Instant::now(), key));
+            self.forget_old();
+        }
+    }
+
+    fn forget_old(&mut self) {
+        while let Some((at, key)) = self.finished_at.front()
+            && (at.elapsed() > REMEMBER || self.finished_at.len() > REMEMBERED_MAX)
+        {
+            self.finished.remove(key);
+            self.finished_at.pop_front();
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! The routes that acquire, renew, release and evict. They validate requests and render responses.
+
+use std::time::Duration;
+
+use axum::{Router, extract::State, routing::post};
+use quorate_recipes::{Error, FencingToken, HolderInfo, inspect};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{
+    Holds, Key,
+    hold::{Kind, Lease, Target},
+};
+use crate::{ApiError, Caller, Json, Principal, Purpose};
+
+const ID_BYTES_MAX: usize = 64;
+const PATH_BYTES_MAX: usize = 1024;
+const HOLDER_FIELD_BYTES_MAX: usize = 256;
+const WAIT_MS_MAX: u64 = 600_000;
+
+type Reply = Result<axum::Json<Value>, ApiError>;
+
+pub(crate) fn routes(holds: Holds) -> Router {
+    Router::new()
+        .route("/api/v1/locks/acquire", post(acquire))
+        .route("/api/v1/locks/renew", post(renew))
+        .route("/api/v1/locks/release", post(release))
+        .route("/api/v1/locks/evict", post(evict))
+        .with_state(holds)
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Acquire {
+    id: String,
+    path: String,
+    kind: Option<Kind>,
+    ttl_ms: Option<u64>,
+    wait_ms: Option<u64>,
+    holder: Option<Holder>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Holder {
+    name: Option<String>,
+    host: Option<String>,
+    pid: Option<u32>,
+    task: Option<String>,
+}
+
+async fn acquire(State(holds): State<Holds>, Caller(principal): Caller, Json(request): Json<Acquire>) -> Reply {
+    let holder = describe(request.holder.unwrap_or_default(), &principal)?;
+    check_length("path", &request.path, PATH_BYTES_MAX)?;
+    // Callers with the same TTL share a session, whose timeout is that TTL.
+    let timeouts = holds.gateway.host().session_timeouts();
+    let ttl =
+        Duration::from_secs(request.ttl_ms.unwrap_or(10_000).div_ceil(1000)).clamp(*timeouts.start(), *timeouts.end());
+    let target = Target { path: request.path, kind: request.kind.unwrap_or(Kind::Lock), ttl };
+    let wait = Duration::from_millis(request.wait_ms.unwrap_or(0).min(WAIT_MS_MAX));
+    let hold = holds.enter(key(principal, &request.id)?, target, holder, wait)?;
+    Ok(render(&holds, &hold.acquire(wait).await?))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Renew {
+    id: String,
+    wait_ms: Option<u64>,
+}
+
+async fn renew(State(holds): State<Holds>, Caller(principal): Caller, Json(request): Json<Renew>) -> Reply {
+    let hold = holds.find(&key(principal, &request.id)?)?;
+    Ok(render(&holds, &hold.renew(Duration::from_millis(request.wait_ms.unwrap_or(0))).await?))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Release {
+    id: String,
+}
+
+async fn release(State(holds): State<Holds>, Caller(principal): Caller, Json(request): Json<Release>) -> Reply {
+    Ok(json!({ "held": holds.release(key(principal, &request.id)?).await? }).into())
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Evict {
+    path: String,
+    token: u64,
+}
+
+async fn evict(State(holds): State<Holds>, Caller(principal): Caller, Json(request): Json<Evict>) -> Reply {
+    let Evict { path, token } = request;
+    check_length("path", &path, PATH_BYTES_MAX)?;
+    let client = holds.gateway.pool().writer(&principal, Purpose::Requests)?;
+    client.connected().await?;
+    match inspect::evict(&client, &path, FencingToken(token)).await.map_err(recipe_error)? {
+        Some(_) => Ok(json!({}).into()),
+        None => Err(ApiError::not_found(format!(
+            "cannot evict the token {token} from {path:?}: no contender has it; read the lock again"
+        ))),
+    }
+}
+
+fn key(principal: Principal, id: &str) -> Result<Key, ApiError> {
+    check_length("id", id, ID_BYTES_MAX)?;
+    Ok((principal, id.into()))
+}
+
+/// Describes the caller to other clients. The default description would name the sidecar.
+fn describe(holder: Holder, principal: &Principal) -> Result<HolderInfo, ApiError> {
+    for (field, text) in [("holder.name", &holder.name), ("holder.host", &holder.host), ("holder.task", &holder.task)] {
+        text.iter().try_for_each(|text| check_length(field, text, HOLDER_FIELD_BYTES_MAX))?;
+    }
+    let mut info = HolderInfo::current();
+    info.host = holder.host.or_else(|| Some(principal.address().to_string()));
+    (info.service, info.pid, info.task) = (holder.name, holder.pid, holder.task);
+    Ok(info)
+}
+
+fn check_length(field: &'static str, text: &str, bytes_max: usize) -> Result<(), ApiError> {
+    if (1..=bytes_max).contains(&text.len()) {
+        return Ok(());
+    }
+    Err(ApiError::invalid(field, format!("expected 1 to {bytes_max} bytes, not {}", text.len())))
+}
+
+fn render(holds: &Holds, lease: &Lease) -> axum::Json<Value> {
+    let millis = |time: Duration| time.as_millis() as u64;
+    let mut body =
+        json!({ "token": lease.token.0, "ttl_ms": millis(lease.ttl), "valid_for_ms": millis(lease.valid_for) });
+    if holds.gateway.leaving().is_cancelled() {
+        body["leaving"] = true.into();
+    }
+    body.into()
+}
+
+pub(super) fn recipe_error(error: Error) -> ApiError {
+    match error {
+        Error::Client(quorate::Error::InvalidPath { reason, .. }) => ApiError::invalid("path", reason),
+        Error::Client(error) => error.into(),
+        error => ApiError::conflict(error),
+    }
+}

@@ -1,0 +1,225 @@
+//! Locks and elections over HTTP.
+
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use quorate::Client;
+use quorate_recipes::{Election, Mutex};
+use quorate_sidecar::testing::TestEnsemble;
+use serde_json::{Value, json};
+use tokio::task::JoinHandle;
+
+use crate::harness::{Harness, Http, Reply, eventually};
+
+const PATH: &str = "/locks/reindex";
+
+/// Sessions, and therefore TTLs, last from 1 to 10 seconds.
+async fn start(members: u8) -> Harness {
+    Harness::with(TestEnsemble::builder().members(members).tick(Duration::from_millis(500)), |_, _| {}).await
+}
+
+async fn post(http: &Http, route: &str, body: Value) -> Reply {
+    http.post(&format!("/api/v1/locks/{route}"), body).await
+}
+
+async fn acquire(http: &Http, id: &str, wait_ms: u64) -> Reply {
+    post(http, "acquire", json!({"id": id, "path": PATH, "wait_ms": wait_ms, "holder": {"name": id}})).await
+}
+
+fn wait_for_lock(http: &Http, id: &'static str) -> JoinHandle<Reply> {
+    let http = http.clone();
+    tokio::spawn(async move { acquire(&http, id, 60_000).await })
+}
+
+async fn queue_has(client: &Client, length: usize) -> Vec<Option<String>> {
+    eventually("the length of the queue", async || {
+        let queue = Mutex::new(client, PATH).unwrap().queue().await.unwrap();
+        (queue.len() == length).then(|| queue.iter().map(|entry| entry.info().unwrap().service).collect())
+    })
+    .await
+}
+
+async fn renew_until_lost(http: &Http, id: &str) -> Value {
+    eventually("the loss", async || {
+        let reply = post(http, "renew", json!({"id": id, "wait_ms": 60_000})).await;
+        (reply.status != 200).then(|| {
+            assert_eq!((reply.status, reply.code()), (410, "lock_lost"), "{}", reply.text);
+            reply.json["reason"].clone()
+        })
+    })
+    .await
+}
+
+#[tokio::test]
+async fn http_and_rust_share_one_queue_and_one_sequence_of_tokens() {
+    let harness = start(1).await;
+    let (http, client) = (harness.http(1), harness.client().await);
+    let mutex = Mutex::new(&client, PATH).unwrap();
+
+    let first = acquire(&http, "first", 0).await.ok();
+    assert_eq!(first["ttl_ms"], 10_000);
+    assert!((1..10_000).contains(&first["valid_for_ms"].as_u64().unwrap()), "{first}");
+    assert_eq!(acquire(&http, "try", 0).await.code(), "lock_busy");
+    assert_eq!(acquire(&http, "try", 1).await.code(), "lock_busy");
+    queue_has(&client, 1).await;
+    let rust = tokio::spawn(mutex.lock().into_future());
+    queue_has(&client, 2).await;
+    let third = wait_for_lock(&http, "third");
+    assert_eq!(queue_has(&client, 3).await[2].as_deref(), Some("third"));
+
+    assert_eq!(post(&http, "release", json!({"id": "first"})).await.ok(), json!({"held": true}));
+    let guard = rust.await.unwrap().unwrap();
+    let second = guard.token().0;
+    assert!(!third.is_finished());
+    guard.release().await.unwrap();
+    let third = third.await.unwrap().ok()["token"].as_u64().unwrap();
+    assert!(first["token"].as_u64().unwrap() < second && second < third);
+}
+
+#[tokio::test]
+async fn every_request_can_be_repeated() {
+    let harness = start(1).await;
+    let (http, client) = (harness.http(1), harness.client().await);
+    let token = acquire(&http, "a", 1).await.ok()["token"].clone();
+    assert_eq!(acquire(&http, "a", 0).await.ok()["token"], token);
+    assert_eq!(post(&http, "acquire", json!({"id": "a", "path": "/locks/other"})).await.code(), "id_in_use");
+
+    // The connection of a waiter breaks, and it asks again after another has arrived.
+    let broken = wait_for_lock(&http, "b");
+    queue_has(&client, 2).await;
+    broken.abort();
+    let later = wait_for_lock(&http, "c");
+    queue_has(&client, 3).await;
+    let repeated = wait_for_lock(&http, "b");
+    for _ in 0..2 {
+        assert_eq!(post(&http, "release", json!({"id": "a"})).await.ok(), json!({"held": true}));
+    }
+    repeated.await.unwrap().ok();
+
+    // A release also cancels a wait, and a delayed request does not acquire the lock afterwards.
+    for id in ["c", "not yet arrived"] {
+        assert_eq!(post(&http, "release", json!({"id": id})).await.ok(), json!({"held": false}));
+    }
+    assert_eq!(later.await.unwrap().json["reason"], "released");
+    for id in ["a", "c", "not yet arrived"] {
+        assert_eq!(acquire(&http, id, 0).await.json["reason"], "released");
+    }
+    assert_eq!(queue_has(&client, 1).await, [Some("b".into())]);
+}
+
+#[tokio::test]
+async fn a_holder_that_stops_renewing_and_a_waiter_that_disconnects_expire() {
+    let harness = start(1).await;
+    let (http, client) = (harness.http(1), harness.client().await);
+    let request = |id| json!({"id": id, "path": PATH, "ttl_ms": 2000, "wait_ms": 600_000});
+    let guard = Mutex::new(&client, PATH).unwrap().lock().await.unwrap();
+    tokio::select! {
+        reply = post(&http, "acquire", request("waiter")) => panic!("{}", reply.text),
+        _ = queue_has(&client, 2) => {}
+    }
+    queue_has(&client, 1).await;
+    guard.release().await.unwrap();
+
+    let sent = std::time::Instant::now();
+    let lease = post(&http, "acquire", request("holder")).await.ok();
+    let _next = Mutex::new(&client, PATH).unwrap().lock().await.unwrap();
+
+    assert!(sent.elapsed() > Duration::from_millis(lease["valid_for_ms"].as_u64().unwrap()));
+    assert_eq!(renew_until_lost(&http, "holder").await, "expired");
+}
+
+#[tokio::test]
+async fn a_waiting_renewal_reports_an_eviction() {
+    let harness = start(1).await;
+    let http = harness.http(1);
+    let token = acquire(&http, "a", 0).await.ok()["token"].clone();
+    let evict = || post(&http, "evict", json!({"path": PATH, "token": token}));
+
+    let (reason, evicted) = tokio::join!(renew_until_lost(&http, "a"), evict());
+
+    assert_eq!((reason, evicted.status), (json!("evicted"), 200));
+    acquire(&http, "b", 60_000).await.ok();
+    assert_eq!(evict().await.status, 404, "an old token must not evict the next holder");
+    assert_eq!(post(&http, "release", json!({"id": "a"})).await.ok(), json!({"held": false}));
+}
+
+#[tokio::test]
+async fn an_election_is_shared_with_rust_candidates() {
+    let harness = start(1).await;
+    let (http, client) = (harness.http(1), harness.client().await);
+    let request = |id| json!({"id": id, "path": "/leader", "kind": "election", "holder": {"name": "web-1"}});
+    let election = Election::builder(&client, "/leader").id("rust").build().unwrap();
+
+    post(&http, "acquire", request("a")).await.ok();
+    assert_eq!(election.leader().await.unwrap().unwrap().id(), "web-1");
+    post(&http, "release", json!({"id": "a"})).await.ok();
+
+    let _term = election.campaign().await.unwrap();
+    assert_eq!(post(&http, "acquire", request("b")).await.code(), "lock_busy");
+}
+
+#[tokio::test]
+async fn a_shutdown_or_a_cut_off_frees_the_lock_only_after_the_promised_deadline() {
+    for is_shutdown in [true, false] {
+        let mut harness = start(3).await;
+        let follower = harness.ensemble.leader().await.unwrap() % 3 + 1;
+        let http = harness.http(follower);
+        let client = Client::builder(harness.ensemble.endpoint(follower % 3 + 1)).connect().await.unwrap();
+        let sent = std::time::Instant::now();
+        let lease = post(&http, "acquire", json!({"id": "a", "path": PATH, "ttl_ms": 3000})).await.ok();
+        let mut deadline = sent + Duration::from_millis(lease["valid_for_ms"].as_u64().unwrap());
+        let next = tokio::spawn(
+            Mutex::new(&client, PATH)
+                .unwrap()
+                .lock()
+                .into_future()
+                .map(|guard| (guard.unwrap(), std::time::Instant::now())),
+        );
+
+        let fault = async {
+            match is_shutdown {
+                true => harness.ensemble.stop(follower).await.unwrap(),
+                false => harness.ensemble.cut_off(follower).unwrap(),
+            }
+        };
+        let mut saw_leaving = false;
+        let renew = async {
+            loop {
+                let (sent, body) = (std::time::Instant::now(), json!({"id": "a", "wait_ms": 50}).to_string());
+                match http.try_send(axum::http::Method::POST, "/api/v1/locks/renew", body).await {
+                    Ok(reply) if reply.status == 200 => {
+                        deadline = sent + Duration::from_millis(reply.json["valid_for_ms"].as_u64().unwrap());
+                        saw_leaving |= reply.json["leaving"] == true;
+                    }
+                    _ => break,
+                }
+            }
+        };
+        tokio::join!(fault, renew);
+
+        assert!(next.await.unwrap().1 > deadline);
+        assert_eq!(saw_leaving, is_shutdown);
+    }
+}
+
+#[tokio::test]
+async fn invalid_requests_name_the_field_and_change_nothing() {
+    let harness = start(1).await;
+    let (http, client) = (harness.http(1), harness.client().await);
+    for (field, value) in [
+        ("id", json!("")),
+        ("id", json!("x".repeat(65))),
+        ("path", json!("locks/relative")),
+        ("kind", json!("semaphore")),
+        ("ttl_ms", json!(-1)),
+        ("holder", json!({"name": "x".repeat(257)})),
+        ("timeout", json!(5)),
+    ] {
+        let mut body = json!({"id": "a", "path": PATH});
+        body[field] = value;
+        let reply = post(&http, "acquire", body).await;
+        assert!(reply.status == 400 && reply.text.contains(field), "{field}: {}", reply.text);
+    }
+    assert_eq!(client.exists("/locks").linearizable().await.unwrap(), None);
+    assert_eq!(renew_until_lost(&http, "a").await, "unknown");
+}
