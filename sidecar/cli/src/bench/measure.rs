@@ -104,6 +104,19 @@ pub(super) struct Measured {
     pub(super) empty_memory_bytes: Option<Vec<u64>>,
     /// And after a part of it.
     pub(super) memory_bytes: Option<Vec<u64>>,
+    /// The size of the ensemble over time, for workloads that keep creating nodes.
+    pub(super) samples: Vec<Sample>,
+}
+
+/// The size of the ensemble at one moment of a workload.
+#[derive(Clone, Debug, serde::Serialize)]
+pub(super) struct Sample {
+    /// The time since the measurement began.
+    pub(super) seconds: f64,
+    /// The number of the workload's locks whose node exists.
+    pub(super) lock_nodes: u64,
+    /// The resident memory of each member.
+    pub(super) memory_bytes: Vec<u64>,
 }
 
 impl Measured {
@@ -121,6 +134,7 @@ impl Measured {
             used_for: None,
             empty_memory_bytes: None,
             memory_bytes: None,
+            samples: Vec::new(),
         }
     }
 

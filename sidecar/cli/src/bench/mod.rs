@@ -41,7 +41,7 @@ use report::Report;
 use target::{Protocol, Target};
 use usage::Servers;
 use workload::{Kind, Mix, Workload};
-use workloads::{churn, failover, fan_out, idle, lock, memory, stall};
+use workloads::{churn, failover, fan_out, idle, keyed, lock, memory, stall};
 
 /// Measure the throughput and latency of an ensemble
 ///
@@ -51,6 +51,9 @@ use workloads::{churn, failover, fan_out, idle, lock, memory, stall};
 /// Heavy workloads run only when named: memory creates a million nodes; idle keeps ten thousand sessions open; failover
 /// kills the leader; children, ephemerals and watches operate on very many of these and measure the latency of other
 /// clients meanwhile.
+///
+/// keyed1 and keyed64 also run only when named. They lock a new key each time, with 1 and 64 callers, and report the
+/// number of lock nodes and the servers' memory over time.
 ///
 /// A run creates its nodes under /bench and deletes them afterwards, even if it is interrupted.
 #[derive(Args, Debug)]
@@ -239,6 +242,9 @@ impl Bench {
             // By their names: there may be more than a member lists in one answer.
             cleaner.delete_keys(&workload.folder(base), self.plan(*workload).keys).await?;
         }
+        for workload in workloads.iter().filter(|workload| matches!(workload.kind, Kind::Keyed)) {
+            keyed::clean_up(&cleaner, &workload.folder(base)).await;
+        }
         cleaner.delete_tree(base).await?;
         cleaner.close().await;
         Ok(())
@@ -264,7 +270,7 @@ impl Bench {
 
     fn plan(&self, workload: Workload) -> Plan {
         let sessions = self.sessions.map_or(workload.sessions, |sessions| sessions as usize);
-        let in_flight = self.in_flight.filter(|_| matches!(workload.kind, Kind::Loop(_) | Kind::Memory));
+        let in_flight = self.in_flight.filter(|_| matches!(workload.kind, Kind::Loop(_) | Kind::Memory | Kind::Keyed));
         // Sequential nodes are each session's own.
         let keys = self.keys.filter(|_| !matches!(workload.kind, Kind::Loop(Mix::Create)));
         Plan {
@@ -293,6 +299,7 @@ impl Bench {
         let measured = match workload.kind {
             Kind::Stall(large) => stall::run(target, &plan, large, &mut setter, folder).await,
             Kind::Lock => one(lock::run(target, &plan, folder, &live).await),
+            Kind::Keyed => one(keyed::run(target, &plan, folder, &live).await),
             Kind::Churn => one(churn::run(target, &plan, &live).await),
             Kind::FanOut { rounds } => one(fan_out::run(target, &plan, self.rounds(rounds), &mut setter, folder).await),
             Kind::Failover { rounds } => {
@@ -364,6 +371,10 @@ impl Bench {
         let rows = reports.iter().map(Report::row).collect();
         let right = [false, true, true, true, true, true, true, true, true, true, true];
         output::line(&output::table(report::HEAD, right, rows))?;
+        let samples: Vec<_> = reports.iter().flat_map(Report::sample_rows).collect();
+        if !samples.is_empty() {
+            output::line(&format!("\n{}", output::table(report::SAMPLES_HEAD, [false, true, true, true], samples)))?;
+        }
         Ok(())
     }
 

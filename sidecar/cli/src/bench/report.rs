@@ -27,7 +27,17 @@ pub(super) const HEAD: [&str; 11] = [
     "ERRORS",
 ];
 
+pub(super) const SAMPLES_HEAD: [&str; 4] = ["WORKLOAD", "SECONDS", "LOCK NODES", "SERVER MIB"];
+
 impl Report {
+    pub(super) fn sample_rows(&self) -> impl Iterator<Item = [String; 4]> {
+        self.measured.samples.iter().map(|sample| {
+            let largest = sample.memory_bytes.iter().max();
+            let mib = largest.map_or_else(|| "-".into(), |bytes| format!("{:.1}", *bytes as f64 / f64::from(1 << 20)));
+            [self.workload.into(), format!("{:.1}", sample.seconds), sample.lock_nodes.to_string(), mib]
+        })
+    }
+
     pub(super) fn row(&self) -> [String; 11] {
         let Self { workload, plan, measured, .. } = self;
         let some = |figure: Option<f64>| figure.map_or_else(|| "-".into(), |figure| format!("{figure:.1}"));
@@ -68,7 +78,7 @@ impl Report {
 impl Serialize for Report {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self { workload, folder, plan, measured } = self;
-        let mut fields = serializer.serialize_struct("Report", 27)?;
+        let mut fields = serializer.serialize_struct("Report", 28)?;
         fields.serialize_field("workload", workload)?;
         fields.serialize_field("part", &measured.part.map(|(part, _)| part))?;
         fields.serialize_field("op", &measured.part.map(|(_, op)| op))?;
@@ -91,6 +101,7 @@ impl Serialize for Report {
         fields.serialize_field("server_us_per_op", &self.server_us_per_op())?;
         fields.serialize_field("empty_memory_bytes", &measured.empty_memory_bytes)?;
         fields.serialize_field("memory_bytes", &measured.memory_bytes)?;
+        fields.serialize_field("samples", &measured.samples)?;
         fields.serialize_field("usage", &measured.usage)?;
         fields.serialize_field("not_begun", &measured.not_begun)?;
         fields.serialize_field("errors", &measured.errors)?;

@@ -27,6 +27,8 @@ pub(super) enum Kind {
     Loop(Mix),
     /// Acquiring and releasing one lock.
     Lock,
+    /// Acquiring and releasing locks that were never used.
+    Keyed,
     /// Opening and closing sessions.
     Churn,
     /// One node that all sessions watch, changed `rounds` times.
@@ -69,7 +71,7 @@ const fn stalling(name: &'static str, large: Large, keys: usize) -> Workload {
     Workload { name, kind: Kind::Stall(large), sessions: 2, in_flight: 0, value_size: 0, keys }
 }
 
-pub(super) const ALL: [Workload; 22] = [
+pub(super) const ALL: [Workload; 24] = [
     looping("set-lat", Mix::Set, 1, 1, 256),
     looping("set", Mix::Set, 32, 16, 256),
     looping("create", Mix::Create, 32, 16, 256),
@@ -83,6 +85,8 @@ pub(super) const ALL: [Workload; 22] = [
     of_kind("lock1", Kind::Lock, 1),
     of_kind("lock8", Kind::Lock, 8),
     of_kind("lock64", Kind::Lock, 64),
+    Workload { name: "keyed1", kind: Kind::Keyed, sessions: 1, in_flight: 1, value_size: 0, keys: 0 },
+    Workload { name: "keyed64", kind: Kind::Keyed, sessions: 1, in_flight: 64, value_size: 0, keys: 0 },
     of_kind("churn", Kind::Churn, 16),
     of_kind("watch1000", Kind::FanOut { rounds: 9 }, 1000),
     of_kind("watch5000", Kind::FanOut { rounds: 5 }, 5000),
@@ -98,7 +102,7 @@ pub(super) const ALL: [Workload; 22] = [
 impl Workload {
     /// Whether it is run where none is named: it is over soon, takes little of the machine and leaves it whole.
     pub(super) fn is_light(&self) -> bool {
-        !matches!(self.kind, Kind::Memory | Kind::Idle | Kind::Stall(_) | Kind::Failover { .. })
+        !matches!(self.kind, Kind::Keyed | Kind::Memory | Kind::Idle | Kind::Stall(_) | Kind::Failover { .. })
     }
 
     /// Where its nodes are.

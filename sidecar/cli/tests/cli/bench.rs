@@ -47,6 +47,21 @@ fn every_workload_runs_over_both_protocols_and_leaves_nothing_behind() {
 }
 
 #[test]
+fn keyed_locks_report_their_nodes_over_time_and_leave_nothing_behind() {
+    let (runtime, ensemble) = ensemble();
+    let ask = |args: &[&str]| run(quorate(args).env("QUORATE_ENDPOINT", ensemble.endpoint(1)));
+
+    let said = ask(&["bench", "keyed64", "-o", "json", "--duration", "500ms", "--warm-up", "0s", "--in-flight", "4"]);
+
+    assert_eq!(said.code, Some(0), "{said:?}");
+    let results: Value = serde_json::from_str(&said.out).unwrap();
+    assert!(results[0]["samples"][9]["lock_nodes"].as_u64() > Some(0), "{results}");
+    assert_eq!(ask(&["ls", "/bench"]).out, "");
+    assert_eq!(ask(&["bench", "keyed1", "--zookeeper", &ensemble.zookeeper_endpoint(1)]).code, Some(2));
+    runtime.block_on(ensemble.shutdown());
+}
+
+#[test]
 fn idle_sessions_watch_over_zookeepers_protocol_only() {
     let (runtime, ensemble) = ensemble();
     let idle = |arguments: &[&str]| {

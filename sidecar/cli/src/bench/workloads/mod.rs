@@ -4,6 +4,7 @@ pub(super) mod churn;
 pub(super) mod failover;
 pub(super) mod fan_out;
 pub(super) mod idle;
+pub(super) mod keyed;
 pub(super) mod lock;
 pub(super) mod memory;
 pub(super) mod stall;
