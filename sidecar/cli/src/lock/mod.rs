@@ -12,7 +12,7 @@ use std::{
 
 use clap::Args;
 use quorate::{Client, LostReason, SessionView};
-use quorate_recipes::{Error, HolderInfo, LockGuard, Mutex};
+use quorate_recipes::{Error, HolderInfo, LockGuard, Mutex, RwLock, Semaphore, inspect, lock::Lock as Request};
 use rustix::process::Signal;
 use tokio::{
     select,
@@ -65,11 +65,23 @@ pub(super) struct Lock {
     /// Path of the lock; a name without a leading slash means /locks/NAME
     name: String,
 
+    /// Hold a read-write lock for reading, together with other readers
+    #[arg(long, group = "kind")]
+    read: bool,
+
+    /// Hold a read-write lock for writing
+    #[arg(long, group = "kind")]
+    write: bool,
+
+    /// Hold one permit of a semaphore, so that at most N commands run at the same time; all must pass the same N
+    #[arg(long, group = "kind", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    permits: Option<u32>,
+
     /// Fail if the lock is not acquired within this time
     #[arg(long, value_name = "DURATION", value_parser = duration, conflicts_with = "try_once")]
     wait: Option<Duration>,
 
-    /// Fail immediately if another client holds the lock or is waiting for it
+    /// Fail immediately instead of waiting for the lock
     #[arg(long = "try")]
     try_once: bool,
 
@@ -123,8 +135,7 @@ impl Lock {
     }
 
     async fn hold(&self, client: &Client, signals: &mut Signals) -> Result<ExitCode, Failure> {
-        let mutex = Mutex::new(client, self.path()).map_err(Failure::from_recipe)?;
-        let guard = unless_interrupted(signals, self.acquire(&mutex)).await?;
+        let guard = unless_interrupted(signals, self.acquire(client)).await?;
         let outcome = self.supervise(&guard, signals).await;
         let released = tokio::time::timeout(RELEASE_MAX, guard.release());
         let released = match unless_interrupted(signals, async { Ok(released.await) }).await? {
@@ -173,10 +184,23 @@ impl Lock {
         if self.name.starts_with('/') { self.name.clone() } else { format!("/locks/{}", self.name) }
     }
 
-    async fn acquire(&self, mutex: &Mutex) -> Result<LockGuard, Failure> {
+    async fn acquire(&self, client: &Client) -> Result<LockGuard, Failure> {
+        let (path, invalid) = (self.path(), Failure::from_recipe);
+        if let Some(limit) = self.permits {
+            self.wait_for(client, Semaphore::new(client, path, limit as usize).map_err(invalid)?.acquire(1)).await
+        } else if self.read {
+            self.wait_for(client, RwLock::new(client, path).map_err(invalid)?.read()).await
+        } else if self.write {
+            self.wait_for(client, RwLock::new(client, path).map_err(invalid)?.write()).await.map(LockGuard::from)
+        } else {
+            self.wait_for(client, Mutex::new(client, path).map_err(invalid)?.lock()).await
+        }
+    }
+
+    async fn wait_for<G: Send + 'static>(&self, client: &Client, request: Request<G>) -> Result<G, Failure> {
         let program = self.command[0].to_string_lossy().into_owned();
         let (position, ahead) = watch::channel(0);
-        let lock = mutex.lock().data(HolderInfo::current().task(program));
+        let lock = request.data(HolderInfo::current().task(program));
         let lock = lock.on_position(move |ahead| {
             position.send_replace(ahead);
         });
@@ -188,12 +212,12 @@ impl Lock {
         let acquired = select! {
             biased;
             acquired = lock => acquired,
-            never = self.tell_position(mutex, ahead) => match never {},
+            never = self.tell_position(client, ahead) => match never {},
         };
         match acquired {
             Ok(guard) => Ok(guard),
             Err(Error::Timeout { .. }) => {
-                let holder = mutex.holder().await.ok().flatten().map(|holder| describe(&holder));
+                let holder = self.holder(client).await.map(|holder| describe(&holder));
                 let held = holder.map_or_else(String::new, |holder| format!(": held by {holder}"));
                 Err(Failure::new(
                     Exit::NotAcquired,
@@ -204,14 +228,23 @@ impl Lock {
         }
     }
 
+    /// The oldest holder, if there is one and it can be read.
+    async fn holder(&self, client: &Client) -> Option<quorate_recipes::Participant> {
+        if self.permits.is_some() {
+            return Some(inspect::read(client, &self.path()).await.ok()??.entries.into_iter().next()?.participant);
+        }
+        // A mutex sees the contenders of a read-write lock too, and reads only the first.
+        Mutex::new(client, self.path()).ok()?.holder().await.ok()?
+    }
+
     /// Prints the position in the wait queue and the current holder whenever the position changes.
-    async fn tell_position(&self, mutex: &Mutex, mut ahead: watch::Receiver<usize>) -> std::convert::Infallible {
+    async fn tell_position(&self, client: &Client, mut ahead: watch::Receiver<usize>) -> std::convert::Infallible {
         while ahead.changed().await.is_ok() {
             let position = *ahead.borrow_and_update();
             if position == 0 {
                 continue;
             }
-            let holder = mutex.holder().await.ok().flatten();
+            let holder = self.holder(client).await;
             let held = holder.map_or_else(String::new, |holder| format!(", held by {}", describe(&holder)));
             output::message(format_args!("waiting for {}: {position} ahead in the queue{held}", self.name));
         }

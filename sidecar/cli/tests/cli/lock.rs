@@ -281,3 +281,29 @@ fn the_death_of_the_leader_does_not_disturb_a_holder() {
     fs::write(scene.file("stop"), "").unwrap();
     assert_eq!(holder.end().code, Some(0));
 }
+
+#[test]
+fn readers_run_together_and_exclude_writers() {
+    let scene = Scene::start(1);
+    let _reader = held(&scene, &["--read"], FOREVER);
+    let code = |options: &[&str]| run(&mut scene.lock(options, "true")).code;
+
+    assert_eq!(code(&["--read", "--try"]), Some(0));
+    assert_eq!(code(&["--write", "--try"]), Some(7));
+    assert_eq!(code(&["--try"]), Some(7));
+    assert_eq!(code(&["--read", "--write"]), Some(2));
+}
+
+#[test]
+fn permits_limit_the_commands_that_run_at_the_same_time() {
+    let scene = Scene::start(1);
+    let _first = held(&scene, &["--permits", "2"], FOREVER);
+    assert_eq!(run(&mut scene.lock(&["--permits", "2", "--try"], "true")).code, Some(0));
+    let _second = start(&mut scene.lock(&["--permits", "2"], "echo $$ > second; while :; do sleep 0.05; done"));
+    scene.written("second");
+
+    let third = run(&mut scene.lock(&["--permits", "2", "--wait", "200ms"], "true"));
+
+    assert!(third.code == Some(7) && third.err.contains("held by sh"), "{third:?}");
+    assert_eq!(run(&mut scene.lock(&["--permits", "0"], "true")).code, Some(2));
+}
