@@ -9,6 +9,7 @@ mod kazoo;
 mod program;
 mod reconfig;
 mod rust_client;
+mod shared_locks;
 mod spring;
 mod spring_files;
 mod spring_reference;
