@@ -46,7 +46,3 @@ pub(crate) async fn held_at(owner: u64, moment: &str) {
         tokio::time::sleep(std::time::Duration::from_millis(1)).await;
     }
 }
-
-// Former names, until the code that is being moved uses the new ones.
-#[allow(unused_imports)]
-pub(crate) use is_injected as planted;

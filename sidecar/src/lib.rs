@@ -21,10 +21,6 @@ mod storage;
 mod telemetry;
 pub mod testing;
 
-// Former names, until the code that is being moved uses the new ones.
-#[allow(unused_imports)]
-use injection as planted;
-
 pub use config::{
     Address, Audit, Audited, AuthSettings, BuildOptions, CheckError, CheckWarning, ClientAuth, Config,
     EnsembleSettings, Feed, FourLetterWord, FourLetterWords, Jwt, ListenerSettings, NotAClientAuth, NotADigest,

@@ -9,7 +9,10 @@ use tokio::{sync::watch, task::JoinError};
 use tracing::{Instrument, error};
 
 use super::codec::{self, types::Types};
-use crate::storage::{DataDirError, NoRoom, OpenError, SnapshotError};
+use crate::{
+    storage::{DataDirError, NoRoom, OpenError, SnapshotError},
+    telemetry::error_chain,
+};
 
 /// Why an ensemble could not be started, or had to stop.
 #[derive(Debug, thiserror::Error)]
@@ -95,20 +98,6 @@ impl EnsembleError {
             | Self::Ended => false,
         }
     }
-
-    /// The error with its causes, for the operator. Some errors name their cause themselves.
-    pub(crate) fn sentence(&self) -> String {
-        let mut sentence = self.to_string();
-        let mut cause = self.source();
-        while let Some(error) = cause {
-            let named = error.to_string();
-            if !sentence.contains(&named) {
-                sentence = format!("{sentence}: {named}");
-            }
-            cause = error.source();
-        }
-        sentence
-    }
 }
 
 /// Why a snapshot cannot be used.
@@ -172,7 +161,7 @@ impl Failure {
             if first {
                 // A removal is what an operator asked for.
                 if !matches!(error, EnsembleError::Removed { .. }) {
-                    error!(error = %error.sentence(), "fatal error; stopping this member");
+                    error!(error = %error_chain(&error), "fatal error; stopping this member");
                 }
                 *reason = Some(Arc::new(error));
             }
@@ -211,7 +200,7 @@ mod tests {
     #[test]
     fn operator_is_told_every_cause_once() {
         let disk = || io::Error::other("no such device");
-        let check = |error: EnsembleError, expected: &str| assert_eq!(error.sentence(), expected);
+        let check = |error: EnsembleError, expected: &str| assert_eq!(error_chain(&error), expected);
 
         let (action, path) = ("writing", PathBuf::from("/d/identity"));
         check(

@@ -32,10 +32,10 @@ mod topology;
 
 pub(crate) use config::EnsembleConfig;
 pub(crate) use error::EnsembleError;
-pub(crate) use feed::listener::FeedDoor;
+pub(crate) use feed::listener::FeedListener;
 pub(crate) use handle::{
     Ensemble,
-    members::{MembersError, Seats},
+    members::{MemberList, MembersError},
 };
 pub(crate) use health::{
     liveness::Part,

@@ -20,10 +20,7 @@ use crate::{
     telemetry::metrics::{Levels, StorageMetrics},
 };
 
-/// Operators are warned of an observer that may write less.
-const OBSERVER_DISK_BYTES_MIN: u64 = 256 << 20;
-
-/// A member's parts, for the listeners that show them.
+/// A member's components, for the frontends that report on them.
 #[derive(Debug)]
 pub(crate) struct Member {
     id: MemberId,
@@ -119,8 +116,7 @@ impl Member {
         });
         let alone = ensemble.upstream.as_ref().and_then(|upstream| upstream.as_ref().err());
         let alone = alone.map(|reasons| format!("no upstream is available for this observer: {reasons}"));
-        let is_scarce = |free: &u64| self.id == MemberId::OBSERVER && *free < OBSERVER_DISK_BYTES_MIN;
-        let scarce = ensemble.disk_free_bytes.filter(is_scarce);
+        let scarce = ensemble.disk_free_bytes.filter(|_| ensemble.observer_disk_scarce);
         let scarce = scarce.map(|free| {
             format!("only {} MiB of disk space are free; this observer will exit when its disk is full", free >> 20)
         });

@@ -18,7 +18,3 @@ pub(crate) use listener::{Listener, ListenerLimits};
 pub(crate) use listener_tls::ListenerTls;
 pub(crate) use security::{PeerSecurity, Security, SecurityError};
 pub(crate) use slots::{Admission, Occupancy};
-
-// Former names, until the code that is being moved uses the new ones.
-#[allow(unused_imports)]
-pub(crate) use {Admission as Visit, Listener as Door, ListenerLimits as Bounds};

@@ -8,7 +8,7 @@ use super::{Listeners, TestFaults};
 use crate::{
     config::{Address, Settings, limits, normalize_identities},
     ensemble::{
-        self, DiskOptions, Ensemble, EnsembleConfig, EnsembleDisk, EnsembleError, FeedDoor, SNAPSHOT_LOG_BYTES_MIN,
+        self, DiskOptions, Ensemble, EnsembleConfig, EnsembleDisk, EnsembleError, FeedListener, SNAPSHOT_LOG_BYTES_MIN,
     },
     net::Security,
     replica::Replica,
@@ -47,7 +47,7 @@ pub(super) async fn build(
     if let Some((listener, feed)) = listeners.feed.take().zip(feed) {
         let admitted = normalize_identities(&feed.admitted);
         let admits = move |peer: &quorate_tls::Certificate| peer.has_member_id() || is_one_of(peer, &admitted);
-        ensemble.feed(FeedDoor { door: listener, places_max: feed.observers_max, admits: Box::new(admits) });
+        ensemble.feed(FeedListener { listener, slots_max: feed.observers_max, admits: Box::new(admits) });
     }
     Ok(ensemble)
 }

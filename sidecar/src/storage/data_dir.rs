@@ -14,7 +14,7 @@ use quorate_tree::MemberId;
 use super::{
     Log, LogOptions, OpenError, SnapshotError, Snapshots, durable,
     identity::Identity,
-    roster::{ROSTER, SavedRoster, UPSTREAMS},
+    saved_addresses::{ROSTER, SavedAddresses, UPSTREAMS},
     set_aside::{self, REPLACES_LOST, SET_ASIDE},
 };
 
@@ -206,12 +206,12 @@ impl DataDir {
     }
 
     /// Blocks on the disk.
-    pub(crate) fn save_roster(&self, roster: &SavedRoster) -> Result<(), DataDirError> {
-        self.write(ROSTER, &roster.encode())
+    pub(crate) fn save_membership(&self, membership: &SavedAddresses) -> Result<(), DataDirError> {
+        self.write(ROSTER, &membership.encode())
     }
 
     /// Saves what an observer knows about its ensemble. The file stays when the replica is quarantined. Blocks on the disk.
-    pub(crate) fn save_upstreams(&self, upstreams: &SavedRoster) -> Result<(), DataDirError> {
+    pub(crate) fn save_upstreams(&self, upstreams: &SavedAddresses) -> Result<(), DataDirError> {
         self.write(UPSTREAMS, &upstreams.encode())
     }
 

@@ -3,7 +3,7 @@
 //! ```text
 //! DIR/lock                    held while a process uses the directory
 //! DIR/identity                who this member is; see `identity`
-//! DIR/roster                  who the members are, once operators have changed them; see `roster`
+//! DIR/roster                  who the members are, once operators have changed them; see `saved_addresses`
 //! DIR/diverged                present when this copy was found to differ from the others
 //! DIR/old-copy                present when its member was found to have done more than this copy tells
 //! DIR/backup                  the last backup that it went on from, as the operator calls it
@@ -27,7 +27,7 @@ mod log;
 #[cfg(test)]
 mod micro;
 mod new_dir;
-mod roster;
+mod saved_addresses;
 mod set_aside;
 mod snapshots;
 mod space;
@@ -37,7 +37,7 @@ pub(crate) use data_dir::{DataDir, DataDirError};
 pub(crate) use identity::Identity;
 pub(crate) use log::{EntryId, FlushObserver, FlushReport, Log, LogEntry, LogOptions, OpenError};
 pub(crate) use new_dir::NewDir;
-pub(crate) use roster::SavedRoster;
+pub(crate) use saved_addresses::SavedAddresses;
 pub(crate) use set_aside::{Unusable, set_aside};
 pub(crate) use snapshots::{CHUNK_BYTES_MAX, SnapshotError, SnapshotReader, SnapshotWriter, Snapshots};
 pub(crate) use space::{DiskSpace, NoRoom, Space};

@@ -17,7 +17,7 @@ use super::{
     data_dir::{self, BACKUP, DIVERGED, DirLock, IDENTITY, LOCK, LOG, OLD_COPY, REMOVED, SNAPSHOTS},
     durable,
     identity::Identity,
-    roster::ROSTER,
+    saved_addresses::ROSTER,
 };
 
 pub(super) const SET_ASIDE: &str = "set-aside";

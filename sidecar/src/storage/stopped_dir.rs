@@ -15,7 +15,7 @@ use super::{
     data_dir::{self, BACKUP, DIVERGED, DirLock, IDENTITY, LOG, OLD_COPY, REMOVED, SNAPSHOTS, SUPERSEDED, UNFINISHED},
     durable,
     identity::Identity,
-    roster::ROSTER,
+    saved_addresses::ROSTER,
 };
 
 const RECOVERED: &str = "recovered";

@@ -27,7 +27,7 @@ use crate::{
             snapshots::{SnapshotPoint, SnapshotStore},
         },
     },
-    planted::planted,
+    injection::is_injected,
     storage::{EntryId, Identity, NewDir},
 };
 
@@ -84,7 +84,7 @@ pub(super) async fn begin(dir: NewDir, mut tree: Tree, first: &FirstMember) -> R
     let now_ms = next_second().await;
     let (zxid, before) = (first_zxid(&tree, now_ms)?, last_entry(now_ms));
     tree.begin(&Beginning { zxid, ensemble_id, member: *member, disk_id: dir.disk_id() });
-    if !planted("forget-old-leases") {
+    if !is_injected("forget-old-leases") {
         // The leader extends this to the longest timeout that it allows: the state may lack sessions that were opened later.
         tree.open_lease_wait(longest_timeout_ms.max(LEASE_WAIT_MS_MIN), rand::random());
     }

@@ -18,7 +18,10 @@ use super::{
     error::{EnsembleError, SnapshotStoreError},
     identity::list,
 };
-use crate::storage::{DataDirError, NewDir, StoppedDir};
+use crate::{
+    storage::{DataDirError, NewDir, StoppedDir},
+    telemetry::error_chain,
+};
 
 /// What is in a snapshot file or a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -106,7 +109,7 @@ impl Contents {
 
 impl From<EnsembleError> for BackupError {
     fn from(error: EnsembleError) -> Self {
-        let sentence = error.sentence();
+        let sentence = error_chain(&error);
         if error.is_damage() { Self::Damaged(sentence) } else { Self::Refused(sentence) }
     }
 }
@@ -191,7 +194,7 @@ impl FirstMember {
 impl From<SnapshotStoreError> for BackupError {
     fn from(error: SnapshotStoreError) -> Self {
         let is_damage = error.is_damage();
-        let sentence = EnsembleError::from(error).sentence();
+        let sentence = error_chain(&EnsembleError::from(error));
         if is_damage { Self::Damaged(sentence) } else { Self::Refused(sentence) }
     }
 }

@@ -21,7 +21,7 @@ use crate::{
             stream::{MAGIC, MESSAGE_BYTES_MAX},
         },
     },
-    net::{Connection, Door},
+    net::{Connection, Listener},
     storage::CHUNK_BYTES_MAX,
 };
 
@@ -36,7 +36,7 @@ const CALL_BYTES_MAX: usize = CHUNK_BYTES_MAX + GREETING_BYTES_MAX;
 const RESETS_PENDING_MAX: usize = 1024;
 
 /// Serves peers until the service stops.
-pub(crate) async fn serve(listener: Door, sockets: PeerSockets, service: PeerService) {
+pub(crate) async fn serve(listener: Listener, sockets: PeerSockets, service: PeerService) {
     let service = Arc::new(service);
     let (callers, incoming) = mpsc::channel(CALLERS_MAX);
     let taking_in = take_all_in(listener, sockets.clone(), service.clone(), callers);
@@ -62,7 +62,7 @@ pub(crate) async fn serve(listener: Door, sockets: PeerSockets, service: PeerSer
 /// Takes in what comes until the service stops. Nobody listens from then on, which tells the others that this member
 /// is gone.
 async fn take_all_in(
-    mut listener: Door,
+    mut listener: Listener,
     sockets: PeerSockets,
     service: Arc<PeerService>,
     callers: mpsc::Sender<Connection>,

@@ -21,7 +21,7 @@ use crate::{
         peers::{socket::PeerIo, stream::Caller},
         topology::member_feeds::ADDRESS_BYTES_MAX,
     },
-    net::{Connection, Door},
+    net::{Connection, Listener},
 };
 
 /// So many snapshots are sent at a time; other observers wait.
@@ -31,9 +31,9 @@ const SNAPSHOTS_AT_ONCE: usize = 2;
 const STATE_EVERY_MIN: Duration = Duration::from_millis(20);
 
 /// Where a sidecar feeds observers, and whom.
-pub(crate) struct FeedDoor {
-    pub(crate) door: Door,
-    pub(crate) places_max: usize,
+pub(crate) struct FeedListener {
+    pub(crate) listener: Listener,
+    pub(crate) slots_max: usize,
     /// Whether a caller by TLS may follow: it gets every node, and speaks for its clients.
     pub(crate) admits: Admits,
 }
@@ -42,7 +42,7 @@ type Admits = Box<dyn Fn(&Certificate) -> bool + Send + Sync>;
 
 struct Service {
     ensemble: Ensemble,
-    places_max: usize,
+    slots_max: usize,
     admits: Admits,
     pace: Pace,
     snapshot_turns: Semaphore,
@@ -50,19 +50,19 @@ struct Service {
 
 impl Ensemble {
     /// Feeds observers from now on.
-    pub(crate) fn feed(&self, listener: FeedDoor) {
+    pub(crate) fn feed(&self, listener: FeedListener) {
         let serving = self.parts.stop.clone().run_until_cancelled_owned(listener.serve(self.clone()));
         self.parts.spawn("observer listener", serving.map(drop));
     }
 }
 
-impl FeedDoor {
+impl FeedListener {
     /// Ends only when it is dropped. Connections end when the ensemble stops.
     async fn serve(self, ensemble: Ensemble) {
-        let Self { door: mut listener, places_max, admits } = self;
+        let Self { mut listener, slots_max, admits } = self;
         let service = Arc::new(Service {
             ensemble,
-            places_max,
+            slots_max,
             admits,
             pace: Pace::default(),
             snapshot_turns: Semaphore::new(SNAPSHOTS_AT_ONCE),
@@ -146,7 +146,7 @@ impl Service {
         if !timeout(limits::CONNECTION_OPENING_MAX, taking).await?? {
             return Ok(());
         }
-        let Some(slot) = self.ensemble.parts.slots.take(observer.process, relay, self.places_max) else {
+        let Some(slot) = self.ensemble.parts.slots.take(observer.process, relay, self.slots_max) else {
             return Ok(());
         };
         let _ends_both = slot.end.clone().drop_guard();
@@ -161,13 +161,13 @@ impl Service {
         let parts = &self.ensemble.parts;
         let (refusal, relays) = match self.check(observer).await {
             Err(refusal) => (refusal, Vec::new()),
-            Ok(()) => match parts.slots.offer(observer.process, is_relay, self.places_max) {
+            Ok(()) => match parts.slots.offer(observer.process, is_relay, self.slots_max) {
                 Ok(()) => Default::default(),
                 Err(relays) => (
                     format!(
                         "all {} observer slots are in use; add capacity by running observers with --feed-addr as \
                          relays",
-                        self.places_max
+                        self.slots_max
                     ),
                     relays,
                 ),

@@ -22,7 +22,7 @@ use crate::{
         store::{applied_log::Reached, snapshots::StoredSnapshot},
         topology::slots::Slot,
     },
-    planted::held_at,
+    injection::held_at,
     storage::{EntryId, Log},
 };
 

@@ -17,7 +17,7 @@ use crate::{
         pending::proposal_stream::ProposalStream,
         store::{disk::incarnation, snapshots::SnapshotStore},
     },
-    planted::planted,
+    injection::is_injected,
     replica::Replica,
     storage::{DataDir, DataDirError},
 };
@@ -95,7 +95,9 @@ impl StreamRestarter {
         let member = self.identity.member();
         self.replica.read(|tree| match tree.next_in_lane(member, self.proposals.incarnation()) {
             None => Shown::Another,
-            Some(expected) if self.proposals.is_forgotten(expected) && !planted("drop-the-lane") => Shown::Forgotten,
+            Some(expected) if self.proposals.is_forgotten(expected) && !is_injected("drop-the-lane") => {
+                Shown::Forgotten
+            }
             Some(_) => Shown::Known { registered: tree.disk_of(member) == Some(self.identity.disk_id()) },
         })
     }

@@ -11,6 +11,7 @@ use crate::ensemble::{
     error::Stopped,
     health::status::{NotReady, Status},
     identity::{
+        handshake::cut,
         known::addresses_of,
         list::{self, Addresses},
     },
@@ -24,10 +25,10 @@ const REDUNDANT_VOTERS: usize = 3;
 
 /// The desired members, the current voters, and the servers that are waiting to be added.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Seats {
+pub(crate) struct MemberList {
     /// The zxid of the latest membership change; 0 before the first one.
     pub(crate) version: Zxid,
-    pub(crate) seats: Vec<MemberEntry>,
+    pub(crate) entries: Vec<MemberEntry>,
 }
 
 /// The state of one member.
@@ -49,12 +50,12 @@ pub(crate) struct MemberEntry {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MembersError {
     #[error(
-        "invalid membership: expected 1 to {VOTERS_MAX} members with IDs from 1 to 254 and distinct addresses; \
+        "invalid membership {0:?}: expected 1 to {VOTERS_MAX} members with IDs from 1 to 254 and distinct addresses; \
          compare the change with `quorate member list` and correct it"
     )]
-    Impossible,
-    #[error("the membership was changed concurrently; list the members again and retry")]
-    Outdated,
+    Impossible(String),
+    #[error("cannot change the membership: version {0} was changed concurrently; list the members again and retry")]
+    Outdated(Zxid),
     #[error("cannot change the membership before a majority of the initial members has joined; start them first")]
     Unfinished,
     #[error(
@@ -66,6 +67,12 @@ pub(crate) enum MembersError {
     Upgrade(#[from] UpgradeError),
     #[error(transparent)]
     Stopped(#[from] Stopped),
+}
+
+impl MembersError {
+    pub(crate) fn impossible(members: &Addresses) -> Self {
+        Self::Impossible(cut(&list::text(members)).to_owned())
+    }
 }
 
 impl Ensemble {
@@ -81,7 +88,7 @@ impl Ensemble {
     ) -> Result<Zxid, MembersError> {
         let voter = self.voter().map_err(UpgradeError::from)?;
         if !Roster::is_possible(&members) {
-            return Err(MembersError::Impossible);
+            return Err(MembersError::impossible(&members));
         }
         if self.parts.readiness.borrow().missing.contains(&NotReady::TooFewDisks) {
             return Err(MembersError::Unfinished);
@@ -96,9 +103,9 @@ impl Ensemble {
                 // A caller that lost the response may be retrying the same change.
                 let desired = self.parts.replica.read(|tree| tree.roster().cloned());
                 let same = desired.filter(|desired| desired.zxid > replaces && desired.members == members);
-                same.map(|desired| desired.zxid).ok_or(MembersError::Outdated)
+                same.map(|desired| desired.zxid).ok_or(MembersError::Outdated(replaces))
             }
-            Err(_refused) => Err(MembersError::Impossible),
+            Err(_refused) => Err(MembersError::impossible(&members)),
         }
     }
 
@@ -126,7 +133,7 @@ impl Ensemble {
         else {
             return Ok(());
         };
-        let voters = self.seats().seats.into_iter().filter(|entry| entry.voter).map(|entry| entry.member);
+        let voters = self.member_list().entries.into_iter().filter(|entry| entry.voter).map(|entry| entry.member);
         let mut completed = voters.filter(|id| !desired.members.contains_key(id) && !members.contains_key(id));
         completed
             .find(|id| !confirmed.contains(&id.0.into()))
@@ -194,21 +201,21 @@ impl Ensemble {
         })
     }
 
-    /// [`Ensemble::seats`] as of the commit index, if a leader responds in time. Also probes the new addresses of
+    /// [`Ensemble::member_list`] as of the commit index, if a leader responds in time. Also probes the new addresses of
     /// moving members.
     ///
     /// # Cancel safety
     /// Cancel safe.
-    pub(crate) async fn current_seats(&self) -> Seats {
+    pub(crate) async fn current_member_list(&self) -> MemberList {
         let Ok(Voter { view, links, .. }) = self.voter() else { return self.applied_member_list() };
         if !view.identity.is_removed() && view.contact.borrow().is_held(view.timing) {
             _ = tokio::time::timeout(view.timing.call_timeout(), self.catch_up()).await;
         }
-        let mut seats = self.seats();
+        let mut list = self.member_list();
         let committed = view.raft.metrics().borrow_watched().committed_membership_config.clone();
         let moving = view.identity.known().now().moving(committed.membership());
         let mut asked = Vec::new();
-        for entry in seats.seats.iter_mut().filter(|entry| moving.contains_key(&entry.member)) {
+        for entry in list.entries.iter_mut().filter(|entry| moving.contains_key(&entry.member)) {
             asked.push(async move {
                 if let Err(there) = links.find_at(entry.member, &entry.address).await {
                     entry.waits_for = Some(format!("not yet reachable at {}: {there}", entry.address));
@@ -216,16 +223,16 @@ impl Ensemble {
             });
         }
         join_all(asked).await;
-        seats
+        list
     }
 
     /// This server's view of the membership and its pending changes.
-    pub(crate) fn seats(&self) -> Seats {
-        self.voter().map_or_else(|_observer| self.applied_member_list(), Voter::seats)
+    pub(crate) fn member_list(&self) -> MemberList {
+        self.voter().map_or_else(|_observer| self.applied_member_list(), Voter::member_list)
     }
 
     /// The membership according to the applied log, which is all that an observer knows.
-    fn applied_member_list(&self) -> Seats {
+    fn applied_member_list(&self) -> MemberList {
         let (desired, members) = (self.parts.replica.read(|tree| tree.roster().cloned()), self.status().members);
         let mut all = desired.clone().unwrap_or_default().members;
         all.extend(members.iter().map(|member| (member.id, member.peer_address.clone())));
@@ -235,7 +242,7 @@ impl Ensemble {
             let waits_for = (wanted != voter).then(|| "pending; query a member for details".into());
             MemberEntry { member, address, wanted, voter, waits_for, moving_from: None }
         };
-        Seats { seats: all.into_iter().map(entry).collect(), version: desired.unwrap_or_default().zxid }
+        MemberList { entries: all.into_iter().map(entry).collect(), version: desired.unwrap_or_default().zxid }
     }
 }
 
@@ -250,7 +257,7 @@ impl Voter {
         wanted
     }
 
-    fn seats(&self) -> Seats {
+    fn member_list(&self) -> MemberList {
         let view = &self.view;
         let (known, wanted) = (view.identity.known().now(), self.wanted());
         let applied = view.replica.read(|tree| tree.roster().map_or(Zxid(0), |desired| desired.zxid));
@@ -298,6 +305,6 @@ impl Voter {
             let address = address.cloned().unwrap_or_default();
             MemberEntry { member, address, wanted: is_wanted, voter, waits_for, moving_from }
         };
-        Seats { version: known.version, seats: all.into_iter().map(entry).collect() }
+        MemberList { version: known.version, entries: all.into_iter().map(entry).collect() }
     }
 }

@@ -36,7 +36,7 @@ use super::{
     topology::{member_feeds::FeedDirectory, slots::Slots, upstream::UpstreamView},
 };
 use crate::{
-    planted::planted,
+    injection::is_injected,
     replica::{Completion, Replica, Settled},
     status::Role,
     storage::{DataDir, DiskSpace},
@@ -153,7 +153,7 @@ impl Ensemble {
         let (renewed, parts) = (self.parts.keepalives.touch(session), self.parts.clone());
         async move {
             let index = renewed.await?;
-            if !planted("heartbeat-from-stalled-replica") {
+            if !is_injected("heartbeat-from-stalled-replica") {
                 parts.stall.wait_for(&parts.replica, index, parts.timing).await;
             }
             Ok(())
@@ -176,7 +176,7 @@ impl Ensemble {
     pub(crate) fn catch_up(&self) -> impl Future<Output = Result<(), Stopped>> + Send + 'static + use<> {
         let (barrier, mut applied) = (self.barrier(), self.parts.replica.applied());
         async move {
-            let index = if planted("read-without-the-leader") { 0 } else { barrier.await? };
+            let index = if is_injected("read-without-the-leader") { 0 } else { barrier.await? };
             applied.wait_for(|applied| applied.log_index >= index).await.map(drop).map_err(|_ended| Stopped)
         }
     }
@@ -288,7 +288,7 @@ impl Ensemble {
 fn observer_status(view: &UpstreamView, parts: &Parts) -> Status {
     let (log, applied_index) = (parts.source.log(), parts.replica.applied().borrow().log_index);
     let has_leader = !parts.readiness.borrow().missing.contains(&NotReady::NoLeader);
-    let disk_free_bytes = parts.space.measure().ok().map(|space| space.free_bytes);
+    let space = parts.space.measure().ok();
     let link = view.link();
     let link = link.borrow();
     Status {
@@ -300,7 +300,8 @@ fn observer_status(view: &UpstreamView, parts: &Parts) -> Status {
         commit_index: link.state.applied_index.max(applied_index),
         applied_index,
         log_bytes: log.bytes_after(None),
-        disk_free_bytes,
+        disk_free_bytes: space.map(|space| space.free_bytes),
+        observer_disk_scarce: space.is_some_and(|space| space.scarce),
         snapshot_index: parts.source.snapshots().current().map_or(0, |snapshot| snapshot.index()),
         purged_index: log.state().purged.map_or(0, |purged| purged.index),
         members: view.members.lock().clone(),

@@ -38,6 +38,8 @@ pub(crate) struct Status {
     pub(crate) log_bytes: u64,
     /// What this member may still write to its disk; `None` if that cannot be measured.
     pub(crate) disk_free_bytes: Option<u64>,
+    /// Whether this is an observer whose free space is so low that the operator should be warned.
+    pub(crate) observer_disk_scarce: bool,
     pub(crate) applied_index: u64,
     pub(crate) snapshot_index: u64,
     /// The last entry that is gone from the log, because a snapshot has it.

@@ -16,7 +16,7 @@ use tonic::{
 use super::{Dismissal, MemberIdentity, known::Known, lineage::Lineage, list, refusal::PeerRefusal, refusal_log::Side};
 use crate::{
     ensemble::{codec::command, config},
-    planted::planted,
+    injection::is_injected,
 };
 
 /// The version of what members say to each other. 2: the log and what goes to the leader are streams without HTTP/2.
@@ -51,7 +51,7 @@ impl MemberIdentity {
             let own = list::parse(&response.list).and_then(|mut list| list.remove(&responder));
             own.is_some_and(|own| addresses.iter().any(|called| list::may_be(&own, called)))
         };
-        if replaces_this && is_configured_there() && self.joined() && !planted("return-to-predecessor") {
+        if replaces_this && is_configured_there() && self.joined() && !is_injected("return-to-predecessor") {
             self.dismissal.send_replace(Some(Dismissal::Superseded { successor: response.ensemble_id }));
         }
     }
@@ -175,7 +175,7 @@ impl MemberIdentity {
 
     /// The successor of a peer's ensemble, if this disk is still free to choose between the two.
     fn successor_of(&self, greeting: &Greeting) -> Option<Lineage> {
-        let is_free = self.ensemble_id() == 0 && greeting.joined && !planted("trust-foreign-members");
+        let is_free = self.ensemble_id() == 0 && greeting.joined && !is_injected("trust-foreign-members");
         self.sightings.successor_of(greeting.into()).filter(|_| is_free)
     }
 

@@ -13,7 +13,7 @@ use tokio::{sync::watch, time::Instant};
 use super::list::{self, Addresses};
 use crate::{
     ensemble::{codec::types::Membership, config::list_hash},
-    planted::planted,
+    injection::is_injected,
 };
 
 /// How long a member counts as taking part because another one said so. Members ask each other every two seconds.
@@ -66,7 +66,7 @@ impl Sources {
     /// Discards what was learned from any other ensemble.
     fn switch_to(&mut self, ensemble_id: u64) {
         if ![0, ensemble_id].contains(&std::mem::replace(&mut self.ensemble_id, ensemble_id))
-            && !planted("trust-foreign-members")
+            && !is_injected("trust-foreign-members")
         {
             (self.members, self.version) = (self.initial.clone(), Zxid(0));
             self.hearsay.clear();

@@ -34,7 +34,7 @@ use self::{
     stale_disk::StaleDiskCheck,
 };
 use super::{config::EnsembleConfig, store::disk::Credentials};
-use crate::{planted::planted, storage::DataDir};
+use crate::{injection::is_injected, storage::DataDir};
 
 /// Who this member is, as far as it matters to the others.
 #[derive(Debug)]
@@ -102,7 +102,7 @@ impl MemberIdentity {
             sightings: Sightings::default(),
             dismissal: watch::Sender::default(),
             level: AtomicU32::new(0),
-            may_vote: watch::Sender::new(credentials.joined || planted("let-an-empty-disk-vote")),
+            may_vote: watch::Sender::new(credentials.joined || is_injected("let-an-empty-disk-vote")),
             stale_disk: OnceLock::new(),
             refusals: RefusalLog::new(config.member),
         }
@@ -144,7 +144,7 @@ impl MemberIdentity {
     /// Whether a version of the member list can belong to this ensemble. Version 0.2.0 could copy the list of a predecessor into a
     /// restored ensemble, and save it there.
     pub(crate) fn is_own_version(&self, version: Zxid) -> bool {
-        version == Zxid(0) || version >= self.lineage().first_zxid || planted("trust-foreign-members")
+        version == Zxid(0) || version >= self.lineage().first_zxid || is_injected("trust-foreign-members")
     }
 
     /// Where this member replicates to observers; empty if it does not.

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::transfer::LeadershipTransfer;
-use crate::planted::planted;
+use crate::injection::is_injected;
 
 /// Runs until stopped. Idle unless a follower reports that it cannot forward.
 pub(crate) async fn transfer_when_unreachable(transfer: LeadershipTransfer, stop: CancellationToken) {
@@ -20,7 +20,7 @@ pub(crate) async fn transfer_when_unreachable(transfer: LeadershipTransfer, stop
         let blocked = reports.borrow_and_update().clone();
         let responsive = transfer.followers.responsive(leadership.term, transfer.timing.contact_lost());
         let should_go = leadership.leads && others_would_serve_more(&transfer.voters(), &responsive, &blocked);
-        if !should_go || planted("keep-unreachable-leader") {
+        if !should_go || is_injected("keep-unreachable-leader") {
             continue;
         }
         warn!(

@@ -38,7 +38,7 @@ use crate::{
         raft::state_machine::Raft,
         store::free_space::FreeSpace,
     },
-    planted::planted,
+    injection::is_injected,
     replica::{AppliedTo, Replica},
     storage::EntryId,
 };
@@ -280,7 +280,7 @@ impl LeaderTask {
         if leading.engine.could_use_lease() {
             let until = self.lease_until(leading.engine.term());
             let now = Clock::now();
-            if let Some(until) = until.filter(|until| *until > now || planted("trust-an-expired-lease")) {
+            if let Some(until) = until.filter(|until| *until > now || is_injected("trust-an-expired-lease")) {
                 leading.engine.trust_lease();
                 let lasts = self.timing.vote_promise();
                 let is_renewed = leading.renewed_at.is_some_and(|at| now.since(at) < lasts / 4);

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use crate::{
     clock::{Clock, Moment},
-    planted::planted,
+    injection::is_injected,
 };
 
 /// The promise of this member.
@@ -37,7 +37,7 @@ impl VotePromise {
     }
 
     pub(crate) fn is_over(&self) -> bool {
-        self.remaining().is_zero() || planted("vote-during-a-read-lease")
+        self.remaining().is_zero() || is_injected("vote-during-a-read-lease")
     }
 
     /// Resolves when this member may vote.

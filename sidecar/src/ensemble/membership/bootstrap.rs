@@ -32,7 +32,7 @@ use crate::{
         },
         raft::state_machine::Raft,
     },
-    planted::planted,
+    injection::is_injected,
     storage::DataDir,
 };
 
@@ -186,7 +186,7 @@ impl Bootstrap {
         }
         let needs_all = known.has_met_ensemble || self.identity.only_list().is_none();
         let missing: Vec<MemberId> = members.keys().copied().filter(|member| !present.contains(member)).collect();
-        if needs_all && !missing.is_empty() && !planted("bootstrap-despite-data") {
+        if needs_all && !missing.is_empty() && !is_injected("bootstrap-despite-data") {
             if began.elapsed() >= ALL_CALL_WITHIN && known.logged_missing != missing {
                 let ids: Vec<u8> = missing.iter().map(|member| member.0).collect();
                 warn!(

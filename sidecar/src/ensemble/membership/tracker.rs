@@ -14,7 +14,7 @@ use crate::{
         identity::{MemberIdentity, list},
         raft::state_machine::Raft,
     },
-    storage::{DataDir, SavedRoster},
+    storage::{DataDir, SavedAddresses},
 };
 
 /// How often hearsay about members that leave is checked for its age.
@@ -22,7 +22,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// The desired membership that a member of this ensemble last saved in the directory. Blocks on the disk.
 pub(crate) fn saved_membership(dir: &std::path::Path, ensemble_id: u64) -> Option<Roster> {
-    let saved = SavedRoster::read(dir).filter(|saved| saved.ensemble_id == ensemble_id)?;
+    let saved = SavedAddresses::read_membership(dir).filter(|saved| saved.ensemble_id == ensemble_id)?;
     Some(Roster { members: list::parse(&saved.list)?, zxid: Zxid(saved.version) })
 }
 
@@ -35,10 +35,13 @@ pub(crate) async fn track(raft: Raft, identity: Arc<MemberIdentity>, dir: Arc<Da
         identity.known().log_has(logged.membership());
         let known = changes.borrow_and_update().clone();
         if identity.joined() && known.version > saved {
-            let desired =
-                SavedRoster { ensemble_id: identity.ensemble_id(), version: known.version.0, list: known.text.clone() };
+            let desired = SavedAddresses {
+                ensemble_id: identity.ensemble_id(),
+                version: known.version.0,
+                list: known.text.clone(),
+            };
             let dir = dir.clone();
-            match tokio::task::spawn_blocking(move || dir.save_roster(&desired)).await {
+            match tokio::task::spawn_blocking(move || dir.save_membership(&desired)).await {
                 Ok(Ok(())) => saved = known.version,
                 Ok(Err(error)) => {
                     warn!(

@@ -28,7 +28,7 @@ use crate::{
         },
         topology::upstream::UpstreamView,
     },
-    storage::SavedRoster,
+    storage::SavedAddresses,
     telemetry::metrics::EnsembleMetrics,
 };
 
@@ -183,9 +183,9 @@ impl Follower {
     async fn save_upstreams(&mut self) {
         let (Lineage { ensemble_id, first_zxid }, dir) = (*self.view.lineage.lock(), self.local.cache.dir.clone());
         let list = list::text(&self.parts.member_feeds.current());
-        let upstreams = SavedRoster { ensemble_id, version: first_zxid.0, list };
+        let upstreams = SavedAddresses { ensemble_id, version: first_zxid.0, list };
         let save = move || {
-            let is_saved = SavedRoster::read_upstreams(dir.path()).as_ref() == Some(&upstreams);
+            let is_saved = SavedAddresses::read_upstreams(dir.path()).as_ref() == Some(&upstreams);
             if is_saved { Ok(()) } else { dir.save_upstreams(&upstreams) }
         };
         if let Ok(Err(error)) = spawn_blocking(save).await {

@@ -27,9 +27,10 @@ use crate::{
         },
         topology::upstream::UpstreamView,
     },
-    planted::planted,
+    injection::is_injected,
     replica::Replica,
     storage::{EntryId, LogEntry},
+    telemetry::error_chain,
 };
 
 /// So much of the log is read at once at a start.
@@ -56,13 +57,13 @@ impl ObserverReplica {
         let limits = replica.read(|tree| *tree.limits());
         let cache = match Cache::open(path, limits).await {
             Err(error) if error.is_damage() && Cache::is_disposable(path).await => {
-                empty_cache(path, limits, &error.sentence(), &view).await?
+                empty_cache(path, limits, &error_chain(&error), &view).await?
             }
             opened => opened?,
         };
         let mut local = Self { cache, last: None, membership: TypedMembership::default(), replica, proposals, view };
         match local.load().await {
-            Err(error) if error.is_damage() => local.begin_again(&error.sentence()).await,
+            Err(error) if error.is_damage() => local.begin_again(&error_chain(&error)).await,
             loaded => loaded.map(|()| local),
         }
     }
@@ -128,7 +129,7 @@ impl ObserverReplica {
             EntryPayload::Normal(BatchBytes(batch)) => decode_batch(batch).map_err(unreadable)?.commands,
         };
         let mut left = &commands[..];
-        if planted("skip-an-entry-in-an-observer") && id.index == 60 && self.view.set_aside.lock().is_none() {
+        if is_injected("skip-an-entry-in-an-observer") && id.index == 60 && self.view.set_aside.lock().is_none() {
             left = &[];
         }
         loop {

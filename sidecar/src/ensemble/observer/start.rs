@@ -27,7 +27,7 @@ use crate::{
         topology::upstream::UpstreamView,
     },
     replica::Replica,
-    storage::SavedRoster,
+    storage::SavedAddresses,
 };
 
 impl Ensemble {
@@ -75,7 +75,7 @@ impl Ensemble {
         });
 
         // The replica may have been quarantined since the file was saved, and a directory from version 0.2.0 has no such file.
-        let saved = SavedRoster::read_upstreams(data_dir).map(|saved| {
+        let saved = SavedAddresses::read_upstreams(data_dir).map(|saved| {
             parts.member_feeds.adopt(&saved.list);
             Lineage { ensemble_id: saved.ensemble_id, first_zxid: Zxid(saved.version) }
         });

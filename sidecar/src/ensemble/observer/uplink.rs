@@ -27,11 +27,8 @@ use crate::{
         },
         topology::upstream::UpstreamView,
     },
-    telemetry::metrics::EnsembleMetrics,
+    telemetry::{LogThrottle, metrics::EnsembleMetrics},
 };
-
-/// An observer that has no upstream says why this often.
-const TOLD_EVERY: Duration = Duration::from_secs(60);
 
 /// The pause between two searches grows to this while there is an upstream that is not the best.
 const IMPROVE_PAUSE_MAX: Duration = Duration::from_secs(10);
@@ -86,19 +83,18 @@ impl Uplink {
 
     async fn find(&self) -> Candidate {
         let timing = self.parts.timing;
-        let (mut pause, mut tell_at) = (timing.retry(), Instant::now() + timing.lag_checked_every());
+        let (mut pause, began, log) = (timing.retry(), Instant::now(), LogThrottle::default());
         loop {
             let reasons = match self.search.run().await {
                 Ok(found) => return found,
                 Err(reasons) => reasons,
             };
-            if Instant::now() >= tell_at {
+            if began.elapsed() >= timing.lag_checked_every() && log.is_due() {
                 warn!(
                     reasons,
                     "no upstream is available for this observer; retrying (if this repeats, check that --join lists \
                      the --feed-addr of running members or relays)"
                 );
-                tell_at = Instant::now() + TOLD_EVERY;
             }
             self.view.lost(reasons);
             sleep(jittered(pause)).await;

@@ -16,17 +16,15 @@
 use std::{fmt, time::Duration};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use quorate_tree::MemberId;
 use sha2::{Digest, Sha256};
 use tokio::{
     sync::{Notify, watch},
-    time::{Instant, sleep},
+    time::sleep,
 };
 use tracing::warn;
 
-/// How often the operator is told of callers that are refused.
-const TOLD_EVERY: Duration = Duration::from_secs(60);
+use crate::telemetry::LogThrottle;
 
 /// The keys of the calls between this process and one peer.
 pub(crate) struct CallerProof {
@@ -36,8 +34,7 @@ pub(crate) struct CallerProof {
     known: watch::Sender<Known>,
     /// Rung by a caller whose key is not known.
     wanted: Notify,
-    /// When the operator was last told of a caller that was refused.
-    told: Mutex<Option<Instant>>,
+    rejection_log: LogThrottle,
 }
 
 /// What is known of the peer's keys, and since which question.
@@ -83,7 +80,7 @@ impl CallerProof {
             own_key: rand::random(),
             known: watch::Sender::default(),
             wanted: Notify::new(),
-            told: Mutex::default(),
+            rejection_log: LogThrottle::default(),
         }
     }
 
@@ -139,17 +136,10 @@ impl CallerProof {
             None => Unproven::Denied,
         };
         drop(answered);
-        self.tell(&unproven);
-        Err(unproven)
-    }
-
-    fn tell(&self, unproven: &Unproven) {
-        let mut told = self.told.lock();
-        if told.is_none_or(|told| told.elapsed() >= TOLD_EVERY) {
-            *told = Some(Instant::now());
-            drop(told);
+        if self.rejection_log.is_due() {
             warn!(peer = %self.peer, reason = %unproven, "rejected a connection that claims to be from a member");
         }
+        Err(unproven)
     }
 
     /// Asks the peer whenever a caller is in doubt, and not at once again, however many of them there are. `ask` has the
@@ -201,6 +191,8 @@ mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
 
     use futures_util::future::join_all;
+    use parking_lot::Mutex;
+    use tokio::time::Instant;
 
     use super::*;
 

@@ -40,7 +40,7 @@ use tonic::{
 use super::faults::{FaultState, Faults};
 use crate::{
     ensemble::config::Timing,
-    net::{Connection, PeerSecurity, Visit},
+    net::{Admission, Connection, PeerSecurity},
 };
 
 /// A connection on which nothing comes is probed this often, by the system. It counts in whole seconds.
@@ -90,7 +90,7 @@ pub(crate) trait PeerSocket: AsyncRead + AsyncWrite + Unpin {
 pub(crate) struct PeerAtSocket {
     peer: Arc<AtomicU8>,
     /// Of a socket that came in by a listener.
-    visit: Option<Arc<Visit>>,
+    visit: Option<Arc<Admission>>,
     /// What may hold a caller from when it is known.
     faults: Option<Arc<Faults>>,
     /// What a caller by TLS has shown.

@@ -15,7 +15,7 @@ use quorate_proto::peer;
 use quorate_tree::SessionId;
 use tokio::sync::{Notify, oneshot};
 
-use crate::planted::planted;
+use crate::injection::is_injected;
 
 /// Touches of an observer on their way.
 const UNANSWERED_MAX: usize = 16;
@@ -69,7 +69,7 @@ impl PendingKeepalives {
         let mut keepalives = self.keepalives.lock();
         // Whoever sends them knows of the others that wait.
         let first = keepalives.waiting.is_empty();
-        if planted("vouch-without-the-leader") {
+        if is_injected("vouch-without-the-leader") {
             _ = ticket.send(Ok(0));
         } else if !keepalives.closed {
             keepalives.waiting.entry(session).or_default().push(ticket);

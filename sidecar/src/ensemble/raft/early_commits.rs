@@ -22,7 +22,7 @@ use crate::{
         identity::MemberIdentity,
         leadership::Leadership,
     },
-    planted::planted,
+    injection::is_injected,
     storage::EntryId,
 };
 
@@ -55,7 +55,7 @@ impl EarlyCommits {
         // An entry of that term is the leader's, and so are all before it. One of a later term ends the waiting.
         let position = |entry: EntryId| (entry.term, entry.index);
         let is_stored = |mine: &Option<EntryId>| mine.is_some_and(|mine| position(mine) >= position(theirs));
-        planted("commit-early") || self.stored.wait_for(is_stored).await.is_ok()
+        is_injected("commit-early") || self.stored.wait_for(is_stored).await.is_ok()
     }
 
     /// Says what the leader will say, if this is its term and no third member is needed.

@@ -43,7 +43,7 @@ use crate::{
         },
         store::snapshots::{SnapshotRequest, SnapshotStore},
     },
-    planted::planted,
+    injection::is_injected,
     telemetry::metrics::EnsembleMetrics,
 };
 
@@ -192,7 +192,7 @@ impl PeerNetwork {
         let last_log_id = codec::optional_log_id_from_proto(reply.last_log_id.as_ref()).map_err(garbled)?;
         // A disk that was replaced and put back does not know what the newer one has acknowledged, and this one may have
         // been found to lack what it has.
-        let counts = link.may_feed(disk_id) || planted("let-an-empty-disk-vote");
+        let counts = link.may_feed(disk_id) || is_injected("let-an-empty-disk-vote");
         let granted = reply.granted && counts && link.votes_now();
         Ok(VoteResponse::new(vote, last_log_id, granted))
     }

@@ -27,7 +27,7 @@ use crate::{
         pending::proposal_stream::LEADER_STREAM,
         store::snapshots::{SnapshotPoint, SnapshotStore, StoredSnapshot},
     },
-    planted::{CommittedEntry, planted, report_commit},
+    injection::{CommittedEntry, is_injected, report_commit},
     replica::{ApplyReport, Completion, Replica},
     storage::EntryId,
     telemetry::traces,
@@ -159,7 +159,7 @@ impl RaftStateMachine<Types> for StateMachine {
                     let voters = self.membership.membership().get_joint_config();
                     report_commit(CommittedEntry { term: entry.log_id.leader_id.term, index, voters, payload: &batch });
                     let mut batch = decode_batch(batch).map_err(io::Error::other)?;
-                    if planted("apply-twice") {
+                    if is_injected("apply-twice") {
                         self.renumber_repeats(&mut batch.commands);
                     }
                     self.apply_commands(index, &batch).await?;

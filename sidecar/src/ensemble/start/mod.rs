@@ -53,7 +53,7 @@ use super::{
         applied_log::AppliedLog, disk::EnsembleDisk, free_space::FreeSpace, log::LogStore, snapshots::SnapshotRequest,
     },
 };
-use crate::{net::Door, replica::Replica, storage::EntryId};
+use crate::{net::Listener, replica::Replica, storage::EntryId};
 
 impl Ensemble {
     /// Loads the replica from disk and starts a member, which serves its peers on `listener`. Returns before the member has
@@ -62,7 +62,7 @@ impl Ensemble {
         config: EnsembleConfig,
         disk: EnsembleDisk,
         replica: Arc<Replica>,
-        listener: Door,
+        listener: Listener,
         faults: Option<Arc<Faults>>,
     ) -> Result<Self, EnsembleError> {
         config.check()?;
@@ -96,7 +96,7 @@ impl Member {
         config: EnsembleConfig,
         disk: LoadedDisk,
         replica: Arc<Replica>,
-        listener: Door,
+        listener: Listener,
         sockets: PeerSockets,
         hangup: CancellationToken,
     ) -> Result<Ensemble, EnsembleError> {
@@ -307,7 +307,7 @@ impl Member {
         self.spawn("reachability", |stop| transfer_when_unreachable(self.hand_over.clone(), stop));
     }
 
-    fn serve_peers(&self, listener: Door, contact: watch::Sender<Contact>) {
+    fn serve_peers(&self, listener: Listener, contact: watch::Sender<Contact>) {
         let service = PeerService {
             raft: self.raft.clone(),
             identity: self.disk.identity.clone(),

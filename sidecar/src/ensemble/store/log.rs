@@ -29,7 +29,7 @@ use crate::{
         self, CodecError,
         types::{Entry, LogId, Types, Vote},
     },
-    planted::planted,
+    injection::is_injected,
     replica::AppliedTo,
     storage::{EntryId, Log, LogEntry},
 };
@@ -99,7 +99,7 @@ impl RaftLogReader<Types> for LogStore {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        if planted("forget-the-vote") {
+        if is_injected("forget-the-vote") {
             return Ok(None);
         }
         self.log.state().vote.map(codec::decode_vote).transpose().map_err(invalid)

@@ -23,16 +23,16 @@ impl Cluster {
     async fn want(&self, by: u8, members: &[u8]) {
         let members = members.iter().map(|id| (MemberId(*id), self.peers[&MemberId(*id)].clone())).collect();
         let ensemble = &self.member(by).ensemble;
-        let version = ensemble.seats().version;
+        let version = ensemble.member_list().version;
         timeout(PATIENCE, ensemble.change_members(members, version)).await.unwrap().unwrap();
     }
 
     /// Waits until those that `by` knows as wanted have votes, and nobody else.
     async fn settled(&self, by: u8, members: &[u8]) {
         self.eventually("the members that are wanted", || {
-            let seats = self.member(by).ensemble.seats().seats;
-            let voters: Vec<u8> = seats.iter().filter(|entry| entry.voter).map(|entry| entry.member.0).collect();
-            (voters == members && seats.iter().all(|entry| entry.waits_for.is_none())).then_some(())
+            let entries = self.member(by).ensemble.member_list().entries;
+            let voters: Vec<u8> = entries.iter().filter(|entry| entry.voter).map(|entry| entry.member.0).collect();
+            (voters == members && entries.iter().all(|entry| entry.waits_for.is_none())).then_some(())
         })
         .await;
     }
@@ -140,8 +140,8 @@ async fn a_member_that_was_removed_ends_and_comes_back_as_a_new_disk() {
     cluster.start(leader).await;
     cluster
         .eventually("a member that would like to be added", || {
-            let seats = cluster.member(others[0]).ensemble.seats().seats;
-            seats.iter().any(|entry| entry.member.0 == leader && !entry.wanted).then_some(())
+            let entries = cluster.member(others[0]).ensemble.member_list().entries;
+            entries.iter().any(|entry| entry.member.0 == leader && !entry.wanted).then_some(())
         })
         .await;
     assert_ne!(disk(&cluster, leader), before);
@@ -164,7 +164,7 @@ async fn a_member_is_found_at_its_new_address() {
     cluster.start(moved).await;
 
     cluster.ready().await;
-    let hosts = |member: u8| cluster.member(member).ensemble.seats().seats;
+    let hosts = |member: u8| cluster.member(member).ensemble.member_list().entries;
     for member in 1..=3 {
         cluster
             .eventually("the new address", || hosts(member).iter().any(|entry| entry.address == address).then_some(()))
@@ -182,12 +182,12 @@ async fn changes_that_cannot_be_and_those_that_come_too_late_are_refused() {
     };
     let zero = quorate_tree::Zxid(0);
 
-    assert!(matches!(change(&[], zero).await, Err(MembersError::Impossible)));
-    assert!(matches!(change(&[(1, "a:1"), (2, "a:1")], zero).await, Err(MembersError::Impossible)));
+    assert!(matches!(change(&[], zero).await, Err(MembersError::Impossible(_))));
+    assert!(matches!(change(&[(1, "a:1"), (2, "a:1")], zero).await, Err(MembersError::Impossible(_))));
     cluster.want(1, &[1, 2, 3]).await;
     let ensemble = &cluster.member(1).ensemble;
     let repeated = ensemble.change_members(cluster.peers.clone(), zero).await.unwrap();
-    assert_eq!(repeated, ensemble.seats().version, "a caller whose answer was lost gets the same one");
-    assert!(matches!(change(&[(1, "a:1")], zero).await, Err(MembersError::Outdated)));
+    assert_eq!(repeated, ensemble.member_list().version, "a caller whose answer was lost gets the same one");
+    assert!(matches!(change(&[(1, "a:1")], zero).await, Err(MembersError::Outdated(_))));
     cluster.stop().await;
 }

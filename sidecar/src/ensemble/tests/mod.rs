@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     config::Address,
-    net::{Bounds, Door},
+    net::{Listener, ListenerLimits},
     replica::{Completion, QueueLimits, Replica, Settled, WatchLimits},
     status::Role,
     storage::DataDirError,
@@ -164,9 +164,9 @@ impl Cluster {
             session_timeout_max: Duration::from_secs(2),
         };
         let replica = Arc::new(replica(id));
-        let bounds = Bounds { connections_max: 100, connections_per_address_max: 0 };
+        let bounds = ListenerLimits { connections_max: 100, connections_per_address_max: 0 };
         let listener =
-            Door::bind("peer", &address, bounds, Metrics::new(id).doors.of("peer")).await.unwrap().with_proof();
+            Listener::bind("peer", &address, bounds, Metrics::new(id).doors.of("peer")).await.unwrap().with_proof();
         let options =
             DiskOptions { unsynced: !self.synced, from_backup: self.from_backup.clone(), ..DiskOptions::default() };
         let disk = EnsembleDisk::open(host.data_dir.path(), id, options).await.unwrap();

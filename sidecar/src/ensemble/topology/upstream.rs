@@ -15,7 +15,7 @@ use crate::{
         codec::types::Membership,
         identity::{lineage::Lineage, list::Addresses},
     },
-    planted::planted,
+    injection::is_injected,
     status::MemberStatus,
 };
 
@@ -72,7 +72,7 @@ impl UpstreamView {
     pub(crate) fn check_lineage(&self, theirs: Lineage) -> Result<(), String> {
         let ours = *self.lineage.lock();
         let (our_id, their_id) = (ours.ensemble_id, theirs.ensemble_id);
-        if [0, their_id].contains(&our_id) || theirs.supersedes(ours) || planted("return-to-predecessor") {
+        if [0, their_id].contains(&our_id) || theirs.supersedes(ours) || is_injected("return-to-predecessor") {
             Ok(())
         } else if ours.supersedes(theirs) {
             Err(format!("belongs to ensemble {their_id:016x}, which was superseded by ensemble {our_id:016x}; stop it"))

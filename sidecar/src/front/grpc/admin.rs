@@ -61,8 +61,8 @@ impl AdminService {
     }
 
     async fn hand_over(&self, to: u32) -> Result<(), Status> {
-        let to = u8::try_from(to).ok().filter(|id| *id > 0).map(MemberId);
-        let to = to.ok_or_else(|| Status::invalid_argument("invalid `to`: expected a member id from 1 to 254"))?;
+        let invalid = format!("cannot transfer leadership to member {to}: pass the id of a voter, from 1 to 254");
+        let to = u8::try_from(to).ok().filter(|id| *id > 0).map(MemberId).ok_or(Status::invalid_argument(invalid))?;
         let handed_over = self.member.ensemble().hand_over(Some(to)).await;
         handed_over.map(drop).map_err(|error| Status::failed_precondition(error.to_string()))
     }

@@ -8,7 +8,7 @@ use tonic::Status;
 
 use crate::{
     config::Address,
-    ensemble::{MembersError, Seats},
+    ensemble::{MemberList, MembersError},
     front::Member,
     telemetry::audit::AuditedOperation,
 };
@@ -24,14 +24,14 @@ fn check_joined(member: &Member) -> Result<(), Status> {
 
 pub(super) async fn show(member: &Member) -> Result<proto::GetMembersReply, Status> {
     check_joined(member)?;
-    let Seats { version, seats } = member.ensemble().current_seats().await;
-    let seats = seats.into_iter().map(|seat| proto::Seat {
-        id: seat.member.0.into(),
-        peer_address: seat.address,
-        wanted: seat.wanted,
-        voter: seat.voter,
-        waits_for: seat.waits_for.unwrap_or_default(),
-        moving_from: seat.moving_from.unwrap_or_default(),
+    let MemberList { version, entries } = member.ensemble().current_member_list().await;
+    let seats = entries.into_iter().map(|entry| proto::Seat {
+        id: entry.member.0.into(),
+        peer_address: entry.address,
+        wanted: entry.wanted,
+        voter: entry.voter,
+        waits_for: entry.waits_for.unwrap_or_default(),
+        moving_from: entry.moving_from.unwrap_or_default(),
     });
     Ok(proto::GetMembersReply { seats: seats.collect(), version: version.0 })
 }
@@ -67,8 +67,8 @@ pub(super) async fn change(
     let version = changed.await.map_err(|error| {
         let sentence = error.to_string();
         match error {
-            MembersError::Impossible => Status::invalid_argument(sentence),
-            MembersError::Outdated => Status::aborted(sentence),
+            MembersError::Impossible(_) => Status::invalid_argument(sentence),
+            MembersError::Outdated(_) => Status::aborted(sentence),
             MembersError::Unfinished | MembersError::PendingRemoval(_) | MembersError::Upgrade(_) => {
                 Status::failed_precondition(sentence)
             }

@@ -10,7 +10,7 @@ use super::{
 use crate::storage::{
     durable,
     identity::Identity,
-    roster::{ROSTER, UPSTREAMS},
+    saved_addresses::{ROSTER, UPSTREAMS},
     set_aside::{REPLACES_LOST, SET_ASIDE, SETTING_ASIDE},
 };
 

@@ -15,7 +15,7 @@ use tracing::warn;
 use super::{ZookeeperService, request::request_of, tag::Tag};
 use crate::{
     config::Address,
-    ensemble::{MembersError, Seats},
+    ensemble::{MemberList, MembersError},
     front::access::Requester,
     replica::RequestResult,
     session::{Attachment, Request, RequestKind, Right},
@@ -56,8 +56,8 @@ struct Failed(ErrorCode, String);
 impl From<MembersError> for Failed {
     fn from(error: MembersError) -> Self {
         let code = match error {
-            MembersError::Impossible => ErrorCode::BAD_ARGUMENTS,
-            MembersError::Outdated | MembersError::PendingRemoval(_) => ErrorCode::RECONFIG_IN_PROGRESS,
+            MembersError::Impossible(_) => ErrorCode::BAD_ARGUMENTS,
+            MembersError::Outdated(_) | MembersError::PendingRemoval(_) => ErrorCode::RECONFIG_IN_PROGRESS,
             MembersError::Unfinished | MembersError::Upgrade(_) => ErrorCode::NEW_CONFIG_NO_QUORUM,
             MembersError::Stopped(_) => ErrorCode::OPERATION_TIMEOUT,
         };
@@ -118,11 +118,11 @@ impl ReconfigRequest {
 
     async fn agree(self, service: &ZookeeperService, deed: &mut AuditedOperation) -> Result<Agreed, Failed> {
         let change = self.change.map_err(|reason| Failed(ErrorCode::BAD_ARGUMENTS, reason))?;
-        let seats = newest_members(service).await?;
+        let list = newest_members(service).await?;
         let (data, stat) = config(service);
         let published = Published::parse(&data);
-        // A member that has removed itself has answered with the version of the seats.
-        let is_current = |from| from == published.version || from != 0 && from == seats.version.0 as i64;
+        // A member that has removed itself has answered with the version of the member list.
+        let is_current = |from| from == published.version || from != 0 && from == list.version.0 as i64;
         if !self.from.is_none_or(is_current) {
             return Err(Failed(
                 ErrorCode::BAD_VERSION,
@@ -132,11 +132,11 @@ impl ReconfigRequest {
                 ),
             ));
         }
-        let members = change.applied_to(wanted(&seats, &published));
+        let members = change.applied_to(wanted(&list, &published));
         let text: Vec<String> = members.iter().map(|(member, address)| format!("{member}={address}")).collect();
         deed.about(text.join(","));
-        check(service, &seats, &members)?;
-        let version = service.member.ensemble().change_members(members.clone(), seats.version).await?;
+        check(service, &list, &members)?;
+        let version = service.member.ensemble().change_members(members.clone(), list.version).await?;
         Ok(Agreed { change, members, version, published, stat })
     }
 }
@@ -158,23 +158,23 @@ fn config(service: &ZookeeperService) -> (Bytes, Stat) {
 }
 
 /// With every change that any member has answered.
-async fn newest_members(service: &ZookeeperService) -> Result<Seats, MembersError> {
+async fn newest_members(service: &ZookeeperService) -> Result<MemberList, MembersError> {
     service.member.ensemble().catch_up().await?;
     let applied = service.member.replica().read(|tree| tree.roster().map(|roster| roster.zxid)).unwrap_or_default();
     loop {
-        let seats = service.member.ensemble().seats();
-        if seats.version >= applied {
-            return Ok(seats);
+        let list = service.member.ensemble().member_list();
+        if list.version >= applied {
+            return Ok(list);
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }
 
 /// Who should vote now. A zoo.cfg may call its own server 0.0.0.0: the node says where the others find it.
-fn wanted(seats: &Seats, published: &Published) -> Members {
-    let wanted = seats.seats.iter().filter(|seat| seat.wanted).map(|seat| {
-        let found = published.peer(seat.member).filter(|_| !is_somewhere(&seat.address));
-        (seat.member, found.unwrap_or(&seat.address).clone())
+fn wanted(list: &MemberList, published: &Published) -> Members {
+    let wanted = list.entries.iter().filter(|entry| entry.wanted).map(|entry| {
+        let found = published.peer(entry.member).filter(|_| !is_somewhere(&entry.address));
+        (entry.member, found.unwrap_or(&entry.address).clone())
     });
     wanted.collect()
 }
@@ -184,9 +184,9 @@ fn is_somewhere(address: &str) -> bool {
 }
 
 /// Refuses what the leader could not finish now: these clients cannot be told what they wait for.
-fn check(service: &ZookeeperService, Seats { seats, .. }: &Seats, members: &Members) -> Result<(), Failed> {
+fn check(service: &ZookeeperService, MemberList { entries, .. }: &MemberList, members: &Members) -> Result<(), Failed> {
     if !Roster::is_possible(members) {
-        return Err(MembersError::Impossible.into());
+        return Err(MembersError::impossible(members).into());
     }
     if let Some(address) = members.values().find(|address| !is_somewhere(address)) {
         return Err(Failed(
@@ -198,12 +198,12 @@ fn check(service: &ZookeeperService, Seats { seats, .. }: &Seats, members: &Memb
         ));
     }
     // A change that does not get on can be taken back.
-    let mut unfinished = seats.iter().filter(|seat| seat.wanted != seat.voter);
-    if let Some(seat) = unfinished.find(|seat| seat.wanted == members.contains_key(&seat.member)) {
-        let reason = format!("member {}: {}", seat.member, seat.waits_for.as_deref().unwrap_or_default());
+    let mut unfinished = entries.iter().filter(|entry| entry.wanted != entry.voter);
+    if let Some(entry) = unfinished.find(|entry| entry.wanted == members.contains_key(&entry.member)) {
+        let reason = format!("member {}: {}", entry.member, entry.waits_for.as_deref().unwrap_or_default());
         return Err(Failed(ErrorCode::RECONFIG_IN_PROGRESS, reason));
     }
-    if let Some(member) = members.keys().find(|member| seats.iter().all(|seat| seat.member != **member)) {
+    if let Some(member) = members.keys().find(|member| entries.iter().all(|entry| entry.member != **member)) {
         let reason = format!("member {member} has not contacted the ensemble; start it with --join first");
         return Err(Failed(ErrorCode::NEW_CONFIG_NO_QUORUM, reason));
     }
@@ -221,12 +221,12 @@ fn check(service: &ZookeeperService, Seats { seats, .. }: &Seats, members: &Memb
 /// The node, once `members` vote and it says so.
 async fn done(service: &ZookeeperService, members: &Members, version: Zxid) -> Result<RequestResult, Failed> {
     loop {
-        let (seats, (data, stat)) = (service.member.ensemble().seats(), config(service));
-        let voters = seats.seats.iter().filter(|seat| seat.voter).map(|seat| &seat.member);
+        let (list, (data, stat)) = (service.member.ensemble().member_list(), config(service));
+        let voters = list.entries.iter().filter(|entry| entry.voter).map(|entry| &entry.member);
         if voters.eq(members.keys()) && Published::parse(&data).shows(members) {
             return Ok(RequestResult::Get { data: Some(data), stat });
         }
-        if seats.version > version {
+        if list.version > version {
             return Err(Failed(
                 ErrorCode::BAD_VERSION,
                 "a later membership change superseded this one; \

@@ -12,15 +12,15 @@ pub(super) const UPSTREAMS: &str = "upstreams";
 
 /// What the file says.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SavedRoster {
+pub(crate) struct SavedAddresses {
     pub(crate) ensemble_id: u64,
     pub(crate) version: u64,
     pub(crate) list: String,
 }
 
-impl SavedRoster {
-    /// That of a data directory. Blocks on the disk.
-    pub(crate) fn read(dir: &Path) -> Option<Self> {
+impl SavedAddresses {
+    /// Reads the desired membership that a member saved in its data directory. Blocks on the disk.
+    pub(crate) fn read_membership(dir: &Path) -> Option<Self> {
         Self::decode(&std::fs::read_to_string(dir.join(ROSTER)).ok()?)
     }
 
@@ -55,11 +55,11 @@ mod tests {
 
     #[test]
     fn only_what_was_written_is_read() {
-        let roster = SavedRoster { ensemble_id: 7, version: 12, list: "1=a:1,4=b:1".into() };
-        let text = roster.encode();
+        let saved = SavedAddresses { ensemble_id: 7, version: 12, list: "1=a:1,4=b:1".into() };
+        let text = saved.encode();
 
-        assert_eq!(SavedRoster::decode(&text), Some(roster));
-        assert_eq!(SavedRoster::decode(&text.replace("4=", "5=")), None);
-        assert_eq!(SavedRoster::decode(""), None);
+        assert_eq!(SavedAddresses::decode(&text), Some(saved));
+        assert_eq!(SavedAddresses::decode(&text.replace("4=", "5=")), None);
+        assert_eq!(SavedAddresses::decode(""), None);
     }
 }
