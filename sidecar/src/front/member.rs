@@ -17,7 +17,7 @@ use crate::{
     net::{Occupancy, Security},
     replica::Replica,
     status::{Check, DoorStatus, SessionStatus, Status, StatusSource},
-    telemetry::metrics::{Levels, StorageMetrics},
+    telemetry::metrics::{Levels, QuorumLevels, StorageMetrics},
 };
 
 /// A member's components, for the frontends that report on them.
@@ -242,6 +242,11 @@ impl StatusSource for Member {
             (tree.zxid().0, client_sessions(tree) as u64, tree.node_count() as u64, tree.node_bytes(), ephemerals)
         });
         Levels {
+            quorum: (self.id != MemberId::OBSERVER).then(|| QuorumLevels {
+                voters: ensemble.voters as u64,
+                tolerated_failures: ensemble.may_fail.unwrap_or_default() as u64,
+                change_pending: self.ensemble.unfinished_change(&ensemble).is_some(),
+            }),
             ready: self.ensemble.readiness().borrow().is_ready() && !self.leaving.is_cancelled(),
             has_leader: ensemble.leader.is_some(),
             is_leader: ensemble.leader == Some(self.id),

@@ -85,6 +85,16 @@ pub(crate) struct Levels {
     pub(crate) fed: u64,
     /// `None` if it cannot be measured.
     pub(crate) disk_free_bytes: Option<u64>,
+    /// `None` on an observer.
+    pub(crate) quorum: Option<QuorumLevels>,
+}
+
+/// The state of the voters, as one member sees it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct QuorumLevels {
+    pub(crate) voters: u64,
+    pub(crate) tolerated_failures: u64,
+    pub(crate) change_pending: bool,
 }
 
 /// Durations of one kind: a histogram to be collected, and a summary in microseconds to be read here.
@@ -469,6 +479,9 @@ struct LevelInstruments {
     upstream_hops: Gauge<u64>,
     fed: Gauge<u64>,
     disk_free_bytes: Gauge<u64>,
+    voters: Gauge<u64>,
+    tolerated_failures: Gauge<u64>,
+    change_pending: Gauge<u64>,
 }
 
 impl LevelInstruments {
@@ -505,6 +518,17 @@ impl LevelInstruments {
             watch_backlog: gauge(meter, "quorate_watch_backlog", "Watch events queued for slow clients."),
             upstream_hops: gauge(meter, "quorate_upstream_hops", "Replication hops between this observer and a voter."),
             fed: gauge(meter, "quorate_fed", "Observers that replicate directly from this sidecar."),
+            voters: gauge(meter, "quorate_voters", "Voting members of the ensemble."),
+            tolerated_failures: gauge(
+                meter,
+                "quorate_tolerated_failures",
+                "Further voters that can fail without losing quorum.",
+            ),
+            change_pending: gauge(
+                meter,
+                "quorate_membership_change_pending",
+                "1 while the voters differ from the desired membership, otherwise 0.",
+            ),
             log_bytes: gauge(meter, "quorate_log_bytes", "Size of the write-ahead log on disk, in bytes."),
             disk_free_bytes: gauge(meter, "quorate_disk_free_bytes", "Disk space available to this member, in bytes."),
         }
@@ -530,6 +554,11 @@ impl LevelInstruments {
         self.upstream_hops.record(levels.upstream_hops, &[]);
         self.fed.record(levels.fed, &[]);
         self.log_bytes.record(levels.log_bytes, &[]);
+        if let Some(quorum) = levels.quorum {
+            self.voters.record(quorum.voters, &[]);
+            self.tolerated_failures.record(quorum.tolerated_failures, &[]);
+            self.change_pending.record(quorum.change_pending.into(), &[]);
+        }
         if let Some(free) = levels.disk_free_bytes {
             self.disk_free_bytes.record(free, &[]);
         }

@@ -99,22 +99,29 @@ impl ReadinessWatcher {
         }
     }
 
-    /// Whether this member counts in every majority. One whose disk was replaced does not until it has caught up, and
-    /// whoever replaces disks one after the other must wait for that.
-    fn has_vote(&self) -> bool {
+    /// Why this member is not known to count in every majority. One whose disk was replaced does not count until it has caught
+    /// up, and an operator who replaces disks in turn must wait for that.
+    fn missing_vote(&self, caught_up: bool) -> Option<NotReady> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let voters = metrics.committed_membership_config.get_joint_config();
         let id = u64::from(self.identity.member().0);
-        !voters.is_empty() && voters.iter().all(|voters| voters.contains(&id))
+        let [committed, logged] =
+            [&metrics.committed_membership_config, &metrics.membership_config].map(|membership| {
+                let voters = membership.get_joint_config();
+                !voters.is_empty() && voters.iter().all(|voters| voters.contains(&id))
+            });
+        // After a restart, the committed membership is out of date until a leader is heard.
+        (!committed).then_some(if logged && !caught_up { NotReady::LogNotApplied } else { NotReady::NoVote })
     }
 
     fn publish(&self, connected: bool, caught_up: bool, stuck: bool) {
+        let vote = self.missing_vote(caught_up);
         let obstacles = [
             (NotReady::NotJoined, !self.identity.joined()),
             (NotReady::NoLeader, !connected),
             (NotReady::CatchingUp, connected && !caught_up),
-            (NotReady::NoVote, !self.has_vote()),
+            (NotReady::NoVote, vote == Some(NotReady::NoVote)),
+            (NotReady::LogNotApplied, vote == Some(NotReady::LogNotApplied)),
             (NotReady::TooFewDisks, !self.disks.writes_open()),
             (NotReady::Diverged, *self.disputed.borrow()),
             (NotReady::NotHeard, caught_up && stuck),

@@ -1,6 +1,6 @@
 //! How things stand with a member, for operators and for the frontends.
 
-use std::{fmt, sync::Arc};
+use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use openraft::{RaftMetrics, ServerState, async_runtime::watch::WatchReceiver};
 use quorate_proto::{peer::MemberReport, v1};
@@ -49,6 +49,8 @@ pub(crate) struct Status {
     pub(crate) disks_low: Vec<MemberId>,
     /// So many of the voters that are up may fail, and a majority is left; `None` if there is none already.
     pub(crate) may_fail: Option<usize>,
+    /// The number of voters in the log, applied or not. During a change, that of the smaller configuration.
+    pub(crate) voters: usize,
     /// Members that do not speak with this one, or it with them, and why.
     pub(crate) refused_peers: Vec<PeerRefusal>,
     /// Of an observer: whom it follows, or why nobody.
@@ -90,8 +92,11 @@ pub(crate) enum NotReady {
     NoLeader,
     /// The copy is behind what the leader has committed.
     CatchingUp,
-    /// This member's disk was replaced, and has not caught up yet.
+    /// This member is new or has a new disk and has not been promoted yet, or it is being removed.
     NoVote,
+    /// This member is a voter according to a part of its log that it has not applied yet, as after a restart. It always
+    /// accompanies `NoLeader` or `CatchingUp`.
+    LogNotApplied,
     /// Too few disks are registered for writes to be safe.
     TooFewDisks,
     /// This member's state differs from the others'.
@@ -106,7 +111,10 @@ impl fmt::Display for NotReady {
             Self::NotJoined => "this member has not joined the ensemble yet (its disk is not registered)",
             Self::NoLeader => "no leader is known",
             Self::CatchingUp => "this member is catching up with the leader",
-            Self::NoVote => "this member is not a voter until its new disk has caught up",
+            Self::NoVote => {
+                "this member is not a voter; a new member or a new disk gets its vote when it has caught up"
+            }
+            Self::LogNotApplied => "this member has not applied its log yet",
             Self::TooFewDisks => {
                 "fewer than a majority of members have registered their disks; start the other members"
             }
@@ -187,6 +195,7 @@ impl StatusView {
             purged_index: self.log.state().purged.map_or(0, |purged| purged.index),
             // Whoever knows no leader knows of no majority, whatever answered a second ago.
             may_fail: leader.and_then(|_| may_fail(&members)),
+            voters: metrics.membership_config.get_joint_config().iter().map(BTreeSet::len).min().unwrap_or_default(),
             members,
             disks_low,
             refused_peers: self.identity.refused_peers(),

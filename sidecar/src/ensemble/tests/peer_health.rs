@@ -21,6 +21,22 @@ async fn leader_that_has_lost_its_majority_names_no_leader() {
     cluster.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_that_restarts_without_a_quorum_does_not_claim_to_have_lost_its_vote() {
+    let mut cluster = Cluster::started(3).await;
+    for member in 1..=3 {
+        cluster.kill(member).await;
+    }
+
+    cluster.start(1).await;
+
+    let readiness = cluster.member(1).ensemble.readiness();
+    let expected = [NotReady::NoLeader, NotReady::LogNotApplied];
+    cluster.eventually("its reasons", || (readiness.borrow().missing == expected).then_some(())).await;
+    assert_eq!(cluster.member(1).status().voters, 3);
+    cluster.stop().await;
+}
+
 /// The neighbour of that: the crate lets a follower name the last leader for as long as nobody else is elected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_that_is_cut_off_names_no_leader_until_it_is_back() {

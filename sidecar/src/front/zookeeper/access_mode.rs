@@ -76,7 +76,7 @@ impl Quorum {
 
 /// Whether this member has what the ensemble had, and nothing but a leader is missing to serve it.
 fn is_leaderless(readiness: &Readiness) -> bool {
-    let never = [NotReady::NotJoined, NotReady::NoVote, NotReady::Diverged];
+    let never = [NotReady::NotJoined, NotReady::NoVote, NotReady::LogNotApplied, NotReady::Diverged];
     readiness.missing.contains(&NotReady::NoLeader) && !never.iter().any(|what| readiness.missing.contains(what))
 }
 

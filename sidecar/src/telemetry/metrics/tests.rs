@@ -143,7 +143,11 @@ fn what_is_documented_is_what_is_served() {
     let mut requests = metrics.zookeeper.requests();
     requests.add(None);
     requests.record();
-    let text = metrics.render(&Levels { disk_free_bytes: Some(1), ..Levels::default() });
+    let text = metrics.render(&Levels {
+        disk_free_bytes: Some(1),
+        quorum: Some(QuorumLevels::default()),
+        ..Levels::default()
+    });
 
     let served: BTreeSet<_> = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' ')).collect();
     let page = include_str!("../../../../docs/reference/metrics.md");
