@@ -79,6 +79,7 @@ pub use crate::{
         access::{AccessInfo, AccessMode, TokenInfo},
         backup::Backup,
         members::{Seat, Seats},
+        observers::{ObserverInfo, ObserverList, ObserverState},
         status::{DoorInfo, ListenerInfo, MemberInfo, MemberStatus, Role},
     },
     builder::ClientBuilder,

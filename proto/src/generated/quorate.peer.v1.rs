@@ -346,6 +346,9 @@ pub struct Greeting {
     /// Where this member replicates to observers, as host:port; empty if it does not.
     #[prost(string, tag = "33")]
     pub feed_address: ::prost::alloc::string::String,
+    /// Only in a response: the smallest depth at which the tree of observers below this member has a free slot; 0 if none.
+    #[prost(uint32, tag = "34")]
+    pub free_slot_depth: u32,
 }
 /// How a member is, as it says itself, for operators who ask another one.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -413,6 +416,69 @@ pub struct Observer {
     /// It wants a `FeedState` this often.
     #[prost(uint32, tag = "4")]
     pub state_every_ms: u32,
+    /// Its host name, its version and the port of its gRPC listener. Versions before 0.3.0 send none of them, and do not
+    /// respond to an `ObserversRequest`.
+    #[prost(string, tag = "5")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub version: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "7")]
+    pub client_port: u32,
+    /// It already has an upstream, so no other observer is displaced for it.
+    #[prost(bool, tag = "8")]
+    pub only_free_slot: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ObserversRequest {
+    /// Increases on one connection. A response also answers all earlier requests.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// How long the receiver may wait for its downstream observers.
+    #[prost(uint32, tag = "2")]
+    pub within_ms: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ObserverReports {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// All observers below the sender.
+    #[prost(message, repeated, tag = "2")]
+    pub observers: ::prost::alloc::vec::Vec<ObserverReport>,
+    /// The state of the sender, if it is an observer.
+    #[prost(bool, tag = "3")]
+    pub ready: bool,
+    #[prost(uint64, tag = "4")]
+    pub applied_index: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ObserverReport {
+    #[prost(fixed64, tag = "1")]
+    pub process: u64,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub version: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "5")]
+    pub level_max: u32,
+    /// Empty unless it is a relay.
+    #[prost(string, tag = "6")]
+    pub feed_address: ::prost::alloc::string::String,
+    /// The `address` of its upstream; empty if that is the sender.
+    #[prost(string, tag = "7")]
+    pub relay: ::prost::alloc::string::String,
+    /// Hops from the sender.
+    #[prost(uint32, tag = "8")]
+    pub depth: u32,
+    /// Absent if it did not respond.
+    #[prost(uint64, optional, tag = "9")]
+    pub applied_index: ::core::option::Option<u64>,
+    #[prost(bool, tag = "10")]
+    pub ready: bool,
+    /// Present if it is unresponsive: the time since its upstream last heard from it.
+    #[prost(uint64, optional, tag = "11")]
+    pub silent_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StreamAnswer {
@@ -922,6 +988,31 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("quorate.peer.v1.Peer", "CompareDigest"));
             self.inner.unary(req, path, codec).await
         }
+        /// The observers that replicate from this member, directly or through relays. Since version 0.3.0.
+        pub async fn list_observers(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ObserversRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ObserverReports>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.peer.v1.Peer/ListObservers",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.peer.v1.Peer", "ListObservers"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -960,6 +1051,11 @@ pub mod peer_server {
             &self,
             request: tonic::Request<super::DigestMark>,
         ) -> std::result::Result<tonic::Response<super::DigestMark>, tonic::Status>;
+        /// The observers that replicate from this member, directly or through relays. Since version 0.3.0.
+        async fn list_observers(
+            &self,
+            request: tonic::Request<super::ObserversRequest>,
+        ) -> std::result::Result<tonic::Response<super::ObserverReports>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct PeerServer<T> {
@@ -1256,6 +1352,49 @@ pub mod peer_server {
                     };
                     Box::pin(fut)
                 }
+                "/quorate.peer.v1.Peer/ListObservers" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListObserversSvc<T: Peer>(pub Arc<T>);
+                    impl<T: Peer> tonic::server::UnaryService<super::ObserversRequest>
+                    for ListObserversSvc<T> {
+                        type Response = super::ObserverReports;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ObserversRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peer>::list_observers(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListObserversSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -1297,7 +1436,7 @@ pub mod peer_server {
     }
 }
 /// The first one takes the place that was offered. Who sends none for six `FeedState`s loses it.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpFrame {
     /// Encoded `Proposal`s of this observer and of those below it. Each lane begins with its oldest that is not applied.
     #[prost(bytes = "bytes", repeated, tag = "1")]
@@ -1309,6 +1448,12 @@ pub struct UpFrame {
     /// Asks for a lane.
     #[prost(bool, tag = "4")]
     pub enrol: bool,
+    /// The response to `DownFrame.list_observers`.
+    #[prost(message, optional, tag = "5")]
+    pub observers: ::core::option::Option<ObserverReports>,
+    /// In every frame: the fewest hops from this observer down to a free slot, where 1 is a slot of its own; 0 if none.
+    #[prost(uint32, tag = "6")]
+    pub free_slot_hops: u32,
 }
 /// The first one has an offer and a state; the second one says that the place is taken.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1326,6 +1471,8 @@ pub struct DownFrame {
     /// The feed addresses of the members, as `id=host:port,...`. Sent at the start and whenever they change.
     #[prost(string, tag = "5")]
     pub member_feeds: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "6")]
+    pub list_observers: ::core::option::Option<ObserversRequest>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Offer {
@@ -1361,6 +1508,12 @@ pub struct FeedState {
     pub writes_refused: bool,
     #[prost(uint64, tag = "7")]
     pub applied_index: u64,
+    /// The smallest depth at which any server but the leader has a free slot; 0 if none is known.
+    #[prost(uint32, tag = "8")]
+    pub free_slot_depth: u32,
+    /// The number of observers that replicate directly from the sender.
+    #[prost(uint32, tag = "9")]
+    pub downstream: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FollowRequest {

@@ -1256,6 +1256,54 @@ pub struct EnrollReply {
     pub chain: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListObserversRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListObserversReply {
+    /// Ordered by name and address.
+    #[prost(message, repeated, tag = "1")]
+    pub observers: ::prost::alloc::vec::Vec<ObserverInfo>,
+    /// Human-readable reasons why observers may be missing from the list. Empty if it is complete.
+    #[prost(string, repeated, tag = "2")]
+    pub incomplete: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The version of the responding member, and the highest feature level that it supports.
+    #[prost(string, tag = "3")]
+    pub version: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "4")]
+    pub level_max: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ObserverInfo {
+    /// Its host name. Empty before version 0.3.0.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The IP address from which it connects to its upstream and, if it reports one, the port of its gRPC listener.
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+    /// The member from which it replicates, directly or through relays.
+    #[prost(uint32, tag = "3")]
+    pub member_id: u32,
+    /// The `address` of the relay that is its upstream. Empty if its upstream is the member.
+    #[prost(string, tag = "4")]
+    pub relay: ::prost::alloc::string::String,
+    /// The number of hops to the member.
+    #[prost(uint32, tag = "5")]
+    pub depth: u32,
+    /// How many log entries it is behind the responding member. Absent if it did not report its position.
+    #[prost(uint64, optional, tag = "6")]
+    pub lag: ::core::option::Option<u64>,
+    /// Empty before version 0.3.0.
+    #[prost(string, tag = "7")]
+    pub version: ::prost::alloc::string::String,
+    /// The highest feature level that it supports.
+    #[prost(uint32, tag = "8")]
+    pub level_max: u32,
+    #[prost(enumeration = "ObserverState", tag = "9")]
+    pub state: i32,
+    /// If it is unresponsive, the time since its upstream last heard from it.
+    #[prost(uint64, optional, tag = "10")]
+    pub silent_ms: ::core::option::Option<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetMembersRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetMembersReply {
@@ -1583,6 +1631,41 @@ impl Role {
         }
     }
 }
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ObserverState {
+    /// It is connected, but its version does not report whether it is ready.
+    Unspecified = 0,
+    Ready = 1,
+    /// It responds, but is not serving clients.
+    NotReady = 2,
+    /// It has stopped responding without closing its connection, for example because its host is paused or unreachable.
+    Unresponsive = 3,
+}
+impl ObserverState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "OBSERVER_STATE_UNSPECIFIED",
+            Self::Ready => "OBSERVER_STATE_READY",
+            Self::NotReady => "OBSERVER_STATE_NOT_READY",
+            Self::Unresponsive => "OBSERVER_STATE_UNRESPONSIVE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "OBSERVER_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "OBSERVER_STATE_READY" => Some(Self::Ready),
+            "OBSERVER_STATE_NOT_READY" => Some(Self::NotReady),
+            "OBSERVER_STATE_UNRESPONSIVE" => Some(Self::Unresponsive),
+            _ => None,
+        }
+    }
+}
 /// Generated client implementations.
 pub mod admin_client {
     #![allow(
@@ -1863,6 +1946,32 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("quorate.v1.Admin", "GetMembers"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists the observers of the whole ensemble by querying all members and relays, which takes up to two seconds if one
+        /// does not respond. Fails with FAILED_PRECONDITION on an observer.
+        pub async fn list_observers(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListObserversRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListObserversReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Admin/ListObservers",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Admin", "ListObservers"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Sets the desired membership and replies once it is committed. The leader then promotes and removes voters in the
         /// background; poll GetMembers for progress. Fails with INVALID_ARGUMENT if the list is invalid, ABORTED if it was
         /// changed concurrently, or FAILED_PRECONDITION if the change is not possible now. Requires a quorum.
@@ -2101,6 +2210,15 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::GetMembersRequest>,
         ) -> std::result::Result<tonic::Response<super::GetMembersReply>, tonic::Status>;
+        /// Lists the observers of the whole ensemble by querying all members and relays, which takes up to two seconds if one
+        /// does not respond. Fails with FAILED_PRECONDITION on an observer.
+        async fn list_observers(
+            &self,
+            request: tonic::Request<super::ListObserversRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListObserversReply>,
+            tonic::Status,
+        >;
         /// Sets the desired membership and replies once it is committed. The leader then promotes and removes voters in the
         /// background; poll GetMembers for progress. Fails with INVALID_ARGUMENT if the list is invalid, ABORTED if it was
         /// changed concurrently, or FAILED_PRECONDITION if the change is not possible now. Requires a quorum.
@@ -2562,6 +2680,51 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetMembersSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Admin/ListObservers" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListObserversSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::ListObserversRequest>
+                    for ListObserversSvc<T> {
+                        type Response = super::ListObserversReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListObserversRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::list_observers(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListObserversSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

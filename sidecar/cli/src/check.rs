@@ -14,6 +14,7 @@ use serde::Serialize;
 use super::{
     ensemble::Ensemble,
     exit::{Exit, Failure},
+    observer,
     output::{self, Format},
     serve::Serve,
 };
@@ -81,12 +82,20 @@ impl Check {
             output::line("the configuration is valid: the server would start")?;
             return Ok(ExitCode::SUCCESS);
         }
-        let answers = self.ensemble.admin()?.status_of_each().await;
+        let admin = self.ensemble.admin()?;
+        let (answers, observers) = tokio::join!(admin.status_of_each(), admin.observers());
         if answers.iter().all(|(_, answer)| answer.is_err()) {
             let first = answers.into_iter().find_map(|(_, answer)| answer.err());
             return Err(first.unwrap_or(Error::Closed).into());
         }
-        let findings = findings(&answers);
+        let mut findings = findings(&answers);
+        let members: Vec<_> = answers
+            .iter()
+            .filter_map(|(_, status)| status.as_ref().ok())
+            .filter(|status| !is_observer(status))
+            .collect();
+        let problems = observer::problems(&observers, &members).into_iter();
+        findings.extend(problems.map(|(what, next)| Finding { kind: Kind::Warning, what, next: next.into() }));
         match self.ensemble.output {
             Format::Json => output::json(&findings)?,
             Format::Table

@@ -24,6 +24,7 @@ mod import;
 mod lock;
 mod member;
 mod nodes;
+mod observer;
 mod output;
 mod ready;
 mod recover;
@@ -87,6 +88,8 @@ enum Command {
     Upgrade(upgrade::Upgrade),
     #[command(subcommand)]
     Member(member::Member),
+    #[command(subcommand)]
+    Observer(observer::Observer),
     #[command(subcommand)]
     Snapshot(Box<snapshot::Snapshot>),
     Recover(recover::Recover),
@@ -177,6 +180,7 @@ impl Command {
             Self::Watch(watch) => on_this_thread(watch.format(), watch.run()),
             Self::Lock(lock) => on_this_thread(lock.format(), lock.run()),
             Self::Watchdog(watchdog) => on_this_thread(Format::Table, watchdog.run()),
+            Self::Observer(observer) => on_this_thread(observer.format(), observer.run()),
             Self::Session(session) => on_this_thread(session.format(), session.run()),
             Self::Config(config) => on_this_thread(config.format(), config.run()),
             Self::Access(access) => on_this_thread(access.format(), access.run()),

@@ -16,5 +16,5 @@ pub use files::raise_open_files;
 pub(crate) use files::{Shares, open_files_max};
 pub(crate) use listener::{Listener, ListenerLimits};
 pub(crate) use listener_tls::ListenerTls;
-pub(crate) use security::{PeerSecurity, Security, SecurityError};
+pub(crate) use security::{PeerSecurity, Security, SecurityError, host_name};
 pub(crate) use slots::{Admission, Occupancy};

@@ -353,7 +353,7 @@ fn request(settings: &Settings) -> Request {
     Request { name: format!("quorate member {id}"), hosts, member: Some(id.0), lasts: ISSUED_LASTS }
 }
 
-fn host_name() -> Option<String> {
+pub(crate) fn host_name() -> Option<String> {
     #[cfg(unix)]
     return rustix::system::uname().nodename().to_str().ok().map(str::to_owned);
     #[cfg(not(unix))]

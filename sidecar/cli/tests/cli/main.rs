@@ -9,6 +9,7 @@ mod long_lists;
 mod members;
 mod membership;
 mod nodes;
+mod observers;
 mod process;
 mod released;
 mod serve;

@@ -3,6 +3,7 @@
 use std::{
     io,
     sync::{Arc, Weak},
+    time::Duration,
 };
 
 use futures_util::{Sink, SinkExt, Stream, StreamExt, stream};
@@ -43,6 +44,7 @@ use crate::{
             snapshot_writer,
             snapshots::{SnapshotPoint, SnapshotStore},
         },
+        topology::slots::{LIST_TIMEOUT, Slots},
     },
     net::Connection,
     storage::{DataDir, DiskSpace},
@@ -64,6 +66,7 @@ pub(crate) struct PeerService {
     pub(crate) snapshot_store: Arc<SnapshotStore>,
     pub(crate) space: DiskSpace,
     pub(crate) digests: Arc<DigestMarks>,
+    pub(crate) slots: Arc<Slots>,
     pub(crate) append_memory: Arc<AppendMemory>,
     pub(crate) timing: Timing,
     pub(crate) tasks: TaskTracker,
@@ -254,7 +257,9 @@ impl Peer for PeerService {
         let call_key_hash = link.map(|link| link.proof().own_key_hash()).unwrap_or_default();
         let own = self.identity.greeting(leader, theirs.disk_id);
         let established = self.disks.writes_open();
-        Ok(Response::new(peer::Greeting { report, call_key_hash, removed, established, ..own }))
+        let (is_ready, leads) = (self.view.readiness.borrow().is_ready(), self.leadership.borrow().leads);
+        let free_slot_depth = if is_ready { self.slots.free_slot_hops(!leads) } else { 0 };
+        Ok(Response::new(peer::Greeting { report, call_key_hash, removed, established, free_slot_depth, ..own }))
     }
 
     async fn vote(&self, request: Request<peer::VoteRequest>) -> Result<Response<peer::VoteReply>, Status> {
@@ -329,6 +334,15 @@ impl Peer for PeerService {
             }
         };
         Ok(Response::new(peer::TransferReply { refused }))
+    }
+
+    async fn list_observers(
+        &self,
+        request: Request<peer::ObserversRequest>,
+    ) -> Result<Response<peer::ObserverReports>, Status> {
+        self.admit(request.metadata(), request.extensions()).await?;
+        let within = Duration::from_millis(request.get_ref().within_ms.into()).min(LIST_TIMEOUT);
+        Ok(Response::new(peer::ObserverReports { observers: self.slots.list(within).await, ..Default::default() }))
     }
 
     async fn compare_digest(&self, request: Request<peer::DigestMark>) -> Result<Response<peer::DigestMark>, Status> {

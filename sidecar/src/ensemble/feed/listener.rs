@@ -19,7 +19,7 @@ use crate::{
         handle::Ensemble,
         identity::lineage::Lineage,
         peers::{socket::PeerIo, stream::Caller},
-        topology::member_feeds::ADDRESS_BYTES_MAX,
+        topology::{member_feeds::ADDRESS_BYTES_MAX, slots::Slot},
     },
     net::{Connection, Listener},
 };
@@ -42,7 +42,6 @@ type Admits = Box<dyn Fn(&Certificate) -> bool + Send + Sync>;
 
 struct Service {
     ensemble: Ensemble,
-    slots_max: usize,
     admits: Admits,
     pace: Pace,
     snapshot_turns: Semaphore,
@@ -60,9 +59,9 @@ impl FeedListener {
     /// Ends only when it is dropped. Connections end when the ensemble stops.
     async fn serve(self, ensemble: Ensemble) {
         let Self { mut listener, slots_max, admits } = self;
+        ensemble.parts.slots.set_capacity(slots_max);
         let service = Arc::new(Service {
             ensemble,
-            slots_max,
             admits,
             pace: Pace::default(),
             snapshot_turns: Semaphore::new(SNAPSHOTS_AT_ONCE),
@@ -115,7 +114,7 @@ impl Service {
                     pace: &self.pace,
                     snapshot_turns: &self.snapshot_turns,
                 };
-                slot.end.run_until_cancelled(sender.run(requests, frames)).await.unwrap_or(Ok(()))
+                self.run_in_slot(&slot, sender.run(requests, frames)).await
             }
             (StreamKind::Follow, None) => {
                 caller.refuse(&Status::permission_denied("the observer's slot is no longer reserved; reconnect")).await
@@ -135,9 +134,10 @@ impl Service {
         on_slot_taken: impl FnOnce(),
     ) -> io::Result<()> {
         let (mut down, mut up) = caller.accept::<peer::DownFrame, peer::UpFrame>().await?;
-        let relay = relay_address(&observer.feed_address, from);
+        let report = describe(observer, from);
+        let may_displace = !report.feed_address.is_empty() && !observer.only_free_slot;
         let taking = async {
-            let offer = self.offer(observer, relay.is_some()).await;
+            let offer = self.offer(observer, may_displace).await;
             let has_slot = offer.refusal.is_empty();
             let state = Some(self.ensemble.feed_state());
             down.send(peer::DownFrame { offer: Some(offer), state, ..Default::default() }).await?;
@@ -146,7 +146,7 @@ impl Service {
         if !timeout(limits::CONNECTION_OPENING_MAX, taking).await?? {
             return Ok(());
         }
-        let Some(slot) = self.ensemble.parts.slots.take(observer.process, relay, self.slots_max) else {
+        let Some(slot) = self.ensemble.parts.slots.take(report, may_displace) else {
             return Ok(());
         };
         let _ends_both = slot.end.clone().drop_guard();
@@ -154,20 +154,29 @@ impl Service {
         info!(%from, "replicating to a downstream observer");
         let state_every = Duration::from_millis(observer.state_every_ms.into()).max(STATE_EVERY_MIN);
         let relay = Relay::new(&self.ensemble, &slot, &self.pace);
-        slot.end.run_until_cancelled(relay.run(up, down, state_every)).await.unwrap_or(Ok(()))
+        self.run_in_slot(&slot, relay.run(up, down, state_every)).await
     }
 
-    async fn offer(&self, observer: &peer::Observer, is_relay: bool) -> peer::Offer {
+    /// Runs one of an observer's two streams until either fails.
+    async fn run_in_slot(&self, slot: &Arc<Slot>, stream: impl Future<Output = io::Result<()>>) -> io::Result<()> {
+        let result = slot.end.run_until_cancelled(stream).await.unwrap_or(Ok(()));
+        if result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::TimedOut) {
+            self.ensemble.parts.slots.record_timeout(slot);
+        }
+        result
+    }
+
+    async fn offer(&self, observer: &peer::Observer, may_displace: bool) -> peer::Offer {
         let parts = &self.ensemble.parts;
         let (refusal, relays) = match self.check(observer).await {
             Err(refusal) => (refusal, Vec::new()),
-            Ok(()) => match parts.slots.offer(observer.process, is_relay, self.slots_max) {
+            Ok(()) => match parts.slots.offer(observer.process, may_displace) {
                 Ok(()) => Default::default(),
                 Err(relays) => (
                     format!(
                         "all {} observer slots are in use; add capacity by running observers with --feed-addr as \
                          relays",
-                        self.slots_max
+                        parts.slots.capacity()
                     ),
                     relays,
                 ),
@@ -200,6 +209,23 @@ impl Service {
             })?;
         }
         Ok(())
+    }
+}
+
+/// The entry in the list of observers for one that connects from `from`.
+fn describe(observer: &peer::Observer, from: SocketAddr) -> peer::ObserverReport {
+    let text = |text: &str| text.chars().take(ADDRESS_BYTES_MAX).collect();
+    let ip = from.ip().to_canonical();
+    let port = u16::try_from(observer.client_port).ok().filter(|port| *port != 0);
+    peer::ObserverReport {
+        process: observer.process,
+        name: text(&observer.name),
+        address: port.map_or_else(|| ip.to_string(), |port| SocketAddr::new(ip, port).to_string()),
+        version: text(&observer.version),
+        level_max: observer.level_max,
+        feed_address: relay_address(&observer.feed_address, from).unwrap_or_default(),
+        depth: 1,
+        ..Default::default()
     }
 }
 

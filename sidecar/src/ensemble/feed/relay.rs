@@ -87,6 +87,10 @@ impl<'a> Relay<'a> {
         let mut unanswered_signs = 0;
         let mut member_feeds = ensemble.parts.member_feeds.subscribe();
         member_feeds.mark_changed();
+        let mut list_request = self.slot.list_request.subscribe();
+        if list_request.borrow().number > 0 {
+            list_request.mark_changed();
+        }
         down.send(state()).await?;
         loop {
             is_overfull &= self.held_bytes >= WINDOW_BYTES;
@@ -104,6 +108,10 @@ impl<'a> Relay<'a> {
                 Ok(()) = member_feeds.changed() => {
                     let member_feeds = list::text(&member_feeds.borrow_and_update());
                     down.send(peer::DownFrame { member_feeds, ..Default::default() }).await?;
+                }
+                Ok(()) = list_request.changed() => {
+                    let list_observers = Some(*list_request.borrow_and_update());
+                    down.send(peer::DownFrame { list_observers, ..Default::default() }).await?;
                 }
                 Some(answer) = self.questions.next() => down.send(answer.map_err(io::Error::other)?).await?,
                 Ok(()) = reached.changed(), if self.held_bytes > 0 => self.release(),
@@ -126,7 +134,9 @@ impl<'a> Relay<'a> {
         }
     }
 
-    fn take(&mut self, peer::UpFrame { proposals, touch, barrier, enrol }: peer::UpFrame) -> io::Result<()> {
+    fn take(&mut self, frame: peer::UpFrame) -> io::Result<()> {
+        let peer::UpFrame { proposals, touch, barrier, enrol, observers, free_slot_hops } = frame;
+        self.slot.heard(free_slot_hops, observers);
         let (ensemble, slot) = (self.ensemble, self.slot);
         if !proposals.is_empty() {
             let mut reader = ProposalReader::default();

@@ -1,6 +1,7 @@
 //! [`Ensemble`], the handle through which the rest of the server uses a running member or observer.
 
 pub(super) mod members;
+pub(super) mod observers;
 pub(super) mod upgrade;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
@@ -21,6 +22,7 @@ use super::{
         status::{NotReady, Readiness, Status, StatusView},
     },
     leader::transfer::{LeadershipTransfer, TransferError},
+    leadership::Leadership,
     peers::{links::Links, socket::PeerSockets},
     pending::{
         barriers::PendingBarriers,
@@ -64,7 +66,7 @@ pub(super) struct Parts {
     pub(super) keepalives: Arc<PendingKeepalives>,
     pub(super) barriers: Arc<PendingBarriers>,
     pub(super) source: Arc<AppliedLog>,
-    pub(super) slots: Slots,
+    pub(super) slots: Arc<Slots>,
     pub(super) space: DiskSpace,
     pub(super) sockets: PeerSockets,
     pub(super) readiness: watch::Receiver<Readiness>,
@@ -105,19 +107,30 @@ impl Ensemble {
     /// What observers are told of this sidecar.
     pub(super) fn feed_state(&self) -> peer::FeedState {
         let parts = &self.parts;
-        let (path, leads, leader, term) = match &parts.kind {
+        let serves = parts.readiness.borrow().is_ready();
+        let position = match &parts.kind {
             Kind::Voter(voter) => {
-                let now = *voter.view.leadership.borrow();
-                (vec![parts.process], now.leads, now.leader.map_or(0, |leader| leader.0.into()), now.term)
+                let Leadership { term, leader, leads } = *voter.view.leadership.borrow();
+                let own = if serves { parts.slots.free_slot_hops(!leads) } else { 0 };
+                let (leader, free_slot_depth) =
+                    (leader.map_or(0, |leader| leader.0.into()), parts.member_feeds.free_slot_depth(own));
+                peer::FeedState {
+                    path: vec![parts.process],
+                    leads,
+                    leader,
+                    term,
+                    free_slot_depth,
+                    ..Default::default()
+                }
             }
             Kind::Observer(view) => {
-                let peer::FeedState { mut path, leader, term, .. } = view.upstream_state();
-                path.extend((!path.is_empty()).then_some(parts.process));
-                (path, false, leader, term)
+                let mut state = view.upstream_state();
+                state.path.extend((!state.path.is_empty()).then_some(parts.process));
+                peer::FeedState { leads: false, ..state }
             }
         };
-        let (serves, applied_index) = (parts.readiness.borrow().is_ready(), parts.replica.applied().borrow().log_index);
-        peer::FeedState { path, serves, leads, leader, term, writes_refused: self.writes_refused(), applied_index }
+        let (applied_index, downstream) = (parts.replica.applied().borrow().log_index, parts.slots.taken() as u32);
+        peer::FeedState { serves, writes_refused: self.writes_refused(), applied_index, downstream, ..position }
     }
 
     pub(super) fn voter(&self) -> Result<&Voter, IsObserver> {

@@ -136,6 +136,7 @@ async fn watch_peer(link: Arc<PeerLink>, view: &StatusView, feeds: &FeedDirector
         match link.greet(None).await {
             Ok(greeting) => {
                 feeds.set(peer, &greeting.feed_address, view.identity.known().now().address(peer));
+                feeds.set_free_slot_depth(peer, greeting.free_slot_depth);
                 health.answered(peer, greeting);
                 link.keep_connections_ready();
                 if std::mem::take(&mut told) {
@@ -145,6 +146,7 @@ async fn watch_peer(link: Arc<PeerLink>, view: &StatusView, feeds: &FeedDirector
             }
             Err(error) => {
                 unanswered += 1;
+                feeds.set_free_slot_depth(peer, 0);
                 let trouble = error.to_string();
                 if unanswered >= UNANSWERED_MAX {
                     health.is_down(peer, &trouble);

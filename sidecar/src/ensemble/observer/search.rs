@@ -3,7 +3,7 @@
 //! The leader is chosen only if no other sidecar has a slot. The feed addresses of the current members are asked only if the `--join`
 //! addresses lead to no slot. A sidecar of another ensemble is accepted only if that ensemble supersedes the observer's.
 
-use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
+use std::{collections::BTreeSet, io, net::SocketAddr, sync::Arc};
 
 use futures_util::{
     FutureExt, StreamExt,
@@ -37,11 +37,14 @@ const RELAYS_ASKED_MAX: usize = 48;
 const FRAMES_MAX: usize = 4;
 
 /// Where to look, and what to say there.
+#[derive(Clone)]
 pub(super) struct Search {
     pub(super) parts: Arc<Parts>,
     pub(super) view: Arc<UpstreamView>,
     pub(super) join: Vec<String>,
     pub(super) me: peer::Observer,
+    /// Set when moving up: the greatest acceptable depth of this observer. The leader is not acceptable then.
+    pub(super) depth_max: Option<usize>,
 }
 
 /// A feed address as it is named, and one of those that the name has.
@@ -56,6 +59,8 @@ pub(super) struct Candidate {
     pub(super) target: Target,
     pub(super) offer: peer::Offer,
     pub(super) state: peer::FeedState,
+    /// Whether the offered slot has been taken.
+    pub(super) has_slot: bool,
     pub(super) up: mpsc::Sender<peer::UpFrame>,
     pub(super) down: BoxStream<'static, Result<peer::DownFrame, Status>>,
 }
@@ -66,6 +71,19 @@ enum Finding {
 }
 
 type Question<'a> = BoxFuture<'a, Result<Finding, String>>;
+
+impl Candidate {
+    /// Takes the offered slot, unless that has been done.
+    pub(super) async fn take_slot(&mut self) -> io::Result<()> {
+        if !self.has_slot {
+            self.up.send(peer::UpFrame::default()).await.map_err(io::Error::other)?;
+            let state = self.down.next().await.and_then(|frame| frame.ok()?.state);
+            self.state = state.ok_or_else(|| io::Error::other("another observer took the last free slot"))?;
+            self.has_slot = true;
+        }
+        Ok(())
+    }
+}
 
 impl Search {
     /// Returns a sidecar that offers a slot, or why each one was unsuitable. Cancel safe.
@@ -109,7 +127,12 @@ impl Search {
                 reasons.insert(format!("{}: {reason}", candidate.target.name));
                 continue;
             }
-            for relay in candidate.offer.relays.drain(..).take(RELAYS_NAMED) {
+            let depth = candidate.state.path.len();
+            if self.depth_max.is_some_and(|max| depth > max) {
+                continue;
+            }
+            let relays_named = if self.depth_max == Some(depth) { 0 } else { RELAYS_NAMED };
+            for relay in candidate.offer.relays.drain(..).take(relays_named) {
                 if relays.len() < RELAYS_ASKED_MAX && relay.parse::<Address>().is_ok() && relays.insert(relay.clone()) {
                     open.push(self.resolve(relay));
                 }
@@ -117,7 +140,7 @@ impl Search {
             if !candidate.offer.refusal.is_empty() {
                 reasons.insert(format!("{}: {}", candidate.target.name, cut(&candidate.offer.refusal)));
             } else if candidate.state.leads {
-                leader = Some(candidate);
+                leader = Some(candidate).filter(|_| self.depth_max.is_none());
             } else {
                 return Some(candidate);
             }
@@ -146,7 +169,14 @@ impl Search {
                     .offer
                     .zip(first.state)
                     .ok_or_else(|| Status::unavailable("the upstream closed the connection"))?;
-                Ok(Finding::Candidate(Box::new(Candidate { target: target.clone(), offer, state, up, down })))
+                Ok(Finding::Candidate(Box::new(Candidate {
+                    target: target.clone(),
+                    offer,
+                    state,
+                    has_slot: false,
+                    up,
+                    down,
+                })))
             };
             let answer = timeout(self.parts.timing.upstream_lost(), asking).await;
             let answer = answer.unwrap_or_else(|_late| {

@@ -26,8 +26,10 @@ use crate::{
         store::applied_log::AppliedLog,
         topology::upstream::UpstreamView,
     },
+    net::host_name,
     replica::Replica,
     storage::SavedAddresses,
+    telemetry,
 };
 
 impl Ensemble {
@@ -92,8 +94,15 @@ impl Ensemble {
             level_max: LEVEL_MAX,
             feed_address: config.feed_address.unwrap_or_default(),
             state_every_ms: u32::try_from(timing.upstream_speaks_every().as_millis()).unwrap_or(u32::MAX),
+            name: host_name().unwrap_or_default(),
+            version: telemetry::VERSION.into(),
+            client_port: config
+                .client_address
+                .and_then(|address| address.rsplit_once(':')?.1.parse().ok())
+                .unwrap_or_default(),
+            only_free_slot: false,
         };
-        let search = Search { parts: parts.clone(), view: view.clone(), join: config.join, me };
+        let search = Search { parts: parts.clone(), view: view.clone(), join: config.join, me, depth_max: None };
         parts.spawn(
             "uplink",
             Uplink { parts: parts.clone(), view: view.clone(), search, follower: streams.0, metrics }.run(),

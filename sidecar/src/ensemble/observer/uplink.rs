@@ -3,7 +3,7 @@
 
 use std::{convert::Infallible, io, pin::pin, sync::Arc, time::Duration};
 
-use futures_util::StreamExt;
+use futures_util::{StreamExt, stream::FuturesUnordered};
 use quorate_proto::peer::{self, StreamKind};
 use quorate_tree::Lane;
 use tokio::{
@@ -25,13 +25,20 @@ use crate::{
             proposal_stream::NOT_ENROLLED,
             relayed::{WINDOW_BYTES, Window},
         },
-        topology::upstream::UpstreamView,
+        topology::upstream::{Link, UpstreamView},
     },
     telemetry::{LogThrottle, metrics::EnsembleMetrics},
 };
 
 /// The pause between two searches grows to this while there is an upstream that is not the best.
 const IMPROVE_PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// A free slot may be unreachable from this host. The pause between attempts to take it then grows by up to this factor.
+const MOVE_UP_BACKOFF_MAX: u32 = 128;
+/// The longest pause between two such attempts.
+const MOVE_UP_PAUSE_MAX: Duration = Duration::from_secs(5 * 60);
+/// Requests for the list of observers that are served concurrently. Further ones are ignored.
+const LISTINGS_MAX: usize = 16;
 
 /// The task that speaks with the upstream.
 pub(super) struct Uplink {
@@ -77,6 +84,7 @@ impl Uplink {
                     self.find().await
                 }
                 better = self.find_better() => better,
+                closer = self.move_up() => closer,
             };
         }
     }
@@ -128,13 +136,47 @@ impl Uplink {
         }
     }
 
+    /// Takes a free slot that is one hop closer to the members, when the upstream reports that there is one.
+    ///
+    /// Each move reduces the depth and displaces no other observer, so the tree cannot oscillate. The slot that a move frees is in turn
+    /// reported to the next level. The current connection stays until the new slot is taken, so losing a race for it costs nothing.
+    async fn move_up(&self) -> Candidate {
+        let can_move = |link: &Link| {
+            let free = link.state.free_slot_depth as usize;
+            link.serves() && free > 0 && free + 1 == link.state.path.len()
+        };
+        let (mut link, mut backoff) = (self.view.link(), 1);
+        loop {
+            if !can_move(&link.borrow()) {
+                backoff = 1;
+                // The sender is the view.
+                _ = link.wait_for(can_move).await;
+            }
+            // The more observers compete for the slot, the further their attempts are spread.
+            let window = self.parts.timing.lag_checked_every() * (1 + link.borrow().state.downstream / 2);
+            sleep((window * backoff).min(MOVE_UP_PAUSE_MAX).mul_f64(rand::random_range(0.1..1.0))).await;
+            let Some(path) = Some(link.borrow()).filter(|link| can_move(link)).map(|link| link.state.path.clone())
+            else {
+                continue;
+            };
+            let mut search = Search { depth_max: Some(path.len() - 1), ..self.search.clone() };
+            search.me.only_free_slot = true;
+            if let Ok(mut found) = search.run().await
+// The current upstream may itself have moved up.
+&& found.state.path.last() != path.last()
+&& let Ok(Ok(())) = timeout(self.parts.timing.upstream_lost(), found.take_slot()).await
+            {
+                return found;
+            }
+            backoff = (backoff * 2).min(MOVE_UP_BACKOFF_MAX);
+        }
+    }
+
     /// Takes the slot that was offered, and has the follower ask for the log.
-    async fn take_slot(&self, upstream: &mut Candidate) -> io::Result<watch::Receiver<bool>> {
+    async fn connect(&self, upstream: &mut Candidate) -> io::Result<watch::Receiver<bool>> {
         self.view.follow((&upstream.offer).into()).map_err(io::Error::other)?;
         let taking = async {
-            upstream.up.send(peer::UpFrame::default()).await.map_err(io::Error::other)?;
-            let state = upstream.down.next().await.and_then(|frame| frame.ok()?.state);
-            upstream.state = state.ok_or_else(|| io::Error::other("another observer took the last free slot"))?;
+            upstream.take_slot().await?;
             self.search.open(&upstream.target, StreamKind::Follow).await.map_err(io::Error::other)
         };
         let (request, frames) = timeout(self.parts.timing.upstream_lost(), taking).await??;
@@ -149,7 +191,7 @@ impl Uplink {
 
     /// Cancel safe: what is open stays in the queues.
     async fn speak(&self, mut upstream: Candidate) -> io::Result<Infallible> {
-        let mut in_step = self.take_slot(&mut upstream).await?;
+        let mut in_step = self.connect(&mut upstream).await?;
         let Parts { proposals, relayed, keepalives, barriers, replica, timing, .. } = &*self.parts;
         proposals.rewind();
         relayed.rewind();
@@ -157,6 +199,7 @@ impl Uplink {
         barriers.rewind();
         let mut sent =
             Sent { window: Window::default(), oldest: None, is_enrolling: false, signs: 0, next_touch: Instant::now() };
+        let (mut listings, mut reports) = (FuturesUnordered::new(), None);
         let (mut applied, mut silence) = (replica.applied(), pin!(sleep(timing.upstream_lost())));
         loop {
             // Streams and log indexes mean nothing in another history.
@@ -170,18 +213,26 @@ impl Uplink {
                 biased;
                 frame = upstream.down.next() => {
                     let frame = frame.ok_or_else(|| io::Error::other("the upstream closed the connection"))?;
-                    self.take(frame.map_err(|status| io::Error::other(status.message()))?, &mut sent)?;
+                    let frame = frame.map_err(|status| io::Error::other(status.message()))?;
+                    if let Some(request) = frame.list_observers.filter(|_| listings.len() < LISTINGS_MAX) {
+                        listings.push(self.list(request));
+                    }
+                    self.take(frame, &mut sent)?;
                     silence.as_mut().reset(Instant::now() + timing.upstream_lost());
                 }
                 () = &mut silence => return Err(io::Error::other("upstream heartbeat timed out")),
                 changed = in_step.changed() => changed.map_err(|_ended| io::Error::other("replication stream closed"))?,
-                Ok(room) = upstream.up.reserve(), if work || sent.signs >= 2 => {
+                Some(listed) = listings.next(), if reports.is_none() => reports = Some(listed),
+                Ok(room) = upstream.up.reserve(), if work || sent.signs >= 2 || reports.is_some() => {
                     sent.signs = 0;
+                    let is_ready = self.parts.readiness.borrow().is_ready();
+                    let free_slot_hops = if is_ready { self.parts.slots.free_slot_hops(true) } else { 0 };
+                    let mut frame = peer::UpFrame { observers: reports.take(), free_slot_hops, ..Default::default() };
                     if !work {
-                        room.send(peer::UpFrame::default());
+                        room.send(frame);
                         continue;
                     }
-                    let mut frame = peer::UpFrame { enrol, barrier: barriers.next(), ..Default::default() };
+                    (frame.enrol, frame.barrier) = (enrol, barriers.next());
                     sent.is_enrolling |= enrol;
                     if touch_due {
                         frame.touch = keepalives.next();
@@ -202,6 +253,17 @@ impl Uplink {
                 () = sleep_until(sent.next_touch), if has_keepalives && !touch_due => {}
             }
         }
+    }
+
+    /// Reports the state of this observer and of those below it.
+    async fn list(
+        &self,
+        peer::ObserversRequest { number, within_ms }: peer::ObserversRequest,
+    ) -> peer::ObserverReports {
+        let parts = &self.parts;
+        let (ready, applied_index) = (parts.readiness.borrow().is_ready(), parts.replica.applied().borrow().log_index);
+        let observers = parts.slots.list(Duration::from_millis(within_ms.into())).await;
+        peer::ObserverReports { number, observers, ready, applied_index }
     }
 
     fn fill(&self, frame: &mut peer::UpFrame, window: &mut Window) -> io::Result<()> {

@@ -322,6 +322,7 @@ impl Member {
             snapshot_store: self.disk.snapshots.clone(),
             space: self.disk.space.clone(),
             digests: self.digests.clone(),
+            slots: self.parts.slots.clone(),
             append_memory: Arc::<AppendMemory>::default(),
             timing: self.timing,
             tasks: self.parts.tasks.clone(),

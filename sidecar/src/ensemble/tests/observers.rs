@@ -36,6 +36,28 @@ async fn open_session(through: &Ensemble) {
 }
 
 #[tokio::test]
+async fn observers_move_back_up_when_a_member_returns_and_then_stay() {
+    let mut kit = TestEnsemble::builder().members(3).observers(4).feed_max(1).start().await.unwrap();
+    // The depths of the observers, and the depth of the free slot that each of them knows.
+    let tree = |kit: &TestEnsemble| {
+        let states = kit.observers().map(|id| kit.parts(id).0.ensemble().feed_state());
+        let mut tree: Vec<_> =
+            states.map(|state| (state.path.len().saturating_sub(1), state.free_slot_depth)).collect();
+        tree.sort_unstable();
+        tree
+    };
+    let follower = kit.leader().await.unwrap() % 3 + 1;
+    kit.kill(follower);
+    until(|| tree(&kit) == [(1, 5), (2, 5), (3, 5), (4, 5)]).await;
+
+    kit.restart(follower).await.unwrap();
+
+    // No free slot is above any observer, so none has a reason to move again.
+    until(|| tree(&kit) == [(1, 3), (1, 3), (2, 3), (2, 3)]).await;
+    kit.shutdown().await;
+}
+
+#[tokio::test]
 async fn a_copy_that_differs_is_replaced() {
     let (kit, member, observer) = member_and_observer().await;
     kit.agreed().await.unwrap();

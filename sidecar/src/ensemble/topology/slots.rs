@@ -1,80 +1,219 @@
 //! The observers that replicate directly from this server. The number of slots limits the load on it, and further
 //! observers use relays.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::{
+        Arc,
+        atomic::{AtomicU32, AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
+use futures_util::future::join_all;
 use parking_lot::Mutex;
-use rand::seq::IteratorRandom;
-use tokio::sync::watch;
+use quorate_proto::peer::{ObserverReport, ObserverReports, ObserversRequest};
+use rand::seq::SliceRandom;
+use tokio::{
+    sync::{oneshot, watch},
+    time::{Instant, timeout},
+};
 use tokio_util::sync::CancellationToken;
 
-/// So many relays are named to who finds no slot.
+/// The number of relays to which a full server redirects an observer.
 pub(crate) const RELAYS_NAMED: usize = 3;
+/// How long a member waits for the responses of its observers when it lists them.
+pub(crate) const LIST_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// How long an observer that lost its slot by timing out stays in the list.
+const TIMED_OUT_LISTED_FOR: Duration = Duration::from_secs(60 * 60);
+/// The number of such observers that one server remembers.
+const TIMED_OUT_MAX: usize = 256;
 
-/// The slots, by the process that has each.
+/// The slots of this server.
 #[derive(Debug, Default)]
-pub(crate) struct Slots(Mutex<BTreeMap<u64, Arc<Slot>>>);
+pub(crate) struct Slots {
+    /// 0 unless this server has a feed listener.
+    capacity: AtomicUsize,
+    /// By the process id of the observer.
+    taken: Mutex<BTreeMap<u64, Arc<Slot>>>,
+    /// Oldest first.
+    timed_out: Mutex<VecDeque<Arc<Slot>>>,
+}
 
 /// What the two streams of one observer share.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Slot {
-    /// Where it feeds others.
-    relay: Option<String>,
-    /// Somebody there waits for the log up to this index.
+    /// What the observer stated when it connected.
+    observer: ObserverReport,
+    heard: Mutex<Instant>,
+    /// As in `peer.UpFrame`.
+    free_slot_hops: AtomicU32,
+    /// The latest request for the observer's report.
+    pub(crate) list_request: watch::Sender<ObserversRequest>,
+    /// The callers that wait for a report, each with the number of its request.
+    listing: Mutex<Vec<(u64, oneshot::Sender<ObserverReports>)>>,
+    /// A client of the observer waits for the log up to this index.
     pub(crate) awaited: watch::Sender<u64>,
-    /// Ends both streams.
+    /// Closes both streams and frees the slot.
     pub(crate) end: CancellationToken,
 }
 
 impl Slots {
-    pub(crate) fn taken(&self) -> usize {
-        self.0.lock().values().filter(|slot| !slot.end.is_cancelled()).count()
+    pub(crate) fn set_capacity(&self, capacity: usize) {
+        self.capacity.store(capacity, Ordering::Relaxed);
     }
 
-    /// Sends all observers away.
+    pub(crate) fn capacity(&self) -> usize {
+        self.capacity.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn taken(&self) -> usize {
+        self.taken.lock().values().filter(|slot| !slot.end.is_cancelled()).count()
+    }
+
+    /// Disconnects all observers.
     pub(crate) fn dismiss_all(&self) {
-        std::mem::take(&mut *self.0.lock()).values().for_each(|slot| slot.end.cancel());
+        std::mem::take(&mut *self.taken.lock()).values().for_each(|slot| slot.end.cancel());
     }
 
     pub(crate) fn get(&self, process: u64) -> Option<Arc<Slot>> {
-        self.0.lock().get(&process).cloned()
+        self.taken.lock().get(&process).cloned()
     }
 
-    /// Whether [`Self::take`] would give a slot; otherwise some relays to ask.
-    pub(crate) fn offer(&self, process: u64, is_relay: bool, slots_max: usize) -> Result<(), Vec<String>> {
-        let mut slots = self.0.lock();
-        if slot_for(&mut slots, process, is_relay, slots_max).is_some() {
+    /// The fewest hops from this server down to a free slot, or 0 if none is known. Its own count only with `own`.
+    pub(crate) fn free_slot_hops(&self, own: bool) -> u32 {
+        if own && self.taken() < self.capacity() {
+            return 1;
+        }
+        self.taken
+            .lock()
+            .values()
+            .filter_map(|slot| slot.hops_to_free_slot())
+            .min()
+            .map_or(0, |hops| hops.saturating_add(1))
+    }
+
+    /// Checks whether [`Self::take`] would succeed. If not, returns the relays that are closest to a free slot.
+    pub(crate) fn offer(&self, process: u64, may_displace: bool) -> Result<(), Vec<String>> {
+        let mut slots = self.taken.lock();
+        if self.slot_for(&mut slots, process, may_displace).is_some() {
             return Ok(());
         }
-        Err(slots.values().filter_map(|slot| slot.relay.clone()).choose_multiple(&mut rand::rng(), RELAYS_NAMED))
+        let mut relays: Vec<_> = slots.values().filter(|slot| slot.is_relay()).collect();
+        relays.shuffle(&mut rand::rng());
+        relays.sort_by_cached_key(|slot| slot.hops_to_free_slot().unwrap_or(u32::MAX));
+        Err(relays.iter().take(RELAYS_NAMED).map(|slot| slot.observer.feed_address.clone()).collect())
     }
 
-    /// It is free again when its `end` is cancelled.
-    pub(crate) fn take(&self, process: u64, relay: Option<String>, slots_max: usize) -> Option<Arc<Slot>> {
-        let mut slots = self.0.lock();
-        let vacated = slot_for(&mut slots, process, relay.is_some(), slots_max)?;
+    /// Gives an observer a slot, which is free again when its `end` is cancelled.
+    pub(crate) fn take(&self, observer: ObserverReport, may_displace: bool) -> Option<Arc<Slot>> {
+        let (process, mut slots) = (observer.process, self.taken.lock());
+        let vacated = self.slot_for(&mut slots, process, may_displace)?;
         if let Some(before) = slots.remove(&vacated) {
             before.end.cancel();
         }
-        let slot = Arc::new(Slot { relay, ..Slot::default() });
+        let slot = Arc::new(Slot {
+            observer,
+            heard: Mutex::new(Instant::now()),
+            free_slot_hops: AtomicU32::default(),
+            list_request: watch::Sender::default(),
+            listing: Mutex::default(),
+            awaited: watch::Sender::default(),
+            end: CancellationToken::new(),
+        });
         slots.insert(process, slot.clone());
+        self.timed_out.lock().retain(|earlier| earlier.observer.process != process);
         Some(slot)
     }
-}
 
-/// Whose slot a process gets: its own if there is room. A relay gets that of an observer that feeds nobody, which can follow the
-/// relay then. Otherwise those that start first could keep all others out.
-fn slot_for(slots: &mut BTreeMap<u64, Arc<Slot>>, process: u64, is_relay: bool, slots_max: usize) -> Option<u64> {
-    slots.retain(|_, slot| !slot.end.is_cancelled());
-    if slots.len() < slots_max || slots.contains_key(&process) {
-        return Some(process);
+    /// The process whose slot `process` gets: its own if one is free. A relay may displace an observer that is not a relay, which
+    /// can then follow it. Otherwise the observers that start first could lock all others out.
+    fn slot_for(&self, slots: &mut BTreeMap<u64, Arc<Slot>>, process: u64, may_displace: bool) -> Option<u64> {
+        slots.retain(|_, slot| !slot.end.is_cancelled());
+        if slots.len() < self.capacity() || slots.contains_key(&process) {
+            return Some(process);
+        }
+        slots.iter().find(|(_, slot)| may_displace && !slot.is_relay()).map(|(other, _)| *other)
     }
-    slots.iter().find(|(_, slot)| is_relay && slot.relay.is_none()).map(|(other, _)| *other)
+
+    /// Keeps an observer in the list although it is about to lose its slot for not responding.
+    pub(crate) fn record_timeout(&self, slot: &Arc<Slot>) {
+        let mut timed_out = self.timed_out.lock();
+        if timed_out.len() >= TIMED_OUT_MAX {
+            timed_out.pop_front();
+        }
+        timed_out.push_back(slot.clone());
+    }
+
+    /// Reports all observers below this server. An observer may appear twice, if it has changed its upstream.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub(crate) async fn list(&self, within: Duration) -> Vec<ObserverReport> {
+        let slots: Vec<_> = self.taken.lock().values().cloned().collect();
+        let lists = join_all(slots.iter().map(|slot| slot.end.run_until_cancelled(slot.list(within)))).await;
+        let mut timed_out = self.timed_out.lock();
+        timed_out.retain(|slot| slot.heard.lock().elapsed() < TIMED_OUT_LISTED_FOR);
+        lists.into_iter().flatten().flatten().chain(timed_out.iter().map(|slot| slot.unresponsive())).collect()
+    }
 }
 
 impl Slot {
     pub(crate) fn await_up_to(&self, index: u64) {
         self.awaited.send_if_modified(|awaited| std::mem::replace(awaited, index.max(*awaited)) < index);
+    }
+
+    /// Records a frame from the observer.
+    pub(crate) fn heard(&self, free_slot_hops: u32, reports: Option<ObserverReports>) {
+        *self.heard.lock() = Instant::now();
+        self.free_slot_hops.store(free_slot_hops, Ordering::Relaxed);
+        if let Some(reports) = reports {
+            for (_, caller) in self.listing.lock().extract_if(.., |(number, _)| *number <= reports.number) {
+                // The caller may have timed out.
+                _ = caller.send(reports.clone());
+            }
+        }
+    }
+
+    fn is_relay(&self) -> bool {
+        !self.observer.feed_address.is_empty()
+    }
+
+    fn hops_to_free_slot(&self) -> Option<u32> {
+        Some(self.free_slot_hops.load(Ordering::Relaxed))
+            .filter(|hops| *hops > 0 && self.is_relay() && !self.end.is_cancelled())
+    }
+
+    /// Reports this observer and those below it.
+    async fn list(&self, within: Duration) -> Vec<ObserverReport> {
+        // Versions before 0.3.0 ignore the request.
+        if self.observer.version.is_empty() {
+            return vec![self.observer.clone()];
+        }
+        let (caller, response) = oneshot::channel();
+        self.list_request.send_modify(|request| {
+            // A relay must give up on its own observers early enough to respond in time.
+            *request = ObserversRequest { number: request.number + 1, within_ms: (within * 3 / 4).as_millis() as u32 };
+            let mut listing = self.listing.lock();
+            listing.retain(|(_, caller)| !caller.is_closed());
+            listing.push((request.number, caller));
+        });
+        let Ok(Ok(ObserverReports { mut observers, ready, applied_index, .. })) = timeout(within, response).await
+        else {
+            return vec![self.unresponsive()];
+        };
+        for below in &mut observers {
+            below.depth = below.depth.saturating_add(1);
+            if below.relay.is_empty() {
+                below.relay.clone_from(&self.observer.address);
+            }
+        }
+        observers.push(ObserverReport { ready, applied_index: Some(applied_index), ..self.observer.clone() });
+        observers
+    }
+
+    fn unresponsive(&self) -> ObserverReport {
+        ObserverReport { silent_ms: Some(self.heard.lock().elapsed().as_millis() as u64), ..self.observer.clone() }
     }
 }
 
@@ -82,18 +221,59 @@ impl Slot {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_relay_displaces_who_feeds_nobody_and_is_named_to_it() {
+    fn slots(capacity: usize) -> Slots {
         let slots = Slots::default();
-        let leaf = slots.take(1, None, 1).unwrap();
-        assert!(slots.take(2, None, 1).is_none());
+        slots.set_capacity(capacity);
+        slots
+    }
 
-        let relay = slots.take(3, Some("relay:7501".into()), 1).unwrap();
+    fn observer(process: u64, feed_address: &str) -> ObserverReport {
+        ObserverReport { process, feed_address: feed_address.into(), version: "0.3.0".into(), ..Default::default() }
+    }
+
+    #[test]
+    fn a_relay_displaces_an_observer_that_is_not_one() {
+        let slots = slots(1);
+        let leaf = slots.take(observer(1, ""), false).unwrap();
+        assert!(slots.take(observer(2, ""), false).is_none());
+
+        let relay = slots.take(observer(3, "relay:7501"), true).unwrap();
 
         assert!(leaf.end.is_cancelled());
-        assert_eq!(slots.offer(1, false, 1), Err(vec!["relay:7501".into()]));
-        assert!(slots.take(4, Some("other:7501".into()), 1).is_none());
+        assert_eq!(slots.offer(1, false), Err(vec!["relay:7501".into()]));
+        assert!(slots.take(observer(4, "other:7501"), true).is_none());
         relay.end.cancel();
-        assert_eq!((slots.taken(), slots.offer(1, false, 1)), (0, Ok(())));
+        assert_eq!((slots.taken(), slots.offer(1, false)), (0, Ok(())));
+    }
+
+    #[test]
+    fn a_full_server_names_the_relays_that_are_closest_to_a_free_slot() {
+        let slots = slots(5);
+        for (process, hops) in [(1, 0), (2, 3), (3, 2), (4, 4), (5, 5)] {
+            slots.take(observer(process, &format!("relay{process}")), true).unwrap().heard(hops, None);
+        }
+
+        assert_eq!(slots.offer(9, false).unwrap_err(), ["relay3", "relay2", "relay4"]);
+        assert_eq!(slots.free_slot_hops(true), 3);
+        slots.get(1).unwrap().end.cancel();
+        assert_eq!((slots.free_slot_hops(true), slots.free_slot_hops(false)), (1, 3));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_observer_that_timed_out_stays_listed_for_an_hour() {
+        let slots = slots(2);
+        let [silent, stopped] = [1, 2].map(|process| slots.take(observer(process, ""), false).unwrap());
+        stopped.end.cancel();
+        let listed = async || -> Vec<_> {
+            slots.list(LIST_TIMEOUT).await.iter().map(|one| (one.process, one.silent_ms.is_some())).collect()
+        };
+        assert_eq!(listed().await, [(1, true)]);
+
+        slots.record_timeout(&silent);
+        silent.end.cancel();
+
+        assert_eq!(listed().await, [(1, true)]);
+        tokio::time::advance(TIMED_OUT_LISTED_FOR).await;
+        assert_eq!(listed().await, []);
     }
 }

@@ -6,7 +6,7 @@ use quorate_proto::v1::{self as proto, admin_server::Admin};
 use quorate_tree::{EPHEMERALS_AT_ONCE, MemberId, Op, Reply, SessionId};
 use tonic::{Request, Response, Status};
 
-use super::{access_rules, backup, identify, members};
+use super::{access_rules, backup, identify, members, observers};
 use crate::{
     front::{Access, Member},
     net::Caller,
@@ -172,6 +172,15 @@ impl Admin for AdminService {
         let finished = deed.end(self.member.ensemble().finish_upgrade().await);
         let level = finished.map_err(|error| Status::failed_precondition(error.to_string()))?;
         Ok(Response::new(proto::FinishUpgradeReply { level, level_before }))
+    }
+
+    async fn list_observers(
+        &self,
+        request: Request<proto::ListObserversRequest>,
+    ) -> Result<Response<proto::ListObserversReply>, Status> {
+        // Not audited, because every `quorate check` calls it.
+        self.access.check_quietly(&identify(&self.access, &request)?, Right::Members, "list_observers")?;
+        Ok(Response::new(observers::list(&self.member).await?))
     }
 
     async fn get_members(

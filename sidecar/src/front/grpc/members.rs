@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// Makes the caller fail over to another endpoint if this server has not joined yet.
-fn check_joined(member: &Member) -> Result<(), Status> {
+pub(super) fn check_joined(member: &Member) -> Result<(), Status> {
     if member.ensemble().has_joined() {
         Ok(())
     } else {

@@ -13,6 +13,7 @@ mod admin;
 mod backup;
 mod convert;
 mod members;
+mod observers;
 mod server;
 mod session;
 

@@ -1,0 +1,127 @@
+//! Lists the observers of the whole ensemble.
+//!
+//! Nothing is stored or replicated for this: the member queries its peers, and every server queries its downstream observers.
+
+use std::collections::HashSet;
+
+use futures_util::future::join_all;
+use quorate_proto::peer::{ObserverReport, ObserversRequest};
+use quorate_tree::{MemberId, OBSERVER_LEVEL, Tree};
+use tokio::time::timeout;
+use tonic::{Code, Status};
+
+use super::{Ensemble, Voter};
+use crate::ensemble::{
+    error::IsObserver,
+    identity::handshake::cut,
+    peers::{link::PeerLink, stream::MESSAGE_BYTES_MAX},
+    topology::slots::LIST_TIMEOUT,
+};
+
+/// The observers of the ensemble.
+#[derive(Debug, Default)]
+pub(crate) struct ObserverList {
+    /// Each with the member from which it replicates, ordered by name and address.
+    pub(crate) observers: Vec<(MemberId, ObserverReport)>,
+    /// Why observers may be missing.
+    pub(crate) incomplete: Vec<String>,
+    /// What this member had applied before it sent the requests.
+    pub(crate) applied_index: u64,
+}
+
+impl Ensemble {
+    /// Queries all members and observers.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub(crate) async fn list_observers(&self) -> Result<ObserverList, IsObserver> {
+        let (voter, parts) = (self.voter()?, &self.parts);
+        let mut list = ObserverList { applied_index: parts.replica.applied().borrow().log_index, ..Default::default() };
+        let links = voter.links.all();
+        let (own, theirs) =
+            tokio::join!(parts.slots.list(LIST_TIMEOUT), join_all(links.values().map(|link| voter.observers_of(link))));
+
+        // An ensemble without observers should not be warned about missing ones. Version 0.2.0 does not announce its feed address.
+        let allows_observers =
+            parts.replica.read(Tree::level) >= OBSERVER_LEVEL || !parts.readiness.borrow().is_ready();
+        let has_feeds = parts.slots.capacity() > 0 || !parts.member_feeds.current().is_empty();
+        for (member, reports) in links.keys().copied().zip(theirs).chain([(voter.view.identity.member(), Ok(own))]) {
+            match reports {
+                Ok(reports) => list.observers.extend(reports.into_iter().map(|report| (member, report))),
+                Err(status) if status.code() == Code::Unimplemented && allows_observers => {
+                    list.incomplete
+                        .push(format!("member {member} runs a version before 0.3.0, which cannot list its observers"));
+                }
+                Err(status) if allows_observers && has_feeds => {
+                    list.incomplete
+                        .push(format!("failed to list the observers of member {member}: {}", cut(status.message())));
+                }
+                Err(_) => {}
+            }
+        }
+        remove_duplicates(&mut list.observers);
+        for (_, relay) in list.observers.iter().filter(|(_, observer)| !observer.feed_address.is_empty()) {
+            let problem = match relay.silent_ms {
+                None if relay.version.is_empty() => "runs a version before 0.3.0, which cannot list its observers",
+                Some(silent_ms) if u128::from(silent_ms) < parts.timing.lag_max().as_millis() => {
+                    "is unresponsive, and its observers may not have found another upstream yet"
+                }
+                _ => continue,
+            };
+            list.incomplete.push(format!("the relay at {} {problem}", relay.feed_address));
+        }
+        Ok(list)
+    }
+}
+
+impl Voter {
+    async fn observers_of(&self, link: &PeerLink) -> Result<Vec<ObserverReport>, Status> {
+        if let (Some(false), Some(trouble), _) = self.view.peers.of(link.peer()) {
+            return Err(Status::unavailable(trouble));
+        }
+        let listing = async {
+            let disk_id = link.disk_id().await.map_err(|error| Status::unavailable(error.to_string()))?;
+            let request = ObserversRequest { number: 0, within_ms: LIST_TIMEOUT.as_millis() as u32 };
+            let mut client = link.bulk().max_decoding_message_size(MESSAGE_BYTES_MAX);
+            Ok(client.list_observers(link.request(request, disk_id)).await?.into_inner().observers)
+        };
+        let listed = timeout(LIST_TIMEOUT * 5 / 4, listing).await;
+        listed.unwrap_or_else(|_elapsed| Err(Status::deadline_exceeded("the request timed out")))
+    }
+}
+
+/// Keeps the most recent report of each observer. An upstream also reports observers that timed out, which may since have moved to
+/// another one, or have restarted as another process with the same name and address.
+fn remove_duplicates(observers: &mut Vec<(MemberId, ObserverReport)>) {
+    observers.sort_by_key(|(_, observer)| observer.silent_ms);
+    let (mut processes, mut hosts) = (HashSet::new(), HashSet::new());
+    observers.retain(|(_, observer)| {
+        // Versions before 0.3.0 report no name or port, so several on one host look alike.
+        let is_new_host =
+            hosts.insert((observer.name.clone(), observer.address.clone())) || observer.version.is_empty();
+        processes.insert(observer.process) && (is_new_host || observer.silent_ms.is_none())
+    });
+    observers.sort_by(|(_, one), (_, other)| (&one.name, &one.address).cmp(&(&other.name, &other.address)));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_observer_that_moved_or_restarted_is_not_listed_as_unresponsive() {
+        let report = |process, name: &str, silent_ms| {
+            (
+                MemberId(1),
+                ObserverReport { process, name: name.into(), version: "0.3.0".into(), silent_ms, ..Default::default() },
+            )
+        };
+        let (moved, restarted, paused) = (report(1, "a", None), report(3, "b", None), report(4, "c", Some(5)));
+        let mut observers =
+            vec![report(1, "a", Some(9)), report(2, "b", Some(9)), paused.clone(), restarted.clone(), moved.clone()];
+
+        remove_duplicates(&mut observers);
+
+        assert_eq!(observers, [moved, restarted, paused]);
+    }
+}

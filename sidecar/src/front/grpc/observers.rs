@@ -1,0 +1,39 @@
+//! The gRPC call that lists the observers.
+
+use quorate_proto::v1::{self as proto, ObserverState};
+use quorate_tree::LEVEL_MAX;
+use tonic::Status;
+
+use crate::{front::Member, telemetry};
+
+pub(super) async fn list(member: &Member) -> Result<proto::ListObserversReply, Status> {
+    super::members::check_joined(member)?;
+    let list =
+        member.ensemble().list_observers().await.map_err(|error| Status::failed_precondition(error.to_string()))?;
+    let observers = list.observers.into_iter().map(|(member, report)| {
+        let state = match (report.silent_ms, report.applied_index) {
+            (Some(_), _) => ObserverState::Unresponsive,
+            (None, None) => ObserverState::Unspecified,
+            (None, Some(_)) if report.ready => ObserverState::Ready,
+            (None, Some(_)) => ObserverState::NotReady,
+        };
+        proto::ObserverInfo {
+            name: report.name,
+            address: report.address,
+            member_id: member.0.into(),
+            relay: report.relay,
+            depth: report.depth,
+            lag: report.applied_index.map(|applied| list.applied_index.saturating_sub(applied)),
+            version: report.version,
+            level_max: report.level_max,
+            state: state.into(),
+            silent_ms: report.silent_ms,
+        }
+    });
+    Ok(proto::ListObserversReply {
+        observers: observers.collect(),
+        incomplete: list.incomplete,
+        version: telemetry::VERSION.into(),
+        level_max: LEVEL_MAX,
+    })
+}
