@@ -1,6 +1,6 @@
 """Keeps Schemathesis's requests from blocking, and their health checks on the test's own loopback listener.
 
-Only values that are valid are replaced, so an invalid request stays invalid.
+Values of the wrong type or range are kept, so an invalid request stays invalid.
 """
 
 import os
@@ -18,17 +18,20 @@ def replace_number(fields: dict[str, Any], name: str, value: int, low: int, high
 
 
 def confine_registration(body: dict[str, Any]) -> None:
-    if isinstance(body.get("address"), str) and body["address"]:
+    # The default address is the one that this host advertises, which is not on loopback.
+    if isinstance(body.get("address"), str | None):
         body["address"] = "127.0.0.1"
     checks = body.get("checks")
     for target in [body, *(checks if isinstance(checks, list) else [])]:
         if not isinstance(target, dict):
             continue
         replace_number(target, "port", CHECK_PORT, 1, 65535)
-        if isinstance(target.get("http"), str):
-            target["http"] = "/health"
-        if isinstance(target.get("tcp"), str):
-            target["tcp"] = f"127.0.0.1:{CHECK_PORT}"
+        if isinstance(target.get("host"), str):
+            target["host"] = "127.0.0.1"
+        # A path is harmless. Anything else is invalid, and must not name a host in case it is accepted.
+        for field in ("http", "tcp"):
+            if isinstance(target.get(field), str) and not target[field].startswith("/"):
+                target[field] = f"127.0.0.1:{CHECK_PORT}"
 
 
 @schemathesis.hook  # type: ignore[untyped-decorator]
@@ -39,5 +42,7 @@ def before_call(context: schemathesis.HookContext, case: schemathesis.Case, kwar
             case.query["wait_ms"] = 0
     if isinstance(case.body, dict):
         replace_number(case.body, "wait_ms", 0, 0, 2**64 - 1)
+        if case.path.endswith(("/acquire", "/renew")) and case.body.get("wait_ms") is None:
+            case.body["wait_ms"] = 0
         if case.path.endswith("/register"):
             confine_registration(case.body)
