@@ -78,6 +78,7 @@ pub use crate::{
         Admin, FinishedUpgrade, SessionInfo, SnapshotInfo,
         access::{AccessInfo, AccessMode, TokenInfo},
         backup::Backup,
+        ephemerals::{EphemeralFilter, EphemeralNode},
         members::{Seat, Seats},
         observers::{ObserverInfo, ObserverList, ObserverState},
         status::{DoorInfo, ListenerInfo, MemberInfo, MemberStatus, Role},

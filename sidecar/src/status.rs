@@ -151,6 +151,9 @@ pub(crate) struct SessionStatus {
     pub(crate) ephemerals: u64,
     pub(crate) client_name: String,
     pub(crate) connected_here: bool,
+    /// The client's name in the audit log, and its IP address. Only the server that it is connected to knows them.
+    pub(crate) identity: Option<String>,
+    pub(crate) address: Option<String>,
 }
 
 impl dyn StatusSource {

@@ -1522,6 +1522,60 @@ pub struct SessionInfo {
     /// Whether the session has an open stream on the responding member.
     #[prost(bool, tag = "7")]
     pub connected_here: bool,
+    /// The identity of the client as it appears in the audit log, and its IP address. Both are empty unless the session is
+    /// connected to the responding member.
+    #[prost(string, tag = "8")]
+    pub identity: ::prost::alloc::string::String,
+    #[prost(string, tag = "9")]
+    pub address: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListEphemeralsRequest {
+    /// Absent for the first page, then `next` of the previous reply.
+    #[prost(message, optional, tag = "1")]
+    pub after: ::core::option::Option<EphemeralsCursor>,
+    /// Lists only nodes whose names end in a sequence number.
+    #[prost(bool, tag = "2")]
+    pub sequential: bool,
+    /// How much of each node's data to return. At most 4,096.
+    #[prost(uint32, tag = "3")]
+    pub data_bytes_max: u32,
+    /// Returns `digest` and no nodes.
+    #[prost(bool, tag = "4")]
+    pub digest_only: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListEphemeralsReply {
+    #[prost(message, repeated, tag = "1")]
+    pub nodes: ::prost::alloc::vec::Vec<EphemeralNode>,
+    /// Absent on the last page.
+    #[prost(message, optional, tag = "2")]
+    pub next: ::core::option::Option<EphemeralsCursor>,
+    /// Changes when a session opens, moves or closes, and when an ephemeral node is created or deleted. Set only with
+    /// `digest_only`, and comparable only between replies of one server process.
+    #[prost(uint64, tag = "3")]
+    pub digest: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EphemeralsCursor {
+    #[prost(uint64, tag = "1")]
+    pub session_id: u64,
+    #[prost(uint64, tag = "2")]
+    pub czxid: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EphemeralNode {
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// The owner. This and the following fields are unset if the caller may not read the node.
+    #[prost(uint64, tag = "2")]
+    pub session_id: u64,
+    #[prost(uint64, tag = "3")]
+    pub czxid: u64,
+    #[prost(int64, tag = "4")]
+    pub ctime_ms: i64,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub data: ::prost::bytes::Bytes,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExpireSessionRequest {
@@ -1798,6 +1852,33 @@ pub mod admin_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.v1.Admin", "ListSessions"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the ephemeral nodes of all sessions from this member's replica, one page at a time. It requires no
+        /// administrative permission: a node is listed only if the caller may list the children of its parent. The list is not
+        /// an atomic snapshot. Fails with UNAVAILABLE if this member is not ready. Added in version 0.3.0.
+        pub async fn list_ephemerals(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListEphemeralsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListEphemeralsReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Admin/ListEphemerals",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Admin", "ListEphemerals"));
             self.inner.unary(req, path, codec).await
         }
         /// Expires a session as if it had timed out. Requires a quorum.
@@ -2162,6 +2243,16 @@ pub mod admin_server {
             tonic::Response<super::ListSessionsReply>,
             tonic::Status,
         >;
+        /// Lists the ephemeral nodes of all sessions from this member's replica, one page at a time. It requires no
+        /// administrative permission: a node is listed only if the caller may list the children of its parent. The list is not
+        /// an atomic snapshot. Fails with UNAVAILABLE if this member is not ready. Added in version 0.3.0.
+        async fn list_ephemerals(
+            &self,
+            request: tonic::Request<super::ListEphemeralsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListEphemeralsReply>,
+            tonic::Status,
+        >;
         /// Expires a session as if it had timed out. Requires a quorum.
         async fn expire_session(
             &self,
@@ -2413,6 +2504,51 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListSessionsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Admin/ListEphemerals" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListEphemeralsSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::ListEphemeralsRequest>
+                    for ListEphemeralsSvc<T> {
+                        type Response = super::ListEphemeralsReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListEphemeralsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::list_ephemerals(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListEphemeralsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

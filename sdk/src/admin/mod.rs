@@ -1,6 +1,6 @@
 //! The administration client. It opens a connection for each request, and tries the endpoints in turn.
 
-use std::{io, path::PathBuf, sync::Arc, time::Duration};
+use std::{io, net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use quorate_proto::v1;
@@ -23,6 +23,7 @@ use crate::{
 
 pub(crate) mod access;
 pub(crate) mod backup;
+pub(crate) mod ephemerals;
 pub(crate) mod members;
 pub(crate) mod observers;
 pub(crate) mod status;
@@ -95,6 +96,11 @@ pub struct SessionInfo {
     pub client_name: String,
     /// Whether the client is connected to the responding member.
     pub connected_here: bool,
+    /// The client's identity as it appears in the audit log, such as `token:web` or `anyone`. Known only if the client
+    /// is connected to the responding member, and that runs version 0.3.0 or later.
+    pub identity: Option<String>,
+    /// The client's IP address. Known under the same conditions as `identity`.
+    pub address: Option<IpAddr>,
 }
 
 /// A snapshot on a member's disk. Returned by [`Admin::snapshot`].
@@ -328,6 +334,8 @@ impl From<v1::SessionInfo> for SessionInfo {
             ephemerals: session.ephemerals,
             client_name: session.client_name,
             connected_here: session.connected_here,
+            identity: Some(session.identity).filter(|identity| !identity.is_empty()),
+            address: session.address.parse().ok(),
         }
     }
 }

@@ -150,6 +150,11 @@ impl Access {
         Err(refusal(identities, right, mode))
     }
 
+    /// Records a read of nodes that was made without a session.
+    pub(crate) fn audit_read(&self, (_, principal): &Requester, op: &'static str) {
+        self.audit.read_without_session(&principal.identities, op);
+    }
+
     /// The access list of a node has kept somebody from `op`.
     pub(crate) fn refused(&self, (transport, principal): &Requester, op: &'static str) {
         self.audit.operated(&principal.identities, transport.address, op, false);

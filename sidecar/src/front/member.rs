@@ -1,14 +1,14 @@
 //! One member as operators see it: what the gRPC and the HTTP listener show of the parts below them.
 
 use std::{
-    collections::{BTreeMap, HashSet},
+    collections::BTreeMap,
     net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use parking_lot::Mutex;
-use quorate_tree::{MemberId, SessionId, Tree};
+use quorate_tree::{MemberId, SessionId, SessionView, Tree};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -17,7 +17,10 @@ use crate::{
     net::{Occupancy, Security},
     replica::Replica,
     status::{Check, DoorStatus, SessionStatus, Status, StatusSource},
-    telemetry::metrics::{Levels, QuorumLevels, StorageMetrics},
+    telemetry::{
+        audit::name_of,
+        metrics::{Levels, QuorumLevels, StorageMetrics},
+    },
 };
 
 /// A member's components, for the frontends that report on them.
@@ -217,22 +220,25 @@ impl StatusSource for Member {
     }
 
     fn sessions(&self, after: SessionId, limit: usize) -> Vec<SessionStatus> {
-        let here: HashSet<_> = self.replica.attached_sessions().into_iter().collect();
-        self.replica.read(|tree| {
-            tree.sessions()
-                .filter(|view| view.session > after)
-                .take(limit)
-                .map(|view| SessionStatus {
-                    id: view.session,
-                    timeout_ms: view.timeout_ms,
-                    member: view.member,
-                    attachment: view.attachment,
-                    ephemerals: view.ephemerals as u64,
-                    client_name: view.client_name,
-                    connected_here: here.contains(&view.session),
-                })
-                .collect()
-        })
+        let views: Vec<_> =
+            self.replica.read(|tree| tree.sessions().filter(|view| view.session > after).take(limit).collect());
+        let here = self.replica.attached_identities();
+        let status = |view: SessionView| {
+            let identities = here.get(&view.session);
+            let address = identities.and_then(|all| all.iter().find(|identity| identity.scheme == "ip"));
+            SessionStatus {
+                id: view.session,
+                timeout_ms: view.timeout_ms,
+                member: view.member,
+                attachment: view.attachment,
+                ephemerals: view.ephemerals as u64,
+                client_name: view.client_name,
+                connected_here: identities.is_some(),
+                identity: identities.map(|all| name_of(all).unwrap_or_else(|| "anyone".into())),
+                address: address.map(|address| address.id.clone()),
+            }
+        };
+        views.into_iter().map(status).collect()
     }
 
     fn levels(&self) -> Levels {

@@ -10,7 +10,7 @@
 //!
 //! Task: [`Replica::sweep`].
 
-use std::{convert::Infallible, sync::Arc};
+use std::{collections::HashMap, convert::Infallible, sync::Arc};
 
 use parking_lot::{Mutex, RwLock};
 use quorate_tree::{
@@ -453,6 +453,15 @@ impl Replica {
         let queues = attached.by_session.values().filter_map(|conn| attached.by_conn.get(conn));
         let external = queues.filter(|queue| !queue.is_in_process.load(std::sync::atomic::Ordering::Relaxed));
         external.map(|queue| (queue.session, queue.in_flight() > 0)).collect()
+    }
+
+    /// The sessions attached here, with the identities of their clients.
+    pub(crate) fn attached_identities(&self) -> HashMap<SessionId, Arc<[Identity]>> {
+        let queues: Vec<_> = {
+            let attached = self.attached.lock();
+            attached.by_session.values().filter_map(|conn| attached.by_conn.get(conn).cloned()).collect()
+        };
+        queues.iter().map(|queue| (queue.session, queue.identities())).collect()
     }
 
     /// Whose copy it is.

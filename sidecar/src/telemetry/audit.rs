@@ -254,6 +254,11 @@ impl Audit {
         self.write(what, || Entry::new(identities, Some(session), op, Some(path), result));
     }
 
+    /// Nodes were read through the administration API.
+    pub(crate) fn read_without_session(&self, identities: &[Identity], op: &'static str) {
+        self.write(Level::All, || Entry::new(identities, None, op, None, "done"));
+    }
+
     /// The rules of access do not grant something.
     pub(crate) fn not_granted(&self, is_refused: bool) {
         if let Some(log) = &self.0 {

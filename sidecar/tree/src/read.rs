@@ -1,9 +1,11 @@
 //! Reads: nothing here changes anything, and nothing depends on the order of a hash table.
 
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
 use bytes::Bytes;
 
 use crate::{
-    Acl, Identity, Lane, MemberId, Names, Reap, Refusal, Refused, Roster, SessionId, Stat, Tree, Wish,
+    Acl, Identity, Lane, MemberId, Names, Reap, Refusal, Refused, Roster, SessionId, Stat, Tree, Wish, Zxid,
     acl::{self, Permissions},
     state::node::NodeId,
 };
@@ -193,6 +195,28 @@ impl Tree {
             all.filter(|path| path.starts_with(prefix)).for_each(|path| paths.push(&path));
         }
         paths
+    }
+
+    /// The owner and `czxid` of each ephemeral node for which this pair is greater than `after`, in that order, with
+    /// the node's path.
+    pub fn ephemerals_after(&self, after: (SessionId, Zxid)) -> impl Iterator<Item = ((SessionId, Zxid), String)> + '_ {
+        self.sessions.iter_from(after.0).flat_map(move |(session, live)| {
+            let first = if session == after.0 { Zxid(after.1.0.saturating_add(1)) } else { Zxid(0) };
+            let nodes = live.ephemerals.range((first, NodeId(0))..);
+            nodes.map(move |(czxid, id)| ((session, *czxid), self.nodes.path(*id)))
+        })
+    }
+
+    /// A hash of the sessions, their attachments and the set of their ephemeral nodes. It is not stable across versions.
+    #[must_use]
+    pub fn ephemerals_digest(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        for (session, live) in self.sessions.iter() {
+            // A new node is always the newest, and a deletion alone lowers the count.
+            let newest = live.ephemerals.last().map_or(0, |(czxid, _)| czxid.0);
+            [session.0, live.record.attachment, live.ephemerals.len() as u64, newest].hash(&mut hasher);
+        }
+        hasher.finish()
     }
 
     /// The disk that is registered for a member.

@@ -88,6 +88,8 @@ impl StatusSource for Member {
             ephemerals: 0,
             client_name: "app".into(),
             connected_here: true,
+            identity: Some("anyone".into()),
+            address: Some("127.0.0.1".into()),
         };
         (after.0 + 1..=self.sessions).take(limit).map(session).collect()
     }

@@ -6,7 +6,7 @@ use quorate_proto::v1::{self as proto, admin_server::Admin};
 use quorate_tree::{EPHEMERALS_AT_ONCE, MemberId, Op, Reply, SessionId};
 use tonic::{Request, Response, Status};
 
-use super::{access_rules, backup, identify, members, observers};
+use super::{access_rules, backup, ephemerals, identify, members, observers};
 use crate::{
     front::{Access, Member},
     net::Caller,
@@ -109,9 +109,28 @@ impl Admin for AdminService {
                 ephemerals: session.ephemerals,
                 client_name: session.client_name,
                 connected_here: session.connected_here,
+                identity: session.identity.unwrap_or_default(),
+                address: session.address.unwrap_or_default(),
             })
             .collect();
         Ok(Response::new(proto::ListSessionsReply { sessions, more }))
+    }
+
+    async fn list_ephemerals(
+        &self,
+        request: Request<proto::ListEphemeralsRequest>,
+    ) -> Result<Response<proto::ListEphemeralsReply>, Status> {
+        let requester = identify(&self.access, &request)?;
+        // The gateway has no network connection, and decides itself whether a stale replica may be read.
+        if request.extensions().get::<Caller>().is_some() && !self.member.ensemble().readiness().borrow().is_ready() {
+            let reasons = self.member.not_ready().join(", ");
+            return Err(Status::unavailable(format!("this server is not ready ({reasons}); run `quorate status`")));
+        }
+        let request = request.into_inner();
+        if !request.digest_only {
+            self.access.audit_read(&requester, "list_ephemerals");
+        }
+        Ok(Response::new(ephemerals::list(self.member.replica(), &requester.1.identities, &request).await))
     }
 
     async fn expire_session(

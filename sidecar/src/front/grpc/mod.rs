@@ -12,6 +12,7 @@ mod access_rules;
 mod admin;
 mod backup;
 mod convert;
+mod ephemerals;
 mod members;
 mod observers;
 mod server;

@@ -127,6 +127,10 @@ impl Sessions {
         self.by_id.iter().map(|(id, session)| (*id, session))
     }
 
+    pub(crate) fn iter_from(&self, first: SessionId) -> impl Iterator<Item = (SessionId, &Session)> {
+        self.by_id.range(first..).map(|(id, session)| (*id, session))
+    }
+
     pub(crate) fn open(&mut self, id: SessionId, record: SessionRecord, digest: &mut Digest) {
         self.keep_image(id);
         digest.add(session_item(id, &record));
