@@ -23,11 +23,15 @@
 //!
 //! The contenders of Curator and kazoo are included, except those of kazoo's semaphore.
 
-use futures_util::future::try_join;
-use quorate::Client;
+use std::collections::BTreeMap;
+
+use futures_util::{Stream, StreamExt as _, future::try_join, stream};
+use quorate::{Client, EphemeralNode};
 
 use crate::{
-    FencingToken, Participant, Result, paths,
+    FencingToken, Participant, Result,
+    discovery::SPRING_ROOT,
+    paths,
     queue::{Label, Permits, WaitQueue},
 };
 
@@ -120,15 +124,21 @@ pub fn lock_path(node: &str) -> Option<&str> {
 /// This function is cancel safe.
 pub async fn read(client: &Client, path: &str) -> Result<Option<Queue>> {
     let queue = WaitQueue::new(client, path, Label::LOCK, "lock")?;
+    client.sync(path).await?;
     if [Permits::WAITERS, Permits::LEASES].contains(&paths::name(path))
         && let Some(semaphore) = read_semaphore(client, paths::parent(path)).await?
     {
         return Ok(Some(semaphore));
     }
-    let participants = queue.participants().await?;
+    let participants = queue.local_participants().await?;
     if participants.is_empty() {
         return read_semaphore(client, path).await;
     }
+    Ok(Some(lock(path, participants)))
+}
+
+/// `participants` are in queue order.
+fn lock(path: &str, participants: Vec<Participant>) -> Queue {
     let mut kind = Kind::Mutex;
     let mut only_readers = true;
     let mut entries = Vec::new();
@@ -143,16 +153,20 @@ pub async fn read(client: &Client, path: &str) -> Result<Option<Queue>> {
         let access = if label.is_reader() { Access::Shared } else { Access::Exclusive };
         entries.push(Entry { participant, access, is_holder: entries.is_empty() || only_readers });
     }
-    Ok(Some(Queue { path: path.to_owned(), kind, entries }))
+    Queue { path: path.to_owned(), kind, entries }
 }
 
 async fn read_semaphore(client: &Client, path: &str) -> Result<Option<Queue>> {
     let permits = Permits::new(client, path)?;
     // Without this node, `locks` is an ordinary mutex.
-    if client.exists(permits.leases.path()).linearizable().await?.is_none() {
+    if client.exists(permits.leases.path()).await?.is_none() {
         return Ok(None);
     }
-    let (waiters, leases) = try_join(permits.waiters.participants(), permits.leases.participants()).await?;
+    let (waiters, leases) = try_join(permits.waiters.local_participants(), permits.leases.local_participants()).await?;
+    Ok(semaphore(path, waiters, &leases))
+}
+
+fn semaphore(path: &str, waiters: Vec<Participant>, leases: &[Participant]) -> Option<Queue> {
     // The permits of one request are created together.
     let holder = |permits: &[Participant]| Entry {
         participant: permits[0].clone(),
@@ -168,7 +182,55 @@ async fn read_semaphore(client: &Client, path: &str) -> Result<Option<Queue>> {
         let access = entries.pop_if(is_pending).map_or(Access::Permits(1), |pending| pending.access);
         entries.push(Entry { participant, access, is_holder: false });
     }
-    Ok((!entries.is_empty()).then(|| Queue { path: path.to_owned(), kind: Kind::Semaphore, entries }))
+    (!entries.is_empty()).then(|| Queue { path: path.to_owned(), kind: Kind::Semaphore, entries })
+}
+
+/// Returns all locks and elections among the nodes that [`Admin::ephemerals`](quorate::Admin::ephemerals) has listed,
+/// sorted by path. This does no I/O.
+///
+/// A queue is omitted if the caller may not read one of its contenders, because it would show the wrong holder.
+pub fn queues(nodes: &[EphemeralNode]) -> Vec<Queue> {
+    let mut by_parent = BTreeMap::<&str, BTreeMap<&str, &EphemeralNode>>::new();
+    for node in nodes.iter().filter(|node| lock_path(&node.path).is_some()) {
+        by_parent.entry(paths::parent(&node.path)).or_default().insert(paths::name(&node.path), node);
+    }
+    let contenders = |parent: &str, label: Label| -> Option<Vec<Participant>> {
+        let Some(children) = by_parent.get(parent) else { return Some(Vec::new()) };
+        let names = label.in_order(children.keys().map(|name| (*name).to_owned()).collect());
+        let nodes = names.iter().map(|name| children[name.as_str()]);
+        nodes
+            .map(|node| {
+                Some(Participant::new(node.path.clone(), node.czxid, Some(node.owner?), node.ctime_ms, &node.data))
+            })
+            .collect()
+    };
+    let has_permits = |path: &str| {
+        let leases = by_parent.get(paths::join(path, Permits::LEASES).as_str());
+        leases.is_some_and(|leases| leases.keys().any(|name| Label::LEASE.contender(name).is_some()))
+    };
+    let queue = |parent: &&str| match (paths::parent(parent), paths::name(parent)) {
+        (path, Permits::WAITERS) if has_permits(path) => None,
+        (path, Permits::LEASES) if has_permits(path) => {
+            let waiters = contenders(&paths::join(path, Permits::WAITERS), Label::LOCK)?;
+            semaphore(path, waiters, &contenders(parent, Label::LEASE)?)
+        }
+        _ => contenders(parent, Label::LOCK).filter(|all| !all.is_empty()).map(|all| lock(parent, all)),
+    };
+    let mut queues: Vec<_> = by_parent.keys().filter_map(queue).collect();
+    queues.sort_by(|one, other| one.path.cmp(&other.path));
+    queues
+}
+
+/// Returns a stream that yields whenever a contender may have joined or left the lock or election at `path`. It also
+/// yields at the start, and finishes when the client is closed.
+pub fn changes(client: &Client, path: &str) -> impl Stream<Item = ()> + Send + use<> {
+    let parents = [path.to_owned(), paths::join(path, Permits::WAITERS), paths::join(path, Permits::LEASES)];
+    stream::select_all(parents.map(|parent| client.watch(&parent).children())).map(drop)
+}
+
+/// Returns the service and the id of the instance that an ephemeral node below `/services` registers. This does no I/O.
+pub fn instance_name(node: &str) -> Option<(&str, &str)> {
+    node.strip_prefix(SPRING_ROOT)?.strip_prefix('/')?.rsplit_once('/')
 }
 
 /// Deletes the entry with this fencing token from the queue at `path`, and returns it. Returns `None` if there is no such

@@ -87,6 +87,19 @@ impl Config {
         self.inner.contexts.paths()
     }
 
+    /// The application and the profile of one of the [contexts](Config::contexts).
+    pub fn context_name(&self, context: &str) -> Option<(String, Option<String>)> {
+        let contexts = &self.inner.contexts;
+        let name = context.strip_prefix(&contexts.path("", None))?;
+        [&contexts.application, &contexts.default_context].into_iter().find_map(|application| {
+            let profile = match name.strip_prefix(application)? {
+                "" => None,
+                rest => Some(rest.strip_prefix(&contexts.separator)?.to_owned()),
+            };
+            Some((application.clone(), profile))
+        })
+    }
+
     /// The keys and values that one of the [contexts](Config::contexts) stores, including overridden ones, sorted by
     /// key. Placeholders are not resolved, and invalid UTF-8 is replaced.
     pub fn stored(&self, context: &str) -> Vec<(String, String)> {

@@ -91,7 +91,7 @@ pub use env::Env;
 pub use error::{BindError, ConfigError};
 pub use handle::Config;
 pub use live::{ConfigEvent, Live, LiveBuilder, Validation};
-pub use report::{Rejection, ReplicaReport, ReplicaState, applications, replica_reports};
+pub use report::{Rejection, ReplicaReport, ReplicaState, applications, replica_reports, report_changes};
 pub use snapshot::{ConfigChange, ConfigSnapshot, Origin, Setting};
 
 pub use crate::mirror::Freshness;

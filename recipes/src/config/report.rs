@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 
+use futures_util::{Stream, StreamExt as _, stream};
 use quorate::{Client, Error};
 use serde::{Deserialize, Serialize};
 
@@ -138,6 +139,12 @@ pub async fn replica_reports(
     reports
         .sort_by(|a, b| (&a.application, &a.host, a.pid, a.session).cmp(&(&b.application, &b.host, b.pid, b.session)));
     Ok(reports)
+}
+
+/// Returns a stream that yields whenever the result of [`replica_reports`] or [`applications`] may have changed. It
+/// yields once at the start, and finishes when the client is closed.
+pub fn report_changes(client: &Client, root: &str) -> impl Stream<Item = ()> + Send + use<> {
+    stream::select(client.watch(root).recursive(), client.watch(&reports_path(root, None)).recursive()).map(drop)
 }
 
 /// The zxid of the latest change in a context, as far as this client can read it.

@@ -72,7 +72,7 @@ pub use crate::mirror::Freshness;
 use crate::paths::join;
 
 /// Where Spring Cloud Zookeeper registers.
-const SPRING_ROOT: &str = "/services";
+pub(crate) const SPRING_ROOT: &str = "/services";
 
 /// Discovers the services under one root path.
 #[derive(Debug, Clone)]

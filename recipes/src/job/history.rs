@@ -4,7 +4,7 @@ use super::{
     Job,
     record::{Outcome, Record, RunRecord},
 };
-use crate::Result;
+use crate::{Result, queue::WaitQueue};
 
 impl Job {
     /// Returns the last ten runs on any replica, newest first. The caller does not have to run the job.
@@ -26,22 +26,25 @@ impl Job {
     /// This method only reads, so it is cancel safe.
     pub async fn history(&self) -> Result<Vec<RunRecord>> {
         let queue = &self.settings.queue;
-        let read = || async {
-            let node = queue.client().get(queue.path()).linearizable().opt().await?;
-            Ok::<_, quorate::Error>(node.map_or_else(Vec::new, |node| Record::parse(&node).history()))
-        };
-        let runs = read().await?;
-        let Some(token) = runs.first().filter(|run| run.outcome == Outcome::Running).map(|run| run.token) else {
-            return Ok(runs);
-        };
-        if queue.participants().await?.iter().any(|contender| contender.token == token) {
-            return Ok(runs);
+        queue.client().sync(queue.path()).await?;
+        match queue.client().get(queue.path()).opt().await? {
+            Some(node) => runs(queue, &Record::parse(&node)).await,
+            None => Ok(Vec::new()),
         }
-        // The run no longer holds the lock. Read again, because it may have finished since the first read.
-        let mut runs = read().await?;
-        if let Some(run) = runs.iter_mut().find(|run| run.token == token && run.outcome == Outcome::Running) {
-            run.outcome = Outcome::Lost;
-        }
-        Ok(runs)
     }
+}
+
+/// The runs of a record. One that is recorded as running, but whose replica no longer holds the lock, is lost.
+pub(super) async fn runs(queue: &WaitQueue, record: &Record) -> Result<Vec<RunRecord>> {
+    let Some(token) = record.unfinished_run().map(|run| run.token) else { return Ok(record.history()) };
+    if queue.local_participants().await?.iter().any(|contender| contender.token == token) {
+        return Ok(record.history());
+    }
+    // Read again, because the run may have finished since the first read.
+    let node = queue.client().get(queue.path()).opt().await?;
+    let mut runs = node.map_or_else(Vec::new, |node| Record::parse(&node).history());
+    if let Some(run) = runs.iter_mut().find(|run| run.token == token && run.outcome == Outcome::Running) {
+        run.outcome = Outcome::Lost;
+    }
+    Ok(runs)
 }

@@ -48,6 +48,7 @@
 
 mod decision;
 mod history;
+mod listing;
 mod record;
 mod run;
 mod schedule;
@@ -61,6 +62,7 @@ use std::{
 };
 
 use jiff::Timestamp;
+pub use listing::{JobFinder, JobInfo, is_job_lock};
 use quorate::Client;
 pub use record::{Outcome, RunRecord};
 pub use run::Run;

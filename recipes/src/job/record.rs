@@ -122,6 +122,13 @@ impl Record {
         Self { created, ..Self::from_json(&node.data) }
     }
 
+    /// Whether a node is a job's. Contenders and other recipes also store objects with a `v`.
+    pub(super) fn is_in(node: &Node) -> bool {
+        let fields: serde_json::Map<_, _> = serde_json::from_slice(&node.data).unwrap_or_default();
+        let has_own_field = ["schedule", "due", "begun"].iter().any(|name| fields.contains_key(*name));
+        node.stat.ephemeral_owner.is_none() && fields.contains_key("v") && (has_own_field || fields.len() == 1)
+    }
+
     fn from_json(data: &[u8]) -> Self {
         let mut record = Self { v: 1, ..serde_json::from_slice(data).unwrap_or_default() };
         // Version 0.2.0 describes only its last run, in the top-level fields.

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     Job, Settings,
     decision::{Decision, Start},
+    listing,
     record::{Finished, Outcome, Record, system_time},
 };
 use crate::{
@@ -75,6 +76,7 @@ impl Job {
         let (settings, path) = (&*self.settings, self.path());
         let Some(record) = shutdown.run_until_cancelled(settings.read()).await else { return Ok(()) };
         let record = record?;
+        shutdown.run_until_cancelled(listing::add_to_index(settings.queue.client(), path)).await;
         let mut known = record.taken();
         // A changed schedule or a run that may be lost does not wait for the next due time.
         let mut is_starting = record.has_other_schedule(&settings.schedule);

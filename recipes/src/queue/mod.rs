@@ -41,7 +41,7 @@ pub use options::WaitEvent;
 pub(crate) use options::{Listeners, WaitMode, WaitOptions, wait_options_methods};
 use parent::ParentHint;
 pub(crate) use permits::Permits;
-use quorate::{Client, SessionId};
+use quorate::{Client, Node, SessionId};
 pub(crate) use wait::acquire;
 
 use crate::{Result, paths};
@@ -86,6 +86,11 @@ pub struct Participant {
 }
 
 impl Participant {
+    pub(crate) fn new(path: String, czxid: u64, session: Option<SessionId>, since_ms: i64, data: &[u8]) -> Self {
+        let token = name::token_in(paths::name(&path)).unwrap_or(FencingToken(czxid));
+        Self { path, token, session, since_ms, data: Bytes::copy_from_slice(data) }
+    }
+
     /// Parses the node's data as [`HolderInfo`], which locks write by default. Returns `None` for any other format.
     pub fn info(&self) -> Option<HolderInfo> {
         HolderInfo::from_json(&self.data)
@@ -160,7 +165,15 @@ impl WaitQueue {
 
     /// The contenders and their data. Those that leave during the call are omitted.
     pub(crate) async fn participants(&self) -> Result<Vec<Participant>> {
-        let names = self.linearizable_names().await?;
+        self.read_all(self.linearizable_names().await?).await
+    }
+
+    /// Like [`WaitQueue::participants`], from the local replica. Unlike that, it works in a read-only session.
+    pub(crate) async fn local_participants(&self) -> Result<Vec<Participant>> {
+        self.read_all(self.names().await?).await
+    }
+
+    async fn read_all(&self, names: Vec<String>) -> Result<Vec<Participant>> {
         let read = stream::iter(names).map(|name| self.read(name)).buffered(CONCURRENT_READS_MAX);
         Ok(read.try_filter_map(|participant| async { Ok(participant) }).try_collect().await?)
     }
@@ -178,12 +191,8 @@ impl WaitQueue {
     async fn read(&self, name: String) -> quorate::Result<Option<Participant>> {
         let path = self.child(&name);
         let node = self.client.get(&path).opt().await?;
-        Ok(node.map(|node| Participant {
-            path,
-            token: name::token_in(&name).unwrap_or(FencingToken(node.stat.czxid)),
-            session: node.stat.ephemeral_owner,
-            since_ms: node.stat.ctime_ms,
-            data: Bytes::copy_from_slice(&node.data),
+        Ok(node.map(|Node { stat, data, .. }| {
+            Participant::new(path, stat.czxid, stat.ephemeral_owner, stat.ctime_ms, &data)
         }))
     }
 
