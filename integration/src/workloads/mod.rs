@@ -15,6 +15,7 @@ use crate::{
 
 mod events;
 mod evictions;
+pub mod fleet;
 mod jobs;
 pub mod load;
 mod locks;

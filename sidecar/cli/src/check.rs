@@ -1,45 +1,39 @@
 //! `quorate check`: reports problems in an ensemble, each with a next step.
 
-use std::{
-    collections::BTreeMap,
-    process::ExitCode,
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use quorate::{Error, MemberStatus, Role};
-use quorate_tree::MemberId;
-use serde::Serialize;
+use quorate::Error;
+use quorate_gateway::inspect::{
+    Problem, Severity,
+    ensemble::{is_observer, problems},
+};
 
 use super::{
     ensemble::Ensemble,
     exit::{Exit, Failure},
+    inspect::{applications::Applications, problem_text},
     observer,
     output::{self, Format},
     serve::Serve,
 };
-
-/// Node timestamps and the expiry of certificates and tokens depend on clocks; consensus does not.
-const CLOCKS_APART_MAX: Duration = Duration::from_secs(2);
-/// Each write waits for a majority of disks.
-const FLUSH_SLOW: Duration = Duration::from_millis(100);
-/// A lag of more changes than this cannot be explained by replication in flight.
-const LAG_MAX: u64 = 10_000;
-const DISK_FREE_MIN: u64 = 1 << 30;
-
-/// The next step for warnings that a server reports as plain text.
-const SEE_LOG: &str = "see its log, and docs/operations/troubleshooting.md";
 
 /// Check the health of the ensemble, or whether a member would start
 ///
 /// Prints each problem with a next step. Exits with code 0 if there is no fault, 5 if there is one (for example, a
 /// member listed in --endpoint is not serving clients), and 4 if no endpoint responds. Warnings do not affect the exit
 /// code.
+///
+/// If there is no fault, it also warns of rejected settings, failing jobs, services with no healthy instance, and stuck
+/// locks, as far as the caller may read them.
 #[derive(Args, Debug)]
 #[command(subcommand_negates_reqs = true, args_conflicts_with_subcommands = true)]
 pub(super) struct Check {
     #[command(subcommand)]
     of: Option<Of>,
+
+    #[command(flatten)]
+    applications: Applications,
 
     #[command(flatten)]
     ensemble: Ensemble,
@@ -50,22 +44,6 @@ enum Of {
     /// Check whether `quorate serve` would start with these settings, without starting it
     Serve(Box<Serve>),
     Ready(super::ready::Ready),
-}
-
-/// A problem to report to the operator.
-#[derive(Debug, PartialEq, Eq, Serialize)]
-struct Finding {
-    /// `fault` if clients are affected.
-    kind: Kind,
-    what: String,
-    next: String,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "lowercase")]
-enum Kind {
-    Fault,
-    Warning,
 }
 
 impl Check {
@@ -88,14 +66,18 @@ impl Check {
             let first = answers.into_iter().find_map(|(_, answer)| answer.err());
             return Err(first.unwrap_or(Error::Closed).into());
         }
-        let mut findings = findings(&answers);
+        let mut findings = problems(&answers);
         let members: Vec<_> = answers
             .iter()
             .filter_map(|(_, status)| status.as_ref().ok())
             .filter(|status| !is_observer(status))
             .collect();
-        let problems = observer::problems(&observers, &members).into_iter();
-        findings.extend(problems.map(|(what, next)| Finding { kind: Kind::Warning, what, next: next.into() }));
+        let of_observers = observer::problems(&observers, &members).into_iter();
+        findings.extend(of_observers.map(|(what, next)| Problem::of_ensemble(Severity::Warning, what, next)));
+        let is_healthy = findings.iter().all(|finding| finding.kind == Severity::Warning);
+        if is_healthy {
+            findings.extend(self.applications.problems(&self.ensemble).await);
+        }
         match self.ensemble.output {
             Format::Json => output::json(&findings)?,
             Format::Table
@@ -104,229 +86,8 @@ impl Check {
                 output::line("the observers are healthy; to check the ensemble, pass a member as --endpoint")?;
             }
             Format::Table if findings.is_empty() => output::line("the ensemble is healthy")?,
-            Format::Table => {
-                for Finding { kind, what, next } in &findings {
-                    let kind = if *kind == Kind::Fault { "FAULT" } else { "warning" };
-                    output::line(&format!("{kind}: {what}\n  {next}"))?;
-                }
-            }
+            Format::Table => findings.iter().try_for_each(|finding| output::line(&problem_text(finding)))?,
         }
-        let is_healthy = findings.iter().all(|finding| finding.kind == Kind::Warning);
         Ok(if is_healthy { ExitCode::SUCCESS } else { ExitCode::from(Exit::NoQuorum.code()) })
-    }
-}
-
-/// All problems, faults first.
-fn findings(answers: &[(String, Result<MemberStatus, Error>)]) -> Vec<Finding> {
-    let mut found = Vec::new();
-    let mut report = |kind, what: String, next: &str| {
-        let finding = Finding { kind, what, next: next.into() };
-        if !found.contains(&finding) {
-            found.push(finding);
-        }
-    };
-    let members: Vec<&MemberStatus> =
-        answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()).filter(|member| !is_observer(member)).collect();
-    // First, because it explains the other faults.
-    of_lost_disks(&members, &mut report);
-    for (endpoint, answer) in answers {
-        match answer {
-            Err(error) => report(
-                Kind::Warning,
-                format!("{endpoint} is unreachable: {error}"),
-                "check that the member is running and that the endpoint is correct",
-            ),
-            Ok(observer) if is_observer(observer) => of_observer(endpoint, observer, &mut report),
-            Ok(member) => of_member(member, &mut report),
-        }
-    }
-    if !of_ensembles(answers, &mut report) {
-        // Terms, zxids and quorums of different ensembles cannot be compared.
-        found.sort_by_key(|finding| finding.kind);
-        return found;
-    }
-    // The leader has the most recent view.
-    let leader = members.iter().find(|member| member.role == Role::Leader);
-    let Some(best) = leader.or(members.first()) else { return found };
-    let voters = best.members.iter().filter(|member| member.voter).count();
-    match best.may_fail {
-        None if voters > 0 => report(
-            Kind::Fault,
-            "quorum is lost: fewer than a majority of the voters are reachable".into(),
-            "start the members that are down; if their disks are lost, see `quorate recover --help`",
-        ),
-        Some(0) if voters > 2 => report(
-            Kind::Warning,
-            "the ensemble cannot tolerate another member failure".into(),
-            "start the members that are down before doing any other maintenance",
-        ),
-        _ => {}
-    }
-    for other in best.members.iter().filter(|member| member.up == Some(false)) {
-        let trouble = other.trouble.as_deref().unwrap_or("no response");
-        report(
-            Kind::Warning,
-            format!("member {} at {} is down: {trouble}", other.id, other.peer_address),
-            "check its log; run `quorate check serve` with its settings to see whether it would start",
-        );
-    }
-    between(&members, best, &mut report);
-    found.sort_by_key(|finding| finding.kind);
-    found
-}
-
-/// Reports endpoints that belong to different ensembles, and returns whether all belong to one.
-fn of_ensembles(
-    answers: &[(String, Result<MemberStatus, Error>)],
-    report: &mut impl FnMut(Kind, String, &str),
-) -> bool {
-    let mut ensembles: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
-    for (endpoint, answer) in answers {
-        if let Some(id) = answer.as_ref().ok().and_then(|status| status.ensemble_id).filter(|id| *id != 0) {
-            ensembles.entry(id).or_default().push(endpoint);
-        }
-    }
-    if ensembles.len() > 1 {
-        let groups: Vec<String> = ensembles.iter().map(|(id, at)| format!("{id:016x} at {}", at.join(", "))).collect();
-        report(
-            Kind::Fault,
-            format!("the endpoints belong to {} different ensembles: {}", groups.len(), groups.join("; ")),
-            "each grants its own locks; after a restore or recovery, stop the members of the old ensemble, otherwise check --endpoint",
-        );
-    }
-    ensembles.len() <= 1
-}
-
-/// Reports that so many data directories are empty that the remaining members can never form a quorum.
-fn of_lost_disks(members: &[&MemberStatus], report: &mut impl FnMut(Kind, String, &str)) {
-    let Some(survivor) = members.iter().find(|member| member.ensemble_id.is_some_and(|id| id != 0)) else { return };
-    let listed = &survivor.members;
-    let is_empty = |id: &u32| members.iter().any(|member| member.id == *id && member.ensemble_id == Some(0));
-    let empty: Vec<String> = listed.iter().map(|member| member.id).filter(is_empty).map(|id| id.to_string()).collect();
-    let has_leader = members.iter().any(|member| member.leader.is_some());
-    if !has_leader && !empty.is_empty() && listed.len() - empty.len() <= listed.len() / 2 {
-        report(
-            Kind::Fault,
-            format!(
-                "too many data directories are empty to form a quorum (members {}), but member {} has data",
-                empty.join(", "),
-                survivor.id
-            ),
-            "put the lost data directories back, or stop all members and run `quorate recover` on one that has data",
-        );
-    }
-}
-
-/// The role is not enough: a learner also reports `observer`.
-fn is_observer(sidecar: &MemberStatus) -> bool {
-    sidecar.id == u32::from(MemberId::OBSERVER.0)
-}
-
-/// Problems that an observer reports about itself. It does not know the state of the members.
-fn of_observer(endpoint: &str, observer: &MemberStatus, report: &mut impl FnMut(Kind, String, &str)) {
-    if !observer.ready {
-        let what = format!("the observer at {endpoint} is not serving clients: {}", observer.not_ready.join(", "));
-        report(
-            Kind::Fault,
-            what,
-            "check the members, and that the observer's --join lists their --feed-addr addresses",
-        );
-    }
-    for warning in &observer.warnings {
-        report(Kind::Warning, format!("{endpoint}: {warning}"), SEE_LOG);
-    }
-}
-
-/// Problems that a member reports about itself.
-fn of_member(member: &MemberStatus, report: &mut impl FnMut(Kind, String, &str)) {
-    let id = member.id;
-    if !member.ready {
-        let reasons = member.not_ready.join(", ");
-        report(
-            Kind::Fault,
-            format!("member {id} is not serving clients: {reasons}"),
-            "check its log; meanwhile, clients fail over to members that are ready",
-        );
-    }
-    // Unreachable members are reported once, from the leader's view.
-    let troubles = || member.members.iter().filter_map(|other| other.trouble.as_deref());
-    for warning in member.warnings.iter().filter(|warning| !troubles().any(|trouble| warning.starts_with(trouble))) {
-        report(Kind::Warning, format!("member {id}: {warning}"), SEE_LOG);
-    }
-    let own = member.members.iter().find(|own| own.id == id);
-    if let Some(free) = own.and_then(|own| own.disk_free_bytes).filter(|free| *free < DISK_FREE_MIN) {
-        report(
-            Kind::Warning,
-            format!("member {id} has only {} MiB of free disk space", free >> 20),
-            "free up disk space: below 64 MiB the member gives up leadership, and then writes are rejected",
-        );
-    }
-    if member.slowest_flush > FLUSH_SLOW {
-        report(
-            Kind::Warning,
-            format!("slow disk on member {id}: a recent log sync took {:?}", member.slowest_flush),
-            "use a dedicated or faster disk: every write waits for a majority of the disks",
-        );
-    }
-}
-
-/// Problems that only a comparison of the members reveals.
-fn between(members: &[&MemberStatus], best: &MemberStatus, report: &mut impl FnMut(Kind, String, &str)) {
-    for member in members {
-        if member.leader.is_some() && best.leader.is_some() && (member.term, member.leader) != (best.term, best.leader)
-        {
-            let what = format!("members {} and {} follow different leaders", best.id, member.id);
-            report(
-                Kind::Warning,
-                what,
-                "an election may be in progress: retry in a few seconds, then check the network between them",
-            );
-        }
-        if member.zxid == best.zxid && member.digest != best.digest {
-            report(
-                Kind::Fault,
-                format!("members {} and {} have different data at the same zxid", best.id, member.id),
-                "the replicas have diverged: keep both data directories and report this as a bug",
-            );
-        }
-        if best.zxid.saturating_sub(member.zxid) > LAG_MAX {
-            let what = format!("member {} is {} changes behind", member.id, best.zxid - member.zxid);
-            report(
-                Kind::Warning,
-                what,
-                "it should catch up automatically; if it does not, check its disk and network throughput",
-            );
-        }
-        if member.version != best.version {
-            let what = format!(
-                "member {} runs version {}, but member {} runs {}",
-                member.id, member.version, best.id, best.version
-            );
-            report(Kind::Warning, what, "finish the rolling upgrade; see docs/operations/upgrading.md");
-        }
-    }
-    // Members of earlier versions do not report their clock.
-    let times = || members.iter().map(|member| member.clock).filter(|clock| *clock > UNIX_EPOCH);
-    let apart = |one: SystemTime, other: SystemTime| one.duration_since(other).unwrap_or_default();
-    if let (Some(first), Some(last)) = (times().min(), times().max())
-        && apart(last, first) > CLOCKS_APART_MAX
-    {
-        let what = format!("the members' clocks differ by {:?}", apart(last, first));
-        report(Kind::Warning, what, "synchronize the clocks (NTP): certificates, tokens and TTL nodes depend on them");
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_unreachable_endpoint_is_a_warning() {
-        let away = ("http://q1:7101".to_owned(), Err(Error::Unreachable { message: "refused".into() }));
-
-        let found = findings(&[away]);
-
-        assert_eq!((found.len(), found[0].kind), (1, Kind::Warning));
-        assert!(found[0].what.starts_with("http://q1:7101 is unreachable"), "{found:?}");
     }
 }

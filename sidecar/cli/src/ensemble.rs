@@ -133,7 +133,12 @@ impl Ensemble {
 
     /// A client for requests that need no session.
     pub(super) fn admin(&self) -> Result<Admin, Failure> {
-        let admin = Admin::new(&self.endpoint)?.timeout(self.timeout).tls(self.tls()?);
+        self.admin_of(&self.endpoint)
+    }
+
+    /// Like [`Self::admin`], for some of the endpoints.
+    pub(super) fn admin_of(&self, endpoints: &[String]) -> Result<Admin, Failure> {
+        let admin = Admin::new(endpoints.join(","))?.timeout(self.timeout).tls(self.tls()?);
         Ok(match (&self.token_file, self.user()) {
             (Some(file), _) => admin.token_file(file),
             (None, Some(user)) if std::env::var_os("QUORATE_TOKEN").is_none() => admin.user(user.as_bytes()),

@@ -82,6 +82,10 @@ impl Failure {
         Self::new(Exit::Interrupted(signal.as_raw().try_into().unwrap_or(0)), "interrupted by a signal")
     }
 
+    pub(super) fn message(&self) -> &str {
+        &self.message
+    }
+
     pub(super) fn is(&self, exit: Exit) -> bool {
         self.exit == exit
     }

@@ -21,6 +21,7 @@ mod dev;
 mod ensemble;
 mod exit;
 mod import;
+mod inspect;
 mod lock;
 mod member;
 mod nodes;
@@ -77,6 +78,12 @@ enum Command {
     #[command(name = "__warden", hide = true)]
     Watchdog(lock::Watchdog),
     #[command(subcommand)]
+    Locks(inspect::locks::Locks),
+    #[command(subcommand)]
+    Service(inspect::service::Service),
+    #[command(subcommand)]
+    Job(inspect::job::Job),
+    #[command(subcommand)]
     Session(session::Session),
     #[command(subcommand)]
     Config(Box<settings::Settings>),
@@ -108,6 +115,7 @@ quorate: a coordination service for service discovery, locks, leader election an
   quorate tree /                   show all nodes
   quorate create /a hello          create a node; see also get, set and rm
   quorate lock build -- make       run a command while holding a lock
+  quorate locks list               show who holds each lock; see also service and job
   quorate bench set get            measure throughput and latency
   quorate serve --help             run a member
 
@@ -181,6 +189,9 @@ impl Command {
             Self::Lock(lock) => on_this_thread(lock.format(), lock.run()),
             Self::Watchdog(watchdog) => on_this_thread(Format::Table, watchdog.run()),
             Self::Observer(observer) => on_this_thread(observer.format(), observer.run()),
+            Self::Locks(locks) => on_this_thread(locks.format(), locks.run()),
+            Self::Service(service) => on_this_thread(service.format(), service.run()),
+            Self::Job(job) => on_this_thread(job.format(), job.run()),
             Self::Session(session) => on_this_thread(session.format(), session.run()),
             Self::Config(config) => on_this_thread(config.format(), config.run()),
             Self::Access(access) => on_this_thread(access.format(), access.run()),

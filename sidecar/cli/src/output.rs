@@ -44,12 +44,12 @@ pub(super) fn bytes(bytes: &[u8]) -> io::Result<()> {
 
 /// Prints a value as indented JSON.
 pub(super) fn json(value: &impl Serialize) -> io::Result<()> {
-    line(&serde_json::to_string_pretty(value).expect("our answers have string keys and finite numbers"))
+    line(&plain_json(serde_json::to_string_pretty(value).expect("our answers have string keys and finite numbers")))
 }
 
 /// Prints a value as one line of JSON: for streams of values.
 pub(super) fn json_line(value: &impl Serialize) -> io::Result<()> {
-    line(&serde_json::to_string(value).expect("our answers have string keys and finite numbers"))
+    line(&plain_json(serde_json::to_string(value).expect("our answers have string keys and finite numbers")))
 }
 
 /// Prints a line on standard error. A closed reader is not an error, and a stalled reader blocks the command for at
@@ -97,13 +97,29 @@ pub(super) fn table<const N: usize>(head: [&str; N], right: [bool; N], rows: Vec
     table.trim_fmt()
 }
 
-/// Escapes control characters, because cells can hold untrusted text such as client names.
+/// Escapes the characters that could control the terminal or disguise text. Use it for all text that others have stored.
 pub(super) fn plain(text: String) -> String {
-    if !text.contains(char::is_control) {
+    if !text.contains(is_hidden) {
         return text;
     }
-    let shown = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
+    let shown = |c: char| if is_hidden(c) { c.escape_default().to_string() } else { c.to_string() };
     text.chars().map(shown).collect()
+}
+
+/// Control characters, direction marks, line separators and invisible characters. Joiners are left alone, because
+/// several scripts and emoji need them.
+fn is_hidden(c: char) -> bool {
+    c.is_control()
+        || matches!(c, '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}')
+}
+
+/// Escapes the hidden characters that JSON allows in strings. The value stays the same.
+fn plain_json(json: String) -> String {
+    let is_unescaped = |c: char| c > '~' && is_hidden(c);
+    if !json.contains(is_unescaped) {
+        return json;
+    }
+    json.chars().map(|c| if is_unescaped(c) { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() }).collect()
 }
 
 #[cfg(test)]
@@ -126,5 +142,16 @@ mod tests {
         let text = table(["CLIENT"], [false], rows);
 
         assert_eq!(text, "CLIENT\n\\u{1b}[2Jb\u{e4}r\\n9  forged");
+    }
+
+    #[test]
+    fn direction_marks_are_escaped_in_tables_and_in_json() {
+        let name = "a\u{202e}b\u{9b}\u{200d}";
+
+        let json = plain_json(serde_json::to_string(name).unwrap());
+
+        assert_eq!(plain(name.into()), "a\\u{202e}b\\u{9b}\u{200d}");
+        assert_eq!(json, "\"a\\u202eb\\u009b\u{200d}\"");
+        assert_eq!(serde_json::from_str::<String>(&json).unwrap(), name);
     }
 }

@@ -29,7 +29,7 @@ pub use dns::{DnsSettings, Domain, InvalidDomain};
 
 // consul
 
-// inspect
+pub mod inspect;
 
 pub use quorate_sidecar::internal::gateway::{Host, Principal, StartError, StoredPrincipal};
 

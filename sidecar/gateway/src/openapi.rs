@@ -5,10 +5,11 @@ use std::sync::LazyLock;
 use axum::{Router, http::header, routing::get};
 use serde_json::{Value, json};
 
-const PARTS: [&str; 4] = [
+const PARTS: [&str; 5] = [
     include_str!("openapi/core.json"),
     include_str!("openapi/registrations.json"),
     include_str!("openapi/locks.json"),
+    include_str!("openapi/inspect.json"),
     include_str!("openapi/console.json"),
 ];
 

@@ -46,6 +46,7 @@ async fn start_features(gateway: Gateway, settings: &Settings) -> Result<axum::R
     let _ = settings;
     let mut routes = api::routes(&gateway);
     routes = routes.merge(openapi::routes());
+    routes = routes.merge(crate::inspect::routes(&gateway));
 
     // registrar
 

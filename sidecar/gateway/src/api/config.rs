@@ -52,14 +52,7 @@ pub(super) async fn read(
     Caller(principal): Caller,
     Query(query): Query<ReadQuery>,
 ) -> Result<Response, ApiError> {
-    check_name("at", &query.at)?;
-    let profiles = query.profile.iter().flat_map(|list| list.split(',')).map(str::trim);
-    let profiles: Vec<_> = profiles.filter(|profile| !profile.is_empty()).collect();
-    if profiles.len() > PROFILES_MAX {
-        return Err(ApiError::invalid("profile", format!("expected at most {PROFILES_MAX} profiles")));
-    }
-    profiles.iter().try_for_each(|profile| check_name("profile", profile))?;
-    let key = Configuration::key(&query.at, &profiles);
+    let key = view_key(&query.at, query.profile.as_deref())?;
     let (page, blocking) = (Page::new(query.after, query.limit)?, Blocking::new(query.index, query.wait_ms));
     let snapshot = gateway.views().read::<Configuration>(&principal, &key, blocking).await?;
     Ok(gateway.respond(&snapshot, ("config", &page), || {
@@ -77,6 +70,18 @@ pub(super) async fn read(
         });
         SettingPage { revision: config.revision(), settings: settings.collect(), next }
     }))
+}
+
+/// Checks the parameters `at` and `profile`, and returns the key of their view.
+pub(crate) fn view_key(at: &str, profile: Option<&str>) -> Result<String, ApiError> {
+    check_name("at", at)?;
+    let profiles = profile.iter().flat_map(|list| list.split(',')).map(str::trim);
+    let profiles: Vec<_> = profiles.filter(|profile| !profile.is_empty()).collect();
+    if profiles.len() > PROFILES_MAX {
+        return Err(ApiError::invalid("profile", format!("expected at most {PROFILES_MAX} profiles")));
+    }
+    profiles.iter().try_for_each(|profile| check_name("profile", profile))?;
+    Ok(Configuration::key(at, &profiles))
 }
 
 #[derive(Deserialize)]

@@ -8,7 +8,7 @@ use axum::{
 
 use crate::{error::ApiError, gateway::Gateway};
 
-mod config;
+pub(crate) mod config;
 pub(crate) mod services;
 mod status;
 

@@ -1,0 +1,129 @@
+//! `quorate job`: shows scheduled jobs and their recent runs.
+
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use quorate_gateway::inspect::jobs::{self, JobFinder, Run};
+
+use super::{StuckAfter, absolute, age, failure, moment, now_ms, or_dash, print_fields, problem_text, span};
+use crate::{
+    ensemble::Ensemble,
+    exit::{Exit, Failure},
+    output::{self, Format},
+};
+
+/// Show scheduled jobs and their recent runs
+#[derive(Debug, Subcommand)]
+pub(crate) enum Job {
+    List(List),
+    Show(Show),
+}
+
+/// List all jobs with their last and next run, those with a problem first
+#[derive(Args, Debug)]
+pub(crate) struct List {
+    #[command(flatten)]
+    stuck_after: StuckAfter,
+
+    #[command(flatten)]
+    ensemble: Ensemble,
+}
+
+/// Show a job's schedule and its last ten runs
+#[derive(Args, Debug)]
+pub(crate) struct Show {
+    /// Path of the job; a name without a leading slash is below /jobs
+    path: String,
+
+    #[command(flatten)]
+    stuck_after: StuckAfter,
+
+    #[command(flatten)]
+    ensemble: Ensemble,
+}
+
+impl Job {
+    pub(crate) fn format(&self) -> Format {
+        match self {
+            Self::List(List { ensemble, .. }) | Self::Show(Show { ensemble, .. }) => ensemble.output,
+        }
+    }
+
+    pub(crate) async fn run(self) -> Result<ExitCode, Failure> {
+        match self {
+            Self::List(list) => list.run().await?,
+            Self::Show(show) => show.run().await?,
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+impl List {
+    async fn run(self) -> Result<(), Failure> {
+        let mut finder = JobFinder::default();
+        let list = async |client: &_| jobs::list(client, &mut finder, self.stuck_after.get()).await.map_err(failure);
+        let jobs = self.ensemble.with_client(list).await?;
+        if self.ensemble.output == Format::Json {
+            return Ok(output::json(&jobs)?);
+        }
+        let row = |job: jobs::Job| {
+            let last = job.runs.first();
+            [
+                job.path,
+                job.state.into(),
+                or_dash(last.map(|run| format!("{} ago", age(run.started_ms.unwrap_or(run.due_ms))))),
+                or_dash(last.map(outcome)),
+                or_dash(job.next_run_ms.map(from_now)),
+                or_dash(job.schedule),
+            ]
+        };
+        let head = ["PATH", "STATE", "LAST RUN", "OUTCOME", "NEXT RUN", "SCHEDULE"];
+        Ok(output::line(&output::table(head, [false; 6], jobs.into_iter().map(row).collect()))?)
+    }
+}
+
+impl Show {
+    async fn run(self) -> Result<(), Failure> {
+        let path = absolute("/jobs", &self.path);
+        let read = async |client: &_| jobs::read(client, &path, self.stuck_after.get()).await.map_err(failure);
+        let job = self.ensemble.with_client(read).await?.ok_or_else(|| {
+            Failure::new(Exit::NotFound, format_args!("there is no job at {path}"))
+                .next("run `quorate job list` to see the jobs")
+        })?;
+        if self.ensemble.output == Format::Json {
+            return Ok(output::json(&job)?);
+        }
+        print_fields(&[
+            ("Path", job.path),
+            ("Schedule", or_dash(job.schedule)),
+            ("State", job.state.into()),
+            ("Next run", or_dash(job.next_run_ms.map(|due| format!("{} ({})", moment(due), from_now(due))))),
+        ])?;
+        let row = |run: &Run| {
+            [
+                moment(run.due_ms),
+                outcome(run),
+                or_dash(run.duration_ms.map(span)),
+                run.token.to_string(),
+                run.replica.clone(),
+                run.error.clone().unwrap_or_default(),
+            ]
+        };
+        let head = ["DUE", "OUTCOME", "DURATION", "TOKEN", "REPLICA", "ERROR"];
+        output::line(&output::table(
+            head,
+            [false, false, true, true, false, false],
+            job.runs.iter().map(row).collect(),
+        ))?;
+        job.problem.iter().for_each(|problem| output::message(problem_text(problem)));
+        Ok(())
+    }
+}
+
+fn outcome(run: &Run) -> String {
+    format!("{:?}", run.outcome).to_lowercase()
+}
+
+fn from_now(due_ms: i64) -> String {
+    format!("in {}", span(due_ms.saturating_sub(now_ms())))
+}

@@ -1,0 +1,179 @@
+//! `quorate locks`: shows locks and elections, and evicts their contenders.
+
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use quorate_gateway::inspect::locks::{self, Entry, Lock};
+use quorate_recipes::{FencingToken, inspect};
+
+use super::{StuckAfter, absolute, age, failure, or_dash, print_fields, problem_text};
+use crate::{
+    ensemble::Ensemble,
+    exit::{Exit, Failure},
+    output::{self, Format},
+};
+
+const PARENT: &str = "/locks";
+
+/// Show locks and elections with their holders and waiters, or force a release
+#[derive(Debug, Subcommand)]
+pub(crate) enum Locks {
+    List(List),
+    Show(Show),
+    Evict(Evict),
+}
+
+/// List all locks and elections that have a holder, stuck ones first
+///
+/// AGE is the time since the holder requested the lock, and WAITING is how long the first waiter has waited.
+#[derive(Args, Debug)]
+pub(crate) struct List {
+    /// List only locks whose path, or whose contender's name, host, task or session, contains this text
+    filter: Option<String>,
+
+    #[command(flatten)]
+    stuck_after: StuckAfter,
+
+    #[command(flatten)]
+    ensemble: Ensemble,
+}
+
+/// Show the holder or leader, and the waiters in order
+///
+/// AGE is the time since the contender joined the queue. Exits with code 3 if there is no contender.
+#[derive(Args, Debug)]
+pub(crate) struct Show {
+    /// Path of the lock or election; a name without a leading slash is below /locks
+    path: String,
+
+    #[command(flatten)]
+    stuck_after: StuckAfter,
+
+    #[command(flatten)]
+    ensemble: Ensemble,
+}
+
+/// Force a holder to release a lock, or remove a waiter from the queue
+///
+/// The next waiter acquires the lock immediately, possibly before the evicted holder has stopped. Holders that use
+/// Curator or kazoo are not notified. Exits with code 3, and changes nothing, if no contender has the token.
+#[derive(Args, Debug)]
+pub(crate) struct Evict {
+    /// Path of the lock or election; a name without a leading slash is below /locks
+    path: String,
+
+    /// Fencing token of the contender, as `quorate locks show` prints it
+    #[arg(long)]
+    token: u64,
+
+    #[command(flatten)]
+    ensemble: Ensemble,
+}
+
+impl Locks {
+    pub(crate) fn format(&self) -> Format {
+        match self {
+            Self::List(List { ensemble, .. })
+            | Self::Show(Show { ensemble, .. })
+            | Self::Evict(Evict { ensemble, .. }) => ensemble.output,
+        }
+    }
+
+    pub(crate) async fn run(self) -> Result<ExitCode, Failure> {
+        match self {
+            Self::List(list) => list.run().await?,
+            Self::Show(show) => show.run().await?,
+            Self::Evict(evict) => evict.run().await?,
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+impl List {
+    async fn run(self) -> Result<(), Failure> {
+        let mut locks = locks::list(&self.ensemble.admin()?, self.stuck_after.get()).await.map_err(failure)?;
+        let filter = self.filter.unwrap_or_default().to_lowercase();
+        locks.retain(|lock| lock.matches(&filter));
+        if self.ensemble.output == Format::Json {
+            return Ok(output::json(&locks)?);
+        }
+        let row = |lock: &Lock| {
+            let holder = lock.queue.first().filter(|first| first.holds);
+            let others = if lock.holders > 1 { format!(" and {} more", lock.holders - 1) } else { String::new() };
+            [
+                lock.path.clone(),
+                lock.kind.into(),
+                lock.state.into(),
+                or_dash(holder.map(|holder| holder.token)),
+                or_dash(holder.map(|holder| age(holder.since_ms))),
+                lock.waiters.to_string(),
+                or_dash(lock.queue.get(lock.holders).map(|next| age(next.since_ms))),
+                or_dash(holder.map(|holder| holder.describe() + &others)),
+            ]
+        };
+        let head = ["PATH", "KIND", "STATE", "TOKEN", "AGE", "WAITERS", "WAITING", "HOLDER"];
+        let right = [false, false, false, true, true, true, true, false];
+        Ok(output::line(&output::table(head, right, locks.iter().map(row).collect()))?)
+    }
+}
+
+impl Show {
+    async fn run(self) -> Result<(), Failure> {
+        let path = absolute(PARENT, &self.path);
+        let read = async |client: &_| locks::read(client, &path, self.stuck_after.get()).await.map_err(failure);
+        let lock = self.ensemble.with_client(read).await?.ok_or_else(|| {
+            Failure::new(Exit::NotFound, format_args!("{path} has no holder and no waiter"))
+                .next("run `quorate locks list` to see the locks that are held")
+        })?;
+        if self.ensemble.output == Format::Json {
+            return Ok(output::json(&lock)?);
+        }
+        print_fields(&[("Path", lock.path.clone()), ("Kind", lock.kind.into()), ("State", lock.state.into())])?;
+        let row = |(nth, entry): (usize, &Entry)| {
+            let position = match (entry.holds, lock.kind) {
+                (true, "election") => "leader".into(),
+                (true, _) => "holder".into(),
+                (false, _) => (nth + 1 - lock.holders).to_string(),
+            };
+            [
+                position,
+                entry.token.to_string(),
+                age(entry.since_ms),
+                entry.permits.map_or_else(|| entry.access.into(), |permits| format!("permits={permits}")),
+                or_dash(entry.session.as_ref()),
+                or_dash(entry.name.as_ref()),
+                or_dash(entry.host.as_ref()),
+                or_dash(entry.pid),
+                or_dash(entry.task.as_ref()),
+            ]
+        };
+        let head = ["POSITION", "TOKEN", "AGE", "ACCESS", "SESSION", "NAME", "HOST", "PID", "TASK"];
+        let right = [false, true, true, false, false, false, false, true, false];
+        output::line(&output::table(head, right, lock.queue.iter().enumerate().map(row).collect()))?;
+        lock.problem.iter().for_each(|problem| output::message(problem_text(problem)));
+        Ok(())
+    }
+}
+
+impl Evict {
+    async fn run(self) -> Result<(), Failure> {
+        let (path, token) = (absolute(PARENT, &self.path), self.token);
+        let evict = async |client: &_| inspect::evict(client, &path, FencingToken(token)).await.map_err(failure);
+        let entry = self.ensemble.with_client(evict).await?.ok_or_else(|| {
+            Failure::new(
+                Exit::NotFound,
+                format_args!("no contender of {path} has the token {token}; nothing was changed"),
+            )
+            .next("it may have left already; run `quorate locks show` to see the current queue")
+        })?;
+        let entry = Entry::new(&entry);
+        if self.ensemble.output == Format::Json {
+            return Ok(output::json(&entry)?);
+        }
+        let role = if entry.holds { "holder" } else { "waiter" };
+        Ok(output::line(&output::plain(format!(
+            "evicted the {role} {} (token {token}) from {path}",
+            entry.describe()
+        )))?)
+    }
+}

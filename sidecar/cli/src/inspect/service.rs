@@ -1,0 +1,224 @@
+//! `quorate service`: shows services and their instances, and takes instances out of service.
+
+use std::{collections::BTreeMap, process::ExitCode, sync::Arc, time::Duration};
+
+use clap::{Args, Subcommand};
+use quorate::Client;
+use quorate_gateway::inspect::services::instance_json;
+use quorate_recipes::{
+    Discovery, Instance, Registry, ServiceView,
+    discovery::{PayloadProfile, Status},
+};
+use serde_json::json;
+
+use super::{age, failure, moment, now_ms, or_dash};
+use crate::{
+    ensemble::Ensemble,
+    exit::{Exit, Failure},
+    output::{self, Format},
+    signals::Stop,
+};
+
+/// Show services and their instances, or take an instance out of service
+#[derive(Debug, Subcommand)]
+pub(crate) enum Service {
+    /// List all services with the number of instances that are up
+    List(Source),
+    /// Show all instances of a service, and why any of them is not up
+    ///
+    /// Exits with code 3 if the service has no instances.
+    Show(Named),
+    /// Print the instances of a service and their changes, until Ctrl-C
+    ///
+    /// Intermediate states may be skipped, but the latest is always printed.
+    Watch(Watch),
+    /// Take an instance out of service, so that callers stop using it
+    ///
+    /// An instance that uses `App` or is registered through the HTTP API stays out of service across restarts. Other
+    /// instances stay out until they write their own status.
+    Disable(Target),
+    /// Undo `disable`, so that the instance's health checks decide its status again
+    Enable(Target),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Source {
+    /// Node below which services are registered
+    #[arg(long, value_name = "PATH", default_value = "/services")]
+    root: String,
+
+    #[command(flatten)]
+    ensemble: Ensemble,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Named {
+    /// Name of the service
+    service: String,
+
+    #[command(flatten)]
+    source: Source,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Watch {
+    /// Exit after printing this many events
+    #[arg(short = 'n', long, value_name = "N")]
+    events: Option<u64>,
+
+    #[command(flatten)]
+    named: Named,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Target {
+    /// Name of the service
+    service: String,
+
+    /// ID of the instance, as `quorate service show` prints it
+    instance: String,
+
+    #[command(flatten)]
+    source: Source,
+}
+
+impl Service {
+    fn ensemble(&self) -> &Ensemble {
+        match self {
+            Self::List(source)
+            | Self::Show(Named { source, .. })
+            | Self::Watch(Watch { named: Named { source, .. }, .. })
+            | Self::Disable(Target { source, .. })
+            | Self::Enable(Target { source, .. }) => &source.ensemble,
+        }
+    }
+
+    pub(crate) fn format(&self) -> Format {
+        self.ensemble().output
+    }
+
+    pub(crate) async fn run(self) -> Result<ExitCode, Failure> {
+        let ensemble = self.ensemble();
+        match &self {
+            Self::List(source) => source.list().await?,
+            Self::Show(named) => named.show().await?,
+            Self::Watch(watch) => {
+                let print = async |client: &Client, stop: &mut Stop| {
+                    tokio::select! {
+                        biased;
+                        () = stop.requested() => Ok(()),
+                        result = watch.print(client) => result,
+                    }
+                };
+                ensemble.with_client_until_signal(Stop::listen()?, print).await?;
+            }
+            Self::Disable(target) => target.set(Status::OutOfService).await?,
+            Self::Enable(target) => target.set(Status::Up).await?,
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+impl Source {
+    async fn list(&self) -> Result<(), Failure> {
+        let read = async |client: &Client| {
+            let list = self.ensemble.within(Discovery::curator(client, &self.root).watch_services()).await?;
+            Ok(list.map_err(failure)?.services().1)
+        };
+        let services = self.ensemble.with_client(read).await?.into_iter();
+        if self.ensemble.output == Format::Json {
+            let rows = services
+                .map(|one| json!({ "name": one.name, "up": one.up, "instances": one.instances, "tags": one.tags }));
+            return Ok(output::json(&rows.collect::<Vec<_>>())?);
+        }
+        let rows = services.map(|one| [one.name, one.up.to_string(), one.instances.to_string(), one.tags.join(",")]);
+        let table = output::table(["SERVICE", "UP", "INSTANCES", "TAGS"], [false, true, true, false], rows.collect());
+        Ok(output::line(&table)?)
+    }
+}
+
+impl Named {
+    /// An operator needs the registry as it is, without the grace period that protects callers.
+    async fn view(&self, client: &Client) -> Result<ServiceView, Failure> {
+        let view = Discovery::curator(client, &self.source.root).service(&self.service).grace(Duration::ZERO).watch();
+        self.source.ensemble.within(view).await?.map_err(failure)
+    }
+
+    async fn show(&self) -> Result<(), Failure> {
+        let ensemble = &self.source.ensemble;
+        let instances = ensemble.with_client(async |client| Ok(self.view(client).await?.all())).await?;
+        if instances.is_empty() {
+            return Err(Failure::new(Exit::NotFound, format_args!("service {} has no instances", self.service))
+                .next("run `quorate service list` to see the services"));
+        }
+        if ensemble.output == Format::Json {
+            return Ok(output::json(&instances.iter().map(|instance| instance_json(instance)).collect::<Vec<_>>())?);
+        }
+        let row = |instance: &Arc<Instance>| {
+            [
+                instance.id().into(),
+                instance.effective_status().as_str().into(),
+                instance.uri(),
+                or_dash(instance.zone()),
+                instance.weight().to_string(),
+                or_dash(instance.version()),
+                or_dash((instance.registered_at_ms() > 0).then(|| age(instance.registered_at_ms()))),
+                instance.failed_checks().unwrap_or_default().into(),
+            ]
+        };
+        let head = ["INSTANCE", "STATUS", "URI", "ZONE", "WEIGHT", "VERSION", "AGE", "REASON"];
+        let right = [false, false, false, false, true, false, true, false];
+        Ok(output::line(&output::table(head, right, instances.iter().map(row).collect()))?)
+    }
+}
+
+impl Watch {
+    async fn print(&self, client: &Client) -> Result<(), Failure> {
+        let view = self.named.view(client).await?;
+        let (mut known, mut left) = (BTreeMap::<String, Arc<Instance>>::new(), self.events.unwrap_or(u64::MAX));
+        loop {
+            let snapshot = view.snapshot();
+            let current: BTreeMap<_, _> = snapshot.all().map(|one| (one.id().to_owned(), one.clone())).collect();
+            let removed = known.iter().filter(|(id, _)| !current.contains_key(*id)).map(|(_, old)| ("removed", old));
+            let others = current.iter().filter_map(|(id, new)| match known.get(id) {
+                None => Some(("added", new)),
+                Some(old) => (!Arc::ptr_eq(old, new) && old != new).then_some(("changed", new)),
+            });
+            for (event, instance) in removed.chain(others).take(left.try_into().unwrap_or(usize::MAX)) {
+                self.print_event(event, instance)?;
+                left -= 1;
+            }
+            if left == 0 {
+                return Ok(());
+            }
+            known = current;
+            view.changed_since(snapshot.revision()).await.map_err(failure)?;
+        }
+    }
+
+    fn print_event(&self, event: &str, instance: &Instance) -> std::io::Result<()> {
+        let time = moment(now_ms());
+        if self.named.source.ensemble.output == Format::Json {
+            return output::json_line(&json!({ "time": time, "event": event, "instance": instance_json(instance) }));
+        }
+        let (status, reason) = (instance.effective_status().as_str(), instance.failed_checks().unwrap_or_default());
+        let line = format!("{time}  {event:<7}  {}  {status}  {}  {reason}", instance.id(), instance.uri());
+        output::line(output::plain(line).trim_end())
+    }
+}
+
+impl Target {
+    async fn set(&self, status: Status) -> Result<(), Failure> {
+        let Self { service, instance, source: Source { root, ensemble } } = self;
+        let set = async |client: &Client| {
+            let registry = Registry::curator(client, root, PayloadProfile::Spring);
+            registry.set_status(service, instance, status).await.map_err(failure)
+        };
+        let instance = ensemble.with_client(set).await?;
+        if ensemble.output == Format::Json {
+            return Ok(output::json(&instance_json(&instance))?);
+        }
+        let status = instance.effective_status().as_str();
+        Ok(output::line(&output::plain(format!("instance {} of {service} is now {status}", instance.id())))?)
+    }
+}

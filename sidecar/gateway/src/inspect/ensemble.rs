@@ -1,0 +1,243 @@
+//! The problems of the members and observers themselves.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use quorate::{Error, MemberStatus, Role};
+use quorate_tree::MemberId;
+
+use super::problem::{Problem, Severity};
+
+/// Node timestamps and the expiry of certificates and tokens depend on clocks; consensus does not.
+const CLOCKS_APART_MAX: Duration = Duration::from_secs(2);
+/// Each write waits for a majority of disks.
+const FLUSH_SLOW: Duration = Duration::from_millis(100);
+/// A lag of more changes than this cannot be explained by replication in flight.
+const LAG_MAX: u64 = 10_000;
+const DISK_FREE_MIN: u64 = 1 << 30;
+
+/// The next step for warnings that a server reports as plain text.
+const SEE_LOG: &str = "see its log, and docs/operations/troubleshooting.md";
+
+/// Returns the problems that the status of each endpoint reveals, faults first.
+#[must_use]
+pub fn problems(answers: &[(String, Result<MemberStatus, Error>)]) -> Vec<Problem> {
+    let mut found = Vec::new();
+    let mut report = |kind, what: String, next: &str| {
+        let finding = Problem::of_ensemble(kind, what, next);
+        if !found.contains(&finding) {
+            found.push(finding);
+        }
+    };
+    let members: Vec<&MemberStatus> =
+        answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()).filter(|member| !is_observer(member)).collect();
+    // First, because it explains the other faults.
+    of_lost_disks(&members, &mut report);
+    for (endpoint, answer) in answers {
+        match answer {
+            Err(error) => report(
+                Severity::Warning,
+                format!("{endpoint} is unreachable: {error}"),
+                "check that the member is running and that the endpoint is correct",
+            ),
+            Ok(observer) if is_observer(observer) => of_observer(endpoint, observer, &mut report),
+            Ok(member) => of_member(member, &mut report),
+        }
+    }
+    if !of_ensembles(answers, &mut report) {
+        // Terms, zxids and quorums of different ensembles cannot be compared.
+        found.sort_by_key(|finding| finding.kind);
+        return found;
+    }
+    // The leader has the most recent view.
+    let leader = members.iter().find(|member| member.role == Role::Leader);
+    let Some(best) = leader.or(members.first()) else { return found };
+    let voters = best.members.iter().filter(|member| member.voter).count();
+    match best.may_fail {
+        None if voters > 0 => report(
+            Severity::Fault,
+            "quorum is lost: fewer than a majority of the voters are reachable".into(),
+            "start the members that are down; if their disks are lost, see `quorate recover --help`",
+        ),
+        Some(0) if voters > 2 => report(
+            Severity::Warning,
+            "the ensemble cannot tolerate another member failure".into(),
+            "start the members that are down before doing any other maintenance",
+        ),
+        _ => {}
+    }
+    for other in best.members.iter().filter(|member| member.up == Some(false)) {
+        let trouble = other.trouble.as_deref().unwrap_or("no response");
+        report(
+            Severity::Warning,
+            format!("member {} at {} is down: {trouble}", other.id, other.peer_address),
+            "check its log; run `quorate check serve` with its settings to see whether it would start",
+        );
+    }
+    between(&members, best, &mut report);
+    found.sort_by_key(|finding| finding.kind);
+    found
+}
+
+/// Reports endpoints that belong to different ensembles, and returns whether all belong to one.
+fn of_ensembles(
+    answers: &[(String, Result<MemberStatus, Error>)],
+    report: &mut impl FnMut(Severity, String, &str),
+) -> bool {
+    let mut ensembles: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
+    for (endpoint, answer) in answers {
+        if let Some(id) = answer.as_ref().ok().and_then(|status| status.ensemble_id).filter(|id| *id != 0) {
+            ensembles.entry(id).or_default().push(endpoint);
+        }
+    }
+    if ensembles.len() > 1 {
+        let groups: Vec<String> = ensembles.iter().map(|(id, at)| format!("{id:016x} at {}", at.join(", "))).collect();
+        report(
+            Severity::Fault,
+            format!("the endpoints belong to {} different ensembles: {}", groups.len(), groups.join("; ")),
+            "each grants its own locks; after a restore or recovery, stop the members of the old ensemble, otherwise check --endpoint",
+        );
+    }
+    ensembles.len() <= 1
+}
+
+/// Reports that so many data directories are empty that the remaining members can never form a quorum.
+fn of_lost_disks(members: &[&MemberStatus], report: &mut impl FnMut(Severity, String, &str)) {
+    let Some(survivor) = members.iter().find(|member| member.ensemble_id.is_some_and(|id| id != 0)) else { return };
+    let listed = &survivor.members;
+    let is_empty = |id: &u32| members.iter().any(|member| member.id == *id && member.ensemble_id == Some(0));
+    let empty: Vec<String> = listed.iter().map(|member| member.id).filter(is_empty).map(|id| id.to_string()).collect();
+    let has_leader = members.iter().any(|member| member.leader.is_some());
+    if !has_leader && !empty.is_empty() && listed.len() - empty.len() <= listed.len() / 2 {
+        report(
+            Severity::Fault,
+            format!(
+                "too many data directories are empty to form a quorum (members {}), but member {} has data",
+                empty.join(", "),
+                survivor.id
+            ),
+            "put the lost data directories back, or stop all members and run `quorate recover` on one that has data",
+        );
+    }
+}
+
+/// Whether a sidecar is an observer. Its role is not enough: a learner also reports `observer`.
+#[must_use]
+pub fn is_observer(sidecar: &MemberStatus) -> bool {
+    sidecar.id == u32::from(MemberId::OBSERVER.0)
+}
+
+/// Problems that an observer reports about itself. It does not know the state of the members.
+fn of_observer(endpoint: &str, observer: &MemberStatus, report: &mut impl FnMut(Severity, String, &str)) {
+    if !observer.ready {
+        let what = format!("the observer at {endpoint} is not serving clients: {}", observer.not_ready.join(", "));
+        report(
+            Severity::Fault,
+            what,
+            "check the members, and that the observer's --join lists their --feed-addr addresses",
+        );
+    }
+    for warning in &observer.warnings {
+        report(Severity::Warning, format!("{endpoint}: {warning}"), SEE_LOG);
+    }
+}
+
+/// Problems that a member reports about itself.
+fn of_member(member: &MemberStatus, report: &mut impl FnMut(Severity, String, &str)) {
+    let id = member.id;
+    if !member.ready {
+        let reasons = member.not_ready.join(", ");
+        report(
+            Severity::Fault,
+            format!("member {id} is not serving clients: {reasons}"),
+            "check its log; meanwhile, clients fail over to members that are ready",
+        );
+    }
+    // Unreachable members are reported once, from the leader's view.
+    let troubles = || member.members.iter().filter_map(|other| other.trouble.as_deref());
+    for warning in member.warnings.iter().filter(|warning| !troubles().any(|trouble| warning.starts_with(trouble))) {
+        report(Severity::Warning, format!("member {id}: {warning}"), SEE_LOG);
+    }
+    let own = member.members.iter().find(|own| own.id == id);
+    if let Some(free) = own.and_then(|own| own.disk_free_bytes).filter(|free| *free < DISK_FREE_MIN) {
+        report(
+            Severity::Warning,
+            format!("member {id} has only {} MiB of free disk space", free >> 20),
+            "free up disk space: below 64 MiB the member gives up leadership, and then writes are rejected",
+        );
+    }
+    if member.slowest_flush > FLUSH_SLOW {
+        report(
+            Severity::Warning,
+            format!("slow disk on member {id}: a recent log sync took {:?}", member.slowest_flush),
+            "use a dedicated or faster disk: every write waits for a majority of the disks",
+        );
+    }
+}
+
+/// Problems that only a comparison of the members reveals.
+fn between(members: &[&MemberStatus], best: &MemberStatus, report: &mut impl FnMut(Severity, String, &str)) {
+    for member in members {
+        if member.leader.is_some() && best.leader.is_some() && (member.term, member.leader) != (best.term, best.leader)
+        {
+            let what = format!("members {} and {} follow different leaders", best.id, member.id);
+            report(
+                Severity::Warning,
+                what,
+                "an election may be in progress: retry in a few seconds, then check the network between them",
+            );
+        }
+        if member.zxid == best.zxid && member.digest != best.digest {
+            report(
+                Severity::Fault,
+                format!("members {} and {} have different data at the same zxid", best.id, member.id),
+                "the replicas have diverged: keep both data directories and report this as a bug",
+            );
+        }
+        if best.zxid.saturating_sub(member.zxid) > LAG_MAX {
+            let what = format!("member {} is {} changes behind", member.id, best.zxid - member.zxid);
+            report(
+                Severity::Warning,
+                what,
+                "it should catch up automatically; if it does not, check its disk and network throughput",
+            );
+        }
+        if member.version != best.version {
+            let what = format!(
+                "member {} runs version {}, but member {} runs {}",
+                member.id, member.version, best.id, best.version
+            );
+            report(Severity::Warning, what, "finish the rolling upgrade; see docs/operations/upgrading.md");
+        }
+    }
+    // Members of earlier versions do not report their clock.
+    let times = || members.iter().map(|member| member.clock).filter(|clock| *clock > UNIX_EPOCH);
+    let apart = |one: SystemTime, other: SystemTime| one.duration_since(other).unwrap_or_default();
+    if let (Some(first), Some(last)) = (times().min(), times().max())
+        && apart(last, first) > CLOCKS_APART_MAX
+    {
+        let what = format!("the members' clocks differ by {:?}", apart(last, first));
+        report(
+            Severity::Warning,
+            what,
+            "synchronize the clocks (NTP): certificates, tokens and TTL nodes depend on them",
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unreachable_endpoint_is_a_warning() {
+        let away = ("http://q1:7101".to_owned(), Err(Error::Unreachable { message: "refused".into() }));
+
+        let found = problems(&[away]);
+
+        assert_eq!((found.len(), found[0].kind), (1, Severity::Warning));
+        assert!(found[0].what.starts_with("http://q1:7101 is unreachable"), "{found:?}");
+    }
+}

@@ -1,0 +1,168 @@
+//! Scheduled jobs with their recent runs.
+
+use std::time::{Duration, SystemTime};
+
+use quorate::Client;
+pub use quorate_recipes::job::JobFinder;
+use quorate_recipes::{
+    Result,
+    job::{JobInfo, Outcome, RunRecord},
+};
+use serde::Serialize;
+
+use super::problem::{Area, Problem, any_contains, count, millis, shell_word, unix_ms};
+
+/// A replica starts or skips a due time within a minute.
+const OVERDUE_AFTER: Duration = Duration::from_secs(2 * 60);
+/// A run is unusually long if it takes this many times as long as every recorded successful run.
+const UNUSUAL_FACTOR: u32 = 10;
+
+/// A scheduled job.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Job {
+    /// The path of the job.
+    pub path: String,
+    /// The schedule as text. Version 0.2.0 does not store it.
+    pub schedule: Option<String>,
+    /// `idle` or `running`; with a problem, `failing`, `overdue` or `stuck`.
+    pub state: &'static str,
+    /// What is wrong with the job.
+    pub problem: Option<Problem>,
+    /// The next due time.
+    pub next_run_ms: Option<i64>,
+    /// The last ten runs, newest first.
+    pub runs: Vec<Run>,
+}
+
+/// A past or current run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Run {
+    /// The due time that the run was for.
+    pub due_ms: i64,
+    /// When the run started.
+    pub started_ms: Option<i64>,
+    /// How long a finished run took.
+    pub duration_ms: Option<i64>,
+    /// The host and process id.
+    pub replica: String,
+    /// The fencing token.
+    pub token: u64,
+    /// The result.
+    pub outcome: Outcome,
+    /// The error of a failed run.
+    pub error: Option<String>,
+}
+
+/// Lists all jobs that the caller may read: those with a problem first, then by path.
+///
+/// # Errors
+/// See [`JobFinder::list`].
+pub async fn list(client: &Client, finder: &mut JobFinder, stuck_after: Duration) -> Result<Vec<Job>> {
+    let mut jobs: Vec<_> = finder.list(client).await?.iter().map(|info| Job::new(info, stuck_after)).collect();
+    jobs.sort_by_key(|job| job.problem.is_none());
+    Ok(jobs)
+}
+
+/// Reads the job at `path`. Returns `None` if the node is missing or is not a job.
+///
+/// # Errors
+/// Fails if the path is invalid or the node cannot be read.
+pub async fn read(client: &Client, path: &str, stuck_after: Duration) -> Result<Option<Job>> {
+    Ok(JobInfo::read(client, path).await?.map(|info| Job::new(&info, stuck_after)))
+}
+
+pub(super) fn problems(jobs: &[Job]) -> Vec<Problem> {
+    jobs.iter().filter_map(|job| job.problem.clone()).collect()
+}
+
+impl Job {
+    fn new(info: &JobInfo, stuck_after: Duration) -> Self {
+        let now = SystemTime::now();
+        let running = info.runs.first().filter(|run| run.outcome == Outcome::Running);
+        let judged = match running {
+            Some(run) => stuck(info, run, now, stuck_after).or_else(|| failing(info)),
+            None => failing(info).or_else(|| overdue(info, now)),
+        };
+        let (state, problem) = judged.unzip();
+        Self {
+            path: info.path.clone(),
+            schedule: info.schedule(),
+            state: state.unwrap_or(if running.is_some() { "running" } else { "idle" }),
+            problem,
+            next_run_ms: info.next_due(now).map(unix_ms),
+            runs: info.runs.iter().map(Run::new).collect(),
+        }
+    }
+
+    /// Whether the path or the replica of a run contains `query`, which is in lower case.
+    #[must_use]
+    pub fn matches(&self, query: &str) -> bool {
+        any_contains([&*self.path].into_iter().chain(self.runs.iter().map(|run| &*run.replica)).map(Some), query)
+    }
+}
+
+impl Run {
+    fn new(run: &RunRecord) -> Self {
+        Self {
+            due_ms: unix_ms(run.due),
+            started_ms: run.started.map(unix_ms),
+            duration_ms: run.duration.map(millis),
+            replica: run.replica.clone(),
+            token: run.token.get(),
+            outcome: run.outcome,
+            error: run.error.clone(),
+        }
+    }
+}
+
+type Judgment = Option<(&'static str, Problem)>;
+
+/// The last finished run did not succeed.
+fn failing(info: &JobInfo) -> Judgment {
+    let finished = info.runs.iter().filter(|run| run.outcome != Outcome::Running);
+    let failures: Vec<_> = finished.take_while(|run| run.outcome != Outcome::Succeeded).collect();
+    let (last, first) = (failures.first()?, failures.last()?);
+    let reason = match last.outcome {
+        Outcome::Lost => "the replica crashed or lost the lock",
+        Outcome::Cancelled => "the run was cancelled at shutdown",
+        _ => last.error.as_deref().unwrap_or("no error was recorded"),
+    };
+    let runs = if failures.len() == 1 { "run".into() } else { count(failures.len(), "run") };
+    let what = format!("the last {runs} of job {} failed: {reason}", info.path);
+    let next =
+        format!("check the log of {}; `quorate job show {}` lists the runs", last.replica, shell_word(&info.path));
+    Some(("failing", Problem::warning(Area::Jobs, &info.path, what, next).since(unix_ms(first.due))))
+}
+
+/// No replica has taken a due time.
+fn overdue(info: &JobInfo, now: SystemTime) -> Judgment {
+    let due = info.first_pending().filter(|due| now.duration_since(*due).is_ok_and(|late| late > OVERDUE_AFTER))?;
+    let what = format!("job {} is overdue: no replica has started it", info.path);
+    let next = format!(
+        "start a replica that runs the job; if the job is retired, run `quorate rm {}`",
+        shell_word(&info.path)
+    );
+    Some(("overdue", Problem::warning(Area::Jobs, &info.path, what, next).since(unix_ms(due))))
+}
+
+/// The current run takes far longer than the earlier ones. A job without a successful run has no usual duration.
+fn stuck(info: &JobInfo, run: &RunRecord, now: SystemTime, stuck_after: Duration) -> Judgment {
+    let usual =
+        info.runs.iter().filter(|run| run.outcome == Outcome::Succeeded).filter_map(|run| run.duration).max()?;
+    let started = run.started?;
+    if now.duration_since(started).ok()? <= usual.saturating_mul(UNUSUAL_FACTOR).max(stuck_after) {
+        return None;
+    }
+    let what = format!(
+        "job {} has been running for unusually long on {}; earlier runs took at most {}",
+        info.path,
+        run.replica,
+        humantime::format_duration(usual)
+    );
+    let next = format!(
+        "due times are skipped meanwhile; check that replica, or stop the run with `quorate locks evict {} --token {}`",
+        shell_word(&info.path),
+        run.token
+    );
+    Some(("stuck", Problem::warning(Area::Jobs, &info.path, what, next).since(unix_ms(started))))
+}

@@ -1,0 +1,192 @@
+//! Locks and elections with their wait queues.
+
+use std::time::{Duration, SystemTime};
+
+use quorate::{Admin, Client, EphemeralFilter};
+use quorate_recipes::{
+    Result,
+    inspect::{self, Access, Kind, Queue},
+    job,
+};
+use serde::Serialize;
+
+use super::problem::{Area, Problem, any_contains, count, millis, shell_word, unix_ms};
+
+const DATA_BYTES_MAX: u32 = 4_096;
+/// Other libraries let a contender store any data, which is shown as its name.
+const NAME_CHARS_MAX: usize = 200;
+/// Some elections have the nodes of a mutex, and their candidates wait indefinitely. Only the path can identify them.
+const ELECTION_WORDS: [&str; 4] = ["leader", "leaders", "election", "elections"];
+
+/// A lock or election that has at least one contender.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Lock {
+    /// The path of the lock.
+    pub path: String,
+    /// `lock`, `election`, `read-write-lock`, `semaphore` or `job`.
+    pub kind: &'static str,
+    /// `stuck` if there is a problem, otherwise `held`.
+    pub state: &'static str,
+    /// Why the lock is stuck.
+    pub problem: Option<Problem>,
+    /// The number of holders.
+    pub holders: usize,
+    /// The number of waiters.
+    pub waiters: usize,
+    /// The holders, followed by the waiters in order.
+    pub queue: Vec<Entry>,
+}
+
+/// A holder or a waiter.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Entry {
+    /// The fencing token.
+    pub token: u64,
+    /// Whether it holds rather than waits.
+    pub holds: bool,
+    /// `exclusive`, `shared` or `permits`.
+    pub access: &'static str,
+    /// The number of a semaphore's permits.
+    pub permits: Option<usize>,
+    /// The instance or program. For data in another format, the data as text.
+    pub name: Option<String>,
+    /// The host that the contender reports.
+    pub host: Option<String>,
+    /// The process id that the contender reports.
+    pub pid: Option<u32>,
+    /// The purpose that the contender reports.
+    pub task: Option<String>,
+    /// The session that owns the node.
+    pub session: Option<String>,
+    /// The path of the contender's node.
+    pub node: String,
+    /// When the contender joined the queue. The time of a grant is not stored.
+    pub since_ms: i64,
+}
+
+/// Lists all locks and elections that the caller may read: stuck ones first, then by path.
+///
+/// # Errors
+/// See [`Admin::ephemerals`].
+pub async fn list(admin: &Admin, stuck_after: Duration) -> Result<Vec<Lock>> {
+    let nodes = admin.ephemerals(EphemeralFilter::default().sequential().data(DATA_BYTES_MAX)).await?;
+    let now_ms = unix_ms(SystemTime::now());
+    let mut locks: Vec<_> = inspect::queues(&nodes).iter().map(|queue| Lock::new(queue, now_ms, stuck_after)).collect();
+    locks.sort_by_key(|lock| lock.problem.is_none());
+    Ok(locks)
+}
+
+/// Reads the lock or election at `path`. Returns `None` if it has no contenders.
+///
+/// # Errors
+/// Fails if the path is invalid or a node cannot be read.
+pub async fn read(client: &Client, path: &str, stuck_after: Duration) -> Result<Option<Lock>> {
+    let queue = inspect::read(client, path).await?;
+    Ok(queue.map(|queue| Lock::new(&queue, unix_ms(SystemTime::now()), stuck_after)))
+}
+
+pub(super) fn problems(locks: &[Lock]) -> Vec<Problem> {
+    locks.iter().filter_map(|lock| lock.problem.clone()).collect()
+}
+
+pub(super) fn kind_of(queue: &Queue) -> &'static str {
+    match queue.kind {
+        Kind::Mutex if job::is_job_lock(queue) => "job",
+        Kind::Mutex => "lock",
+        other => other.name(),
+    }
+}
+
+impl Lock {
+    fn new(queue: &Queue, now_ms: i64, stuck_after: Duration) -> Self {
+        let entries: Vec<_> = queue.entries.iter().map(Entry::new).collect();
+        let holders = entries.iter().filter(|entry| entry.holds).count();
+        let (path, kind, waiters) = (queue.path.clone(), kind_of(queue), entries.len() - holders);
+        let mut lock = Self { path, kind, state: "held", problem: None, holders, waiters, queue: entries };
+        lock.problem = lock.judge(now_ms, stuck_after);
+        if lock.problem.is_some() {
+            lock.state = "stuck";
+        }
+        lock
+    }
+
+    fn judge(&self, now_ms: i64, stuck_after: Duration) -> Option<Problem> {
+        let (holder, next) = (self.queue.first().filter(|first| first.holds)?, self.queue.get(self.holders)?);
+        let mut words = self.path.split(|c: char| !c.is_ascii_alphabetic());
+        if now_ms.saturating_sub(next.since_ms) < millis(stuck_after)
+            || matches!(self.kind, "election" | "job")
+            || words.any(|word| ELECTION_WORDS.iter().any(|known| word.eq_ignore_ascii_case(known)))
+        {
+            return None;
+        }
+        let what = format!(
+            "lock {} is held by {} and has {}; the first has waited for more than {}",
+            self.path,
+            holder.describe(),
+            count(self.waiters, "waiter"),
+            humantime::format_duration(stuck_after),
+        );
+        let step = format!(
+            "the lock does not expire while the holder's session is alive; check the holder, or force a release with \
+             `quorate locks evict {} --token {}`",
+            shell_word(&self.path),
+            holder.token
+        );
+        Some(Problem::warning(Area::Locks, &self.path, what, step).since(next.since_ms))
+    }
+
+    /// Whether the path, or the name, host, task or session of a contender, contains `query`, which is in lower case.
+    #[must_use]
+    pub fn matches(&self, query: &str) -> bool {
+        let entries = self.queue.iter().flat_map(|entry| [&entry.name, &entry.host, &entry.task, &entry.session]);
+        any_contains([Some(&*self.path)].into_iter().chain(entries.map(Option::as_deref)), query)
+    }
+
+    /// Returns a copy with only the first entries of the queue.
+    #[must_use]
+    pub fn truncated(&self, entries_max: usize) -> Self {
+        let queue = self.queue.iter().take(entries_max).cloned().collect();
+        Self { path: self.path.clone(), problem: self.problem.clone(), queue, ..*self }
+    }
+}
+
+impl Entry {
+    /// Describes an entry that the recipes have read.
+    #[must_use]
+    pub fn new(entry: &inspect::Entry) -> Self {
+        let participant = &entry.participant;
+        let (name, host, pid, task) = match participant.info() {
+            Some(info) => (info.instance.or(info.service), info.host, info.pid, info.task),
+            None => (Some(participant.id().chars().take(NAME_CHARS_MAX).collect()), None, None, None),
+        };
+        let (access, permits) = match entry.access {
+            Access::Shared => ("shared", None),
+            Access::Permits(permits) => ("permits", Some(permits)),
+            _ => ("exclusive", None),
+        };
+        Self {
+            token: participant.token.get(),
+            holds: entry.is_holder,
+            access,
+            permits,
+            name: name.filter(|name| !name.is_empty()),
+            host,
+            pid,
+            task,
+            session: participant.session.map(|session| session.to_string()),
+            node: participant.path.clone(),
+            since_ms: participant.since_ms,
+        }
+    }
+
+    /// Returns the best available description of the contender, such as `orders on web-1`.
+    #[must_use]
+    pub fn describe(&self) -> String {
+        match (&self.name, &self.host, &self.session) {
+            (Some(name), Some(host), _) => format!("{name} on {host}"),
+            (Some(only), None, _) | (None, Some(only), _) => only.clone(),
+            (None, None, Some(session)) => format!("session {session}"),
+            (None, None, None) => self.node.clone(),
+        }
+    }
+}

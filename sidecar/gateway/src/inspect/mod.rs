@@ -1,0 +1,46 @@
+//! Reports on locks, jobs, services, settings and sessions, and the rules that decide what counts as a problem.
+//!
+//! The reports are read through a plain [`Client`] and [`Admin`], so the command line and the HTTP API share them and
+//! cannot disagree. Their JSON form is part of both interfaces. All functions only read, and are cancel safe.
+
+pub mod ensemble;
+pub mod jobs;
+pub mod locks;
+mod overview;
+mod problem;
+mod routes;
+pub mod services;
+pub mod sessions;
+pub mod settings;
+pub(crate) mod views;
+
+use std::time::Duration;
+
+use quorate::{Admin, Client};
+use quorate_recipes::Result;
+
+pub use self::problem::{Area, Findings, Problem, Severity, Unchecked, client_error};
+pub(crate) use self::routes::routes;
+
+/// The default for how long a lock's first waiter may wait, or a job may run, before that is reported.
+pub const STUCK_AFTER: Duration = Duration::from_secs(5 * 60);
+
+/// Finds the problems of the applications that use an ensemble. An area that cannot be read is reported as unchecked.
+pub async fn check_applications(client: &Client, admin: &Admin, stuck_after: Duration) -> Findings {
+    let mut finder = jobs::JobFinder::default();
+    let (settings, jobs, services, locks) = tokio::join!(
+        settings::report(client),
+        jobs::list(client, &mut finder, stuck_after),
+        services::list(client),
+        locks::list(admin, stuck_after),
+    );
+    fn reason<T>(result: &Result<T>) -> Result<&T, String> {
+        result.as_ref().map_err(ToString::to_string)
+    }
+    let mut findings = Findings::default();
+    findings.add(Area::Settings, reason(&settings).map(settings::problems));
+    findings.add(Area::Jobs, reason(&jobs).map(|jobs| jobs::problems(jobs)));
+    findings.add(Area::Services, reason(&services).map(|services| services::problems(services)));
+    findings.add(Area::Locks, reason(&locks).map(|locks| locks::problems(locks)));
+    findings
+}

@@ -1,0 +1,148 @@
+//! `GET overview`: the state of the ensemble as this sidecar sees it, and all problems.
+
+use axum::extract::State;
+use quorate::{MemberInfo, MemberStatus, Role};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    ensemble, jobs, locks,
+    problem::{Area, Findings, Problem, Unchecked, unix_ms},
+    services, settings,
+    views::{Applications, JobList, LockList, Reading},
+};
+use crate::{
+    error::ApiError,
+    extract::{Caller, Query},
+    gateway::Gateway,
+    sources::Services,
+    views::{Blocking, Snapshot},
+};
+
+const PROBLEMS_MAX: usize = 100;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NoParameters {}
+
+#[derive(Serialize)]
+pub(super) struct Overview {
+    identity: String,
+    clock_ms: i64,
+    stale_ms: u128,
+    version: String,
+    ensemble_id: String,
+    member: Option<u32>,
+    role: String,
+    ready: bool,
+    leader: Option<u32>,
+    may_fail: Option<u32>,
+    zxid: u64,
+    members: Vec<Member>,
+    counts: Counts,
+    problems: Vec<Problem>,
+    problem_count: usize,
+    unchecked: Vec<Unchecked>,
+}
+
+#[derive(Serialize)]
+struct Member {
+    id: u32,
+    address: String,
+    voter: bool,
+    role: Option<String>,
+    up: Option<bool>,
+    ready: Option<bool>,
+    behind: Option<u64>,
+    trouble: Option<String>,
+    version: Option<String>,
+    disk_free_bytes: Option<u64>,
+}
+
+#[derive(Serialize)]
+struct Counts {
+    nodes: u64,
+    sessions: u64,
+    locks: Option<usize>,
+    jobs: Option<usize>,
+    services: Option<usize>,
+    instances: Option<usize>,
+    applications: Option<usize>,
+}
+
+pub(super) async fn overview(
+    State(gateway): State<Gateway>,
+    Caller(principal): Caller,
+    _: Query<NoParameters>,
+) -> Result<axum::Json<Overview>, ApiError> {
+    let (views, admin) = (gateway.views(), gateway.pool().admin(&principal));
+    let (status, settings, jobs, catalog, locks) = tokio::join!(
+        admin.status(),
+        views.read::<Applications>(&principal, "", Blocking::NONE),
+        views.read::<JobList>(&principal, "", Blocking::NONE),
+        views.read::<Services>(&principal, "", Blocking::NONE),
+        views.read::<LockList>(&principal, "", Blocking::NONE),
+    );
+    let status = status?;
+    let (settings, jobs, locks) = (report(settings.as_deref()), report(jobs.as_deref()), report(locks.as_deref()));
+    let catalog = catalog.as_ref().map(|catalog| &catalog.value.services).map_err(ToString::to_string);
+    let counts = Counts {
+        nodes: status.znodes,
+        sessions: status.sessions,
+        locks: locks.as_ref().ok().map(|locks| locks.len()),
+        jobs: jobs.as_ref().ok().map(|jobs| jobs.len()),
+        services: catalog.as_ref().ok().map(|services| services.len()),
+        instances: catalog.as_ref().ok().map(|services| services.iter().map(|service| service.instances).sum()),
+        applications: settings.as_ref().ok().map(|settings| settings.applications.len()),
+    };
+
+    let mut findings = Findings::default();
+    findings.add(Area::Ensemble, Ok(ensemble::problems(&[("this address".into(), Ok(status.clone()))])));
+    findings.add(Area::Settings, settings.map(settings::problems));
+    findings.add(Area::Jobs, jobs.map(|jobs| jobs::problems(jobs)));
+    findings.add(Area::Services, catalog.map(|services| services::problems(services)));
+    findings.add(Area::Locks, locks.map(|locks| locks::problems(locks)));
+    let Findings { mut problems, unchecked } = findings;
+    let problem_count = problems.len();
+    problems.truncate(PROBLEMS_MAX);
+
+    Ok(axum::Json(Overview {
+        identity: principal.to_string(),
+        clock_ms: unix_ms(status.clock),
+        stale_ms: gateway.host().stale_for().as_millis(),
+        ensemble_id: format!("{:#018x}", status.ensemble_id.unwrap_or(0)),
+        member: (!ensemble::is_observer(&status)).then_some(status.id),
+        role: status.role.to_string(),
+        ready: status.ready,
+        leader: status.leader,
+        may_fail: status.may_fail,
+        zxid: status.zxid,
+        members: status.members.iter().map(|member| Member::new(member, &status)).collect(),
+        version: status.version,
+        counts,
+        problems,
+        problem_count,
+        unchecked,
+    }))
+}
+
+fn report<'a, T>(view: Result<&'a Snapshot<Reading<T>>, &ApiError>) -> Result<&'a T, String> {
+    view.map_err(ToString::to_string)?.value.get().map_err(|error| error.to_string())
+}
+
+impl Member {
+    fn new(member: &MemberInfo, status: &MemberStatus) -> Self {
+        Self {
+            id: member.id,
+            address: member.peer_address.clone(),
+            voter: member.voter,
+            role: (member.role != Role::Unknown).then(|| member.role.to_string()),
+            up: member.up,
+            ready: member.ready,
+            // The zxids that members report are up to a second old, so they would show a lag where there is none.
+            behind: member.matched_index.map(|index| status.log_index.saturating_sub(index)),
+            trouble: member.trouble.clone(),
+            version: member.version.clone(),
+            disk_free_bytes: member.disk_free_bytes,
+        }
+    }
+}

@@ -1,0 +1,226 @@
+//! The routes that serve the reports, and `POST sessions/expire`.
+
+use axum::{
+    Router,
+    extract::State,
+    response::Response,
+    routing::{get, post},
+};
+use quorate::{Error, SessionId};
+use quorate_recipes::config::ReplicaState;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{
+    overview::overview,
+    sessions::{Details, parse_id},
+    views::{Applications, Contexts, JobList, LockAt, LockList, SessionList},
+};
+use crate::{
+    api::{check_name, config::view_key},
+    error::ApiError,
+    extract::{Caller, Json, Page, Query},
+    gateway::Gateway,
+    views::Blocking,
+};
+
+/// How much of each queue the list of locks includes.
+const LISTED_ENTRIES_MAX: usize = 10;
+
+pub(crate) fn routes(gateway: &Gateway) -> Router {
+    Router::new()
+        .route("/api/v1/overview", get(overview))
+        .route("/api/v1/locks", get(locks))
+        .route("/api/v1/jobs", get(jobs))
+        .route("/api/v1/sessions/details", get(sessions))
+        .route("/api/v1/session", get(session))
+        .route("/api/v1/sessions/expire", post(expire))
+        .route("/api/v1/config/applications", get(applications))
+        .route("/api/v1/config/replicas", get(replicas))
+        .route("/api/v1/config/contexts", get(contexts))
+        .with_state(gateway.clone())
+}
+
+/// Declares the parameters of a blocking read. Serde cannot reject unknown fields of flattened structs.
+macro_rules! parameters {
+    ($name:ident { $($field:ident: $type:ty),* }) => {
+        #[derive(Deserialize)]
+        #[serde(deny_unknown_fields)]
+        struct $name {
+            $($field: $type,)*
+            index: Option<u64>,
+            wait_ms: Option<u64>,
+        }
+
+        impl $name {
+            fn blocking(&self) -> Blocking {
+                Blocking::new(self.index, self.wait_ms)
+            }
+        }
+    };
+}
+
+parameters!(ListQuery { at: Option<String>, q: Option<String>, after: Option<String>, limit: Option<usize> });
+parameters!(SessionsQuery { q: Option<String>, after: Option<String>, limit: Option<usize> });
+parameters!(SessionQuery { at: String });
+parameters!(ApplicationsQuery {});
+parameters!(ReplicasQuery { at: String, after: Option<String>, limit: Option<usize> });
+parameters!(ContextsQuery { at: String, profile: Option<String> });
+
+async fn locks(
+    State(gateway): State<Gateway>,
+    Caller(principal): Caller,
+    Query(query): Query<ListQuery>,
+) -> Result<Response, ApiError> {
+    let (blocking, page, text) = (query.blocking(), Page::new(query.after, query.limit)?, lower(query.q));
+    let (snapshot, entries_max) = match &query.at {
+        Some(path) => (gateway.views().read::<LockAt>(&principal, check_path(path)?, blocking).await?, usize::MAX),
+        None => (gateway.views().read::<LockList>(&principal, "", blocking).await?, LISTED_ENTRIES_MAX),
+    };
+    let all = snapshot.value.get()?;
+    Ok(gateway.respond(&snapshot, (&page, &text), || {
+        let matching: Vec<_> = all.iter().filter(|lock| lock.matches(&text)).collect();
+        let stuck = matching.iter().filter(|lock| lock.problem.is_some()).count();
+        let (locks, next) = page_of(&page, &matching, |lock| problems_first(lock.problem.is_some(), &lock.path));
+        let locks: Vec<_> = locks.iter().map(|lock| lock.truncated(entries_max)).collect();
+        json!({ "locks": locks, "total": matching.len(), "stuck": stuck, "next": next })
+    }))
+}
+
+async fn jobs(
+    State(gateway): State<Gateway>,
+    Caller(principal): Caller,
+    Query(query): Query<ListQuery>,
+) -> Result<Response, ApiError> {
+    let (blocking, page, text) = (query.blocking(), Page::new(query.after, query.limit)?, lower(query.q));
+    let key = query.at.as_deref().map(check_path).transpose()?.unwrap_or_default();
+    let snapshot = gateway.views().read::<JobList>(&principal, key, blocking).await?;
+    let all = snapshot.value.get()?;
+    Ok(gateway.respond(&snapshot, (&page, &text), || {
+        let matching: Vec<_> = all.iter().filter(|job| job.matches(&text)).collect();
+        let failing = matching.iter().filter(|job| job.problem.is_some()).count();
+        let (jobs, next) = page_of(&page, &matching, |job| problems_first(job.problem.is_some(), &job.path));
+        json!({ "jobs": jobs, "total": matching.len(), "failing": failing, "next": next })
+    }))
+}
+
+async fn sessions(
+    State(gateway): State<Gateway>,
+    Caller(principal): Caller,
+    Query(query): Query<SessionsQuery>,
+) -> Result<Response, ApiError> {
+    let (blocking, page, text) = (query.blocking(), Page::new(query.after, query.limit)?, lower(query.q));
+    let snapshot = gateway.views().read::<SessionList>(&principal, "", blocking).await?;
+    let all = snapshot.value.get()?;
+    Ok(gateway.respond(&snapshot, ("list", &page, &text), || {
+        let matching: Vec<_> = all.iter().filter(|session| session.matches(&text)).collect();
+        let (sessions, next) = page.of(&matching, |session| session.id.as_str());
+        json!({ "sessions": sessions, "total": matching.len(), "next": next })
+    }))
+}
+
+async fn session(
+    State(gateway): State<Gateway>,
+    Caller(principal): Caller,
+    Query(query): Query<SessionQuery>,
+) -> Result<Response, ApiError> {
+    let id = session_id("at", &query.at)?.to_string();
+    let snapshot = gateway.views().read::<SessionList>(&principal, "", query.blocking()).await?;
+    let all = snapshot.value.get()?;
+    Ok(gateway.respond(&snapshot, ("one", &id), || Details::new(all.iter().find(|session| session.id == id))))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Expire {
+    id: String,
+}
+
+async fn expire(
+    State(gateway): State<Gateway>,
+    Caller(principal): Caller,
+    Json(request): Json<Expire>,
+) -> Result<axum::Json<Value>, ApiError> {
+    let id = session_id("id", &request.id)?;
+    if !gateway.host().is_ready() {
+        return Err(ApiError::unavailable(format!(
+            "cannot expire session {id}: this sidecar is not ready; retry later"
+        )));
+    }
+    match gateway.pool().admin(&principal).expire(id).await {
+        Ok(()) => Ok(axum::Json(json!({}))),
+        Err(Error::BadArguments { message }) => Err(ApiError::not_found(message)),
+        Err(Error::Unreachable { .. }) => Err(ApiError::outcome_unknown(format!(
+            "the expiry of session {id} was not confirmed and may have been applied; repeat the same request"
+        ))),
+        Err(error) => Err(error.into()),
+    }
+}
+
+async fn applications(
+    State(gateway): State<Gateway>,
+    Caller(principal): Caller,
+    Query(query): Query<ApplicationsQuery>,
+) -> Result<Response, ApiError> {
+    let snapshot = gateway.views().read::<Applications>(&principal, "", query.blocking()).await?;
+    let report = snapshot.value.get()?;
+    Ok(gateway.respond(&snapshot, "applications", || json!({ "applications": report.applications })))
+}
+
+async fn replicas(
+    State(gateway): State<Gateway>,
+    Caller(principal): Caller,
+    Query(query): Query<ReplicasQuery>,
+) -> Result<Response, ApiError> {
+    check_name("at", &query.at)?;
+    let (blocking, page) = (query.blocking(), Page::new(query.after, query.limit)?);
+    let snapshot = gateway.views().read::<Applications>(&principal, "", blocking).await?;
+    let report = snapshot.value.get()?;
+    Ok(gateway.respond(&snapshot, ("replicas", &query.at, &page), || {
+        let matching: Vec<_> = report.replicas.iter().filter(|replica| replica.application == query.at).collect();
+        let (replicas, next) = page_of(&page, matching.iter().enumerate(), |(nth, replica)| {
+            let rank = [ReplicaState::Rejected, ReplicaState::Pending].iter().position(|state| *state == replica.state);
+            // One session can have several reports.
+            format!("{} {} {} {nth}", rank.unwrap_or(2), replica.host, replica.session)
+        });
+        let replicas: Vec<_> = replicas.into_iter().map(|(_, replica)| replica).collect();
+        json!({ "replicas": replicas, "total": matching.len(), "next": next })
+    }))
+}
+
+async fn contexts(
+    State(gateway): State<Gateway>,
+    Caller(principal): Caller,
+    Query(query): Query<ContextsQuery>,
+) -> Result<Response, ApiError> {
+    let key = view_key(&query.at, query.profile.as_deref())?;
+    let snapshot = gateway.views().read::<Contexts>(&principal, &key, query.blocking()).await?;
+    let (revision, contexts) = &snapshot.value;
+    Ok(gateway.respond(&snapshot, (), || json!({ "revision": revision, "contexts": contexts })))
+}
+
+/// Pages through items in the order of a key that is computed from them.
+fn page_of<T>(page: &Page, items: impl IntoIterator<Item = T>, key: impl Fn(&T) -> String) -> (Vec<T>, Option<String>) {
+    let mut keyed: Vec<_> = items.into_iter().map(|item| (key(&item), item)).collect();
+    keyed.sort_by(|(one, _), (other, _)| one.cmp(other));
+    let (items, next) = page.of(keyed, |(key, _)| key.as_str());
+    (items.into_iter().map(|(_, item)| item).collect(), next)
+}
+
+fn problems_first(has_problem: bool, path: &str) -> String {
+    format!("{}{path}", u8::from(!has_problem))
+}
+
+fn lower(text: Option<String>) -> String {
+    text.unwrap_or_default().to_lowercase()
+}
+
+/// The SDK checks the characters.
+fn check_path(path: &str) -> Result<&str, ApiError> {
+    let expected = || ApiError::invalid("at", format!("expected an absolute path such as /locks/report, not {path:?}"));
+    check_name("at", path.strip_prefix('/').ok_or_else(expected)?).map(|()| path)
+}
+
+fn session_id(field: &str, text: &str) -> Result<SessionId, ApiError> {
+    parse_id(text).ok_or_else(|| ApiError::invalid(field, "expected a session id such as 0x0100000000000007"))
+}

@@ -1,0 +1,149 @@
+//! Applications, and which of their replicas have applied or rejected the current settings.
+
+use std::collections::BTreeMap;
+
+use quorate::{Client, SessionId};
+use quorate_recipes::{
+    Result,
+    config::{self, Config, Origin, Rejection, ReplicaState},
+};
+use serde::Serialize;
+
+use super::problem::{Area, Problem, count, shell_word};
+
+pub(super) const ROOT: &str = "/config";
+
+/// All applications and their replicas.
+#[derive(Debug, PartialEq, Eq)]
+pub struct SettingsReport {
+    /// The applications that have a context or a replica, by name.
+    pub applications: Vec<Application>,
+    /// The replicas, by application, host and process id.
+    pub replicas: Vec<Replica>,
+}
+
+/// An application that reads settings.
+#[derive(Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Application {
+    /// The name.
+    pub name: String,
+    /// The profiles that have a context or are active in a replica.
+    pub profiles: Vec<String>,
+    /// The number of replicas that report their revision.
+    pub replicas: usize,
+    /// How many of them have not yet processed the current revision.
+    pub pending: usize,
+    /// How many of them have rejected it.
+    pub rejected: usize,
+}
+
+/// The state of one replica.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub struct Replica {
+    /// The name of the application.
+    pub application: String,
+    /// The active profiles.
+    pub profiles: Vec<String>,
+    /// The host that the replica reports.
+    pub host: String,
+    /// The process id that the replica reports.
+    pub pid: u32,
+    /// The replica's session.
+    pub session: String,
+    /// The latest revision that it has processed.
+    pub revision: u64,
+    /// Whether it has applied the current revision.
+    pub state: ReplicaState,
+    /// What it has rejected, and why.
+    pub rejected: Vec<Rejection>,
+}
+
+/// The stored settings of one context.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub(super) struct Context {
+    path: String,
+    application: String,
+    profile: Option<String>,
+    pub(super) settings: Vec<Stored>,
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub(super) struct Stored {
+    key: String,
+    pub(super) value: String,
+    /// Whether a context of higher precedence also sets the key.
+    overridden: bool,
+}
+
+/// Reads all applications and the reports of their replicas.
+///
+/// # Errors
+/// Fails if the root of the settings or of the reports cannot be read.
+pub async fn report(client: &Client) -> Result<SettingsReport> {
+    let (names, reports) =
+        tokio::try_join!(config::applications(client, ROOT), config::replica_reports(client, ROOT, None))?;
+    let mut applications: BTreeMap<_, _> = names
+        .into_iter()
+        .map(|(name, profiles)| (name.clone(), Application { name, profiles, ..Application::default() }))
+        .collect();
+    let mut replicas = Vec::new();
+    for report in reports {
+        let new = || Application { name: report.application.clone(), ..Application::default() };
+        let application = applications.entry(report.application.clone()).or_insert_with(new);
+        application.replicas += 1;
+        application.pending += usize::from(report.state == ReplicaState::Pending);
+        application.rejected += usize::from(report.state == ReplicaState::Rejected);
+        for profile in &report.profiles {
+            if let Err(at) = application.profiles.binary_search(profile) {
+                application.profiles.insert(at, profile.clone());
+            }
+        }
+        replicas.push(Replica {
+            application: report.application,
+            profiles: report.profiles,
+            host: report.host,
+            pid: report.pid,
+            session: SessionId(report.session).to_string(),
+            revision: report.revision,
+            state: report.state,
+            rejected: report.rejected,
+        });
+    }
+    Ok(SettingsReport { applications: applications.into_values().collect(), replicas })
+}
+
+pub(super) fn problems(report: &SettingsReport) -> Vec<Problem> {
+    let problem = |application: &Application| {
+        let Application { name, replicas, rejected, .. } = application;
+        let is_example = |replica: &&Replica| replica.application == *name && replica.state == ReplicaState::Rejected;
+        let example = report.replicas.iter().find(is_example)?;
+        let reason = &example.rejected.first()?.reason;
+        let what =
+            format!("{rejected} of {} of {name} rejected the current settings: {reason}", count(*replicas, "replica"));
+        let next = format!(
+            "running replicas keep their last valid settings, but a restarted one has none; correct the value, which \
+             `quorate config show {}` shows",
+            shell_word(name)
+        );
+        Some(Problem::warning(Area::Settings, name, what, next))
+    };
+    report.applications.iter().filter(|application| application.rejected > 0).filter_map(problem).collect()
+}
+
+/// Returns what each context stores, highest precedence first.
+pub(super) fn contexts(config: &Config) -> Vec<Context> {
+    let snapshot = config.snapshot();
+    let context = |path: String| {
+        let is_own = |origin: &Origin| match origin {
+            Origin::Node { path: node } => node.strip_prefix(&path).is_some_and(|rest| rest.starts_with('/')),
+            _ => false,
+        };
+        let stored = config.stored(&path).into_iter();
+        let settings =
+            stored.map(|(key, value)| Stored { overridden: !snapshot.origin(&key).is_none_or(is_own), key, value });
+        let settings = settings.collect();
+        let (application, profile) = config.context_name(&path).unwrap_or_default();
+        Context { path, application, profile, settings }
+    };
+    config.contexts().into_iter().map(context).collect()
+}
