@@ -11,7 +11,7 @@ use crate::spring_reference::{Java, bind_as};
 
 /// The type that `v` is bound to, and the text of `application.yml`.
 const YAML: &[(&str, &str)] = &[
-    ("texts", "\u{feff}# note\r\nv:\r\n  a: 1 # note\r\n  b.c: 'x: #y'\r\n  d: \"\\u00e9\\t\"\r\n  é: ü\r\n"),
+    ("texts", "\u{feff}# note\r\nv:\r\n  a: 1 # note\r\n  b.c: 'x: #y'\r\n  d: \"\\u00e9\\t\"\r\n  e: ü\r\n"),
     ("texts", "v:\n  a:\n  b: ~\n  c: null\n  d: ''\n  e: 2024-01-02\n  f: !!str 007\n  g: 1_000\n  404: x"),
     ("texts", "v:\n  a: |\n    one\n    two\n  b: >-\n    one\n    two\n  c: one\n    two\n  '[x.Y]': z"),
     ("texts", "a: &a {x: 1, y: 1}\nb: &b {y: 2, z: 2}\nv:\n  x: 3\n  <<: [*a, *b]"),

@@ -256,6 +256,24 @@ mod tests {
     }
 
     #[test]
+    fn a_change_among_thousands_of_keys_allocates_little_more_than_among_fifty() {
+        let allocations = |keys: usize| {
+            let mut merger = merger();
+            let before = merger.apply((0..keys).map(|n| change(0, &format!("t/{n}"), Some("1"))).collect(), 1);
+            let counted = allocation_counter::measure(|| {
+                let after = merger.apply(vec![change(0, "t/7", Some("2"))], 2);
+                assert_eq!(after.since(&before).changed, ["t.7"]);
+                assert!(after.differs_at("t.7", &before) && !after.differs_at("other", &before));
+            });
+            counted.count_total
+        };
+
+        let (few, many) = (allocations(50), allocations(5_000));
+
+        assert!(many < 2 * few, "{few} and {many}");
+    }
+
+    #[test]
     fn a_change_replaces_only_its_entry_and_those_that_refer_to_it() {
         let mut merger = merger();
         let keys = (0..2_000).map(|n| change(0, &format!("tenant/{n}"), Some(&format!("${{limit.{n}:5}}"))));

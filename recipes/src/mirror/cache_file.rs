@@ -146,7 +146,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send
 /// A file, and the subtrees that it describes.
 struct Location {
     path: PathBuf,
-    /// The roots and the depth, which tell apart files whose names collide.
+    /// The roots and the depth, which distinguish files whose names collide.
     subject: String,
 }
 

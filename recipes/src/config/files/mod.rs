@@ -170,7 +170,10 @@ pub fn read(path: &Path, format: Option<Format>) -> Result<Vec<Document>, FileEr
     let mut bytes = Vec::new();
     fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)).map_err(
         |error| {
-            let message = format!("{}; check the path and its permissions", error.kind());
+            let message = match error.kind() {
+                io::ErrorKind::NotFound => "the file does not exist; check the path".to_owned(),
+                kind => format!("{kind}; check the path and its permissions"),
+            };
             FileError { source: Some(Arc::new(error)), ..FileError::new(path, None, message) }
         },
     )?;
