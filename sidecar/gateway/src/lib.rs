@@ -18,7 +18,9 @@ mod start;
 mod strict;
 mod views;
 
-// registrar
+mod checks;
+mod registrar;
+pub use registrar::RegistrarSettings;
 
 mod holds;
 

@@ -8,7 +8,8 @@ use std::path::PathBuf;
 pub struct Settings {
     /// A file with the token under which the gateway acts where there is no caller to identify.
     pub token_file: Option<PathBuf>,
-    // registrar
+    /// Registrations and their health checks.
+    pub registrar: crate::RegistrarSettings,
     /// The DNS server.
     pub dns: crate::dns::DnsSettings,
 }
@@ -18,7 +19,7 @@ impl Settings {
     #[must_use]
     pub fn is_enabled(&self) -> bool {
         let features: &[bool] = &[
-            // registrar
+            self.registrar.services_dir.is_some(),
             self.dns.addr.is_some(),
         ];
         features.contains(&true)

@@ -43,12 +43,12 @@ impl Plugin for Settings {
 }
 
 async fn start_features(gateway: Gateway, settings: &Settings) -> Result<axum::Router, StartError> {
-    let _ = settings;
     let mut routes = api::routes(&gateway);
     routes = routes.merge(openapi::routes());
     routes = routes.merge(crate::inspect::routes(&gateway));
 
-    // registrar
+    let registrar = crate::registrar::Registrar::start(&gateway, &settings.registrar)?;
+    routes = routes.merge(crate::registrar::routes(registrar.clone()));
 
     routes = routes.merge(crate::holds::routes(crate::holds::Holds::start(&gateway)));
 

@@ -7,7 +7,8 @@ mod harness;
 mod listener;
 mod services;
 
-// registrar
+mod checks;
+mod registrar;
 
 mod locks;
 

@@ -84,6 +84,8 @@ fn refuse_content(dir: &Path) -> Result<(), DataDirError> {
             LOCK if is_own_lock(&dir.join(LOCK)) => continue,
             name if OF_THE_FILE_SYSTEM.contains(&name) || Path::new(name) == unfinished => continue,
             SET_ASIDE | REPLACES_LOST | ROSTER | UPSTREAMS | MET_ENSEMBLE => continue,
+            // The gateway's records, which do not depend on the replica.
+            "registrations" => continue,
             LOG | SNAPSHOTS => DataDirError::IdentityLost { dir, name },
             name if is_half_copied(name) => DataDirError::HalfCopied { dir, name: name.to_owned() },
             name if durable::is_hidden(name.as_ref()) => continue,

@@ -1,0 +1,246 @@
+//! A health check as users write it, and its validated form.
+
+use std::{collections::BTreeMap, net::IpAddr, ops::RangeInclusive, time::Duration};
+
+use hyper::{
+    HeaderMap,
+    header::{HeaderName, HeaderValue},
+    http::uri::PathAndQuery,
+};
+use serde::{Deserialize, Serialize};
+
+use super::Trust;
+use crate::ApiError;
+
+const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+const INTERVAL_MS: RangeInclusive<u64> = 1_000..=DAY_MS;
+const TIMEOUT_MS: RangeInclusive<u64> = 100..=30_000;
+const REMOVE_AFTER_MS: RangeInclusive<u64> = 1_000..=365 * DAY_MS;
+const THRESHOLD: RangeInclusive<u32> = 1..=100;
+/// The limit of a path and of a gRPC service name.
+const NAME_BYTES_MAX: usize = 2_048;
+
+/// One element of `checks`. Exactly one of the first four fields is set.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(deny_unknown_fields, expecting = "a check such as { tcp = true }")]
+pub(crate) struct CheckDefinition {
+    pub(crate) http: Option<String>,
+    pub(crate) tcp: Option<bool>,
+    pub(crate) grpc: Option<String>,
+    pub(crate) ttl_ms: Option<u64>,
+    pub(crate) id: Option<String>,
+    pub(crate) passing: Option<bool>,
+    pub(crate) host: Option<String>,
+    pub(crate) port: Option<u16>,
+    pub(crate) tls: Option<bool>,
+    pub(crate) interval_ms: Option<u64>,
+    pub(crate) timeout_ms: Option<u64>,
+    pub(crate) fall: Option<u32>,
+    pub(crate) rise: Option<u32>,
+    pub(crate) remove_after_ms: Option<u64>,
+    pub(crate) headers: Option<BTreeMap<String, String>>,
+}
+
+/// A validated check with all defaults applied.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Check {
+    pub(crate) id: Option<String>,
+    pub(crate) kind: Kind,
+    /// Consecutive failures after which the check is failing.
+    pub(super) fall: u32,
+    /// Consecutive successes after which a failing check passes again.
+    pub(super) rise: u32,
+    /// The instance is removed when the check has been failing for this long.
+    pub(super) remove_after: Option<Duration>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Kind {
+    /// The sidecar probes the instance.
+    Probe(Box<Probe>),
+    /// The instance reports at least this often.
+    Ttl(Duration),
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Probe {
+    pub(super) protocol: Protocol,
+    pub(super) target: Target,
+    pub(super) interval: Duration,
+    pub(super) timeout: Duration,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Protocol {
+    Tcp,
+    Http { path: PathAndQuery, headers: HeaderMap },
+    Grpc { service: String, headers: HeaderMap },
+}
+
+/// Where a probe connects to.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Target {
+    /// A host name, or an IP address without brackets.
+    pub(crate) host: String,
+    pub(crate) port: u16,
+    pub(crate) tls: bool,
+}
+
+/// A field of a definition has an invalid value.
+#[derive(Debug, thiserror::Error)]
+#[error("invalid `{field}`: {message}")]
+pub(crate) struct Invalid {
+    /// The path of the field, such as `checks[0].http`.
+    pub(crate) field: String,
+    message: String,
+}
+
+impl Invalid {
+    pub(crate) fn new(field: impl ToString, message: impl ToString) -> Self {
+        Self { field: field.to_string(), message: message.to_string() }
+    }
+}
+
+impl From<Invalid> for ApiError {
+    fn from(invalid: Invalid) -> Self {
+        Self::invalid(&invalid.field, invalid.message)
+    }
+}
+
+impl CheckDefinition {
+    /// Validates the check at `index` of an instance that listens at `instance`.
+    pub(crate) fn validate(&self, index: usize, instance: &Target, trust: Trust) -> Result<Check, Invalid> {
+        let invalid = |(field, message): (&str, String)| {
+            Invalid::new(format!("checks[{index}]{}{field}", if field.is_empty() { "" } else { "." }), message)
+        };
+        let kind = self.kind(instance, trust).map_err(invalid)?;
+        let is_ttl = matches!(kind, Kind::Ttl(_));
+        let threshold = |field, value: Option<u32>| match value.unwrap_or(if is_ttl { 1 } else { 2 }) {
+            value if THRESHOLD.contains(&value) => Ok(value),
+            value => Err(invalid((field, format!("expected a number from 1 to {}, not {value}", THRESHOLD.end())))),
+        };
+        let remove_after_ms = self.remove_after_ms.or(is_ttl.then_some(10 * 60 * 1000)).filter(|ms| *ms != 0);
+        if remove_after_ms.is_some() && trust == Trust::File {
+            return Err(invalid((
+                "remove_after_ms",
+                "a file stays registered until it is deleted; remove this field".into(),
+            )));
+        }
+        Ok(Check {
+            id: self.id.clone(),
+            kind,
+            fall: threshold("fall", self.fall)?,
+            rise: threshold("rise", self.rise)?,
+            remove_after: remove_after_ms.map(|ms| clamp(ms, REMOVE_AFTER_MS)),
+        })
+    }
+
+    fn kind(&self, instance: &Target, trust: Trust) -> Result<Kind, (&'static str, String)> {
+        let protocol = match (&self.http, self.tcp, &self.grpc, self.ttl_ms) {
+            (Some(path), None, None, None) => Protocol::Http { path: parse_path(path)?, headers: self.headers(trust)? },
+            (None, Some(true), None, None) if self.headers.is_some() => {
+                return Err(("headers", "a TCP check sends no request; remove this field".into()));
+            }
+            (None, Some(true), None, None) => Protocol::Tcp,
+            (None, None, Some(service), None) if service.len() > NAME_BYTES_MAX => {
+                return Err(("grpc", format!("the name exceeds the limit of {NAME_BYTES_MAX} bytes")));
+            }
+            (None, None, Some(service), None) => {
+                Protocol::Grpc { service: service.clone(), headers: self.headers(trust)? }
+            }
+            (None, None, None, Some(ttl_ms)) => return self.ttl(ttl_ms, trust),
+            _ => return Err(("", "set exactly one of `http`, `tcp` (to true), `grpc` and `ttl_ms`".into())),
+        };
+        if self.passing.is_some() {
+            return Err(("passing", "only a check with `ttl_ms` reports its own result; remove this field".into()));
+        }
+        if self.port == Some(0) {
+            return Err(("port", "expected a number from 1 to 65535, not 0".into()));
+        }
+        let target = Target {
+            host: self.host.as_deref().map_or_else(|| Ok(instance.host.clone()), parse_host)?,
+            port: self.port.unwrap_or(instance.port),
+            // A TCP check of a TLS service performs the handshake only on request.
+            tls: self.tls.unwrap_or(instance.tls && protocol != Protocol::Tcp),
+        };
+        let interval = clamp(self.interval_ms.unwrap_or(3_000), INTERVAL_MS);
+        let timeout = clamp(self.timeout_ms.unwrap_or(2_000), TIMEOUT_MS);
+        Ok(Kind::Probe(Box::new(Probe { protocol, target, interval, timeout })))
+    }
+
+    fn ttl(&self, ttl_ms: u64, trust: Trust) -> Result<Kind, (&'static str, String)> {
+        if trust == Trust::File {
+            return Err(("ttl_ms", "nothing can renew a file; use an `http`, `tcp` or `grpc` check".into()));
+        }
+        let probe_options = [
+            ("host", self.host.is_some()),
+            ("port", self.port.is_some()),
+            ("tls", self.tls.is_some()),
+            ("interval_ms", self.interval_ms.is_some()),
+            ("timeout_ms", self.timeout_ms.is_some()),
+            ("headers", self.headers.is_some()),
+        ];
+        match probe_options.into_iter().find(|(_, is_set)| *is_set) {
+            Some((field, _)) => Err((field, "a check with `ttl_ms` sends no probes; remove this field".into())),
+            None => Ok(Kind::Ttl(clamp(ttl_ms, INTERVAL_MS))),
+        }
+    }
+
+    fn headers(&self, trust: Trust) -> Result<HeaderMap, (&'static str, String)> {
+        if self.headers.is_some() && trust != Trust::File {
+            return Err(("headers", "only a file in --services-dir may set headers; remove this field".into()));
+        }
+        // Values may be secrets, so the error does not show them.
+        let parse = |(name, value): (&String, &String)| match (HeaderName::try_from(name), HeaderValue::try_from(value))
+        {
+            (Ok(name), Ok(value)) => Ok((name, value)),
+            _ => Err((
+                "headers",
+                format!("{name:?} or its value is not valid in HTTP; remove spaces and control characters"),
+            )),
+        };
+        self.headers.iter().flatten().map(parse).collect()
+    }
+}
+
+impl Check {
+    /// The probe of this check, unless it is a TTL check.
+    pub(crate) fn probe(&self) -> Option<&Probe> {
+        match &self.kind {
+            Kind::Probe(probe) => Some(probe),
+            Kind::Ttl(_) => None,
+        }
+    }
+}
+
+impl Protocol {
+    pub(super) fn name(&self) -> &'static str {
+        match self {
+            Self::Tcp => "tcp",
+            Self::Http { .. } => "http",
+            Self::Grpc { .. } => "grpc",
+        }
+    }
+}
+
+fn clamp(ms: u64, range: RangeInclusive<u64>) -> Duration {
+    Duration::from_millis(ms.clamp(*range.start(), *range.end()))
+}
+
+fn parse_path(path: &str) -> Result<PathAndQuery, (&'static str, String)> {
+    if path.len() > NAME_BYTES_MAX {
+        return Err(("http", format!("the path exceeds the limit of {NAME_BYTES_MAX} bytes")));
+    }
+    path.parse().ok().filter(|_| path.starts_with('/')).ok_or_else(|| {
+        ("http", format!("expected a path such as \"/health\", not {path:?}; set `host`, `port` and `tls` separately"))
+    })
+}
+
+fn parse_host(host: &str) -> Result<String, (&'static str, String)> {
+    let unbracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    let is_in_name = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    if unbracketed.parse::<IpAddr>().is_ok() || (1..=253).contains(&host.len()) && host.bytes().all(is_in_name) {
+        return Ok(unbracketed.to_owned());
+    }
+    Err(("host", format!("expected a host name or an IP address without a port, not {host:?}")))
+}

@@ -1,0 +1,184 @@
+//! What a probe does on its connection: a TLS handshake, an HTTP request or a gRPC health request.
+//!
+//! A probe makes one request on the connection that it is given, so it cannot follow a redirect or use a proxy. An error
+//! is a fixed class or a status code, and never includes anything else from the response.
+
+use std::{
+    pin::pin,
+    sync::{Arc, LazyLock},
+};
+
+use bytes::{BufMut as _, Bytes};
+use http_body_util::Empty;
+use hyper::{
+    HeaderMap, Request,
+    client::conn::http1,
+    header::{CONNECTION, CONTENT_TYPE, HOST, TE, USER_AGENT},
+    http::uri::PathAndQuery,
+};
+use hyper_util::rt::TokioIo;
+use prost::Message as _;
+use rustls::{
+    ClientConfig, DigitallySignedStruct, SignatureScheme,
+    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    crypto::ring::default_provider,
+    pki_types::{CertificateDer, ServerName, UnixTime},
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
+};
+use tokio_rustls::TlsConnector;
+use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus};
+
+use super::definition::{Probe, Protocol, Target};
+
+const AGENT: &str = "quorate-health-check";
+/// The limit of a response's header, and of a gRPC response.
+const RESPONSE_BYTES_MAX: usize = 64 * 1024;
+/// A gRPC message starts with a compression flag and its length.
+const GRPC_PREFIX_BYTES: usize = 5;
+
+pub(super) async fn exchange(stream: TcpStream, probe: &Probe) -> Result<(), String> {
+    if !probe.target.tls {
+        return request(stream, probe).await;
+    }
+    static HTTP1: LazyLock<TlsConnector> = LazyLock::new(|| connector(None));
+    static HTTP2: LazyLock<TlsConnector> = LazyLock::new(|| connector(Some(b"h2")));
+    let connector = if matches!(probe.protocol, Protocol::Grpc { .. }) { &HTTP2 } else { &HTTP1 };
+    let name = ServerName::try_from(probe.target.host.clone()).map_err(|_| "host is not a valid TLS server name")?;
+    request(connector.connect(name, stream).await.map_err(|_| "TLS handshake failed")?, probe).await
+}
+
+async fn request(stream: impl AsyncRead + AsyncWrite + Unpin, probe: &Probe) -> Result<(), String> {
+    match &probe.protocol {
+        Protocol::Tcp => Ok(()),
+        Protocol::Http { path, headers } => http(stream, &probe.target, path, headers).await,
+        Protocol::Grpc { service, headers } => grpc(stream, &probe.target, service, headers).await,
+    }
+}
+
+async fn http(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    target: &Target,
+    path: &PathAndQuery,
+    headers: &HeaderMap,
+) -> Result<(), String> {
+    let request = Request::get(path.as_str()).header(HOST, authority(target)).header(USER_AGENT, AGENT);
+    let mut request = request.header(CONNECTION, "close").body(Empty::<Bytes>::new()).map_err(|_| "invalid request")?;
+    request.headers_mut().extend(headers.clone());
+    let handshake = http1::Builder::new().max_buf_size(RESPONSE_BYTES_MAX).handshake(TokioIo::new(stream));
+    let (mut sender, connection) = handshake.await.map_err(|_| "no valid response")?;
+    let response = drive(connection, sender.send_request(request)).await.map_err(|_| "no valid response")?;
+    if response.status().is_success() { Ok(()) } else { Err(format!("status {}", response.status().as_u16())) }
+}
+
+async fn grpc(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    target: &Target,
+    service: &str,
+    headers: &HeaderMap,
+) -> Result<(), String> {
+    let scheme = if target.tls { "https" } else { "http" };
+    let request = Request::post(format!("{scheme}://{}/grpc.health.v1.Health/Check", authority(target)));
+    let request = request.header(CONTENT_TYPE, "application/grpc").header(TE, "trailers").header(USER_AGENT, AGENT);
+    let mut request = request.body(()).map_err(|_| "invalid request")?;
+    request.headers_mut().extend(headers.clone());
+    let message = HealthCheckRequest { service: service.to_owned() }.encode_to_vec();
+    let mut frame = vec![0];
+    frame.put_u32(message.len() as u32);
+    frame.extend(message);
+
+    let mut builder = h2::client::Builder::new();
+    builder.enable_push(false).max_header_list_size(RESPONSE_BYTES_MAX as u32);
+    let (sender, connection) = builder.handshake::<_, Bytes>(stream).await.map_err(|_| "no valid response")?;
+    let call = async {
+        let (response, mut body) = sender.ready().await?.send_request(request, false)?;
+        body.send_data(frame.into(), true)?;
+        let (head, mut body) = response.await?.into_parts();
+        // The flow-control window is never extended, which limits the response.
+        let mut data = Vec::new();
+        while let Some(chunk) = body.data().await {
+            data.extend(chunk?);
+        }
+        Ok::<_, h2::Error>((head.status, data, body.trailers().await?.unwrap_or(head.headers)))
+    };
+    let (status, data, trailers) = drive(connection, call).await.map_err(|_| "no valid response")?;
+    match trailers.get("grpc-status").and_then(|code| code.to_str().ok()?.parse::<u8>().ok()) {
+        Some(0) => {}
+        Some(code) => return Err(format!("code {code}")),
+        None => return Err(format!("status {} without a gRPC code", status.as_u16())),
+    }
+    match data.get(GRPC_PREFIX_BYTES..).and_then(|message| HealthCheckResponse::decode(message).ok()) {
+        Some(response) if response.status() == ServingStatus::Serving => Ok(()),
+        Some(response) => Err(response.status().as_str_name().to_owned()),
+        None => Err("no valid response".into()),
+    }
+}
+
+/// Polls a connection while a request on it is in flight.
+async fn drive<T>(connection: impl Future, request: impl Future<Output = T>) -> T {
+    let mut request = pin!(request);
+    tokio::select! {
+        response = &mut request => return response,
+        _ = connection => {}
+    }
+    // The connection has been dropped, so the request completes or fails immediately.
+    request.await
+}
+
+fn authority(Target { host, port, .. }: &Target) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
+fn connector(protocol: Option<&[u8]>) -> TlsConnector {
+    let mut config = ClientConfig::builder_with_provider(default_provider().into())
+        .with_safe_default_protocol_versions()
+        .expect("ring supports the default versions")
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(AnyServer))
+        .with_no_client_auth();
+    config.alpn_protocols.extend(protocol.map(<[u8]>::to_vec));
+    config.resumption = rustls::client::Resumption::disabled();
+    Arc::new(config).into()
+}
+
+/// Accepts every server, as the probes of Kubernetes do. Certificates rarely name the address of an instance, and a probe
+/// learns nothing but a status.
+#[derive(Debug)]
+struct AnyServer;
+
+impl ServerCertVerifier for AnyServer {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        default_provider().signature_verification_algorithms.supported_schemes()
+    }
+}

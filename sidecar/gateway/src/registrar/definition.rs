@@ -1,0 +1,156 @@
+//! An instance with its checks as users write it, and its validated form.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    net::{Ipv6Addr, SocketAddr},
+    sync::Arc,
+};
+
+use quorate_recipes::discovery::{Instance, InstanceBuilder, InstanceError, Listener};
+use serde::{Deserialize, Serialize};
+
+use crate::checks::{Check, CheckDefinition, Invalid, Target, Trust};
+
+const CHECKS_MAX: usize = 4;
+const NAME_BYTES_MAX: usize = 255;
+
+/// The body of `services/register`, and the contents of a service file.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(deny_unknown_fields, expecting = "an object with `service`, `port` and `checks`")]
+pub(crate) struct Definition {
+    pub(crate) service: String,
+    pub(crate) id: Option<String>,
+    pub(crate) address: Option<String>,
+    pub(crate) port: u16,
+    pub(crate) tls: Option<bool>,
+    pub(crate) zone: Option<String>,
+    pub(crate) weight: Option<u32>,
+    pub(crate) tags: Option<Vec<String>>,
+    pub(crate) metadata: Option<BTreeMap<String, String>>,
+    pub(crate) checks: Vec<CheckDefinition>,
+}
+
+/// The service name and the id of an instance.
+pub(super) type Key = (String, String);
+
+/// A valid definition.
+#[derive(Debug)]
+pub(super) struct Spec {
+    /// With the id and the address filled in, so that it means the same after a restart.
+    pub(super) definition: Definition,
+    /// Without a registration time, so that equal definitions give equal instances.
+    pub(super) instance: Arc<Instance>,
+    pub(super) checks: Vec<Check>,
+}
+
+impl Definition {
+    pub(super) fn validate(mut self, trust: Trust) -> Result<Spec, Invalid> {
+        if self.port == 0 {
+            return Err(Invalid::new("port", "expected a number from 1 to 65535, not 0"));
+        }
+        if self.checks.len() > CHECKS_MAX {
+            return Err(Invalid::new("checks", format!("an instance may have at most {CHECKS_MAX} checks")));
+        }
+        let address = self.resolve_address(trust)?;
+        let id = self.id.get_or_insert_with(|| format!("{address}-{}", self.port));
+        check_names(&self.service, id)?;
+        self.address = Some(address.clone());
+        let instance = self.builder().registered_at_ms(0).build().map_err(|error| match error {
+            InstanceError::Tag { .. } => Invalid::new("tags", error),
+            _ => Invalid::new("address", error),
+        })?;
+        let custom: BTreeMap<_, _> = instance.custom_metadata().collect();
+        if let Some((key, _)) = self.metadata.iter().flatten().find(|(key, _)| !custom.contains_key(key.as_str())) {
+            return Err(Invalid::new(
+                "metadata",
+                format!("the key {key:?} is reserved; use its own field or another key"),
+            ));
+        }
+        let target = Target { host: address, port: self.port, tls: self.tls == Some(true) };
+        let checks = self.checks.iter().enumerate().map(|(index, check)| check.validate(index, &target, trust));
+        Ok(Spec { checks: checks.collect::<Result<_, _>>()?, instance: Arc::new(instance), definition: self })
+    }
+
+    /// The given address in its registered form, or else the caller's. For a local caller, that is the one that this host
+    /// advertises.
+    fn resolve_address(&self, trust: Trust) -> Result<String, Invalid> {
+        let instance = Instance::builder("any").port(self.port);
+        let instance = match (&self.address, trust) {
+            (Some(address), _) => instance.address(address),
+            (None, Trust::Caller(caller)) if !caller.to_canonical().is_loopback() => {
+                instance.address(caller.to_canonical().to_string())
+            }
+            (None, _) => instance.listener(&AllInterfaces),
+        };
+        let expected = "expected the host name or IP address that callers connect to";
+        let instance = instance.build().map_err(|error| match error {
+            InstanceError::Unclear { found, .. } => {
+                Invalid::new("address", format!("this host has no single address (found: {found}); set this field"))
+            }
+            InstanceError::Unspecified { address } => Invalid::new("address", format!("{expected}, not {address}")),
+            InstanceError::NoAddress => Invalid::new("address", expected),
+            error => Invalid::new("address", error),
+        })?;
+        Ok(instance.address().unwrap_or_default().to_owned())
+    }
+
+    pub(super) fn builder(&self) -> InstanceBuilder {
+        let mut instance = Instance::builder(&self.service)
+            .id(self.id.as_deref().unwrap_or_default())
+            .address(self.address.as_deref().unwrap_or_default());
+        instance = if self.tls == Some(true) { instance.tls_port(self.port) } else { instance.port(self.port) };
+        instance = self.metadata.iter().flatten().fold(instance, |instance, (key, value)| instance.meta(key, value));
+        instance = self.tags.iter().flatten().fold(instance, InstanceBuilder::tag);
+        instance = self.zone.iter().fold(instance, InstanceBuilder::zone);
+        self.weight.into_iter().fold(instance, InstanceBuilder::weight)
+    }
+
+    /// The result that this definition reports for each of its TTL checks, by index.
+    pub(super) fn reports(&self) -> Vec<(usize, bool)> {
+        let ttl_checks = self.checks.iter().enumerate().filter(|(_, check)| check.ttl_ms.is_some());
+        ttl_checks.map(|(index, check)| (index, check.passing != Some(false))).collect()
+    }
+}
+
+impl Spec {
+    pub(super) fn key(&self) -> Key {
+        (self.instance.name().to_owned(), self.instance.id().to_owned())
+    }
+
+    /// The index of the TTL check with this id.
+    pub(super) fn ttl_check(&self, id: &str) -> Option<usize> {
+        self.checks.iter().position(|check| check.probe().is_none() && check.id.as_deref() == Some(id))
+    }
+}
+
+impl PartialEq for Spec {
+    fn eq(&self, other: &Self) -> bool {
+        self.instance == other.instance && self.checks == other.checks
+    }
+}
+
+pub(super) fn check_names(service: &str, id: &str) -> Result<(), Invalid> {
+    // The characters that ZooKeeper does not allow in a path.
+    let is_illegal = |c: char| c.is_control() || matches!(c, '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..);
+    for (field, name, example) in [("service", service, "orders"), ("id", id, "orders-1")] {
+        if name.len() > NAME_BYTES_MAX {
+            return Err(Invalid::new(field, format!("the name exceeds the limit of {NAME_BYTES_MAX} bytes")));
+        }
+        let has_bad_segment =
+            name.split('/').any(|segment| matches!(segment, "" | "." | "..") || segment.trim() != segment);
+        if has_bad_segment || name.contains(is_illegal) || field == "id" && name.contains('/') {
+            return Err(Invalid::new(field, format!("expected a name such as `{example}`, not {name:?}")));
+        }
+    }
+    Ok(())
+}
+
+/// Makes the instance builder choose the address that this host advertises.
+struct AllInterfaces;
+
+impl Listener for AllInterfaces {
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        Ok((Ipv6Addr::UNSPECIFIED, 0).into())
+    }
+}

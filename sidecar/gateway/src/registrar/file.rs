@@ -1,0 +1,116 @@
+//! Parses one service file, and locates its errors.
+
+use toml::de::{DeTable, DeValue};
+
+use super::definition::{Definition, Spec};
+use crate::checks::Trust;
+
+pub(super) const FILE_BYTES_MAX: usize = 64 * 1024;
+
+/// Why a file is not a valid definition.
+#[derive(Debug, thiserror::Error)]
+#[error("line {line}: {message}")]
+pub(super) struct FileError {
+    line: usize,
+    message: String,
+}
+
+impl FileError {
+    /// An error at the end of `before`.
+    fn after(before: &[u8], message: impl ToString) -> Self {
+        let line = 1 + before.iter().filter(|byte| **byte == b'\n').count();
+        // Messages quote keys from the file, and end up in terminals.
+        Self { line, message: message.to_string().trim_end().replace(char::is_control, " ") }
+    }
+}
+
+pub(super) fn parse(bytes: &[u8]) -> Result<Spec, FileError> {
+    if bytes.len() > FILE_BYTES_MAX {
+        let message = format!("the file exceeds the limit of {FILE_BYTES_MAX} bytes");
+        return Err(FileError::after(&bytes[..FILE_BYTES_MAX], message));
+    }
+    let text = decode(bytes)?.replace("\r\n", "\n").replace('\r', "\n");
+    let before = |offset: usize| &text.as_bytes()[..offset.min(text.len())];
+    let definition: Definition = toml::from_str(&text)
+        .map_err(|error| FileError::after(before(error.span().map_or(0, |span| span.start)), error.message()))?;
+    definition.validate(Trust::File).map_err(|error| FileError::after(before(locate(&text, &error.field)), error))
+}
+
+/// Accepts UTF-8, and UTF-16 with a byte-order mark, which Windows PowerShell writes.
+fn decode(bytes: &[u8]) -> Result<String, FileError> {
+    let invalid = |before: &[u8]| FileError::after(before, "the text is not valid Unicode; save the file as UTF-8");
+    let (units, from_bytes): (_, fn([u8; 2]) -> u16) = match bytes {
+        [0xff, 0xfe, units @ ..] => (units, u16::from_le_bytes),
+        [0xfe, 0xff, units @ ..] => (units, u16::from_be_bytes),
+        _ => {
+            let text = str::from_utf8(bytes).map_err(|error| invalid(&bytes[..error.valid_up_to()]))?;
+            return Ok(text.trim_start_matches('\u{feff}').to_owned());
+        }
+    };
+    let mut text = String::new();
+    for character in char::decode_utf16(units.as_chunks().0.iter().copied().map(from_bytes)) {
+        text.push(character.map_err(|_| invalid(text.as_bytes()))?);
+    }
+    Ok(text)
+}
+
+/// The offset of a field such as `checks[0].http`, or of its closest ancestor in the text.
+fn locate(text: &str, field: &str) -> usize {
+    let Ok(root) = DeTable::parse(text) else { return 0 };
+    let root = DeValue::Table(root.into_inner());
+    let (mut value, mut offset) = (&root, 0);
+    for segment in field.split(['.', '[', ']']).filter(|segment| !segment.is_empty()) {
+        let Some(child) = segment.parse::<usize>().map_or_else(|_| value.get(segment), |index| value.get(index)) else {
+            break;
+        };
+        (value, offset) = (child.get_ref(), child.span().start);
+    }
+    offset
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FILE: &str =
+        "# Café\nservice = \"web\"\naddress = \"127.0.0.1\"\nport = 8080\n\n[[checks]]\nhttp = \"/health\"\n";
+
+    fn error(text: impl AsRef<[u8]>) -> String {
+        parse(text.as_ref()).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn files_as_editors_save_them_are_equal() {
+        let windows = format!("\u{feff}{}", FILE.replace('\n', "\r\n"));
+        for variant in [
+            windows.clone().into_bytes(),
+            windows.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            windows.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+            FILE.replace('\n', "\r").into_bytes(),
+            FILE.replace(" = ", "\t=\t").trim_end().into(),
+            FILE.replace("[[checks]]\nhttp = \"/health\"", "checks = [\n  { http = '/health' }, # comment\n]").into(),
+        ] {
+            assert_eq!(parse(&variant).unwrap(), parse(FILE.as_bytes()).unwrap(), "{variant:?}");
+        }
+    }
+
+    #[test]
+    fn errors_name_the_line() {
+        for (from, to, expected) in [
+            ("8080", "\"8080\"", "line 4: invalid type: string \"8080\", expected u16"),
+            ("8080", "0", "line 4: invalid `port`"),
+            ("port", "prot", "line 4: unknown field `prot`"),
+            ("\"web\"", "“web”", "line 2: "),
+            ("127.0.0.1", "127.0.0.1:80", "line 3: invalid `address`"),
+            ("/health", "http://localhost/health", "line 7: invalid `checks[0].http`"),
+            ("http = \"/health\"", "ttl_ms = 5000", "line 7: invalid `checks[0].ttl_ms`"),
+            ("http = \"/health\"", "tcp = false", "line 6: invalid `checks[0]`"),
+            (FILE, "", "line 1: missing field `service`"),
+        ] {
+            let error = error(FILE.replace(from, to));
+            assert!(error.starts_with(expected), "{error}");
+        }
+        assert!(error(b"service = \"web\"\n# Caf\xe9\n").starts_with("line 2: the text is not valid Unicode"));
+        assert!(error(FILE.repeat(1000)).contains("limit of 65536 bytes"));
+    }
+}

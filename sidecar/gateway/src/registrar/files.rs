@@ -1,0 +1,177 @@
+//! Follows `--services-dir`: each TOML file defines one instance.
+//!
+//! An instance is removed only when its file is gone or defines another one. A file that cannot be read or parsed, and a
+//! directory that cannot be listed, keep the last good definitions and raise a warning.
+
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    fs::{self, File},
+    io::{self, Read as _},
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use tokio::{task::spawn_blocking, time::sleep};
+
+use super::{
+    Registrar,
+    definition::{Key, Spec},
+    file::{self, FILE_BYTES_MAX},
+    store::{Origin, Record},
+    table::Command,
+};
+use crate::checks::Trust;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// Some editors save a file by deleting and recreating it, so a missing file is looked for again after this time.
+const RECHECK_AFTER: Duration = Duration::from_millis(250);
+/// Files with these endings were probably meant as definitions.
+const MISNAMED: [&str; 5] = [".json", ".yaml", ".yml", ".hcl", ".toml.txt"];
+/// The problems that the status shows.
+const PROBLEMS_SHOWN: usize = 5;
+
+/// The contents of each file by name.
+type Listing = BTreeMap<String, io::Result<Vec<u8>>>;
+
+struct Files {
+    registrar: Registrar,
+    directory: PathBuf,
+    /// The last good definition of each file, and its text unless it was restored.
+    good: BTreeMap<String, (Arc<Spec>, Option<Vec<u8>>)>,
+    /// The file and the definition that each instance's task has received.
+    applied: BTreeMap<Key, (String, Arc<Spec>)>,
+}
+
+/// Runs until it is dropped. `restored` are the records from before a restart.
+pub(super) async fn follow(registrar: Registrar, directory: PathBuf, restored: Vec<Record>) {
+    let host = registrar.shared.gateway.host().clone();
+    let mut files = Files { registrar, directory, good: BTreeMap::new(), applied: BTreeMap::new() };
+    for Record { origin, spec, .. } in restored {
+        if let Origin::File(name) = origin {
+            files.good.insert(name.clone(), (spec.clone(), None));
+            files.applied.insert(spec.key(), (name, spec));
+        }
+    }
+    let mut reported = Vec::new();
+    loop {
+        let problems = match files.list().await {
+            Ok(listing) => [files.parse(listing), files.apply()].concat(),
+            Err(error) => vec![format!("failed to list {}: {error}; keeping its instances", files.directory.display())],
+        };
+        for problem in problems.iter().filter(|problem| !reported.contains(*problem)) {
+            tracing::warn!(problem, "failed to apply --services-dir");
+        }
+        let mut shown = problems[..problems.len().min(PROBLEMS_SHOWN)].join("; ");
+        if problems.len() > PROBLEMS_SHOWN {
+            shown += &format!("; {} more problems are in the log", problems.len() - PROBLEMS_SHOWN);
+        }
+        host.set_warning("service files", (!problems.is_empty()).then_some(shown));
+        reported = problems;
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+impl Files {
+    async fn list(&self) -> io::Result<Listing> {
+        let read = async || {
+            let directory = self.directory.clone();
+            spawn_blocking(move || read_directory(&directory)).await?
+        };
+        let listing = read().await?;
+        if self.good.keys().all(|name| listing.contains_key(name)) {
+            return Ok(listing);
+        }
+        sleep(RECHECK_AFTER).await;
+        read().await
+    }
+
+    /// Updates the good definitions, and returns the problems.
+    fn parse(&mut self, listing: Listing) -> Vec<String> {
+        self.good.retain(|name, _| listing.contains_key(name));
+        let mut problems = Vec::new();
+        for (name, contents) in listing {
+            let parsed = match contents {
+                Ok(bytes) if self.good.get(&name).is_some_and(|(_, good)| good.as_ref() == Some(&bytes)) => continue,
+                Ok(bytes) => self.validate(&bytes).map(|spec| (Arc::new(spec), Some(bytes))),
+                Err(error) => Err(error.to_string()),
+            };
+            match parsed {
+                Ok(good) => drop(self.good.insert(name, good)),
+                Err(error) => {
+                    let kept = if self.good.contains_key(&name) { " (the last good definition stays)" } else { "" };
+                    problems.push(format!("service file {:?}, {error}{kept}", self.directory.join(name)));
+                }
+            }
+        }
+        problems
+    }
+
+    fn validate(&self, bytes: &[u8]) -> Result<Spec, String> {
+        let spec = file::parse(bytes).map_err(|error| error.to_string())?;
+        self.registrar.shared.prober.admit(&spec.checks, Trust::File).map_err(|error| error.to_string())?;
+        Ok(spec)
+    }
+
+    /// Sends the differences to the tasks of the instances, and returns the problems.
+    fn apply(&mut self) -> Vec<String> {
+        let mut problems = Vec::new();
+        let mut wanted = BTreeMap::new();
+        // A file keeps its instance when a copy of it appears.
+        let is_applied = |name: &String, spec: &Spec| self.applied.get(&spec.key()).is_some_and(|(by, _)| by == name);
+        let (first, rest): (Vec<_>, Vec<_>) = self.good.iter().partition(|(name, (spec, _))| is_applied(name, spec));
+        for (name, (spec, _)) in first.into_iter().chain(rest) {
+            match wanted.entry(spec.key()) {
+                Entry::Vacant(entry) => drop(entry.insert((name.clone(), spec.clone()))),
+                Entry::Occupied(other) => problems.push(format!(
+                    "service file {:?} is ignored: {:?} defines the same instance; give one of them another `id`",
+                    self.directory.join(name),
+                    other.get().0
+                )),
+            }
+        }
+        self.applied.retain(|key, _| {
+            wanted.contains_key(key) || self.registrar.send(key.clone(), Command::RemoveFile).is_err()
+        });
+        for (key, file) in wanted {
+            if self.applied.get(&key) == Some(&file) {
+                continue;
+            }
+            let record = Record::new(Origin::File(file.0.clone()), file.1.clone());
+            match self.registrar.send(key.clone(), Command::Stage(record)) {
+                Ok(()) => drop(self.applied.insert(key, file)),
+                Err(error) => problems.push(format!("service file {:?}: {error}", self.directory.join(file.0))),
+            }
+        }
+        problems
+    }
+}
+
+fn read_directory(directory: &Path) -> io::Result<Listing> {
+    let mut listing = Listing::new();
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let lower_case = name.to_ascii_lowercase();
+        // Editors' lock files and the internal links of a Kubernetes volume start with a dot.
+        if name.starts_with('.') {
+            continue;
+        } else if lower_case.ends_with(".toml") {
+            listing.insert(name, read_file(&entry.path()));
+        } else if MISNAMED.iter().any(|ending| lower_case.ends_with(ending)) {
+            listing.insert(name, Err(io::Error::other("only TOML files whose names end in .toml are read")));
+        }
+    }
+    Ok(listing)
+}
+
+/// Reads at most one byte more than the limit.
+fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+    // Opening a named pipe would block.
+    if !fs::metadata(path)?.is_file() {
+        return Err(io::Error::other("expected a regular file"));
+    }
+    let mut bytes = Vec::new();
+    File::open(path)?.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}

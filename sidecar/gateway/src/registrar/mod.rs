@@ -1,0 +1,217 @@
+//! Registers instances on behalf of API callers and of files, and maintains them with the results of their health checks.
+//!
+//! Each instance is an ordinary ephemeral node in a session with the identity of its caller, so the tree decides what the
+//! caller may register. One task per instance serializes its requests, and a record in the data directory lets a
+//! restarted sidecar replace the node before the old session expires.
+
+mod definition;
+mod file;
+mod files;
+mod routes;
+mod store;
+mod table;
+mod worker;
+
+use std::{
+    io,
+    path::PathBuf,
+    sync::{Arc, Weak},
+};
+
+use futures_util::future::join_all;
+use ipnet::IpNet;
+use quorate_recipes::discovery::{Discovery, Instance, Registry, Status};
+use tokio::sync::{mpsc, oneshot};
+
+pub(crate) use self::{definition::Definition, routes::routes};
+use self::{
+    definition::{Key, check_names},
+    store::{Origin, Record, Store},
+    table::{Command, Entry, Reply, Shared, unknown_check},
+    worker::Worker,
+};
+use crate::{
+    ApiError, Gateway, Principal, Purpose,
+    checks::{Prober, Trust},
+};
+
+const REGISTRATIONS_MAX: usize = 1_024;
+/// Requests that may wait for one instance.
+const QUEUED_MAX: usize = 16;
+
+/// The settings of registrations and their health checks.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct RegistrarSettings {
+    /// A directory with one TOML file for each instance to register.
+    pub services_dir: Option<PathBuf>,
+    /// The networks whose hosts any API caller may have checked, in addition to its own address.
+    pub check_networks: Vec<IpNet>,
+    /// Whether a graceful shutdown removes the instances, instead of leaving them in place for a restart.
+    pub deregister_on_stop: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RegistrarError {
+    #[error("failed to read --services-dir {}; create the directory, and make it readable", .0.display())]
+    ServicesDir(PathBuf, #[source] io::Error),
+    #[error("failed to read the registrations in {}; check the permissions of the data directory", .0.display())]
+    Store(PathBuf, #[source] io::Error),
+}
+
+/// The instances that this sidecar maintains. All methods are cancel safe: a request that was queued is completed.
+#[derive(Clone)]
+pub(crate) struct Registrar {
+    shared: Arc<Shared>,
+    deregister_on_stop: bool,
+}
+
+impl Registrar {
+    /// Restores the stored registrations and starts to follow the files. It does not wait for the ensemble.
+    pub(crate) fn start(gateway: &Gateway, settings: &RegistrarSettings) -> Result<Self, RegistrarError> {
+        let (host, directory) = (gateway.host(), settings.services_dir.as_ref());
+        if let Some(directory) = directory {
+            std::fs::read_dir(directory).map_err(|error| RegistrarError::ServicesDir(directory.clone(), error))?;
+        }
+        let store = Store::new(host);
+        let is_wanted = |record: &Record| match &record.origin {
+            Origin::Caller(_) => true,
+            Origin::File(name) => directory.is_some_and(|directory| directory.join(name).exists()),
+        };
+        let records =
+            store.load(host, is_wanted).map_err(|error| RegistrarError::Store(host.data_dir().into(), error))?;
+        let prober = Prober::new(host, settings.check_networks.clone());
+        let shared = Arc::new(Shared { gateway: gateway.clone(), prober, store, entries: Default::default() });
+        observe(gateway, Arc::downgrade(&shared));
+        let registrar = Self { shared, deregister_on_stop: settings.deregister_on_stop };
+        for record in &records {
+            if let Err(error) = registrar.send(record.spec.key(), Command::Stage(record.clone())) {
+                tracing::warn!(%error, "failed to restore a registration");
+            }
+        }
+        if let Some(directory) = directory {
+            gateway.spawn(files::follow(registrar.clone(), directory.clone(), records));
+        }
+        if settings.deregister_on_stop {
+            gateway.on_leave(registrar.clone().leave());
+        }
+        Ok(registrar)
+    }
+
+    /// Registers or updates an instance, and renews its TTL checks. An unchanged repeat writes nothing.
+    pub(crate) async fn register(&self, caller: &Principal, definition: Definition) -> Result<Instance, ApiError> {
+        let trust = Trust::Caller(caller.address());
+        let spec = Arc::new(definition.validate(trust)?);
+        self.shared.prober.admit(&spec.checks, trust)?;
+        self.request(spec.key(), |reply| Command::Register { caller: caller.clone(), spec, reply }).await
+    }
+
+    /// Removes an instance of this sidecar. It succeeds if the instance does not exist anywhere.
+    pub(crate) async fn deregister(&self, caller: &Principal, service: &str, id: &str) -> Result<(), ApiError> {
+        check_names(service, id)?;
+        let key = (service.to_owned(), id.to_owned());
+        let is_local = self.shared.entries.lock().contains_key(&key);
+        if is_local {
+            return self.request(key, |reply| Command::Deregister { caller: caller.clone(), reply }).await;
+        }
+        let reader = self.shared.gateway.pool().reader(caller)?;
+        match Discovery::spring(&reader).instance(service, id).await? {
+            None => Ok(()),
+            Some(_) => Err(ApiError::conflict(format!(
+                "cannot deregister instance {id:?} of {service:?}: this sidecar did not register it; deregister it where \
+                 it was registered, or set its status to OUT_OF_SERVICE"
+            ))),
+        }
+    }
+
+    /// Sets or removes an operator's status for any instance.
+    pub(crate) async fn set_status(
+        &self,
+        caller: &Principal,
+        service: &str,
+        id: &str,
+        status: Status,
+    ) -> Result<Instance, ApiError> {
+        check_names(service, id)?;
+        let client = self.shared.gateway.pool().writer(caller, Purpose::Requests)?;
+        client.connected().await?;
+        Ok(Registry::spring(&client).set_status(service, id, status).await?)
+    }
+
+    /// Renews the TTL check with this id.
+    #[allow(dead_code)]
+    pub(crate) async fn report(&self, caller: &Principal, check_id: &str, is_passing: bool) -> Result<(), ApiError> {
+        let has_check = |entry: &Entry| entry.spec.as_ref().is_some_and(|spec| spec.ttl_check(check_id).is_some());
+        let keys: Vec<_> = {
+            let entries = self.shared.entries.lock();
+            entries.iter().filter(|(_, entry)| has_check(entry)).map(|(key, _)| key.clone()).collect()
+        };
+        // Callers choose the ids, so another identity may use the same one.
+        let mut result = Err(unknown_check(check_id));
+        for key in keys {
+            let (caller, check_id) = (caller.clone(), check_id.to_owned());
+            result = self.request(key, |reply| Command::Report { caller, check_id, is_passing, reply }).await;
+            if result.is_ok() {
+                break;
+            }
+        }
+        result
+    }
+
+    /// Returns the instances as they were defined, without a status and without an access check.
+    #[allow(dead_code)]
+    pub(crate) fn instances(&self) -> Vec<Arc<Instance>> {
+        self.shared.entries.lock().values().filter_map(|entry| Some(entry.spec.as_ref()?.instance.clone())).collect()
+    }
+
+    async fn request<T>(&self, key: Key, command: impl FnOnce(Reply<T>) -> Command) -> Result<T, ApiError> {
+        let (reply, response) = oneshot::channel();
+        self.send(key, command(reply))?;
+        let stopped = "the sidecar stopped during the request; repeat the same request after it has restarted";
+        response.await.map_err(|_| ApiError::outcome_unknown(stopped))?
+    }
+
+    /// Queues a command for the task of an instance, and starts that task if necessary.
+    fn send(&self, key: Key, command: Command) -> Result<(), ApiError> {
+        let gateway = &self.shared.gateway;
+        let mut entries = self.shared.entries.lock();
+        if self.deregister_on_stop && gateway.leaving().is_cancelled() {
+            return Err(quorate::Error::Closed.into());
+        }
+        if entries.len() >= REGISTRATIONS_MAX && !entries.contains_key(&key) {
+            return Err(ApiError::limit(format!(
+                "this sidecar has reached its limit of {REGISTRATIONS_MAX} instances; deregister some, or use another sidecar"
+            )));
+        }
+        let entry = entries.entry(key).or_insert_with_key(|key| {
+            let (commands, receiver) = mpsc::channel(QUEUED_MAX);
+            gateway.spawn(Worker::new(self.shared.clone(), key.clone(), receiver).run());
+            Entry { commands, spec: None }
+        });
+        entry.commands.try_send(command).map_err(|error| match error {
+            mpsc::error::TrySendError::Full(_) => {
+                ApiError::limit(format!("{QUEUED_MAX} requests for this instance are already waiting; retry later"))
+            }
+            mpsc::error::TrySendError::Closed(_) => quorate::Error::Closed.into(),
+        })
+    }
+
+    async fn leave(self) {
+        let tasks: Vec<_> = self.shared.entries.lock().values().map(|entry| entry.commands.clone()).collect();
+        join_all(tasks.into_iter().map(async |task| {
+            let (reply, done) = oneshot::channel();
+            // A task that has exited has nothing to remove.
+            let _ = task.send(Command::Leave(reply)).await;
+            let _ = done.await;
+        }))
+        .await;
+    }
+}
+
+fn observe(gateway: &Gateway, shared: Weak<Shared>) {
+    let gauge = gateway.host().meter().u64_observable_gauge("quorate_gateway_registrations");
+    let gauge = gauge.with_description("Instances that this sidecar maintains.").with_callback(move |gauge| {
+        shared.upgrade().inspect(|shared| gauge.observe(shared.entries.lock().len() as u64, &[]));
+    });
+    gauge.build();
+}

@@ -1,0 +1,71 @@
+//! The table of this sidecar's instances, and the requests that their tasks accept.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use parking_lot::Mutex;
+use quorate_recipes::discovery::Instance;
+use tokio::sync::{mpsc, oneshot};
+
+use super::{
+    definition::{Key, Spec},
+    store::{Record, Store},
+};
+use crate::{ApiError, Gateway, Principal, checks::Prober};
+
+pub(super) type Reply<T> = oneshot::Sender<Result<T, ApiError>>;
+
+pub(super) enum Command {
+    Register {
+        caller: Principal,
+        spec: Arc<Spec>,
+        reply: Reply<Instance>,
+    },
+    Deregister {
+        caller: Principal,
+        reply: Reply<()>,
+    },
+    Report {
+        caller: Principal,
+        check_id: String,
+        is_passing: bool,
+        reply: Reply<()>,
+    },
+    /// Writes a record in the background.
+    Stage(Record),
+    RemoveFile,
+    Leave(Reply<()>),
+}
+
+/// What the registrar shares with the tasks of its instances.
+pub(super) struct Shared {
+    pub(super) gateway: Gateway,
+    pub(super) prober: Arc<Prober>,
+    pub(super) store: Store,
+    /// One entry per running task. Commands are sent under this lock, so a task cannot exit and lose one.
+    pub(super) entries: Mutex<BTreeMap<Key, Entry>>,
+}
+
+pub(super) struct Entry {
+    pub(super) commands: mpsc::Sender<Command>,
+    /// `None` until the first registration has succeeded.
+    pub(super) spec: Option<Arc<Spec>>,
+}
+
+impl Shared {
+    /// Records the current definition of an instance.
+    pub(super) fn list(&self, key: &Key, spec: Option<&Arc<Spec>>) {
+        if let Some(entry) = self.entries.lock().get_mut(key) {
+            entry.spec = spec.cloned();
+        }
+    }
+
+    /// Removes the entry of a task that has nothing to maintain. Returns false if a command is waiting for it.
+    pub(super) fn retire(&self, key: &Key, commands: &mpsc::Receiver<Command>) -> bool {
+        let mut entries = self.entries.lock();
+        commands.is_empty() && entries.remove(key).is_some()
+    }
+}
+
+pub(super) fn unknown_check(check_id: &str) -> ApiError {
+    ApiError::not_found(format!("this sidecar has no TTL check {check_id:?}; register its instance again"))
+}
