@@ -114,7 +114,7 @@ async fn give_up(client: Client, rest: Duration, stop: CancellationToken) -> Res
 }
 
 /// The output of a future, if it completes within this many polls.
-async fn polled<T>(future: impl IntoFuture<Output = T>, mut polls: u32) -> Option<T> {
+pub(super) async fn polled<T>(future: impl IntoFuture<Output = T>, mut polls: u32) -> Option<T> {
     let mut future = std::pin::pin!(future.into_future());
     poll_fn(|cx| match future.as_mut().poll(cx) {
         Poll::Ready(value) => Poll::Ready(Some(value)),

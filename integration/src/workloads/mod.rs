@@ -23,6 +23,7 @@ mod order;
 mod owners;
 mod presence;
 mod shared;
+mod shared_locks;
 mod watches;
 mod zookeeper;
 
@@ -37,6 +38,7 @@ pub struct Work {
     creators: Creators,
     listener: events::Listener,
     contenders: locks::Contenders,
+    shared_locks: shared_locks::SharedLocks,
     present: presence::Present,
     watchers: watches::Watchers,
     numbered: zookeeper::Numbered,
@@ -71,6 +73,7 @@ impl Work {
             creators: Creators::start(ensemble, CREATED, 1).await?,
             listener: events::Listener::start(ensemble, CREATED).await?,
             contenders: locks::Contenders::start(ensemble).await?,
+            shared_locks: shared_locks::SharedLocks::start(ensemble).await?,
             present: presence::Present::start(ensemble).await?,
             watchers: watches::Watchers::start(ensemble, 1).await?,
             numbered: zookeeper::Numbered::start(ensemble, zookeeper_addresses, 1).await?,
@@ -79,16 +82,21 @@ impl Work {
             stop_owners: stop.clone().drop_guard(),
         };
         let (contender, owner) = (work.contenders.contender.clone(), work.present.owner.clone());
-        Ok((work, Owners { contender, owner, endpoints: ensemble.endpoints(), tick: ensemble.tick(), stop }))
+        let shared_locks = work.shared_locks.contender.clone();
+        Ok((
+            work,
+            Owners { contender, shared_locks, owner, endpoints: ensemble.endpoints(), tick: ensemble.tick(), stop },
+        ))
     }
 
     /// Stops the workloads and checks what they observed.
     pub async fn finish(mut self, ensemble: &impl Ensemble) -> Result<Done> {
         drop(self.stop_owners);
-        let (registers, created, grants, (), (), numbered, ordered) = tokio::try_join!(
+        let (registers, created, grants, (), (), (), numbered, ordered) = tokio::try_join!(
             async { self.registers.finish().await.context("registers") },
             async { self.creators.finish().await.context("sequential nodes") },
             async { self.contenders.finish().await.context("locks") },
+            async { self.shared_locks.finish().await.context("shared locks") },
             async { self.present.finish().await.context("presence") },
             async { self.watchers.finish().await.context("watches") },
             self.numbered.finish(),

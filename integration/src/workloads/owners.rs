@@ -6,16 +6,17 @@ use anyhow::Result;
 use quorate::Client;
 use tokio_util::sync::CancellationToken;
 
-use super::{locks::Contender, presence::Owner};
+use super::{locks::Contender, presence::Owner, shared_locks};
 use crate::load::{connect_here, pause};
 
-/// A contender for the lock, and the owner of the ephemeral node.
+/// Contenders for the locks, and the owner of the ephemeral node.
 ///
 /// Other clients check whether the leases of these clients are still valid, even while they are paused or after they were killed.
 /// Their host must therefore have the same clock as the host of the other clients.
 #[derive(Clone)]
 pub struct Owners {
     pub(super) contender: Contender,
+    pub(super) shared_locks: shared_locks::Contender,
     pub(super) owner: Owner,
     pub(super) endpoints: Vec<String>,
     pub(super) tick: Duration,
@@ -30,7 +31,8 @@ impl Owners {
     pub async fn run(self) -> Result<()> {
         let connecting = async { tokio::join!(self.connect(Self::SESSION_TICKS_MAX), self.connect(8)) };
         let Some((contender, owner)) = self.stop.run_until_cancelled(connecting).await else { return Ok(()) };
-        tokio::try_join!(self.contender.run(contender), self.owner.run(owner)).map(drop)
+        let shared_locks = self.shared_locks.run(contender.clone());
+        tokio::try_join!(shared_locks, self.contender.run(contender), self.owner.run(owner)).map(drop)
     }
 
     async fn connect(&self, session_ticks: u32) -> Client {

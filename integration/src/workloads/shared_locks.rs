@@ -1,0 +1,177 @@
+//! Contenders for a read-write lock, a semaphore and sets of mutexes.
+//!
+//! A writer must never hold together with anyone, and no writer may get in during a downgrade. The permits in use must
+//! never exceed the limit. Sets of mutexes must exclude each other without deadlocks. A cancelled attempt must not block
+//! the others.
+
+use std::{
+    sync::{
+        Arc, Mutex as StdMutex, MutexGuard, PoisonError,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use anyhow::{Context, Result, ensure};
+use quorate::Client;
+use quorate_recipes::{FencedClient, FencingToken, Hold, Mutex, RwLock, Semaphore, lock::Lock, lock_all};
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use super::locks::polled;
+use crate::{
+    ensemble::Ensemble,
+    eventually::SOON,
+    load::{connect, pause},
+};
+
+/// A path, and the number of units that can be held at the same time.
+type Resource = (&'static str, usize);
+
+/// A reader holds one unit, and a writer all of them.
+const CATALOG: Resource = ("/locks/catalog", 100);
+const EXPORTS: Resource = ("/locks/exports", 3);
+const ACCOUNTS: [Resource; 3] = [("/locks/account-a", 1), ("/locks/account-b", 1), ("/locks/account-c", 1)];
+
+/// The running contenders.
+pub(crate) struct SharedLocks {
+    last: Client,
+    tasks: JoinSet<Result<()>>,
+    /// A handle for running another contender on any host.
+    pub(super) contender: Contender,
+}
+
+/// Acquires each of the locks in turn. Its clones share the checks.
+#[derive(Clone)]
+pub(super) struct Contender {
+    grants: Arc<StdMutex<Grants>>,
+    rounds: Arc<AtomicUsize>,
+    rest: Duration,
+    stop: CancellationToken,
+}
+
+#[derive(Default)]
+struct Grants {
+    /// The resource, the number of units, and a handle to the hold that does not keep it.
+    holders: Vec<(Resource, usize, FencedClient)>,
+    last_writer: Option<FencingToken>,
+}
+
+impl SharedLocks {
+    pub(crate) async fn start(ensemble: &impl Ensemble) -> Result<Self> {
+        let contender = Contender {
+            grants: Arc::default(),
+            rounds: Arc::default(),
+            rest: ensemble.rest(),
+            stop: CancellationToken::new(),
+        };
+        let last = connect(ensemble.endpoints(), ensemble.tick() * 10).await?;
+        let mut tasks = JoinSet::new();
+        for _ in 0..2 {
+            tasks.spawn(contender.clone().run(last.clone()));
+        }
+        Ok(Self { last, tasks, contender })
+    }
+
+    /// Stops the contenders, and checks that nothing is left to block the locks.
+    pub(crate) async fn finish(mut self) -> Result<()> {
+        self.contender.stop.cancel();
+        while let Some(result) = self.tasks.join_next().await {
+            result??;
+        }
+        let accounts = accounts(&self.last, &ACCOUNTS)?;
+        let guards = tokio::try_join!(
+            RwLock::new(&self.last, CATALOG.0)?.write().timeout(SOON),
+            Semaphore::new(&self.last, EXPORTS.0, EXPORTS.1)?.acquire(EXPORTS.1).timeout(SOON),
+            lock_all(&accounts).timeout(SOON),
+        );
+        drop(guards.context("a lock is not free although all contenders have stopped")?);
+        _ = self.last.close(SOON).await;
+        Ok(())
+    }
+}
+
+impl Contender {
+    pub(super) async fn run(self, client: Client) -> Result<()> {
+        let contend = async {
+            loop {
+                // All contenders use the same recipe for a while, so that they meet.
+                let round = self.rounds.fetch_add(1, Ordering::Relaxed);
+                match round / 6 % 3 {
+                    0 => self.use_catalog(&client).await?,
+                    1 => self.use_exports(&client).await?,
+                    _ => self.use_accounts(&client).await?,
+                }
+                pause(self.rest).await;
+            }
+        };
+        self.stop.run_until_cancelled(contend).await.unwrap_or(Ok(()))
+    }
+
+    async fn use_catalog(&self, client: &Client) -> Result<()> {
+        let lock = RwLock::new(client, CATALOG.0)?;
+        if rand::random() {
+            let Some(reader) = attempt(lock.read()).await else { return Ok(()) };
+            return self.hold(&reader, &[CATALOG], 1).await;
+        }
+        let Some(writer) = attempt(lock.write()).await else { return Ok(()) };
+        let token = Some(writer.token());
+        if writer.is_held() {
+            let previous = std::mem::replace(&mut self.grants().last_writer, token);
+            ensure!(previous < token, "the writer with token {token:?} was granted after {previous:?}");
+        }
+        self.hold(&writer, &[CATALOG], CATALOG.1).await?;
+        let Some(Ok(reader)) = polled(writer.downgrade(), rand::random_range(0..4)).await else { return Ok(()) };
+        let last = self.grants().last_writer;
+        ensure!(last == token || !reader.is_held(), "the writer {last:?} got in while {token:?} downgraded");
+        self.hold(&reader, &[CATALOG], 1).await
+    }
+
+    async fn use_exports(&self, client: &Client) -> Result<()> {
+        let count = rand::random_range(1..=EXPORTS.1);
+        let Some(permits) = attempt(Semaphore::new(client, EXPORTS.0, EXPORTS.1)?.acquire(count)).await else {
+            return Ok(());
+        };
+        self.hold(&permits, &[EXPORTS], count).await
+    }
+
+    async fn use_accounts(&self, client: &Client) -> Result<()> {
+        let from = rand::random_range(0..3);
+        let pair = [ACCOUNTS[from], ACCOUNTS[(from + rand::random_range(1..3)) % 3]];
+        let request = lock_all(&accounts(client, &pair)?);
+        let Some(guard) = attempt(request).await else { return Ok(()) };
+        self.hold(&guard, &pair, 1).await
+    }
+
+    /// Checks that `units` more of each resource are within its capacity, and keeps the hold for a while.
+    async fn hold(&self, hold: &Hold, resources: &[Resource], units: usize) -> Result<()> {
+        for &resource in resources {
+            let holders = &mut self.grants().holders;
+            holders.retain(|(_, _, holder)| holder.hold().is_held());
+            let in_use: usize = holders.iter().filter(|(of, ..)| *of == resource).map(|(_, units, _)| units).sum();
+            // Checked last: a hold that is over does not come back, so all of these were held at the same time.
+            let is_within = in_use + units <= resource.1 || !hold.is_held();
+            ensure!(is_within, "{} was granted {units} units of {resource:?} with {in_use} in use", hold.path());
+            holders.push((resource, units, hold.fenced()));
+        }
+        pause(self.rest).await;
+        Ok(())
+    }
+
+    fn grants(&self) -> MutexGuard<'_, Grants> {
+        self.grants.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn accounts(client: &Client, resources: &[Resource]) -> quorate_recipes::Result<Vec<Mutex>> {
+    resources.iter().map(|(path, _)| Mutex::new(client, *path)).collect()
+}
+
+/// Waits, tries once, or cancels at a random await point. Errors are expected while the ensemble is unavailable.
+async fn attempt<G: Send + 'static>(request: Lock<G>) -> Option<G> {
+    match rand::random_range(0..4) {
+        0 => request.timeout(Duration::ZERO).await.ok(),
+        1 => polled(request, rand::random_range(0..10)).await?.ok(),
+        _ => request.await.ok(),
+    }
+}
