@@ -30,6 +30,8 @@ pub const ORDERS: &str = "orders";
 pub const OPENSSL: &str = "openssl";
 /// The library that gives a program another clock.
 pub const FAKETIME: &str = "faketime";
+/// A conda environment with nginx.
+pub const NGINX: &str = "nginx";
 /// The server of Prometheus.
 pub const PROMETHEUS: &str = "prometheus";
 

@@ -6,6 +6,7 @@ mod company;
 mod counter;
 mod java;
 mod kazoo;
+mod nginx;
 mod program;
 mod reconfig;
 mod rust_client;

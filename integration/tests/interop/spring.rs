@@ -180,7 +180,7 @@ async fn answers(service: SocketAddr, path: &str, expected: &str) -> Result<()> 
     Ok(())
 }
 
-async fn ask(service: SocketAddr, request: &str) -> Result<String> {
+pub(crate) async fn ask(service: SocketAddr, request: &str) -> Result<String> {
     let mut stream = TcpStream::connect(service).await?;
     let head = format!("{request} HTTP/1.1\r\nHost: {service}\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");
     stream.write_all(head.as_bytes()).await?;

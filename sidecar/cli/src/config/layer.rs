@@ -118,6 +118,34 @@ pub(crate) struct Layer {
     #[arg(long, env = "QUORATE_GATEWAY_TOKEN_FILE", value_parser = path(), value_name = "FILE", help_heading = "Gateway")]
     pub(crate) gateway_token_file: Option<PathBuf>,
 
+    /// Directory of TOML files that each define a service instance for this sidecar to register and health-check
+    #[arg(long, env = "QUORATE_SERVICES_DIR", value_parser = path(), value_name = "DIR", help_heading = "Gateway")]
+    pub(crate) services_dir: Option<PathBuf>,
+
+    /// Networks whose hosts an HTTP caller may have health-checked, in addition to its own address [default: none]
+    #[arg(
+        long,
+        env = "QUORATE_CHECK_NETWORKS",
+        value_delimiter = ',',
+        value_parser = typed::<super::gateway::Network>(),
+        value_name = "CIDR,...",
+        help_heading = "Gateway"
+    )]
+    pub(crate) check_networks: Option<Vec<super::gateway::Network>>,
+
+    /// Remove the instances that this sidecar has registered when it shuts down, instead of leaving them for a restart
+    #[arg(
+        long,
+        env = "QUORATE_DEREGISTER_ON_STOP",
+        value_name = "BOOL",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true",
+        value_parser = bare(BoolishValueParser::new()),
+        help_heading = "Gateway"
+    )]
+    pub(crate) deregister_on_stop: Option<bool>,
+
     /// Listen address for ZooKeeper clients, by convention port 2181 [default: closed]
     #[arg(
         long,
@@ -432,6 +460,9 @@ impl Layer {
             admin_addr: self.admin_addr.or(below.admin_addr),
             http_addr: self.http_addr.or(below.http_addr),
             gateway_token_file: self.gateway_token_file.or(below.gateway_token_file),
+            services_dir: self.services_dir.or(below.services_dir),
+            check_networks: self.check_networks.or(below.check_networks),
+            deregister_on_stop: self.deregister_on_stop.or(below.deregister_on_stop),
             insecure: self.insecure.or(below.insecure),
             connections_per_address: self.connections_per_address.or(below.connections_per_address),
             sessions_per_second: self.sessions_per_second.or(below.sessions_per_second),

@@ -130,6 +130,9 @@ fn settle(layer: Layer) -> Result<(Settings, telemetry::Options), ConfigError> {
         http_addr,
         // Read by `gateway::settle`.
         gateway_token_file: _,
+        services_dir: _,
+        check_networks: _,
+        deregister_on_stop: _,
         insecure,
         connections_per_address,
         sessions_per_second,
