@@ -104,6 +104,8 @@ pub(super) struct Measured {
     pub(super) empty_memory_bytes: Option<Vec<u64>>,
     /// And after a part of it.
     pub(super) memory_bytes: Option<Vec<u64>>,
+    /// For the discovery workload.
+    pub(super) caller: Option<super::workloads::discovery::CallerCost>,
     /// The size of the ensemble over time, for workloads that keep creating nodes.
     pub(super) samples: Vec<Sample>,
 }
@@ -134,6 +136,7 @@ impl Measured {
             used_for: None,
             empty_memory_bytes: None,
             memory_bytes: None,
+            caller: None,
             samples: Vec::new(),
         }
     }

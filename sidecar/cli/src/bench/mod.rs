@@ -41,7 +41,7 @@ use report::Report;
 use target::{Protocol, Target};
 use usage::Servers;
 use workload::{Kind, Mix, Workload};
-use workloads::{churn, failover, fan_out, idle, keyed, lock, memory, stall};
+use workloads::{churn, discovery, failover, fan_out, idle, keyed, lock, memory, stall};
 
 /// Measure the throughput and latency of an ensemble
 ///
@@ -54,6 +54,9 @@ use workloads::{churn, failover, fan_out, idle, keyed, lock, memory, stall};
 ///
 /// keyed1 and keyed64 also run only when named. They lock a new key each time, with 1 and 64 callers, and report the
 /// number of lock nodes and the servers' memory over time.
+///
+/// discovery also runs only when named. It adds instances to a service of --keys instances that every session watches,
+/// and reports the CPU time and memory of each caller.
 ///
 /// A run creates its nodes under /bench and deletes them afterwards, even if it is interrupted.
 #[derive(Args, Debug)]
@@ -96,7 +99,7 @@ pub(super) struct Bench {
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = duration)]
     warm_up: Duration,
 
-    /// Number of rounds of watch1000, watch5000 and failover [default: set by the workload]
+    /// Number of rounds of watch1000, watch5000, discovery and failover [default: set by the workload]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=10_000))]
     rounds: Option<u16>,
 
@@ -306,6 +309,9 @@ impl Bench {
                 let commands = self.commands()?;
                 one(failover::run(target, &plan, self.rounds(rounds), &commands, &mut setter, folder).await)
             }
+            Kind::Discovery { rounds } => {
+                one(discovery::run(target, &plan, self.rounds(rounds), &setter, folder).await)
+            }
             Kind::Memory => one(memory::run(&mut setter, &plan, folder, &live).await),
             Kind::Idle => one(idle::run(target, &plan, folder, &live).await),
             Kind::Loop(mix) => {
@@ -371,6 +377,13 @@ impl Bench {
         let rows = reports.iter().map(Report::row).collect();
         let right = [false, true, true, true, true, true, true, true, true, true, true];
         output::line(&output::table(report::HEAD, right, rows))?;
+        for caller in reports.iter().filter_map(|report| report.measured.caller) {
+            let memory = caller.view_bytes.map_or_else(String::new, |bytes| format!(", {} KiB per view", bytes / 1024));
+            output::line(&format!(
+                "\ndiscovery: {:.0} us of CPU per change and caller{memory}",
+                caller.cpu_us_per_change
+            ))?;
+        }
         let samples: Vec<_> = reports.iter().flat_map(Report::sample_rows).collect();
         if !samples.is_empty() {
             output::line(&format!("\n{}", output::table(report::SAMPLES_HEAD, [false, true, true, true], samples)))?;

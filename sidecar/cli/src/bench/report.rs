@@ -78,7 +78,7 @@ impl Report {
 impl Serialize for Report {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self { workload, folder, plan, measured } = self;
-        let mut fields = serializer.serialize_struct("Report", 28)?;
+        let mut fields = serializer.serialize_struct("Report", 29)?;
         fields.serialize_field("workload", workload)?;
         fields.serialize_field("part", &measured.part.map(|(part, _)| part))?;
         fields.serialize_field("op", &measured.part.map(|(_, op)| op))?;
@@ -101,6 +101,7 @@ impl Serialize for Report {
         fields.serialize_field("server_us_per_op", &self.server_us_per_op())?;
         fields.serialize_field("empty_memory_bytes", &measured.empty_memory_bytes)?;
         fields.serialize_field("memory_bytes", &measured.memory_bytes)?;
+        fields.serialize_field("caller", &measured.caller)?;
         fields.serialize_field("samples", &measured.samples)?;
         fields.serialize_field("usage", &measured.usage)?;
         fields.serialize_field("not_begun", &measured.not_begun)?;

@@ -27,7 +27,7 @@ pub(super) struct Usage {
     pub(super) server_cores: f64,
     /// Resident, of each.
     pub(super) server_memory_bytes: Vec<u64>,
-    generator_cores: f64,
+    pub(super) generator_cores: f64,
     /// CPU used by other processes. Results are unreliable if this is high.
     other_cores: f64,
 }

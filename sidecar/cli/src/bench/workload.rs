@@ -33,6 +33,8 @@ pub(super) enum Kind {
     Churn,
     /// One node that all sessions watch, changed `rounds` times.
     FanOut { rounds: usize },
+    /// A large service that all sessions watch, to which `rounds` instances are added.
+    Discovery { rounds: usize },
     /// Loading nodes.
     Memory,
     /// Keeping sessions.
@@ -71,7 +73,7 @@ const fn stalling(name: &'static str, large: Large, keys: usize) -> Workload {
     Workload { name, kind: Kind::Stall(large), sessions: 2, in_flight: 0, value_size: 0, keys }
 }
 
-pub(super) const ALL: [Workload; 24] = [
+pub(super) const ALL: [Workload; 25] = [
     looping("set-lat", Mix::Set, 1, 1, 256),
     looping("set", Mix::Set, 32, 16, 256),
     looping("create", Mix::Create, 32, 16, 256),
@@ -96,13 +98,17 @@ pub(super) const ALL: [Workload; 24] = [
     stalling("children", Large::Children, 100_000),
     stalling("ephemerals", Large::Ephemerals, 100_000),
     stalling("watches", Large::Watches, 1_000_000),
+    Workload { keys: 5000, ..of_kind("discovery", Kind::Discovery { rounds: 100 }, 50) },
     of_kind("failover", Kind::Failover { rounds: 7 }, 1),
 ];
 
 impl Workload {
     /// Whether it is run where none is named: it is over soon, takes little of the machine and leaves it whole.
     pub(super) fn is_light(&self) -> bool {
-        !matches!(self.kind, Kind::Keyed | Kind::Memory | Kind::Idle | Kind::Stall(_) | Kind::Failover { .. })
+        !matches!(
+            self.kind,
+            Kind::Keyed | Kind::Memory | Kind::Idle | Kind::Stall(_) | Kind::Failover { .. } | Kind::Discovery { .. }
+        )
     }
 
     /// Where its nodes are.

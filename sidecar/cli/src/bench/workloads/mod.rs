@@ -1,6 +1,7 @@
 //! Workloads that are more than one operation after the other.
 
 pub(super) mod churn;
+pub(super) mod discovery;
 pub(super) mod failover;
 pub(super) mod fan_out;
 pub(super) mod idle;
