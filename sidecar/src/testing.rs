@@ -69,7 +69,9 @@ pub enum TestError {
         source: SidecarError,
     },
     /// Timed out waiting for a condition.
-    #[error("timed out after {within:?} waiting for {what}")]
+    #[error(
+        "timed out after {within:?} waiting for {what}; check that a majority of the members is running and connected"
+    )]
     Patience {
         /// The condition that the test kit waited for.
         what: String,
@@ -77,7 +79,7 @@ pub enum TestError {
         within: Duration,
     },
     /// The member is not running or does not exist.
-    #[error("member {member} is not running")]
+    #[error("member {member} is not running; check its id, or start it with `TestEnsemble::restart`")]
     NotRunning {
         /// The id of the member.
         member: u8,

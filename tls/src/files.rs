@@ -104,11 +104,15 @@ impl Password {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, LoadError> {
-    let unreadable = |error: io::Error| LoadError::Read { path: path.into(), reason: error.to_string() };
+    let unreadable = |error: io::Error| LoadError::Read {
+        path: path.into(),
+        reason: format!("{error}; check the path of this TLS file, and that this user may read it"),
+    };
     let mut bytes = Vec::new();
     File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)).map_err(unreadable)?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(unreadable(io::Error::other("the file exceeds the limit of 4 MiB; check the path")));
+        let reason = "the file exceeds the limit of 4 MiB for TLS files; check the path".into();
+        return Err(LoadError::Read { path: path.into(), reason });
     }
     Ok(bytes)
 }

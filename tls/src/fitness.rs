@@ -56,7 +56,7 @@ pub(crate) fn verify_chain(chain: &[Certificate], trust: &Trust, ca: &Path, is_m
             rest.last().unwrap_or(leaf).issuer
         ),
         Err(Error::InvalidCertificate(error)) => format!("a certificate in its chain {}", problem::describe(&error)),
-        Err(other) => other.to_string(),
+        Err(other) => format!("{other}; inspect the chain with `openssl verify`"),
     };
     Err(format!("cannot be verified with {}: {reason}", ca.display()))
 }

@@ -51,23 +51,23 @@ pub struct TlsError {
 }
 
 impl TlsError {
-    /// Describes a failed handshake with the server at `place` (`host:port`). `own` is the client's certificate.
-    pub fn with_server(error: &io::Error, place: &str, own: Option<&Certificate>) -> Self {
+    /// Describes a failed handshake with the server at `address` (`host:port`). `own` is the client's certificate.
+    pub fn with_server(error: &io::Error, address: &str, own: Option<&Certificate>) -> Self {
         match error.get_ref().and_then(|error| error.downcast_ref::<Error>()) {
-            Some(error) => Self::of_server(error, place, own),
+            Some(error) => Self::of_server(error, address, own),
             None if error.kind() == io::ErrorKind::UnexpectedEof => Self::new(
                 Problem::PlainThere,
-                format!("{place} closed the connection during the TLS handshake; if it has no TLS, use http://"),
+                format!("{address} closed the connection during the TLS handshake; if it has no TLS, use http://"),
             ),
             None => Self::new(
                 Problem::Other,
-                format!("TLS handshake with {place} failed: {error}; check the network and the server's log"),
+                format!("TLS handshake with {address} failed: {error}; check the network and the server's log"),
             ),
         }
     }
 
     /// Like [`TlsError::with_server`], for a rustls error.
-    pub fn of_server(error: &Error, place: &str, own: Option<&Certificate>) -> Self {
+    pub fn of_server(error: &Error, address: &str, own: Option<&Certificate>) -> Self {
         match error {
             Error::InvalidCertificate(error) => {
                 let problem = match error {
@@ -79,21 +79,23 @@ impl TlsError {
                     CertificateError::UnknownIssuer | CertificateError::BadSignature => Problem::UnknownIssuer,
                     _ => Problem::Other,
                 };
-                let mut message = format!("the certificate of {place} {}", describe(error));
+                let mut message = format!("the certificate of {address} {}", describe(error));
                 if problem == Problem::UnknownIssuer {
-                    message += &format!(" (`quorate tls show https://{place}` prints the chain)");
+                    message += &format!(" (`quorate tls show https://{address}` prints the chain)");
                 }
                 Self::new(problem, message)
             }
             Error::InvalidMessage(_) => {
-                Self::new(Problem::PlainThere, format!("{place} responded in plaintext; use http://"))
+                Self::new(Problem::PlainThere, format!("{address} responded in plaintext; use http://"))
             }
-            Error::AlertReceived(alert) => Self::of_alert(*alert, place, own),
-            other => Self::new(Problem::Other, format!("TLS handshake with {place} failed: {}", describe_other(other))),
+            Error::AlertReceived(alert) => Self::of_alert(*alert, address, own),
+            other => {
+                Self::new(Problem::Other, format!("TLS handshake with {address} failed: {}", describe_other(other)))
+            }
         }
     }
 
-    fn of_alert(alert: AlertDescription, place: &str, own: Option<&Certificate>) -> Self {
+    fn of_alert(alert: AlertDescription, address: &str, own: Option<&Certificate>) -> Self {
         let reason = match alert {
             AlertDescription::CertificateRequired => None,
             AlertDescription::CertificateExpired => {
@@ -116,25 +118,25 @@ impl TlsError {
                 _ => "see the server's log for the reason",
             }),
             other => {
-                let message = format!("{place} aborted the TLS handshake with alert {other:?}; see the server's log");
+                let message = format!("{address} aborted the TLS handshake with alert {other:?}; see the server's log");
                 return Self::new(Problem::Other, message);
             }
         };
         match own.zip(reason) {
             Some((own, reason)) => Self::new(
                 Problem::Refused,
-                format!("{place} rejected the client certificate ({}): {reason}", own.names()),
+                format!("{address} rejected the client certificate ({}): {reason}", own.names()),
             ),
             None => Self::new(
                 Problem::Wanted,
-                format!("{place} requires a client certificate; configure a certificate and its private key"),
+                format!("{address} requires a client certificate; configure a certificate and its private key"),
             ),
         }
     }
 
     /// The error for a plaintext connection to a server that requires TLS.
-    pub fn tls_there(place: &str) -> Self {
-        Self::new(Problem::TlsThere, format!("{place} requires TLS: use https://"))
+    pub fn tls_there(address: &str) -> Self {
+        Self::new(Problem::TlsThere, format!("{address} requires TLS: use https://"))
     }
 
     fn new(problem: Problem, message: String) -> Self {
@@ -144,7 +146,9 @@ impl TlsError {
 
 /// Describes a failed handshake with a client, for the server's log.
 pub fn refused_caller(error: &io::Error) -> String {
-    let Some(error) = error.get_ref().and_then(|error| error.downcast_ref::<Error>()) else { return error.to_string() };
+    let Some(error) = error.get_ref().and_then(|error| error.downcast_ref::<Error>()) else {
+        return format!("the connection failed during the handshake: {error}; check the network and the client's log");
+    };
     match error {
         Error::NoCertificatesPresented => {
             "the client presented no certificate; configure a certificate and its private key on the client".into()
@@ -249,7 +253,7 @@ fn describe_other(error: &Error) -> String {
             )
         }
         Error::NoApplicationProtocol => "no common application protocol (ALPN); check the port number".into(),
-        other => other.to_string(),
+        other => format!("{other}; check that the other side uses TLS 1.2 or 1.3, and see its log"),
     }
 }
 

@@ -237,9 +237,15 @@ async fn show(ensemble: &Ensemble) -> Result<ExitCode, Failure> {
 async fn edit(ensemble: &Ensemble) -> Result<ExitCode, Failure> {
     let found = ensemble.within(ensemble.admin()?.access()).await??;
     let before = if found.rules.is_empty() { EXAMPLE } else { found.rules.as_str() };
-    let file = tempfile::Builder::new().prefix("quorate-access-").suffix(".toml").tempfile()?;
-    fs::write(file.path(), before)?;
-    let (_, path) = file.keep().map_err(|error| error.error)?;
+    let create = || -> std::io::Result<_> {
+        let file = tempfile::Builder::new().prefix("quorate-access-").suffix(".toml").tempfile()?;
+        fs::write(file.path(), before)?;
+        Ok(file.keep()?.1)
+    };
+    let path = create().map_err(|error| {
+        Failure::new(Exit::Refused, format_args!("failed to write the policy to a temporary file: {error}"))
+            .next("set TMPDIR to a writable directory, or use `quorate access apply`")
+    })?;
     let edited = open_editor(&path).and_then(|()| read(&path));
     let outcome = match edited {
         Ok(text) if text == before => {
@@ -271,11 +277,11 @@ fn open_editor(path: &Path) -> Result<(), Failure> {
         Ok(status) => Err(Failure::new(
             Exit::Refused,
             format_args!(
-                "the editor failed ({status}); the policy is unchanged; \
+                "the editor `{editor}` failed ({status}); the policy is unchanged; \
                  set VISUAL or EDITOR to a working editor, or use `quorate access apply`"
             ),
         )),
-        Err(error) => Err(Failure::new(Exit::Usage, format_args!("failed to start the editor: {error}"))
+        Err(error) => Err(Failure::new(Exit::Usage, format_args!("failed to start the editor `{editor}`: {error}"))
             .next("set EDITOR, or use `quorate access apply`")),
     }
 }

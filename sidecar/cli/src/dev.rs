@@ -85,7 +85,10 @@ impl Dev {
         {
             return Err(Failure::new(
                 Exit::Usage,
-                "--port-base is too high: the observer ports would exceed 65535; choose a lower value",
+                format_args!(
+                    "--port-base {} is too high: the observer ports would exceed 65535; choose a lower value",
+                    self.port_base
+                ),
             ));
         }
         let mut stop = Stop::listen()?;
@@ -177,7 +180,7 @@ impl Pki {
     /// Generates the certificates, unless an earlier run did.
     fn new(root: &Path) -> Result<Self, Failure> {
         // Another terminal may be in another directory.
-        let root = &std::path::absolute(root)?;
+        let root = &std::path::absolute(root).unwrap_or_else(|_| root.to_owned());
         let file = |name| root.join("tls").join(name);
         let pki = Self {
             authority: file("authority.pem"),

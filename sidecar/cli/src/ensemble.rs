@@ -16,7 +16,7 @@ use quorate::{Admin, Client, ClientBuilder, Error, MemberStatus, Tls};
 use quorate_tls::{Certificates, Connector, Own, Sources};
 
 use super::{
-    exit::{Exit, Failure},
+    exit::{self, Exit, Failure},
     output::Format,
     signals::{LEAVING_MAX, Stop},
 };
@@ -155,16 +155,22 @@ impl Ensemble {
         match (&self.tls_cert, &self.tls_key) {
             (None, None) => Ok(tls),
             (Some(certificate), Some(key)) => Ok(tls.certificate(certificate, key)),
-            _ => Err(Failure::new(Exit::Usage, "--tls-cert and --tls-key must be passed together")),
+            (certificate, _) => Err(Failure::new(Exit::Usage, "--tls-cert and --tls-key must be passed together")
+                .next(if certificate.is_some() {
+                    "add --tls-key or QUORATE_TLS_KEY"
+                } else {
+                    "add --tls-cert or QUORATE_TLS_CERT"
+                })),
         }
     }
 
     /// Applies --timeout to a request.
     pub(super) async fn within<T>(&self, answer: impl Future<Output = T>) -> Result<T, Failure> {
-        let late = || Failure::new(Exit::TimedOut, format_args!("request timed out after {:?}", self.timeout));
-        tokio::time::timeout(self.timeout, answer)
-            .await
-            .map_err(|_| late().next("pass a larger --timeout to wait longer"))
+        tokio::time::timeout(self.timeout, answer).await.map_err(|_| {
+            let message =
+                format!("`{}` timed out after {:?} waiting for {}", exit::command(), self.timeout, self.endpoints());
+            Failure::new(Exit::TimedOut, message).next("pass a larger --timeout to wait longer")
+        })
     }
 
     /// A TLS connector for ZooKeeper servers that uses the same certificates.

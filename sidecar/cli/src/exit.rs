@@ -1,6 +1,6 @@
 //! Exit codes, and the error message and next step that a failed command prints on standard error.
 
-use std::{fmt, io, process::ExitCode};
+use std::{fmt, io, process::ExitCode, sync::OnceLock};
 
 use rustix::process::Signal;
 use serde::Serialize;
@@ -24,6 +24,14 @@ Exit codes:
   9  permission denied
   10 corrupt data
   128+N  terminated by signal N";
+
+/// The running command without its arguments, such as `quorate member list`.
+pub(super) static COMMAND: OnceLock<String> = OnceLock::new();
+
+/// The running command, for errors that have no more specific operation to name.
+pub(super) fn command() -> &'static str {
+    COMMAND.get().map_or("quorate", String::as_str)
+}
 
 /// Why a command failed. The variant names are the `name` field of JSON errors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -131,9 +139,19 @@ impl From<io::Error> for Failure {
             io::ErrorKind::BrokenPipe => Self::new(Exit::BrokenPipe, ""),
             _ => Self::new(
                 Exit::Refused,
-                format_args!("failed to write the output: {error}; check the file or device that receives it"),
+                format_args!(
+                    "`{}` failed to write to standard output: {error}; check the file or device that it is redirected to",
+                    command()
+                ),
             ),
         }
+    }
+}
+
+impl From<tokio::task::JoinError> for Failure {
+    fn from(error: tokio::task::JoinError) -> Self {
+        Self::new(Exit::Refused, format_args!("`{}` failed with an internal error: {error}", command()))
+            .next("report this as a bug, with the output above")
     }
 }
 

@@ -8,7 +8,7 @@
 
 use std::{ffi::OsString, num::NonZero, process::ExitCode};
 
-use clap::{Args as _, CommandFactory as _, Parser, Subcommand};
+use clap::{ArgMatches, Args as _, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use tokio::runtime;
 
 mod access;
@@ -123,7 +123,12 @@ Run `quorate --help` for all commands.";
 
 fn main() -> ExitCode {
     let args = move_options_after_command(std::env::args_os().collect());
-    let parsed = match Cli::try_parse_from(&args) {
+    let parse = |matches: ArgMatches| {
+        let subcommands = std::iter::successors(matches.subcommand(), |(_, matches)| matches.subcommand());
+        exit::COMMAND.get_or_init(|| subcommands.fold("quorate".into(), |words, (word, _)| format!("{words} {word}")));
+        Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut Cli::command()))
+    };
+    let parsed = match Cli::command().try_get_matches_from(&args).and_then(parse) {
         Ok(parsed) => parsed,
         Err(error) if error.use_stderr() && serve::wants_json(&args) => {
             return Failure::new(Exit::Usage, error.to_string().trim_end()).report(Format::Json);

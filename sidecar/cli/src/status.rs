@@ -63,7 +63,8 @@ impl Status {
         });
         match unhealthy.collect::<Vec<_>>() {
             unhealthy if unhealthy.is_empty() => Ok(ExitCode::SUCCESS),
-            unhealthy => Err(Failure::new(Exit::NoQuorum, unhealthy.join("; "))),
+            unhealthy => Err(Failure::new(Exit::NoQuorum, unhealthy.join("; "))
+                .next("run `quorate check` for the next step for each problem")),
         }
     }
 }

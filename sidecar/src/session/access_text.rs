@@ -71,7 +71,7 @@ impl Right {
 pub(crate) enum TextError {
     #[error("the access policy has {0} bytes, which exceeds the limit of {TEXT_BYTES_MAX}; merge or remove rules")]
     TooLong(usize),
-    #[error("{0}")]
+    #[error("invalid access policy: {0}")]
     Toml(String),
     #[error("[{rule}]: {reason}")]
     Rule { rule: String, reason: String },

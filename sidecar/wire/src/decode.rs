@@ -8,19 +8,25 @@ use bytes::Bytes;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The frame ends before the record.
-    #[error("truncated frame: a record is incomplete")]
+    #[error(
+        "failed to decode a ZooKeeper message: the frame ends inside a record; check that the sender uses the ZooKeeper protocol"
+    )]
     Truncated,
     /// A negative length other than -1, which means null.
-    #[error("invalid length {0}")]
+    #[error(
+        "failed to decode a ZooKeeper message: a field has the invalid length {0}; check that the sender uses the ZooKeeper protocol"
+    )]
     Length(i32),
     /// Null where a value is needed.
-    #[error("a required value is null")]
+    #[error("failed to decode a ZooKeeper message: a required field is null; set it in the request")]
     Null,
     /// An operation that is unknown, or not allowed where it stands.
-    #[error("operation {0} is unknown or not allowed here")]
+    #[error(
+        "failed to decode a ZooKeeper message: operation {0} is unknown or not allowed here; use the operations of ZooKeeper 3.9"
+    )]
     Operation(i32),
     /// A value outside its set.
-    #[error("invalid {what} {value}")]
+    #[error("failed to decode a ZooKeeper message: invalid {what} {value}; use a value that ZooKeeper 3.9 defines")]
     Value {
         /// What it should have been.
         what: &'static str,

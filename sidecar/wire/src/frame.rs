@@ -9,10 +9,12 @@ pub const FRAME_BYTES_MAX: usize = 0xf_ffff;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// Negative.
-    #[error("invalid frame length {0}")]
+    #[error("failed to read a ZooKeeper frame: invalid length {0}; check the port, and that both sides agree on TLS")]
     Negative(i32),
     /// Beyond the limit.
-    #[error("frame of {bytes} bytes exceeds the limit of {max} bytes")]
+    #[error(
+        "failed to read a ZooKeeper frame: {bytes} bytes exceed the limit of {max}; send less data, or check that both sides agree on TLS"
+    )]
     TooLarge {
         /// What the length says.
         bytes: usize,

@@ -338,7 +338,8 @@ impl Bench {
     fn commands(&self) -> Result<failover::Commands, Failure> {
         match (&self.kill_cmd, &self.restart_cmd) {
             (Some(kill), Some(restart)) => Ok(failover::Commands { kill: kill.clone(), restart: restart.clone() }),
-            _ => Err(Failure::new(Exit::Usage, "the failover workload requires --kill-cmd and --restart-cmd")),
+            _ => Err(Failure::new(Exit::Usage, "the failover workload requires --kill-cmd and --restart-cmd")
+                .next("pass shell commands that kill and restart the leader; see `quorate bench --help`")),
         }
     }
 
@@ -399,7 +400,8 @@ impl Bench {
         if broken.is_empty() {
             return Ok(ExitCode::SUCCESS);
         }
-        Err(Failure::new(Exit::Refused, format_args!("assertion failed: {}", broken.join("; "))))
+        Err(Failure::new(Exit::Refused, format_args!("assertion failed: {}", broken.join("; ")))
+            .next("run `quorate check` to look for slow disks and lagging members, or adjust --assert"))
     }
 }
 
@@ -418,8 +420,8 @@ async fn gather(
     let usage = plan.servers.during(window);
     let mut all = Measured::new();
     while let Some(done) = tasks.join_next().await {
-        all.add(&done.map_err(|panicked| Failure::new(Exit::Refused, panicked))??);
+        all.add(&done??);
     }
-    all.used(usage.await.map_err(|panicked| Failure::new(Exit::Refused, panicked))??, None);
+    all.used(usage.await??, None);
     Ok(all)
 }

@@ -45,6 +45,19 @@ pub(super) struct Done {
     pub(super) outcome: Result<(), String>,
 }
 
+impl Op {
+    /// The operation and its path, for error messages.
+    pub(super) fn describe(&self) -> String {
+        match self {
+            Self::Create { path, .. } => format!("create {path}"),
+            Self::CreateAll { folder, .. } => format!("create the children of {folder}"),
+            Self::Set { path, .. } => format!("set {path}"),
+            Self::Get { path, .. } => format!("get {path}"),
+            Self::Delete { path } => format!("delete {path}"),
+        }
+    }
+}
+
 /// The path of a node that is read and set.
 pub(super) fn key(folder: &str, at: usize) -> String {
     format!("{folder}/k{at:07}")
@@ -72,5 +85,12 @@ pub(super) fn broken(error: impl std::fmt::Display) -> Failure {
             "a benchmark session was lost: {error}; \
              check that the servers are healthy, then run the benchmark again"
         ),
+    )
+}
+
+/// The error for a request that the benchmark cannot continue without.
+pub(super) fn rejected(what: &str, error: impl std::fmt::Display) -> Failure {
+    Failure::new(Exit::Refused, format_args!("the benchmark failed to {what}: {error}")).next(
+        "check that the servers accept this client's requests, and that no other client changes the benchmark nodes",
     )
 }

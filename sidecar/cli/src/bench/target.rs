@@ -160,14 +160,14 @@ impl Session {
 
     /// Does one thing.
     pub(super) async fn call(&mut self, op: Op) -> Result<(), Failure> {
-        self.start(op, 0, Instant::now());
+        self.start(op.clone(), 0, Instant::now());
         let mut done = Vec::new();
         while done.is_empty() {
             self.next(&mut done).await?;
         }
         match done.remove(0).outcome {
             Ok(()) => Ok(()),
-            Err(error) => Err(Failure::new(Exit::Refused, error)),
+            Err(error) => Err(super::op::rejected(&op.describe(), error)),
         }
     }
 

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use super::op::{Done, Op, broken, key};
 use crate::{
-    exit::{Exit, Failure},
+    exit::Failure,
     zookeeper::{Connection, Heard, SECURED},
 };
 
@@ -212,7 +212,9 @@ impl ZookeeperSession {
         while self.connection.unanswered() > 0 {
             match self.hear().map_err(broken)? {
                 Some((_, answer)) if as_it_must(&answer) => {}
-                Some((_, answer)) => return Err(Failure::new(Exit::Refused, unexpected(&answer))),
+                Some((_, answer)) => {
+                    return Err(super::op::rejected("complete a ZooKeeper request", unexpected(&answer)));
+                }
                 None => timeout(WITHIN, self.connection.exchange()).await.map_err(broken)?.map_err(broken)?,
             }
         }
@@ -255,17 +257,17 @@ impl ZookeeperSession {
 /// An answer that is what was asked for.
 fn checked(result: Result<Response, ErrorCode>, bytes: Option<usize>) -> Result<(), String> {
     match (result, bytes) {
-        (Err(code), _) => Err(format!("{code:?}")),
+        (Err(code), _) => Err(format!("the server returned the error {code:?}")),
         (Ok(Response::Data { data, .. }), Some(bytes)) => {
             let came = data.map_or(0, |data| data.len());
             if came == bytes { Ok(()) } else { Err(format!("read {came} bytes of data, expected {bytes}")) }
         }
         (Ok(Response::Multi(results)), None) => {
             let refused = results.iter().find(|result| matches!(result, OpResult::Failed(_)));
-            refused.map_or(Ok(()), |refused| Err(format!("{refused:?}")))
+            refused.map_or(Ok(()), |refused| Err(format!("the server rejected an operation of the multi: {refused:?}")))
         }
         (Ok(_), None) => Ok(()),
-        (Ok(other), Some(_)) => Err(format!("{other:?}")),
+        (Ok(other), Some(_)) => Err(format!("unexpected response: {other:?}")),
     }
 }
 

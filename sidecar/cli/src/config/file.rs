@@ -24,7 +24,7 @@ pub(crate) enum FileError {
         source: io::Error,
     },
     /// It is not valid TOML, or a value has the wrong type.
-    #[error("configuration file {}, line {line}: {message}", path.display())]
+    #[error("configuration file {}, line {line}: {message}; correct that line", path.display())]
     Syntax {
         /// Which file.
         path: PathBuf,

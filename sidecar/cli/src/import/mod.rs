@@ -161,7 +161,9 @@ fn unreachable(error: &Unreachable) -> Failure {
             "wait until it has a quorum; if the quorum is permanently lost, start the most up-to-date server \
              standalone, without server.N lines",
         ),
-        Unreachable::Lost(_) => Failure::new(Exit::Unreachable, error),
+        Unreachable::Lost(_) => {
+            Failure::new(Exit::Unreachable, error).next("check the source servers, then run the import again")
+        }
     }
 }
 

@@ -19,10 +19,10 @@ use tonic::{
 use tracing::warn;
 
 /// To what stands behind `https://`. Connects when it is used, and again after each break.
-pub(super) fn channel(place: &str, certificates: Certificates, timeout: Duration) -> Result<Channel, Error> {
-    let origin = Endpoint::from_shared(format!("https://{place}"))?.uri().clone();
+pub(super) fn channel(address: &str, certificates: Certificates, timeout: Duration) -> Result<Channel, Error> {
+    let origin = Endpoint::from_shared(format!("https://{address}"))?.uri().clone();
     // With `https` tonic would shake hands a second time.
-    let endpoint = Endpoint::from_shared(format!("http://{place}"))?.origin(origin);
+    let endpoint = Endpoint::from_shared(format!("http://{address}"))?.origin(origin);
     let secured = Secured(Arc::new(Connector::new(Arc::new(certificates), &[HTTP2])));
     Ok(endpoint.timeout(timeout).connect_timeout(timeout).connect_with_connector_lazy(secured))
 }
@@ -45,12 +45,12 @@ impl Service<Uri> for Secured {
                 warn!(%error, "failed to reload the trace exporter's certificates; keeping the previous ones");
             }
             let (host, port) = (uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(443));
-            let place = format!("{host}:{port}");
-            let socket = TcpStream::connect(&place).await?;
+            let address = format!("{host}:{port}");
+            let socket = TcpStream::connect(&address).await?;
             socket.set_nodelay(true)?;
             connector.connect(socket, host.trim_matches(['[', ']'])).await.map(TokioIo::new).map_err(|error| {
                 let current = connector.certificates().current();
-                io::Error::other(TlsError::with_server(&error, &place, current.certificate()))
+                io::Error::other(TlsError::with_server(&error, &address, current.certificate()))
             })
         })
     }

@@ -58,7 +58,7 @@ pub(crate) enum TelemetryError {
         source: tonic::transport::Error,
     },
     /// Logging was already initialized in this process.
-    #[error("logging is already initialized: {0}")]
+    #[error("failed to initialize logging: {0}; report this as a bug")]
     Twice(#[from] tracing_subscriber::util::TryInitError),
 }
 

@@ -5,7 +5,6 @@ use std::{fs, path::PathBuf, process::ExitCode, time::Duration};
 use clap::Args;
 use quorate::{Admin, Tls};
 use quorate_tls::{
-    authority::Authority,
     invitation::{Invitation, Invitee},
     look, pem_of,
 };
@@ -72,17 +71,7 @@ pub(crate) struct Join {
 
 impl Invite {
     pub(super) fn run(self) -> Result<ExitCode, Failure> {
-        let text = fs::read(&self.authority).map_err(|error| {
-            Failure::new(
-                Exit::Refused,
-                format_args!(
-                    "cannot read {}: {error}; \
-                     create a CA with `quorate tls init`, or pass its file with --authority",
-                    self.authority.display()
-                ),
-            )
-        })?;
-        let authority = Authority::parse(&self.authority, &text).map_err(|error| Failure::new(Exit::Refused, error))?;
+        let authority = super::read_authority(&self.authority)?;
         let endpoints = Admin::new(&self.endpoint)?.endpoints();
         let addresses =
             endpoints.iter().filter_map(|endpoint| Some(endpoint.split_once("://")?.1.to_owned())).collect();
@@ -93,7 +82,13 @@ impl Invite {
 
 impl Join {
     pub(super) async fn run(self) -> Result<ExitCode, Failure> {
-        let name = file_name(self.invitation.name()).map_err(|reason| Failure::new(Exit::Refused, reason))?;
+        let name = file_name(self.invitation.name()).map_err(|reason| {
+            Failure::new(
+                Exit::Refused,
+                format_args!("invalid name {:?} in the invitation: {reason}", self.invitation.name()),
+            )
+            .next("ask for a new invitation with another name")
+        })?;
         let invitee = Invitee::new().map_err(|error| Failure::new(Exit::Refused, error))?;
         let mut failure =
             Failure::new(Exit::Refused, "the invitation contains no member address; create a new one with --endpoint");

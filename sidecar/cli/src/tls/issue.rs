@@ -1,7 +1,7 @@
 //! `quorate tls issue`: issues a client or server certificate.
 
 use std::{
-    fs, io,
+    io,
     path::{Path, PathBuf},
     process::ExitCode,
     time::Duration,
@@ -62,12 +62,7 @@ impl Issue {
                 format_args!("invalid --host {odd:?}: expected a host name or an IP address"),
             ));
         }
-        let text = fs::read(&self.authority).map_err(|error| {
-            let failure =
-                Failure::new(Exit::Refused, format_args!("cannot read {}: {error}", self.authority.display()));
-            failure.next("create a CA with `quorate tls init`, or pass its file with --authority")
-        })?;
-        let authority = Authority::parse(&self.authority, &text).map_err(|error| Failure::new(Exit::Refused, error))?;
+        let authority = super::read_authority(&self.authority)?;
         let (mut request, mut prefix) = (Request { hosts: self.host, ..request(&self.name, self.days) }, "QUORATE_TLS");
         if self.observer {
             (request.member, prefix) = (Some(MemberId::OBSERVER.0), "QUORATE_SERVE_TLS");

@@ -65,13 +65,22 @@ pub(super) fn make(dir: &Path) -> Result<(), Failure> {
         if until > Some(SystemTime::now() + RENEWED_BEFORE) {
             return Ok(());
         }
-        Authority::parse(&kept, &fs::read(&kept)?).map_err(|error| Failure::new(Exit::Refused, error))?
+        read_authority(&kept)?
     } else {
         init::make(dir, "Quorate dev")?
     };
     // If removal fails, the write below reports it.
     _ = [certificate, key].map(fs::remove_file);
     issue::write_files(&authority, &issue::request("operator", issue::DAYS), dir).map(drop)
+}
+
+/// Reads the CA that `quorate tls init` created.
+fn read_authority(path: &Path) -> Result<Authority, Failure> {
+    let text = fs::read(path).map_err(|error| {
+        Failure::new(Exit::Refused, format_args!("cannot read the CA file {}: {error}", path.display()))
+            .next("create a CA with `quorate tls init`, or pass its file with --authority")
+    })?;
+    Authority::parse(path, &text).map_err(|error| Failure::new(Exit::Refused, error))
 }
 
 /// Who may read a file.
@@ -105,12 +114,15 @@ fn write(path: &Path, text: &str, readers: Readers) -> Result<(), Failure> {
         file.sync_all()
     });
     written.map_err(|error| {
-        let failure = Failure::new(Exit::Refused, format_args!("cannot write {}: {error}", path.display()));
+        let failure = Failure::new(
+            Exit::Refused,
+            format_args!("cannot write the certificate or key file {}: {error}", path.display()),
+        );
         match error.kind() {
             io::ErrorKind::AlreadyExists => {
                 failure.next("existing files are never overwritten; move the file, or pass another --dir")
             }
-            _ => failure,
+            _ => failure.next("pass a writable directory with free space as --dir"),
         }
     })
 }

@@ -66,7 +66,9 @@ fn of_file(path: &str) -> Result<Vec<Certificate>, Failure> {
     let refused = |error: &dyn std::fmt::Display| {
         Failure::new(
             Exit::Refused,
-            format_args!("cannot read {path}: {error}; expected a PEM certificate file or https://HOST:PORT"),
+            format_args!(
+                "cannot read certificates from {path}: {error}; expected a PEM certificate file or https://HOST:PORT"
+            ),
         )
     };
     let text = fs::read(path).map_err(|error| refused(&error))?;

@@ -363,6 +363,6 @@ fn a_source_that_is_none_is_told() {
         let (mut stream, _) = other.accept().unwrap();
         let _ = stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n");
     });
-    unreachable(&format!("zookeeper://{address}/")).refused(4, "frame of 1213486160 bytes");
+    unreachable(&format!("zookeeper://{address}/")).refused(4, "1213486160 bytes exceed the limit");
     answers.join().unwrap();
 }

@@ -111,7 +111,8 @@ pub(super) async fn issue_token(member: &Member, name: String) -> Result<proto::
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
     if name.is_empty() || name.len() > TOKEN_NAME_BYTES_MAX || !name.bytes().all(is_plain) {
         return Err(Status::invalid_argument(format!(
-            "invalid token name: expected 1 to {TOKEN_NAME_BYTES_MAX} letters, digits, dots, dashes or underscores"
+            "cannot issue a token named {:?}: use 1 to {TOKEN_NAME_BYTES_MAX} letters, digits, dots, dashes or underscores",
+            excerpt(&name)
         )));
     }
     let token = format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>()));
@@ -120,7 +121,8 @@ pub(super) async fn issue_token(member: &Member, name: String) -> Result<proto::
     change_tokens(member, |tokens| {
         if tokens.len() >= TOKENS_MAX {
             return Err(Status::resource_exhausted(format!(
-                "the ensemble has reached its limit of {TOKENS_MAX} tokens; revoke unused ones"
+                "cannot issue token {}: the ensemble has reached its limit of {TOKENS_MAX} tokens; revoke unused ones",
+                kept.name
             )));
         }
         tokens.push(kept.clone());
@@ -141,9 +143,12 @@ pub(super) async fn end_tokens(
         ended = tokens.iter().filter(|token| is_meant(token)).count();
         tokens.retain(|token| !is_meant(token));
         if ended == 0 {
-            Err(Status::not_found(
-                "no such token; it may already have been revoked; run `quorate access show` to list the tokens",
-            ))
+            let id = if request.id.is_empty() { String::new() } else { format!(" with ID {:?}", excerpt(&request.id)) };
+            Err(Status::not_found(format!(
+                "cannot revoke token {:?}{id}: it does not exist or was already revoked; run `quorate access show` to \
+                 list the tokens",
+                excerpt(&request.name)
+            )))
         } else {
             Ok(())
         }
@@ -193,8 +198,13 @@ async fn replace(member: &Member, rules: AccessRules, replaces: Zxid) -> Result<
     }
 }
 
+/// The start of a client's text, short enough for a gRPC status.
+fn excerpt(text: &str) -> String {
+    text.chars().take(TOKEN_NAME_BYTES_MAX + 1).collect()
+}
+
 fn overtaken() -> Status {
-    Status::unavailable("the access policy keeps being changed concurrently; retry")
+    Status::unavailable("failed to update the access policy or its tokens: other clients keep changing them; retry")
 }
 
 fn grants(rules: &AccessRules, requester: &[Identity], wish: Wish<'_>) -> bool {

@@ -175,7 +175,9 @@ impl Admin for AdminService {
             .clone();
         let proto::EnrollRequest { claims, public_key } = request.into_inner();
         let enrolling = tokio::task::spawn_blocking(move || security.enroll(&claims, &public_key));
-        let enrolled = enrolling.await.map_err(|error| Status::internal(error.to_string()))?;
+        let enrolled = enrolling.await.map_err(|error| {
+            Status::internal(format!("failed to issue the certificate: {error}; report this as a bug"))
+        })?;
         self.access.enrolled(caller.as_ref(), enrolled.as_ref().ok().map(|(name, _)| name.as_str()));
         let (_, chain) = enrolled.map_err(|error| Status::permission_denied(error.to_string()))?;
         let chain = chain.iter().map(|certificate| certificate.to_vec().into()).collect();

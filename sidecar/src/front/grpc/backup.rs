@@ -66,7 +66,9 @@ async fn read(mut copy: SnapshotCopy) -> Result<Option<(BackupPart, State)>, Sta
         (&mut copy.file).take(PIECE_BYTES as u64).read_to_end(&mut piece)?;
         std::io::Result::Ok((piece, copy))
     });
-    let read = reading.await.map_err(|panicked| Status::internal(panicked.to_string()))?;
+    let read = reading.await.map_err(|panicked| {
+        Status::internal(format!("failed to read the backup snapshot: {panicked}; report this as a bug"))
+    })?;
     let (piece, copy) = read.map_err(|error| {
         Status::internal(format!(
             "failed to read the backup snapshot: {error}; check this member's disk, or use another member"

@@ -22,7 +22,7 @@ pub(super) enum Malformed {
     WatchMode(i32),
     #[error("unknown watch kind {0}; use a kind that this version defines, or upgrade the server")]
     WatchKind(i32),
-    #[error("write request is missing its write number, which starts at 1")]
+    #[error("invalid write request: it has no write number; number the writes of a session from 1")]
     Unnumbered,
 }
 
@@ -242,86 +242,89 @@ fn acl_entry(acl: Acl) -> proto::Acl {
 }
 
 fn refused_reply(refused: Refused, too_large: Option<&TooLarge>) -> proto::RefusedReply {
-    use proto::Refusal as Said;
+    use proto::Refusal as Reason;
 
     let (reason, message) = match refused.reason {
         Refusal::NoNode => (
-            Said::NoNode,
+            Reason::NoNode,
             "the node does not exist, or the parent of the node to create does not exist; \
              check the path, or create the missing node first",
         ),
         Refusal::NodeExists => (
-            Said::NodeExists,
+            Reason::NodeExists,
             "the node already exists; \
              set its data instead, or use another path",
         ),
-        Refusal::BadVersion => (Said::BadVersion, "the node's version does not match; read it again"),
-        Refusal::NotEmpty => (Said::NotEmpty, "the node has children; delete them first"),
+        Refusal::BadVersion => (Reason::BadVersion, "the node's version does not match; read it again"),
+        Refusal::NotEmpty => (Reason::NotEmpty, "the node has children; delete them first"),
         Refusal::NoChildrenForEphemerals => {
-            (Said::NoChildrenForEphemerals, "an ephemeral node cannot have children; use a persistent parent")
+            (Reason::NoChildrenForEphemerals, "an ephemeral node cannot have children; use a persistent parent")
         }
         Refusal::NoAuth => {
-            (Said::NoAuth, "the node's ACL does not grant this permission; authenticate with an identity that has it")
+            (Reason::NoAuth, "the node's ACL does not grant this permission; authenticate with an identity that has it")
         }
-        Refusal::InvalidAcl => {
-            (Said::InvalidAcl, "invalid ACL: it is empty, or has an unknown scheme or a malformed id")
-        }
-        Refusal::BadArguments => {
-            (Said::BadArguments, "invalid argument: malformed path, TTL out of range, or reserved node")
-        }
+        Refusal::InvalidAcl => (
+            Reason::InvalidAcl,
+            "invalid ACL: it is empty, or has an unknown scheme or a malformed id; pass at least one entry, such as world:anyone",
+        ),
+        Refusal::BadArguments => (
+            Reason::BadArguments,
+            "invalid argument: malformed path, TTL out of range, or reserved node; \
+             use an absolute path outside /zookeeper, and a positive TTL only with a TTL mode",
+        ),
         Refusal::QuotaExceeded => (
-            Said::QuotaExceeded,
+            Reason::QuotaExceeded,
             "the write would exceed the quota of an ancestor node; \
              delete data under that node, or raise its quota",
         ),
-        Refusal::SessionExpired => (Said::SessionExpired, "the session has expired or was closed; open a new one"),
+        Refusal::SessionExpired => (Reason::SessionExpired, "the session has expired or was closed; open a new one"),
         Refusal::SessionMoved => (
-            Said::SessionMoved,
+            Reason::SessionMoved,
             "the session has moved to another connection; this stream is stale, \
              so use the newer one",
         ),
         Refusal::WrongPassword => (
-            Said::WrongPassword,
+            Reason::WrongPassword,
             "wrong session password; \
              use the password that was issued for the session, or open a new one",
         ),
-        Refusal::Gap => (Said::Gap, "an earlier write number is missing; send that write first"),
+        Refusal::Gap => (Reason::Gap, "an earlier write number is missing; send that write first"),
         Refusal::LimitExceeded => (
-            Said::LimitExceeded,
+            Reason::LimitExceeded,
             "the request would exceed a limit of the ensemble; \
              see docs/reference/limits.md",
         ),
     };
     let message = match too_large {
-        Some(too_large) if reason == Said::LimitExceeded => too_large.to_string(),
+        Some(too_large) if reason == Reason::LimitExceeded => too_large.to_string(),
         _ => message.into(),
     };
     proto::RefusedReply { reason: reason.into(), message, failed_op: refused.failed_op, passing: Some(false) }
 }
 
 fn declined_reply(declined: Declined) -> proto::RefusedReply {
-    use proto::Refusal as Said;
+    use proto::Refusal as Reason;
 
     let (reason, message) = match declined {
-        Declined::DiskFull => (Said::DiskFull, "the ensemble's disks are nearly full; free up space and retry"),
+        Declined::DiskFull => (Reason::DiskFull, "the ensemble's disks are nearly full; free up space and retry"),
         Declined::ReplyTooLarge => (
-            Said::ReplyTooLarge,
+            Reason::ReplyTooLarge,
             "the response exceeds the frame size limit; list children in pages (ChildrenRequest.from)",
         ),
         Declined::Busy => {
-            (Said::LimitExceeded, "this member has too many responses queued for slow clients; retry later")
+            (Reason::LimitExceeded, "this member has too many responses queued for slow clients; retry later")
         }
         Declined::NoWatch => (
-            Said::NoWatch,
+            Reason::NoWatch,
             "no watch of this kind is set on the path; \
              check the path and the kind",
         ),
         Declined::TooManyWatches => {
-            (Said::LimitExceeded, "the watch limit of this session or member is reached; remove unused watches")
+            (Reason::LimitExceeded, "the watch limit of this session or member is reached; remove unused watches")
         }
         Declined::OnlyReads => unreachable!("gRPC sessions are never read-only"),
         Declined::AuthFailed => (
-            Said::AuthFailed,
+            Reason::AuthFailed,
             "authentication failed; check the scheme and the credential (the identities of one stream are limited to \
              16 KiB)",
         ),

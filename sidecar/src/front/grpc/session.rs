@@ -108,7 +108,11 @@ impl Session for SessionService {
                 Status::invalid_argument("the stream closed before its first frame; send a frame with `attach` first")
             })?;
         let (wanted, requests) = (first.attach, first.requests);
-        let wanted = wanted.ok_or_else(|| Status::invalid_argument("the first frame must carry `attach`"))?;
+        let wanted = wanted.ok_or_else(|| {
+            Status::invalid_argument(
+                "cannot open the session: the first frame has no `attach`; send one before any request",
+            )
+        })?;
         let wanted = attach_request(wanted, requester);
         let attached = match in_process {
             None => self.sessions.attach(wanted).await,

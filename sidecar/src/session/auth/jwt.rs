@@ -66,7 +66,7 @@ pub(super) enum JwtError {
 pub(crate) enum KeysError {
     #[error(transparent)]
     Incomplete(#[from] IncompleteJwt),
-    #[error("cannot read {}: {source}; pass a readable JSON Web Key Set as --jwt-keys", path.display())]
+    #[error("cannot read the JWT signing keys from {}: {source}; pass a readable JSON Web Key Set as --jwt-keys", path.display())]
     Read { path: PathBuf, source: std::io::Error },
     #[error("{} contains no usable JWT signing key; expected a JSON Web Key Set with RS256, ES256 or EdDSA keys", path.display())]
     NoKey { path: PathBuf },

@@ -96,7 +96,7 @@ pub(in crate::bench) async fn run(
     // Watching again is a part of it.
     measured.used_for((rounds * plan.sessions) as u64);
     while let Some(ended) = tasks.join_next().await {
-        ended.map_err(|panicked| Failure::new(Exit::Refused, panicked))??;
+        ended??;
     }
     Ok(measured)
 }
@@ -109,7 +109,7 @@ fn early(ended: Result<Result<(), Failure>, tokio::task::JoinError>) -> Failure 
             "a watching session stopped before the workload finished; \
              check the servers' logs, then run it again",
         ),
-        Err(panicked) => Failure::new(Exit::Refused, panicked),
+        Err(panicked) => panicked.into(),
     }
 }
 

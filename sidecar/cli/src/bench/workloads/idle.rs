@@ -15,7 +15,7 @@ use crate::bench::{
     measure::{Live, Measured, Window},
     target::{CONNECTING_MAX, KEEP_ALIVE_EVERY, Session, Target},
 };
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 
 /// The gRPC client sends five heartbeats per session timeout, so this value matches the ZooKeeper sessions' rate.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(50);
@@ -48,11 +48,11 @@ pub(in crate::bench) async fn run(
     measured.took(began.elapsed());
 
     let window = Window { from: Instant::now(), to: Instant::now() + plan.duration };
-    let usage = plan.servers.during(window).await.map_err(|panicked| Failure::new(Exit::Refused, panicked))??;
+    let usage = plan.servers.during(window).await??;
     measured.used(usage, Some(empty));
     end.cancel();
     while let Some(ended) = held.join_next().await {
-        if let Err(failure) = ended.map_err(|panicked| Failure::new(Exit::Refused, panicked))? {
+        if let Err(failure) = ended? {
             measured.failed(failure);
         }
     }

@@ -206,7 +206,10 @@ impl Stall<'_> {
         let (target, probed, ended) = (self.target.clone(), self.probed.clone(), end.clone());
         let task = tokio::task::spawn_blocking(move || {
             let runtime = runtime::Builder::new_current_thread().enable_all().build();
-            let runtime = runtime.map_err(|error| Failure::new(Exit::Refused, error))?;
+            let runtime = runtime.map_err(|error| {
+                Failure::new(Exit::Refused, format_args!("failed to start the runtime of the probe sessions: {error}"))
+                    .next("check the limit on open files (`ulimit -n`)")
+            })?;
             runtime.block_on(probe(&target, &probed, ready, ended))
         });
         if begun.await.is_err() {
@@ -229,7 +232,7 @@ impl Stall<'_> {
         let memory = self.plan.servers.memory()?;
         drop(end);
         let window = since.elapsed();
-        let both = task.await.map_err(|panicked| Failure::new(Exit::Refused, panicked))??;
+        let both = task.await??;
         for (mut measured, op) in both.into_iter().zip(["get", "set"]) {
             measured.part_of(part, op, memory.clone());
             if let Some(took) = took {
