@@ -40,7 +40,7 @@ pub mod internal {
     /// Backup, restore and recovery.
     pub mod backup {
         pub use crate::ensemble::backup::{
-            BackupError, Begun, Contents, FirstMember, Survivor, check, look, recover, restore, verify,
+            BackupError, Begun, Contents, FirstMember, Source, Survivor, check, look, recover, restore, verify,
         };
     }
 

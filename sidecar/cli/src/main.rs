@@ -27,6 +27,7 @@ mod member;
 mod nodes;
 mod observer;
 mod output;
+mod progress;
 mod ready;
 mod recover;
 #[cfg(test)]

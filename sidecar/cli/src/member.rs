@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
     process::ExitCode,
     time::Duration,
 };
@@ -16,11 +17,12 @@ use super::{
     ensemble::Ensemble,
     exit::{Exit, Failure},
     output::{self, Format},
+    progress::{Progress, Unit},
     signals::Stop,
 };
 
 /// How often the progress of a change is polled.
-const ASKED_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How long failed polls are retried. The member that was polled may itself be the one that is removed.
 const SILENT_MAX: Duration = Duration::from_secs(20);
@@ -253,8 +255,12 @@ impl Change {
                 version = ensemble.within(change).await.map_err(|late| late.next(MAYBE_SUBMITTED))??;
             }
             is_submitted = true;
-            help_to_start(&before, &members);
-            wait(&admin, version, &members, no_wait).await
+            print_start_commands(&before, &members, ensemble.endpoints().to_ascii_lowercase().contains("https://"));
+            let progress = Progress::new("catching up", Unit::Zxids);
+            tokio::select! {
+             seats = progress.during(wait(&admin, version, &members, no_wait)) => seats,
+             never = measure_catch_up(&admin, &members, &progress), if Progress::is_drawn() => match never {},
+            }
         };
         let seats = stop.or(changing).await.inspect_err(|failure| {
             if failure.is_interrupted() {
@@ -320,11 +326,11 @@ async fn cancel(ensemble: &Ensemble) -> Result<ExitCode, Failure> {
 
 /// Waits until the change of `version` has completed, and prints what it is waiting for whenever that changes.
 async fn wait(admin: &Admin, version: u64, members: &Members, only_agreed: bool) -> Result<Seats, Failure> {
-    let (mut told, mut heard) = (String::new(), tokio::time::Instant::now());
+    let (mut printed, mut responded_at) = (String::new(), tokio::time::Instant::now());
     loop {
         match admin.members().await {
             // This member has not applied the change yet.
-            Ok(seats) if seats.version < version => heard = tokio::time::Instant::now(),
+            Ok(seats) if seats.version < version => responded_at = tokio::time::Instant::now(),
             Ok(seats) if only_agreed => return Ok(seats),
             Ok(seats) if wanted(&seats) != *members => {
                 return Err(Failure::new(
@@ -334,7 +340,7 @@ async fn wait(admin: &Admin, version: u64, members: &Members, only_agreed: bool)
                 .next("run `quorate member list` to see the current membership"));
             }
             Ok(seats) => {
-                heard = tokio::time::Instant::now();
+                responded_at = tokio::time::Instant::now();
                 let open = seats.seats.iter().filter(|seat| is_pending(seat));
                 let open = open.map(|seat| {
                     let reason = seat.waits_for.as_deref().unwrap_or_default();
@@ -348,20 +354,34 @@ async fn wait(admin: &Admin, version: u64, members: &Members, only_agreed: bool)
                 if open.is_empty() {
                     return Ok(seats);
                 }
-                if open != told {
+                if open != printed {
                     output::message(format_args!("waiting: {open}"));
-                    told = open;
+                    printed = open;
                 }
             }
             Err(error @ (Error::Unreachable { .. } | Error::Timeout { .. } | Error::Refused { .. }))
-                if heard.elapsed() > SILENT_MAX =>
+                if responded_at.elapsed() > SILENT_MAX =>
             {
                 return Err(Failure::from(error).next(format!("{CONTINUES} (pass another member as --endpoint)")));
             }
             Err(Error::Unreachable { .. } | Error::Timeout { .. } | Error::Refused { .. }) => {}
             Err(error) => return Err(error.into()),
         }
-        tokio::time::sleep(ASKED_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Keeps `progress` at the zxid of the slowest of `members` that is running and has no vote yet.
+async fn measure_catch_up(admin: &Admin, members: &Members, progress: &Progress) -> Infallible {
+    loop {
+        if let Ok(status) = admin.status().await {
+            let learners = status.members.iter().filter(|member| members.contains_key(&member.id) && !member.voter);
+            let running = learners.filter(|member| member.up == Some(true));
+            if let Some(zxid) = running.map(|member| member.zxid.unwrap_or(0)).min() {
+                progress.set(zxid, Some(status.zxid));
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -412,19 +432,25 @@ fn remove(members: &mut Members, seats: &Seats, id: u8) -> Result<(), Failure> {
 }
 
 fn promote(members: &mut Members, seats: &Seats, id: u8) -> Result<(), Failure> {
-    let Some(seat) = seats.seats.iter().find(|seat| seat.id == u32::from(id) && !seat.wanted && !seat.voter) else {
+    let waiting = seats.seats.iter().filter(|seat| seat.id == u32::from(id) && !seat.wanted && !seat.voter);
+    let addresses: Vec<&str> = waiting.map(|seat| seat.peer_address.as_str()).collect();
+    let Some(&address) = addresses.first() else {
         return Err(Failure::new(
             Exit::NotFound,
             format_args!("cannot promote member {id}: it is not waiting to be added"),
         )
         .next("start it with --join; `quorate member list` shows the servers that are waiting"));
     };
-    let address = &seat.peer_address;
+    if addresses.len() > 1 {
+        let message = format!("cannot promote member {id}: several servers are waiting with this ID, at {addresses:?}");
+        return Err(Failure::new(Exit::Refused, message)
+            .next(format!("give each server its own --id, or choose one with `quorate member add {id}=HOST:PORT`")));
+    }
     if address.is_empty() || is_loopback(address) && !members.values().all(|other| is_loopback(other)) {
         let message = format!("cannot promote member {id}: it reports no peer address that other members can reach");
         return Err(Failure::new(Exit::Usage, message).next(format!("run `quorate member add {id}=HOST:PORT` instead")));
     }
-    add(members, MemberId(id), address.clone())
+    add(members, MemberId(id), address.into())
 }
 
 fn no_member(id: u8) -> Failure {
@@ -433,13 +459,22 @@ fn no_member(id: u8) -> Failure {
 }
 
 /// Prints the command that starts each new member.
-fn help_to_start(before: &Members, now: &Members) {
+fn print_start_commands(before: &Members, now: &Members, uses_tls: bool) {
+    // A member with TLS also accepts plaintext from its own host, so an http:// endpoint proves nothing.
+    let (flags, note) = if uses_tls {
+        (" --tls-authority FILE", "if the other members use --tls-cert, --tls-key and --tls-ca, pass those instead")
+    } else {
+        (
+            "",
+            "if the other members use TLS, add --tls-authority, or --tls-cert, --tls-key and --tls-ca; if they use --insecure, add that",
+        )
+    };
     let some_stay = before.keys().any(|id| now.contains_key(id));
     let join: Vec<&str> =
         before.iter().filter(|(id, _)| !some_stay || now.contains_key(id)).map(|(_, at)| at.as_str()).collect();
     for (id, address) in now.iter().filter(|(id, _)| !before.contains_key(id)) {
         output::message(format_args!(
-            "start member {id} with: quorate serve --id {id} --join {} --peer-addr {address} --data-dir DIR",
+            "start member {id} with: quorate serve --id {id} --join {} --peer-addr {address} --data-dir DIR{flags}\n  {note}",
             join.join(",")
         ));
     }

@@ -5,7 +5,11 @@ use std::{
     convert::Infallible,
     fmt::Display,
     io::{self, Write},
-    sync::{Arc, mpsc},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+        mpsc,
+    },
     thread,
     time::Duration,
 };
@@ -16,6 +20,11 @@ use serde::Serialize;
 
 /// How long to wait for a stalled reader of standard error.
 const STDERR_TIMEOUT: Duration = Duration::from_secs(2);
+
+const CLEAR_LINE: &str = "\r\x1b[K";
+
+/// Whether the last line of the terminal shows progress, which the next message must replace.
+static PROGRESS_SHOWN: AtomicBool = AtomicBool::new(false);
 
 /// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -55,7 +64,8 @@ pub(super) fn json_line(value: &impl Serialize) -> io::Result<()> {
 /// Prints a line on standard error. A closed reader is not an error, and a stalled reader blocks the command for at
 /// most [`STDERR_TIMEOUT`].
 pub(super) fn message(text: impl Display) {
-    write_stderr(format!("{text}\n").into());
+    let clear = if PROGRESS_SHOWN.swap(false, Relaxed) { CLEAR_LINE } else { "" };
+    write_stderr(format!("{clear}{text}\n").into());
 }
 
 // Former names, until the code that is being moved uses the new ones.
@@ -64,7 +74,10 @@ pub(super) use message as say;
 
 /// Replaces the progress line on a terminal. Empty text clears it.
 pub(super) fn show(text: impl Display) {
-    write_stderr(format!("\r\x1b[K{text}").into());
+    let text = text.to_string();
+    if PROGRESS_SHOWN.swap(!text.is_empty(), Relaxed) || !text.is_empty() {
+        write_stderr(format!("{CLEAR_LINE}{text}").into());
+    }
 }
 
 fn write_stderr(text: Arc<str>) {

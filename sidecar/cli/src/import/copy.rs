@@ -7,7 +7,6 @@ use quorate_wire::{ErrorCode, GetPath, Request, Response, Stat};
 
 use super::{
     access::{self, Carried},
-    progress::Progress,
     report::{NotCarried, Report},
     zookeeper::{Unreachable, Zookeeper},
 };
@@ -105,7 +104,7 @@ pub(super) async fn copy(
     base: &str,
     options: Options,
     report: &mut Report,
-    progress: &mut Progress,
+    progress: &crate::progress::Progress,
 ) -> Result<Vec<Counter>, CopyError> {
     make_ancestors(ends, base, options, report).await?;
     let mut counters = Vec::new();
@@ -132,7 +131,7 @@ pub(super) async fn copy(
             }
         }
         done.tell(report);
-        progress.at(report.done());
+        progress.set_done(report.done());
     }
 }
 

@@ -10,20 +10,19 @@ use super::{
     ensemble::Ensemble,
     exit::{Exit, Failure},
     output::{self, Format},
+    progress::{Progress, Unit},
 };
 use crate::config::{bare, secret};
 
 mod access;
 mod copy;
 mod counters;
-mod progress;
 mod quotas;
 mod report;
 mod source;
 mod zookeeper;
 
 use copy::{CopyError, Ends, Options};
-use progress::Progress;
 use report::Report;
 use source::Source;
 use zookeeper::{Credential, Unreachable, Zookeeper};
@@ -79,7 +78,7 @@ impl Import {
         let total = self.count().await;
         let imported = self.ensemble.with_client(async |client| self.import(&zookeeper, client, total).await).await;
         zookeeper.close().await;
-        self.tell(&imported?)
+        self.print(&imported?)
     }
 
     async fn connect(&self) -> Result<Zookeeper, Failure> {
@@ -104,17 +103,17 @@ impl Import {
     async fn import(&self, zookeeper: &Zookeeper, client: &Client, total: Option<u64>) -> Result<Report, Failure> {
         let began = Instant::now();
         let mut report = Report { source: self.source.to_string(), dry_run: self.dry_run, ..Report::default() };
-        let mut progress = Progress::new(total);
-        let copied = self.copy(Ends { zookeeper, client }, &mut report, &mut progress).await;
-        progress.end();
+        let progress = Progress::new("importing", Unit::Nodes).logged();
+        progress.set(0, total);
+        let copied = progress.during(self.copy(Ends { zookeeper, client }, &mut report, &progress)).await;
         report.seconds = began.elapsed().as_secs_f64();
         match copied {
             Ok(()) => Ok(report),
-            Err(error) => Err(broken_off(error, &report)),
+            Err(error) => Err(aborted(error, &report)),
         }
     }
 
-    async fn copy(&self, ends: Ends<'_>, report: &mut Report, progress: &mut Progress) -> Result<(), CopyError> {
+    async fn copy(&self, ends: Ends<'_>, report: &mut Report, progress: &Progress) -> Result<(), CopyError> {
         let path = self.source.path.as_str();
         // If the sync is rejected, the first read is too, and that error is reported.
         let _ = ends.zookeeper.ask(Request::Sync { path: Some(path.to_owned().into()) }).await?;
@@ -128,7 +127,7 @@ impl Import {
         Ok(())
     }
 
-    fn tell(&self, report: &Report) -> Result<ExitCode, Failure> {
+    fn print(&self, report: &Report) -> Result<ExitCode, Failure> {
         match self.ensemble.output {
             Format::Json => output::json(report)?,
             Format::Table => output::line(&report.text())?,
@@ -168,7 +167,7 @@ fn unreachable(error: &Unreachable) -> Failure {
 }
 
 /// The error for an import that was aborted.
-fn broken_off(error: CopyError, report: &Report) -> Failure {
+fn aborted(error: CopyError, report: &Report) -> Failure {
     let again = format!("{} nodes were processed; run the import again to resume", report.done());
     match error {
         CopyError::NoSource(_) => Failure::new(Exit::NotFound, error),

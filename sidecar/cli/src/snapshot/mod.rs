@@ -5,6 +5,8 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use quorate_sidecar::internal::backup::BackupError;
 
+mod destination;
+mod input;
 mod restore;
 mod save;
 mod verify;

@@ -16,6 +16,7 @@ use serde::Serialize;
 use crate::{
     exit::Failure,
     output::{self, Format},
+    progress::{Progress, Unit},
     signals::Stop,
 };
 
@@ -30,7 +31,7 @@ use crate::{
 /// then are valid again, and jobs may repeat runs.
 #[derive(Args, Debug)]
 pub(crate) struct Restore {
-    /// Backup file to restore
+    /// Backup file to restore, or `-` for standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
 
@@ -88,7 +89,11 @@ impl Restore {
         let Self { file, data_dir, id, ensemble, output } = self;
         let peers = ensemble.iter().map(|(member, address)| (member, address.to_string())).collect();
         let first = FirstMember { member: MemberId(id), peers };
-        let restoring = async { Ok(backup::restore(&file, &data_dir, &first).await?) };
+        let progress = Progress::new("restoring the backup", Unit::Bytes);
+        let restoring = async {
+            let source = super::input::open(&file, &progress).await?;
+            Ok(progress.during(backup::restore(source, &data_dir, &first)).await?)
+        };
         let begun = Stop::listen()?.or(restoring).await?;
         Begin { id, list: &ensemble, begun: &begun, replaced: None }.show(output)
     }

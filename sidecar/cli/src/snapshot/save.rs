@@ -1,32 +1,34 @@
 //! `quorate snapshot save`: a backup of a running ensemble.
 
 use std::{
-    fs::File,
-    io::{self, Write},
-    path::{Path, PathBuf},
+    io::{self, Read},
+    path::PathBuf,
     process::ExitCode,
 };
 
+use bytes::{Buf as _, Bytes};
 use clap::Args;
-use quorate::{Backup, Error};
-use quorate_sidecar::internal::backup;
+use quorate::Error;
+use quorate_sidecar::internal::backup::{self, Source};
 use serde::Serialize;
-use tempfile::{Builder, NamedTempFile};
+use tokio::sync::mpsc;
 
+use super::destination::{self, Destination};
 use crate::{
     ensemble::Ensemble,
     exit::{Exit, Failure},
     output::{self, Format},
+    progress::{Progress, Unit},
     signals::Stop,
 };
 
-/// Save a backup of the running ensemble to a file
+/// Save a backup of the running ensemble to a file or a pipe
 ///
 /// The backup contains every write that was acknowledged before the command started, regardless of ACLs, so protect it
 /// like the members' data directories. Requires operator permissions.
 #[derive(Args, Debug)]
 pub(crate) struct Save {
-    /// File to write the backup to
+    /// File or named pipe to write the backup to, or `-` for standard output
     #[arg(value_name = "FILE")]
     file: PathBuf,
 
@@ -39,8 +41,8 @@ pub(crate) struct Save {
 }
 
 #[derive(Serialize)]
-struct SaveOutput<'a> {
-    file: &'a Path,
+struct SaveOutput {
+    file: String,
     zxid: u64,
     bytes: u64,
 }
@@ -48,43 +50,55 @@ struct SaveOutput<'a> {
 impl Save {
     pub(super) async fn run(self) -> Result<ExitCode, Failure> {
         let mut stop = Stop::listen()?;
-        let (zxid, bytes) = stop.or(self.save()).await?;
-        let file = &self.file;
-        match self.ensemble.output {
-            Format::Json => output::json(&SaveOutput { file, zxid, bytes })?,
-            Format::Table => output::line(&format!("{}: zxid {zxid}, {bytes} bytes, verified", file.display()))?,
+        // Fail before a member starts to produce the backup.
+        let destination = stop.or(Destination::open(&self.file, self.force)).await?;
+        let is_standard_output = destination.is_standard_output();
+        let progress = Progress::new("saving the backup", Unit::Bytes);
+        let (zxid, bytes) = stop.or(progress.during(self.save(destination, &progress))).await?;
+
+        let (file, name) = (&self.file, destination::name(&self.file));
+        let summary = match self.ensemble.output {
+            Format::Json => {
+                serde_json::to_string_pretty(&SaveOutput { file: file.to_string_lossy().into(), zxid, bytes })
+                    .expect("strings and numbers always serialize")
+            }
+            Format::Table => format!("{name}: zxid {zxid}, {bytes} bytes, verified"),
+        };
+        if is_standard_output {
+            output::message(summary);
+        } else {
+            output::line(&summary)?;
         }
         Ok(ExitCode::SUCCESS)
     }
 
-    /// Leaves no file behind if it is cancelled.
-    async fn save(&self) -> Result<(u64, u64), Failure> {
-        // Fail before a member starts to produce the backup.
-        if !self.force && self.file.symlink_metadata().is_ok() {
-            return Err(self.exists());
-        }
-        // The file is readable only by its owner.
-        let partial = Builder::new().prefix(".quorate-").suffix(".part").tempfile_in(self.dir());
-        let mut partial = partial.map_err(|error| self.not_written(&error))?;
+    /// Verifies the checksums while the backup is written, and returns its zxid and size.
+    async fn save(&self, mut destination: Destination, progress: &Progress) -> Result<(u64, u64), Failure> {
         let admin = self.ensemble.admin()?;
         self.ensemble.within(admin.status()).await??;
+        progress.set(0, None);
         let mut backup = match admin.backup().await {
             Ok(backup) => backup,
             Err(error) => return Err(self.explain(error).await),
         };
-        self.receive(&mut backup, &mut partial).await?;
-        let written = partial.path().to_owned();
-        let checked = tokio::task::spawn_blocking(move || backup::check(&written)).await;
-        checked.map_err(|panicked| Failure::new(Exit::Refused, panicked))??;
-        self.publish(partial)?;
-        Ok((backup.zxid(), backup.bytes()))
-    }
-
-    async fn receive(&self, backup: &mut Backup, partial: &mut NamedTempFile) -> Result<(), Failure> {
-        while let Some(piece) = backup.next().await? {
-            partial.write_all(&piece).map_err(|error| self.not_written(&error))?;
+        let (to_check, receiver) = mpsc::channel(1);
+        let chunks =
+            Source::Stream("the downloaded backup".into(), Box::new(Chunks { receiver, current: Bytes::new() }));
+        let checked = tokio::task::spawn_blocking(|| backup::check(chunks));
+        let mut written = 0;
+        while let Some(chunk) = backup.next().await? {
+            if to_check.send(chunk.clone()).await.is_err() {
+                // The check has failed.
+                break;
+            }
+            destination.write(&chunk).await?;
+            written += chunk.len() as u64;
+            progress.set(written, Some(backup.bytes()));
         }
-        partial.as_file().sync_all().map_err(|error| self.not_written(&error))
+        drop(to_check);
+        checked.await??;
+        destination.finish().await?;
+        Ok((backup.zxid(), backup.bytes()))
     }
 
     /// A reachable member may have no quorum, or be too old to support backups.
@@ -105,33 +119,20 @@ impl Save {
         }
         error.into()
     }
+}
 
-    fn publish(&self, partial: NamedTempFile) -> Result<(), Failure> {
-        let published = if self.force { partial.persist(&self.file) } else { partial.persist_noclobber(&self.file) };
-        let synced = published.map_err(|failed| failed.error).and_then(|_file| File::open(self.dir())?.sync_all());
-        synced.map_err(|error| match error.kind() {
-            io::ErrorKind::AlreadyExists => self.exists(),
-            _ => self.not_written(&error),
-        })
-    }
+/// Reads the chunks of a backup from a channel. Blocks.
+struct Chunks {
+    receiver: mpsc::Receiver<Bytes>,
+    current: Bytes,
+}
 
-    fn dir(&self) -> &Path {
-        self.file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
-    }
-
-    fn exists(&self) -> Failure {
-        Failure::new(Exit::Refused, format_args!("cannot save the backup: {} already exists", self.file.display()))
-            .next("pass --force to overwrite it")
-    }
-
-    fn not_written(&self, error: &io::Error) -> Failure {
-        Failure::new(
-            Exit::Refused,
-            format_args!(
-                "cannot write the backup to {}: {error}; \
-                 check that its directory exists, is writable and has free space",
-                self.file.display()
-            ),
-        )
+impl Read for Chunks {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.current.is_empty() {
+            let Some(next) = self.receiver.blocking_recv() else { return Ok(0) };
+            self.current = next;
+        }
+        (&mut self.current).reader().read(buffer)
     }
 }

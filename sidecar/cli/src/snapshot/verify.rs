@@ -13,12 +13,13 @@ use serde::Serialize;
 use crate::{
     exit::Failure,
     output::{self, Format},
+    progress::{Progress, Unit},
 };
 
 /// Verify the integrity of a backup and show a summary of its contents
 #[derive(Args, Debug)]
 pub(crate) struct Verify {
-    /// Backup file to verify
+    /// Backup file to verify, or `-` for standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
 
@@ -61,7 +62,9 @@ impl Stored {
 
 impl Verify {
     pub(super) async fn run(self) -> Result<ExitCode, Failure> {
-        let stored = Stored::from(backup::verify(&self.file).await?);
+        let progress = Progress::new("verifying the backup", Unit::Bytes);
+        let source = super::input::open(&self.file, &progress).await?;
+        let stored = Stored::from(progress.during(backup::verify(source)).await?);
         match self.output {
             Format::Json => output::json(&stored)?,
             Format::Table => output::line(&stored.lines())?,

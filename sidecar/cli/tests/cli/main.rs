@@ -1,5 +1,6 @@
 //! The command line. One program, so that it is linked once and its tests wait side by side.
 
+mod backups;
 mod bench;
 mod http;
 mod import;

@@ -207,6 +207,37 @@ impl Drop for Running {
     }
 }
 
+/// A pseudo-terminal of which only the master is open. What a command writes to it is echoed back.
+#[cfg(target_os = "linux")]
+pub(crate) struct Terminal {
+    master: std::fs::File,
+    echoed: mpsc::Receiver<u8>,
+}
+
+#[cfg(target_os = "linux")]
+impl Terminal {
+    pub(crate) fn open() -> Self {
+        let master = std::fs::File::options().read(true).write(true).open("/dev/ptmx").unwrap();
+        let (input, (sender, echoed)) = (BufReader::new(master.try_clone().unwrap()), mpsc::channel());
+        std::thread::spawn(move || input.bytes().map_while(Result::ok).try_for_each(|byte| sender.send(byte)));
+        Self { master, echoed }
+    }
+
+    pub(crate) fn stdio(&self) -> Stdio {
+        self.master.try_clone().unwrap().into()
+    }
+
+    #[track_caller]
+    pub(crate) fn wait_for(&mut self, text: &str) {
+        let (deadline, mut seen) = (Instant::now() + WITHIN, String::new());
+        while !seen.ends_with(text) {
+            let byte = self.echoed.recv_timeout(deadline.saturating_duration_since(Instant::now()));
+            assert!(byte.is_ok() && Instant::now() < deadline, "the terminal never showed `{text}`: {seen:?}");
+            seen.extend(byte.map(char::from));
+        }
+    }
+}
+
 /// Waits until `check` finds something.
 #[track_caller]
 pub(crate) fn eventually<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {

@@ -1,34 +1,66 @@
-//! A snapshot file that lies anywhere.
+//! Reads a backup from a file or a stream.
 
-use std::path::Path;
+use std::{
+    io::Read,
+    path::{Path, PathBuf},
+};
 
 use quorate_tree::{Limits, Tree, TreeLoader};
+use tokio::task::spawn_blocking;
 
 use super::BackupError;
 use crate::{
-    ensemble::{error::SnapshotStoreError, store::snapshots::SnapshotPoint},
+    ensemble::{
+        error::{EnsembleError, SnapshotStoreError},
+        store::snapshots::SnapshotPoint,
+    },
     storage::SnapshotReader,
 };
 
-/// Reads all of it, and compares its checksums.
-pub(super) fn check(file: &Path) -> Result<(), BackupError> {
-    let mut reader = SnapshotReader::open_file(file).map_err(SnapshotStoreError::from)?;
+/// Where a backup is read from.
+pub enum Source {
+    /// A regular file.
+    File(PathBuf),
+    /// A stream, such as a pipe, and its name for error messages.
+    Stream(PathBuf, Box<dyn Read + Send + Sync>),
+}
+
+impl<P: AsRef<Path> + ?Sized> From<&P> for Source {
+    fn from(path: &P) -> Self {
+        Self::File(path.as_ref().into())
+    }
+}
+
+impl Source {
+    fn open(self) -> Result<SnapshotReader, SnapshotStoreError> {
+        Ok(match self {
+            Self::File(path) => SnapshotReader::open_file(&path)?,
+            Self::Stream(name, input) => SnapshotReader::from_stream(&name, input)?,
+        })
+    }
+}
+
+/// Reads the whole backup and verifies its checksums. Blocks.
+pub(super) fn check(source: Source) -> Result<(), BackupError> {
+    let mut reader = source.open()?;
     while reader.next_chunk().map_err(SnapshotStoreError::from)?.is_some() {}
     Ok(())
 }
 
-/// Makes a tree of it. Blocks on the disk between its pauses, so that it can be cancelled.
-pub(super) async fn load(file: &Path) -> Result<Tree, BackupError> {
-    load_from(SnapshotReader::open_file(file).map_err(SnapshotStoreError::from)?).await
+/// Loads the backup into a tree. Reads run on blocking threads, so that a stalled pipe cannot delay cancellation.
+pub(super) async fn load(source: Source) -> Result<Tree, BackupError> {
+    load_from(spawn_blocking(|| source.open()).await.map_err(EnsembleError::from)??).await
 }
 
-/// The same of one that is open.
+/// Like [`load`], for a snapshot that is already open.
 pub(super) async fn load_from(mut reader: SnapshotReader) -> Result<Tree, BackupError> {
     let point = SnapshotPoint::read(&reader)?;
     let mut loader = TreeLoader::new(Limits::DEFAULT);
-    while let Some(part) = reader.next_chunk().map_err(SnapshotStoreError::from)? {
+    loop {
+        let part;
+        (part, reader) = spawn_blocking(move || (reader.next_chunk(), reader)).await.map_err(EnsembleError::from)?;
+        let Some(part) = part.map_err(SnapshotStoreError::from)? else { break };
         loader.add(&part).map_err(SnapshotStoreError::from)?;
-        tokio::task::yield_now().await;
     }
     let tree = loader.finish().map_err(SnapshotStoreError::from)?;
     point.check(&tree)?;

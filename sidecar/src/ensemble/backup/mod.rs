@@ -12,6 +12,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+pub use file::Source;
 use quorate_tree::{MemberId, Tree};
 
 use super::{
@@ -121,28 +122,28 @@ impl From<DataDirError> for BackupError {
 }
 
 /// Checks that a snapshot file is as a member wrote it, without making a tree of it. Blocks on the disk.
-pub fn check(file: &Path) -> Result<(), BackupError> {
-    file::check(file)
+pub fn check(source: impl Into<Source>) -> Result<(), BackupError> {
+    file::check(source.into())
 }
 
 /// Reads all of a snapshot file.
 ///
 /// # Cancel safety
 /// Changes nothing.
-pub async fn verify(file: &Path) -> Result<Contents, BackupError> {
-    Ok(Contents::of(&file::load(file).await?))
+pub async fn verify(source: impl Into<Source>) -> Result<Contents, BackupError> {
+    Ok(Contents::of(&file::load(source.into()).await?))
 }
 
 /// Makes the data directory with which the first member of a new ensemble begins with a backup. The directory must be empty.
 ///
 /// # Cancel safety
 /// Leaves an empty directory.
-pub async fn restore(file: &Path, data_dir: &Path, first: &FirstMember) -> Result<Begun, BackupError> {
+pub async fn restore(source: impl Into<Source>, data_dir: &Path, first: &FirstMember) -> Result<Begun, BackupError> {
     const COMMAND: &str = "quorate snapshot restore";
     first.check()?;
     // Before the file is read, which may take long.
     let dir = NewDir::begin(data_dir, COMMAND)?;
-    let tree = file::load(file).await?;
+    let tree = file::load(source.into()).await?;
     beginning::begin(dir, tree, first).await
 }
 

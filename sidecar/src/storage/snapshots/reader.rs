@@ -1,9 +1,12 @@
-//! Reads one snapshot, chunk by chunk, and checks each.
+//! Reads one snapshot sequentially, from a file or a pipe, and verifies each chunk.
 
 use std::{
+    fmt,
     fs::File,
-    io::{BufReader, Read, Seek, SeekFrom},
+    io::{self, BufReader, Read},
+    os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use bytes::{Bytes, BytesMut};
@@ -14,20 +17,18 @@ use super::{
     io_error,
 };
 
-/// Enough for heads: chunks, which are larger, go past it.
+/// Enough for headers. Chunks are larger and bypass the buffer.
 const BUFFER_BYTES: usize = 4 << 10;
 
-/// An open snapshot whose head and end are in order.
-#[derive(Debug)]
+/// An open snapshot with a valid header.
 pub(crate) struct SnapshotReader {
     path: PathBuf,
-    file: BufReader<File>,
+    input: BufReader<Box<dyn Read + Send + Sync>>,
     info: SnapshotInfo,
-    /// What the file says it has.
-    end: End,
-    /// What has been read.
+    /// The totals of the chunks that have been read, which the trailer must match.
     read: End,
-    /// Where chunks are read to: its memory is used again once nobody holds the chunk before.
+    is_finished: bool,
+    /// The buffer for chunks. Its memory is reused once the previous chunk is dropped.
     chunk: BytesMut,
 }
 
@@ -37,86 +38,108 @@ impl SnapshotReader {
         if reader.info.id == id { Ok(reader) } else { Err(reader.damaged("the header does not match the file name")) }
     }
 
-    /// Opens a snapshot that may have any name.
+    /// Opens a snapshot file with any name. Also checks its trailer, so that truncation is detected immediately.
     pub(crate) fn open_file(path: &Path) -> Result<Self, SnapshotError> {
-        let file = File::open(path).map_err(io_error("opening", path))?;
+        let file = Arc::new(File::open(path).map_err(io_error("opening", path))?);
         let length = file.metadata().map_err(io_error("opening", path))?.len();
-        let info = SnapshotInfo { id: EntryId { index: 0, term: 0 }, meta: Bytes::new(), bytes: 0 };
-        let file = BufReader::with_capacity(BUFFER_BYTES, file);
-        let (end, read) = (End::default(), End::default());
-        let mut reader = Self { path: path.to_owned(), file, info, end, read, chunk: BytesMut::new() };
-        reader.check_head_and_end(length)?;
+        let mut reader = Self::from_stream(path, Box::new(file.clone()))?;
+        // The header has been read, and is longer than a trailer.
+        let mut end = [0; END_BYTES];
+        file.read_exact_at(&mut end, length.saturating_sub(END_BYTES as u64)).map_err(io_error("reading", path))?;
+        let end = End::decode(&end).filter(|end| end.file_bytes(reader.info.meta.len() as u32) == Some(length));
+        reader.info.bytes =
+            end.ok_or_else(|| reader.damaged("the trailer is missing or does not match the file size"))?.bytes;
         Ok(reader)
     }
 
-    /// Leaves the file at its first chunk.
-    fn check_head_and_end(&mut self, length: u64) -> Result<(), SnapshotError> {
-        if length < (HEAD_BYTES + 4 + END_BYTES) as u64 {
-            return Err(self.damaged("the file is truncated"));
-        }
-        let head = Head::decode(&self.take()?).map_err(|error| match error {
-            HeadError::UnknownFormat(found) => SnapshotError::UnknownFormat { file: self.path.clone(), found },
-            HeadError::Damaged => self.damaged("header checksum mismatch"),
+    /// Reads the header from `input`, which errors refer to as `name`. The size in [`Self::info`] is unknown and 0.
+    pub(crate) fn from_stream(name: &Path, input: Box<dyn Read + Send + Sync>) -> Result<Self, SnapshotError> {
+        let mut reader = Self {
+            path: name.to_owned(),
+            input: BufReader::with_capacity(BUFFER_BYTES, input),
+            info: SnapshotInfo { id: EntryId { index: 0, term: 0 }, meta: Bytes::new(), bytes: 0 },
+            read: End::default(),
+            is_finished: false,
+            chunk: BytesMut::new(),
+        };
+        let head = Head::decode(&reader.take::<HEAD_BYTES>()?).map_err(|error| match error {
+            HeadError::UnknownFormat(found) => SnapshotError::UnknownFormat { file: name.to_owned(), found },
+            HeadError::Damaged => reader.damaged("the header is invalid, or the file is compressed or encrypted"),
         })?;
-        self.file.seek(SeekFrom::End(-(END_BYTES as i64))).map_err(io_error("reading", &self.path))?;
-        let end = End::decode(&self.take()?);
-        let whole = end.filter(|end| end.file_bytes(head.meta_bytes) == Some(length));
-        self.end = whole.ok_or_else(|| self.damaged("the trailer is missing or does not match the file size"))?;
-        self.file.seek(SeekFrom::Start(HEAD_BYTES as u64)).map_err(io_error("reading", &self.path))?;
-        let meta = self.take_bytes(head.meta_bytes as usize)?;
-        if u32::from_le_bytes(self.take()?) != crc32fast::hash(&meta) {
-            return Err(self.damaged("metadata checksum mismatch"));
+        // The buffer grows with the input, because the length is untrusted.
+        let mut meta = Vec::new();
+        (&mut reader.input).take(head.meta_bytes.into()).read_to_end(&mut meta).map_err(io_error("reading", name))?;
+        if u32::from_le_bytes(reader.take()?) != crc32fast::hash(&meta) {
+            return Err(reader.damaged("metadata checksum mismatch"));
         }
-        self.info.id = head.id;
-        self.info.meta = meta.into();
-        self.info.bytes = self.end.bytes;
-        Ok(())
+        (reader.info.id, reader.info.meta) = (head.id, meta.into());
+        Ok(reader)
     }
 
     pub(crate) fn info(&self) -> &SnapshotInfo {
         &self.info
     }
 
-    /// The next chunk as it was written, or `None` once all were given.
+    /// Returns the next chunk, or `None` once the trailer has confirmed that all were read.
     pub(crate) fn next_chunk(&mut self) -> Result<Option<Bytes>, SnapshotError> {
-        if self.read == self.end {
+        if self.is_finished {
             return Ok(None);
         }
-        let head = ChunkHead::decode(&self.take::<CHUNK_HEAD_BYTES>()?);
-        let left = self.end.bytes - self.read.bytes;
-        // Before the allocation: the length has not been checked yet.
-        if head.bytes == 0 || head.bytes as usize > CHUNK_BYTES_MAX || u64::from(head.bytes) > left {
+        let encoded = self.take::<CHUNK_HEAD_BYTES>()?;
+        let head = ChunkHead::decode(&encoded);
+        if head.bytes == 0 {
+            return self.finish(encoded).map(|()| None);
+        }
+        if head.bytes as usize > CHUNK_BYTES_MAX {
             return Err(
                 self.damaged(&format!("chunk {} has an invalid length of {} bytes", self.read.chunks, head.bytes))
             );
         }
         self.chunk.resize(head.bytes as usize, 0);
-        self.file.read_exact(&mut self.chunk).map_err(io_error("reading", &self.path))?;
+        self.input.read_exact(&mut self.chunk).map_err(|error| self.unreadable(error))?;
         let chunk = self.chunk.split().freeze();
         if head != ChunkHead::of(self.read.chunks, &chunk) {
             return Err(self.damaged(&format!("checksum mismatch in chunk {}", self.read.chunks)));
         }
         self.read.chunks += 1;
         self.read.bytes += u64::from(head.bytes);
-        if (self.read.chunks == self.end.chunks) != (self.read.bytes == self.end.bytes) {
-            return Err(self.damaged("the number of chunks does not match the trailer"));
-        }
         Ok(Some(chunk))
+    }
+
+    /// Checks the trailer, of which `start` has been read, and that nothing follows it.
+    fn finish(&mut self, start: [u8; CHUNK_HEAD_BYTES]) -> Result<(), SnapshotError> {
+        let mut rest = start.to_vec();
+        let limit = (END_BYTES - CHUNK_HEAD_BYTES + 1) as u64;
+        (&mut self.input).take(limit).read_to_end(&mut rest).map_err(io_error("reading", &self.path))?;
+        if rest != self.read.encode() {
+            return Err(
+                self.damaged("the trailer is truncated, does not match the chunks, or is followed by more data")
+            );
+        }
+        self.is_finished = true;
+        Ok(())
     }
 
     fn take<const N: usize>(&mut self) -> Result<[u8; N], SnapshotError> {
         let mut bytes = [0; N];
-        self.file.read_exact(&mut bytes).map_err(io_error("reading", &self.path))?;
+        self.input.read_exact(&mut bytes).map_err(|error| self.unreadable(error))?;
         Ok(bytes)
     }
 
-    fn take_bytes(&mut self, count: usize) -> Result<Vec<u8>, SnapshotError> {
-        let mut bytes = vec![0; count];
-        self.file.read_exact(&mut bytes).map_err(io_error("reading", &self.path))?;
-        Ok(bytes)
+    fn unreadable(&self, error: io::Error) -> SnapshotError {
+        match error.kind() {
+            io::ErrorKind::UnexpectedEof => self.damaged("the file is truncated"),
+            _ => io_error("reading", &self.path)(error),
+        }
     }
 
     fn damaged(&self, what: &str) -> SnapshotError {
         SnapshotError::Damaged { file: self.path.clone(), what: what.to_owned() }
+    }
+}
+
+impl fmt::Debug for SnapshotReader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SnapshotReader").field("path", &self.path).field("info", &self.info).finish_non_exhaustive()
     }
 }

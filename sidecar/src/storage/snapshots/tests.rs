@@ -145,6 +145,29 @@ fn every_flipped_bit_and_every_cut_is_found() {
 }
 
 #[test]
+fn every_flipped_bit_every_cut_and_trailing_data_are_found_in_a_stream() {
+    let dir = tempfile::tempdir().unwrap();
+    let snapshots = open(dir.path());
+    write(&snapshots, id(2, 70));
+    let bytes = fs::read(snapshots.path(id(2, 70))).unwrap();
+    let read = |bytes: Vec<u8>| {
+        let mut reader = SnapshotReader::from_stream("pipe".as_ref(), Box::new(std::io::Cursor::new(bytes)))?;
+        std::iter::from_fn(|| reader.next_chunk().transpose()).collect::<Result<Vec<_>, _>>()
+    };
+
+    assert_eq!(read(bytes.clone()).unwrap(), CHUNKS);
+    for bit in 0..bytes.len() * 8 {
+        let mut flipped = bytes.clone();
+        flipped[bit / 8] ^= 1 << (bit % 8);
+        assert!(read(flipped).is_err(), "bit {bit}");
+    }
+    for len in 0..bytes.len() {
+        assert!(matches!(read(bytes[..len].into()), Err(SnapshotError::Damaged { .. })), "cut at {len}");
+    }
+    assert!(read([&bytes[..], &[0]].concat()).is_err());
+}
+
+#[test]
 fn damaged_newest_leaves_the_older_one_to_the_caller() {
     let dir = tempfile::tempdir().unwrap();
     let snapshots = open(dir.path());

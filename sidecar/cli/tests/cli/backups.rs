@@ -1,0 +1,169 @@
+//! `quorate snapshot` with pipes, devices, terminals and signals.
+
+use std::{
+    fs,
+    io::{self, Read as _, Write as _},
+    os::unix::fs::FileTypeExt as _,
+    process::Command,
+};
+
+use quorate::Client;
+use quorate_sidecar::testing::TestEnsemble;
+use rustix::process::Signal;
+use tempfile::TempDir;
+use tokio::runtime::Runtime;
+
+use crate::process::{eventually, quorate, run, start, start_unread};
+
+/// A member with more data than a pipe can buffer, and a directory to work in.
+struct Setup {
+    ensemble: TestEnsemble,
+    dir: TempDir,
+}
+
+impl Setup {
+    fn new() -> Self {
+        let ensemble = Runtime::new().unwrap().block_on(async {
+            // The digest of super:secret.
+            let builder = TestEnsemble::builder()
+                .members(1)
+                .settings(|config| config.super_digest = "super:lK75jTNcA+U9vtVEw5vB51mj/w4=".parse().ok());
+            let ensemble = builder.start().await.unwrap();
+            let client = Client::builder(ensemble.endpoints()).connect().await.unwrap();
+            client.create("/large").data(vec![7u8; 900_000]).await.unwrap();
+            ensemble
+        });
+        Self { ensemble, dir: tempfile::tempdir().unwrap() }
+    }
+
+    fn snapshot(&self, line: &str) -> Command {
+        let mut command = quorate(["snapshot"].into_iter().chain(line.split(' ')));
+        command
+            .current_dir(self.dir.path())
+            .env("QUORATE_ENDPOINT", self.ensemble.endpoint(1))
+            .env("QUORATE_AUTH", "super:secret");
+        command
+    }
+
+    fn backup(&self) -> Vec<u8> {
+        let saved = self.snapshot("save -").output().unwrap();
+        assert!(saved.status.success(), "{}", String::from_utf8_lossy(&saved.stderr));
+        saved.stdout
+    }
+
+    fn files(&self, dir: &str) -> Vec<String> {
+        let entries = fs::read_dir(self.dir.path().join(dir)).into_iter().flatten();
+        entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).filter(|name| name != "lock").collect()
+    }
+}
+
+const RESTORE: &str = "restore - --data-dir data --id 1 --ensemble 1=127.0.0.1:7201";
+
+#[test]
+fn a_backup_passes_through_pipes_without_touching_the_disk() {
+    let setup = Setup::new();
+
+    for (target, reading) in [("-", "verify -"), ("/dev/stdout", "verify /dev/stdin"), ("-", RESTORE)] {
+        assert_eq!(setup.files(""), [""; 0]);
+        let (reader, writer) = io::pipe().unwrap();
+        let saving = start_unread(setup.snapshot(&format!("save {target}")).stdout(writer));
+        let read = run(setup.snapshot(reading).stdin(reader));
+
+        let saved = saving.end();
+        assert!(saved.code == Some(0) && saved.err.contains("bytes, verified"), "{saved:?}");
+        assert!(read.code == Some(0) && read.out.contains("nodes") && read.err.is_empty(), "{read:?}");
+    }
+    assert!(setup.files("data").contains(&"identity".into()));
+}
+
+#[test]
+fn a_named_pipe_receives_the_backup_and_is_not_replaced() {
+    let setup = Setup::new();
+    let fifo = setup.dir.path().join("fifo");
+    assert!(Command::new("mkfifo").arg(&fifo).status().unwrap().success());
+
+    for save in ["save fifo", "save fifo --force"] {
+        let verifying = start(&mut setup.snapshot("verify fifo"));
+        let saved = run(&mut setup.snapshot(save));
+
+        assert!(saved.code == Some(0) && saved.out.starts_with("fifo: zxid "), "{saved:?}");
+        assert_eq!(verifying.end().code, Some(0));
+        assert!(fifo.metadata().unwrap().file_type().is_fifo());
+    }
+}
+
+#[test]
+fn a_file_is_overwritten_only_with_force() {
+    let setup = Setup::new();
+
+    assert_eq!(run(&mut setup.snapshot("save file")).code, Some(0));
+    run(&mut setup.snapshot("save file")).refused(1, "cannot write the backup to file: it already exists");
+    assert_eq!(run(&mut setup.snapshot("save file --force")).code, Some(0));
+    run(&mut setup.snapshot("save . --force")).refused(1, "it is not a regular file");
+
+    assert_eq!(run(&mut setup.snapshot("verify file")).code, Some(0));
+    assert_eq!(setup.files(""), ["file"]);
+}
+
+#[test]
+fn save_fails_if_its_reader_exits_and_can_be_interrupted_if_it_stalls() {
+    let setup = Setup::new();
+    let begin = || {
+        let (mut reader, writer) = io::pipe().unwrap();
+        let saving = start_unread(setup.snapshot("save -").stdout(writer));
+        reader.read_exact(&mut [0]).unwrap();
+        (saving, reader)
+    };
+
+    let (saving, reader) = begin();
+    drop(reader);
+    saving.end().refused(1, "cannot write the backup to standard output: the reader closed the pipe");
+
+    let (saving, _stalled) = begin();
+    saving.signal(Signal::INT);
+    assert_eq!(saving.end().code, Some(130));
+}
+
+#[test]
+fn a_truncated_or_interrupted_restore_leaves_no_data() {
+    let setup = Setup::new();
+    let backup = setup.backup();
+    let begin = || {
+        let (reader, mut writer) = io::pipe().unwrap();
+        let restoring = start(setup.snapshot(RESTORE).stdin(reader));
+        writer.write_all(&backup[..backup.len() / 2]).unwrap();
+        (restoring, writer)
+    };
+
+    let (restoring, writer) = begin();
+    drop(writer);
+    restoring.end().refused(10, "standard input is damaged: the file is truncated");
+    assert_eq!(setup.files("data"), [""; 0]);
+
+    let (restoring, _stalled) = begin();
+    eventually("the restore has begun", || (!setup.files("data").is_empty()).then_some(()));
+    restoring.signal(Signal::INT);
+    assert_eq!(restoring.end().code, Some(130));
+    assert_eq!(setup.files("data"), [""; 0]);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_terminal_shows_progress_but_never_carries_a_backup() {
+    use crate::process::{Terminal, start_unheard};
+
+    let setup = Setup::new();
+    let mut terminal = Terminal::open();
+    start_unread(setup.snapshot("save -").stdout(terminal.stdio())).end().refused(2, "it is a terminal");
+    run(setup.snapshot("verify -").stdin(terminal.stdio())).refused(2, "it is a terminal");
+
+    let (reader, writer) = io::pipe().unwrap();
+    let _stalled = start_unheard(setup.snapshot("save -").stdout(writer).stderr(terminal.stdio()));
+    terminal.wait_for("saving the backup [");
+    drop(reader);
+
+    let (reader, mut writer) = io::pipe().unwrap();
+    let _stalled = start_unheard(setup.snapshot(RESTORE).stdin(reader).stderr(terminal.stdio()));
+    writer.write_all(&setup.backup()[..1 << 19]).unwrap();
+    terminal.wait_for("restoring the backup 0.5 MiB");
+}
