@@ -91,6 +91,7 @@ impl Sidecar {
         drop(Listeners::bind(settings).await?);
         Security::build(settings)?;
         JwtKeys::load(settings)?;
+        Audit::check(&settings.audit).map_err(|source| audit_error(settings, source))?;
         let (dir, id) = (settings.storage.data_dir.clone(), settings.id);
         let inspect = move || {
             if DataDir::check(&dir, id)? {
@@ -156,7 +157,7 @@ pub(crate) async fn assemble(
     let security = Security::build(settings)?;
     let jwt = JwtKeys::load(settings)?;
     let audit = Audit::start(id, &settings.audit, security.is_some(), metrics.audit.clone())
-        .map_err(|source| ServerError::AuditLog { path: settings.audit.file.clone().unwrap_or_default(), source })?;
+        .map_err(|source| audit_error(settings, source))?;
     let mut listeners = listeners.secured(security.as_deref(), &audit);
     let (addresses, feed_address, occupancies) =
         (listeners.addresses(), listeners.feed_address(), listeners.occupancies());
@@ -216,6 +217,10 @@ pub(crate) async fn assemble(
             Err(ServerError::Gateway(error))
         }
     }
+}
+
+fn audit_error(settings: &Settings, source: std::io::Error) -> ServerError {
+    ServerError::AuditLog { path: settings.audit.file.clone().unwrap_or_default(), source }
 }
 
 fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {

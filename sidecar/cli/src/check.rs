@@ -61,7 +61,8 @@ impl Check {
             return Ok(ExitCode::SUCCESS);
         }
         let admin = self.ensemble.admin()?;
-        let (answers, observers) = tokio::join!(admin.status_of_each(), admin.observers());
+        let (answers, observers) = tokio::join!(self.ensemble.statuses(), admin.observers());
+        let answers = answers?;
         if answers.iter().all(|(_, answer)| answer.is_err()) {
             let first = answers.into_iter().find_map(|(_, answer)| answer.err());
             return Err(first.unwrap_or(Error::Closed).into());

@@ -7,7 +7,7 @@ use std::{
     io::{self, Read as _},
     path::PathBuf,
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use clap::Args;
@@ -24,6 +24,9 @@ use crate::config::{path, typed};
 
 /// How long a command waits for its session to close before it exits and leaves the session to expire.
 const CLOSE_MAX: Duration = Duration::from_secs(2);
+
+/// Twice the interval at which members poll each other.
+const PEER_POLL_MAX: Duration = Duration::from_secs(4);
 
 const AUTH_FILE_BYTES_MAX: u64 = 4096;
 
@@ -171,6 +174,24 @@ impl Ensemble {
                 format!("`{}` timed out after {:?} waiting for {}", exit::command(), self.timeout, self.endpoints());
             Failure::new(Exit::TimedOut, message).next("pass a larger --timeout to wait longer")
         })
+    }
+
+    /// The status of each endpoint.
+    ///
+    /// Members poll each other, so one that has just restarted can be ready while the others still report it as down.
+    /// This waits for their next poll. A report that persists is a real network fault, and is returned.
+    pub(super) async fn statuses(&self) -> Result<Vec<(String, Result<MemberStatus, Error>)>, Failure> {
+        let (admin, deadline) = (self.admin()?, Instant::now() + PEER_POLL_MAX);
+        loop {
+            let responses = admin.status_of_each().await;
+            let statuses = || responses.iter().filter_map(|(_, response)| response.as_ref().ok());
+            let mut down = statuses().flat_map(|status| &status.members).filter(|member| member.up == Some(false));
+            let is_stale = down.any(|down| statuses().any(|status| status.id == down.id && status.ready));
+            if !is_stale || Instant::now() >= deadline {
+                return Ok(responses);
+            }
+            tokio::time::sleep(PEER_POLL_MAX / 20).await;
+        }
     }
 
     /// A TLS connector for ZooKeeper servers that uses the same certificates.

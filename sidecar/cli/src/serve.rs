@@ -17,7 +17,7 @@ use super::{
     systemd,
 };
 use crate::{
-    config::{self, Layer},
+    config::{self, Effective, Layer, Variables},
     telemetry::{self, LogFormat},
 };
 
@@ -50,6 +50,13 @@ pub(super) struct Serve {
     #[arg(long, value_name = "NAME", value_parser = backup_name)]
     from_backup: Option<String>,
 
+    /// Print the effective settings and the source of each, without secrets, and exit without starting the server
+    #[arg(long, value_enum, value_name = "FORMAT", num_args = 0..=1, require_equals = true, default_missing_value = "table")]
+    print_settings: Option<Format>,
+
+    #[command(flatten)]
+    variables: Variables,
+
     #[command(flatten)]
     settings: Layer,
 }
@@ -60,6 +67,9 @@ impl Serve {
         let wrong = |error: &dyn std::fmt::Display| Failure::new(Exit::Usage, error);
         let resolved = config::resolve(self.settings, self.config.as_deref(), self.zoo_cfg.as_deref());
         let resolved = resolved.map_err(|error| wrong(&error))?;
+        if let Some(format) = self.print_settings {
+            print_settings(&resolved.effective(&self.variables), format)?;
+        }
         let warnings = warnings(&resolved);
         Sidecar::preflight(&resolved.settings).await.map_err(|error| not_started(&error))?;
         Ok(resolved.notes.into_iter().chain(warnings).collect())
@@ -72,6 +82,10 @@ impl Serve {
             Ok(resolved) => resolved,
             Err(error) => return out.end(Failure::new(Exit::Usage, error)),
         };
+        if let Some(format) = self.print_settings {
+            print_settings(&resolved.effective(&self.variables), format)?;
+            return Ok(ExitCode::SUCCESS);
+        }
         let out = StartupOutput::of(Some(resolved.telemetry.log_format));
         for note in &resolved.notes {
             out.print(&format!("zoo.cfg: {note}"));
@@ -256,6 +270,18 @@ fn listener_lines(running: &Running, tls: &Tls) -> String {
 async fn print_off_runtime(out: StartupOutput, text: String) {
     // This fails only when the runtime is shutting down.
     _ = tokio::task::spawn_blocking(move || out.print(&text)).await;
+}
+
+fn print_settings(settings: &[Effective], format: Format) -> std::io::Result<()> {
+    let row = |Effective { key, value, source }: &Effective| {
+        [key.clone(), value.clone().unwrap_or_else(|| "-".into()), source.clone()]
+    };
+    match format {
+        Format::Json => output::json(&settings),
+        Format::Table => {
+            output::line(&output::table(["SETTING", "VALUE", "SOURCE"], [false; 3], settings.iter().map(row).collect()))
+        }
+    }
 }
 
 fn warnings(resolved: &config::Resolved) -> Vec<String> {

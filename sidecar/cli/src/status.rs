@@ -40,7 +40,7 @@ impl Status {
     }
 
     pub(super) async fn run(self) -> Result<ExitCode, Failure> {
-        let answers = self.ensemble.admin()?.status_of_each().await;
+        let answers = self.ensemble.statuses().await?;
         if let Some(error) = combined_error(&answers) {
             return Err(error.into());
         }

@@ -18,10 +18,7 @@ impl Settings {
     /// Returns whether a feature is enabled that needs the gateway even if the HTTP port is closed.
     #[must_use]
     pub fn is_enabled(&self) -> bool {
-        let features: &[bool] = &[
-            self.registrar.services_dir.is_some(),
-            self.dns.addr.is_some(),
-        ];
+        let features: &[bool] = &[self.registrar.services_dir.is_some(), self.dns.addr.is_some()];
         features.contains(&true)
     }
 }

@@ -95,6 +95,12 @@ impl Default for FourLetterWords {
     }
 }
 
+impl fmt::Display for FourLetterWords {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0.iter().map(ToString::to_string).collect::<Vec<_>>().join(","))
+    }
+}
+
 impl FromStr for FourLetterWords {
     type Err = NotAWord;
 

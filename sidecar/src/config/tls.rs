@@ -92,8 +92,9 @@ impl FromStr for ClientAuth {
 }
 
 impl Tls {
-    /// The configured operators with normalized subjects, or the default.
-    pub(crate) fn operators(&self) -> Vec<String> {
+    /// Returns the configured operators with normalized subjects, or the default.
+    #[must_use]
+    pub fn effective_operators(&self) -> Vec<String> {
         let by_default = self.operators.is_empty() && self.authority.is_some();
         if by_default { vec![OPERATOR.into()] } else { normalize_identities(&self.operators) }
     }

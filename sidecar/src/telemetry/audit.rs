@@ -136,6 +136,18 @@ impl Audit {
         Ok(Self(Some(Arc::new(Log { member, what, entries: OnceLock::new(), output, strangers, metrics }))))
     }
 
+    /// Checks whether [`Audit::start`] could open the file, without creating it.
+    pub(crate) fn check(config: &config::Audit) -> io::Result<()> {
+        let Some(path) = config.file.as_ref().filter(|_| config.what != Some(Audited::Off)) else { return Ok(()) };
+        match (path.metadata(), path.parent()) {
+            // Opening a pipe would wait for its reader.
+            (Ok(file), _) if !file.is_file() && !file.is_dir() => Ok(()),
+            (Ok(_), _) => Output::open(Some(path)).map(drop),
+            (Err(_), Some(dir)) => tempfile::tempfile_in(dir.join(".")).map(drop),
+            (Err(error), None) => Err(error),
+        }
+    }
+
     fn write(&self, what: Level, entry: impl FnOnce() -> Entry) {
         let Some(log) = self.0.as_ref().filter(|log| log.what >= what) else { return };
         if log.entries.get_or_init(|| log.begin()).try_send((SystemTime::now(), entry())).is_err() {

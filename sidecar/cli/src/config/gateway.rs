@@ -11,7 +11,7 @@ use super::Layer;
 /// A network in CIDR notation, or a single address.
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(try_from = "String")]
-pub(crate) struct Network(IpNet);
+pub(crate) struct Network(pub(super) IpNet);
 
 #[derive(Debug, thiserror::Error)]
 #[error("invalid network {0:?}; expected an address or a CIDR range, such as 10.0.0.0/8")]

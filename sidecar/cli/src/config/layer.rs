@@ -12,6 +12,7 @@ use serde::Deserialize;
 
 use super::{
     environment::{bare, path, typed},
+    printable::Printable,
     secret::secret,
 };
 use crate::telemetry::LogFormat;
@@ -443,62 +444,78 @@ pub(crate) struct Layer {
     pub(crate) otlp_endpoint: Option<String>,
 }
 
-impl Layer {
-    /// Merges two layers; `below` provides the values that this one does not set.
-    pub(crate) fn over(self, below: Self) -> Self {
-        // Named one by one without `..`: a field that is forgotten does not compile.
-        Self {
-            id: self.id.or(below.id),
-            data_dir: self.data_dir.or(below.data_dir),
-            ensemble: self.ensemble.or(below.ensemble),
-            join: self.join.or(below.join),
-            client_addr: self.client_addr.or(below.client_addr),
-            peer_addr: self.peer_addr.or(below.peer_addr),
-            feed_addr: self.feed_addr.or(below.feed_addr),
-            feed_max: self.feed_max.or(below.feed_max),
-            feed_to: self.feed_to.or(below.feed_to),
-            admin_addr: self.admin_addr.or(below.admin_addr),
-            http_addr: self.http_addr.or(below.http_addr),
-            gateway_token_file: self.gateway_token_file.or(below.gateway_token_file),
-            services_dir: self.services_dir.or(below.services_dir),
-            check_networks: self.check_networks.or(below.check_networks),
-            deregister_on_stop: self.deregister_on_stop.or(below.deregister_on_stop),
-            insecure: self.insecure.or(below.insecure),
-            connections_per_address: self.connections_per_address.or(below.connections_per_address),
-            sessions_per_second: self.sessions_per_second.or(below.sessions_per_second),
-            sessions_burst: self.sessions_burst.or(below.sessions_burst),
-            tick_ms: self.tick_ms.or(below.tick_ms),
-            election_timeout_ms: self.election_timeout_ms.or(below.election_timeout_ms),
-            reap_period_ms: self.reap_period_ms.or(below.reap_period_ms),
-            session_timeout_min_ms: self.session_timeout_min_ms.or(below.session_timeout_min_ms),
-            session_timeout_max_ms: self.session_timeout_max_ms.or(below.session_timeout_max_ms),
-            leave_within_ms: self.leave_within_ms.or(below.leave_within_ms),
-            log_level: self.log_level.or(below.log_level),
-            log_format: self.log_format.or(below.log_format),
-            otlp_endpoint: self.otlp_endpoint.or(below.otlp_endpoint),
-            zookeeper_addr: self.zookeeper_addr.or(below.zookeeper_addr),
-            four_letter_words: self.four_letter_words.or(below.four_letter_words),
-            reconfig: self.reconfig.or(below.reconfig),
-            super_digest: self.super_digest.or(below.super_digest),
-            audit: self.audit.or(below.audit),
-            audit_file: self.audit_file.or(below.audit_file),
-            tls_authority: self.tls_authority.or(below.tls_authority),
-            tls_cert: self.tls_cert.or(below.tls_cert),
-            tls_key: self.tls_key.or(below.tls_key),
-            tls_ca: self.tls_ca.or(below.tls_ca),
-            tls_peer_ca: self.tls_peer_ca.or(below.tls_peer_ca),
-            tls_crl: self.tls_crl.or(below.tls_crl),
-            tls_names: self.tls_names.or(below.tls_names),
-            tls_only: self.tls_only.or(below.tls_only),
-            zookeeper_tls_addr: self.zookeeper_tls_addr.or(below.zookeeper_tls_addr),
-            client_auth: self.client_auth.or(below.client_auth),
-            operators: self.operators.or(below.operators),
-            jwt_keys: self.jwt_keys.or(below.jwt_keys),
-            jwt_issuer: self.jwt_issuer.or(below.jwt_issuer),
-            jwt_audience: self.jwt_audience.or(below.jwt_audience),
-        }
-    }
+/// Implements the functions that visit every field. A field that is missing from the list does not compile.
+macro_rules! for_each_field {
+    ($($key:ident,)*) => {
+        impl Layer {
+            /// Merges two layers; `below` provides the values that this one does not set.
+            pub(crate) fn over(self, below: Self) -> Self {
+                Self { $($key: self.$key.or(below.$key),)* }
+            }
 
+            /// The value of a key as text, if this layer sets it. Secrets are hidden.
+            pub(super) fn printable(&self, key: &str) -> Option<String> {
+                match key {
+                    $(stringify!($key) => self.$key.as_ref().map(Printable::printable),)*
+                    _ => None,
+                }
+            }
+        }
+    };
+}
+
+for_each_field! {
+    id,
+    data_dir,
+    ensemble,
+    join,
+    client_addr,
+    peer_addr,
+    feed_addr,
+    feed_max,
+    feed_to,
+    admin_addr,
+    http_addr,
+    gateway_token_file,
+    services_dir,
+    check_networks,
+    deregister_on_stop,
+    insecure,
+    connections_per_address,
+    sessions_per_second,
+    sessions_burst,
+    tick_ms,
+    election_timeout_ms,
+    reap_period_ms,
+    session_timeout_min_ms,
+    session_timeout_max_ms,
+    leave_within_ms,
+    log_level,
+    log_format,
+    otlp_endpoint,
+    zookeeper_addr,
+    four_letter_words,
+    reconfig,
+    super_digest,
+    audit,
+    audit_file,
+    tls_authority,
+    tls_cert,
+    tls_key,
+    tls_ca,
+    tls_peer_ca,
+    tls_crl,
+    tls_names,
+    tls_only,
+    zookeeper_tls_addr,
+    client_auth,
+    operators,
+    jwt_keys,
+    jwt_issuer,
+    jwt_audience,
+}
+
+impl Layer {
     /// The keys a file may have.
     pub(crate) fn keys() -> Vec<String> {
         let command = Self::augment_args(clap::Command::new("keys"));

@@ -10,14 +10,17 @@ use quorate_tree::MemberId;
 
 use crate::telemetry::{self, LogFormat};
 
+mod effective;
 mod environment;
 mod file;
 mod gateway;
 mod layer;
+mod printable;
 mod secret;
 mod text;
 mod zoo_cfg;
 
+pub(crate) use effective::{Effective, Variables};
 pub(crate) use environment::{bare, path, typed};
 use file::FileError;
 pub(crate) use layer::Layer;
@@ -35,6 +38,8 @@ pub(crate) struct Resolved {
     pub(crate) warnings: Vec<CheckWarning>,
     /// Notes about the zoo.cfg, one line each.
     pub(crate) notes: Vec<String>,
+    /// The name and contents of each source, highest precedence first.
+    layers: Vec<(String, Layer)>,
 }
 
 /// Why a member cannot start with these settings.
@@ -58,6 +63,9 @@ pub(crate) enum ConfigError {
         /// The key for it in the file.
         key: &'static str,
     },
+    /// Only a file can set this, because clap rejects empty paths.
+    #[error("`data_dir` is empty in the configuration file; set it to a directory, or pass --data-dir")]
+    EmptyDataDir,
     /// Without certificates, observers cannot be identified.
     #[error(
         "--feed-to requires TLS, because observers are identified by their certificates; enable TLS or remove \
@@ -78,20 +86,23 @@ pub(crate) fn resolve(
     file: Option<&Path>,
     zoo_cfg: Option<&Path>,
 ) -> Result<Resolved, ConfigError> {
-    let below = match file {
-        Some(path) => file::read(path)?,
-        None => Layer::default(),
-    };
-    let telemetry_env = Layer {
-        log_level: telemetry::log_level_of_env(),
-        otlp_endpoint: telemetry::otlp_endpoint_of_env(),
-        ..Layer::default()
-    };
-    let mut layer = flags_and_env.over(telemetry_env).over(below);
+    let mut layers = vec![
+        ("flag".to_owned(), flags_and_env),
+        ("environment RUST_LOG".into(), Layer { log_level: telemetry::log_level_of_env(), ..Layer::default() }),
+        (
+            "environment OTEL_EXPORTER_OTLP_*".into(),
+            Layer { otlp_endpoint: telemetry::otlp_endpoint_of_env(), ..Layer::default() },
+        ),
+    ];
+    if let Some(path) = file {
+        layers.push((format!("file {}", path.display()), file::read(path)?));
+    }
+    let mut layer = layers.iter().fold(Layer::default(), |above, (_, below)| above.over(below.clone()));
     let (mut notes, mut zookeeper_request_bytes_max) = (Vec::new(), None);
     let mut stores = zoo_cfg::Stores::default();
     if let Some(path) = zoo_cfg {
         let zoo = zoo_cfg::read(path, &layer)?;
+        layers.push((format!("zoo.cfg {}", path.display()), zoo.layer.clone()));
         (layer, stores) = (layer.over(zoo.layer), zoo.stores);
         (notes, zookeeper_request_bytes_max) = (zoo.notes, zoo.request_bytes_max);
     }
@@ -110,7 +121,7 @@ pub(crate) fn resolve(
         return Err(ConfigError::FeedToWithoutTls);
     }
     let warnings = settings.check()?;
-    Ok(Resolved { settings, gateway, leave_within, telemetry, warnings, notes })
+    Ok(Resolved { settings, gateway, leave_within, telemetry, warnings, notes, layers })
 }
 
 /// Fills in the defaults.
@@ -176,6 +187,9 @@ fn settle(layer: Layer) -> Result<(Settings, telemetry::Options), ConfigError> {
     let id = id.ok_or_else(|| missing("the member ID", "id N", "QUORATE_ID", "id"))?;
     let data_dir =
         data_dir.ok_or_else(|| missing("the data directory", "data-dir DIR", "QUORATE_DATA_DIR", "data_dir"))?;
+    if data_dir.as_os_str().is_empty() {
+        return Err(ConfigError::EmptyDataDir);
+    }
     let voters = ensemble
         .or_else(|| join.as_ref().map(|_| Voters::default()))
         .ok_or_else(|| missing("the member list", "ensemble 1=HOST:PORT,2=...", "QUORATE_ENSEMBLE", "[ensemble]"))?;

@@ -11,6 +11,7 @@ mod members;
 mod membership;
 mod nodes;
 mod observers;
+mod print_settings;
 mod process;
 mod released;
 mod serve;

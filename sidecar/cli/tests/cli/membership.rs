@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::{
     members::Members,
-    process::{eventually, free_port, quorate, run, start},
+    process::{Running, eventually, free_port, quorate, run, start},
 };
 
 /// Three members, of which member 3 is down. Removing member 2 then stays pending, because 1 and 3 have no quorum.
@@ -108,4 +108,44 @@ fn cancel_reverts_a_pending_replacement_and_a_pending_move() {
     }
     assert_eq!(list(&members), before);
     assert!(!run(&mut members.check(1)).out.contains("cannot tolerate a failure"), "it still has three voters");
+}
+
+/// Starts a server with `id` that waits to be added, and returns it with its peer address.
+fn joiner(members: &Members, id: &str, dir: &std::path::Path) -> (Running, String) {
+    let (peer, join) = (format!("127.0.0.1:{}", free_port()), list(members)[0]["peer_address"].clone());
+    let mut serve = quorate(["serve", "--id", id, "--join", join.as_str().unwrap(), "--peer-addr", &peer]);
+    serve.args(["--client-addr", "127.0.0.1:0", "--admin-addr", "127.0.0.1:0", "--data-dir"]).arg(dir);
+    (start(&mut serve), peer)
+}
+
+#[test]
+fn two_servers_that_wait_with_one_id_are_both_listed_and_neither_is_promoted() {
+    let (members, dir) = (Members::started(), tempfile::tempdir().unwrap());
+    let joiners = ["a", "b"].map(|name| joiner(&members, "7", &dir.path().join(name)));
+
+    eventually("both are listed", || {
+        let list = list(&members);
+        let is_listed = |peer: &String| list.iter().any(|member| member["id"] == 7 && member["peer_address"] == **peer);
+        joiners.iter().all(|(_, peer)| is_listed(peer)).then_some(())
+    });
+
+    run(&mut at(&members, "member promote 7")).refused(1, "several servers are waiting with this ID");
+    assert!(list(&members).iter().all(|member| member["id"] != 7 || member["wanted"] == false));
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_terminal_shows_how_far_a_new_member_has_caught_up() {
+    let (members, dir) = (Members::started(), tempfile::tempdir().unwrap());
+    eventually("the upgrade is finished", || (run(&mut at(&members, "upgrade finish")).code == Some(0)).then_some(()));
+    let (_running, peer) = joiner(&members, "4", dir.path());
+    let mut terminal = crate::process::Terminal::open();
+
+    // Member 4 gets no vote while the members that are added with it are missing.
+    let mut add =
+        at(&members, &format!("member replace 1,2,3 4={peer},5=127.0.0.1:{},6=127.0.0.1:{}", free_port(), free_port()));
+    let _adding = crate::process::start_unheard(add.stderr(terminal.stdio()));
+
+    terminal.wait_for("if the other members use TLS, add --tls-authority");
+    terminal.wait_for("catching up [");
 }

@@ -94,3 +94,18 @@ fn a_disk_that_is_nearly_full_is_told_of_wherever_an_operator_looks() {
     eventually("a detail of readiness", || http_get(&admin, "/readyz?verbose").ok().filter(is_ready_and_warns));
     assert!(status(observer).err.contains("pass a member as --endpoint"));
 }
+
+#[test]
+fn a_restarted_member_is_not_reported_as_down_in_the_table_that_shows_it_ready() {
+    let mut members = Members::started();
+    members.kill(3);
+    for id in [1, 2] {
+        eventually("member 3 is reported down", || run(&mut members.status(id)).out.contains(" down ").then_some(()));
+    }
+    members.start(3);
+    members.running[2].as_mut().unwrap().err("ready");
+
+    let status = run(&mut quorate(["status", "--endpoint", &[1, 2, 3].map(|id| members.endpoint(id)).join(",")]));
+
+    assert!(status.err.contains("failure tolerance: 1 of 3") && !status.err.contains("member 3"), "{status:?}");
+}

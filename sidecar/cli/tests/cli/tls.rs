@@ -8,7 +8,7 @@ use std::{
 
 use tempfile::TempDir;
 
-use crate::process::{Finished, Running, free_port, quorate, run, start};
+use crate::process::{Finished, Running, eventually, free_port, http_get, quorate, run, start};
 
 /// The stores that keytool wrote for the tests of `quorate-tls`.
 fn stores() -> PathBuf {
@@ -212,4 +212,39 @@ fn a_rejected_jwt_is_logged_once_with_the_reason() {
     let log = member.process.end().err;
     assert_eq!(log.matches("if the issuer has rotated its keys").count(), 1, "{log}");
     assert!(!log.contains(token), "{log}");
+}
+
+#[test]
+fn the_suggested_start_command_of_a_new_member_has_the_tls_flags() {
+    let member = Alone::start("|--tls-authority=DIR/authority.pem");
+    let operator = |line: &str| run(command(line).current_dir(&member.dir));
+    assert_eq!(operator("tls|issue|operator").code, Some(0));
+    let connection = format!(
+        "--endpoint={}|--tls-ca=ca.pem|--tls-cert=operator.pem|--tls-key=operator-key.pem",
+        member.endpoint("https")
+    );
+    assert_eq!(operator(&format!("upgrade|finish|{connection}")).code, Some(0));
+
+    let added = operator(&format!("member|add|2=127.0.0.1:{}|--no-wait|{connection}", free_port()));
+
+    assert!(added.code == Some(0) && added.err.contains("--data-dir DIR --tls-authority FILE\n"), "{added:?}");
+}
+
+#[test]
+fn a_gauge_shows_that_the_certificate_files_are_rejected() {
+    let dir = tempfile::tempdir().unwrap();
+    run(command("tls|init").current_dir(&dir));
+    let flags = Alone::flags(dir.path(), free_port());
+    let mut member = start(command(&format!("serve|{flags}|--tls-authority=authority.pem")).current_dir(&dir));
+    let admin = member.err("admin door: https://");
+    let is = |value: u8| {
+        let (_, metrics) = http_get(&admin, "/metrics").unwrap();
+        metrics.contains(&format!("\nquorate_tls_reload_failing {value}\n")).then_some(())
+    };
+    eventually("the gauge is 0", || is(0));
+
+    fs::write(dir.path().join("authority.pem"), "").unwrap();
+
+    member.logged("failed to reload TLS certificates");
+    eventually("the gauge is 1", || is(1));
 }

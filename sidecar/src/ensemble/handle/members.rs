@@ -275,7 +275,7 @@ impl Voter {
             in_raft.retain(|member, _| sets.iter().any(|voters| voters.contains(&member.0.into())));
         }
         let (applicants, moving) = (view.identity.sightings().applicants(), known.moving(committed));
-        let all: BTreeSet<MemberId> = wanted.keys().chain(in_raft.keys()).chain(applicants.keys()).copied().collect();
+        let all: BTreeSet<MemberId> = wanted.keys().chain(in_raft.keys()).copied().collect();
         // The log may have a wildcard or loopback address for an initial member, which is useless on other hosts.
         let is_usable =
             |address: &str| !list::is_unroutable(address) || in_raft.values().all(|at| list::is_unroutable(at));
@@ -299,12 +299,16 @@ impl Voter {
                 (true, true) => Some("becomes a voter once it and enough other members have caught up".to_owned()),
                 (true, false) => Some("about to be added as a learner".to_owned()),
             };
-            let address = wanted.get(&member).or(in_raft.get(&member)).or(applicants.get(&member));
+            let address = wanted.get(&member).or(in_raft.get(&member));
             let from = committed.get_node(&member.0.into()).map(|node| &node.addr);
             let moving_from = from.filter(|from| moving.contains_key(&member) && is_usable(from)).cloned();
             let address = address.cloned().unwrap_or_default();
             MemberEntry { member, address, wanted: is_wanted, voter, waits_for, moving_from }
         };
-        MemberList { version: known.version, entries: all.into_iter().map(entry).collect() }
+        let waiting = applicants.into_iter().filter(|(member, _)| !all.contains(member));
+        let waiting = waiting.map(|(member, address)| MemberEntry { address, ..entry(member) });
+        let mut entries: Vec<_> = all.iter().copied().map(entry).chain(waiting).collect();
+        entries.sort_by_key(|entry| entry.member);
+        MemberList { version: known.version, entries }
     }
 }

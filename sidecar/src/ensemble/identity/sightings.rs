@@ -19,7 +19,7 @@ const REMEMBERED_FOR: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(crate) struct Sightings {
     /// Those that would like to be added, with where they say that they are, and when they last called.
-    applicants: Mutex<BTreeMap<MemberId, (String, Moment)>>,
+    applicants: Mutex<BTreeMap<(MemberId, String), Moment>>,
     /// When a member that has joined was seen last, whoever that was.
     joined: Mutex<Option<Moment>>,
     /// The latest ensemble that responded to a request of this member, and when it last did.
@@ -52,22 +52,23 @@ impl Sightings {
     pub(super) fn record_applicant(&self, member: u32, address: &str) {
         let Some(member) = u8::try_from(member).ok().filter(|id| (1..=254).contains(id)).map(MemberId) else { return };
         let mut applicants = self.applicants.lock();
-        applicants.retain(|_, (_, at)| is_recent(*at));
-        if applicants.len() < APPLICANTS_MAX || applicants.contains_key(&member) {
-            applicants.insert(member, (address.to_owned(), Clock::now()));
+        applicants.retain(|_, at| is_recent(*at));
+        let applicant = (member, address.to_owned());
+        if applicants.len() < APPLICANTS_MAX || applicants.contains_key(&applicant) {
+            applicants.insert(applicant, Clock::now());
         }
     }
 
     /// It is a member by now.
     pub(super) fn came_in(&self, member: MemberId) {
-        self.applicants.lock().remove(&member);
+        self.applicants.lock().retain(|(id, _), _| *id != member);
     }
 
-    /// Those that would like to be added, and where they say that they are.
-    pub(crate) fn applicants(&self) -> BTreeMap<MemberId, String> {
+    /// The ids and claimed addresses of the servers that are waiting to be added. Several may claim the same id.
+    pub(crate) fn applicants(&self) -> Vec<(MemberId, String)> {
         let applicants = self.applicants.lock();
-        let recent = applicants.iter().filter(|(_, (_, at))| is_recent(*at));
-        recent.map(|(member, (address, _))| (*member, address.clone())).collect()
+        let recent = applicants.iter().filter(|(_, at)| is_recent(**at));
+        recent.map(|(applicant, _)| applicant.clone()).collect()
     }
 }
 

@@ -76,7 +76,7 @@ impl Authenticator {
     ) -> Arc<Self> {
         let superusers = Superusers {
             digest: settings.auth.super_digest.as_ref().map(|digest| SuperDigest(digest.as_str().into())),
-            operators: settings.tls.operators(),
+            operators: settings.tls.effective_operators(),
             issued_like: security
                 .filter(|_| settings.tls.others_could_issue_the_operator())
                 .map(Security::certificates),
