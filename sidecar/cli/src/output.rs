@@ -68,10 +68,6 @@ pub(super) fn message(text: impl Display) {
     write_stderr(format!("{clear}{text}\n").into());
 }
 
-// Former names, until the code that is being moved uses the new ones.
-#[allow(unused_imports)]
-pub(super) use message as say;
-
 /// Replaces the progress line on a terminal. Empty text clears it.
 pub(super) fn show(text: impl Display) {
     let text = text.to_string();

@@ -93,7 +93,7 @@ impl Access {
             return Err(Denied("authentication required: present a client certificate or a token".into()));
         }
         if let Some(provisional) = caller.and_then(|caller| caller.provisional.as_ref()) {
-            provisional.has_proved_itself();
+            provisional.mark_authenticated();
         }
         Ok((transport, principal))
     }

@@ -105,7 +105,7 @@ impl Accepted {
         let needs_authentication =
             security.requires_authentication && stream.is_secured() && stream.certificate().is_none();
         if let Some(provisional) = slot.provisional().filter(|_| !needs_authentication) {
-            provisional.has_proved_itself();
+            provisional.mark_authenticated();
         }
         let (_counted, _address_slot) = (counted, address_slot);
         Some(Connection {
@@ -176,7 +176,7 @@ impl Connection {
     }
 
     /// The handle with which to report that the peer has authenticated, if the listener needs to know.
-    pub(crate) fn visit(&self) -> Option<Arc<Admission>> {
+    pub(crate) fn admission(&self) -> Option<Arc<Admission>> {
         self.slot.admission()
     }
 

@@ -98,8 +98,8 @@ impl Listener {
     }
 
     /// Reserves half of the slots for authenticated connections.
-    pub(crate) fn with_proof(mut self) -> Self {
-        self.queue.slots = self.queue.slots.with_proof();
+    pub(crate) fn with_authentication(mut self) -> Self {
+        self.queue.slots = self.queue.slots.with_authentication();
         self
     }
 

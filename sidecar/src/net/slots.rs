@@ -127,7 +127,7 @@ impl ConnectionSlots {
     }
 
     /// Reserves half of the slots for authenticated connections, and the rest for those that have yet to authenticate.
-    pub(crate) fn with_proof(mut self) -> Self {
+    pub(crate) fn with_authentication(mut self) -> Self {
         let unauthenticated_max = self.occupancy.connections_max.div_ceil(2);
         let overflow = Arc::new(Semaphore::new(unauthenticated_max));
         self.occupancy.slots = Arc::new(Semaphore::new(self.occupancy.connections_max - unauthenticated_max));
@@ -237,7 +237,7 @@ impl Occupancy {
 
 impl Admission {
     /// Gives the authenticated connection a permanent slot, if one is free.
-    pub(crate) fn has_proved_itself(&self) {
+    pub(crate) fn mark_authenticated(&self) {
         let mut held = self.held.lock();
         *held = match std::mem::replace(&mut *held, Held::Nothing) {
             Held::Provisional(slot) => Held::Permanent { _slot: slot },

@@ -492,9 +492,5 @@ fn ungranted(tree: &Tree, identities: &[Identity], op: &Op, outcome: &Outcome) -
     may_be.then(|| tree.access().ungranted_part(identities, op)).flatten()
 }
 
-// Former names, until the code that is being moved uses the new ones.
-#[allow(unused_imports)]
-pub(crate) use RequestResult as Answer;
-
 #[cfg(test)]
 mod tests;

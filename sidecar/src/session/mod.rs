@@ -138,7 +138,3 @@ impl Sessions {
         wanted_ms.clamp(self.limits.timeout_ms_min, self.limits.timeout_ms_max)
     }
 }
-
-// Former names, until the code that is being moved uses the new ones.
-#[allow(unused_imports)]
-pub(crate) use {Authenticator as Identifier, Principal as Proved, Transport as Shown};

@@ -68,8 +68,8 @@ impl Listeners {
         };
         Ok(Self {
             client: bind("client", client, clients_max, per_address).await?.map(|it| it.with_overflow(shares.overflow)),
-            peer: bind("peer", peer, shares.peers - feed_max, 0).await?.map(Listener::with_proof),
-            feed: bind("feed", feed, feed_max, 0).await?.map(Listener::with_proof),
+            peer: bind("peer", peer, shares.peers - feed_max, 0).await?.map(Listener::with_authentication),
+            feed: bind("feed", feed, feed_max, 0).await?.map(Listener::with_authentication),
             admin: bind("admin", admin, shares.admin, admin_per_address).await?,
             http: bind("http", http, http_max, per_address).await?,
             zookeeper: bind("zookeeper", zookeeper, clients_max, per_address).await?,
@@ -126,5 +126,5 @@ async fn bind_if_enabled(
     metrics: &Metrics,
 ) -> Result<Option<Listener>, BindError> {
     let Some(address) = address else { return Ok(None) };
-    Listener::bind(name, address, limits, metrics.doors.of(name)).await.map(Some)
+    Listener::bind(name, address, limits, metrics.connections.of(name)).await.map(Some)
 }

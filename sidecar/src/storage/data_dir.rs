@@ -14,8 +14,8 @@ use quorate_tree::MemberId;
 use super::{
     Log, LogOptions, OpenError, SnapshotError, Snapshots, durable,
     identity::Identity,
+    quarantine::{self, QUARANTINE, REPLACES_LOST},
     saved_addresses::{ROSTER, SavedAddresses, UPSTREAMS},
-    set_aside::{self, REPLACES_LOST, SET_ASIDE},
 };
 
 mod error;
@@ -70,7 +70,7 @@ impl DataDir {
         // Before the lock, because taking it writes; and again under it, because only then nobody else does.
         examine(path, from_backup)?;
         let lock = DirLock::take(path)?;
-        set_aside::finish(path, sync)?;
+        quarantine::finish(path, sync)?;
         let mut identity = examine(path, from_backup)?.unwrap_or_else(|| {
             // The random disk id tells a wiped disk from the one it was.
             let disk_id = rand::random_range(1..=u64::MAX);
@@ -202,7 +202,7 @@ impl DataDir {
 
     /// Whether what an earlier disk held is still kept beside this one, and where.
     pub(crate) fn kept_aside(&self) -> Option<PathBuf> {
-        Some(self.path.join(SET_ASIDE)).filter(|kept| kept.exists())
+        Some(self.path.join(QUARANTINE)).filter(|kept| kept.exists())
     }
 
     /// Blocks on the disk.

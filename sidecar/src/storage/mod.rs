@@ -9,7 +9,7 @@
 //! DIR/backup                  the last backup that it went on from, as the operator calls it
 //! DIR/removed                 present when its member was removed from the ensemble
 //! DIR/unfinished              present while a command makes the directory; see `new_dir`
-//! DIR/set-aside/ ...          what could not be used any more; see `set_aside`
+//! DIR/set-aside/ ...          what could not be used any more; see `quarantine`
 //! DIR/log/00000001.log ...    segments of the log; see `log`
 //! DIR/snapshots/T-I.snap ...  the last snapshots; see `snapshots`
 //! ```
@@ -27,8 +27,8 @@ mod log;
 #[cfg(test)]
 mod micro;
 mod new_dir;
+mod quarantine;
 mod saved_addresses;
-mod set_aside;
 mod snapshots;
 mod space;
 mod stopped_dir;
@@ -37,8 +37,8 @@ pub(crate) use data_dir::{DataDir, DataDirError};
 pub(crate) use identity::Identity;
 pub(crate) use log::{EntryId, FlushObserver, FlushReport, Log, LogEntry, LogOptions, OpenError};
 pub(crate) use new_dir::NewDir;
+pub(crate) use quarantine::{Unusable, quarantine};
 pub(crate) use saved_addresses::SavedAddresses;
-pub(crate) use set_aside::{Unusable, set_aside};
 pub(crate) use snapshots::{CHUNK_BYTES_MAX, SnapshotError, SnapshotReader, SnapshotWriter, Snapshots};
 pub(crate) use space::{DiskSpace, NoRoom, Space};
 pub(crate) use stopped_dir::StoppedDir;

@@ -49,7 +49,7 @@ impl PeerService {
             ))
         })?;
         if let Some(socket) = socket {
-            socket.has_proved_itself();
+            socket.mark_authenticated();
         }
         Ok(())
     }

@@ -252,7 +252,7 @@ impl Peer for PeerService {
         if let (Some(link), Some(socket)) = (&link, socket)
             && link.proof().is_known(&theirs.call_key)
         {
-            socket.has_proved_itself();
+            socket.mark_authenticated();
         }
         let call_key_hash = link.map(|link| link.proof().own_key_hash()).unwrap_or_default();
         let own = self.identity.greeting(leader, theirs.disk_id);

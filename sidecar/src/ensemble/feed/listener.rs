@@ -103,9 +103,9 @@ impl Service {
         }
         at_socket.admit(MemberId::OBSERVER).await;
         match (caller.kind(), parts.slots.get(observer.process)) {
-            (StreamKind::Uplink, _) => self.uplink(caller, &observer, from, || at_socket.has_proved_itself()).await,
+            (StreamKind::Uplink, _) => self.uplink(caller, &observer, from, || at_socket.mark_authenticated()).await,
             (StreamKind::Follow, Some(slot)) => {
-                at_socket.has_proved_itself();
+                at_socket.mark_authenticated();
                 let _ends_both = slot.end.clone().drop_guard();
                 let (frames, requests) = caller.accept().await?;
                 let sender = LogSender {

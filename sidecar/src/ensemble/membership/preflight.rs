@@ -23,7 +23,7 @@ use crate::{
         peers::socket::PeerSockets,
         store::disk::Credentials,
     },
-    storage::{Unusable, set_aside},
+    storage::{Unusable, quarantine},
 };
 
 /// How often the others are asked whether they serve.
@@ -103,7 +103,7 @@ pub(crate) async fn replace_disk(config: &EnsembleConfig, dir: &Path, reason: &s
         tokio::time::sleep(ASKED_EVERY).await;
     }
     let (dir, reason) = (dir.to_owned(), reason.to_owned());
-    let kept = tokio::task::spawn_blocking(move || set_aside(&dir, &reason, true)).await??;
+    let kept = tokio::task::spawn_blocking(move || quarantine(&dir, &reason, true)).await??;
     warn!(%member, kept = %kept.display(), "quarantined the data directory; rejoining with an empty one");
     Ok(true)
 }

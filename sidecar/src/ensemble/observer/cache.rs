@@ -44,7 +44,7 @@ impl Cache {
         reason: &str,
     ) -> Result<(Self, PathBuf), EnsembleError> {
         let (dir, reason) = (path.to_owned(), reason.to_owned());
-        let kept = spawn_blocking(move || storage::set_aside(&dir, &reason, true)).await??;
+        let kept = spawn_blocking(move || storage::quarantine(&dir, &reason, true)).await??;
         Ok((Self::open(path, limits).await?, kept))
     }
 

@@ -129,7 +129,7 @@ impl ObserverReplica {
             EntryPayload::Normal(BatchBytes(batch)) => decode_batch(batch).map_err(unreadable)?.commands,
         };
         let mut left = &commands[..];
-        if is_injected("skip-an-entry-in-an-observer") && id.index == 60 && self.view.set_aside.lock().is_none() {
+        if is_injected("skip-an-entry-in-an-observer") && id.index == 60 && self.view.quarantine.lock().is_none() {
             left = &[];
         }
         loop {
@@ -226,7 +226,7 @@ impl ObserverReplica {
 async fn empty_cache(path: &Path, limits: Limits, reason: &str, view: &UpstreamView) -> Result<Cache, EnsembleError> {
     let (cache, kept) = Cache::open_empty(path, limits, reason).await?;
     warn!(reason, kept = %kept.display(), "quarantined this observer's replica; fetching a new one");
-    *view.set_aside.lock() = Some(kept);
+    *view.quarantine.lock() = Some(kept);
     Ok(cache)
 }
 

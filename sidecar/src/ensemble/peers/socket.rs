@@ -90,7 +90,7 @@ pub(crate) trait PeerSocket: AsyncRead + AsyncWrite + Unpin {
 pub(crate) struct PeerAtSocket {
     peer: Arc<AtomicU8>,
     /// Of a socket that came in by a listener.
-    visit: Option<Arc<Admission>>,
+    admission: Option<Arc<Admission>>,
     /// What may hold a caller from when it is known.
     faults: Option<Arc<Faults>>,
     /// What a caller by TLS has shown.
@@ -166,10 +166,10 @@ impl PeerSockets {
 
     /// Puts an accepted socket to use.
     pub(crate) fn accepted(&self, connection: Connection) -> PeerIo<Connection> {
-        let (visit, faults) = (connection.visit(), self.faults.clone());
+        let (admission, faults) = (connection.admission(), self.faults.clone());
         let certificate = connection.caller().certificate;
         let own = self.security.as_ref().map(PeerSecurity::current);
-        let peer = PeerAtSocket { visit, faults, certificate, own, ..PeerAtSocket::default() };
+        let peer = PeerAtSocket { admission, faults, certificate, own, ..PeerAtSocket::default() };
         self.wrap(connection, peer)
     }
 
@@ -219,16 +219,16 @@ impl PeerAtSocket {
     }
 
     /// It is certain that a member is there: others who come do not push it out.
-    pub(crate) fn has_proved_itself(&self) {
-        if let Some(visit) = &self.visit {
-            visit.has_proved_itself();
+    pub(crate) fn mark_authenticated(&self) {
+        if let Some(admission) = &self.admission {
+            admission.mark_authenticated();
         }
     }
 
     /// Resolves when the connection has to go, because others came and it is not certain that a member is there.
     pub(crate) async fn over(&self) {
-        match &self.visit {
-            Some(visit) => visit.over().await,
+        match &self.admission {
+            Some(admission) => admission.over().await,
             None => std::future::pending().await,
         }
     }

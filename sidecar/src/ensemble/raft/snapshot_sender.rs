@@ -88,7 +88,7 @@ impl SnapshotSender {
             let read = read(&snapshot_store, &snapshot, head, &parts);
             if matches!(read, Err(SnapshotStoreError::File(SnapshotError::Damaged { .. }))) {
                 // An older one may be whole, and is kept then.
-                snapshot_store.set_aside(&snapshot);
+                snapshot_store.quarantine(&snapshot);
             }
             read
         });

@@ -76,7 +76,7 @@ pub(crate) async fn receive(
             return Err(SnapshotStoreError::Incomplete { received, promised: bytes });
         }
         let stored = draft.finish()?;
-        let tree = store.load(&stored).inspect_err(|_| store.set_aside(&stored))?;
+        let tree = store.load(&stored).inspect_err(|_| store.quarantine(&stored))?;
         Ok((stored, tree))
     });
     let reading = async move {

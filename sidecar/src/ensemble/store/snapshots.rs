@@ -246,12 +246,12 @@ impl SnapshotStore {
     }
 
     /// Takes a snapshot that turned out to be unusable out of the way.
-    pub(crate) fn set_aside(&self, snapshot: &StoredSnapshot) {
-        self.set_aside_id(snapshot.id);
+    pub(crate) fn quarantine(&self, snapshot: &StoredSnapshot) {
+        self.quarantine_id(snapshot.id);
     }
 
-    fn set_aside_id(&self, id: EntryId) {
-        if let Err(error) = self.files.set_aside(id) {
+    fn quarantine_id(&self, id: EntryId) {
+        if let Err(error) = self.files.quarantine(id) {
             warn!(%error, "failed to quarantine an unusable snapshot; check the disk and the directory's permissions");
         }
     }
@@ -299,7 +299,7 @@ impl SnapshotStore {
                 }
                 Err(error) => {
                     warn!(%error, "snapshot is unusable; trying an older one (check the disk)");
-                    self.set_aside_id(listed.id);
+                    self.quarantine_id(listed.id);
                 }
             }
         }

@@ -165,8 +165,10 @@ impl Cluster {
         };
         let replica = Arc::new(replica(id));
         let bounds = ListenerLimits { connections_max: 100, connections_per_address_max: 0 };
-        let listener =
-            Listener::bind("peer", &address, bounds, Metrics::new(id).doors.of("peer")).await.unwrap().with_proof();
+        let listener = Listener::bind("peer", &address, bounds, Metrics::new(id).connections.of("peer"))
+            .await
+            .unwrap()
+            .with_authentication();
         let options =
             DiskOptions { unsynced: !self.synced, from_backup: self.from_backup.clone(), ..DiskOptions::default() };
         let disk = EnsembleDisk::open(host.data_dir.path(), id, options).await.unwrap();

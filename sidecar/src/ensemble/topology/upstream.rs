@@ -27,7 +27,7 @@ pub(crate) struct UpstreamView {
     /// The ensemble that this observer follows. It only ever changes to a successor.
     pub(crate) lineage: Mutex<Lineage>,
     /// Where this process has set a copy aside.
-    pub(crate) set_aside: Mutex<Option<PathBuf>>,
+    pub(crate) quarantine: Mutex<Option<PathBuf>>,
     /// Rung by the follower in the middle of long work.
     pub(crate) progress: Notify,
 }
@@ -140,7 +140,7 @@ impl UpstreamView {
     }
 
     pub(crate) fn kept_aside(&self) -> Option<PathBuf> {
-        self.set_aside.lock().clone().filter(|kept| kept.exists())
+        self.quarantine.lock().clone().filter(|kept| kept.exists())
     }
 
     pub(crate) fn writes_refused(&self) -> bool {

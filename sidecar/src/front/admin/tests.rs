@@ -109,7 +109,8 @@ struct Served {
 async fn served(sessions: u64) -> Served {
     let metrics = Metrics::new(MemberId(2));
     let bounds = ListenerLimits { connections_max: 8, connections_per_address_max: 0 };
-    let listener = Listener::bind("admin", &Address::loopback(0), bounds, metrics.doors.of("admin")).await.unwrap();
+    let listener =
+        Listener::bind("admin", &Address::loopback(0), bounds, metrics.connections.of("admin")).await.unwrap();
     let (address, stop) = (listener.address(), CancellationToken::new());
     let member = Arc::new(Member { failed: Mutex::new(None), sessions });
     let task = tokio::spawn(serve(

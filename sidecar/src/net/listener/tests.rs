@@ -16,7 +16,8 @@ const WITHIN: Duration = Duration::from_secs(10);
 
 async fn listener(bounds: ListenerLimits) -> (Listener, Metrics) {
     let metrics = Metrics::new(MemberId(1));
-    let listener = Listener::bind("client", &Address::loopback(0), bounds, metrics.doors.of("client")).await.unwrap();
+    let listener =
+        Listener::bind("client", &Address::loopback(0), bounds, metrics.connections.of("client")).await.unwrap();
     (listener, metrics)
 }
 
@@ -29,7 +30,7 @@ async fn a_taken_port_is_explained_with_its_address() {
     let (taken, metrics) = listener(bounds(1, 0)).await;
     let address = Address::loopback(taken.address().port());
 
-    let again = Listener::bind("client", &address, bounds(1, 0), metrics.doors.of("client")).await;
+    let again = Listener::bind("client", &address, bounds(1, 0), metrics.connections.of("client")).await;
 
     let told = format!(
         "failed to listen on {address} (client port): the address is already in use; stop the other process or \
@@ -47,7 +48,7 @@ async fn a_restarted_listener_listens_again_at_once() {
 
     // Closed by the server first: its side of the connection lingers in the system.
     drop((server, first));
-    let again = Listener::bind("client", &address, bounds(4, 0), metrics.doors.of("client")).await;
+    let again = Listener::bind("client", &address, bounds(4, 0), metrics.connections.of("client")).await;
 
     assert!(again.is_ok(), "{again:?}");
     drop(client);
@@ -55,7 +56,7 @@ async fn a_restarted_listener_listens_again_at_once() {
 
 #[tokio::test]
 async fn a_listener_for_both_families_knows_who_comes_by_the_address_he_has() {
-    let metrics = Metrics::new(MemberId(1)).doors.of("client");
+    let metrics = Metrics::new(MemberId(1)).connections.of("client");
     // Where there is no IPv6 there is no such listener.
     let Ok(mut listener) = Listener::bind("client", &"[::]:0".parse().unwrap(), bounds(1, 0), metrics).await else {
         return;
@@ -127,11 +128,11 @@ async fn the_newest_guest_of_a_full_listener_takes_the_place_of_the_oldest() {
 #[tokio::test]
 async fn whoever_has_proved_itself_is_not_pushed_out_by_those_who_come() {
     let (listener, _metrics) = listener(bounds(4, 0)).await;
-    let mut listener = listener.with_proof();
+    let mut listener = listener.with_authentication();
     let address = listener.address();
     let _member = TcpStream::connect(address).await.unwrap();
     let mut principal = listener.accept().await;
-    principal.visit().unwrap().has_proved_itself();
+    principal.admission().unwrap().mark_authenticated();
 
     let mut callers = Vec::new();
     let mut strangers = VecDeque::new();
@@ -147,7 +148,7 @@ async fn whoever_has_proved_itself_is_not_pushed_out_by_those_who_come() {
     assert!(timeout(Duration::from_millis(20), principal.read_u8()).await.is_err(), "it stays");
     let occupancy = listener.occupancy();
     assert_eq!((occupancy.connections(), occupancy.turned_away(), occupancy.is_full()), (3, 18, true));
-    strangers.back().unwrap().visit().unwrap().has_proved_itself();
+    strangers.back().unwrap().admission().unwrap().mark_authenticated();
     assert!(!occupancy.is_full());
     drop((principal, strangers));
     assert_eq!(occupancy.connections(), 0);

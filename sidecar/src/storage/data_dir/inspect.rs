@@ -10,8 +10,8 @@ use super::{
 use crate::storage::{
     durable,
     identity::Identity,
+    quarantine::{QUARANTINE, QUARANTINING, REPLACES_LOST},
     saved_addresses::{ROSTER, UPSTREAMS},
-    set_aside::{REPLACES_LOST, SET_ASIDE, SETTING_ASIDE},
 };
 
 /// What a file system may put into its root by itself.
@@ -19,7 +19,7 @@ pub(super) const OF_THE_FILE_SYSTEM: [&str; 3] = ["lost+found", "aquota.user", "
 
 /// Whose the directory is: nobody's yet, if there is no identity. Writes nothing.
 pub(super) fn examine(dir: &Path, from_backup: Option<&str>) -> Result<Option<Identity>, DataDirError> {
-    if dir.join(SETTING_ASIDE).exists() {
+    if dir.join(QUARANTINING).exists() {
         // Whatever it was found to be: it is about to be empty.
         return Ok(None);
     }
@@ -83,7 +83,7 @@ fn refuse_content(dir: &Path) -> Result<(), DataDirError> {
         return Err(match name.as_str() {
             LOCK if is_own_lock(&dir.join(LOCK)) => continue,
             name if OF_THE_FILE_SYSTEM.contains(&name) || Path::new(name) == unfinished => continue,
-            SET_ASIDE | REPLACES_LOST | ROSTER | UPSTREAMS | MET_ENSEMBLE => continue,
+            QUARANTINE | REPLACES_LOST | ROSTER | UPSTREAMS | MET_ENSEMBLE => continue,
             // The gateway's records, which do not depend on the replica.
             "registrations" => continue,
             LOG | SNAPSHOTS => DataDirError::IdentityLost { dir, name },

@@ -99,7 +99,7 @@ impl Snapshots {
                 Ok(reader) => infos.push(reader.info().clone()),
                 Err(error @ SnapshotError::Damaged { .. }) => {
                     warn!(%error, "quarantining a damaged snapshot; check the disk");
-                    self.set_aside(id)?;
+                    self.quarantine(id)?;
                 }
                 Err(error) => return Err(error),
             }
@@ -129,7 +129,7 @@ impl Snapshots {
     }
 
     /// Takes a snapshot that was found to be damaged out of the list; the file stays until the next one is set aside.
-    pub(crate) fn set_aside(&self, id: EntryId) -> Result<(), SnapshotError> {
+    pub(crate) fn quarantine(&self, id: EntryId) -> Result<(), SnapshotError> {
         for path in paths(&self.dir)? {
             if path.extension().is_some_and(|ending| ending == DAMAGED) {
                 fs::remove_file(&path).map_err(io_error("removing", &path))?;

@@ -181,7 +181,7 @@ fn damaged_newest_leaves_the_older_one_to_the_caller() {
     // Head and end are in order, so only reading it shows the damage.
     assert_eq!(listed(&snapshots), [id(1, 2), id(1, 1)]);
     assert!(matches!(read(&snapshots, id(1, 2)), Err(SnapshotError::Damaged { .. })));
-    snapshots.set_aside(id(1, 2)).unwrap();
+    snapshots.quarantine(id(1, 2)).unwrap();
 
     assert_eq!(listed(&snapshots), [id(1, 1)]);
     assert!(newest.with_extension(DAMAGED).exists());

@@ -76,7 +76,7 @@ fn levels_are_those_of_the_question() {
 #[test]
 fn events_are_counted_under_their_labels() {
     let metrics = Metrics::new(MemberId(1));
-    let client = metrics.doors.of("client");
+    let client = metrics.connections.of("client");
 
     client.opened();
     client.opened();
@@ -128,8 +128,8 @@ fn series_carry_no_labels_but_their_own() {
 fn what_is_documented_is_what_is_served() {
     let metrics = Metrics::new(MemberId(1));
     let tick = Duration::from_millis(1);
-    metrics.doors.of("client").holds(1);
-    metrics.doors.of("client").handshake_finished(Handshake::Made);
+    metrics.connections.of("client").holds(1);
+    metrics.connections.of("client").handshake_finished(Handshake::Made);
     metrics.tls.expires("clients", 1.0);
     metrics.tls.reloaded(true);
     metrics.tls.reload_failing(false);

@@ -1,9 +1,9 @@
-//! What cannot be used any more makes room for an empty disk, and is kept beside it.
+//! Quarantines the contents of an unusable data directory, so that the member can rejoin with an empty one.
 //!
 //! ```text
-//! DIR/set-aside/        what the directory held; the one before is deleted
-//! DIR/setting-aside     present while that is moved there, with the reason
-//! DIR/replaces-lost     the reason, until the new disk has joined
+//! DIR/set-aside/        the previous contents; an earlier quarantine is deleted
+//! DIR/setting-aside     holds the reason while the contents are being moved
+//! DIR/replaces-lost     holds the reason until the empty directory has joined
 //! ```
 
 use std::{
@@ -20,8 +20,8 @@ use super::{
     saved_addresses::ROSTER,
 };
 
-pub(super) const SET_ASIDE: &str = "set-aside";
-pub(super) const SETTING_ASIDE: &str = "setting-aside";
+pub(super) const QUARANTINE: &str = "set-aside";
+pub(super) const QUARANTINING: &str = "setting-aside";
 pub(super) const REPLACES_LOST: &str = "replaces-lost";
 /// What makes a member of a directory.
 const PARTS: [&str; 8] = [IDENTITY, ROSTER, DIVERGED, OLD_COPY, REMOVED, BACKUP, LOG, SNAPSHOTS];
@@ -51,16 +51,16 @@ impl Unusable {
 
 /// Moves what a member's directory holds out of the way, so that the next start begins with an empty disk. That one founds no
 /// ensemble: what was lost may be all there is. Gives where it is kept. Blocks on the disk.
-pub(crate) fn set_aside(dir: &Path, reason: &str, sync: bool) -> Result<PathBuf, DataDirError> {
+pub(crate) fn quarantine(dir: &Path, reason: &str, sync: bool) -> Result<PathBuf, DataDirError> {
     let _lock = DirLock::take(dir)?;
-    let kept = dir.join(SET_ASIDE);
+    let kept = dir.join(QUARANTINE);
     let failed = |source| DataDirError::Io { action: "quarantining the contents of", path: dir.to_owned(), source };
     let begin = || {
         remove(&kept)?;
-        durable::replace(&dir.join(SETTING_ASIDE), reason.as_bytes(), sync)
+        durable::replace(&dir.join(QUARANTINING), reason.as_bytes(), sync)
     };
     // What is there already was moved by a start that was cut short.
-    if data_dir::read_text(&dir.join(SETTING_ASIDE))?.is_none() {
+    if data_dir::read_text(&dir.join(QUARANTINING))?.is_none() {
         begin().map_err(failed)?;
     }
     go_on(dir, sync).map_err(failed)?;
@@ -69,7 +69,7 @@ pub(crate) fn set_aside(dir: &Path, reason: &str, sync: bool) -> Result<PathBuf,
 
 /// Ends what a start had begun when it was cut short.
 pub(super) fn finish(dir: &Path, sync: bool) -> Result<(), DataDirError> {
-    if !dir.join(SETTING_ASIDE).exists() {
+    if !dir.join(QUARANTINING).exists() {
         return Ok(());
     }
     go_on(dir, sync).map_err(|source| DataDirError::Io {
@@ -80,7 +80,7 @@ pub(super) fn finish(dir: &Path, sync: bool) -> Result<(), DataDirError> {
 }
 
 fn go_on(dir: &Path, sync: bool) -> io::Result<()> {
-    let kept = dir.join(SET_ASIDE);
+    let kept = dir.join(QUARANTINE);
     durable::make_private_dir(&kept, sync)?;
     for part in PARTS {
         if dir.join(part).exists() {
@@ -90,7 +90,7 @@ fn go_on(dir: &Path, sync: bool) -> io::Result<()> {
     if sync {
         durable::sync_dir(&kept)?;
     }
-    fs::rename(dir.join(SETTING_ASIDE), dir.join(REPLACES_LOST))?;
+    fs::rename(dir.join(QUARANTINING), dir.join(REPLACES_LOST))?;
     if sync { durable::sync_dir(dir) } else { Ok(()) }
 }
 
@@ -119,7 +119,7 @@ mod tests {
         open(dir.path()).unwrap().mark_diverged("it differs").unwrap();
         fs::create_dir(dir.path().join("before-recover-1")).unwrap();
 
-        let kept = set_aside(dir.path(), "it differs", false).unwrap();
+        let kept = quarantine(dir.path(), "it differs", false).unwrap();
         assert!(kept.join(IDENTITY).exists() && kept.join(DIVERGED).exists());
 
         let data = open(dir.path()).unwrap();
@@ -136,16 +136,16 @@ mod tests {
             drop(open(dir.path()).unwrap());
             fs::create_dir(dir.path().join(LOG)).unwrap();
             fs::write(dir.path().join(LOG).join("precious"), "x").unwrap();
-            fs::write(dir.path().join(SETTING_ASIDE), "damaged").unwrap();
-            fs::create_dir(dir.path().join(SET_ASIDE)).unwrap();
+            fs::write(dir.path().join(QUARANTINING), "damaged").unwrap();
+            fs::create_dir(dir.path().join(QUARANTINE)).unwrap();
             for part in [IDENTITY, LOG].iter().take(moved) {
-                fs::rename(dir.path().join(part), dir.path().join(SET_ASIDE).join(part)).unwrap();
+                fs::rename(dir.path().join(part), dir.path().join(QUARANTINE).join(part)).unwrap();
             }
 
             let data = open(dir.path()).unwrap();
 
             assert_eq!(data.replaces_lost().as_deref(), Some("damaged"));
-            assert!(dir.path().join(SET_ASIDE).join(LOG).join("precious").exists());
+            assert!(dir.path().join(QUARANTINE).join(LOG).join("precious").exists());
         }
     }
 
@@ -167,10 +167,10 @@ mod tests {
         let mut disks = Vec::new();
         for reason in ["one", "two"] {
             disks.push(open(dir.path()).unwrap().identity().disk_id);
-            set_aside(dir.path(), reason, false).unwrap();
+            quarantine(dir.path(), reason, false).unwrap();
         }
 
-        let kept = data_dir::read_identity(&dir.path().join(SET_ASIDE)).unwrap().unwrap();
+        let kept = data_dir::read_identity(&dir.path().join(QUARANTINE)).unwrap().unwrap();
 
         assert_eq!(kept.disk_id, disks[1]);
     }
