@@ -82,6 +82,7 @@ pub(crate) enum Listener {
     Admin = 7300,
     ZooKeeper = 7400,
     Feed = 7500,
+    Http = 7600,
 }
 
 impl Listener {

@@ -1,7 +1,7 @@
 //! The bugs that `--inject` can enable, to verify that the simulation finds them.
 
-/// Bugs in the product code, each at a call of `planted` in the sidecar. Each one violates a guarantee.
-pub const IN_THE_PRODUCT: [&str; 19] = [
+/// Bugs in the product code, each at a call of `is_injected`. Each one violates a guarantee.
+pub const IN_THE_PRODUCT: [&str; 21] = [
     "acknowledge-before-sync",
     "answer-before-events",
     "apply-twice",
@@ -12,9 +12,11 @@ pub const IN_THE_PRODUCT: [&str; 19] = [
     "forget-the-vote",
     "forget-watches",
     "heartbeat-from-stalled-replica",
+    "ignore-the-session-lease",
     "keep-unreachable-leader",
     "let-an-empty-disk-vote",
     "read-without-the-leader",
+    "release-http-locks-on-shutdown",
     "return-to-predecessor",
     "skip-an-entry-in-an-observer",
     "trust-an-expired-lease",

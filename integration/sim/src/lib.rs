@@ -17,6 +17,7 @@ mod disks;
 mod durability;
 mod fault;
 mod health;
+mod http_locks;
 mod hunt;
 pub mod injected;
 mod lease;

@@ -11,7 +11,7 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use quorate::Admin;
 use quorate_integration::ensemble::Ensemble;
-use quorate_sidecar::{Address, BuildOptions, Config, Feed, Sidecar, SidecarError, Voters};
+use quorate_sidecar::{Address, BuildOptions, Config, Feed, Settings, SidecarError, Voters, internal::is_injected};
 use quorate_tree::MemberId;
 use tokio::{runtime, sync::oneshot};
 
@@ -32,6 +32,7 @@ pub(crate) struct Members {
     wanted: Vec<u8>,
     /// The sidecars that are in the endpoint lists of clients.
     serving: Vec<u8>,
+    has_http: bool,
     rest: Duration,
 }
 
@@ -79,7 +80,13 @@ impl Members {
         };
         let ids = 1..observers.end;
         let serving = ids.clone().skip(plan.first_serves_only_a_reader.into()).collect();
-        Self { members: ids.map(member).collect(), wanted: initial, serving, rest: plan.rest }
+        Self {
+            members: ids.map(member).collect(),
+            wanted: initial,
+            serving,
+            has_http: plan.has_http_locks,
+            rest: plan.rest,
+        }
     }
 
     fn member(&mut self, id: u8) -> &mut Member {
@@ -231,14 +238,14 @@ fn voters(ids: &[u8]) -> Voters {
 }
 
 /// The main function of a sidecar process.
-fn serve(config: Config, options: BuildOptions, stop: oneshot::Receiver<()>, exit: &Mutex<Option<Exit>>) {
+fn serve(settings: Settings, stop: oneshot::Receiver<()>, exit: &Mutex<Option<Exit>>) {
     // The binary uses two worker threads on four processors, and one on two processors.
     let has_two_threads = machine::random().u8(..3) == 0;
     let mut runtime =
         if has_two_threads { runtime::Builder::new_multi_thread() } else { runtime::Builder::new_current_thread() };
     let runtime = runtime.worker_threads(2).enable_all().build().expect("a runtime can be built");
     let result = runtime.block_on(async {
-        let running = Sidecar::build_with(config, options).await?;
+        let running = quorate_gateway::start(settings, quorate_gateway::Settings::default()).await?;
         if is_injected("panic-in-a-task") {
             tokio::spawn(async { panic!("injected panic") });
         }
@@ -257,10 +264,6 @@ fn serve(config: Config, options: BuildOptions, stop: oneshot::Receiver<()>, exi
     *exit.lock().expect("a panic ends the run") = Some(result);
     // A process that exits runs no destructors.
     std::mem::forget(runtime);
-}
-
-fn is_injected(bug: &str) -> bool {
-    fail::eval(bug, drop).is_some()
 }
 
 impl Ensemble for Members {
@@ -297,13 +300,14 @@ impl Ensemble for Members {
     }
 
     async fn start(&mut self, id: u8) -> Result<()> {
+        let http_addr = self.has_http.then(|| address(Listener::Http, id));
         let member = self.member(id);
         ensure!(member.run.is_none(), "sidecar {id} is already running");
         let (stop, stopped) = oneshot::channel();
         let exit = Arc::<Mutex<Option<Exit>>>::default();
-        let (config, options, result) = (member.config.clone(), member.options.clone(), exit.clone());
-        let process =
-            machine::start(id.into(), &format!("member-{id}"), move || serve(config, options, stopped, &result));
+        let (mut settings, result) = (member.options.clone().apply_to(member.config.clone()), exit.clone());
+        settings.listeners.http_addr = http_addr;
+        let process = machine::start(id.into(), &format!("member-{id}"), move || serve(settings, stopped, &result));
         member.run = Some(Run { process, stop: Some(stop), exit });
         Ok(())
     }

@@ -63,6 +63,10 @@ pub(crate) struct Plan {
     pub(crate) has_evictions: bool,
     /// Whether clients share a counter and a cache.
     pub(crate) has_shared_values: bool,
+    /// Whether replicas divide partitions.
+    pub(crate) has_partitions: bool,
+    /// Whether the HTTP ports are open, and callers contend for a lock there.
+    pub(crate) has_http_locks: bool,
     /// The bursts of the lease scenario.
     pub(crate) bursts: Vec<Burst>,
     /// The disaster of the recovery scenario. Its faults hit the new ensemble.
@@ -154,6 +158,8 @@ impl Plan {
             has_jobs: random.u8(..4) == 0,
             has_evictions: random.u8(..4) == 0,
             has_shared_values: seed % 4 == 1,
+            has_partitions: seed % 5 == 2,
+            has_http_locks: false,
             bursts: Vec::new(),
             disaster: None,
             trouble: TROUBLE,
@@ -248,6 +254,11 @@ impl Plan {
             self.pause_the_leader(random);
         }
         if is_replicated && random.u8(..6) == 0 {
+            self.outlast_sessions(random);
+        }
+        if is_replicated && random.u8(..5) == 0 {
+            self.has_http_locks = true;
+            self.add_short(random.u8(1..=members), Kind::Stop, random);
             self.outlast_sessions(random);
         }
         if random.u8(..3) == 0 {

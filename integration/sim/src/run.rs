@@ -3,13 +3,14 @@
 use anyhow::{Context, Result};
 use quorate_integration::{
     ensemble::Ensemble,
-    work::{Done, Evictions, Jobs, SharedValues, Work},
+    work::{Done, Evictions, Jobs, PartitionOwners, SharedValues, Work},
 };
 use tracing::info;
 
 use crate::{
     clients::Clients,
     durability,
+    http_locks::HttpLocks,
     lease::FastClients,
     liveness::Liveness,
     machine::{self, Host},
@@ -45,6 +46,9 @@ async fn with_all_workloads(plan: &Plan, mut members: Members) -> Result<Report>
     let jobs = if plan.has_jobs { Jobs::start(&members).await? } else { Jobs::default() };
     let evictions = if plan.has_evictions { Evictions::start(&members).await? } else { Evictions::default() };
     let shared = if plan.has_shared_values { SharedValues::start(&members).await? } else { SharedValues::default() };
+    let partitions =
+        if plan.has_partitions { PartitionOwners::start(&members).await? } else { PartitionOwners::default() };
+    let http_locks = if plan.has_http_locks { HttpLocks::start(&members) } else { HttpLocks::default() };
     let trouble = Trouble::new(plan);
     let liveness = Liveness::start(&members, &plan.watched, trouble.health.subscribe()).await?;
     info!("all workloads are running");
@@ -60,6 +64,8 @@ async fn with_all_workloads(plan: &Plan, mut members: Members) -> Result<Report>
         async { evictions.finish().await.context("evictions") },
     )?;
     shared.finish().await.context("counter and cache")?;
+    partitions.finish().await.context("partitions")?;
+    http_locks.finish().await.context("HTTP locks")?;
     let status = members.converged().await?;
     causes.check_replicas(&members).await?;
     Ok(Report { requests, grants, terms: status.term })

@@ -1,4 +1,4 @@
-//! A minimal HTTP client for the admin port of a member. Each request uses a new connection.
+//! A minimal HTTP client for the admin and HTTP ports of a member. Each request uses a new connection.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -58,10 +58,16 @@ pub struct MemberStatus {
 
 /// Asks for a path and returns the HTTP status and the body.
 pub async fn get(admin: SocketAddr, path: &str) -> Result<(u16, String)> {
-    timeout(ANSWER_WITHIN, ask(admin, path))
+    timeout(ANSWER_WITHIN, send(admin, "GET", path, ""))
         .await
         .with_context(|| format!("no answer from {admin}{path} within {ANSWER_WITHIN:?}"))?
         .with_context(|| format!("asking {admin}{path}"))
+}
+
+/// Posts JSON, and returns the HTTP status and the JSON of the response.
+pub async fn post(address: SocketAddr, path: &str, body: &serde_json::Value) -> Result<(u16, serde_json::Value)> {
+    let (status, body) = timeout(ANSWER_WITHIN, send(address, "POST", path, &body.to_string())).await??;
+    Ok((status, serde_json::from_str(&body)?))
 }
 
 /// Where a member stands.
@@ -71,9 +77,11 @@ pub async fn status(admin: SocketAddr) -> Result<Status> {
     serde_json::from_str(&body).with_context(|| format!("{admin} answered {body}"))
 }
 
-async fn ask(admin: SocketAddr, path: &str) -> Result<(u16, String)> {
+async fn send(admin: SocketAddr, method: &str, path: &str, body: &str) -> Result<(u16, String)> {
     let mut stream = TcpStream::connect(admin).await?;
-    stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: {admin}\r\nConnection: close\r\n\r\n").as_bytes()).await?;
+    let content = format!("Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    let request = format!("{method} {path} HTTP/1.1\r\nHost: {admin}\r\nConnection: close\r\n{content}");
+    stream.write_all(request.as_bytes()).await?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await?;
     let (head, body) = answer.split_once("\r\n\r\n").context("the answer has no end of its head")?;

@@ -21,13 +21,14 @@ pub mod load;
 mod locks;
 mod order;
 mod owners;
+mod partitions;
 mod presence;
 mod shared;
 mod shared_locks;
 mod watches;
 mod zookeeper;
 
-pub use self::{evictions::Evictions, jobs::Jobs, owners::Owners, shared::SharedValues};
+pub use self::{evictions::Evictions, jobs::Jobs, owners::Owners, partitions::PartitionOwners, shared::SharedValues};
 
 const CREATED: &str = "/created";
 
