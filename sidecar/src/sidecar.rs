@@ -144,8 +144,19 @@ impl Sidecar {
     }
 }
 
+/// An async function is compiled in each crate that awaits it. Boxing compiles the whole server only once, here.
+#[inline(never)]
+pub(crate) fn assemble(
+    settings: &Settings,
+    listeners: Listeners,
+    plugin: Option<Arc<dyn Plugin>>,
+    faults: TestFaults,
+) -> futures_util::future::BoxFuture<'_, Result<Running, ServerError>> {
+    Box::pin(build_subsystems(settings, listeners, plugin, faults))
+}
+
 /// Builds the subsystems from the bottom up. Only the gateway can fail after consensus has started.
-pub(crate) async fn assemble(
+async fn build_subsystems(
     settings: &Settings,
     listeners: Listeners,
     plugin: Option<Arc<dyn Plugin>>,
