@@ -29,7 +29,7 @@ mod holds;
 mod dns;
 pub use dns::{DnsSettings, Domain, InvalidDomain};
 
-// consul
+mod consul;
 
 pub mod inspect;
 

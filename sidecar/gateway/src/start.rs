@@ -56,7 +56,7 @@ async fn start_features(gateway: Gateway, settings: &Settings) -> Result<axum::R
 
     crate::dns::start(&gateway, &settings.dns).await?;
 
-    // consul
+    routes = routes.merge(crate::consul::routes(&gateway, &registrar));
 
     Ok(routes.fallback(api::unknown_path).method_not_allowed_fallback(api::unknown_method))
 }

@@ -72,6 +72,11 @@ impl Definition {
         Ok(Spec { checks: checks.collect::<Result<_, _>>()?, instance: Arc::new(instance), definition: self })
     }
 
+    /// The address that the instance gets if `caller` registers it.
+    pub(crate) fn address_for(&self, caller: &crate::Principal) -> Result<String, crate::ApiError> {
+        Ok(self.resolve_address(Trust::Caller(caller.address()))?)
+    }
+
     /// The given address in its registered form, or else the caller's. For a local caller, that is the one that this host
     /// advertises.
     fn resolve_address(&self, trust: Trust) -> Result<String, Invalid> {

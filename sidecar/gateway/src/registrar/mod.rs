@@ -139,7 +139,6 @@ impl Registrar {
     }
 
     /// Renews the TTL check with this id.
-    #[allow(dead_code)]
     pub(crate) async fn report(&self, caller: &Principal, check_id: &str, is_passing: bool) -> Result<(), ApiError> {
         let has_check = |entry: &Entry| entry.spec.as_ref().is_some_and(|spec| spec.ttl_check(check_id).is_some());
         let keys: Vec<_> = {
@@ -159,7 +158,6 @@ impl Registrar {
     }
 
     /// Returns the instances as they were defined, without a status and without an access check.
-    #[allow(dead_code)]
     pub(crate) fn instances(&self) -> Vec<Arc<Instance>> {
         self.shared.entries.lock().values().filter_map(|entry| Some(entry.spec.as_ref()?.instance.clone())).collect()
     }

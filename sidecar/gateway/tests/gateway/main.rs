@@ -16,6 +16,6 @@ mod locks;
 
 mod dns;
 
-// consul
+mod consul;
 
 // inspect

@@ -1,0 +1,73 @@
+//! The discovery part of Consul's HTTP API, as a translation of the gateway's views and registrar. It has no state.
+//!
+//! A parameter or field that would change a result is either supported or rejected by name.
+
+mod agent;
+mod catalog;
+mod definition;
+mod params;
+mod render;
+
+use axum::{
+    Router,
+    extract::Request,
+    http::{StatusCode, header},
+    middleware::map_request,
+    response::{IntoResponse, Response},
+    routing::{any, get, put},
+};
+
+use crate::{ApiError, Gateway, registrar::Registrar};
+
+const DATACENTER: &str = "dc1";
+
+type Result<T> = std::result::Result<T, TextError>;
+
+#[derive(Clone)]
+struct Consul {
+    gateway: Gateway,
+    registrar: Registrar,
+}
+
+pub(crate) fn routes(gateway: &Gateway, registrar: &Registrar) -> Router {
+    Router::new()
+        .route("/v1/catalog/datacenters", get(async || axum::Json([DATACENTER])))
+        .route("/v1/catalog/services", get(catalog::services))
+        .route("/v1/catalog/service/{*name}", get(catalog::service))
+        .route("/v1/health/service/{*name}", get(catalog::health))
+        .route("/v1/health/checks/{*name}", get(catalog::checks))
+        .route("/v1/health/state/{state}", get(catalog::checks_in_state))
+        .route("/v1/status/leader", get(agent::leader))
+        .route("/v1/agent/self", get(agent::describe))
+        .route("/v1/agent/services", get(agent::services))
+        .route("/v1/agent/service/register", put(agent::register))
+        .route("/v1/agent/service/deregister/{*id}", put(agent::deregister))
+        .route("/v1/agent/service/maintenance/{*id}", put(agent::maintenance))
+        .route("/v1/agent/check/{action}/{*id}", put(agent::report))
+        .route("/v1/{*rest}", any(async |request: Request| unsupported(request.uri().path())))
+        .layer(map_request(params::move_token_to_header))
+        .with_state(Consul { gateway: gateway.clone(), registrar: registrar.clone() })
+}
+
+fn unsupported(path: &str) -> TextError {
+    let message = format!("{path:?} is not supported: Quorate implements only the discovery routes of Consul's API");
+    ApiError::new(StatusCode::NOT_IMPLEMENTED, "unsupported", message).into()
+}
+
+/// An error with a plain-text body, which Consul's clients show to their users.
+struct TextError(ApiError);
+
+impl From<ApiError> for TextError {
+    fn from(error: ApiError) -> Self {
+        Self(error)
+    }
+}
+
+impl IntoResponse for TextError {
+    fn into_response(self) -> Response {
+        let text = self.0.to_string();
+        let (mut head, _) = self.0.into_response().into_parts();
+        head.headers.remove(header::CONTENT_TYPE);
+        (head, [(header::X_CONTENT_TYPE_OPTIONS, "nosniff")], text).into_response()
+    }
+}
