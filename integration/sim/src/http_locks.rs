@@ -43,11 +43,11 @@ impl HttpLocks {
         locks
     }
 
-    /// Waits for one more grant, which shows that the faults have not blocked the lock.
-    pub(crate) async fn finish(self) -> Result<()> {
+    /// Waits for one more grant, which shows that the faults have not blocked the lock. Returns the number of grants.
+    pub(crate) async fn finish(self) -> Result<usize> {
         let grants = || self.promises.0.lock().expect("a panic ends the run").len();
         let before = grants();
-        let probe = || async { (self.callers.is_empty() || grants() > before).then_some(()).context("none") };
+        let probe = || async { (self.callers.is_empty() || grants() > before).then(grants).context("none") };
         Ok(eventually("the lock is granted again", SOON * 5, probe).await?)
     }
 }

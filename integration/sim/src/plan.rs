@@ -27,6 +27,8 @@ pub(crate) enum Scenario {
     Recovery,
     /// Leader changes under clients that are fast enough to test the read lease
     Lease,
+    /// Only callers of an HTTP lock, whose sidecar shuts down or is cut off.
+    HttpLock,
 }
 
 /// Everything that is decided before a run.
@@ -132,6 +134,7 @@ impl Scenario {
             2 | 10 | 18 => Self::OneWay,
             6 | 14 => Self::Membership,
             19 => Self::Lease,
+            9 => Self::HttpLock,
             _ => Self::Mixed,
         }
     }
@@ -171,6 +174,7 @@ impl Plan {
             Scenario::Membership => plan.membership(random),
             Scenario::Recovery => plan.recovery(random),
             Scenario::Lease => plan.lease(random),
+            Scenario::HttpLock => plan.http_lock(random),
         }
         let drifts = random.bool();
         plan.clocks = (0..plan.clients_host()).map(|_| drift(drifts, random)).collect();
@@ -256,15 +260,21 @@ impl Plan {
         if is_replicated && random.u8(..6) == 0 {
             self.outlast_sessions(random);
         }
-        if is_replicated && random.u8(..5) == 0 {
-            self.has_http_locks = true;
-            self.add_short(random.u8(1..=members), Kind::Stop, random);
-            self.outlast_sessions(random);
-        }
+        self.has_http_locks = random.u8(..6) == 0;
         if random.u8(..3) == 0 {
             let sidecars = 1 + u8::from(self.first_serves_only_a_reader)..self.clients_host();
             self.watched = vec![once(random.u8(sidecars.clone())).chain(sidecars).collect()];
         }
+    }
+
+    fn http_lock(&mut self, random: &mut Rng) {
+        self.has_http_locks = true;
+        self.add(
+            random.u64(500..TROUBLE_MS),
+            random.u8(1..=self.members),
+            pick(&[Kind::Stop, Kind::CutOff], random),
+            3_000,
+        );
     }
 
     fn add_member_faults(&mut self, random: &mut Rng) {

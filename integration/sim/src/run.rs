@@ -36,6 +36,7 @@ pub(crate) async fn run(plan: &Plan) -> Result<Report> {
     match &plan.disaster {
         Some(disaster) => recovery::run(plan, disaster, members).await,
         None if plan.scenario == Scenario::Lease => with_fast_clients(plan, members).await,
+        None if plan.scenario == Scenario::HttpLock => with_http_locks(plan, members).await,
         None => with_all_workloads(plan, members).await,
     }
 }
@@ -69,6 +70,13 @@ async fn with_all_workloads(plan: &Plan, mut members: Members) -> Result<Report>
     let status = members.converged().await?;
     causes.check_replicas(&members).await?;
     Ok(Report { requests, grants, terms: status.term })
+}
+
+async fn with_http_locks(plan: &Plan, mut members: Members) -> Result<Report> {
+    let locks = HttpLocks::start(&members);
+    Trouble::new(plan).run(&mut members, None).await?;
+    let grants = locks.finish().await?;
+    Ok(Report { requests: 0, grants: grants as u64, terms: members.converged().await?.term })
 }
 
 async fn with_fast_clients(plan: &Plan, mut members: Members) -> Result<Report> {
