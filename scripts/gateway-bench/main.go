@@ -1,8 +1,9 @@
-// Command gateway-bench measures the HTTP API next to Consul. It starts both servers on loopback, and alternates between
+// Command gateway-bench measures the HTTP API and DNS next to Consul. It starts both servers on loopback, and alternates between
 // them. It needs Linux.
 //
-//	.ci/peers consul
-//	go run -C scripts/gateway-bench . -quorate "$PWD/target/release/quorate" -consul "$PWD/target/peers/consul/bin/consul"
+//	.ci/peers consul dnsperf
+//	go run -C scripts/gateway-bench . -quorate "$PWD/target/release/quorate" -consul "$PWD/target/peers/consul/bin/consul" \
+//		-dnsperf "$PWD/target/peers/dnsperf/run"
 package main
 
 import (
@@ -31,6 +32,8 @@ var workloads = []struct {
 	{"reads", reads},
 	{"fan-out", fanOut},
 	{"observer", observer},
+	{"locks", locks},
+	{"dns", dns},
 }
 
 func main() {

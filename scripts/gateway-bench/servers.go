@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -74,7 +75,10 @@ func stopServers() {
 // startSidecar starts a member or an observer, and waits until it is ready. An empty address leaves the HTTP port closed.
 func startSidecar(address string, flags ...string) *server {
 	admin := &server{address: freeAddress()}
-	args := []string{"serve", "--data-dir", "data", "--client-addr", freeAddress(), "--admin-addr", admin.address}
+	args := []string{"serve", "--data-dir", "data", "--admin-addr", admin.address}
+	if !slices.Contains(flags, "--client-addr") {
+		args = append(args, "--client-addr", freeAddress())
+	}
 	if address != "" {
 		args = append(args, "--http-addr", address)
 	}
