@@ -28,6 +28,8 @@ pub const SPRING: &str = "spring";
 pub const ORDERS: &str = "orders";
 /// Empty: it says that this machine has OpenSSL and curl.
 pub const OPENSSL: &str = "openssl";
+/// The Go example, compiled. It also shows that this machine has Python and Node.js.
+pub const EXAMPLES: &str = "examples";
 /// The library that gives a program another clock.
 pub const FAKETIME: &str = "faketime";
 /// A conda environment with nginx.

@@ -7,6 +7,7 @@ mod counter;
 mod java;
 mod kazoo;
 mod nginx;
+mod languages;
 mod program;
 mod reconfig;
 mod rust_client;

@@ -62,14 +62,27 @@ impl Program {
         }
     }
 
+    /// Consumes the lines that the program has already printed, and returns whether there were none.
+    pub(crate) async fn is_silent(&mut self) -> bool {
+        let before = self.said.len();
+        while let Ok(Ok(Some(line))) = timeout(Duration::from_millis(20), self.output.next_line()).await {
+            self.said.push(line);
+        }
+        self.said.len() == before
+    }
+
     pub(crate) async fn tell(&mut self, line: &str) -> Result<()> {
         self.input.write_all(format!("{line}\n").as_bytes()).await.context("telling a program something")
     }
 
     /// Tells it to end (SIGTERM).
     pub(crate) fn terminate(&self) -> Result<()> {
+        self.signal(Signal::TERM)
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) -> Result<()> {
         let pid = self.child.id().and_then(|pid| Pid::from_raw(pid as i32)).context("it has ended")?;
-        kill_process(pid, Signal::TERM).context("telling a program to end")
+        kill_process(pid, signal).context("failed to signal a program")
     }
 
     /// Waits until it has ended well.
