@@ -30,6 +30,7 @@ const ADMIN_OFFSET: u16 = 200;
 const ZOOKEEPER_OFFSET: u16 = 300;
 const FEED_OFFSET: u16 = 400;
 const HTTP_OFFSET: u16 = 500;
+const DNS_OFFSET: u16 = 600;
 /// The highest offset: the ZooKeeper port of the last member.
 const BLOCK: u16 = 300 + limits::VOTERS_MAX as u16;
 
@@ -46,7 +47,7 @@ pub(super) struct Dev {
     observers: u8,
 
     /// Base port. Member i listens on base+i for gRPC clients, base+100+i for peers, base+200+i for the admin API,
-    /// base+300+i for ZooKeeper clients and, if that port is free, base+500+i for the HTTP API
+    /// base+300+i for ZooKeeper clients and, if those ports are free, base+500+i for the HTTP API and base+600+i for DNS
     #[arg(long, value_name = "PORT", default_value_t = 7100, value_parser = value_parser!(u16).range(1..=i64::from(u16::MAX - BLOCK)))]
     port_base: u16,
 
@@ -157,14 +158,18 @@ impl Dev {
     }
 
     /// The settings of the gateway of member or observer `number`.
-    fn gateway(&self, _number: u8) -> quorate_gateway::Settings {
-        quorate_gateway::Settings::default()
+    fn gateway(&self, number: u8) -> quorate_gateway::Settings {
+        let mut settings = quorate_gateway::Settings::default();
+        settings.dns.addr = Some(Address::loopback(self.free_port(DNS_OFFSET, number)));
+        settings
     }
 
     /// The port at `offset`, or 0 for any port if it is taken: scripts that choose a --port-base may not know of it.
     fn free_port(&self, offset: u16, number: u8) -> u16 {
         let port = self.port_base.checked_add(offset + u16::from(number));
-        port.filter(|port| std::net::TcpListener::bind((std::net::Ipv4Addr::LOCALHOST, *port)).is_ok()).unwrap_or(0)
+        let is_free =
+            |address| std::net::TcpListener::bind(address).is_ok() && std::net::UdpSocket::bind(address).is_ok();
+        port.filter(|port| is_free((std::net::Ipv4Addr::LOCALHOST, *port))).unwrap_or(0)
     }
 }
 

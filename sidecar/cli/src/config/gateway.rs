@@ -43,7 +43,9 @@ pub(super) fn settle(layer: &Layer) -> Settings {
     settings.registrar.check_networks = layer.check_networks.iter().flatten().map(|network| network.0).collect();
     settings.registrar.deregister_on_stop = layer.deregister_on_stop.unwrap_or(false);
 
-    // dns
+    settings.dns.addr.clone_from(&layer.dns_addr);
+    settings.dns.domain = layer.dns_domain.clone().unwrap_or_default();
+    settings.dns.allow = layer.dns_allow.iter().flatten().map(|network| network.0).collect();
 
     settings
 }

@@ -114,6 +114,18 @@ pub(crate) struct Layer {
     )]
     pub(crate) http_addr: Option<Address>,
 
+    /// UDP and TCP listen address for DNS queries about services, by convention port 7701 [default: closed]
+    #[arg(long, env = "QUORATE_DNS_ADDR", value_parser = typed::<Address>(), value_name = "HOST:PORT", help_heading = "Network")]
+    pub(crate) dns_addr: Option<Address>,
+
+    /// DNS zone to serve, as in orders.service.DOMAIN [default: quorate.internal]
+    #[arg(long, env = "QUORATE_DNS_DOMAIN", value_parser = typed::<quorate_gateway::Domain>(), value_name = "DOMAIN", help_heading = "Gateway")]
+    pub(crate) dns_domain: Option<quorate_gateway::Domain>,
+
+    /// Networks that may send DNS queries, in addition to loopback addresses
+    #[arg(long, env = "QUORATE_DNS_ALLOW", value_delimiter = ',', value_parser = typed::<super::gateway::Network>(), value_name = "CIDR,...", help_heading = "Gateway")]
+    pub(crate) dns_allow: Option<Vec<super::gateway::Network>>,
+
     /// File with the token under which the sidecar answers DNS queries and registers services from files [default: it
     /// acts as a local program without a token]
     #[arg(long, env = "QUORATE_GATEWAY_TOKEN_FILE", value_parser = path(), value_name = "FILE", help_heading = "Gateway")]
@@ -476,6 +488,9 @@ for_each_field! {
     feed_to,
     admin_addr,
     http_addr,
+    dns_addr,
+    dns_domain,
+    dns_allow,
     gateway_token_file,
     services_dir,
     check_networks,

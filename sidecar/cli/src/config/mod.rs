@@ -140,6 +140,9 @@ fn settle(layer: Layer) -> Result<(Settings, telemetry::Options), ConfigError> {
         admin_addr,
         http_addr,
         // Read by `gateway::settle`.
+        dns_addr: _,
+        dns_domain: _,
+        dns_allow: _,
         gateway_token_file: _,
         services_dir: _,
         check_networks: _,

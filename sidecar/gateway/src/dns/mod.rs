@@ -50,7 +50,8 @@ pub struct DnsSettings {
 /// assert!("consul".parse::<quorate_gateway::Domain>().is_ok());
 /// assert!("two words".parse::<quorate_gateway::Domain>().is_err());
 /// ```
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, serde::Deserialize, PartialEq, Eq)]
+#[serde(try_from = "String")]
 pub struct Domain(Name);
 
 /// The text is not a valid [`Domain`].
@@ -66,6 +67,20 @@ impl FromStr for Domain {
             .filter(|_| text.len() <= DOMAIN_BYTES_MAX)
             .map(Self)
             .ok_or_else(|| InvalidDomain(text.into()))
+    }
+}
+
+impl TryFrom<String> for Domain {
+    type Error = InvalidDomain;
+
+    fn try_from(text: String) -> Result<Self, InvalidDomain> {
+        text.parse()
+    }
+}
+
+impl std::fmt::Display for Domain {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.0.to_ascii().trim_end_matches('.'))
     }
 }
 
