@@ -17,6 +17,7 @@ use tokio::select;
 use tracing::{Instrument, Span};
 
 use super::{
+    demo,
     exit::{Exit, Failure},
     output, serve,
     signals::Stop,
@@ -59,6 +60,10 @@ pub(super) struct Dev {
     #[arg(long)]
     tls: bool,
 
+    /// Also run a few example services, locks, jobs and settings, to explore in the console
+    #[arg(long, conflicts_with = "data_dir")]
+    demo: bool,
+
     /// Log level, or filters such as `info,quorate_sidecar=debug`; RUST_LOG is also read
     #[arg(long, env = "QUORATE_LOG_LEVEL", value_parser = crate::config::typed::<String>(), value_name = "FILTER")]
     log_level: Option<String>,
@@ -66,9 +71,10 @@ pub(super) struct Dev {
 
 impl Dev {
     pub(super) async fn run(self) -> Result<ExitCode, Failure> {
+        // Keep logs, and the demo's deliberate failures, from scrolling the table of addresses away.
+        let quiet = if self.demo { "warn,quorate_recipes=off" } else { "warn" };
         let options = telemetry::Options {
-            // Keep logs from scrolling the table of addresses away.
-            log_level: self.log_level.clone().or_else(telemetry::log_level_of_env).unwrap_or_else(|| "warn".into()),
+            log_level: self.log_level.clone().or_else(telemetry::log_level_of_env).unwrap_or_else(|| quiet.into()),
             log_format: telemetry::LogFormat::Auto,
             otlp_endpoint: telemetry::otlp_endpoint_of_env(),
         };
@@ -122,6 +128,7 @@ impl Dev {
             () = stop.requested() => {}
             error = first_failure(&members) => return Err(serve::fatal(&error)),
             said = print_when_ready(&members, &configs, self.scheme(), pki.as_ref(), began) => said?,
+            failure = self.run_demo(&members[0].1, &configs[0], pki.as_ref()), if self.demo => return Err(failure),
         }
         stop.end(async {
             // All members shut down together, so there is no leadership transfer.
@@ -130,6 +137,15 @@ impl Dev {
         })
         .await;
         Ok(ExitCode::SUCCESS)
+    }
+
+    async fn run_demo(&self, member: &Running, settings: &Settings, pki: Option<&Pki>) -> Failure {
+        member.ready().await;
+        let mut tls = quorate::Tls::new();
+        if let Some(pki) = pki {
+            tls = tls.ca(&pki.ca).certificate(&pki.certificate, &pki.key);
+        }
+        demo::run(url(self.scheme(), settings.listeners.client_addr.as_ref()), tls).await
     }
 
     fn scheme(&self) -> &'static str {
@@ -277,6 +293,7 @@ async fn print_when_ready(
     output::message("  quorate status  |  quorate tree /  |  quorate lock build -- make\n");
     for (name, address) in members[0].1.gateway_listeners() {
         if name == "http" {
+            output::message(format_args!("  Console:  {scheme}://{address}/"));
             output::message(format_args!("  HTTP API: {scheme}://{address}/api/v1/services\n"));
         }
     }

@@ -17,6 +17,7 @@ mod bench;
 mod check;
 mod completions;
 mod config;
+mod demo;
 mod dev;
 mod ensemble;
 mod exit;

@@ -24,7 +24,7 @@ pub use registrar::RegistrarSettings;
 
 mod holds;
 
-// console
+mod console;
 
 mod dns;
 pub use dns::{DnsSettings, Domain, InvalidDomain};

@@ -52,7 +52,7 @@ async fn start_features(gateway: Gateway, settings: &Settings) -> Result<axum::R
 
     routes = routes.merge(crate::holds::routes(crate::holds::Holds::start(&gateway)));
 
-    // console
+    routes = routes.merge(crate::console::routes(&gateway));
 
     crate::dns::start(&gateway, &settings.dns).await?;
 

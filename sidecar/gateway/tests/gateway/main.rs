@@ -12,7 +12,7 @@ mod registrar;
 
 mod locks;
 
-// console
+mod console;
 
 mod dns;
 

@@ -1,0 +1,21 @@
+//! The web console: its static files, and the routes for its node browser and its search.
+//!
+//! The pages in `static/` are plain ES modules that use the public HTTP API with the visitor's credential. They make no
+//! judgments of their own: problems come from `inspect`, which the command line also uses.
+
+use axum::{Router, routing::get};
+
+use crate::gateway::Gateway;
+
+mod files;
+mod nodes;
+mod search;
+
+pub(crate) fn routes(gateway: &Gateway) -> Router {
+    Router::new()
+        .route("/api/v1/nodes", get(nodes::node))
+        .route("/api/v1/nodes/children", get(nodes::children))
+        .route("/api/v1/search", get(search::search))
+        .with_state(gateway.clone())
+        .merge(files::routes())
+}

@@ -1,0 +1,130 @@
+//! `GET nodes` and `GET nodes/children`. They read the local replica directly, so browsing leaves no watches behind.
+
+use axum::extract::State;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use quorate::{Acl, Client, Error, Permissions, Stat};
+use quorate_recipes::inspect;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::{
+    error::ApiError,
+    extract::{Caller, Page, Query},
+    gateway::Gateway,
+};
+
+const DATA_BYTES_MAX: usize = 64 * 1024;
+const READS_IN_FLIGHT_MAX: usize = 128;
+const PERMISSIONS: [(Permissions, &str); 5] = [
+    (Permissions::READ, "read"),
+    (Permissions::WRITE, "write"),
+    (Permissions::CREATE, "create"),
+    (Permissions::DELETE, "delete"),
+    (Permissions::ADMIN, "admin"),
+];
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NodeQuery {
+    at: String,
+}
+
+pub(super) async fn node(
+    State(gateway): State<Gateway>,
+    Caller(principal): Caller,
+    Query(NodeQuery { at }): Query<NodeQuery>,
+) -> Result<axum::Json<Value>, ApiError> {
+    let reader = gateway.pool().reader(&principal)?;
+    let (data, stat) = match reader.get(&at).await {
+        Ok(node) => (Some(STANDARD.encode(&node.data[..node.data.len().min(DATA_BYTES_MAX)])), node.stat),
+        // A caller with a grant below the node may still see its metadata.
+        Err(denied @ Error::NoAuth { .. }) => (None, reader.exists(&at).await?.ok_or(denied)?),
+        Err(error) => return Err(error.into()),
+    };
+    let acl = if_permitted(reader.get_acl(&at).await)?.map(|list| list.acl.iter().map(acl_json).collect::<Vec<_>>());
+    let lock = stat.ephemeral_owner.and_then(|_| inspect::lock_path(&at));
+    Ok(axum::Json(json!({ "data": data, "stat": stat_json(&stat), "acl": acl, "lock": lock })))
+}
+
+fn if_permitted<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(Error::NoAuth { .. }) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+fn acl_json(acl: &Acl) -> Value {
+    let granted = PERMISSIONS.iter().filter(|(permission, _)| acl.permissions.contains(*permission));
+    json!({ "scheme": acl.scheme, "id": acl.id, "permissions": granted.map(|(_, name)| name).collect::<Vec<_>>() })
+}
+
+fn stat_json(stat: &Stat) -> Value {
+    json!({
+        "czxid": stat.czxid,
+        "mzxid": stat.mzxid,
+        "pzxid": stat.pzxid,
+        "ctime_ms": stat.ctime_ms,
+        "mtime_ms": stat.mtime_ms,
+        "version": stat.version,
+        "cversion": stat.cversion,
+        "aversion": stat.aversion,
+        "ephemeral_owner": stat.ephemeral_owner.map(|session| session.to_string()),
+        "data_length": stat.data_length,
+        "num_children": stat.num_children,
+    })
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ChildrenQuery {
+    at: String,
+    #[serde(default)]
+    prefix: String,
+    after: Option<String>,
+    limit: Option<usize>,
+}
+
+#[derive(Serialize)]
+pub(super) struct ChildPage {
+    children: Vec<Child>,
+    total: usize,
+    next: Option<String>,
+}
+
+#[derive(Serialize)]
+struct Child {
+    name: String,
+    /// `None` if the caller may not see the child's metadata, or if it has just been deleted.
+    children: Option<u32>,
+}
+
+pub(super) async fn children(
+    State(gateway): State<Gateway>,
+    Caller(principal): Caller,
+    Query(ChildrenQuery { at, prefix, after, limit }): Query<ChildrenQuery>,
+) -> Result<axum::Json<ChildPage>, ApiError> {
+    let page = Page::new(after, limit)?;
+    let reader = gateway.pool().reader(&principal)?;
+    let names = names_with_prefix(&reader, &at, &prefix).await?;
+    let total = names.len();
+    let (names, next) = page.of(names, |name| name.as_str());
+    let children = stream::iter(names).map(|name| child(&reader, &at, name)).buffered(READS_IN_FLIGHT_MAX);
+    Ok(axum::Json(ChildPage { children: children.try_collect().await?, total, next }))
+}
+
+async fn child(client: &Client, parent: &str, name: String) -> Result<Child, Error> {
+    let stat = if_permitted(client.exists(&join(parent, &name)).await)?.flatten();
+    Ok(Child { name, children: stat.map(|stat| stat.num_children) })
+}
+
+/// Returns the matching children of `parent` in byte order.
+pub(super) async fn names_with_prefix(client: &Client, parent: &str, prefix: &str) -> Result<Vec<String>, Error> {
+    let mut names = client.children(parent).await?.names;
+    names.retain(|name| name.starts_with(prefix));
+    Ok(names)
+}
+
+pub(super) fn join(parent: &str, name: &str) -> String {
+    format!("{}/{name}", parent.trim_end_matches('/'))
+}

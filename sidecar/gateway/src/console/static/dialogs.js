@@ -1,0 +1,181 @@
+// The confirmation that precedes every change, the sign-in form, and search.
+
+import { ApiError, get, signIn } from './api.js';
+import { href, message, muted, name, reload, toast } from './components.js';
+import { h, patch, select } from './dom.js';
+
+/** @import { Child } from './dom.js' */
+
+/**
+ * @param {string} selector
+ * @param {string} label
+ * @param {...Child} content
+ */
+function openDialog(selector, label, ...content) {
+  const dialog = /** @type {HTMLDialogElement} */ (h(selector, { 'aria-label': label }, content));
+  const close = () => dialog.close();
+  addEventListener('hashchange', close);
+  dialog.addEventListener('close', () => {
+    removeEventListener('hashchange', close);
+    dialog.remove();
+  });
+  document.body.append(dialog);
+  dialog.showModal();
+  return dialog;
+}
+
+/** @param {unknown} error */
+export function describeError(error) {
+  return message(error instanceof Error ? error.message : String(error));
+}
+
+function tokenField() {
+  const attributes = { type: 'password', required: true, autocomplete: 'off', pattern: '\\s*[!-~]+\\s*' };
+  const input = /** @type {HTMLInputElement} */ (h('input', attributes));
+  return { input, label: h('label', 'Access token', input) };
+}
+
+/**
+ * Describes a change, and makes it when the user confirms. Cancel has the focus. If the server denies the change, the dialog
+ * asks for a token.
+ *
+ * @param {object} action
+ * @param {Child} action.title
+ * @param {Child} [action.body]
+ * @param {Child[]} [action.effects] What will happen, in order.
+ * @param {Child} [action.note]
+ * @param {string} action.verb The text of the button.
+ * @param {boolean} [action.isDangerous]
+ * @param {() => Promise<string | null>} action.run Makes the change and returns a message, or null if it has opened another dialog.
+ */
+export function confirmAction({ title, body, effects = [], note, verb, isDangerous = true, run }) {
+  const steps = effects.filter(Boolean);
+  const failure = h('div.failure', { role: 'alert' });
+  const token = tokenField();
+  let isRunning = false;
+
+  const onsubmit = async (/** @type {Event} */ event) => {
+    event.preventDefault();
+    if (isRunning) return;
+    isRunning = true;
+    submit.setAttribute('aria-disabled', 'true');
+    patch(failure, null);
+    try {
+      if (token.label.isConnected) await signIn(token.input.value.trim());
+      const result = await run();
+      dialog.close();
+      if (result !== null) toast(result);
+      reload();
+    } catch (error) {
+      patch(failure, describeError(error));
+      // The user may have closed the dialog while the request was in flight.
+      if (!dialog.open) toast(failure.textContent ?? '');
+      if (error instanceof ApiError && error.isDenied) {
+        failure.after(token.label);
+        token.input.select();
+        token.input.focus();
+      }
+    } finally {
+      isRunning = false;
+      submit.removeAttribute('aria-disabled');
+    }
+  };
+
+  const submit = h(isDangerous ? 'button.danger' : 'button.primary', verb);
+  const dialog = openDialog(
+    'dialog',
+    verb,
+    h(
+      'form',
+      { onsubmit },
+      h('h2', title),
+      body,
+      steps.length > 1
+        ? h(
+            'ol.steps',
+            steps.map((step) => h('li', step)),
+          )
+        : steps.map((step) => h('p', step)),
+      note && h('p.muted', note),
+      failure,
+      h('div.buttons', h('button', { type: 'button', autofocus: true, onclick: () => dialog.close() }, 'Cancel'), submit),
+    ),
+  );
+}
+
+export function openSignIn() {
+  const failure = h('div.failure', { role: 'alert' });
+  const token = tokenField();
+  const onsubmit = async (/** @type {Event} */ event) => {
+    event.preventDefault();
+    try {
+      await signIn(token.input.value.trim());
+      dialog.close();
+      reload();
+    } catch (error) {
+      patch(failure, describeError(error));
+    }
+  };
+  const dialog = openDialog(
+    'dialog',
+    'Sign in',
+    h(
+      'form',
+      { onsubmit },
+      h('h2', 'Sign in'),
+      h('p', 'Enter a JWT, or a token from ', h('code', 'quorate access token NAME'), '. It is kept until you close this tab.'),
+      token.label,
+      failure,
+      h('div.buttons', h('button', { type: 'button', onclick: () => dialog.close() }, 'Cancel'), h('button.primary', 'Sign in')),
+    ),
+  );
+}
+
+/** @type {Record<string, string>} */
+const PAGE_OF_KIND = { service: 'services', lock: 'locks', job: 'jobs', application: 'settings', session: 'sessions', node: 'nodes' };
+
+export function openSearch() {
+  if (document.querySelector('dialog')) return;
+  const results = h('div.results', { 'aria-live': 'polite' });
+  let request = new AbortController();
+  let searching = Promise.resolve();
+
+  const search = async () => {
+    request.abort();
+    const { signal } = (request = new AbortController());
+    const q = input.value.trim();
+    try {
+      /** @type {{ kind: string, at: string, name: string }[]} */
+      const found = q ? (await get('search', { q }, signal)).results : [];
+      const links = found.map((one) => h('a', { href: href(PAGE_OF_KIND[one.kind], { at: one.at }) }, name(one.name), muted(one.kind)));
+      if (!signal.aborted) patch(results, q && found.length === 0 ? h('p.muted', 'No results.') : links);
+    } catch (error) {
+      if (!signal.aborted) patch(results, h('p.failure', describeError(error)));
+    }
+  };
+
+  const placeholder = 'Service, lock, job, application, session or /path';
+  const input = /** @type {HTMLInputElement} */ (
+    h('input', { placeholder, 'aria-label': 'Search', autocomplete: 'off', maxlength: 256, oninput: () => (searching = search()) })
+  );
+  const dialog = openDialog('dialog.search', 'Search', input, results);
+  dialog.addEventListener('click', ({ target }) => {
+    if (target === dialog || /** @type {Element} */ (target).closest('a')) dialog.close();
+  });
+  dialog.addEventListener('keydown', async (event) => {
+    const stops = [input, ...results.querySelectorAll('a')];
+    const step = { ArrowDown: 1, ArrowUp: -1 }[event.key];
+    if (step) {
+      event.preventDefault();
+      stops.at((stops.findIndex((stop) => stop === event.target) + step) % stops.length)?.focus();
+    } else if (event.key === 'Enter' && event.target === input) {
+      await searching;
+      results.querySelector('a')?.click();
+    }
+  });
+}
+
+/** Moves the focus to the heading of the page. */
+export function focusHeading() {
+  select('h1')?.focus({ preventScroll: true });
+}

@@ -1,0 +1,202 @@
+// Edits the settings of one context. Each change records the value that it replaces, so the server can detect a concurrent edit.
+
+import { ApiError, post } from './api.js';
+import { badge, muted, name, redraw } from './components.js';
+import { confirmAction } from './dialogs.js';
+import { h } from './dom.js';
+import { escapeInvisible, plural } from './format.js';
+
+/**
+ * @import { Setting, SettingsContext } from './types.js'
+ * @typedef {object} Change
+ * @property {string} key
+ * @property {string | null} before The value in the edited context when the change began, or null if it had none.
+ * @property {string | null} shown The effective value at that time, which may be inherited.
+ * @property {string | null} value Null removes the key.
+ */
+
+/**
+ * The unsaved changes of each context that is being edited, by key. They survive updates and visits to other pages.
+ *
+ * @type {Map<string, Map<string, Change>>}
+ */
+const drafts = new Map();
+
+addEventListener('beforeunload', (event) => {
+  if ([...drafts.values()].some((changes) => changes.size > 0)) event.preventDefault();
+});
+
+/** @param {string | null} value Null if it is not UTF-8. */
+export function showValue(value) {
+  return value ? name(value) : muted(value === null ? '(binary data)' : '(empty)');
+}
+
+export class Editor {
+  /**
+   * @param {SettingsContext} context The context with the highest precedence, so that every change takes effect.
+   * @param {Setting[]} settings The effective settings on the page.
+   */
+  constructor(context, settings) {
+    this.context = context;
+    this.settings = settings;
+    /** Undefined unless the context is being edited. */
+    this.changes = drafts.get(context.path);
+  }
+
+  buttons() {
+    const { changes, context } = this;
+    const start = () => {
+      drafts.set(context.path, new Map());
+      redraw();
+    };
+    const discard = () => {
+      drafts.delete(context.path);
+      redraw();
+    };
+    if (!changes) return h('div.buttons', h('button', { onclick: start }, 'Edit'));
+    const review = { disabled: changes.size === 0, onclick: () => this.#confirm([...changes.values()], []) };
+    return h('div.buttons', h('button', { onclick: discard }, 'Discard'), h('button.primary', review, 'Review changes…'));
+  }
+
+  notice() {
+    return (
+      this.changes && h('p.notice', 'Changes are saved to ', h('code', name(this.context.path)), ', where they override inherited values.')
+    );
+  }
+
+  /**
+   * Rows for the changed keys that the page does not list.
+   *
+   * @returns {Setting[]}
+   */
+  additions() {
+    const keys = [...(this.changes?.keys() ?? [])].filter((key) => !this.settings.some((setting) => setting.key === key));
+    return keys.map((key) => ({ key, value: '', raw: '', from: '' }));
+  }
+
+  /**
+   * The controls for one setting, or null if it cannot be edited.
+   *
+   * @param {Setting} setting
+   */
+  field(setting) {
+    const { changes } = this;
+    const { key, raw } = setting;
+    if (!changes || raw === null) return null;
+    const change = changes.get(key);
+    const stored = this.#storedValue(setting);
+    const set = (/** @type {string | null} */ value) => {
+      const { before, shown } = changes.get(key) ?? { before: stored, shown: raw };
+      if (value === shown) changes.delete(key);
+      else changes.set(key, { key, before, shown, value });
+      redraw();
+    };
+    const undo = () => {
+      changes.delete(key);
+      redraw();
+    };
+    const oninput = (/** @type {{ target: HTMLTextAreaElement }} */ { target }) => set(target.value);
+    const attributes = { rows: 1, spellcheck: 'false', 'aria-label': escapeInvisible(key), disabled: change?.value === null, oninput };
+    const button = (/** @type {string} */ text, /** @type {() => void} */ onclick) =>
+      h('button.small', { onclick }, text, h('span.visually-hidden', ' ', name(key)));
+    return [
+      h(
+        'div.field',
+        h(change ? 'textarea.changed' : 'textarea', attributes, change?.value ?? raw),
+        change ? button('Undo', undo) : stored !== null && button('Remove', () => set(null)),
+      ),
+      change &&
+        change.before !== stored &&
+        setting.from &&
+        h('small', badge('warning', ['Changed to ', showValue(raw), ' since you began'])),
+    ];
+  }
+
+  addForm() {
+    const { changes } = this;
+    if (!changes) return null;
+    const onsubmit = (/** @type {SubmitEvent & { target: HTMLFormElement }} */ event) => {
+      event.preventDefault();
+      const form = new FormData(event.target);
+      const key = String(form.get('key')).trim();
+      const existing = this.settings.find((setting) => setting.key === key);
+      const { before, shown } = changes.get(key) ?? { before: existing ? this.#storedValue(existing) : null, shown: existing?.raw ?? null };
+      changes.set(key, { key, before, shown, value: String(form.get('value')) });
+      event.target.reset();
+      redraw();
+    };
+    return h(
+      'form.toolbar',
+      { onsubmit },
+      h('label', 'New key', h('input', { name: 'key', required: true, pattern: '.*\\S.*', autocomplete: 'off' })),
+      h('label', 'Value', h('input', { name: 'value', autocomplete: 'off' })),
+      h('button', 'Add'),
+    );
+  }
+
+  /** @param {Setting} setting */
+  #storedValue({ from, raw }) {
+    return from.startsWith(`${this.context.path}/`) ? raw : null;
+  }
+
+  /**
+   * Shows the diff. If the server reports a conflict, shows it again with the current values.
+   *
+   * @param {Change[]} changes
+   * @param {string[]} conflicts The keys that someone else has changed.
+   */
+  #confirm(changes, conflicts) {
+    const { application, profile, path } = this.context;
+    const hasConflicts = conflicts.length > 0;
+    const run = async () => {
+      try {
+        const body = { application, profile, changes: changes.map(({ key, before, value }) => ({ key, before, value })) };
+        const { revision } = await post('config', body);
+        drafts.delete(path);
+        return `Saved ${plural(changes.length, 'change')} as revision ${revision}.`;
+      } catch (error) {
+        if (!(error instanceof ApiError && error.body.current)) throw error;
+        const current = new Map(error.body.current.map(({ key, value }) => [key, value]));
+        const rebased = changes.map((change) => ({ ...change, before: current.get(change.key) ?? null }));
+        const changed = rebased.filter((change, index) => change.before !== changes[index].before);
+        this.#confirm(rebased, [...conflicts, ...changed.map(({ key }) => key)]);
+        return null;
+      }
+    };
+    confirmAction({
+      title: hasConflicts
+        ? 'Someone else has changed these settings'
+        : ['Save ', plural(changes.length, 'change'), ' to ', name(path), '?'],
+      body: h(
+        'div.diff',
+        changes.map((change) => diff(change, conflicts.includes(change.key))),
+      ),
+      effects: [
+        hasConflicts
+          ? 'Nothing was saved. The diff now starts from the current values. Overwrite them, or cancel and continue editing.'
+          : 'Replicas are notified immediately. A replica that rejects a value keeps its previous settings, and reports the reason on this page.',
+      ],
+      note:
+        !hasConflicts &&
+        'Either all changes are saved or none. If someone else has changed one of these keys, you can compare the values first.',
+      verb: hasConflicts ? 'Overwrite' : 'Save',
+      isDangerous: hasConflicts,
+      run,
+    });
+  }
+}
+
+/**
+ * @param {Change} change
+ * @param {boolean} isConflict
+ */
+function diff({ key, before, shown, value }, isConflict) {
+  const conflict = [before === null ? 'Removed' : 'Changed', ' since you began', shown !== null && [' with ', showValue(shown)]];
+  return [
+    h('strong', name(key)),
+    isConflict && h('small', badge('warning', conflict)),
+    !isConflict && before === null && shown !== null && h('small', 'Overrides the inherited value ', showValue(shown)),
+    before !== null && h('del', showValue(before)),
+    value !== null && h('ins', showValue(value)),
+  ];
+}

@@ -1,0 +1,202 @@
+// An application's effective settings, and the replicas that have applied or rejected them.
+
+import { optional } from './api.js';
+import { PAGE_SIZE, badge, emptyState, href, link, muted, name, pageTitle, pager, section, table } from './components.js';
+import { h } from './dom.js';
+import { escapeInvisible, number, plural } from './format.js';
+import { Editor, showValue } from './settings-editor.js';
+
+/**
+ * @import { Application, Context, Replica, Setting, SettingsContext, View } from './types.js'
+ * @typedef {{ replicas: Replica[], total: number }} ReplicaPage
+ */
+
+/** The application whose settings all others inherit. */
+const SHARED = 'application';
+
+/** The application that is shown while the URL names none. It is kept, so that the page does not switch during an edit. */
+let defaultApplication = '';
+
+/**
+ * @param {Context} context
+ * @returns {Promise<View>}
+ */
+export async function settingsPage({ query, read }) {
+  // A caller may be allowed to read only the application in the URL.
+  const listing = read('config/applications');
+  /** @type {Application[]} */
+  const applications = (await (query.at ? optional(listing, 403) : listing))?.applications ?? [];
+  if (applications.length === 0 && !query.at) {
+    const text = 'A setting belongs to one application or to all of them. Programs apply changes without a restart.';
+    return () => [pageTitle('No settings are stored'), emptyState(text, 'quorate config set orders db.pool.max-size 10')];
+  }
+  if (!query.at && !applications.some((one) => one.name === defaultApplication)) {
+    defaultApplication = (applications.find((one) => one.rejected) ?? applications.find((one) => one.replicas) ?? applications[0]).name;
+  }
+  const at = query.at ?? defaultApplication;
+  const { profile } = query;
+  /** @type {[{ revision: number, settings: Setting[], next: string | null }, { contexts: SettingsContext[] }, ReplicaPage | null]} */
+  const [{ revision, settings, next }, { contexts }, replicaPage] = await Promise.all([
+    read('config', { at, profile, after: query.after, limit: PAGE_SIZE }),
+    read('config/contexts', { at, profile }),
+    optional(read('config/replicas', { at, limit: PAGE_SIZE }), 403),
+  ]);
+  const application = applications.find((one) => one.name === at);
+  const overridden = overriddenValues(contexts);
+
+  return () => {
+    const editor = new Editor(contexts[0], settings);
+    return [
+      pageTitle(verdict(at, application), 'Revision ', h('code', revision), '.'),
+      h('div.toolbar', selectors(applications, at, profile), editor.buttons()),
+      h(
+        'div.panes',
+        section(
+          'Effective settings',
+          editor.notice(),
+          settingsTable([...editor.additions(), ...settings], contexts, overridden, editor),
+          editor.addForm(),
+          pager('settings', { ...query, at }, next),
+        ),
+        section('Replicas', replicaList(at, replicaPage)),
+      ),
+    ];
+  };
+}
+
+/**
+ * @param {string} at
+ * @param {Application | undefined} application
+ */
+function verdict(at, application) {
+  if (!application?.replicas) return at === SHARED ? 'Settings that all applications share' : ['Settings of ', name(at)];
+  const { replicas, rejected, pending } = application;
+  const of = (/** @type {number} */ count) => [`${number(count)} of ${plural(replicas, 'replica')} of `, name(at)];
+  if (rejected > 0) return [of(rejected), ' rejected the current settings'];
+  return [of(replicas - pending), ' applied the current settings'];
+}
+
+/**
+ * @param {Application[]} applications
+ * @param {string} at
+ * @param {string | undefined} profile
+ */
+function selectors(applications, at, profile = '') {
+  const rejecting = new Set(applications.filter((one) => one.rejected).map((one) => one.name));
+  const profiles = applications.filter((one) => one.name === at || one.name === SHARED).flatMap((one) => one.profiles);
+  const applicationLabel = (/** @type {string} */ value) =>
+    value + (value === SHARED ? ' (shared)' : rejecting.has(value) ? ' (rejected)' : '');
+  return [
+    dropDown(
+      'Application',
+      at,
+      applications.map((one) => one.name),
+      applicationLabel,
+      (value) => ({ at: value }),
+    ),
+    dropDown(
+      'Profile',
+      profile,
+      ['', ...profiles],
+      (value) => value || 'None',
+      (value) => ({ at, profile: value }),
+    ),
+  ];
+}
+
+/**
+ * @param {string} label
+ * @param {string} current
+ * @param {string[]} values
+ * @param {(value: string) => string} describe
+ * @param {(value: string) => Record<string, string>} toQuery
+ */
+function dropDown(label, current, values, describe, toQuery) {
+  const onchange = (/** @type {{ target: HTMLSelectElement }} */ { target }) => location.assign(href('settings', toQuery(target.value)));
+  const option = (/** @type {string} */ value) => h('option', { value, selected: value === current }, escapeInvisible(describe(value)));
+  return h('label', label, h('select', { onchange, 'aria-label': label }, [...new Set([...values, current])].map(option)));
+}
+
+/**
+ * Keys that differ only in case, hyphens and underscores are the same key.
+ *
+ * @param {string} key
+ */
+function normalize(key) {
+  return key.toLowerCase().replace(/[-_]/g, '');
+}
+
+/** @param {SettingsContext} context */
+function contextName({ application, profile }) {
+  return profile ? `${application},${profile}` : application;
+}
+
+/** @param {SettingsContext[]} contexts */
+function overriddenValues(contexts) {
+  /** @type {Map<string, { value: string, from: string }[]>} */
+  const values = new Map();
+  for (const context of contexts) {
+    for (const { key, value } of context.settings.filter((setting) => setting.overridden)) {
+      values.set(normalize(key), [...(values.get(normalize(key)) ?? []), { value, from: contextName(context) }]);
+    }
+  }
+  return values;
+}
+
+/**
+ * @param {Setting[]} settings
+ * @param {SettingsContext[]} contexts
+ * @param {ReturnType<typeof overriddenValues>} overridden
+ * @param {Editor} editor
+ */
+function settingsTable(settings, contexts, overridden, editor) {
+  if (settings.length === 0) return h('p.muted', 'This application has no settings.');
+  const value = (/** @type {Setting} */ setting) => [
+    editor.field(setting) ?? h('code', showValue(setting.value ?? setting.raw)),
+    setting.value !== null && setting.raw !== setting.value && h('small', 'Stored as ', name(setting.raw)),
+    setting.value === null && setting.raw !== null && h('small', 'Its placeholders are circular'),
+    overridden
+      .get(normalize(setting.key))
+      ?.map((other) => h('small', 'Overrides ', h('s', showValue(other.value)), ' from ', name(other.from))),
+  ];
+  const origin = (/** @type {Setting} */ { from }) => {
+    const context = contexts.find(({ path }) => from.startsWith(`${path}/`));
+    return from ? link('nodes', from, context && contextName(context)) : muted('New');
+  };
+  return table('Effective settings', settings, (setting) => setting.key, [
+    ['Key', ({ key }) => h('code', name(key))],
+    ['Value', value],
+    ['From', origin],
+  ]);
+}
+
+/**
+ * @param {string} at
+ * @param {ReplicaPage | null} page
+ */
+function replicaList(at, page) {
+  if (!page) return h('p.muted', 'You do not have permission to read the reports of replicas.');
+  if (page.total === 0)
+    return h('p.muted', 'No replica reports its settings. Rust programs do so automatically, but Spring applications do not.');
+  const states = {
+    applied: () => badge('ok', 'Applied'),
+    pending: () => badge('warning', 'Pending'),
+    rejected: () => badge('error', 'Rejected'),
+  };
+  const item = (/** @type {Replica} */ { session, host, pid, profiles, state, revision, rejected }) =>
+    h(
+      'li.row',
+      { 'data-key': session },
+      link('sessions', session, `${host}, pid ${pid}`),
+      states[state](),
+      profiles.length > 0 &&
+        h('small', 'Profile ', h('a', { href: href('settings', { at, profile: profiles.join(',') }) }, name(profiles.join(', ')))),
+      rejected.map((rejection) => [
+        h('p', name(rejection.reason)),
+        h('small', 'Still uses revision ', h('code', rejection.applied_revision)),
+      ]),
+      state === 'pending' && h('small', 'Has revision ', h('code', revision)),
+    );
+  const hidden = page.total - page.replicas.length;
+  return h('ul.rows', page.replicas.map(item), hidden > 0 && h('li.muted', `${number(hidden)} more`));
+}
