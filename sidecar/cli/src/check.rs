@@ -77,7 +77,8 @@ impl Check {
         findings.extend(of_observers.map(|(what, next)| Problem::of_ensemble(Severity::Warning, what, next)));
         let is_healthy = findings.iter().all(|finding| finding.kind == Severity::Warning);
         if is_healthy {
-            findings.extend(self.applications.problems(&self.ensemble).await);
+            let responding = answers.iter().filter(|(_, status)| status.is_ok()).map(|(endpoint, _)| endpoint.clone());
+            findings.extend(self.applications.problems(&self.ensemble.with_endpoints(responding.collect())).await);
         }
         match self.ensemble.output {
             Format::Json => output::json(&findings)?,

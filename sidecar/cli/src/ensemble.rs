@@ -134,14 +134,14 @@ impl Ensemble {
         self.user().is_some() || self.tls_cert.is_some() || has_token
     }
 
-    /// A client for requests that need no session.
-    pub(super) fn admin(&self) -> Result<Admin, Failure> {
-        self.admin_of(&self.endpoint)
+    /// The same options with other endpoints.
+    pub(super) fn with_endpoints(&self, endpoint: Vec<String>) -> Self {
+        Self { endpoint, ..self.clone() }
     }
 
-    /// Like [`Self::admin`], for some of the endpoints.
-    pub(super) fn admin_of(&self, endpoints: &[String]) -> Result<Admin, Failure> {
-        let admin = Admin::new(endpoints.join(","))?.timeout(self.timeout).tls(self.tls()?);
+    /// A client for requests that need no session.
+    pub(super) fn admin(&self) -> Result<Admin, Failure> {
+        let admin = Admin::new(&self.endpoint)?.timeout(self.timeout).tls(self.tls()?);
         Ok(match (&self.token_file, self.user()) {
             (Some(file), _) => admin.token_file(file),
             (None, Some(user)) if std::env::var_os("QUORATE_TOKEN").is_none() => admin.user(user.as_bytes()),

@@ -152,7 +152,8 @@ async fn list(ensemble: &Ensemble) -> Result<Vec<SessionInfo>, Failure> {
         return Ok(sessions);
     }
     let responding = admin.status_of_each().await.into_iter().filter(|(_, status)| status.is_ok());
-    let admins: Vec<_> = responding.filter_map(|(endpoint, _)| ensemble.admin_of(&[endpoint]).ok()).collect();
+    let admins: Vec<_> =
+        responding.filter_map(|(endpoint, _)| ensemble.with_endpoints(vec![endpoint]).admin().ok()).collect();
     let listed = join_all(admins.iter().map(|admin| admin.sessions())).await.into_iter().flatten().flatten();
     let mut connected: BTreeMap<_, _> =
         listed.filter(|session| session.connected_here).map(|session| (session.id.0, session)).collect();

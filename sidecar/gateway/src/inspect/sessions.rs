@@ -99,7 +99,7 @@ pub fn parse_id(text: &str) -> Option<SessionId> {
 /// # Errors
 /// See [`Admin::ephemerals`].
 pub async fn describe(admin: &Admin, sessions: Vec<SessionInfo>) -> Result<Vec<Session>> {
-    // The data tells the lock of a job from other locks.
+    // Only the data distinguishes the lock of a job from other locks.
     let (nodes, contenders) = tokio::try_join!(
         admin.ephemerals(EphemeralFilter::default()),
         admin.ephemerals(EphemeralFilter::default().sequential().data(u32::MAX)),
