@@ -4,6 +4,8 @@ mod backups;
 mod bench;
 mod http;
 mod import;
+mod inspect;
+mod inspect_scale;
 mod lock;
 mod logs;
 mod long_lists;

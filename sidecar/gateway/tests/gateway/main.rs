@@ -18,4 +18,4 @@ mod dns;
 
 mod consul;
 
-// inspect
+mod inspect;

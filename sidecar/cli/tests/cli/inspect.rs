@@ -1,0 +1,269 @@
+//! The commands that show and operate services, locks, jobs and sessions.
+
+use std::{net::SocketAddr, process::Command, time::Duration};
+
+use quorate::{Acl, Client, Permissions};
+use quorate_recipes::{
+    CancellationToken, Config, Election, HolderInfo, Instance, Job, LockGuard, Mutex, Registry, Semaphore,
+};
+use quorate_sidecar::testing::TestEnsemble;
+use serde_json::{Value, json};
+use tokio::task::JoinHandle;
+
+use crate::process::{eventually, quorate, run, start};
+
+/// Markup, a terminal escape code and a direction mark.
+const HOSTILE: &str = "<b>x</b>\u{1b}[2J\u{202e}txt";
+const ESCAPED: &str = r"<b>x</b>\u{1b}[2J\u{202e}txt";
+
+/// A member, and an observer through which all commands and clients connect.
+struct Scene {
+    ensemble: TestEnsemble,
+    endpoint: String,
+}
+
+impl Scene {
+    async fn start() -> Self {
+        let builder = TestEnsemble::builder().members(1).observers(1).tick(Duration::from_secs(2));
+        let ensemble = builder.start().await.unwrap();
+        let endpoint = ensemble.endpoint(ensemble.observers().next().unwrap());
+        Self { ensemble, endpoint }
+    }
+
+    async fn client(&self, name: &str) -> Client {
+        Client::builder(&self.endpoint).client_name(name).connect().await.unwrap()
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = quorate(line.split(' '));
+        command.env("QUORATE_ENDPOINT", &self.endpoint);
+        command
+    }
+
+    #[track_caller]
+    fn text(&self, line: &str) -> String {
+        let finished = run(&mut self.command(line));
+        assert_eq!(finished.code, Some(0), "{line}: {finished:?}");
+        let all = [finished.out.as_str(), finished.err.as_str()].concat();
+        assert!(!all.contains(['\u{1b}', '\u{202e}']), "{line}: {all:?}");
+        finished.out
+    }
+
+    #[track_caller]
+    fn json(&self, line: &str) -> Value {
+        serde_json::from_str(&self.text(&format!("{line} -o json"))).unwrap()
+    }
+
+    #[track_caller]
+    fn fails(&self, line: &str, code: i32, message: &str) {
+        let finished = run(&mut self.command(line));
+        assert!(finished.code == Some(code) && finished.err.contains(message), "{line}: {finished:?}");
+    }
+
+    /// Starts a waiter for `/locks/close`, and returns once the queue has this length.
+    async fn wait_for_lock(&self, name: &str, length: usize) -> JoinHandle<LockGuard> {
+        let mutex = Mutex::new(&self.client(name).await, "/locks/close").unwrap();
+        let holder = HolderInfo::current().instance(name);
+        let waiter = tokio::spawn(async move { mutex.lock().data(holder).await.unwrap() });
+        eventually("the waiter is queued", || self.json("locks show close")["queue"].get(length - 1).map(drop));
+        waiter
+    }
+}
+
+fn column<'a>(rows: &'a Value, field: &str) -> Vec<&'a Value> {
+    rows.as_array().unwrap().iter().map(|row| &row[field]).collect()
+}
+
+fn instance(service: &str, id: &str) -> quorate_recipes::discovery::InstanceBuilder {
+    Instance::builder(service).id(id).http(SocketAddr::from(([10, 0, 0, 7], 8080)))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lock_is_shown_as_a_queue_and_its_holder_is_evicted_by_token() {
+    let scene = Scene::start().await;
+    let client = scene.client("holder").await;
+    let holder = HolderInfo::current().instance(HOSTILE).task("close 2026-11");
+    let guard = Mutex::new(&client, "/locks/close").unwrap().lock().data(holder).await.unwrap();
+    let second = scene.wait_for_lock("second", 2).await;
+    let _third = scene.wait_for_lock("third", 3).await;
+    let election = Election::builder(&client, "/dispatch").id("orders-1").build().unwrap();
+    let _leadership = election.campaign().await.unwrap();
+    let _permits = Semaphore::new(&client, "/pool", 3).unwrap().acquire(2).await.unwrap();
+
+    let locks = scene.json("locks list");
+
+    assert_eq!(column(&locks, "path"), ["/dispatch", "/locks/close", "/pool"]);
+    assert_eq!(column(&locks, "kind"), ["election", "lock", "semaphore"]);
+    assert_eq!(column(&locks[1]["queue"], "name"), [HOSTILE, "second", "third"]);
+    assert_eq!(column(&locks[1]["queue"], "holds"), [true, false, false]);
+    assert_eq!(locks[1]["queue"][0]["token"], guard.token().get());
+    assert_eq!(locks[2]["queue"][0]["permits"], 2);
+    for lock in locks.as_array().unwrap() {
+        assert_eq!(scene.json(&format!("locks show {}", lock["path"].as_str().unwrap())), *lock);
+    }
+    assert_eq!(column(&scene.json("locks list THIRD"), "path"), ["/locks/close"]);
+    assert_eq!(column(&scene.json("locks list --stuck-after 1ms"), "state"), ["stuck", "held", "held"]);
+    assert!(
+        scene.text("locks list").contains(ESCAPED)
+            && scene.text("locks show close --stuck-after 1ms").contains(ESCAPED)
+    );
+    let shown = scene.text("locks show /dispatch");
+    assert!(shown.lines().any(|line| line.starts_with("leader") && line.contains("orders-1")), "{shown}");
+
+    let evict = format!("locks evict close --token {}", guard.token());
+    assert!(scene.text(&evict).starts_with("evicted the holder"));
+
+    guard.lost().await;
+    let second = second.await.unwrap();
+    scene.fails(&evict, 3, "nothing was changed");
+    assert_eq!(scene.json("locks show close")["queue"][0]["token"], second.token().get());
+    scene.fails("locks show absent", 3, "/locks/absent has no holder");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disabled_instance_is_shown_and_watched_until_it_is_enabled() {
+    let scene = Scene::start().await;
+    let registry = Registry::spring(&scene.client("orders").await);
+    let _first = registry.register(instance("orders", "a").zone(HOSTILE)).await.unwrap();
+    let second = registry.register(instance("orders", "b")).await.unwrap();
+    let mut watch = start(&mut scene.command("service watch orders -n 4 -o json"));
+    (0..2).for_each(|_| _ = watch.out("{"));
+
+    assert_eq!(scene.text("service disable orders a"), "instance a of orders is now OUT_OF_SERVICE\n");
+
+    watch.out("{");
+    assert_eq!(scene.json("service list"), json!([{ "name": "orders", "up": 1, "instances": 2, "tags": [] }]));
+    assert_eq!(column(&scene.json("service show orders"), "status"), ["OUT_OF_SERVICE", "UP"]);
+    assert!(scene.text("service show orders").contains(ESCAPED));
+    second.deregister().await.unwrap();
+    let events: Value = watch.end().out.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()).collect();
+    assert_eq!(column(&events, "event"), ["added", "added", "changed", "removed"]);
+    assert_eq!(scene.json("service enable orders a")["status"], "UP");
+    scene.fails("service disable orders b", 3, "no valid instance is registered");
+    scene.fails("service show absent", 3, "has no instances");
+}
+
+/// Runs a job every 100 ms, always with this result.
+fn run_job(client: &Client, path: &str, result: Result<(), &'static str>) {
+    let job = Job::builder(client, path).every(Duration::from_millis(100)).build().unwrap();
+    tokio::spawn(async move { job.run(CancellationToken::new(), move |_| async move { result }).await });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn jobs_are_found_anywhere_with_their_schedules_and_outcomes() {
+    let scene = Scene::start().await;
+    let client = scene.client("jobs").await;
+    run_job(&client, "/jobs/good", Ok(()));
+    run_job(&client, "/billing/100%2F/export", Err(HOSTILE));
+    let past = r#""due":"2020-01-01T03:00:00Z","schedule":{"cron":"0 3 * * *","zone":"UTC"}"#;
+    let run = r#"{"due":"2020-01-01T03:00:00Z","by":"h[1]","token":5,"outcome":"running"}"#;
+    client.create("/jobs/retired").data(format!(r#"{{"v":1,{past}}}"#)).parents().await.unwrap();
+    client.create("/jobs/crashed").data(format!(r#"{{"v":1,{past},"runs":[{run}]}}"#)).await.unwrap();
+    client.create("/jobs/other").data("not a job").await.unwrap();
+
+    let jobs = eventually("both jobs have run", || {
+        let jobs = scene.json("job list");
+        (jobs[0]["path"] == "/billing/100%2F/export" && jobs[3]["runs"].get(1).is_some()).then_some(jobs)
+    });
+
+    assert_eq!(column(&jobs, "path")[1..], ["/jobs/crashed", "/jobs/retired", "/jobs/good"]);
+    assert_eq!(column(&jobs, "state")[..3], ["failing", "failing", "overdue"]);
+    assert_eq!(column(&jobs, "schedule")[2..], ["0 3 * * * (UTC)", "every 100ms"]);
+    assert_eq!(jobs[1]["runs"][0]["outcome"], "lost");
+    assert_eq!(jobs[2]["next_run_ms"].as_i64().unwrap() % 86_400_000, 3 * 3_600_000);
+    assert_eq!(jobs[3]["runs"][1]["outcome"], "succeeded");
+    assert!(scene.text("job show /billing/100%2F/export").contains(ESCAPED));
+    assert!(scene.text("job list").contains("overdue"));
+    scene.fails("job show other", 3, "there is no job at /jobs/other");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_is_shown_with_its_identity_and_what_it_owns_until_it_is_expired() {
+    let scene = Scene::start().await;
+    let builder = Client::builder(scene.ensemble.endpoint(1)).client_name(HOSTILE).auth("digest", &b"ann:secret"[..]);
+    let client = builder.connect().await.unwrap();
+    let guard = Mutex::new(&client, "/locks/close").unwrap().lock().await.unwrap();
+    let _registration = Registry::spring(&client).register(instance("shop/orders", "a")).await.unwrap();
+    let _other = scene.client("other").await;
+    let id = client.session().unwrap().id().to_string();
+    let both = format!("--endpoint {},{}", scene.endpoint, scene.ensemble.endpoint(1));
+
+    let sessions = scene.json(&format!("session list {both}"));
+
+    assert_eq!(column(&sessions, "identity"), ["digest:ann", "anyone"]);
+    assert_eq!(column(&sessions, "address"), ["127.0.0.1", "127.0.0.1"]);
+    assert_eq!(column(&scene.json("session list"), "identity"), [&Value::Null, &json!("anyone")]);
+    let shown = scene.json(&format!("session show {id}"));
+    assert_eq!((&shown["locks"][0]["path"], &shown["session"]["held"]), (&json!("/locks/close"), &json!(1)));
+    assert_eq!(shown["instances"], json!([{ "service": "shop/orders", "id": "a" }]));
+    assert!(
+        scene.text(&format!("session show {id}")).contains(ESCAPED) && scene.text("session list").contains(ESCAPED)
+    );
+
+    scene.text(&format!("session expire {id}"));
+
+    guard.lost().await;
+    scene.fails(&format!("session expire {id}"), 3, "not found");
+    scene.fails("session expire 12", 2, "expected a session id");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn check_warns_of_the_problems_of_applications_and_still_succeeds() {
+    let scene = Scene::start().await;
+    let client = scene.client("orders").await;
+    client.create("/config/orders/limit").data("5").parents().await.unwrap();
+    let config = Config::spring(&client).application("orders").await.unwrap();
+    let _limit = config.live::<u32>("limit").await.unwrap();
+    let _registration = Registry::spring(&client).register(instance("shop/orders", "a")).await.unwrap();
+    let _guard = Mutex::new(&client, "/locks/close").unwrap().lock().await.unwrap();
+    let _waiter = scene.wait_for_lock("second", 2).await;
+    // A slow disk on the test machine is a problem of the ensemble.
+    let problems = |options: &str| -> Value {
+        let all = scene.json(&format!("check{options}"));
+        all.as_array().unwrap().iter().filter(|problem| problem["area"] != "ensemble").cloned().collect()
+    };
+    assert_eq!(problems(""), json!([]));
+
+    client.set("/config/orders/limit", "5O").await.unwrap();
+    run_job(&client, "/jobs/export", Err(HOSTILE));
+    scene.text("service disable shop/orders a");
+
+    let found = eventually("all problems", || Some(problems(" --stuck-after 1ms")).filter(|all| all.get(3).is_some()));
+    assert_eq!(column(&found, "at"), ["orders", "/jobs/export", "shop/orders", "/locks/close"]);
+    assert!(found[0]["what"].as_str().unwrap().contains("expected a number"), "{found}");
+    assert!(scene.text("check").contains(ESCAPED));
+    assert_eq!(problems(" --ensemble-only"), json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_commands_obey_acls_and_the_access_policy() {
+    let mut scene = Scene::start().await;
+    scene.endpoint = scene.ensemble.endpoint(1);
+    let client = Client::builder(&scene.endpoint).auth("digest", &b"ann:secret"[..]).connect().await.unwrap();
+    let private = [Acl::digest(Permissions::ALL, "ann", "secret")];
+    client.create("/locks/private").parents().await.unwrap();
+    client.create("/locks/mixed").await.unwrap();
+    client.create("/locks/mixed/lock-").ephemeral().sequential().acl(private.clone()).await.unwrap();
+    client.create("/locks/mixed/lock-").ephemeral().sequential().await.unwrap();
+    let mut guards = Vec::new();
+    for path in ["/locks/open", "/locks/private", "/other/lock"] {
+        guards.push(Mutex::new(&client, path).unwrap().lock().await.unwrap());
+    }
+    client.set_acl("/locks/private", private).await.unwrap();
+    let _registration = Registry::spring(&client).register(instance("orders", "a")).await.unwrap();
+    assert_eq!(column(&scene.json("locks list"), "path"), ["/locks/open", "/other/lock"]);
+    assert_eq!(column(&scene.json("locks list --auth ann:secret"), "path").len(), 4);
+
+    client.admin().finish_upgrade().await.unwrap();
+    let policy = "mode = \"on\"\n[readers]\nwho = [\"local\"]\nread = [\"/locks\"]\nensemble = [\"access\"]\n";
+    client.admin().set_access(policy, None).await.unwrap();
+
+    assert_eq!(column(&scene.json("locks list"), "path"), ["/locks/open"]);
+    let (evict, id) = (format!("locks evict open --token {}", guards[0].token()), client.session().unwrap().id());
+    let expire = format!("session expire {id}");
+    for line in [&*evict, &expire, "locks show /other/lock", "job list", "service list", "service disable orders a"] {
+        scene.fails(line, 9, "error");
+    }
+    scene.fails("check", 0, "note: services not checked");
+    assert!(guards[0].is_held());
+}
