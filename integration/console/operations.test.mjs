@@ -1,0 +1,115 @@
+// The console of a new ensemble, under an access policy, and during an outage.
+
+import assert from 'node:assert/strict';
+import { readFileSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { after, before, test } from 'node:test';
+
+import { checkAppearance, confirm, expectText, launch, openTab, press } from './browser.mjs';
+import { Ensemble, eventually } from './ensemble.mjs';
+
+const POLICY = `mode = "on"
+[administrators]
+who = ["local"]
+ensemble = ["access"]
+[viewers]
+who = ["token:viewer"]
+read = ["/"]
+ensemble = ["sessions"]
+[oncall]
+who = ["token:oncall"]
+write = ["/"]
+ensemble = ["sessions", "expire"]
+[programs]
+who = ["local"]
+write = ["/locks", "/services", "/services-overrides"]
+`;
+
+let browser;
+before(async () => (browser = await launch()));
+after(() => browser?.close());
+
+async function startPair(t) {
+  const ensemble = new Ensemble();
+  t.after(() => ensemble.stop());
+  return { ensemble, members: await ensemble.startPair() };
+}
+
+test('the access policy decides each action, and the audit log names who made it', async (t) => {
+  const { ensemble } = await startPair(t);
+  await eventually(() => ensemble.run('upgrade', 'finish'));
+  await ensemble.api('config', { application: 'web', changes: [{ key: 'size', value: '1' }] });
+  await ensemble.api('services/register', { service: 'web', id: 'web-1', port: 1, checks: [{ ttl_ms: 600_000 }] });
+  const [holder, waiter] = [await ensemble.contend('/locks/web'), await ensemble.contend('/locks/web')];
+  const tokens = { viewer: await ensemble.run('access', 'token', 'viewer'), oncall: await ensemble.run('access', 'token', 'oncall') };
+  writeFileSync(join(ensemble.directory, 'policy.toml'), POLICY);
+  await ensemble.run('access', 'apply', join(ensemble.directory, 'policy.toml'));
+
+  const page = await openTab(t, browser, `${ensemble.url}/#/settings?at=web`);
+  const dialog = page.getByRole('dialog');
+  const enterToken = async (token) => {
+    await dialog.getByLabel('Access token').fill(token);
+    await page.keyboard.press('Enter');
+  };
+  await expectText(page.locator('h1'), 'Sign in to see this page');
+  await press(page, 'Enter a token');
+  await enterToken('qrt_wrong');
+  await expectText(dialog.getByRole('alert'), /token/);
+  await checkAppearance(page, 'sign-in');
+  await enterToken(tokens.viewer);
+
+  await press(page, 'Edit');
+  await page.getByRole('textbox', { name: 'size' }).fill('2');
+  await press(page, 'Review changes');
+  await confirm(page, 'Save', 'size 1 2');
+  await expectText(dialog.getByRole('alert'), 'permission denied');
+  await enterToken(tokens.oncall);
+  await expectText(page.locator('#toast'), 'Saved 1 change');
+
+  for (const [route, verb, result] of [
+    ['services?at=web', 'Disable', 'Took web-1 out of service'],
+    ['locks?at=/locks/web', 'Force release', 'no longer holds /locks/web'],
+    [`sessions?at=${waiter.session}`, 'Expire session', 'Expired the session'],
+  ]) {
+    await page.goto(`${ensemble.url}/#/${route}`);
+    await press(page, verb);
+    await confirm(page, verb, '?');
+    await expectText(page.locator('#toast'), result);
+  }
+  await eventually(() => {
+    const lines = readFileSync(join(ensemble.directory, 'audit-1'), 'utf8').split('\n');
+    const audited = lines.filter((line) => line.includes('token:oncall')).join('\n');
+    for (const subject of ['/config/web/size', '/services/web/web-1', holder.node, waiter.session]) {
+      assert.ok(audited.includes(subject), `${subject} is not in: ${audited}`);
+    }
+  });
+
+  await page.goto(`${ensemble.url}/#/settings?at=web`);
+  await expectText(page.locator('h1'), 'Settings of web');
+  await ensemble.run('access', 'revoke', 'oncall');
+  await expectText(page.locator('h1'), 'Sign in to see this page');
+  await press(page, 'Sign out');
+  assert.equal(await page.evaluate('sessionStorage.length'), 0);
+});
+
+test('empty pages show a first step, and every page reports a lost quorum or an unreachable sidecar', async (t) => {
+  const { ensemble, members } = await startPair(t);
+  const page = await openTab(t, browser, ensemble.url);
+  await expectText(page.locator('main'), /Serving.*quorate lock hello/);
+  const firstSteps = { Jobs: 'Job::builder', Settings: 'quorate config set', Locks: 'quorate lock', Services: 'services/register' };
+  for (const [name, command] of Object.entries(firstSteps)) {
+    await page.getByRole('navigation', { name: 'Pages' }).getByRole('link', { name }).click();
+    await expectText(page.locator('main'), command);
+  }
+  await checkAppearance(page, 'empty');
+
+  members[1].kill('SIGKILL');
+  await expectText(page.locator('#banner'), 'No quorum');
+  await page.getByRole('link', { name: 'Overview' }).click();
+  await expectText(page.locator('main'), /Not serving.* Unreachable/);
+  await checkAppearance(page, 'no-quorum');
+
+  members[0].kill('SIGKILL');
+  await expectText(page.locator('#banner'), /Not updated for \d+ s/);
+  await expectText(page.locator('h1'), 'Not serving');
+});
