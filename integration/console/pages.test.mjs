@@ -194,7 +194,6 @@ test('arrow keys walk the tree, and data is shown as JSON, text or hex', async (
   await item('/a/json').waitFor();
   for (const key of ['ArrowRight', 'Enter']) await page.keyboard.press(key);
   await expectText(data, '{ "id": 12345678901234567890, "list": [] }');
-  await checkAppearance(page, 'nodes');
   for (const key of ['ArrowDown', 'Enter']) await page.keyboard.press(key);
   await expectText(data, '0000 00 ff 41 ··A');
   for (const key of ['ArrowLeft', 'ArrowLeft']) await page.keyboard.press(key);
@@ -203,6 +202,7 @@ test('arrow keys walk the tree, and data is shown as JSON, text or hex', async (
   await visit(page, 'nodes', '/a/json');
   await press(page, 'Text');
   await expectText(data, '{"id":12345678901234567890,');
+  await checkAppearance(page, 'nodes');
 });
 
 test('long lists are drawn 200 rows at a time', async (t) => {

@@ -15,7 +15,7 @@ for (const name of ['overview', 'services', 'locks', 'jobs', 'settings', 'nodes'
     await page.goto('about:blank');
     await page.goto(`${process.argv[2]}/#/${name}`, { waitUntil: 'commit' });
     // The navigation marks a page as current when it is drawn.
-    const drawn = await page.waitForFunction(`document.querySelector('.sidebar [aria-current]') && performance.now()`);
+    const drawn = await page.waitForFunction(() => globalThis.document.querySelector('.sidebar [aria-current]') && performance.now());
     times.push(await drawn.jsonValue());
   }
   const heading = await page.locator('h1').innerText();
