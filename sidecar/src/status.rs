@@ -9,7 +9,7 @@ use serde::{Serialize, Serializer};
 
 use crate::telemetry::{self, metrics::Levels};
 
-/// The member behind a listener. Each answer is taken at once and waits for nobody: not for a quorum, not for a disk.
+/// The member behind a listener. Each method returns immediately, without waiting for a quorum or a disk.
 pub(crate) trait StatusSource: Send + Sync + 'static {
     /// Where this member stands.
     fn status(&self) -> Status;

@@ -30,7 +30,7 @@ const COUNT_MAX: usize = 1000;
 /// ```
 ///
 /// A request gets all of its permits or none. Waiters are granted in order of arrival, so a large request is not starved
-/// by small ones. A task that holds permits and requests more can therefore deadlock; request all of them at once.
+/// by small ones. A task that holds permits and requests more can therefore deadlock; request all of them together.
 ///
 /// The limit is not stored in the ensemble. **All clients must use the same limit**, or the highest one applies.
 ///

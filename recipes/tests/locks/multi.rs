@@ -1,4 +1,4 @@
-//! Several locks at once.
+//! Acquiring several locks together.
 
 use std::time::Duration;
 

@@ -158,7 +158,7 @@ impl Client {
         Txn::new(self.clone())
     }
 
-    /// Runs a future that starts several requests at once, and sends them together.
+    /// Runs a future that starts several requests concurrently, and sends them together.
     ///
     /// Otherwise the first request can leave while the others are still being queued. Writes that are sent together
     /// usually share one commit. They are not atomic; use [`Client::txn`] for that. `requests` must not block its thread.

@@ -194,7 +194,7 @@ pub(crate) async fn admin(
     authorization: &Authorization,
     within: Duration,
 ) -> Result<(AdminClient, Connection), Failure> {
-    let mut failure = Failure::Unreachable(format!("{seed} did not resolve to any address"));
+    let mut failure = Failure::Unreachable(format!("{seed} did not resolve to any address; check its DNS records"));
     let addresses = seed.resolve().await.map_err(|error| Failure::Unreachable(error.to_string()))?;
     for address in addresses {
         match Connection::open(seed, address, tls, authorization, within).await {

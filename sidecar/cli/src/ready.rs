@@ -53,7 +53,8 @@ impl Ready {
             return Err(Failure::new(
                 Exit::NoQuorum,
                 format_args!("{address} is not ready (HTTP {status}): {reasons}"),
-            ));
+            )
+            .next("run `quorate check` to diagnose the ensemble"));
         }
         output::line("ready")?;
         Ok(ExitCode::SUCCESS)

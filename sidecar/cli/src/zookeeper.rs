@@ -94,7 +94,7 @@ impl<N> Connection<N> {
             })?;
         };
         if granted.timeout_ms <= 0 {
-            return Err(io::Error::other("the server refused to open a session"));
+            return Err(io::Error::other("the server refused to open a session; check its log"));
         }
         Ok((connection, granted))
     }
@@ -170,7 +170,10 @@ impl<N> Connection<N> {
                 };
                 Ok(Some(Heard::Response(note, result)))
             }
-            _ => Err(garbled(format!("received an out-of-order response to request {}", header.xid))),
+            _ => Err(garbled(format!(
+                "received an out-of-order response to request {}; report this as a bug of the server",
+                header.xid
+            ))),
         }
     }
 }

@@ -94,10 +94,14 @@ pub async fn body(request: Request, bytes_max: usize) -> Result<Bytes, ApiError>
         match timeout(BODY_TIMEOUT, Limited::new(&mut body, bytes_max).collect()).await {
             Ok(Ok(body)) => return Ok(body.to_bytes()),
             Ok(Err(error)) if error.is::<LengthLimitError>() => {}
-            Ok(Err(error)) => return Err(ApiError::bad_request(format!("failed to read the request body: {error}"))),
+            Ok(Err(error)) => {
+                return Err(ApiError::bad_request(format!(
+                    "failed to read the request body: {error}; retry the request"
+                )));
+            }
             Err(_) => {
                 return Err(ApiError::bad_request(format!(
-                    "timed out after {BODY_TIMEOUT:?} reading the request body"
+                    "timed out after {BODY_TIMEOUT:?} reading the request body; check Content-Length and retry"
                 )));
             }
         }
@@ -113,8 +117,9 @@ pub async fn body(request: Request, bytes_max: usize) -> Result<Bytes, ApiError>
 fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<T, ApiError> {
     // Some editors and shells on Windows write a byte order mark.
     let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
-    let value: Value = serde_json::from_slice(json)
-        .map_err(|error| ApiError::bad_request(format!("invalid JSON in the request body: {error}")))?;
+    let value: Value = serde_json::from_slice(json).map_err(|error| {
+        ApiError::bad_request(format!("invalid JSON in the request body: {error}; correct the syntax"))
+    })?;
     serde_path_to_error::deserialize(Strict(&value)).map_err(|error| {
         let path = error.path().iter().next().map(|_| error.path().to_string());
         invalid_within(path.as_deref(), &error.inner().to_string())

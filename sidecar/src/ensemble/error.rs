@@ -147,7 +147,7 @@ pub(crate) struct Stopped;
 #[error("this operation is not available on an observer; use a member as the endpoint")]
 pub(crate) struct IsObserver;
 
-/// The first reason why this member must not go on.
+/// The first reason why this member must stop.
 #[derive(Debug, Default)]
 pub(crate) struct Failure {
     reason: watch::Sender<Option<Arc<EnsembleError>>>,
@@ -169,7 +169,7 @@ impl Failure {
         });
     }
 
-    /// If a task falls over, the sidecar only looks alive: all of it ends, and says why.
+    /// If a task panics, the sidecar would only appear healthy, so it shuts down and reports the cause.
     pub(crate) fn guard<F: Future<Output = ()>>(
         self: &Arc<Self>,
         name: &'static str,

@@ -1,4 +1,4 @@
-//! Assigns the connection slots of a listener, and evicts connections so that nobody can lock others out by filling it.
+//! Assigns the connection slots of a listener, and evicts connections so that no client can lock others out by filling it.
 //!
 //! By default, a slot belongs to the first connection that takes it. A listener can use three more policies:
 //!

@@ -109,7 +109,7 @@ impl Attached {
                 }
                 drop(permit);
             }
-            // Nobody may be waiting any more; the outcome stands all the same.
+            // The caller may have stopped waiting, which does not change the outcome.
             Completion::Ticket(ticket) => drop(ticket.send(settled)),
             Completion::Nobody => {}
         }

@@ -102,7 +102,7 @@ impl Desired {
         let forced = overridden.status.filter(|status| *status != Status::Up);
         let forced = forced.or((own != Status::Up).then_some(own)).or(overridden.status);
         let (status, reason) = match (forced, health) {
-            // The reason tells an operator who lifts the override that the instance must not be up.
+            // The reason warns an operator who lifts the override that the instance must not be up.
             (Some(Status::OutOfService), HealthStatus::Starting) => (Status::OutOfService, Some("not passed yet")),
             (Some(Status::OutOfService), HealthStatus::Failing { reason }) => (Status::OutOfService, Some(&**reason)),
             (Some(status), _) => (status, None),

@@ -250,7 +250,9 @@ impl Watch {
         match kill_process_group(self.group, signal) {
             // It has already exited.
             Ok(()) | Err(Errno::SRCH) => {}
-            Err(error) => output::message(format_args!("failed to send a signal to the command: {error}")),
+            Err(error) => output::message(format_args!(
+                "failed to send a signal to the command: {error}; check whether it is still running, and stop it"
+            )),
         }
     }
 }

@@ -26,7 +26,7 @@ fn serve(home: &Path) -> Command {
     command
 }
 
-/// What the ZooKeeper listener answers to a four-letter word; nothing while nobody listens.
+/// The response to a four-letter word, or nothing while the ZooKeeper port is closed.
 fn word(port: u16, word: &str) -> String {
     let Ok(mut stream) = TcpStream::connect(("127.0.0.1", port)) else { return String::new() };
     stream.set_read_timeout(Some(WITHIN)).unwrap();

@@ -36,7 +36,10 @@ pub(crate) async fn unknown_method(method: Method, uri: Uri) -> ApiError {
 /// Checks the name of a service, an application or a profile. The SDK checks its characters.
 pub(crate) fn check_name(field: &str, name: &str) -> Result<(), ApiError> {
     if name.len() > NAME_BYTES_MAX {
-        return Err(ApiError::invalid(field, format!("the name exceeds the limit of {NAME_BYTES_MAX} bytes")));
+        return Err(ApiError::invalid(
+            field,
+            format!("the name exceeds the limit of {NAME_BYTES_MAX} bytes; use a shorter one"),
+        ));
     }
     if name.split('/').any(|segment| matches!(segment, "" | "." | "..")) {
         let expected = "expected a name such as `orders` or `shop/orders`";

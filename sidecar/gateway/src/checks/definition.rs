@@ -143,7 +143,10 @@ impl CheckDefinition {
             }
             (None, Some(true), None, None) => Protocol::Tcp,
             (None, None, Some(service), None) if service.len() > NAME_BYTES_MAX => {
-                return Err(("grpc", format!("the name exceeds the limit of {NAME_BYTES_MAX} bytes")));
+                return Err((
+                    "grpc",
+                    format!("the name exceeds the limit of {NAME_BYTES_MAX} bytes; use a shorter one"),
+                ));
             }
             (None, None, Some(service), None) => {
                 Protocol::Grpc { service: service.clone(), headers: self.headers(trust)? }

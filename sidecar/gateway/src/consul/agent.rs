@@ -88,7 +88,12 @@ pub(super) async fn maintenance(
 ) -> Result<()> {
     let enable = Params::new(&uri, &["enable", "reason"])?.flag("enable")?;
     let enable = enable.ok_or_else(|| ApiError::invalid("enable", "this parameter is required"))?;
-    let unknown = || ApiError::not_found(format!("no service with the id {:?} is registered at this sidecar", id.0));
+    let unknown = || {
+        ApiError::not_found(format!(
+            "no service with the id {:?} is registered at this sidecar; register it, or use the sidecar that did",
+            id.0
+        ))
+    };
     let instance = consul.registered_as(&id).next().ok_or_else(unknown)?;
     let status = if enable { Status::OutOfService } else { Status::Up };
     consul.registrar.set_status(&caller, instance.name(), instance.id(), status).await?;

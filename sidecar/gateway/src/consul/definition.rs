@@ -120,7 +120,8 @@ struct Fields {
 
 impl Fields {
     fn parse(body: &[u8]) -> Result<Self, ApiError> {
-        let invalid = |error| ApiError::bad_request(format!("invalid JSON in the request body: {error}"));
+        let invalid =
+            |error| ApiError::bad_request(format!("invalid JSON in the request body: {error}; correct the syntax"));
         Ok(Self { prefix: String::new(), ..Self::new("body", serde_json::from_slice(body).map_err(invalid)?)? })
     }
 

@@ -140,7 +140,10 @@ pub(super) fn check_names(service: &str, id: &str) -> Result<(), Invalid> {
     let is_illegal = |c: char| c.is_control() || matches!(c, '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..);
     for (field, name, example) in [("service", service, "orders"), ("id", id, "orders-1")] {
         if name.len() > NAME_BYTES_MAX {
-            return Err(Invalid::new(field, format!("the name exceeds the limit of {NAME_BYTES_MAX} bytes")));
+            return Err(Invalid::new(
+                field,
+                format!("the name exceeds the limit of {NAME_BYTES_MAX} bytes; use a shorter one"),
+            ));
         }
         let has_bad_segment =
             name.split('/').any(|segment| matches!(segment, "" | "." | "..") || segment.trim() != segment);

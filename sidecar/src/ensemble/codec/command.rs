@@ -17,7 +17,7 @@ use quorate_tree::{
     Op, Permissions, Reap, SessionId, SetAcl, SetData, WriteNumber, Zxid,
 };
 
-/// The format of batches. Whoever raises it raises the format of greetings too (`identity/handshake.rs`): members that write
+/// The format of batches. When you raise it, raise the handshake format too (`identity/handshake.rs`): members that write
 /// another one must not speak with each other.
 pub(crate) const FORMAT: u32 = 1;
 

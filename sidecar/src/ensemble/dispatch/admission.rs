@@ -76,14 +76,17 @@ impl PeerService {
         if self.identity.joined() || theirs == 0 {
             return Ok(());
         }
-        let dir = self.dir.upgrade().ok_or_else(|| Status::unavailable("this member is shutting down"))?;
+        let dir = self
+            .dir
+            .upgrade()
+            .ok_or_else(|| Status::unavailable("this member is shutting down; retry after it restarts"))?;
         let bound = tokio::task::spawn_blocking(move || dir.bind(theirs)).await.map_err(ended)?;
         self.identity.belongs_to(bound.map_err(|error| Status::internal(error.to_string()))?);
         // A leader of another ensemble may have been faster.
         self.identity.admit_greeted(greeting).map(drop)
     }
 
-    /// Refuses to greet a caller by TLS that cannot be a member. One that this member does not know may be new, or removed.
+    /// Rejects the handshake of a TLS caller that cannot be a member. An unknown member may be new or removed.
     pub(super) fn check_asker(&self, theirs: &peer::Greeting, socket: &PeerAtSocket) -> Result<(), Status> {
         let asker = MemberId(u8::try_from(theirs.member_id).unwrap_or_default());
         if self.was_removed(asker, theirs.disk_id) {

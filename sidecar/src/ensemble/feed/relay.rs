@@ -25,7 +25,7 @@ use crate::ensemble::{
 /// More than an observer leaves unanswered. Beyond it, it is not read.
 const QUESTIONS_MAX: usize = 64;
 
-/// An observer that says nothing to so many signs of life loses its slot: a process that stands still keeps its connections.
+/// An observer that misses this many heartbeats loses its slot, because a paused process keeps its connections open.
 const UNANSWERED_SIGNS_MAX: u32 = 6;
 
 /// The uplink of one observer, seen from above.
@@ -147,7 +147,7 @@ impl<'a> Relay<'a> {
                 if lane.member == MemberId::OBSERVER {
                     Ok((lane, proposal))
                 } else {
-                    Err(io::Error::other("an observer sent a proposal on behalf of a member"))
+                    Err(io::Error::other("an observer sent a proposal on behalf of a member; report this as a bug"))
                 }
             });
             self.intake.add(checked.collect::<io::Result<_>>()?);

@@ -135,7 +135,7 @@ impl Forwarder {
         self.proposals.close();
         self.keepalives.close();
         self.barriers.close();
-        // After the queues, so that nobody begins to wait again.
+        // After the queues, so that no caller starts waiting again.
         self.replica.forget_waiting();
     }
 

@@ -35,7 +35,7 @@ pub(crate) struct StreamRestarter {
 
 /// What the tree says of the stream.
 enum Shown {
-    /// It has the stream of another disk, or of a later start: whoever looks for old copies finds that.
+    /// It has the stream of another disk, or of a later start: the stale disk check detects that.
     Another,
     /// It expects the stream from its beginning, although more of it was applied.
     Forgotten,
@@ -71,7 +71,7 @@ impl StreamRestarter {
             }
             Shown::Forgotten => {
                 let dir = self.dir.clone();
-                // On disk before it is told: no later start may have the same stream.
+                // Persist before publishing: no later start may use the same stream.
                 let start = tokio::task::spawn_blocking(move || dir.count_start()).await;
                 let incarnation = incarnation(self.identity.disk_id(), start.expect("it does not panic")?);
                 info!(

@@ -44,7 +44,7 @@ use crate::{
     storage::{DataDir, DiskSpace},
 };
 
-/// How long a server that was told to stop lets calls end by themselves.
+/// How long a server that is shutting down waits for calls to complete.
 const GOODBYE: Duration = Duration::from_millis(200);
 
 /// The part of a member or an observer in the ensemble. Clones are handles to the same part.
@@ -57,7 +57,7 @@ pub(crate) struct Ensemble {
 #[derive(Debug)]
 pub(super) struct Parts {
     pub(super) kind: Kind,
-    /// Tells this start of a sidecar from all others, so that observers find out when they follow each other in a circle.
+    /// Identifies this run of the sidecar, so that observers can detect a replication cycle.
     pub(super) process: u64,
     pub(super) timing: Timing,
     pub(super) replica: Arc<Replica>,
@@ -104,7 +104,7 @@ impl Parts {
 }
 
 impl Ensemble {
-    /// What observers are told of this sidecar.
+    /// What this sidecar reports to its observers.
     pub(super) fn feed_state(&self) -> peer::FeedState {
         let parts = &self.parts;
         let serves = parts.readiness.borrow().is_ready();
@@ -149,7 +149,7 @@ impl Ensemble {
     /// Proposes a command of this member's own and waits for what becomes of it.
     ///
     /// # Cancel safety
-    /// Cancel safe: the command goes on, and nobody learns what becomes of it.
+    /// Cancel safe: the command stays in flight, and its outcome is discarded.
     pub(crate) async fn ask(&self, op: Op) -> Result<Settled, Stopped> {
         let (ticket, settled) = oneshot::channel();
         self.propose(Author::default(), op, None, Completion::Ticket(ticket));
@@ -234,7 +234,7 @@ impl Ensemble {
         self.parts.liveness.beats(part)
     }
 
-    /// Resolves when this member must not go on: its disk failed, or its state is not that of the others.
+    /// Resolves when this member must stop: its disk failed, or its state has diverged.
     pub(crate) async fn failed(&self) -> Arc<EnsembleError> {
         self.parts.failure.failed().await
     }
@@ -286,7 +286,7 @@ impl Ensemble {
         }
         self.parts.tasks.close();
         let goodbye = tokio::time::timeout(GOODBYE, self.parts.tasks.wait()).await;
-        // Connections that nobody closed by now are cut, on both sides.
+        // Close the remaining connections, on both sides.
         self.parts.hangup.cancel();
         if goodbye.is_err() {
             self.parts.tasks.wait().await;

@@ -120,7 +120,7 @@ impl MemberIdentity {
         self.incarnation.load(Ordering::Relaxed)
     }
 
-    /// This member goes on as after a further start, which its identity file counts already.
+    /// Continues as if after another start, which the identity file already counts.
     pub(crate) fn set_incarnation(&self, incarnation: u64) {
         self.incarnation.store(incarnation, Ordering::Relaxed);
     }
@@ -197,7 +197,7 @@ impl MemberIdentity {
     pub(crate) async fn join(&self, dir: Arc<DataDir>, ensemble_id: u64) -> io::Result<()> {
         // First, so that the saved list is not one that another ensemble supplied.
         self.known.bind(ensemble_id);
-        // On disk before it is told: a vote that was given counts.
+        // Persist before publishing: a vote that was given counts.
         let list = self.known.now().text.clone();
         let recorded = tokio::task::spawn_blocking(move || dir.set_joined(ensemble_id, &list)).await;
         recorded.map_err(io::Error::other)?.map_err(io::Error::other)?;
@@ -229,7 +229,7 @@ impl MemberIdentity {
         *self.may_vote.borrow() && !self.stale_disk.get().is_some_and(|check| check.has_forgotten())
     }
 
-    /// From now on this member compares its past with what the others know of it, and tells them theirs.
+    /// From now on this member compares its history with the peers' records of it, and reports theirs to them.
     pub(crate) fn set_stale_disk_check(&self, check: Arc<StaleDiskCheck>) {
         // There is one for each start.
         let _ = self.stale_disk.set(check);

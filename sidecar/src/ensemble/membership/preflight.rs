@@ -89,7 +89,7 @@ pub(crate) async fn replace_disk(config: &EnsembleConfig, dir: &Path, reason: &s
     let mut told = None;
     loop {
         let serving = serving(config, &identity, &sockets).await;
-        // Nobody counts on a removed disk, and most of the desired membership may be such disks that are added again.
+        // No member relies on a removed disk, and most of the desired membership may be such disks that are added again.
         let needed = if was_removed { 1 } else { identity.known().now().members.len() / 2 + 1 };
         if serving >= needed {
             break;

@@ -1,7 +1,7 @@
 //! Stops a member that an operator has removed, or whose ensemble was superseded by a restore or recovery.
 //!
 //! The leader feeds it no more as soon as it has no vote, so its own log may never say so. It learns it from the leader's answer to a
-//! greeting, and asks often once the desired membership does not name it: its clients wait until it sends them to others.
+//! handshake, and polls often once the desired membership does not name it: its clients wait until it sends them to others.
 
 use std::sync::Arc;
 

@@ -49,7 +49,7 @@ impl Ensemble {
             (Arc::new(ProposalStream::of_observer().measured(metrics.clone())), Arc::<UpstreamView>::default());
         let local = ObserverReplica::open(data_dir, replica.clone(), proposals.clone(), view.clone()).await?;
         let readiness = watch::Sender::new(Readiness { missing: vec![NotReady::NoLeader, NotReady::NotJoined] });
-        // When one of them is full, whoever asks waits for the follower.
+        // When one of them is full, the sender waits for the follower.
         let (streams, snapshots, signs) = (mpsc::channel(1), mpsc::channel(1), mpsc::channel(1));
         let hangup = CancellationToken::new();
         let parts = Arc::new(Parts {

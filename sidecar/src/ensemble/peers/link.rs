@@ -248,7 +248,11 @@ impl PeerLink {
         let Calls { prompt, .. } = Calls::new(&self.endpoint, &self.connector);
         let answer = self.ask(prompt, None).await;
         let theirs = answer.map_err(|status| handshake::cut(status.message()).to_owned())?;
-        if is_peer(&theirs) { Ok(()) } else { Err(format!("the address belongs to member {}", theirs.member_id)) }
+        if is_peer(&theirs) {
+            Ok(())
+        } else {
+            Err(format!("the address belongs to member {}; check the peer addresses", theirs.member_id))
+        }
     }
 
     /// A request to the disk of the peer.

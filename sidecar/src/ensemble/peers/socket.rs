@@ -445,7 +445,10 @@ impl PeerConnector {
     async fn dial_any(&self, addresses: impl Iterator<Item = SocketAddr>) -> io::Result<TcpStream> {
         let attempts: Vec<_> = addresses.map(|address| Box::pin(self.dial(address))).collect();
         if attempts.is_empty() {
-            return Err(io::Error::new(io::ErrorKind::NotFound, "the peer's host name resolved to no addresses"));
+            return Err(io::Error::new(
+                io::ErrorKind::NotFound,
+                "the peer's host name resolved to no addresses; check its DNS records",
+            ));
         }
         select_ok(attempts).await.map(|(socket, _others)| socket)
     }
@@ -467,8 +470,12 @@ impl PeerConnector {
     }
 
     async fn reach(&self, address: &str) -> io::Result<TcpStream> {
-        let unresolved =
-            |error: io::Error| io::Error::new(error.kind(), format!("failed to resolve {}: {error}", host_of(address)));
+        let unresolved = |error: io::Error| {
+            io::Error::new(
+                error.kind(),
+                format!("failed to resolve {}: {error}; check the peer address and DNS", host_of(address)),
+            )
+        };
         let socket = self.dial_any(lookup_host(address).await.map_err(unresolved)?).await?;
         socket.set_nodelay(true)?;
         Ok(socket)

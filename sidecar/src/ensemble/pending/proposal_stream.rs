@@ -55,7 +55,7 @@ pub(crate) struct ProposalStream {
 
 #[derive(Debug)]
 struct Open {
-    /// Tells the streams of one member apart.
+    /// Distinguishes the streams of one member.
     incarnation: u64,
     stage: Stage,
     /// The incarnation for which the present stream was opened: it carries no other.
@@ -161,7 +161,7 @@ impl ProposalStream {
         stream
     }
 
-    /// Has an observer go on in the stream of this number with all that is open, or wait for one. None of it may ever be applied in
+    /// Moves all that an observer has pending to the stream with this number, or waits for one. None of it may ever be applied in
     /// the stream before.
     pub(crate) fn renumber(&self, number: u64) {
         let mut open = self.open.lock();
@@ -198,7 +198,7 @@ impl ProposalStream {
         (open.incarnation, open.sent_below)
     }
 
-    /// Puts a proposal at the end and says its seq. Never waits. A closed stream drops the completion at once.
+    /// Appends a proposal and returns its seq. Never waits. A closed stream drops the completion immediately.
     pub(crate) fn propose(&self, author: Author, op: Op, traceparent: String, completion: Completion) -> u64 {
         let mut open = self.open.lock();
         let seq = open.next();
@@ -256,7 +256,7 @@ impl ProposalStream {
         self.wake.notify_one();
     }
 
-    /// Goes on in a stream of a later incarnation, with all that is open, because the tree has forgotten this one. Nothing
+    /// Moves all pending proposals to a stream of a later incarnation, because the tree has forgotten this one. Nothing
     /// is sent before there is a stream for it.
     pub(crate) fn begin_again(&self, incarnation: u64) {
         let mut open = self.open.lock();
@@ -423,7 +423,7 @@ impl ProposalStream {
     }
 }
 
-/// The first proposal of a member's stream: it ends a session that there is not.
+/// The first proposal of a member's stream: a no-op that closes a nonexistent session.
 fn beginning(member: MemberId, incarnation: u64) -> Proposal {
     let nothing = Op::ExpireSession { session: SessionId(0), attachment: 0, nodes_max: 1 };
     let bytes = encode_proposal(Lane { member, incarnation, seq: 1 }, Author::default(), nothing, String::new());

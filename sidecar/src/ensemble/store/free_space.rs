@@ -19,7 +19,7 @@ pub(crate) struct FreeSpace {
     pub(crate) is_low: watch::Sender<bool>,
     /// Whether the disk of each member that speaks with this leader is below its reserve.
     pub(crate) low: Mutex<BTreeMap<MemberId, bool>>,
-    /// Half of this member's reserve is gone too: it cannot wait for somebody else to lead.
+    /// Half of this member's reserve is gone too: it cannot wait for another member to lead.
     pub(crate) exhausted: AtomicBool,
 }
 

@@ -1,4 +1,4 @@
-//! The operators' listener: health, metrics and status over HTTP. It only reads. Whoever may connect may ask for health, and who has
+//! The operators' listener: health, metrics and status over HTTP. It only reads. Any client may check health, and one that has
 //! shown what the port asks for also the rest; sessions are for those who may list them.
 //!
 //! Bounds: the listener's connections; a head of [`limits::ADMIN_HEAD_BYTES_MAX`] that arrives within

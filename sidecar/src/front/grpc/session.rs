@@ -257,7 +257,7 @@ impl SessionStream {
                 frame = self.inbound.message(), if room => match frame {
                     Ok(Some(ClientFrame { attach: None, requests })) => self.take(requests).await?,
                     Ok(Some(ClientFrame { attach: Some(_), .. })) => {
-                        return Err(End::Goodbye(Reason::Protocol, "only the first frame may carry `attach`".into()));
+                        return Err(End::Goodbye(Reason::Protocol, "only the first frame may carry `attach`; open a new stream to attach again".into()));
                     }
                     // What was asked is still answered; the client ends it by dropping the stream.
                     Ok(None) => half_closed = true,
@@ -285,7 +285,10 @@ impl SessionStream {
         for request in requests {
             let expected = self.last_seq + 1;
             if request.seq != expected {
-                return Err(broken(format!("request out of order: received {}, expected {expected}", request.seq)));
+                return Err(broken(format!(
+                    "request out of order: received {}, expected {expected}; number requests consecutively",
+                    request.seq
+                )));
             }
             self.last_seq = expected;
             let mut request = convert::request(request).map_err(|malformed| broken(malformed.to_string()))?;

@@ -54,7 +54,7 @@ pub(crate) struct ZookeeperService {
     listener: ListenerMetrics,
 }
 
-/// What the listener is told, and what it tells of itself.
+/// The listener's settings, and what it reports about itself.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) words: FourLetterWords,

@@ -14,10 +14,10 @@ use crate::storage::{
     saved_addresses::{ROSTER, UPSTREAMS},
 };
 
-/// What a file system may put into its root by itself.
+/// Entries that a file system may create in its root automatically.
 pub(super) const OF_THE_FILE_SYSTEM: [&str; 3] = ["lost+found", "aquota.user", "aquota.group"];
 
-/// Whose the directory is: nobody's yet, if there is no identity. Writes nothing.
+/// Finds the directory's owner; without an identity file, it has none yet. Writes nothing.
 pub(super) fn examine(dir: &Path, from_backup: Option<&str>) -> Result<Option<Identity>, DataDirError> {
     if dir.join(QUARANTINING).exists() {
         // Whatever it was found to be: it is about to be empty.
@@ -46,7 +46,7 @@ fn refuse_marked(path: &Path, from_backup: Option<&str>) -> Result<(), DataDirEr
         return Err(DataDirError::Diverged { dir, reason });
     }
     let Some(reason) = read_text(&path.join(OLD_COPY))? else { return Ok(()) };
-    // Found since it went on from that backup, it is another copy.
+    // Found since it continued from that backup, it is another copy.
     let is_meant = from_backup.is_some() && read_text(&path.join(BACKUP))?.as_deref() != from_backup;
     if is_meant { Ok(()) } else { Err(DataDirError::OldCopy { dir, reason }) }
 }

@@ -32,17 +32,17 @@ impl DirLock {
     pub(in crate::storage) fn take(dir: &Path) -> Result<Self, DataDirError> {
         let path = dir.join(LOCK);
         let failed = |source| DataDirError::Io { action: "locking", path: path.clone(), source };
-        // Whoever may open it may also lock it.
+        // Any process that can open the file can also lock it.
         let opened = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(&path);
         let lock = Self::of(dir, opened.map_err(failed)?)?;
-        // Only for the message of whoever comes next.
+        // Used only in the error message of the next process that tries to lock it.
         let mut file = &lock.file.0;
         file.set_len(0).map_err(failed)?;
         writeln!(file, "{}", std::process::id()).map_err(failed)?;
         Ok(lock)
     }
 
-    /// The same without changing a byte; a directory without that file is in nobody's use.
+    /// The same without writing. A directory without that file is not in use.
     pub(in crate::storage) fn take_as_it_is(dir: &Path) -> Result<Option<Self>, DataDirError> {
         let path = dir.join(LOCK);
         match File::open(&path) {

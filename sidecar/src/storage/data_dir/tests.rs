@@ -51,7 +51,7 @@ fn what_was_joined_is_remembered() {
     assert_eq!((identity.ensemble_id, identity.list.as_str()), (7, "1=a:1"));
 }
 
-/// A log's own thread gives the lock back once it has ended, shortly after its last handle was dropped.
+/// A log's own thread releases the lock when it exits, shortly after its last handle was dropped.
 fn eventually_open(path: &Path) -> DataDir {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
@@ -268,7 +268,7 @@ fn old_copy_goes_on_from_a_backup_once_and_is_refused_otherwise() {
 
     let error = open(dir.path()).unwrap_err();
     assert!(error.to_string().contains("it was started since"), "{error}");
-    // Whoever is refused for something else has changed nothing.
+    // A start that is rejected for another reason changes nothing.
     assert!(DataDir::open(dir.path(), MemberId(3), false, Some("monday")).is_err());
     assert!(open(dir.path()).is_err());
 

@@ -170,7 +170,7 @@ impl Proposals {
         entry.restarts == self.restarts
     }
 
-    /// Forgets all that came from members, who send it again, and begins the own stream anew.
+    /// Discards the members' proposals, which they resend, and restarts the leader's own stream.
     pub(super) fn restart(&mut self) {
         self.restarts += 1;
         self.of_members.clear();
