@@ -57,6 +57,8 @@ fn every_guide_and_concept_page_with_rust_code_is_a_doctest() {
 #[test]
 fn dependency_lists_cover_the_examples_that_they_belong_to() {
     let mut pages = files("docs/guides");
+    // Guides for other languages have no Rust dependencies.
+    pages.retain(|(_, text)| Page::parse(text).block("rust").is_some());
     pages.extend(["README.md", "docs/tutorial.md"].map(|file| (file.into(), read(file))));
     let available = dependencies(&read("examples/Cargo.toml"));
     for (file, text) in pages {
