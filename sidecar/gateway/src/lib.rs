@@ -6,40 +6,34 @@
 //! The HTTP API is stable. The Rust items of this crate serve the `quorate` binary and may change in any version.
 
 mod api;
+mod checks;
+mod console;
+mod consul;
+mod dns;
 mod error;
 mod extract;
 mod gateway;
+mod holds;
+pub mod inspect;
 mod local_token;
 mod openapi;
 mod pool;
+mod registrar;
 mod settings;
 mod sources;
 mod start;
 mod strict;
 mod views;
 
-mod checks;
-mod registrar;
-pub use registrar::RegistrarSettings;
-
-mod holds;
-
-mod console;
-
-mod dns;
-pub use dns::{DnsSettings, Domain, InvalidDomain};
-
-mod consul;
-
-pub mod inspect;
-
 pub use quorate_sidecar::internal::gateway::{Host, Principal, StartError, StoredPrincipal};
 
 pub use self::{
+    dns::{DnsSettings, Domain, InvalidDomain},
     error::ApiError,
     extract::{Caller, Json, Page, Query, body},
     gateway::Gateway,
     pool::{Pool, Pooled, Purpose},
+    registrar::RegistrarSettings,
     settings::Settings,
     sources::{Catalog, ConfigValue, Configuration, Instances, ServiceInstances, Services},
     start::start,

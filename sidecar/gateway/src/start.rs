@@ -8,7 +8,14 @@ use quorate_sidecar::{
     internal::gateway::{Host, Plugin, StartError, Started},
 };
 
-use crate::{api, gateway::Gateway, openapi, settings::Settings};
+use crate::{
+    api, console, consul, dns,
+    gateway::Gateway,
+    holds::{self, Holds},
+    inspect, openapi,
+    registrar::{self, Registrar},
+    settings::Settings,
+};
 
 /// Starts a sidecar, with a gateway if the HTTP port or another feature of the gateway is enabled.
 ///
@@ -43,20 +50,14 @@ impl Plugin for Settings {
 }
 
 async fn start_features(gateway: Gateway, settings: &Settings) -> Result<axum::Router, StartError> {
-    let mut routes = api::routes(&gateway);
-    routes = routes.merge(openapi::routes());
-    routes = routes.merge(crate::inspect::routes(&gateway));
-
-    let registrar = crate::registrar::Registrar::start(&gateway, &settings.registrar)?;
-    routes = routes.merge(crate::registrar::routes(registrar.clone()));
-
-    routes = routes.merge(crate::holds::routes(crate::holds::Holds::start(&gateway)));
-
-    routes = routes.merge(crate::console::routes(&gateway));
-
-    crate::dns::start(&gateway, &settings.dns).await?;
-
-    routes = routes.merge(crate::consul::routes(&gateway, &registrar));
-
+    let registrar = Registrar::start(&gateway, &settings.registrar)?;
+    dns::start(&gateway, &settings.dns).await?;
+    let routes = api::routes(&gateway)
+        .merge(openapi::routes())
+        .merge(inspect::routes(&gateway))
+        .merge(holds::routes(Holds::start(&gateway)))
+        .merge(console::routes(&gateway))
+        .merge(consul::routes(&gateway, &registrar))
+        .merge(registrar::routes(registrar));
     Ok(routes.fallback(api::unknown_path).method_not_allowed_fallback(api::unknown_method))
 }

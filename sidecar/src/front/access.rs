@@ -150,6 +150,11 @@ impl Access {
         Err(refusal(identities, right, mode))
     }
 
+    /// Starts the record of an operator action that the tree authorizes.
+    pub(crate) fn audit_action(&self, (_, principal): &Requester, op: &'static str) -> AuditedOperation {
+        self.audit.begin(&principal.identities, op)
+    }
+
     /// Records a read of nodes that was made without a session.
     pub(crate) fn audit_read(&self, (_, principal): &Requester, op: &'static str) {
         self.audit.read_without_session(&principal.identities, op);

@@ -2,8 +2,13 @@
 
 use std::{fs, path::Path, process::Command, time::Duration};
 
-use quorate_integration::peers;
+use quorate_integration::{
+    admin,
+    eventually::{SOON, eventually},
+    peers,
+};
 use quorate_tls::authority::{Authority, Request};
+use serde_json::json;
 
 use crate::process::{free_port, http_get, quorate, run, start};
 
@@ -60,4 +65,36 @@ fn unsafe_or_unreadable_gateway_settings_stop_the_start() {
     run(&mut serve(dir.path(), &["--http-addr=0.0.0.0:0"])).refused(2, "--http-addr 0.0.0.0:0 is reachable");
     let flags = ["--http-addr=127.0.0.1:0", "--gateway-token-file=missing"];
     run(&mut serve(dir.path(), &flags)).refused(2, "failed to read --gateway-token-file missing");
+}
+
+#[tokio::test]
+async fn operator_actions_are_written_to_the_audit_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let address = format!("127.0.0.1:{}", free_port());
+    let mut member =
+        start(&mut serve(dir.path(), &["--http-addr", &address, "--audit=access", "--audit-file=audit.log"]));
+    member.err("ready");
+    let post = async |route: &str, body| {
+        admin::post(address.parse().unwrap(), &format!("/api/v1/{route}"), &body).await.unwrap().1
+    };
+
+    let token = post("locks/acquire", json!({"id": "a", "path": "/lock"})).await["token"].clone();
+    post("locks/evict", json!({"path": "/lock", "token": token})).await;
+    post("services/status", json!({"service": "orders", "id": "unknown", "status": "UP"})).await;
+    post("config", json!({"application": "orders", "changes": [{"key": "password", "value": "secret"}]})).await;
+
+    let probe = || async {
+        let log = fs::read_to_string(dir.path().join("audit.log"))?;
+        anyhow::ensure!(log.contains("edit_settings"), "{log}");
+        Ok(log)
+    };
+    let log = eventually("the last action is recorded", SOON, probe).await.unwrap();
+    for parts in [
+        ["evict_lock", "/lock", "done"],
+        ["set_instance_status", "orders/unknown", "failed"],
+        ["edit_settings", "password", "done"],
+    ] {
+        assert!(log.lines().any(|line| parts.iter().all(|part| line.contains(part))), "{parts:?}: {log}");
+    }
+    assert!(!log.contains("secret"));
 }

@@ -96,12 +96,15 @@ async fn evict(State(holds): State<Holds>, Caller(principal): Caller, Json(reque
     check_length("path", &path, PATH_BYTES_MAX)?;
     let client = holds.gateway.pool().writer(&principal, Purpose::Requests)?;
     client.connected().await?;
-    match inspect::evict(&client, &path, FencingToken(token)).await.map_err(recipe_error)? {
-        Some(_) => Ok(json!({}).into()),
-        None => Err(ApiError::not_found(format!(
-            "cannot evict the token {token} from {path:?}: no contender has it; read the lock again"
-        ))),
-    }
+    let evict = async {
+        let evicted = inspect::evict(&client, &path, FencingToken(token)).await.map_err(recipe_error)?;
+        evicted.map(|_| json!({}).into()).ok_or_else(|| {
+            ApiError::not_found(format!(
+                "cannot evict the token {token} from {path:?}: no contender has it; read the lock again"
+            ))
+        })
+    };
+    holds.gateway.host().audited(&principal, "evict_lock", format!("{path} {token}"), evict).await
 }
 
 fn key(principal: Principal, id: &str) -> Result<Key, ApiError> {

@@ -135,7 +135,9 @@ impl Registrar {
         check_names(service, id)?;
         let client = self.shared.gateway.pool().writer(caller, Purpose::Requests)?;
         client.connected().await?;
-        Ok(Registry::spring(&client).set_status(service, id, status).await?)
+        let (registry, about) = (Registry::spring(&client), format!("{service}/{id} {}", status.as_str()));
+        let host = self.shared.gateway.host();
+        Ok(host.audited(caller, "set_instance_status", about, registry.set_status(service, id, status)).await?)
     }
 
     /// Renews the TTL check with this id.

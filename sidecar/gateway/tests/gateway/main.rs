@@ -1,21 +1,15 @@
 //! Tests of the gateway against real sidecars in this process.
 
 mod access;
-mod config;
-mod contract;
-mod harness;
-mod listener;
-mod services;
-
 mod checks;
-mod registrar;
-
-mod locks;
-
+mod config;
 mod console;
-
-mod dns;
-
 mod consul;
-
+mod contract;
+mod dns;
+mod harness;
 mod inspect;
+mod listener;
+mod locks;
+mod registrar;
+mod services;

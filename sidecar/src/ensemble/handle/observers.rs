@@ -86,7 +86,11 @@ impl Voter {
             Ok(client.list_observers(link.request(request, disk_id)).await?.into_inner().observers)
         };
         let listed = timeout(LIST_TIMEOUT * 5 / 4, listing).await;
-        listed.unwrap_or_else(|_elapsed| Err(Status::deadline_exceeded("the request timed out")))
+        listed.unwrap_or_else(|_elapsed| {
+            Err(Status::deadline_exceeded(
+                "timed out listing the observers; check the member with `quorate status`, and retry",
+            ))
+        })
     }
 }
 

@@ -157,6 +157,25 @@ impl Host {
         self.0.context.access.is_valid(principal.requester())
     }
 
+    /// Runs an operator's action, and records it with its result in the audit log.
+    ///
+    /// # Errors
+    /// Returns the error of `action`.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the result is recorded as unknown.
+    pub async fn audited<T, E>(
+        &self,
+        principal: &Principal,
+        op: &'static str,
+        about: String,
+        action: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        let mut record = self.0.context.access.audit_action(principal.requester(), op);
+        record.about(about);
+        record.end(action.await)
+    }
+
     /// Restores a stored principal. It is an operator only if this sidecar's settings still list it as one.
     #[must_use]
     pub fn restore(&self, stored: StoredPrincipal) -> Principal {
