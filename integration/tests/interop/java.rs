@@ -21,7 +21,7 @@ use tokio::time::timeout;
 
 use crate::{
     options,
-    program::{Program, source},
+    program::{Program, listed_queue, source},
 };
 
 /// A command of our Java program, compiled once. `None` where Curator is missing.
@@ -156,6 +156,9 @@ fn curators_mutex_and_ours_exclude_each_other() {
         ensure!(timeout(Duration::from_millis(200), &mut waiting).await.is_err(), "both have it");
         // We have two nodes: one for Java, and one for kazoo.
         ensure!(ask(&mut java, "participants /mixed/mutex", "participants ").await? == "3", "we are not seen");
+        let queue = listed_queue(cluster, "/mixed/mutex").await?;
+        let is_address = queue[0]["name"].as_str().is_some_and(|name| name.parse::<std::net::IpAddr>().is_ok());
+        ensure!(is_address && queue[0]["holds"] == true && queue[1]["pid"] == std::process::id(), "{queue}");
         ask(&mut java, "unlock /mixed/mutex", "unlocked").await?;
         let guard = timeout(SOON, waiting).await.context("it is free and we do not get it")??;
 

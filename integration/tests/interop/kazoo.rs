@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use crate::{
     options,
-    program::{Program, source},
+    program::{Program, listed_queue, source},
 };
 
 pub(crate) fn python(peer: &Path, script: &str, arguments: &[&str]) -> Command {
@@ -66,6 +66,9 @@ fn kazoos_locks_and_ours_exclude_each_other() {
             ensure!(timeout(Duration::from_millis(200), &mut waiting).await.is_err(), "both have it: {kind}");
             guard.release().await?;
             kazoo.says("holds").await?;
+            let queue = listed_queue(cluster, &path).await?;
+            let is_kazoo = queue[0]["holds"] == true && queue[0]["pid"].is_null();
+            ensure!(is_kazoo && queue[1]["holds"] == false && queue[1]["pid"] == std::process::id(), "{kind}: {queue}");
 
             // It holds it: we wait, and get it after it.
             ensure!(timeout(Duration::from_millis(200), &mut waiting).await.is_err(), "both have it: {kind}");

@@ -8,6 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
+use quorate_integration::{cluster::Cluster, ensemble::Ensemble as _, eventually::SOON};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::{
@@ -115,4 +116,15 @@ impl Program {
 /// A file of `integration/interop`.
 pub(crate) fn source(path: &str) -> PathBuf {
     [quorate_integration::DIRECTORY, "interop", path].iter().collect()
+}
+
+/// The queue that `quorate locks list` shows for a lock.
+pub(crate) async fn listed_queue(cluster: &Cluster, path: &str) -> Result<serde_json::Value> {
+    let endpoint = cluster.endpoints().swap_remove(0);
+    let client = quorate::Client::builder(&endpoint).connect().await?;
+    client.sync("/").await?;
+    let mut command = tokio::process::Command::from(quorate_integration::process::command()?);
+    let output = command.args(["locks", "list", path, "-o", "json", "--endpoint", &endpoint]).output().await?;
+    client.close(SOON).await?;
+    Ok(serde_json::from_slice::<serde_json::Value>(&output.stdout)?[0]["queue"].take())
 }
