@@ -21,7 +21,7 @@ use crate::{
     views::{Snapshot, Views},
 };
 
-const SWEEP_PERIOD: Duration = Duration::from_secs(30);
+const SWEEP_PERIOD: Duration = Duration::from_secs(5);
 /// How a cached response begins.
 const FRESH_PREFIX: &str = r#"{"stale_ms":0"#;
 

@@ -65,11 +65,15 @@ struct Key {
     principal: Principal,
     /// `None` for a reader.
     purpose: Option<Purpose>,
+    /// For locks, the count of permission changes. A caller that has lost its permission cannot delete its queue entries, so
+    /// after a change new holds get a new session, and the old one is closed when its holds have finished.
+    permissions: Option<u64>,
 }
 
 impl PartialEq for Key {
     fn eq(&self, other: &Self) -> bool {
         self.purpose == other.purpose
+            && self.permissions == other.permissions
             && self.principal == other.principal
             && self.principal.has_same_token(&other.principal)
     }
@@ -107,7 +111,7 @@ impl Pool {
         if !self.host.can_read() {
             return Err(Rejection::NotReady.into());
         }
-        self.get(Key { principal: principal.clone(), purpose: None })
+        self.get(Key { principal: principal.clone(), purpose: None, permissions: None })
     }
 
     /// Returns a client with a session of the ensemble. A new client connects in the background; see
@@ -116,7 +120,12 @@ impl Pool {
     /// # Errors
     /// Fails if the sidecar has stopped or the pool is full.
     pub fn writer(&self, principal: &Principal, purpose: Purpose) -> Result<Pooled, ApiError> {
-        self.get(Key { principal: principal.clone(), purpose: Some(purpose) })
+        let permissions = matches!(purpose, Purpose::Locks { .. }).then(|| self.permission_changes());
+        self.get(Key { principal: principal.clone(), purpose: Some(purpose), permissions })
+    }
+
+    fn permission_changes(&self) -> u64 {
+        *self.host.permission_changes().borrow()
     }
 
     /// Returns a client of the administration API.
@@ -184,11 +193,14 @@ impl Pool {
         self.tasks.spawn_on(async move { _ = client.close(CLOSE_WITHIN).await }, &self.runtime);
     }
 
-    /// Closes the clients that have been idle for too long, and the idle ones whose token was revoked.
+    /// Closes the clients that have been idle for too long, and the idle ones whose token or permissions are outdated.
     pub(crate) fn sweep(&self) {
         self.state.lock().clients.retain(|key, entry| {
-            let is_obsolete =
-                || entry.used_at.lock().elapsed() >= IDLE_MAX || !self.host.is_valid(&key.principal.persistent());
+            let is_obsolete = || {
+                entry.used_at.lock().elapsed() >= IDLE_MAX
+                    || key.permissions.is_some_and(|count| count != self.permission_changes())
+                    || !self.host.is_valid(&key.principal.persistent())
+            };
             let is_dropped = is_idle(entry) && is_obsolete();
             if is_dropped {
                 self.close(key, entry);

@@ -12,7 +12,7 @@ use ipnet::IpNet;
 use opentelemetry::{KeyValue, metrics::Counter};
 use parking_lot::Mutex;
 use tokio::{
-    net::{TcpSocket, TcpStream, lookup_host},
+    net::{TcpSocket, TcpStream},
     sync::{Semaphore, mpsc},
     task::JoinSet,
     time::{Instant, sleep_until, timeout},
@@ -26,6 +26,8 @@ use super::{
 use crate::{ApiError, Host};
 
 const IN_FLIGHT_MAX: usize = 256;
+/// A lookup occupies a blocking thread even after its probe has timed out, and storage needs those threads too.
+const LOOKUPS_MAX: usize = 32;
 /// How long the list of this host's addresses is reused.
 const INTERFACES_TTL: Duration = Duration::from_secs(30);
 
@@ -35,6 +37,7 @@ pub(crate) struct Prober {
     networks: Vec<IpNet>,
     interfaces: Mutex<Option<(Instant, Vec<IpAddr>)>>,
     in_flight: Semaphore,
+    lookups: Arc<Semaphore>,
     results: Counter<u64>,
 }
 
@@ -59,6 +62,7 @@ impl Prober {
             networks,
             interfaces: Mutex::default(),
             in_flight: Semaphore::new(IN_FLIGHT_MAX),
+            lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)),
             results: results.build(),
         })
     }
@@ -122,7 +126,7 @@ impl Prober {
     /// Resolves the target once, and connects to the first allowed address that accepts.
     async fn connect(&self, target: &Target, trust: Trust) -> Result<TcpStream, ProbeError> {
         let unresolved = || ProbeError::Failed("name not resolved".into());
-        let addresses = lookup_host((target.host.as_str(), target.port)).await.map_err(|_| {
+        let addresses = self.resolve(target).await.map_err(|_| {
             // The resolver also fails when the process has run out of file descriptors.
             if TcpSocket::new_v4().is_ok() { unresolved() } else { ProbeError::NotStarted }
         })?;
@@ -140,6 +144,18 @@ impl Prober {
         Err(error.unwrap_or_else(unresolved))
     }
 
+    async fn resolve(&self, target: &Target) -> std::io::Result<Vec<SocketAddr>> {
+        if let Ok(ip) = target.host.parse() {
+            return Ok(vec![SocketAddr::new(ip, target.port)]);
+        }
+        let (permit, name) = (self.lookups.clone().acquire_owned().await, (target.host.clone(), target.port));
+        let lookup = move || {
+            let _permit = permit;
+            Ok(std::net::ToSocketAddrs::to_socket_addrs(&name)?.collect())
+        };
+        tokio::task::spawn_blocking(lookup).await?
+    }
+
     fn judge(&self, trust: Trust, target: SocketAddr) -> Result<(), Forbidden> {
         let mut cached = self.interfaces.lock();
         if cached.as_ref().is_none_or(|(read_at, _)| read_at.elapsed() >= INTERFACES_TTL)
@@ -148,7 +164,7 @@ impl Prober {
             *cached = Some((Instant::now(), interfaces.iter().map(if_addrs::Interface::ip).collect()));
         }
         let interfaces = cached.as_ref().map_or(&[][..], |(_, interfaces)| interfaces);
-        TargetPolicy { networks: &self.networks, interfaces, listeners: self.host.addresses() }.check(trust, target)
+        TargetPolicy { networks: &self.networks, interfaces, listeners: &self.host.addresses() }.check(trust, target)
     }
 }
 

@@ -74,7 +74,11 @@ impl Zone {
         let (principal, views) = (self.gateway.local_principal().await?, self.gateway.views());
         // The catalog comes first, so that unknown names open no views.
         let catalog = views.read::<Services>(&principal, "", Blocking::NONE).await?;
-        let Some(service) = catalog.value.list.find_ignoring_case(service) else { return Ok(false) };
+        // A view keeps instances that vanish all at once for a few seconds, but the catalog does not.
+        let is_retained = || views.peek::<Instances>(&principal, service).is_some_and(|view| !view.value.up.is_empty());
+        let found =
+            catalog.value.list.find_ignoring_case(service).or_else(|| is_retained().then(|| service.to_owned()));
+        let Some(service) = found else { return Ok(false) };
         let instances = views.read::<Instances>(&principal, &service, Blocking::NONE).await?;
         let has_tag =
             |instance: &&Instance| tag.is_none_or(|tag| instance.tags().any(|own| own.eq_ignore_ascii_case(tag)));

@@ -233,7 +233,7 @@ impl Hold {
             Guard::Lock(guard) => guard.release().await,
             Guard::Election(guard) => guard.resign().await,
         };
-        // After any other error, the client keeps retrying the release.
+        // After other errors, the client keeps retrying. If it has lost its permission, the pool closes its session.
         match released {
             Err(Error::Lost { reason, .. }) => reason.into(),
             _ => reason,

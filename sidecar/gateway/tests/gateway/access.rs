@@ -11,7 +11,7 @@ use quorate_recipes::{
 use quorate_sidecar::testing::TestEnsemble;
 use serde_json::json;
 
-use crate::harness::{Harness, Http};
+use crate::harness::{Harness, Http, eventually};
 
 const ORDERS: &str = "/api/v1/instances?at=orders";
 
@@ -152,4 +152,25 @@ async fn a_blocked_reader_is_rejected_when_it_loses_its_permission_or_token() {
     // A token that is issued under the same name gets its own sessions.
     let reissued = h.http(1).header("x-consul-token", &admin.issue_token("web").await.unwrap());
     reissued.get(ORDERS).await.ok();
+}
+
+#[tokio::test]
+async fn a_lock_is_freed_although_its_holder_may_no_longer_delete_it() {
+    let (harness, admin) = start().await;
+    let http = harness.http(1).token(&admin.issue_token("web").await.unwrap());
+    admin.set_access(&policy("on", "who = ['token:web']\nwrite = ['/locks']\nread = ['/']"), None).await.unwrap();
+    let (client, acquire) = (harness.client().await, |id: String| json!({"id": id, "path": "/locks/a"}));
+    eventually("the grant", async || {
+        (http.post("/api/v1/locks/acquire", acquire("a".into())).await.status == 200).then_some(())
+    })
+    .await;
+
+    admin.set_access(&policy("on", "who = ['local']\nread = ['/']"), None).await.unwrap();
+    http.post("/api/v1/locks/release", json!({"id": "a"})).await.ok();
+
+    eventually("the queue to be empty while the caller keeps trying", async || {
+        assert_eq!(http.post("/api/v1/locks/acquire", acquire("b".into())).await.status, 403);
+        client.children("/locks/a").opt().await.unwrap().is_none_or(|list| list.names.is_empty()).then_some(())
+    })
+    .await;
 }

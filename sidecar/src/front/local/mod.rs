@@ -230,6 +230,9 @@ impl Host {
         after: Option<&str>,
         limit: Option<usize>,
     ) -> Result<impl serde::Serialize + use<>, Rejection> {
+        if !self.can_read() {
+            return Err(Rejection::NotReady);
+        }
         let allowed = self.0.context.access.check(principal.requester(), Right::Sessions, "list_sessions");
         allowed.map_err(|Denied(reason)| Rejection::Forbidden(reason))?;
         admin::sessions_page(self.source(), after, limit).map_err(Rejection::InvalidCursor)
@@ -265,10 +268,11 @@ impl Host {
         &self.0.data_dir
     }
 
-    /// Returns the addresses of the sidecar's own listeners, including the HTTP port.
+    /// Returns the addresses of the sidecar's own listeners, including those of the gateway.
     #[must_use]
-    pub fn addresses(&self) -> &[SocketAddr] {
-        &self.0.addresses
+    pub fn addresses(&self) -> Vec<SocketAddr> {
+        let announced = self.0.context.member.gateway.listeners.lock();
+        self.0.addresses.iter().copied().chain(announced.iter().map(|(_, address)| *address)).collect()
     }
 
     /// Returns the range to which session timeouts are clamped.
