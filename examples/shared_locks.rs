@@ -39,7 +39,7 @@ async fn main() -> anyhow::Result<()> {
     };
     tokio::try_join!(transfer(&ada, &grace), transfer(&grace, &ada))?;
 
-    client.close(std::time::Duration::from_secs(5)).await?;
+    _ = client.close(std::time::Duration::from_secs(5)).await?;
     ensemble.shutdown().await;
     Ok(())
 }

@@ -117,7 +117,8 @@ class Clients(contextlib.ExitStack):
     def nginx(self) -> Probe:
         port = free_port()
         paths = "".join(f"{kind}_temp_path {kind};" for kind in ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"])
-        file = self.configure("nginx", port, "daemon off; pid nginx.pid; events { } http { access_log off; " + paths + "{} }")
+        main = "daemon off; user root root; pid nginx.pid;"
+        file = self.configure("nginx", port, f"{main} events {{ }} http {{ access_log off; {paths} {{}} }}")
         self.start("nginx", self.peers / "nginx/bin/nginx", "-p", self.scratch, "-e", "stderr", "-c", file)
         return through_proxy(port)
 

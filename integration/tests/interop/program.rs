@@ -125,6 +125,6 @@ pub(crate) async fn listed_queue(cluster: &Cluster, path: &str) -> Result<serde_
     client.sync("/").await?;
     let mut command = tokio::process::Command::from(quorate_integration::process::command()?);
     let output = command.args(["locks", "list", path, "-o", "json", "--endpoint", &endpoint]).output().await?;
-    client.close(SOON).await?;
+    _ = client.close(SOON).await?;
     Ok(serde_json::from_slice::<serde_json::Value>(&output.stdout)?[0]["queue"].take())
 }

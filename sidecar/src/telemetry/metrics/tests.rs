@@ -152,7 +152,9 @@ fn what_is_documented_is_what_is_served() {
     let served: BTreeSet<_> = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' ')).collect();
     let page = include_str!("../../../../docs/reference/metrics.md");
     let (server_metrics, _) = page.split_once("## Client metrics").unwrap();
-    let rows = server_metrics.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
+    // The gateway registers its own metrics.
+    let sections = server_metrics.split("\n### ").filter(|section| !section.starts_with("HTTP API"));
+    let rows = sections.flat_map(str::lines).filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
     let documented: BTreeSet<_> =
         rows.filter_map(|(name, rest)| Some((name.split('{').next()?, rest.split(' ').next()?))).collect();
 
