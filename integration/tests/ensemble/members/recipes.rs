@@ -139,7 +139,9 @@ fn every_procedure_in_the_operations_guides_works() {
                     leaves(cluster, 5).await?;
                     &[1, 2, 3]
                 }
-                "Replace a member" | "Move a member" | "Move all members" | "Back up" => &[1, 2, 6],
+                "Replace a member" | "Move a member" | "Move all members" | "Back up" | "Back up through a pipe" => {
+                    &[1, 2, 6]
+                }
                 "Restore" | "Recover from quorum loss" => {
                     operator.starts_likewise(cluster, &founding, &[1, 2, 3]).await?;
                     &[1, 2, 3]
