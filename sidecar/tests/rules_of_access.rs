@@ -145,8 +145,11 @@ async fn a_stranger_gets_nothing_by_any_request() {
 }
 
 /// Of each call that concerns the ensemble, whether whoever may open a session may make it.
-const CALLS: [(&str, bool); 15] = [
+const CALLS: [(&str, bool); 17] = [
     ("Status", true),
+    // It returns only the nodes that the caller may read.
+    ("ListEphemerals", true),
+    ("ListObservers", false),
     ("ListSessions", false),
     ("ExpireSession", false),
     ("Snapshot", false),
@@ -183,6 +186,8 @@ async fn a_stranger_may_ask_for_the_status_and_make_no_other_call() {
         let outcome = match name {
             "Status" => admin.status().await.map(drop),
             "ListSessions" => admin.sessions().await.map(drop),
+            "ListEphemerals" => admin.ephemerals(Default::default()).await.map(|nodes| assert!(nodes.is_empty())),
+            "ListObservers" => admin.observers().await.map(drop),
             "ExpireSession" => admin.expire(quorate::SessionId(1)).await,
             "Snapshot" => admin.snapshot().await.map(drop),
             "Backup" => admin.backup().await.map(drop),

@@ -43,7 +43,8 @@ fn each_example_registers_discovers_follows_and_locks() {
         let client = connect(cluster.endpoints(), cluster.tick() * 20).await?;
         let run = async |language| {
             let start = |arguments: &[&str]| example(&peer, cluster, (language, 1), arguments);
-            let server = TcpListener::bind("127.0.0.1:0")?;
+            // The sidecar registers and checks the address that this host advertises.
+            let server = TcpListener::bind("0.0.0.0:0")?;
             let port = server.local_addr()?.port().to_string();
             let mut discover = start(&["discover", language])?;
             ensure!(discover.says("instances").await?.is_empty());

@@ -13,6 +13,14 @@ use super::{Plan, usage::Usage};
 /// The timer rings up to two milliseconds late: what begins so soon after it was due is in time.
 const TIMER_LATE_MAX: Duration = Duration::from_millis(2);
 
+/// What discovery costs one caller.
+#[derive(Clone, Copy, Debug, serde::Serialize)]
+pub(super) struct CallerCost {
+    pub(super) cpu_us_per_change: f64,
+    /// `None` where the resident memory of a process cannot be read.
+    pub(super) view_bytes: Option<u64>,
+}
+
 /// From when the time of an operation counts that was due then and begins now.
 pub(super) fn counts_from(due: Instant, now: Instant) -> Instant {
     if now.saturating_duration_since(due) <= TIMER_LATE_MAX { now } else { due }
@@ -105,7 +113,7 @@ pub(super) struct Measured {
     /// And after a part of it.
     pub(super) memory_bytes: Option<Vec<u64>>,
     /// For the discovery workload.
-    pub(super) caller: Option<super::workloads::discovery::CallerCost>,
+    pub(super) caller: Option<CallerCost>,
     /// The size of the ensemble over time, for workloads that keep creating nodes.
     pub(super) samples: Vec<Sample>,
 }

@@ -6,12 +6,11 @@ use std::time::{Duration, Instant};
 use futures_util::future::try_join_all;
 use quorate::Client;
 use quorate_recipes::discovery::{Discovery, DiscoveryError, Instance, LeastBusy, PayloadProfile, Registry};
-use serde::Serialize;
 
 use crate::{
     bench::{
         Plan,
-        measure::Measured,
+        measure::{CallerCost, Measured},
         op::broken,
         target::{Session, Target},
         usage::Servers,
@@ -23,14 +22,6 @@ const SERVICE: &str = "payments";
 const WITHIN: Duration = Duration::from_secs(60);
 /// Instances that are created in one transaction.
 const BATCH: usize = 100;
-
-/// What discovery costs one caller.
-#[derive(Clone, Copy, Debug, Serialize)]
-pub(in crate::bench) struct CallerCost {
-    pub(in crate::bench) cpu_us_per_change: f64,
-    /// `None` where the resident memory of a process cannot be read.
-    pub(in crate::bench) view_bytes: Option<u64>,
-}
 
 pub(in crate::bench) async fn run(
     target: &Target,
