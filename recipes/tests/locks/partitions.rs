@@ -158,10 +158,10 @@ async fn the_next_owner_waits_until_the_previous_one_has_finished() {
 async fn a_replica_rejoins_after_losing_its_session_and_repairs_a_damaged_assignment() {
     let ensemble = patient_ensemble(1).await;
     let (replica, operator) = (client(&ensemble).await, client(&ensemble).await);
-    let (tokens, mut granted) = mpsc::unbounded_channel();
+    let (tokens, mut granted) = mpsc::channel(64);
     let partitions = partitions(&replica, 1);
     let consume = move |partition: Partition| {
-        tokens.send(partition.token()).unwrap();
+        tokens.try_send(partition.token()).unwrap();
         std::future::pending::<()>()
     };
     tokio::spawn(async move { partitions.run(CancellationToken::new(), consume).await });
