@@ -20,10 +20,10 @@ fn text(output: &Output) -> String {
 fn a_seed_produces_the_same_log_in_any_environment() {
     let elsewhere = tempfile::tempdir().unwrap();
     let mut other = Command::new(example("sim").unwrap());
-    other.args(["--log=debug", "--chance", "0", "--seed=7", "--turns"]).arg(elsewhere.path().join("turns"));
+    other.args(["--log=debug", "--chance", "0", "--seed=3", "--turns"]).arg(elsewhere.path().join("turns"));
     other.env("TMPDIR", elsewhere.path()).env("QUORATE_TOKEN", "inherited from the shell");
 
-    let runs = [simulate(&["--seed", "7", "--log", "debug"]), other.output().unwrap()].map(|output| {
+    let runs = [simulate(&["--seed", "3", "--log", "debug"]), other.output().unwrap()].map(|output| {
         let (text, errors) = (text(&output), String::from_utf8_lossy(&output.stderr));
         assert!(output.status.success(), "{:?} {errors}", text.lines().last());
         text

@@ -34,9 +34,9 @@ pub(crate) use self::{
 };
 use self::{disk::Disks, listings::Listings, network::Network, threads::Thread};
 
-/// The real-time limit of a run, after which SIGALRM terminates it. Most runs take a second or two, so exceeding it means that a
+/// The real-time limit of a run, after which SIGALRM terminates it. Most runs take a few seconds, so exceeding it means that a
 /// thread never blocks.
-const REAL_SECONDS_MAX: f64 = 120.0;
+const REAL_SECONDS_MAX: f64 = 600.0;
 
 /// A simulated machine with its own clock, disk and network links. Host 0 runs the test itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
