@@ -55,9 +55,9 @@ impl HttpLocks {
 async fn contend(sidecar: SocketAddr, rest: Duration, promises: Promises) -> Result<()> {
     let call = async |route: &str, body: &Value| post(sidecar, &format!("/api/v1/locks/{route}"), body).await;
     for id in (0_u64..).map(|attempt| attempt.to_string()) {
-        let mut request = ("acquire", json!({"id": id, "path": "/http/lock", "ttl_ms": 1000, "wait_ms": 4000}));
+        let mut request = ("acquire", json!({"id": id, "path": "/http/lock", "ttl_ms": 2000, "wait_ms": 4000}));
         let (mut token, mut renewals) = (None, 0);
-        while renewals < 10 {
+        while renewals < 20 {
             let sent = Instant::now();
             match call(request.0, &request.1).await {
                 Ok((200, lease)) => {
