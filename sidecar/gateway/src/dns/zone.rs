@@ -74,7 +74,7 @@ impl Zone {
         let (principal, views) = (self.gateway.local_principal().await?, self.gateway.views());
         // The catalog comes first, so that unknown names open no views.
         let catalog = views.read::<Services>(&principal, "", Blocking::NONE).await?;
-        // A view keeps instances that vanish all at once for a few seconds, but the catalog does not.
+        // A view keeps instances that vanish together for a few seconds, but the catalog does not.
         let is_retained = || views.peek::<Instances>(&principal, service).is_some_and(|view| !view.value.up.is_empty());
         let found =
             catalog.value.list.find_ignoring_case(service).or_else(|| is_retained().then(|| service.to_owned()));
