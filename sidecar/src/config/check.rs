@@ -291,6 +291,8 @@ impl Settings {
     fn check_exposure(&self, door: &'static str, address: &Address) -> Result<Option<CheckWarning>, CheckError> {
         match (address.is_loopback(), self.listeners.insecure) {
             (true, _) => Ok(None),
+            // `--tls-only` overrides `--insecure`.
+            (false, _) if self.tls.is_on() && self.tls.only => Ok(None),
             (false, true) => Ok(Some(CheckWarning::Exposed { door, address: address.clone() })),
             (false, false) if self.tls.is_on() => Ok(None),
             (false, false) => Err(CheckError::Exposed { door, address: address.clone() }),
@@ -440,6 +442,15 @@ mod tests {
             &["--client-addr 0.0.0.0:7101 is reachable from other machines without TLS; unless the network is \
                  trusted, use TLS and remove --insecure"],
         );
+    }
+
+    #[test]
+    fn a_listener_that_accepts_only_tls_is_not_reported_as_exposed() {
+        let config = Config { client_addr: Some("0.0.0.0:7101".parse().unwrap()), insecure: true, ..three() };
+        let tls = |only| crate::Tls { authority: Some("ca".into()), only, ..Default::default() };
+
+        assert_eq!(config.check_with(&tls(false)).unwrap().len(), 1);
+        assert_eq!(config.check_with(&tls(true)).unwrap().len(), 0);
     }
 
     #[test]
