@@ -100,7 +100,7 @@ impl Resolver<'_> {
         };
         let name = self.expand(name, depth)?.replace("\\:", ":");
         match (self.look_up(&name)?, default) {
-            (Some(_), _) if self.visiting.contains(&name) => Err(Unusable::CircularPlaceholder),
+            (Some(_), _) if self.visiting.contains(&name) => Err(Unusable::CircularPlaceholder(name.into())),
             (Some(value), _) => {
                 self.visiting.push(name);
                 let value = self.expand(&value, depth);
@@ -117,7 +117,7 @@ impl Resolver<'_> {
         // In the value of `port`, `${PORT}` means the environment variable and not the setting itself.
         let is_variable = !name.contains(char::is_lowercase);
         match self.snapshot.entry(name).filter(|entry| !is_variable || entry.written == name) {
-            Some(entry) => entry.raw.clone().map(Some).map_err(|_| Unusable::ReferenceNotText),
+            Some(entry) => entry.raw.clone().map(Some).map_err(|_| Unusable::ReferenceNotText(name.into())),
             None => Ok((self.variables)(name).map(Arc::from)),
         }
     }
@@ -169,7 +169,7 @@ mod tests {
     fn a_cycle_affects_only_the_values_in_it() {
         let entries = [("a", "${b}"), ("b", "${a:1}"), ("c", "${d}${d}"), ("d", "x")];
 
-        assert_eq!(resolved(&entries, "a"), Err(Unusable::CircularPlaceholder));
+        assert_eq!(resolved(&entries, "a"), Err(Unusable::CircularPlaceholder("b".into())));
         assert_eq!(resolved(&entries, "c").as_deref(), Ok("xx"));
     }
 

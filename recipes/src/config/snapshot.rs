@@ -70,14 +70,14 @@ impl fmt::Debug for Setting<'_> {
 }
 
 /// Why a key that is set has no value that can be bound.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Unusable {
     #[error("expected UTF-8 text; set the value again in that encoding")]
     NotText,
-    #[error("a placeholder refers to a setting that is not UTF-8 text; set that setting again in UTF-8")]
-    ReferenceNotText,
-    #[error("its placeholders refer to each other in a cycle; remove one of the references")]
-    CircularPlaceholder,
+    #[error("a placeholder refers to the setting {0:?}, which is not UTF-8 text; set that setting again in UTF-8")]
+    ReferenceNotText(Arc<str>),
+    #[error("its placeholders form a cycle through {0:?}; remove one of the references")]
+    CircularPlaceholder(Arc<str>),
     #[error("its placeholders expand to more than 2 MiB or 64 levels; simplify the value")]
     ExpansionTooLarge,
 }
