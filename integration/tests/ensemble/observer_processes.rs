@@ -234,9 +234,9 @@ fn by_tls_only_observers_and_those_who_are_named_may_follow() {
     });
 }
 
-/// All start at once, and only a third are relays. All keep 50 writes in flight while the leader stands still again and again.
+/// All start at once, and only a third are relays. Each keeps `in_flight` writes in flight while the leader is paused repeatedly.
 #[cfg(target_os = "linux")]
-fn crowd(count: usize, feed_max: usize) {
+fn crowd(count: usize, feed_max: usize, in_flight: usize) {
     use std::cell::Cell;
 
     on_processes(Options { election_timeout_ms: 3_000, ..Options::default() }, async |cluster| {
@@ -278,7 +278,7 @@ fn crowd(count: usize, feed_max: usize) {
             }
             anyhow::Ok(())
         };
-        let writers = clients.iter().flat_map(|client| [client; 50]).map(&write);
+        let writers = clients.iter().flat_map(|client| std::iter::repeat_n(client, in_flight)).map(&write);
         let mut writing = std::pin::pin!(try_join_all(writers));
         let leader = cluster.leader().await?;
         let pid = cluster.pids().nth(usize::from(leader) - 1).context("it runs")?;
@@ -306,14 +306,16 @@ fn crowd(count: usize, feed_max: usize) {
 #[test]
 #[cfg(target_os = "linux")]
 fn observers_that_start_and_write_at_once_have_their_own_session_ids_and_two_connections() {
-    crowd(12, 3);
+    crowd(12, 3, 50);
 }
 
 #[test]
 #[cfg(target_os = "linux")]
 #[ignore = "slow"]
 fn three_hundred_observers_start_and_write_at_once() {
-    crowd(300, 8);
+    // Every observer applies every write on this machine. With 50 each, two cores need longer for the backlog than a session lasts.
+    let cores = std::thread::available_parallelism().unwrap().get();
+    crowd(300, 8, (3 * cores).min(50));
 }
 
 #[tokio::test]
