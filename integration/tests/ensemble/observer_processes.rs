@@ -234,7 +234,8 @@ fn by_tls_only_observers_and_those_who_are_named_may_follow() {
     });
 }
 
-/// All start at once, and only a third are relays. Each keeps `in_flight` writes in flight while the leader is paused repeatedly.
+/// Starts `count` observers concurrently, a third of them relays. One client per observer keeps `in_flight` writes
+/// outstanding while the leader is paused repeatedly.
 #[cfg(target_os = "linux")]
 fn crowd(count: usize, feed_max: usize, in_flight: usize) {
     use std::cell::Cell;
@@ -313,7 +314,7 @@ fn observers_that_start_and_write_at_once_have_their_own_session_ids_and_two_con
 #[cfg(target_os = "linux")]
 #[ignore = "slow"]
 fn three_hundred_observers_start_and_write_at_once() {
-    // Every observer applies every write on this machine. With 50 each, two cores need longer for the backlog than a session lasts.
+    // Every observer applies every write on this machine. With 50 each, two cores fall behind and sessions are lost.
     let cores = std::thread::available_parallelism().unwrap().get();
     crowd(300, 8, (3 * cores).min(50));
 }
