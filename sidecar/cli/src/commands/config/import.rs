@@ -11,7 +11,8 @@ use quorate_recipes::config::{
 use serde_json::json;
 
 use super::{
-    change::{Change, Wait, differences},
+    commit::{Change, Wait},
+    differences::differences,
     target::Target,
 };
 use crate::{

@@ -1,6 +1,8 @@
 //! `quorate config`: reads and changes the live settings of applications, and shows which replicas use them.
 
 mod change;
+mod commit;
+mod differences;
 mod export;
 mod import;
 mod replicas;

@@ -1,0 +1,21 @@
+//! Prints the changes that an edit makes.
+
+use quorate_recipes::config::KeyChange;
+
+use crate::output;
+
+/// Formats changes like a unified diff, with one section for each context.
+pub(super) fn differences(changes: &[KeyChange]) -> String {
+    let mut lines = Vec::new();
+    for section in changes.chunk_by(|a, b| a.context == b.context) {
+        lines.push(section[0].context.clone());
+        for KeyChange { key, before, after, .. } in section {
+            lines.extend(before.iter().map(|value| format!("- {key}={value}")));
+            lines.extend(after.iter().map(|value| format!("+ {key}={value}")));
+        }
+    }
+    if lines.is_empty() {
+        return "no changes".into();
+    }
+    lines.into_iter().map(output::plain).collect::<Vec<_>>().join("\n")
+}
