@@ -79,6 +79,7 @@ mod placeholders;
 mod plan;
 mod report;
 mod reporter;
+mod secrets;
 mod service_links;
 mod snapshot;
 mod updater;
@@ -92,6 +93,7 @@ pub use error::{BindError, ConfigError};
 pub use handle::Config;
 pub use live::{ConfigEvent, Live, LiveBuilder, Validation};
 pub use report::{Rejection, ReplicaReport, ReplicaState, applications, replica_reports, report_changes};
+pub use secrets::{MASK, mask};
 pub use snapshot::{ConfigChange, ConfigSnapshot, Origin, Setting};
 
 pub use crate::mirror::Freshness;
