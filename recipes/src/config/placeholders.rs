@@ -1,6 +1,7 @@
 //! Resolves `${key}` and `${key:default}` in values, as Spring Boot's `Binder` does.
 
 use std::{
+    borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
@@ -8,6 +9,7 @@ use std::{
 use super::{
     ConfigSnapshot, Origin,
     key::{Key, is_too_deep, with_ancestors},
+    secrets::{MASK, mask},
     snapshot::{Entry, Unusable},
 };
 
@@ -74,11 +76,9 @@ impl Placeholders {
         for key in outdated {
             let Some(entry) = snapshot.at(&key) else { continue };
             let Some(text) = entry.raw.as_deref().ok().filter(|text| text.contains("${")) else { continue };
-            let (variables, scopes) = (self.variables, BTreeSet::new());
             let own_work = OWN_WORK + text.len();
             let allowed = own_work.saturating_add(self.shared_work_left).min(WORK_MAX);
-            let mut resolver =
-                Resolver { snapshot, variables, scopes, local: None, visiting: Vec::new(), work_left: allowed };
+            let mut resolver = Resolver::new(snapshot, self.variables, allowed);
             let value = match resolver.expand(text, 0) {
                 Err(Unusable::ExpansionTooLarge) if allowed < WORK_MAX => {
                     self.postponed.push(key.clone());
@@ -97,6 +97,24 @@ impl Placeholders {
     }
 }
 
+impl ConfigSnapshot {
+    /// Like [`text`](Self::text), but with [likely secrets masked](mask), including those that placeholders have taken
+    /// from other settings. A value whose placeholders read an environment variable or a default is masked as a whole.
+    pub fn masked(&self, key: &str) -> Option<Cow<'_, str>> {
+        let entry = self.entry(key)?;
+        let (raw, value) = (entry.raw.as_deref().ok()?, entry.value.as_deref().ok()?);
+        if raw == value {
+            return Some(mask(&entry.written, value));
+        }
+        // The limit keeps the cost proportional to the size of the value.
+        let work = 4 * (OWN_WORK + raw.len() + value.len());
+        let mut resolver = Resolver { masks: true, ..Resolver::new(self, |_| None, work) };
+        let expanded = resolver.expand(raw, 0).ok().filter(|_| entry.local_reference.is_none());
+        let masked = expanded.as_deref().map_or(MASK.into(), |expanded| mask(&entry.written, expanded));
+        Some(if masked == value { value.into() } else { masked.into_owned().into() })
+    }
+}
+
 struct Resolver<'a> {
     snapshot: &'a ConfigSnapshot,
     variables: Variables,
@@ -107,9 +125,23 @@ struct Resolver<'a> {
     /// The names whose values are being expanded.
     visiting: Vec<String>,
     work_left: usize,
+    /// Whether likely secrets are masked in the replacements.
+    masks: bool,
 }
 
-impl Resolver<'_> {
+impl<'a> Resolver<'a> {
+    fn new(snapshot: &'a ConfigSnapshot, variables: Variables, work_left: usize) -> Self {
+        Self {
+            snapshot,
+            variables,
+            scopes: BTreeSet::new(),
+            local: None,
+            visiting: Vec::new(),
+            work_left,
+            masks: false,
+        }
+    }
+
     fn expand(&mut self, mut text: &str, depth: usize) -> Result<String, Unusable> {
         self.charge(if depth > DEPTH_MAX { usize::MAX } else { text.len().max(WORK_MIN) })?;
         let mut expanded = String::new();
@@ -140,17 +172,18 @@ impl Resolver<'_> {
             None => (content, None),
         };
         let name = self.expand(name, depth)?.replace("\\:", ":");
-        match (self.look_up(&name)?, default) {
-            (Some(_), _) if self.visiting.contains(&name) => Err(Unusable::CircularPlaceholder(name.into())),
+        let value = match (self.look_up(&name)?, default) {
+            (Some(_), _) if self.visiting.contains(&name) => Err(Unusable::CircularPlaceholder(name.as_str().into())),
             (Some(value), _) => {
-                self.visiting.push(name);
+                self.visiting.push(name.clone());
                 let value = self.expand(&value, depth);
                 self.visiting.pop();
                 value
             }
             (None, Some(default)) => self.expand(default, depth),
             (None, None) => Ok(format!("${{{name}}}")),
-        }
+        }?;
+        Ok(if self.masks { mask(&name, &value).into_owned() } else { value })
     }
 
     fn look_up(&mut self, name: &str) -> Result<Option<Arc<str>>, Unusable> {
@@ -219,6 +252,31 @@ mod tests {
             let entries = [("db.host", "db1"), ("part", "host"), ("port", text)];
             assert_eq!(resolved(&entries, "port").as_deref(), Ok(expected));
         }
+    }
+
+    #[test]
+    fn secrets_stay_masked_through_placeholders() {
+        for (key, text, expected) in [
+            ("a", "${user}/${db.password}", "app/******"),
+            ("a", "${alias}", "******"),
+            ("a", "${url}", "redis://app:******@cache"),
+            ("a", "${API_TOKEN:hunter2}", "******"),
+            ("a", "${PORT}", "******"),
+            ("secret", "${user}", "******"),
+            ("secret", "${MISSING}", "${MISSING}"),
+        ] {
+            let url = ("url", "redis://${user}:${word}@cache");
+            let entries = [
+                ("user", "app"),
+                ("word", "x"),
+                ("db.password", "${word}"),
+                ("alias", "${db.password}"),
+                url,
+                (key, text),
+            ];
+            assert_eq!(snapshot(&entries).masked(key).as_deref(), Some(expected), "{text}");
+        }
+        assert!(matches!(snapshot(&[("a", "${b}"), ("b", "1")]).masked("a"), Some(Cow::Borrowed("1"))));
     }
 
     #[test]

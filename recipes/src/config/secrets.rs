@@ -60,7 +60,8 @@ const TOKEN_BYTES_MIN: usize = 20;
 /// word in a connection string, a JAAS configuration, JSON or the default of a placeholder. Empty values, booleans,
 /// `classpath:` and `file:` locations, and the names in placeholders stay visible.
 ///
-/// This is a heuristic against accidental disclosure, and not access control. It takes linear time.
+/// This is a heuristic against accidental disclosure, and not access control. It takes linear time. For a value whose
+/// placeholders are resolved, use [`ConfigSnapshot::masked`](super::ConfigSnapshot::masked).
 ///
 /// ```
 /// use quorate_recipes::config::mask;
