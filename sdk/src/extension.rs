@@ -5,7 +5,7 @@ use std::{any::Any, sync::Arc};
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 
-use crate::{ClientBuilder, EphemeralNode, Result, client::Client, connection::saved::SavedSession};
+use crate::{Acl, ClientBuilder, EphemeralNode, Result, client::Client, connection::saved::SavedSession};
 
 /// Returns the value of type `T` that all handles of the client share. It must not contain a handle, or neither is freed.
 pub fn shared_state<T: Any + Default + Send + Sync>(client: &Client) -> Arc<T> {
@@ -56,4 +56,9 @@ pub async fn own_ephemerals(client: &Client) -> Result<Vec<EphemeralNode>> {
     // The gateway's clients start no thread.
     admin.runtime = Some(timer_runtime(client).clone());
     admin.ephemerals_of(session.id()).await
+}
+
+/// Returns the ACL of the nodes that the client creates, if it has configured one.
+pub fn default_acl(client: &Client) -> Option<&[Acl]> {
+    client.acl.as_deref()
 }

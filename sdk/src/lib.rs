@@ -129,8 +129,8 @@ pub mod internal {
         duration::parse as parse_duration,
         environment::set_up as from_variables,
         extension::{
-            application_runtime, has_unix_socket, locked_work, own_ephemerals, resume, saved_session, shared_state,
-            timer_runtime,
+            application_runtime, default_acl, has_unix_socket, locked_work, own_ephemerals, resume, saved_session,
+            shared_state, timer_runtime,
         },
         model::path::check as check_path,
         operations::turn::{TurnMode, TurnQuery, TurnWatch},

@@ -46,7 +46,7 @@ fn all(path: &str) -> Vec<Op> {
     let delete = || proto::DeleteRequest { path: path(), version: -1 };
     let part = |op| Op::Transaction(proto::TransactionRequest { ops: vec![proto::TransactionOp { op: Some(op) }] });
     let mut all = vec![
-        Op::GetAcl(proto::GetAclRequest { path: path(), readable: false }),
+        Op::GetAcl(proto::GetAclRequest { path: path(), ..Default::default() }),
         Op::Sync(proto::SyncRequest {}),
         Op::Create(create()),
         Op::SetData(set()),

@@ -522,6 +522,10 @@ pub struct GetAclRequest {
     /// Requests a ReadableReply instead of the ACL, which requires no permission. Servers before version 0.4.0 ignore this.
     #[prost(bool, tag = "2")]
     pub readable: bool,
+    /// Requests the identity of the stream instead of the ACL, which requires no permission. Servers before version 0.4.0
+    /// ignore this.
+    #[prost(bool, tag = "3")]
+    pub identity: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SyncRequest {}
@@ -813,6 +817,10 @@ pub struct GetAclReply {
     /// Set instead of the other fields if the request has `readable`.
     #[prost(message, optional, tag = "3")]
     pub readable: ::core::option::Option<ReadableReply>,
+    /// Set instead of the other fields if the request has `identity`: the name of the caller in the audit log, such as
+    /// `token:web`, with control characters replaced. Empty if the caller has not authenticated.
+    #[prost(string, tag = "4")]
+    pub identity: ::prost::alloc::string::String,
 }
 /// What the session may read at and below a path, under the access policy and the ACLs.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

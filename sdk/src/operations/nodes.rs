@@ -219,7 +219,8 @@ impl<'a> IntoFuture for GetAcl<'a> {
     type IntoFuture = Call<'a, AclList>;
 
     fn into_future(self) -> Call<'a, AclList> {
-        let op = self.client.ns.full(self.path).map(|path| Op::GetAcl(v1::GetAclRequest { path, readable: false }));
+        let op =
+            self.client.ns.full(self.path).map(|path| Op::GetAcl(v1::GetAclRequest { path, ..Default::default() }));
         Call::single(&self.client.core, &self.client.ns, op, finish_acl)
     }
 }

@@ -47,7 +47,7 @@ impl Client {
     ///
     /// This method is cancel safe.
     pub async fn readable(&self, path: &str) -> Result<Readable> {
-        let request = v1::GetAclRequest { path: self.ns.full(path)?, readable: true };
+        let request = v1::GetAclRequest { path: self.ns.full(path)?, readable: true, ..Default::default() };
         let is_permitted = match self.core.request(Op::GetAcl(request)).await {
             Ok(v1::Reply {
                 result: Some(reply::Result::GetAcl(v1::GetAclReply { readable: Some(reply), .. })),

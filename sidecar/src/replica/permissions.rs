@@ -39,7 +39,7 @@ impl<'a> Previous<'a> {
     /// Returns `None` if the operation cannot change who may read.
     pub(super) fn of(op: &'a Op, tree: &Tree) -> Option<Self> {
         let previous = match op {
-            Op::SetAccess { .. } => Self::Policy(Access::new(tree.access().rules().clone(), tree.access().zxid())),
+            Op::SetAccess { .. } => Self::Policy(tree.access().clone()),
             Op::SetAcl(set) => Self::Acl { path: &set.path, acl: acl_of(&set.path, tree)? },
             _ => return None,
         };

@@ -14,11 +14,10 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use base64::{Engine as _, engine::general_purpose::STANDARD};
 use parking_lot::Mutex;
+pub(crate) use quorate_tree::caller_name as name_of;
 use quorate_tree::{Identity, MemberId, MultiOp, Op, Refusal, Refused, SessionId, Zxid};
 use serde::Serialize;
-use sha1_smol::Sha1;
 
 use super::metrics::AuditMetrics;
 use crate::config::{self, Audited};
@@ -317,20 +316,6 @@ impl Entry {
     fn repeats(&self, other: &Self) -> bool {
         Self { zxid: None, ..self.clone() } == Self { zxid: None, ..other.clone() }
     }
-}
-
-/// Returns the most trustworthy identity; `digest` ranks last, because any client can invent a user. The password hash
-/// is omitted. So is the user of a credential without a colon, which is the whole credential and may be a password.
-pub(crate) fn name_of(identities: &[Identity]) -> Option<String> {
-    let mut names = identities.iter().filter(|identity| !matches!(identity.scheme.as_str(), "ip" | "super"));
-    let operator = identities.iter().skip_while(|identity| identity.scheme != "super").nth(1);
-    let identity = operator.or_else(|| names.clone().find(|name| name.scheme != "digest")).or_else(|| names.next())?;
-    let has_password = |(user, hash): &(&str, &str)| STANDARD.encode(Sha1::from(user).digest().bytes()) != *hash;
-    let id = match identity.scheme.as_str() {
-        "digest" => identity.id.split_once(':').filter(has_password).map_or("", |(user, _)| user),
-        _ => &identity.id,
-    };
-    Some(format!("{}:{id}", identity.scheme))
 }
 
 fn path_of(part: &MultiOp) -> &str {

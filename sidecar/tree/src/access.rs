@@ -7,7 +7,11 @@ use std::{collections::HashMap, sync::Arc};
 
 use sha2::{Digest as _, Sha256};
 
-use crate::{Acl, Create, CreateMode, Identity, MultiOp, Op, Refusal, Refused, Zxid, writes::parent_of};
+use crate::{
+    Acl, Create, CreateMode, Identity, MultiOp, Op, Refusal, Refused, Zxid,
+    history::{HISTORY_LEVEL, HistoryPath},
+    writes::parent_of,
+};
 
 /// The replicated access policy and tokens of an ensemble. This is a stored format, so fields can only be added.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -111,7 +115,7 @@ pub fn secret_hash(secret: &[u8]) -> [u8; 32] {
 }
 
 /// The current access policy, indexed for permission checks.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Access {
     rules: Arc<AccessRules>,
     /// The zxid of the command that set the policy.
@@ -121,6 +125,8 @@ pub struct Access {
     of_anyone: Vec<usize>,
     of_known: Vec<usize>,
     of_local: Vec<usize>,
+    /// The feature level of the ensemble.
+    pub(crate) level: u32,
 }
 
 impl Access {
@@ -210,6 +216,26 @@ impl Access {
         if identities.iter().any(|identity| identity.scheme == "super") {
             return Some("");
         }
+        if self.level >= HISTORY_LEVEL
+            && let Some(history) = HistoryPath::parse(wish.path())
+        {
+            let path = &*history.settings();
+            let wish = match wish {
+                // A client that may write only one key must be able to record that edit, and to prune older ones.
+                Wish::Write(_) if history.has_context() => Wish::MakeWay(path),
+                Wish::See(_) => Wish::See(path),
+                Wish::Read(_) => Wish::Read(path),
+                Wish::Write(_) => Wish::Write(path),
+                Wish::MakeWay(_) => Wish::MakeWay(path),
+                Wish::SetAcl(_) => Wish::SetAcl(path),
+                Wish::Ensemble(_) => wish,
+            };
+            return self.rule_for(identities, wish);
+        }
+        self.rule_for(identities, wish)
+    }
+
+    fn rule_for(&self, identities: &[Identity], wish: Wish<'_>) -> Option<&str> {
         let mut indexes = self.of_anyone.iter();
         let mut found = indexes.find(|index| self.rules.grants[**index].gives(wish));
         if found.is_none() && identities.iter().any(Identity::is_verified) {

@@ -4,6 +4,9 @@ use std::borrow::Cow;
 use std::collections::HashSet;
 use std::net::IpAddr;
 
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use sha1_smol::Sha1;
+
 use crate::{Limits, Refusal};
 
 /// One entry of an ACL, which grants permissions to an identity.
@@ -92,6 +95,23 @@ impl Acl {
     pub fn open() -> Self {
         Self { permissions: Permissions::ALL, identity: Identity::anyone() }
     }
+}
+
+/// Returns the most trustworthy identity; `digest` ranks last, because any client can invent a user. The password hash
+/// is omitted. So is the user of a credential without a colon, which is the whole credential and may be a password.
+///
+/// The state machine compares the authors of history records with this name, so changing it needs a feature level.
+#[must_use]
+pub fn caller_name(identities: &[Identity]) -> Option<String> {
+    let mut names = identities.iter().filter(|identity| !matches!(identity.scheme.as_str(), "ip" | "super"));
+    let operator = identities.iter().skip_while(|identity| identity.scheme != "super").nth(1);
+    let identity = operator.or_else(|| names.clone().find(|name| name.scheme != "digest")).or_else(|| names.next())?;
+    let has_password = |(user, hash): &(&str, &str)| STANDARD.encode(Sha1::from(user).digest().bytes()) != *hash;
+    let id = match identity.scheme.as_str() {
+        "digest" => identity.id.split_once(':').filter(has_password).map_or("", |(user, _)| user),
+        _ => &identity.id,
+    };
+    Some(format!("{}:{id}", identity.scheme))
 }
 
 /// Whether one of `identities` has any of the `wanted` permissions.

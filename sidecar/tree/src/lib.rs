@@ -15,6 +15,7 @@ mod beginning;
 mod change;
 mod command;
 mod config_node;
+mod history;
 mod ids;
 mod limits;
 mod listing;
@@ -33,13 +34,14 @@ mod writes;
 
 pub use crate::{
     access::{Access, AccessMode, AccessRules, Grant, Token, Wish, secret_hash},
-    acl::{Acl, Identity, Permissions, allows},
+    acl::{Acl, Identity, Permissions, allows, caller_name},
     beginning::Beginning,
     change::{Change, SessionEnd},
     command::{
         Author, Check, Command, Create, CreateMode, Delete, EPHEMERALS_AT_ONCE, Lane, MultiOp, Op, Reap, SetAcl,
         SetData, WriteNumber,
     },
+    history::record_author,
     ids::{MemberId, SessionId, Zxid},
     limits::Limits,
     listing::ChildPiece,
@@ -72,7 +74,8 @@ pub const RULES: u32 = 2;
 /// 3. Membership changes ([`Op::ChangeMembers`]).
 /// 4. Proposal streams for observers ([`Op::EnrolObserver`]).
 /// 5. A session may delete its own ephemeral nodes despite the access policy, and by a numbered write despite an ACL.
-pub const LEVEL_MAX: u32 = 5;
+/// 6. The history of settings has the grants of the settings, and its records name their true authors.
+pub const LEVEL_MAX: u32 = 6;
 
 /// The feature level that observers require.
 pub const OBSERVER_LEVEL: u32 = 4;

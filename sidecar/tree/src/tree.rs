@@ -152,6 +152,7 @@ impl Tree {
                     self.sessions.hash_passwords(&mut self.digest);
                 }
                 self.members.raise_level(*level, &mut self.digest);
+                self.access.level = self.level();
                 Ok(Reply::Done)
             }
             Op::ChangeMembers { members, replaces } => {
@@ -193,6 +194,7 @@ impl Tree {
         }
         self.digest.add(access_item(&access));
         self.access = access;
+        self.access.level = self.level();
     }
 
     /// Fails with `BadArguments` for a password of the wrong length, and with `LimitExceeded` at the session limit.

@@ -83,6 +83,7 @@ impl Tree {
         let acl = acl::normalize(&create.acl, &work.author.identities, &self.limits, self.level())?;
         let parent = self.nodes.find(parent_of(&create.path)).ok_or(Refusal::NoNode)?;
         self.check_access(parent, Permissions::CREATE, work)?;
+        self.check_new_record(create, &work.author.identities)?;
 
         let mut path = String::with_capacity(create.path.len() + if is_sequential { 10 } else { 0 });
         path.push_str(&create.path);
@@ -149,6 +150,7 @@ impl Tree {
         }
         let id = self.find_valid(&set.path)?;
         self.check_access(id, Permissions::WRITE, work)?;
+        self.check_not_record(&set.path, &work.author.identities)?;
         let node = self.nodes.get(id);
         let data = Data::copy_of(set.data.as_deref());
         let more_bytes = data.bytes() - node.data.bytes();

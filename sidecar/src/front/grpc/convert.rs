@@ -43,6 +43,7 @@ pub(super) fn request(request: proto::Request) -> Result<Request, Malformed> {
             read(Read::Contender(Box::new(ContenderRead { path, prefix, turn, watch, from })), linearizable)
         }
         ProtoOp::Children(r) => read(Read::Children { path: r.path, watch: r.watch, from: r.from }, r.linearizable),
+        ProtoOp::GetAcl(r) if r.identity => RequestKind::WhoAmI,
         ProtoOp::GetAcl(r) if r.readable => read(Read::Readable { path: r.path }, false),
         ProtoOp::GetAcl(r) => read(Read::Acl { path: r.path }, false),
         ProtoOp::Sync(proto::SyncRequest {}) => read(Read::Sync, true),
@@ -188,8 +189,12 @@ pub(super) fn reply_item(
         RequestResult::Acl { acl, stat: s } => ProtoResult::GetAcl(proto::GetAclReply {
             acl: acl.into_iter().map(acl_entry).collect(),
             stat: Some(stat(&s)),
-            readable: None,
+            ..Default::default()
         }),
+        RequestResult::Identities(identities) => {
+            let identity = quorate_tree::record_author(&identities).unwrap_or_default();
+            ProtoResult::GetAcl(proto::GetAclReply { identity, ..Default::default() })
+        }
         RequestResult::Readable(readable) => {
             let quorate_tree::Readable { subtrees, all_nodes, all_sequential_ephemerals } = readable;
             let readable = Some(proto::ReadableReply { subtrees, all_nodes, all_sequential_ephemerals });
@@ -197,7 +202,7 @@ pub(super) fn reply_item(
         }
         RequestResult::Wrote(reply) => wrote(reply),
         RequestResult::Done => ProtoResult::Done(proto::Done {}),
-        RequestResult::Names(_) | RequestResult::Count(_) | RequestResult::Identities(_) | RequestResult::Many(_) => {
+        RequestResult::Names(_) | RequestResult::Count(_) | RequestResult::Many(_) => {
             unreachable!("the gRPC frontend never requests these")
         }
         RequestResult::Refused(refused) => ProtoResult::Refused(refused_reply(refused, too_large)),

@@ -1,0 +1,34 @@
+//! Asks which identity the server has authenticated.
+
+use quorate_proto::v1::{self, reply, request::Op};
+
+use crate::{
+    client::Client,
+    error::{Error, Result},
+    op::mismatch,
+};
+
+impl Client {
+    /// Returns this client's identity as the audit log names it, such as `token:web`. It never contains a password or
+    /// its hash. Returns `None` if the client has not authenticated, or if the server is older than 0.4.0.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no server responds. The request needs no permission.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn identity(&self) -> Result<Option<String>> {
+        let request = v1::GetAclRequest { path: "/".into(), identity: true, ..Default::default() };
+        match self.core.request(Op::GetAcl(request)).await {
+            Ok(v1::Reply { result: Some(reply::Result::GetAcl(reply)), .. }) => {
+                Ok(Some(reply.identity).filter(|identity| !identity.is_empty()))
+            }
+            // An older server has tried to read the ACL.
+            Err(Error::NoAuth { .. }) => Ok(None),
+            Ok(reply) => mismatch("identity", &reply),
+            Err(error) => Err(error),
+        }
+    }
+}
