@@ -1,11 +1,16 @@
 //! Edits several settings in one transaction.
 
-use std::{collections::BTreeSet, fmt, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::Arc,
+};
 
 use quorate::Error;
 
 use super::{
-    Config, ConfigError,
+    Committed, Config, ConfigError, HistoryWarning,
+    history::{self, Note, Touched},
     key::Key,
     nodes::{Context, KeyIndex},
     plan::{Action, Step, Values, check, guard, plan},
@@ -29,6 +34,7 @@ pub struct Edit {
     own: ContextEdit,
     /// Added by [`Edit::and`].
     others: Vec<ContextEdit>,
+    note: Note,
 }
 
 /// The part of an edit that concerns one context.
@@ -66,7 +72,7 @@ impl fmt::Debug for Edit {
 
 impl Edit {
     pub(super) fn new(config: Config) -> Self {
-        Self { base: config.nodes(), config, own: ContextEdit::default(), others: Vec::new() }
+        Self { base: config.nodes(), config, own: ContextEdit::default(), others: Vec::new(), note: Note::default() }
     }
 
     /// Changes the settings of one active profile instead of those without a profile.
@@ -124,8 +130,15 @@ impl Edit {
         self
     }
 
+    /// Sets the message that the [history](super::History) shows for this edit. It may have up to 1,024 bytes.
+    pub fn message(mut self, message: impl Into<String>) -> Self {
+        self.note.message = Some(message.into());
+        self
+    }
+
     /// Adds an edit of another context of the same [`Config`] to this transaction.
     pub fn and(mut self, other: Self) -> Self {
+        self.note.message = self.note.message.or(other.note.message);
         self.others.push(other.own);
         self.others.extend(other.others);
         self
@@ -138,19 +151,13 @@ impl Edit {
     pub fn preview(&self) -> Result<Vec<KeyChange>, ConfigError> {
         let parts = self.resolve(&self.base)?;
         steps(&parts)?;
-        let mut preview = Vec::new();
-        for part in &parts {
-            for (key, (written, after)) in &part.changes {
-                let (context, before) = (part.context.path.clone(), part.stored(key));
-                preview.push(KeyChange { context, key: written.clone(), before, after: after.clone() });
-            }
-        }
-        preview.retain(|change| change.before != change.after);
-        Ok(preview)
+        self.note.check()?;
+        Ok(key_changes(&parts))
     }
 
     /// Makes all changes in one transaction and returns the new revision. By then, this [`Config`] and its live values
-    /// show the changes.
+    /// show the changes. The transaction also records the edit in the [history](super::History). If that is not
+    /// possible, the edit succeeds and logs a warning.
     ///
     /// # Errors
     /// Returns an error if another client has changed a key, a key is invalid or defined twice, the edit is too large,
@@ -160,6 +167,22 @@ impl Edit {
     /// Not cancel-safe: if the future is dropped after its first poll, the edit may or may not take effect, but only as
     /// a whole.
     pub async fn commit(self) -> Result<u64, ConfigError> {
+        let Committed { revision, warning, .. } = self.apply().await?;
+        if let Some(warning) = warning {
+            tracing::warn!(revision, %warning, "an edit of settings was not fully recorded");
+        }
+        Ok(revision)
+    }
+
+    /// Like [`Edit::commit`], but also returns the changes, and returns the warning instead of logging it.
+    ///
+    /// # Errors
+    /// The same as for [`Edit::commit`].
+    ///
+    /// # Cancel safety
+    /// The same as for [`Edit::commit`].
+    pub async fn apply(self) -> Result<Committed, ConfigError> {
+        self.note.check()?;
         let has_expectations = self.parts().any(|part| !part.expected.is_empty());
         let mut round = 0;
         loop {
@@ -174,14 +197,15 @@ impl Edit {
                 self.check_unwritten(&parts, is_read_only).await?;
             }
             if is_read_only {
-                return Ok(self.config.revision());
+                return Ok(Committed { revision: self.config.revision(), changes: Vec::new(), warning: None });
             }
+            let touched = touched(&parts, &steps);
             let steps: Vec<_> = parts.iter().flat_map(Resolved::guards).chain(steps).collect();
-            let index = match self.send(&parts, &steps).await {
-                Ok(zxid) => {
+            let index = match self.send(&parts, &steps, touched).await {
+                Ok((revision, warning)) => {
                     // The edit is committed, even if reading it back fails.
                     let _ = self.config.refresh().await;
-                    return Ok(zxid);
+                    return Ok(Committed { revision, changes: key_changes(&parts), warning });
                 }
                 Err(Error::Txn { index, source }) if is_conflict(&source) => {
                     // A context that was created for this edit can vanish again before it has a child.
@@ -244,7 +268,12 @@ impl Edit {
         }
     }
 
-    async fn send(&self, parts: &[Resolved<'_>], steps: &[Step]) -> quorate::Result<u64> {
+    async fn send(
+        &self,
+        parts: &[Resolved<'_>],
+        steps: &[Step],
+        touched: Vec<Touched>,
+    ) -> quorate::Result<(u64, Option<HistoryWarning>)> {
         let client = self.config.client().expect("an edit of local settings does not resolve");
         for Resolved { context, .. } in parts {
             if context.nodes.is_empty() && steps.iter().any(|step| context.key_of(&step.path).is_some()) {
@@ -254,7 +283,8 @@ impl Edit {
                 }
             }
         }
-        Ok(steps.iter().fold(client.txn(), |txn, step| txn.op(step.op())).commit().await?.zxid())
+        let ops: Vec<_> = steps.iter().map(Step::op).collect();
+        history::commit(client, &ops, touched, &self.note).await
     }
 }
 
@@ -311,6 +341,35 @@ fn steps(parts: &[Resolved<'_>]) -> Result<Vec<Step>, ConfigError> {
     }
 }
 
+fn key_changes(parts: &[Resolved<'_>]) -> Vec<KeyChange> {
+    let mut changes = Vec::new();
+    for part in parts {
+        for (key, (written, after)) in &part.changes {
+            let (context, before) = (part.context.path.clone(), part.stored(key));
+            changes.push(KeyChange { context, key: written.clone(), before, after: after.clone() });
+        }
+    }
+    changes.retain(|change| change.before != change.after);
+    changes
+}
+
+/// The nodes that the steps write. A node that is emptied and then deleted appears once.
+fn touched(parts: &[Resolved<'_>], steps: &[Step]) -> Vec<Touched> {
+    let written = steps.iter().filter_map(|step| match &step.action {
+        Action::Create(value) | Action::Set { value, .. } => Some((&*step.path, Some(value))),
+        Action::Delete { .. } => Some((&*step.path, None)),
+        Action::Check { .. } => None,
+    });
+    let touch = |(path, after): (&str, Option<&String>)| {
+        let context = parts.iter().map(|part| part.context).find(|context| context.key_of(path).is_some())?;
+        let (before, after) = (context.nodes.get(path).cloned(), after.cloned().map(Into::into));
+        Some(Touched { context: context.path.clone(), path: path.to_owned(), before, after, acl: None })
+    };
+    let mut last = BTreeMap::new();
+    last.extend(written);
+    last.into_iter().filter_map(touch).collect()
+}
+
 fn check_expectations(parts: &[Resolved<'_>]) -> Result<(), ConfigError> {
     let (mut current, mut mismatch) = (Vec::new(), None);
     for part in parts {
@@ -323,6 +382,6 @@ fn check_expectations(parts: &[Resolved<'_>]) -> Result<(), ConfigError> {
     mismatch.map_or(Ok(()), |key| Err(ConfigError::Mismatch { key: key.clone(), current }))
 }
 
-fn is_conflict(error: &Error) -> bool {
+pub(super) fn is_conflict(error: &Error) -> bool {
     matches!(error, Error::BadVersion { .. } | Error::NoNode { .. } | Error::NodeExists { .. } | Error::NotEmpty { .. })
 }

@@ -71,6 +71,9 @@ pub enum ConfigError {
         /// Each key with an expected value, and its current value in the edited context.
         current: Vec<(String, Option<String>)>,
     },
+    /// The history cannot be read, or a rollback is not possible.
+    #[error(transparent)]
+    History(#[from] super::HistoryError),
     /// The edit is too large for one transaction.
     #[error(
         "cannot commit an edit of {bytes} bytes: the limit is {bytes_max} bytes; split it into several edits, or use \

@@ -57,7 +57,7 @@
 //! several keys appears as one change, unless settings keep changing faster than they can be read. A reconnect is not
 //! reported as a change. Invalid settings are reported, and the last valid value is kept.
 //!
-//! **Limits.** Values are not encrypted, so do not store secrets in them. There is no history of changes, and no
+//! **Limits.** Values are not encrypted, so do not store secrets in them. There is no
 //! per-user targeting as in a feature flag service.
 
 mod bind;
@@ -70,6 +70,7 @@ mod error;
 #[cfg(feature = "config-files")]
 pub mod files;
 mod handle;
+mod history;
 mod key;
 mod layers;
 mod live;
@@ -91,6 +92,7 @@ pub use edit::{Edit, KeyChange};
 pub use env::Env;
 pub use error::{BindError, ConfigError};
 pub use handle::Config;
+pub use history::{Committed, History, HistoryEntry, HistoryError, HistoryWarning, Rollback};
 pub use live::{ConfigEvent, Live, LiveBuilder, Validation};
 pub use report::{Rejection, ReplicaReport, ReplicaState, applications, replica_reports, report_changes};
 pub use secrets::{MASK, mask};

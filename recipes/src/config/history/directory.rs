@@ -1,0 +1,123 @@
+//! The node that holds the records of one context, such as `/config.quorate-history/orders`.
+//!
+//! A record is named `EDIT-KIB-SEQUENCE`. `EDIT` is a random id that the records of one edit share. It keeps clients
+//! that may not list the directory from guessing a name. The size in the name lets an edit prune without reading.
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use quorate::{Acl, Client, Error, Permissions};
+
+use super::REQUESTS_MAX;
+use crate::paths::{join, name, parent};
+
+/// Follows the path of the settings' root. The server's state machine knows it too.
+const SUFFIX: &str = ".quorate-history";
+/// The number of edits that a context keeps.
+const EDITS_MAX: usize = 100;
+/// The total size of the records that a context keeps in addition to those of the latest edit.
+const OLDER_KIB_MAX: u64 = 1024;
+
+/// The records of a context, as listed at one time.
+#[derive(Debug, PartialEq)]
+pub(super) struct Directory {
+    pub(super) path: String,
+    /// Oldest first.
+    records: Vec<Listed>,
+    /// The zxid at which a record was last created or deleted, if there ever was one.
+    pub(super) changed: Option<u64>,
+}
+
+#[derive(Debug, PartialEq)]
+struct Listed {
+    name: String,
+    edit: String,
+    kib: u64,
+    sequence: u64,
+}
+
+/// The parent of the directories of a context and its siblings.
+pub(super) fn root(context: &str) -> String {
+    format!("{}{SUFFIX}", parent(context))
+}
+
+pub(super) fn path(context: &str) -> String {
+    join(&root(context), name(context))
+}
+
+/// The path of a new record, to which the server appends the sequence number.
+pub(super) fn record_prefix(context: &str, edit: &str, bytes: usize) -> String {
+    format!("{}/{edit}-{}-", path(context), bytes.div_ceil(1024))
+}
+
+/// Creates the directory of a context, unless it exists.
+pub(super) async fn create(client: &Client, context: &str, acl: Vec<Acl>) -> quorate::Result<()> {
+    // All applications share the root, so it must not get this client's default ACL.
+    for (path, acl) in [(root(context), vec![Acl::world(Permissions::ALL)]), (path(context), acl)] {
+        if client.exists(&path).await?.is_none() {
+            match client.create(&path).acl(acl).await {
+                Ok(_) | Err(Error::NodeExists { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    Ok(())
+}
+
+impl Directory {
+    pub(super) async fn list(client: &Client, context: &str) -> quorate::Result<Self> {
+        let path = path(context);
+        let list = client.children(&path).opt().await?;
+        let changed = list.as_ref().filter(|list| list.stat.cversion != 0).map(|list| list.stat.pzxid);
+        let mut records: Vec<_> = list.into_iter().flat_map(|list| list.names).filter_map(Listed::parse).collect();
+        records.sort_by_key(|record| record.sequence);
+        Ok(Self { path, records, changed })
+    }
+
+    /// The paths of the records, oldest first.
+    pub(super) fn records(&self) -> Vec<String> {
+        self.records.iter().map(|record| join(&self.path, &record.name)).collect()
+    }
+
+    /// Whether the first record of the context has been deleted.
+    pub(super) fn is_pruned(&self) -> bool {
+        self.records.first().map_or(self.changed.is_some(), |first| first.sequence > 0)
+    }
+
+    /// Deletes the oldest edits, to make space for one more. This is not part of the edit's transaction, in which
+    /// concurrent edits would conflict over the same record.
+    pub(super) async fn prune(&self, client: &Client) -> quorate::Result<()> {
+        let (mut kib, mut kept) = (0_u64, 0);
+        for edit in self.records.chunk_by(|a, b| a.edit == b.edit).rev().take(EDITS_MAX - 1) {
+            kib = edit.iter().fold(kib, |sum, record| sum.saturating_add(record.kib));
+            if kib > OLDER_KIB_MAX {
+                break;
+            }
+            kept += edit.len();
+        }
+        self.delete_oldest(client, self.records.len() - kept).await
+    }
+
+    /// Deletes all records and returns their number. The directory remains, because its sequence number shows that the
+    /// current values are not direct changes.
+    pub(super) async fn purge(&self, client: &Client) -> quorate::Result<usize> {
+        self.delete_oldest(client, self.records.len()).await?;
+        Ok(self.records.len())
+    }
+
+    async fn delete_oldest(&self, client: &Client, count: usize) -> quorate::Result<()> {
+        let deletions = stream::iter(self.records()).take(count).map(|path| async move {
+            match client.delete(&path).await {
+                Ok(()) | Err(Error::NoNode { .. }) => Ok(()),
+                Err(error) => Err(error),
+            }
+        });
+        deletions.buffered(REQUESTS_MAX).try_collect().await
+    }
+}
+
+impl Listed {
+    fn parse(name: String) -> Option<Self> {
+        let (edit, rest) = name.split_once('-')?;
+        let (kib, sequence) = rest.split_once('-')?;
+        Some(Self { edit: edit.to_owned(), kib: kib.parse().ok()?, sequence: sequence.parse().ok()?, name })
+    }
+}
