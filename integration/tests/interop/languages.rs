@@ -1,4 +1,4 @@
-//! The Python, Node.js and Go examples, on the HTTP API and together with Rust and Curator.
+//! The Go example, on the HTTP API and together with Rust and Curator. `.ci/sdks` tests the Python and Node.js libraries.
 
 use std::{net::TcpListener, path::Path, process::Command, time::Duration};
 
@@ -23,74 +23,56 @@ use crate::{
 
 const LOCK: &str = "/locks/shared";
 
-/// Starts the example in `language` with the sidecar `member`.
-fn example(peer: &Path, cluster: &Cluster, (language, member): (&str, u8), arguments: &[&str]) -> Result<Program> {
-    let examples = Path::new(quorate_integration::DIRECTORY).join("../examples");
-    let (program, source) = match language {
-        "python" => ("python3".into(), Some("python/example.py")),
-        "node" => ("node".into(), Some("node/example.mjs")),
-        _ => (peer.join("go"), None),
-    };
-    let mut command = Command::new(program);
-    command.args(source.map(|source| examples.join(source))).args(arguments);
-    command.env("QUORATE_HTTP", cluster.http_address(member).to_string());
-    Program::start(language, command)
+/// Starts the example with the sidecar `member`.
+fn example(peer: &Path, cluster: &Cluster, member: u8, arguments: &[&str]) -> Result<Program> {
+    let mut command = Command::new(peer.join("go"));
+    command.args(arguments).env("QUORATE_HTTP", cluster.http_address(member).to_string());
+    Program::start("go", command)
 }
 
 #[test]
-fn each_example_registers_discovers_follows_and_locks() {
+fn go_example_registers_discovers_follows_and_locks() {
     let Some(peer) = peers::find(peers::EXAMPLES).unwrap() else { return };
 
     on_processes(Options { members: 1, http: true, ..Options::default() }, async |cluster| {
         let client = connect(cluster.endpoints(), cluster.tick() * 20).await?;
-        let run = async |language| {
-            let start = |arguments: &[&str]| example(&peer, cluster, (language, 1), arguments);
-            // The sidecar registers and checks the address that this host advertises.
-            let server = TcpListener::bind("0.0.0.0:0")?;
-            let port = server.local_addr()?.port().to_string();
-            let mut discover = start(&["discover", language])?;
-            ensure!(discover.says("instances").await?.is_empty());
-            start(&["register", language, &port])?.succeeds().await?;
-            while !discover.says("instances").await?.ends_with(&format!(":{port}")) {}
+        let start = |arguments: &[&str]| example(&peer, cluster, 1, arguments);
+        // The sidecar registers and checks the address that this host advertises.
+        let server = TcpListener::bind("0.0.0.0:0")?;
+        let port = server.local_addr()?.port().to_string();
+        let mut discover = start(&["discover", "go"])?;
+        ensure!(discover.says("instances").await?.is_empty());
+        start(&["register", "go", &port])?.succeeds().await?;
+        while !discover.says("instances").await?.ends_with(&format!(":{port}")) {}
 
-            let mut follow = start(&["follow", language, "greeting"])?;
-            follow.says("greeting = (not set)").await?;
-            client.set(&format!("/config/{language}/greeting"), "hello").or_create().await?;
-            follow.says("greeting = hello").await?;
+        let mut follow = start(&["follow", "go", "greeting"])?;
+        follow.says("greeting = (not set)").await?;
+        client.set("/config/go/greeting", "hello").or_create().await?;
+        follow.says("greeting = hello").await?;
 
-            ensure!(start(&["lock", LOCK, "1"])?.succeeds().await?.len() == 10);
-            Ok(())
-        };
-        tokio::try_join!(run("python"), run("node"), run("go"))?;
+        ensure!(start(&["lock", LOCK, "1"])?.succeeds().await?.len() == 10);
         queue_has(&client, 0).await
     });
 }
 
 #[test]
-fn each_example_keeps_its_lock_through_restarts_of_the_sidecar() {
+fn go_example_keeps_its_lock_through_restarts_of_the_sidecar() {
     let Some(peer) = peers::find(peers::EXAMPLES).unwrap() else { return };
 
     on_processes(Options { members: 1, http: true, ..Options::default() }, async |cluster| {
-        let mut holders = Vec::new();
-        for language in ["python", "node", "go"] {
-            let mut holder = example(&peer, cluster, (language, 1), &["lock", &format!("/locks/{language}"), "600"])?;
-            holders.push((holder.says("working").await?, holder));
-        }
+        let mut holder = example(&peer, cluster, 1, &["lock", LOCK, "600"])?;
+        let token = holder.says("working").await?;
 
         cluster.stop(1).await?;
         cluster.start(1).await?;
         cluster.kill(1).await?;
-        // The holders pause at their deadlines. The session does not expire while the only member is down.
-        for (_, holder) in &mut holders {
-            while !holder.is_silent().await {
-                tokio::time::sleep(Duration::from_millis(300)).await;
-            }
+        // The holder pauses at its deadline. The session does not expire while the only member is down.
+        while !holder.is_silent().await {
+            tokio::time::sleep(Duration::from_millis(300)).await;
         }
         cluster.start(1).await?;
 
-        for (token, holder) in &mut holders {
-            ensure!(holder.says("working").await? == *token);
-        }
+        ensure!(holder.says("working").await? == token);
         Ok(())
     });
 }
@@ -106,7 +88,7 @@ async fn queue_has(client: &Client, length: usize) -> Result<()> {
 }
 
 #[test]
-fn five_languages_hold_one_lock_in_turn_through_kills_pauses_and_partitions() {
+fn rust_go_and_java_hold_one_lock_in_turn_through_kills_pauses_and_partitions() {
     let (Some(peer), Some(curator)) = (peers::find(peers::EXAMPLES).unwrap(), curator().unwrap()) else { return };
 
     on_processes(Options { proxied: true, http: true, ..Options::default() }, async |cluster| {
@@ -119,11 +101,11 @@ fn five_languages_hold_one_lock_in_turn_through_kills_pauses_and_partitions() {
 
         let first = mutex.lock().await?;
         let mut examples = Vec::new();
-        for contender in [("python", leader), ("node", leader), ("go", isolated)] {
-            examples.push(example(&peer, cluster, contender, &["lock", LOCK, "600"])?);
+        for member in [leader, leader, isolated] {
+            examples.push(example(&peer, cluster, member, &["lock", LOCK, "600"])?);
             queue_has(&client, 1 + examples.len()).await?;
         }
-        let [mut python, mut node, mut go] = examples.try_into().ok().context("three examples")?;
+        let [mut paused, mut killed, mut cut_off] = examples.try_into().ok().context("three examples")?;
         java.tell(&format!("lock {LOCK}")).await?;
         queue_has(&client, 5).await?;
         let last = tokio::spawn(mutex.lock().into_future());
@@ -131,29 +113,29 @@ fn five_languages_hold_one_lock_in_turn_through_kills_pauses_and_partitions() {
         let tokens: Vec<_> = mutex.queue().await?.iter().map(|entry| entry.token.to_string()).collect();
         ensure!(mutex.queue().await?.is_sorted_by_key(|entry| entry.token) && tokens[0] == first.token().to_string());
 
-        ensure!(python.is_silent().await && node.is_silent().await && go.is_silent().await);
+        ensure!(paused.is_silent().await && killed.is_silent().await && cut_off.is_silent().await);
         first.release().await?;
-        ensure!(python.says("working").await? == tokens[1]);
+        ensure!(paused.says("working").await? == tokens[1]);
 
         // A paused holder must notice the loss before it takes another step.
-        python.signal(Signal::STOP)?;
-        ensure!(node.is_silent().await);
-        ensure!(node.says("working").await? == tokens[2]);
-        python.is_silent().await;
-        python.signal(Signal::CONT)?;
-        let lost = python.says("working").await.err().context("the paused holder kept working")?;
+        paused.signal(Signal::STOP)?;
+        ensure!(killed.is_silent().await);
+        ensure!(killed.says("working").await? == tokens[2]);
+        paused.is_silent().await;
+        paused.signal(Signal::CONT)?;
+        let lost = paused.says("working").await.err().context("the paused holder kept working")?;
         ensure!(lost.to_string().contains("lost the lock"), "{lost}");
 
-        ensure!(go.is_silent().await);
-        drop(node);
-        ensure!(go.says("working").await? == tokens[3]);
+        ensure!(cut_off.is_silent().await);
+        drop(killed);
+        ensure!(cut_off.says("working").await? == tokens[3]);
 
         // A holder whose sidecar is cut off must stop before the next one starts.
         ensure!(java.is_silent().await);
         cluster.cut_off(isolated).await?;
         java.says("locked").await?;
-        go.is_silent().await;
-        let lost = go.says("working").await.err().context("the isolated holder kept working")?;
+        cut_off.is_silent().await;
+        let lost = cut_off.says("working").await.err().context("the isolated holder kept working")?;
         ensure!(lost.to_string().contains("lost the lock"), "{lost}");
 
         ensure!(!last.is_finished());

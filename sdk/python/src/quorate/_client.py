@@ -1,0 +1,96 @@
+"""The entry point of the package."""
+
+import os
+import socket
+import sys
+import uuid
+from collections.abc import Mapping, Sequence
+from types import EllipsisType
+from typing import Any
+
+from ._lock import Lease, Lock, node_name
+from ._registration import Registration
+from ._settings import Settings
+from ._sidecar import File, Sidecar, variable
+from ._views import Election, Service
+
+
+class Client:
+    """Uses the sidecar on this host, from any thread or event loop, and also after a fork. It does not need to be closed.
+
+    Its methods send no request. They return objects for `with` and `async with`. All times are in seconds, and `wait` limits
+    how long entering the statement is retried; `None` means forever.
+
+    The arguments default to `QUORATE_HTTP` (or 127.0.0.1:7601), `QUORATE_TOKEN`, `QUORATE_TOKEN_FILE`, `QUORATE_TLS_CA`,
+    `QUORATE_TLS_CERT`, `QUORATE_TLS_KEY` and `QUORATE_CLIENT_NAME`. An `https://` address enables TLS.
+    """
+
+    def __init__(
+        self,
+        address: str | None = None,
+        *,
+        token: str | None = None,
+        token_file: File | None = None,
+        tls_ca: File | None = None,
+        tls_cert: File | None = None,
+        tls_key: File | None = None,
+        name: str | None = None,
+    ) -> None:
+        self._sidecar = Sidecar(address, token, token_file, {"CA": tls_ca, "CERT": tls_cert, "KEY": tls_key})
+        self._name = name or variable("QUORATE_CLIENT_NAME")
+
+    def lock(self, name: str, key: str | int | uuid.UUID | EllipsisType = ..., *, wait: float | None = 3, ttl: float = 10) -> Lock:
+        """Returns the lock `/locks/NAME/KEY`, or `/locks/NAME` without a key. A name that starts with `/` is the path itself.
+
+        Any text is a valid key, and has the same lock as in Rust's `Locks`. With `wait=0`, it does not wait for another holder.
+        If this process dies, the next holder waits for up to `ttl`.
+        """
+        if not name:
+            raise ValueError("invalid lock name: it is empty")
+        path = name if name.startswith("/") else f"/locks/{name}"
+        if key is not ...:
+            path = f"{path.removesuffix('/')}/{node_name(key)}"
+        program = os.path.basename(sys.argv[0]) if sys.argv else ""
+        return Lock(Lease(self._sidecar, path, "lock", wait, ttl, holder(self._name or program or "python", None)))
+
+    def lead(self, path: str, *, name: str | None = None, address: str | None = None, wait: float | None = None, ttl: float = 10) -> Lock:
+        """Returns a lock that is the leadership of the election at `path`. Observers see `name` and `address`."""
+        name = name or self._name or f"{socket.gethostname()}-{os.getpid()}"
+        return Lock(Lease(self._sidecar, path, "election", wait, ttl, holder(name, address)))
+
+    def election(self, path: str, *, wait: float | None = 10) -> Election:
+        """Returns a view of who leads the election at `path`."""
+        return Election(self._sidecar, wait, {"at": path})
+
+    def register(
+        self,
+        service: str,
+        port: int,
+        *,
+        checks: Sequence[Mapping[str, Any]] = ({"tcp": True},),
+        id: str | None = None,
+        address: str | None = None,
+        tls: bool = False,
+        zone: str | None = None,
+        weight: int | None = None,
+        tags: Sequence[str] | None = None,
+        metadata: dict[str, str] | None = None,
+        wait: float | None = 10,
+    ) -> Registration:
+        """Returns the registration of an instance, with the fields and checks of `POST services/register`."""
+        instance = {"service": service, "port": port, "checks": [dict(check) for check in checks], "id": id, "address": address}
+        details = {"tls": tls, "zone": zone, "weight": weight, "tags": tags, "metadata": metadata}
+        return Registration(self._sidecar, wait, instance | details)
+
+    def service(self, name: str, *, tag: str | None = None, zone: str | None = None, wait: float | None = 10) -> Service:
+        """Returns a view of the instances of a service, or of those with a tag or in a zone. It does not have to exist yet."""
+        return Service(self._sidecar, wait, {"at": name, "tag": tag, "zone": zone})
+
+    def settings(self, application: str, *, profiles: Sequence[str] = (), wait: float | None = 10) -> Settings:
+        """Returns a view of the settings of an application. A later profile overrides an earlier one."""
+        profile = profiles if isinstance(profiles, str) else ",".join(profiles)
+        return Settings(self._sidecar, wait, {"at": application, "profile": profile or None})
+
+
+def holder(name: str, address: str | None) -> dict[str, Any]:
+    return {"name": name, "host": socket.gethostname() or None, "pid": os.getpid(), "address": address}

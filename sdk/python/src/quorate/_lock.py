@@ -1,0 +1,299 @@
+"""Locks and leadership. `Lease` is the protocol, and `Lock` ties it to the body of a `with` statement."""
+
+import asyncio
+import contextvars
+import hashlib
+import math
+import re
+import sys
+import threading
+import uuid
+from collections.abc import Callable
+from typing import Any
+
+import anyio
+
+from ._errors import LockBusyError, LockLostError, LockNestedError, LockRejectedError, LockUnavailableError, QuorateError
+from ._runtime import Job, call_soon, completion, log, now
+from ._sidecar import Rejection, Sidecar, backoff
+
+# How long the end of the body waits for the release, which then continues in the background.
+RELEASE_WAIT = 1.0
+# Timers stop while the machine is suspended, so none waits longer than this before it checks the deadline.
+TIMER_MAX = 0.25
+
+_enclosing: contextvars.ContextVar[tuple["Lock", ...]] = contextvars.ContextVar("quorate_locks", default=())
+
+
+class Lock:
+    """One acquisition of a lock or of leadership, for `with` or `async with`. It is renewed until the body ends.
+
+    If it is lost, the body of `async with` is cancelled. Blocking code calls `check` or `sleep` between its steps. In both
+    cases, the statement then raises `LockLostError`, also if the body has finished or raised another exception.
+    """
+
+    def __init__(self, lease: "Lease") -> None:
+        self._lease = lease
+        self._job: Job | None = None
+        self._task: asyncio.Task[Any] | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._cancelling = 0
+        self._has_cancelled = self._has_ended = False
+
+    @property
+    def path(self) -> str:
+        """The path of the lock's node."""
+        return self._lease.path
+
+    @property
+    def token(self) -> int:
+        """The fencing token, which is larger than that of every earlier holder."""
+        return self._lease.token
+
+    @property
+    def ttl(self) -> float:
+        """The TTL in seconds that the sidecar has granted, which can differ from the requested one."""
+        return self._lease.ttl
+
+    @property
+    def remaining(self) -> float:
+        """The seconds for which the lock is guaranteed without another renewal, or 0 if it is not held."""
+        return self._lease.remaining() if self._job and not self._job.is_inherited and not self._has_ended else 0
+
+    @property
+    def held(self) -> bool:
+        """Whether the lock is held now. It reads the clock, and sends no request. A lost lock stays lost."""
+        return self.remaining > 0
+
+    @property
+    def lost_reason(self) -> str | None:
+        """`expired`, `evicted`, `session_lost`, `permission_denied` or `unknown`, or `None` if the lock has not been lost."""
+        return None if self.held else self._lease.lost_reason
+
+    def check(self) -> None:
+        """Raises `LockLostError` unless the lock is held."""
+        if not self.held:
+            raise self._lost_error()
+
+    def sleep(self, seconds: float) -> None:
+        """Blocks like `time.sleep`, but raises `LockLostError` as soon as the lock is lost."""
+        until = now() + seconds
+        while self.held and now() < until:
+            self._lease.lost.wait(min(until - now(), self.remaining, TIMER_MAX))
+        self.check()
+
+    def __enter__(self) -> "Lock":
+        job = self._prepare(None)
+        try:
+            job.start()
+            job.ready.exception()
+            return self._begin(job)
+        except BaseException as error:
+            self._has_ended = True
+            job.stop(0 if isinstance(error, Exception) else RELEASE_WAIT)
+            raise
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        self._end().stop(RELEASE_WAIT)
+        self._report(error, is_own_cancellation=False)
+
+    async def __aenter__(self) -> "Lock":
+        task = asyncio.current_task()
+        job = self._prepare(task)
+        try:
+            job.start()
+            await completion(job.ready)
+            self._begin(job)
+        except BaseException:
+            self._has_ended = True
+            job.stop()
+            raise
+        if sys.version_info >= (3, 11) and task:
+            self._cancelling = task.cancelling()
+        loop = asyncio.get_running_loop()
+        self._lease.on_loss = lambda: call_soon(loop, self._watch)
+        loop.call_soon(self._watch)
+        return self
+
+    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        job, is_own = self._end(), False
+        if self._has_cancelled and self._task and isinstance(error, asyncio.CancelledError):
+            is_own = error.args == (self._cancel_message(),)
+        if sys.version_info >= (3, 11) and self._has_cancelled and self._task:
+            is_own = self._task.uncancel() <= self._cancelling and isinstance(error, asyncio.CancelledError)
+        try:
+            await job.stop_async(RELEASE_WAIT)
+        except BaseException as cancellation:
+            self._report(cancellation, is_own_cancellation=False)
+            raise
+        self._report(error, is_own)
+
+    def _prepare(self, task: "asyncio.Task[Any] | None") -> Job:
+        if self._job:
+            raise RuntimeError(f"cannot use this Lock for {self.path} twice; call the client for each `with` statement")
+        # Another task inherits the context, but can wait for this one.
+        if any(outer.path == self.path and outer._task is task and outer.held for outer in _enclosing.get()):
+            raise LockNestedError(f"cannot acquire {self.path}: the caller holds it already, and it is not reentrant", self.path)
+        self._task, self._job = task, Job(self._lease.hold, self._lease.release)
+        return self._job
+
+    def _begin(self, job: Job) -> "Lock":
+        job.ready.result()
+        # A daemon thread can still be working when the process exits, so its lock must expire instead.
+        job.stops_at_exit = False
+        if not self.held:
+            raise LockUnavailableError(f"cannot acquire {self.path}: it was lost before the work started; retry", self.path)
+        _enclosing.set((*(outer for outer in _enclosing.get() if not outer._has_ended), self))
+        return self
+
+    def _watch(self) -> None:
+        """Runs on the body's loop, so that after a pause of the process, the body is cancelled before it resumes."""
+        if self._timer:
+            self._timer.cancel()
+        if self._task and not self._has_ended and not self._has_cancelled:
+            if remaining := self.remaining:
+                self._timer = self._task.get_loop().call_later(min(remaining, TIMER_MAX), self._watch)
+            else:
+                self._has_cancelled = self._task.cancel(self._cancel_message())
+
+    def _end(self) -> Job:
+        assert self._job
+        self._lease.remaining()
+        self._has_ended = self._job.stops_at_exit = True
+        self._watch()
+        return self._job
+
+    def _report(self, error: BaseException | None, is_own_cancellation: bool) -> None:
+        if not self._lease.lost_reason or (self._job and self._job.is_inherited):
+            return
+        if isinstance(error, LockLostError) and error.path == self.path:
+            return
+        if error is None or isinstance(error, Exception) or is_own_cancellation:
+            raise self._lost_error() from error
+        # Ctrl-C, an exit and the caller's own cancellation must propagate.
+        log.warning("%s", self._lost_error())
+
+    def _lost_error(self) -> LockLostError:
+        reason = self._lease.lost_reason or ("forked" if self._job and self._job.is_inherited else "released")
+        message = f"the work under {self.path} was interrupted: the lock was lost ({reason}); check its outcome before you retry"
+        return LockLostError(message, self.path, reason)
+
+    def _cancel_message(self) -> str:
+        return f"lost the lock {self.path}"
+
+
+class Lease:
+    """Acquires, renews and releases on the background thread. Any thread may call `remaining`."""
+
+    def __init__(self, sidecar: Sidecar, path: str, kind: str, wait: float | None, ttl: float, holder: dict[str, Any]) -> None:
+        if not 0 < ttl < math.inf or not (wait is None or wait >= 0):
+            raise ValueError(f"invalid ttl={ttl} or wait={wait} for {path}: expected a positive number of seconds")
+        self.path, self.ttl, self.token = path, ttl, 0
+        self.lost_reason: str | None = None
+        self.lost = threading.Event()
+        self.on_loss: Callable[[], None] = lambda: None
+        self._sidecar, self._wait = sidecar, math.inf if wait is None else wait
+        self._request = {"path": path, "kind": kind, "ttl_ms": math.ceil(ttl * 1000), "holder": holder}
+        self._id, self._deadline = "", 0.0
+        self._may_be_queued = False
+
+    def remaining(self) -> float:
+        remaining = self._deadline - now()
+        if remaining <= 0 and self.token:
+            self._lose("expired")
+        return 0 if self.lost_reason else max(remaining, 0)
+
+    async def hold(self, job: Job) -> None:
+        await self._acquire()
+        job.set_ready()
+        # Short work needs no renewal, and abandoning a request would close its connection.
+        await anyio.sleep(min(0.1, self.remaining() / 4))
+        pauses, has_failed = backoff(), False
+        while remaining := self.remaining():
+            # The wait leaves time for a slow response, and the timeout leaves time for a retry on a new connection.
+            body = {"id": self._id, "wait_ms": 0 if has_failed else int(remaining * 1000 / 3)}
+            sent, timeout = now(), max(remaining * 0.8, min(remaining, 1))
+            try:
+                grant, has_failed = await self._sidecar.request("locks/renew", timeout, body), False
+            except QuorateError as error:
+                has_failed = True
+                if isinstance(error, Rejection) and error.code == "lock_lost":
+                    self._lose(error.reason)
+                else:
+                    await self._sidecar.pause(error, pauses, self._deadline)
+                continue
+            if self.remaining():
+                self._deadline, pauses = max(self._deadline, sent + grant["valid_for_ms"] / 1000), backoff()
+        # The work may not have stopped yet, so the release waits for the end of the body.
+        await anyio.sleep_forever()
+
+    async def release(self) -> None:
+        until, pauses, is_repeat = now() + self.ttl, backoff(), False
+        while self._may_be_queued:
+            try:
+                reply = await self._sidecar.request("locks/release", self.ttl / 2, {"id": self._id})
+            except QuorateError as error:
+                if now() >= until or not self._sidecar.is_temporary(error):
+                    raise QuorateError(f"cannot release {self.path}, which is left to expire: {error}", error.code) from error
+                is_repeat |= error.code == "outcome_unknown"
+                await self._sidecar.pause(error, pauses, until)
+                continue
+            # Within the deadline, this is a loss that no renewal has reported yet, such as an eviction.
+            if not reply["held"] and not is_repeat and now() < self._deadline:
+                self._lose("unknown")
+            return
+
+    async def _acquire(self) -> None:
+        until, give_up_at, pauses = now() + self._wait, now() + (self._wait or 3), backoff()
+        self._id = uuid.uuid4().hex
+        while True:
+            try:
+                # A repeat keeps the position in the queue, whereas a `wait_ms` that runs out gives it up.
+                with anyio.move_on_after(60):
+                    return await self._request_grant(max(until - now(), 0), max(give_up_at - now(), 0) + 2)
+            except QuorateError as error:
+                if error.code == "lock_busy" and now() >= until:
+                    message = f"cannot acquire {self.path}: another holder still has it after {self._wait:g} s; retry, or wait longer"
+                    raise LockBusyError(message, self.path) from None
+                if error.code == "lock_lost":
+                    self._id, self._may_be_queued = uuid.uuid4().hex, False
+                elif error.code != "lock_busy" and not self._sidecar.is_temporary(error):
+                    raise LockRejectedError(f"cannot acquire {self.path}: {error}", self.path) from error
+                if now() >= give_up_at:
+                    failure = LockRejectedError if error.code == "unauthenticated" else LockUnavailableError
+                    raise failure(f"cannot acquire {self.path}: {error}", self.path) from error
+                await self._sidecar.pause(error, pauses, give_up_at)
+
+    async def _request_grant(self, wait: float, timeout: float) -> None:
+        sent, was_queued, self._may_be_queued = now(), self._may_be_queued, True
+        try:
+            body = {**self._request, "id": self._id, "wait_ms": math.ceil(min(wait, 600) * 1000)}
+            grant = await self._sidecar.request("locks/acquire", timeout, body)
+        except QuorateError as error:
+            # A request that waits can also fail with 401, when its token is revoked.
+            self._may_be_queued = error.code in ("outcome_unknown", "unauthenticated") or (was_queued and error.code != "lock_busy")
+            raise
+        deadline, ttl = sent + grant["valid_for_ms"] / 1000, grant["ttl_ms"] / 1000
+        # A repeat of the request extends the deadline, whereas work that starts now could be interrupted.
+        if deadline - now() < ttl / 3:
+            raise QuorateError("the grant arrived too late to be used")
+        if ttl < self.ttl:
+            self._sidecar.warn("ttl", f"the sidecar shortened the TTL of {self.path} from {self.ttl:g} s to {ttl:g} s")
+        # The token comes last, because `remaining` takes it as the start of the lease.
+        self._deadline, self.ttl, self.token = deadline, ttl, grant["token"]
+
+    def _lose(self, reason: str) -> None:
+        if not self.lost_reason:
+            self.lost_reason = reason
+            self.lost.set()
+            self.on_loss()
+
+
+def node_name(key: str | int | uuid.UUID) -> str:
+    """Escapes a key like Rust's `Locks`. This is a stored format: programs that disagree would not exclude each other."""
+    if isinstance(key, bool) or not isinstance(key, str | int | uuid.UUID):
+        raise TypeError(f"invalid lock key of type {type(key).__name__}: expected str, int or UUID")
+    data = (key if isinstance(key, str) else str(int(key) if isinstance(key, int) else key)).encode()
+    if len(data) > 255:
+        return f"%sha256-{hashlib.sha256(data).hexdigest()}"
+    return re.sub(rb"[^A-Za-z0-9_-]", lambda byte: b"%%%02X" % ord(byte[0]), data).decode() or "%"

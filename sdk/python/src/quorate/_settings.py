@@ -1,0 +1,79 @@
+"""The live settings of an application."""
+
+import re
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from ._errors import QuorateError
+from ._views import View
+
+T = TypeVar("T")
+
+BOOLEANS = dict.fromkeys(("true", "on", "yes", "1"), True) | dict.fromkeys(("false", "off", "no", "0"), False)
+UNITS = {"ns": 1e-9, "us": 1e-6, "ms": 1e-3, "": 1e-3, "s": 1, "m": 60, "h": 3600, "d": 86400}
+BRACKETS = r"\[([^\[\]]+)\](?=\Z|[.\[])"
+KEY_PART = re.compile(rf"{BRACKETS}|((?:(?!{BRACKETS})[^.])+)")
+
+
+class Settings(View[dict[tuple[str, ...], Any]]):
+    """The effective settings. Keys are relaxed: `max-pool-size`, `maxPoolSize` and `MAX_POOL_SIZE` are the same key.
+
+    A getter raises `QuorateError` with the code `not_found` if the key is not set and there is no default, and with the
+    code `invalid` if the value does not have its type.
+    """
+
+    _route, _field, _is_atomic = "config", "settings", True
+
+    def __contains__(self, key: str) -> bool:
+        return parts(key) in self._current()
+
+    def get(self, key: str, default: str | None = None) -> str:
+        """Returns the value, with its placeholders resolved."""
+        return self._get(key, default, str, "text")
+
+    def get_int(self, key: str, default: int | None = None) -> int:
+        """Parses a whole number."""
+        return self._get(key, default, int, "an integer")
+
+    def get_float(self, key: str, default: float | None = None) -> float:
+        """Parses a number."""
+        return self._get(key, default, float, "a number")
+
+    def get_bool(self, key: str, default: bool | None = None) -> bool:
+        """Parses `true`, `on`, `yes` and `1`, and their opposites."""
+        return self._get(key, default, lambda text: BOOLEANS[text.strip().lower()], "true, false, on, off, yes, no, 1 or 0")
+
+    def get_duration(self, key: str, default: float | None = None) -> float:
+        """Parses `10s`, `PT10S` or a number of milliseconds, and returns seconds."""
+        return self._get(key, default, seconds, "a duration such as 10s")
+
+    def _get(self, key: str, default: T | None, parse: Callable[[str], T], expected: str) -> T:
+        setting = self._current().get(parts(key))
+        if setting is None:
+            if default is None:
+                raise QuorateError(f"the setting {key} of {self._query['at']} is not set", "not_found")
+            return default
+        try:
+            if setting["value"] is not None:
+                return parse(setting["value"])
+        except (ValueError, KeyError):
+            # The parser's error would show the value, which can be a secret.
+            pass
+        raise QuorateError(f"invalid value for {key} ({setting['from']}): {setting.get('error') or f'expected {expected}'}", "invalid")
+
+    def _parse(self, items: list[Any]) -> dict[tuple[str, ...], Any]:
+        return {parts(item["key"]): item for item in items}
+
+
+def parts(key: str) -> tuple[str, ...]:
+    """Splits a key, and normalizes the parts that are not in brackets."""
+    return tuple(part[1] or re.sub("[-_]", "", part[2]).lower() for part in KEY_PART.finditer(key))
+
+
+def seconds(text: str) -> float:
+    text = text.strip().lower()
+    if simple := re.fullmatch(r"\+?(\d+)([a-z]*)", text):
+        return int(simple[1]) * UNITS[simple[2]]
+    if iso := re.fullmatch(r"\+?p(?=.)(?:(\d+)d)?(?:t(?=.)(?:(\d+)h)?(?:(\d+)m)?(?:(\d+(?:\.\d*)?)s)?)?", text.replace(",", ".")):
+        return sum(float(number or 0) * UNITS[unit] for number, unit in zip(iso.groups(), "dhms", strict=True))
+    raise ValueError

@@ -1,0 +1,160 @@
+"""Local copies of services and elections, which blocking queries keep current."""
+
+import abc
+import concurrent.futures
+import dataclasses
+import math
+import random
+from typing import Any, Generic, TypeVar
+
+import anyio
+
+from ._background import Background
+from ._errors import QuorateError
+from ._runtime import Job, now
+from ._sidecar import Sidecar, backoff, without_none
+
+POLL_WAIT = 20
+RESPONSE_WAIT = 10
+
+State = TypeVar("State")
+Record = TypeVar("Record", "Instance", "Leader")
+
+
+class View(Background, Generic[State]):
+    """Reads send no request. During an outage, they return the last known state."""
+
+    _route: str
+    _field: str
+    # Whether all pages must belong to the same state, which a large service may never keep for long enough.
+    _is_atomic = False
+
+    def __init__(self, sidecar: Sidecar, wait: float | None, query: dict[str, Any]) -> None:
+        super().__init__(sidecar, wait)
+        self._query = without_none(query)
+        self._state: State | None = None
+        self._is_stale = True
+
+    @property
+    def stale(self) -> bool:
+        """Whether the latest request failed, or was answered by a sidecar without a quorum."""
+        self._current()
+        return self._is_stale or not self._job
+
+    def _current(self) -> State:
+        if self._state is None:
+            raise RuntimeError(f"cannot read this {type(self).__name__} before it is started; use `with`, `async with` or start()")
+        if self._job and self._job.is_inherited:
+            # Threads do not survive a fork, and the inherited state can be as old as the parent.
+            self._job, self._is_stale = Job(lambda job: self._follow(job, give_up_at=None)), True
+            self._job.start()
+            concurrent.futures.wait([self._job.ready], 1)
+        return self._state
+
+    def _create_job(self) -> Job:
+        return Job(lambda job: self._follow(job, now() + self._wait))
+
+    async def _follow(self, job: Job, give_up_at: float | None) -> None:
+        index, pauses = None, backoff()
+        while True:
+            try:
+                index = await self._refresh(index)
+            except QuorateError as error:
+                if give_up_at is not None and (now() >= give_up_at or not self._sidecar.is_temporary(error)):
+                    raise
+                # An index means nothing to a restarted sidecar.
+                index, self._is_stale = None, True
+                await self._sidecar.pause(error, pauses, math.inf)
+                if error.code == "limit":
+                    await anyio.sleep(1)
+                continue
+            job.set_ready()
+            give_up_at, pauses = None, backoff()
+            # Limits the processor time that constant changes can take from renewals.
+            await anyio.sleep(0.05)
+
+    async def _refresh(self, index: int | None) -> int:
+        wait = 0 if index is None else 1 if self._is_stale else POLL_WAIT
+        blocking = {} if index is None else {"index": index, "wait_ms": wait * 1000}
+        first = page = await self._sidecar.request(self._route, wait + RESPONSE_WAIT, query=self._query | blocking)
+        if first["index"] != index:
+            items = list(first[self._field])
+            while page["next"] is not None:
+                page = await self._sidecar.request(self._route, RESPONSE_WAIT, query=self._query | {"after": page["next"]})
+                items += page[self._field]
+                if self._is_atomic and page["index"] != first["index"]:
+                    first = page = await self._sidecar.request(self._route, RESPONSE_WAIT, query=self._query)
+                    items = list(first[self._field])
+            self._state = self._parse(items)
+        self._is_stale = first["stale_ms"] > 0
+        # If a later page was newer, the next request returns immediately.
+        return int(first["index"])
+
+    @abc.abstractmethod
+    def _parse(self, items: list[Any]) -> State: ...
+
+
+@dataclasses.dataclass(frozen=True)
+class Instance:
+    """An instance of a service. `uri` is its base URL, such as `http://10.4.2.11:8080`."""
+
+    service: str
+    id: str
+    uri: str
+    address: str | None
+    port: int | None
+    tls: bool
+    zone: str | None
+    weight: int
+    tags: list[str]
+    metadata: dict[str, str]
+
+
+class Service(View[tuple[Instance, ...]]):
+    """The instances of a service that are up."""
+
+    _route = _field = "instances"
+
+    @property
+    def instances(self) -> tuple[Instance, ...]:
+        """The instances, sorted by id."""
+        return self._current()
+
+    def pick(self) -> Instance:
+        """Chooses an instance at random, in proportion to its weight. Raises `QuorateError` with the code `no_instance`."""
+        if instances := [instance for instance in self.instances if instance.weight > 0]:
+            return random.choices(instances, [instance.weight for instance in instances])[0]
+        raise QuorateError(f"cannot pick an instance of {self._query['at']}: none is up", "no_instance")
+
+    def _parse(self, items: list[Any]) -> tuple[Instance, ...]:
+        return tuple(record(Instance, item) for item in items)
+
+
+@dataclasses.dataclass(frozen=True)
+class Leader:
+    """The leader of an election, as it has described itself."""
+
+    token: int
+    name: str | None
+    address: str | None
+    host: str | None
+    pid: int | None
+
+
+class Election(View[list[Leader]]):
+    """Observes an election without being a candidate."""
+
+    _route = _field = "locks"
+
+    @property
+    def leader(self) -> Leader | None:
+        """The current leader, if any. It can trail a change, so only `Client.lead` proves that this process leads."""
+        return next(iter(self._current()), None)
+
+    def _parse(self, items: list[Any]) -> list[Leader]:
+        return [record(Leader, entry) for item in items for entry in item["queue"] if entry["holds"]]
+
+
+def record(kind: type[Record], item: dict[str, Any]) -> Record:
+    """Ignores the fields that later versions add."""
+    return kind(**{field.name: item[field.name] for field in dataclasses.fields(kind)})

@@ -1,0 +1,102 @@
+"""Registration, discovery and settings."""
+
+import asyncio
+import shutil
+import signal
+
+import pytest
+from processes import Programs, Sidecar, eventually, free_port, line
+
+from quorate import Client, QuorateError
+
+
+def test_instance_stays_until_its_last_worker_stops(client: Client, sidecar: Sidecar, programs: Programs) -> None:
+    # It never calls `stop`, and has to resolve a name while the interpreter shuts down.
+    source = """
+        print(client.register("workers", 80, checks=[]).start().id)
+        input()
+        quorate._runtime.runtime().idle.clear()
+    """
+    other = programs.python(source, QUORATE_HTTP=sidecar.address.replace("127.0.0.1", "localhost"))
+    assert line(other) == "127.0.0.1-80"
+
+    async def serve() -> None:
+        async with client.register("workers", 80, checks=[]) as registration:
+            assert registration.id == "127.0.0.1-80"
+
+    asyncio.run(serve())
+    assert sidecar.cli("ls", "/services/workers").split() == ["127.0.0.1-80"]
+    other.communicate("\n")
+    assert sidecar.cli("ls", "/services/workers").split() == []
+
+
+def test_failed_start_raises(client: Client) -> None:
+    with pytest.raises(QuorateError, match="port") as error:
+        client.register("invalid", 70000).start()
+    assert error.value.code == "invalid"
+    settings = Client(f"127.0.0.1:{free_port()}").settings("a", wait=0.1)
+    with pytest.raises(QuorateError) as error:
+        settings.start()
+    assert error.value.code == "unreachable"
+    with pytest.raises(RuntimeError, match="before it is started"):
+        settings.get("a")
+
+
+def test_pick_follows_instances_and_their_weights(client: Client) -> None:
+    with client.service("weights") as service, client.service("weights", tag="canary") as canaries:
+        with pytest.raises(QuorateError) as error:
+            service.pick()
+        assert (error.value.code, error.value.status) == ("no_instance", 503)
+        with client.register("weights", 1, checks=[], tags=["canary"]), client.register("weights", 2, checks=[], weight=9):
+            eventually(lambda: len(service.instances) == 2 and canaries.instances)
+            assert [instance.uri for instance in canaries.instances] == ["http://127.0.0.1:1"]
+            assert 800 < sum(service.pick().port == 1 for _ in range(10_000)) < 1200
+        eventually(lambda: not service.instances)
+
+
+def test_settings_have_relaxed_keys_and_types(client: Client, sidecar: Sidecar) -> None:
+    sidecar.set("types", {"db.max-pool-size": "5", "on": "Yes", "a": "1500", "b": "2m", "c": "PT1M0.5S", "map[X-y]": "${a}", "pw": "s3"})
+    sidecar.set("types", {"db.maxPoolSize": "20"}, profile="prod")
+    with client.settings("types", profiles=["prod"]) as settings:
+        eventually(lambda: settings.get_int("DB.MAX_POOL_SIZE") == 20)
+        assert [settings.get_duration(key) for key in "abc"] == [1.5, 120, 60.5]
+        assert settings.get_bool("on") and settings.get_float("map[X-y]") == 1500 and "map.xy" not in settings
+        assert settings.get_int("missing", 0) == 0
+        for key, code in (("missing", "not_found"), ("pw", "invalid")):
+            with pytest.raises(QuorateError, match=key) as error:
+                settings.get_int(key)
+            assert error.value.code == code and "s3" not in str(error.value) and not error.value.__context__
+        sidecar.set("types", {"on": None})
+        eventually(lambda: "on" not in settings)
+
+
+def test_settings_of_several_pages_change_together(client: Client, sidecar: Sidecar) -> None:
+    for page in "mn":
+        sidecar.set("pages", {f"{page}{number}": "x" for number in range(501)})
+    with client.settings("pages") as settings:
+
+        def first_key() -> str:
+            first, last, again = (settings.get(key, "") for key in "aza")
+            assert first == last or first != again
+            return first
+
+        for value in range(6):
+            sidecar.set("pages", {"a": str(value), "z": str(value)})
+            first_key()
+        eventually(lambda: first_key() == "5")
+        assert settings.get("n500") == "x"
+
+
+def test_views_and_registrations_outlast_a_sidecar_that_loses_its_data(own_sidecar: Sidecar) -> None:
+    client = Client(own_sidecar.address)
+    own_sidecar.set("app", {"a": "old"})
+    with client.settings("app") as settings, client.register("app", 80, checks=[{"ttl_ms": 3000}]) as registration:
+        eventually(lambda: "a" in settings)
+        own_sidecar.stop(signal.SIGKILL)
+        eventually(lambda: settings.stale)
+        assert settings.get("a") == "old"
+        shutil.rmtree(own_sidecar.directory / "data")
+        own_sidecar.start()
+        own_sidecar.set("app", {"a": "new"})
+        eventually(lambda: settings.get("a", "") == "new" and not settings.stale)
+        eventually(lambda: own_sidecar.instances("app") == [registration.id])
