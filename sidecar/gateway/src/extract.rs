@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use crate::{
     error::{ApiError, reword_type},
-    strict::Strict,
+    strict::{Strict, normalize_numbers},
 };
 
 const BODY_BYTES_MAX: usize = 64 * 1024;
@@ -135,8 +135,9 @@ fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<T, ApiError> {
             "cannot parse the request body: it has more than {VALUES_MAX} JSON values; send less in one request"
         )));
     }
-    let value: Value = serde_json::from_slice(json)
+    let mut value: Value = serde_json::from_slice(json)
         .map_err(|error| ApiError::bad_request(format!("cannot parse the request body as JSON: {error}")))?;
+    normalize_numbers(&mut value);
     serde_path_to_error::deserialize(Strict(&value)).map_err(|error| {
         let path = error.path().iter().next().map(|_| error.path().to_string());
         invalid_within(path.as_deref(), &error.inner().to_string())

@@ -1,4 +1,4 @@
-//! Deserializes a JSON value like `serde_json`, except that a struct must be an object and not an array.
+//! Deserializes a JSON value as JSON Schema types it: a struct must be an object and not an array, and `1.0` is an integer.
 
 use serde::{
     Deserializer,
@@ -9,6 +9,9 @@ use serde::{
     forward_to_deserialize_any,
 };
 use serde_json::{Error, Value};
+
+/// From here on, the rounding of the parser can turn `N.0` into another integer.
+const EXACT_MAX: f64 = (1_u64 << 52) as f64;
 
 pub(crate) struct Strict<'de>(pub(crate) &'de Value);
 
@@ -53,6 +56,19 @@ impl<'de> Deserializer<'de> for Strict<'de> {
     forward_to_deserialize_any! {
         bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf unit unit_struct seq tuple
         tuple_struct map identifier ignored_any
+    }
+}
+
+/// Replaces whole numbers such as `1500.0` and `1e3` with integers.
+pub(crate) fn normalize_numbers(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(normalize_numbers),
+        Value::Object(fields) => fields.values_mut().for_each(normalize_numbers),
+        _ => {
+            if let Some(whole) = value.as_f64().filter(|number| number.fract() == 0.0 && number.abs() < EXACT_MAX) {
+                *value = (whole as i64).into();
+            }
+        }
     }
 }
 

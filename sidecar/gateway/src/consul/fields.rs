@@ -6,7 +6,11 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::params::duration;
-use crate::{ApiError, error::reword_type, strict::not_an_object};
+use crate::{
+    ApiError,
+    error::reword_type,
+    strict::{normalize_numbers, not_an_object},
+};
 
 /// The fields of a JSON object that are set and have not been read yet. Names ignore case and underscores.
 pub(super) struct Fields {
@@ -21,7 +25,8 @@ impl Fields {
     }
 
     /// An object whose name does not precede those of its fields in errors.
-    pub(super) fn root(name: &str, value: Value) -> Result<Self, ApiError> {
+    pub(super) fn root(name: &str, mut value: Value) -> Result<Self, ApiError> {
+        normalize_numbers(&mut value);
         Ok(Self { prefix: String::new(), ..Self::new(name, value)? })
     }
 

@@ -10,6 +10,7 @@ use axum::{
     routing::post,
 };
 use quorate_recipes::{Error, FencingToken, HolderInfo, inspect, tagged::Tag};
+use quorate_tree::{Path, PathError};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -73,6 +74,11 @@ struct Holder {
 async fn acquire(State(holds): State<Holds>, Caller(principal): Caller, Json(request): Json<Acquire>) -> Reply {
     let holder = describe(request.holder.unwrap_or_default(), &principal)?;
     check_length("path", &request.path, PATH_BYTES_MAX)?;
+    // The SDK checks the other rules, but leaves this one to the tree.
+    if let Err(error @ PathError::Character(_)) = Path::parse(&request.path) {
+        let invalid = ApiError::invalid("path", format!("{error}; remove or encode it"));
+        return Err(invalid.during(format!("acquire {:?}", request.path)));
+    }
     // Callers with the same TTL share a session, whose timeout is that TTL.
     let timeouts = holds.gateway.host().session_timeouts();
     let ttl =

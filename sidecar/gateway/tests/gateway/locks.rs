@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
+use hyper::Method;
 use quorate::Client;
 use quorate_recipes::{Election, Mutex};
 use quorate_sidecar::testing::TestEnsemble;
@@ -52,6 +53,43 @@ pub(crate) async fn renew_until_lost(http: &Http, id: &str) -> Value {
         })
     })
     .await
+}
+
+#[tokio::test]
+async fn every_lease_has_the_granted_ttl() {
+    let harness = start(1).await;
+    let http = harness.http(1);
+    let request = json!({"id": "a", "path": PATH, "ttl_ms": 3_600_000});
+
+    for (route, body) in [("acquire", request.clone()), ("acquire", request), ("renew", json!({"id": "a"}))] {
+        assert_eq!(post(&http, route, body).await.ok()["ttl_ms"], 10_000);
+    }
+}
+
+#[tokio::test]
+async fn an_emoji_in_a_name_is_reported_as_an_invalid_path() {
+    let harness = start(1).await;
+
+    let reply = post(&harness.http(1), "acquire", json!({"id": "a", "path": "/locks/\u{1f600}"})).await;
+
+    assert_eq!((reply.status, &reply.json["field"]), (400, &json!("path")));
+    assert!(reply.text.contains("U+1F600"), "{}", reply.text);
+}
+
+#[tokio::test]
+async fn whole_numbers_may_have_a_fraction_or_an_exponent() {
+    let harness = start(1).await;
+    let (http, acquire) = (harness.http(1), "/api/v1/locks/acquire");
+    let body = |ttl| format!(r#"{{"id": "a", "path": "/a", "ttl_ms": {ttl}, "holder": {{"pid": 7.0}}}}"#);
+
+    for ttl in ["9000.0", "9e3", "9000"] {
+        assert_eq!(http.send(Method::POST, acquire, body(ttl)).await.ok()["ttl_ms"], 9_000);
+    }
+    for ttl in ["9000.5", "-1.0", "1e30"] {
+        assert_eq!(http.send(Method::POST, acquire, body(ttl)).await.json["field"], "ttl_ms");
+    }
+    let service = r#"{"Name": "web", "Address": "127.0.0.1", "Port": 80.0}"#;
+    http.send(Method::PUT, "/v1/agent/service/register", service).await.ok();
 }
 
 #[tokio::test]
