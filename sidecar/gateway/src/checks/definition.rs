@@ -196,6 +196,19 @@ impl CheckDefinition {
         })
     }
 
+    /// The durations that [`CheckDefinition::validate`] clamps in Quorate's format, each with the value that applies.
+    pub(crate) fn clamped(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        let durations = [
+            ("ttl_ms", self.ttl_ms, INTERVAL_MS),
+            ("interval_ms", self.interval_ms, INTERVAL_MS),
+            ("timeout_ms", self.timeout_ms, TIMEOUT_MS),
+            ("remove_after_ms", self.remove_after_ms.filter(|ms| *ms != 0), REMOVE_AFTER_MS),
+        ];
+        durations.into_iter().filter_map(|(field, ms, range)| {
+            Some((field, clamp(ms.filter(|ms| !range.contains(ms))?, range).as_millis() as u64))
+        })
+    }
+
     fn kind(&self, instance: &Target, trust: Trust) -> Result<Kind, (&'static str, String)> {
         let protocol = match (&self.http, self.tcp, &self.grpc, self.ttl_ms) {
             (Some(path), None, None, None) => Protocol::Http(self.request(path, trust)?),

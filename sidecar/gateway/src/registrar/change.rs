@@ -13,6 +13,8 @@ pub(super) enum Change {
     Replace(Arc<Spec>),
     /// Replaces the definition, but keeps the checks in Consul's format that it omits.
     Merge(Arc<Spec>),
+    /// Replaces the definition, but counts only the checks that are new as sent.
+    Repeat(Arc<Spec>),
     /// Adds a check, or replaces the one with its id.
     AddCheck(Box<CheckDefinition>),
     RemoveCheck(String),
@@ -27,6 +29,11 @@ impl Change {
         };
         let (mut definition, sent) = match self {
             Self::Replace(spec) => return Ok((spec.clone(), (0..spec.checks.len()).collect())),
+            Self::Repeat(spec) => {
+                let known = earlier.map_or(&[][..], |earlier| &earlier.spec.checks);
+                let new = (0..spec.checks.len()).filter(|index| !known.contains(&spec.checks[*index])).collect();
+                return Ok((spec, new));
+            }
             Self::Merge(spec) => {
                 // The checks of a caller elsewhere have targets that this one may not probe.
                 let earlier = earlier.filter(|earlier| earlier.origin.trust() == trust);

@@ -34,6 +34,9 @@ pub(crate) struct Definition {
     pub(crate) tags: Option<Vec<String>>,
     pub(crate) metadata: Option<BTreeMap<String, String>>,
     pub(crate) checks: Vec<CheckDefinition>,
+    /// The process that sends a request, if several share the instance. It is not part of the instance.
+    #[serde(skip_serializing)]
+    pub(crate) worker: Option<String>,
     /// Set for a definition in Consul's format. Unless it is empty, it is the value of [`CONSUL_KEY`].
     #[serde(skip)]
     pub(crate) consul: Option<String>,
@@ -56,6 +59,9 @@ impl Definition {
     pub(super) fn validate(mut self, trust: Trust) -> Result<Spec, Invalid> {
         if self.port == 0 {
             return Err(Invalid::new("port", "expected a number from 1 to 65535, not 0"));
+        }
+        if self.worker.is_some() {
+            return Err(Invalid::new("worker", "only a request to the API can have this field; remove it"));
         }
         let options: Vec<_> = self.checks.iter().filter_map(|check| check.consul.as_ref()).collect();
         let max = if options.is_empty() { CHECKS_MAX } else { CONSUL_CHECKS_MAX };
@@ -173,7 +179,7 @@ pub(super) fn check_names(service: &str, id: &str) -> Result<(), Invalid> {
         let has_bad_segment =
             name.split('/').any(|segment| matches!(segment, "" | "." | "..") || segment.trim() != segment);
         let fault = if name.contains(is_illegal) {
-            "a control, private-use or reserved character"
+            "an emoji, or a control, private-use or reserved character"
         } else if field == "id" && name.contains('/') {
             "a slash"
         } else if has_bad_segment {

@@ -8,6 +8,7 @@ mod change;
 mod definition;
 mod file;
 mod files;
+mod leases;
 mod previous;
 mod record;
 mod routes;
@@ -29,6 +30,7 @@ use tokio::sync::{mpsc, oneshot};
 use self::{
     change::Change,
     definition::{Key, check_names},
+    leases::WorkerId,
     record::Origin,
     store::Store,
     table::{Command, Entry, Reply, Shared, unknown_check},
@@ -99,7 +101,8 @@ impl Registrar {
             store.load(host, is_wanted).map_err(|error| RegistrarError::Store(store.directory.clone(), error))?;
         previous::renew_sessions(gateway, &records);
         let prober = Prober::new(host, settings.check_networks.clone());
-        let shared = Arc::new(Shared { gateway: gateway.clone(), prober, store, entries: Default::default() });
+        let (entries, departed) = Default::default();
+        let shared = Arc::new(Shared { gateway: gateway.clone(), prober, store, entries, departed });
         observe(gateway, Arc::downgrade(&shared));
         let registrar = Self { shared, deregister_on_stop: settings.deregister_on_stop };
         for record in &records {
@@ -126,14 +129,21 @@ impl Registrar {
     pub(crate) async fn register_over(
         &self,
         caller: &Principal,
-        definition: Definition,
+        mut definition: Definition,
         keeps_checks: bool,
         predecessor: Option<Arc<Record>>,
     ) -> Result<Instance, ApiError> {
+        let worker = definition.worker.take();
         let spec = Arc::new(definition.validate(Trust::Caller(caller.address()))?);
         let is_new = !self.shared.entries.lock().contains_key(&spec.key());
-        let change = if keeps_checks { Change::Merge(spec.clone()) } else { Change::Replace(spec.clone()) };
-        let instance = self.change(caller, spec.key(), change, predecessor).await?;
+        let instance = if let Some(worker) = worker {
+            let worker = WorkerId::new(caller, &spec.key(), &worker)?;
+            let join = |reply| Command::Join { caller: caller.clone(), worker, spec: spec.clone(), reply };
+            self.request(spec.key(), join).await?
+        } else {
+            let change = if keeps_checks { Change::Merge(spec.clone()) } else { Change::Replace(spec.clone()) };
+            self.change(caller, spec.key(), change, predecessor).await?
+        };
         if is_new {
             for dead in self.records().iter().filter(|record| record.is_displaced_by(caller, &spec)) {
                 // An instance whose queue is full is not dead.
@@ -169,11 +179,27 @@ impl Registrar {
 
     /// Removes an instance of this sidecar. It succeeds if the instance does not exist anywhere.
     pub(crate) async fn deregister(&self, caller: &Principal, service: &str, id: &str) -> Result<(), ApiError> {
+        self.deregister_worker(caller, service, id, None).await
+    }
+
+    /// Like [`Registrar::deregister`], but with a `worker`, the instance stays while it has other workers.
+    async fn deregister_worker(
+        &self,
+        caller: &Principal,
+        service: &str,
+        id: &str,
+        worker: Option<&str>,
+    ) -> Result<(), ApiError> {
         check_names(service, id)?;
         let key = (service.to_owned(), id.to_owned());
+        let worker = worker.map(|worker| WorkerId::new(caller, &key, worker)).transpose()?;
+        if let Some(worker) = worker {
+            // Its first registration may still be in flight.
+            self.shared.departed.lock().insert(worker);
+        }
         let is_local = self.shared.entries.lock().contains_key(&key);
         if is_local {
-            return self.request(key, |reply| Command::Deregister { caller: caller.clone(), reply }).await;
+            return self.request(key, |reply| Command::Deregister { caller: caller.clone(), worker, reply }).await;
         }
         let failed = |error: ApiError| error.during(format!("deregister instance {id:?} of {service:?}"));
         let reader = self.shared.gateway.pool().reader(caller).map_err(failed)?;
@@ -258,7 +284,7 @@ impl Registrar {
             return Err(quorate::Error::Closed.into());
         }
         let (identity, restored) = match &command {
-            Command::Change { caller, .. } => (caller.to_string(), None),
+            Command::Change { caller, .. } | Command::Join { caller, .. } => (caller.to_string(), None),
             Command::Stage(record) => (record.origin.identity(), record.session.map(|_| &**record)),
             _ => (String::new(), None),
         };

@@ -9,6 +9,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::{
     change::Change,
     definition::{Key, Spec},
+    leases::{Departed, WorkerId},
     record::Record,
     store::Store,
 };
@@ -26,8 +27,16 @@ pub(super) enum Command {
         predecessor: Option<Arc<Record>>,
         reply: Reply<Instance>,
     },
+    /// Registers the instance for one of its workers.
+    Join {
+        caller: Principal,
+        worker: WorkerId,
+        spec: Arc<Spec>,
+        reply: Reply<Instance>,
+    },
     Deregister {
         caller: Principal,
+        worker: Option<WorkerId>,
         reply: Reply<()>,
     },
     Report {
@@ -58,7 +67,7 @@ impl Command {
     pub(super) fn operation(&self) -> &'static str {
         match self {
             Self::Change { change: Change::AddCheck(_) | Change::RemoveCheck(_), .. } => "change a check of",
-            Self::Change { .. } | Self::Stage(_) => "register",
+            Self::Change { .. } | Self::Join { .. } | Self::Stage(_) => "register",
             Self::Deregister { .. } | Self::Displace { .. } | Self::RemoveFile | Self::Leave(_) => "deregister",
             Self::Drain { .. } => "set the status of",
             Self::Report { .. } => "renew a check of",
@@ -73,6 +82,7 @@ pub(super) struct Shared {
     pub(super) store: Store,
     /// One entry per running task. Commands are sent under this lock, so a task cannot exit and lose one.
     pub(super) entries: Mutex<BTreeMap<Key, Entry>>,
+    pub(super) departed: Mutex<Departed>,
 }
 
 pub(super) struct Entry {

@@ -21,3 +21,4 @@ mod registrar_outages;
 mod registrar_restarts;
 mod services;
 mod teams;
+mod workers;

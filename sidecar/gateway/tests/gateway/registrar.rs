@@ -117,6 +117,16 @@ async fn invalid_definitions_name_the_field_and_register_nothing() {
 }
 
 #[tokio::test]
+async fn clamped_durations_are_reported() {
+    let h = Harness::start(1).await;
+    let checks = json!([{ "ttl_ms": 5e3, "remove_after_ms": 0 }, { "ttl_ms": 1e9, "remove_after_ms": 1 }]);
+
+    let instance = h.http(1).post(REGISTER, orders(checks)).await.ok();
+
+    assert_eq!(instance["clamped"], json!({ "checks[1].ttl_ms": 86_400_000, "checks[1].remove_after_ms": 1_000 }));
+}
+
+#[tokio::test]
 async fn a_ttl_check_is_renewed_without_writes_and_then_expires() {
     let h = Harness::start(1).await;
     let (http, client) = (h.http(1), h.client().await);

@@ -3,6 +3,7 @@
 //! A request takes effect, and its checks start, only after the tree has accepted a write in the caller's session. A
 //! record from a file, from before a restart or from an outage has no caller to answer, so it stays pending and is retried.
 
+mod leases;
 mod requests;
 mod write;
 
@@ -18,6 +19,7 @@ use tokio::{
 
 use super::{
     definition::Key,
+    leases::Leases,
     record::{Origin, Record},
     table::{Command, Shared},
 };
@@ -37,6 +39,7 @@ pub(super) struct Worker {
     commands: mpsc::Receiver<Command>,
     active: Option<Active>,
     pending: Option<Pending>,
+    leases: Leases,
     /// The stored state of the current record's checks, or `None` if the rest of that record is not stored.
     saved: Option<(Vec<CheckSnapshot>, Option<Absence>)>,
     /// The health that was logged last.
@@ -77,6 +80,7 @@ impl Worker {
             commands,
             active: None,
             pending: None,
+            leases: Leases::default(),
             saved: None,
             logged: HealthStatus::Starting,
             warning: None,
@@ -94,6 +98,7 @@ impl Worker {
                 Some(command) = self.commands.recv() => Box::pin(self.handle(command)).await,
                 () = next_event(&mut self.active) => {}
                 () = sleep_until_some(retry_at).then(|()| host.ready()) => Box::pin(self.retry()).await,
+                () = sleep_until_some(self.leases.deadline()) => {}
                 Ok(()) = permissions.changed() => {}
             }
             Box::pin(self.refresh()).await;
@@ -107,10 +112,20 @@ impl Worker {
         match command {
             Command::Change { caller, change, predecessor, reply } => {
                 let registered = self.change(caller, change, predecessor.as_deref()).await;
+                if registered.is_ok() {
+                    self.leases.retain_instance();
+                }
                 self.reply(reply, registered);
             }
-            Command::Deregister { caller, reply } => {
-                let deregistered = self.deregister(&caller).await;
+            Command::Join { caller, worker, spec, reply } => {
+                let registered = self.join(caller, worker, spec).await;
+                self.reply(reply, registered);
+            }
+            Command::Deregister { caller, worker, reply } => {
+                let deregistered = match worker {
+                    Some(worker) => self.release(&caller, worker).await,
+                    None => self.deregister(&caller).await,
+                };
                 self.reply(reply, deregistered);
             }
             Command::Report { caller, check_id, status, note, reply } => {
@@ -124,6 +139,7 @@ impl Worker {
             Command::Stage(record) => {
                 if record.session.is_some() {
                     self.saved = Some((record.health.snapshot(), record.health.absence()));
+                    self.leases.await_unknown(Instant::now());
                 }
                 self.pending = Some(Pending::new(self.inherit(*record), Instant::now()));
             }
@@ -205,12 +221,16 @@ impl Worker {
     /// Applies whatever has happened to the active registration.
     async fn refresh(&mut self) {
         self.track_override();
+        // A queued request may be a renewal that arrived in time.
+        if self.commands.is_empty() {
+            if let Some(active) = &mut self.active {
+                active.record.health.advance(Instant::now());
+            }
+            self.leases.advance(Instant::now());
+            self.remove_if_vacant().await;
+        }
         if let Some(active) = &mut self.active {
             let (host, now) = (self.shared.gateway.host(), Instant::now());
-            // A queued request may be a renewal that arrived in time.
-            if self.commands.is_empty() {
-                active.record.health.advance(now);
-            }
             if !host.is_ready() {
                 active.record.health.excuse_absence();
             }
@@ -306,7 +326,7 @@ impl Worker {
 
     /// Drops the instance for good. Its node is deleted in the background.
     async fn forget(&mut self, reason: &str) {
-        (self.active, self.pending) = (None, None);
+        (self.active, self.pending, self.leases) = (None, None, Leases::default());
         let (service, id) = &self.key;
         tracing::info!(service, id, reason, "instance removed");
         if let Err(error) = self.shared.store.remove(&self.key).await {

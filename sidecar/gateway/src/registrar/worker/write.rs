@@ -87,7 +87,7 @@ impl Worker {
     }
 
     async fn create(
-        &self,
+        &mut self,
         record: &mut Record,
         existing: Option<Existing>,
         client: &Pooled,
@@ -101,6 +101,10 @@ impl Worker {
             Some(_) => own.map(|own| own.instance.clone()),
             None => self.retained_copy(record, client).await,
         };
+        if listed.is_some() && self.record().is_none() {
+            // The data directory was lost.
+            self.leases.await_unknown(Instant::now());
+        }
         if record.session.is_some() && self.active.is_none() {
             record.health.resume(listed.is_some(), Instant::now());
         } else if record.session.is_none() {
