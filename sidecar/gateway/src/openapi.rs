@@ -38,7 +38,22 @@ fn document() -> Value {
             responses.entry(status).or_insert_with(|| json!({ "$ref": "#/components/responses/Error" }));
         }
     }
+    add_integer_formats(&mut document);
     document
+}
+
+/// Gives each integer a format. Without one, generators choose 32 bits, which is too few for tokens and timestamps.
+fn add_integer_formats(value: &mut Value) {
+    let kind = &value["type"];
+    if kind == "integer" || kind.as_array().is_some_and(|kinds| kinds.iter().any(|kind| kind == "integer")) {
+        let is_small = value["maximum"].as_u64().is_some_and(|maximum| i32::try_from(maximum).is_ok());
+        value["format"] = if is_small { "int32" } else { "int64" }.into();
+    }
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(add_integer_formats),
+        Value::Object(fields) => fields.values_mut().for_each(add_integer_formats),
+        _ => {}
+    }
 }
 
 fn merge(into: &mut Value, part: Value) {

@@ -1,12 +1,34 @@
-//! Schemathesis checks the responses to generated requests against the OpenAPI document.
+//! The OpenAPI document suits generators, and Schemathesis checks the responses to generated requests against it.
 
 use std::{net::TcpListener, path::Path};
 
 use quorate_integration::peers;
 use quorate_recipes::discovery::{Instance, Registry};
+use serde_json::Value;
 use tokio::process::Command;
 
 use crate::harness::Harness;
+
+#[tokio::test]
+async fn the_document_has_no_construct_that_breaks_generators() {
+    let h = Harness::start(1).await;
+    let document = h.http(1).get("/api/v1/openapi.json").await.ok();
+    assert_eq!(document["components"]["schemas"]["Lease"]["properties"]["token"]["format"], "int64");
+
+    let mut unvisited = vec![&document];
+    while let Some(value) = unvisited.pop() {
+        let types = value["type"].as_array().into_iter().flatten().chain([&value["type"]]);
+        if types.filter_map(Value::as_str).any(|name| name == "integer") {
+            let fits_32_bits = value["maximum"].as_i64().is_some_and(|maximum| maximum <= i32::MAX.into());
+            assert!(value["format"] == "int64" || value["format"] == "int32" && fits_32_bits, "no format: {value}");
+        }
+        assert!(!value["const"].is_boolean(), "a boolean constant: {value}");
+        assert!(!value["enum"].is_array() || !value["type"].is_null(), "an enum without a type: {value}");
+        assert!(!value["type"].is_array() || value["default"].is_null(), "a nullable value with a default: {value}");
+        unvisited.extend(value.as_array().into_iter().flatten());
+        unvisited.extend(value.as_object().into_iter().flat_map(|fields| fields.values()));
+    }
+}
 
 #[tokio::test]
 async fn responses_conform_to_the_openapi_document() {
