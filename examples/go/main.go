@@ -9,12 +9,16 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
+	"log"
+	"net"
 	"net/http"
 	"net/url"
 	"os"
+	"os/signal"
 	"strconv"
+	"strings"
 	"sync/atomic"
+	"syscall"
 	"time"
 )
 
@@ -23,7 +27,7 @@ go run . discover SERVICE
 go run . lock PATH SECONDS
 go run . follow APPLICATION KEY`
 
-// The sidecar on this host. A lock lives in one sidecar, so this must not be a load balancer.
+// The sidecar on this host, as HOST:PORT or a URL. A lock lives in one sidecar, so this must not be a load balancer.
 var sidecar = cmp.Or(os.Getenv("QUORATE_HTTP"), "127.0.0.1:7601")
 
 type fields = map[string]any
@@ -32,154 +36,253 @@ type fields = map[string]any
 type response struct {
 	sent       time.Time
 	ID         string
-	Index      uint64
-	Token      uint64
+	Index      int64
+	Token      int64
+	TTLMs      int64 `json:"ttl_ms"`
 	ValidForMs int64 `json:"valid_for_ms"`
 	Instances  []struct{ URI string }
 	Settings   []struct{ Key, Value string }
+	Code       string
+	Error      string
 }
 
-// request sends a request, and repeats it after temporary failures, which is safe for every route.
-// The sidecar may delay its response for wait.
-func request(ctx context.Context, route string, body fields, wait time.Duration) (response, error) {
-	client := http.Client{Timeout: wait + 15*time.Second}
-	method, data := http.MethodGet, []byte{}
+// newRequest reads the token each time, so that it can be rotated. A request with a body is a POST.
+func newRequest(route string, body fields) (*http.Request, error) {
+	method, address, token := http.MethodGet, strings.TrimSuffix(sidecar, "/"), os.Getenv("QUORATE_TOKEN")
+	if !strings.Contains(address, "://") {
+		address = "http://" + address
+	}
+	var data bytes.Buffer
 	if body != nil {
 		method = http.MethodPost
-		data, _ = json.Marshal(body)
+		if err := json.NewEncoder(&data).Encode(body); err != nil {
+			return nil, err
+		}
 	}
-	for ; ctx.Err() == nil; time.Sleep(500 * time.Millisecond) {
-		result := response{sent: time.Now()}
-		req, err := http.NewRequestWithContext(ctx, method, "http://"+sidecar+"/api/v1/"+route, bytes.NewReader(data))
-		if err != nil {
-			return result, err
-		}
-		req.Header.Set("Content-Type", "application/json")
-		resp, err := client.Do(req)
-		if err != nil {
-			continue
-		}
-		text, err := io.ReadAll(resp.Body)
-		resp.Body.Close()
-		if err != nil || resp.StatusCode >= 500 || resp.StatusCode == http.StatusTooManyRequests {
-			continue
-		}
-		if resp.StatusCode != http.StatusOK {
-			return result, errors.New(string(text))
-		}
-		err = json.Unmarshal(text, &result)
-		return result, err
+	req, err := http.NewRequest(method, address+"/api/v1/"+route, &data)
+	if err != nil {
+		return nil, err
 	}
-	return response{}, ctx.Err()
+	req.Header.Set("Content-Type", "application/json")
+	if path := os.Getenv("QUORATE_TOKEN_FILE"); path != "" {
+		text, err := os.ReadFile(path)
+		if err != nil {
+			return nil, err
+		}
+		token = string(text)
+	}
+	if token != "" {
+		if host := req.URL.Hostname(); req.URL.Scheme != "https" && host != "localhost" && !net.ParseIP(host).IsLoopback() {
+			return nil, fmt.Errorf("cannot send a token to %s in plaintext; use an https:// address", host)
+		}
+		req.Header.Set("Authorization", "Bearer "+strings.TrimSpace(token))
+	}
+	return req, nil
 }
 
-// watch reports the current state, and then each new one, with blocking queries.
-func watch(ctx context.Context, route, name string, report func(response)) error {
-	for index := uint64(0); ; {
-		query := fmt.Sprintf("%s?at=%s&index=%d&wait_ms=60000", route, url.QueryEscape(name), index)
-		state, err := request(ctx, query, nil, time.Minute)
+// attempt sends a request once, and reports whether a failure is temporary.
+func attempt(ctx context.Context, req *http.Request, timeout time.Duration) (result response, retry bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	result.sent = time.Now()
+	resp, err := http.DefaultClient.Do(req.WithContext(ctx))
+	if err != nil {
+		return result, true, err
+	}
+	defer resp.Body.Close()
+	status, err := resp.StatusCode, json.NewDecoder(resp.Body).Decode(&result)
+	if status == http.StatusOK {
+		return result, err != nil, err
+	}
+	// During a rotation, the old token can be revoked before the file has the new one.
+	rotating := status == http.StatusUnauthorized && os.Getenv("QUORATE_TOKEN_FILE") != ""
+	retry = status >= 500 || status == http.StatusTooManyRequests || rotating
+	return result, retry, errors.New(cmp.Or(result.Error, resp.Status))
+}
+
+// request repeats the same request after temporary failures, such as a restart of the sidecar, until ctx is done.
+// That is safe for the routes that this program uses. The timeout applies to each attempt.
+func request(ctx context.Context, route string, body fields, timeout time.Duration) (response, error) {
+	for count := 0; ; count++ {
+		req, err := newRequest(route, body)
 		if err != nil {
+			return response{}, err
+		}
+		result, retry, err := attempt(ctx, req, timeout)
+		if !retry || ctx.Err() != nil {
+			return result, err
+		}
+		if count%40 == 0 {
+			log.Println("retrying:", err)
+		}
+		if sleep(ctx, 250*time.Millisecond) != nil {
+			return result, err
+		}
+	}
+}
+
+func sleep(ctx context.Context, duration time.Duration) error {
+	select {
+	case <-time.After(duration):
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+// watch prints the current state, and then each different one, with blocking queries.
+func watch(ctx context.Context, route, name string, describe func(response) string) error {
+	for index, printed := int64(0), ""; ; {
+		query := fmt.Sprintf("%s?at=%s&index=%d&wait_ms=60000&limit=10000", route, url.QueryEscape(name), index)
+		state, err := request(ctx, query, nil, 75*time.Second)
+		if err != nil && (index == 0 || ctx.Err() != nil) {
 			return err
 		}
-		if state.Index != index {
-			report(state)
+		if err != nil {
+			// The last state stays in use, for example until a permission returns.
+			log.Println("retrying:", err)
+			_ = sleep(ctx, time.Second)
+			continue
+		}
+		if line := describe(state); line != printed {
+			fmt.Println(line)
+			printed = line
 		}
 		index = state.Index
 	}
 }
 
-// withLock waits for a lock, and renews it while work runs. The work must call confirm before each step.
-func withLock(ctx context.Context, path string, work func(token uint64, confirm func() bool) error) error {
-	id := rand.Text()
-	var deadline atomic.Pointer[time.Time]
-	extend := func(ctx context.Context, route string, wait time.Duration, body fields) (uint64, error) {
-		body["id"], body["wait_ms"] = id, wait.Milliseconds()
-		grant, err := request(ctx, route, body, wait)
-		// The validity counts from when the request was sent, because the response can be delayed.
-		// After an error it is zero.
-		until := grant.sent.Add(time.Duration(grant.ValidForMs) * time.Millisecond)
-		deadline.Store(&until)
-		return grant.Token, err
+// lock is an acquired lock.
+type lock struct {
+	// Pass the fencing token to the resource, so that it can reject a former holder.
+	token    int64
+	deadline atomic.Pointer[time.Time]
+	// held is cancelled when the lock is lost, or the caller gives up.
+	held context.Context
+}
+
+// extend counts the validity from when the request was sent, because the response can be delayed.
+func (l *lock) extend(lease response) {
+	deadline := lease.sent.Add(time.Duration(lease.ValidForMs) * time.Millisecond)
+	l.deadline.Store(&deadline)
+}
+
+// step runs a short piece of work, whose context is done at the current deadline or when the lock is lost.
+// After the deadline, it first waits for a renewal, which proves that no other client has held the lock.
+func (l *lock) step(work func(context.Context) error) error {
+	for l.held.Err() != nil || !time.Now().Before(*l.deadline.Load()) {
+		if err := sleep(l.held, 50*time.Millisecond); err != nil {
+			return err
+		}
 	}
+	ctx, cancel := context.WithDeadline(l.held, *l.deadline.Load())
+	defer cancel()
+	return work(ctx)
+}
+
+// renew keeps the lock until it is lost, or the sidecar has been unavailable for a minute.
+func (l *lock) renew(id string) error {
+	for {
+		ctx, cancel := context.WithTimeout(l.held, time.Minute)
+		// A waiting renewal fails as soon as the lock is lost. If it hangs, there is time to repeat it.
+		lease, err := request(ctx, "locks/renew", fields{"id": id, "wait_ms": 1000}, 2*time.Second)
+		cancel()
+		if err != nil {
+			return fmt.Errorf("lost the lock: %w", err)
+		}
+		l.extend(lease)
+	}
+}
+
+// withLock waits for a lock until ctx is done, and holds it while work runs. It fails if the lock was lost.
+func withLock(ctx context.Context, path string, ttl time.Duration, work func(*lock) error) (err error) {
+	// Every retry has the same id, so it finds the same queue entry or the same token.
+	id := rand.Text()
 	defer func() {
-		// If the release fails, the lock expires after its TTL.
-		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+		// This also leaves the queue after a cancellation. If it fails, the lock expires after its TTL.
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), ttl)
 		defer cancel()
-		_, _ = request(ctx, "locks/release", fields{"id": id}, 0)
+		if _, failure := request(ctx, "locks/release", fields{"id": id}, ttl); failure != nil {
+			log.Println("failed to release the lock:", failure)
+		}
 	}()
-	// The lock survives a restart of the sidecar that is shorter than the TTL.
-	token, err := extend(ctx, "locks/acquire", 10*time.Minute, fields{"path": path, "ttl_ms": 5000, "holder": fields{"name": "go"}})
+	body := fields{"id": id, "path": path, "ttl_ms": ttl.Milliseconds(), "wait_ms": 600_000, "holder": fields{"name": "go"}}
+	lease := response{Code: "lock_busy"}
+	for lease.Code == "lock_busy" {
+		lease, err = request(ctx, "locks/acquire", body, 11*time.Minute)
+	}
 	if err != nil {
 		return err
 	}
-	renewing, stop := context.WithCancel(ctx)
-	defer stop()
-	go func() {
-		defer stop()
-		// A waiting renewal fails as soon as the lock is lost.
-		for err := error(nil); err == nil; {
-			_, err = extend(renewing, "locks/renew", time.Second, fields{})
-		}
-	}()
-	// Reports whether the lock is held. After the deadline, waits until a renewal succeeds or is rejected.
-	return work(token, func() bool {
-		for ; renewing.Err() == nil; time.Sleep(50 * time.Millisecond) {
-			if time.Now().Before(*deadline.Load()) {
-				return true
-			}
-		}
-		return false
-	})
+	if lease.TTLMs < ttl.Milliseconds() {
+		log.Printf("the sidecar shortened the TTL to %d ms", lease.TTLMs)
+	}
+	held, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+	l := &lock{token: lease.Token, held: held}
+	l.extend(lease)
+	go func() { stop(l.renew(id)) }()
+	if err := work(l); err != nil {
+		return cmp.Or(context.Cause(held), err)
+	}
+	// The lock may have been lost during the last step.
+	return l.step(func(context.Context) error { return nil })
 }
 
 func run(ctx context.Context, command, name, argument string) error {
 	number, notNumber := strconv.Atoi(argument)
 	switch {
 	case command == "register" && notNumber == nil:
-		// The sidecar keeps the registration and checks the port, so this is needed only once.
-		instance, err := request(ctx, "services/register", fields{"service": name, "port": number, "checks": []fields{{"tcp": true}}}, 0)
+		// The sidecar stores the registration and checks the port, so this is needed only once.
+		body := fields{"service": name, "port": number, "checks": []fields{{"tcp": true}}}
+		instance, err := request(ctx, "services/register", body, 15*time.Second)
 		if err == nil {
 			fmt.Println("registered", instance.ID)
 		}
 		return err
 	case command == "discover" && name != "":
-		return watch(ctx, "instances", name, func(state response) {
+		return watch(ctx, "instances", name, func(state response) string {
 			line := "instances"
 			for _, instance := range state.Instances {
 				line += " " + instance.URI
 			}
-			fmt.Println(line)
+			return line
 		})
 	case command == "lock" && notNumber == nil:
-		return withLock(ctx, name, func(token uint64, confirm func() bool) error {
+		// The lock survives a restart of the sidecar that takes less than four fifths of the TTL.
+		return withLock(ctx, name, 5*time.Second, func(l *lock) error {
 			for range number * 10 {
-				if !confirm() {
-					return errors.New("lost the lock")
+				// Real work passes the context and the token to each call of the resource.
+				err := l.step(func(context.Context) error {
+					_, err := fmt.Println("working", l.token)
+					return err
+				})
+				if err != nil {
+					return err
 				}
-				// Pass the token to the resource, so that it can reject a former holder.
-				fmt.Println("working", token)
 				time.Sleep(100 * time.Millisecond)
 			}
 			return nil
 		})
 	case command == "follow" && argument != "":
-		return watch(ctx, "config", name, func(state response) {
-			value := "(not set)"
+		return watch(ctx, "config", name, func(state response) string {
 			for _, setting := range state.Settings {
 				if setting.Key == argument {
-					value = setting.Value
+					return argument + " = " + setting.Value
 				}
 			}
-			fmt.Println(argument, "=", value)
+			return argument + " = (not set)"
 		})
 	}
 	return errors.New(usage)
 }
 
 func main() {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
 	args := append(os.Args, "", "", "")
-	if err := run(context.Background(), args[1], args[2], args[3]); err != nil {
-		fmt.Fprintln(os.Stderr, err)
+	if err := run(ctx, args[1], args[2], args[3]); err != nil {
+		fmt.Fprintln(os.Stderr, cmp.Or(context.Cause(ctx), err))
 		os.Exit(1)
 	}
 }
