@@ -4,6 +4,6 @@ const globals = require('globals');
 
 module.exports = [
   js.configs.recommended,
-  { files: ['**/*.{cjs,mjs}'], languageOptions: { globals: globals.node } },
-  { files: ['**/*.js'], languageOptions: { globals: globals.browser } },
+  { files: ['**/*.{cjs,mjs}', 'sdk/node/**/*.js'], languageOptions: { globals: globals.node } },
+  { files: ['**/*.js'], ignores: ['sdk/node/**'], languageOptions: { globals: globals.browser } },
 ];

@@ -1,0 +1,41 @@
+// The Express service `payments`, which calls the FastAPI service `orders` in examples/python. Start `quorate dev` first.
+//
+//   cd examples/node && npm install --no-save --install-links ../../sdk/node express && node payments.mjs
+//   curl -X POST localhost:8081/payments/42
+
+import { once } from 'node:events';
+import express from 'express';
+import { Client, QuorateError } from 'quorate';
+
+const port = Number(process.env.PORT ?? 8081);
+
+const client = new Client();
+const settings = await client.settings('payments');
+const orders = await client.service('orders');
+
+const app = express();
+
+app.post('/payments/:order', async (request, response) => {
+  const { order } = request.params;
+  const payment = await client.lock('payments', order, async ({ token, signal }) => {
+    const found = await fetch(`${orders.pick().uri}/orders/${encodeURIComponent(order)}`, { signal });
+    if (!found.ok) throw new Error(`cannot read the order: status ${found.status}`);
+    // Store the token with the payment, so that the database can reject a former holder.
+    return { token, order: await found.json(), provider: settings.get('provider', 'card') };
+  });
+  response.json(payment);
+});
+
+app.use(/** @type {express.ErrorRequestHandler} */ ((error, _request, response, next) => {
+  if (error instanceof QuorateError) response.status(error.status).json({ error: error.publicMessage });
+  else next(error);
+}));
+
+const server = app.listen(port, process.env.HOST ?? '0.0.0.0');
+await once(server, 'listening');
+await client.register('payments', port);
+
+await Promise.race([once(process, 'SIGINT'), once(process, 'SIGTERM')]);
+// This deregisters, and waits for work under locks.
+await client.close();
+server.close();

@@ -1,0 +1,188 @@
+// The lock protocol: one acquisition, its renewals and its release.
+//
+// The deadline counts from when a request was sent. Every accessor compares it with the clock, because timers run late
+// after the event loop was blocked. A lost lock stays lost.
+
+import { randomUUID } from 'node:crypto';
+import { LockError, QuorateError, hasCode, messageOf } from './errors.js';
+import { exact } from './sidecar.js';
+import { after, pause } from './waiting.js';
+
+/** @import { Sidecar } from './sidecar.js' */
+/** @typedef {{ path: string, kind: 'lock' | 'election', ttl_ms: number, holder: object }} Target */
+
+/** Repeating a request keeps the position in the queue, whereas a `wait_ms` that runs out gives it up. */
+const REPEAT_AFTER_MS = 60_000;
+const WAIT_MAX_MS = 600_000;
+/** How long a call that does not wait for another holder still waits for the sidecar. */
+const TRY_WITHIN_MS = 3000;
+
+export class Lease {
+  token = 0;
+  ttlMs;
+  /** @type {LockError | undefined} */
+  loss;
+  #sidecar;
+  #target;
+  #id = randomUUID();
+  #mayBeQueued = false;
+  #deadline = 0;
+  #hasEnded = false;
+  /** @type {NodeJS.Timeout | undefined} */
+  #timer;
+  #work = new AbortController();
+  #renewals = new AbortController();
+
+  /**
+   * @param {Sidecar} sidecar
+   * @param {Target} target
+   */
+  constructor(sidecar, target) {
+    this.#sidecar = sidecar;
+    this.#target = target;
+    this.ttlMs = target.ttl_ms;
+    /** @param {'aborted' | 'reason' | 'throwIfAborted'} name */
+    const checked = (name) => ({ get: () => (this.remainingMs(), Reflect.get(AbortSignal.prototype, name, this.signal)) });
+    this.signal = /** @type {AbortSignal} */ (Object.defineProperties(this.#work.signal, {
+      aborted: checked('aborted'), reason: checked('reason'), throwIfAborted: checked('throwIfAborted'),
+    }));
+  }
+
+  /** Returns 0 unless the lock is held, and reports the loss if the deadline has passed. */
+  remainingMs() {
+    if (this.#hasEnded || this.loss) return 0;
+    const remaining = this.#deadline - performance.now();
+    if (remaining <= 0) this.#lose('expired');
+    return Math.max(remaining, 0);
+  }
+
+  /**
+   * Waits for the grant. Afterwards, call `release` whatever the result.
+   * @param {number} waitMs
+   * @param {AbortSignal} signal
+   */
+  async acquire(waitMs, signal) {
+    const { path } = this.#target;
+    const [until, giveUpAt] = [waitMs, waitMs || TRY_WITHIN_MS].map((ms) => performance.now() + ms);
+    for (let failures = 0; ; failures++) {
+      signal.throwIfAborted();
+      const sent = performance.now();
+      try {
+        return await this.#requestGrant(Math.max(until - sent, 0), Math.max(giveUpAt - sent, 0) + 2000, signal);
+      } catch (cause) {
+        signal.throwIfAborted();
+        const now = performance.now();
+        // The sidecar's clock may run faster than this one.
+        if (hasCode(cause, 'lock_busy') && now + 100 >= until) {
+          throw new LockError('busy', path, `another holder still has it after ${waitMs} ms; retry, or wait longer`);
+        }
+        if (hasCode(cause, 'lock_lost')) [this.#id, this.#mayBeQueued] = [randomUUID(), false];
+        const isTemporary = this.#sidecar.isTemporary(cause) || hasCode(cause, 'lock_busy', 'lock_lost');
+        if (!isTemporary || now >= giveUpAt) {
+          const kind = isTemporary && !hasCode(cause, 'unauthenticated') ? 'unavailable' : 'rejected';
+          throw new LockError(kind, path, messageOf(cause).replace(/^cannot acquire ".*?": /, ''), { cause });
+        }
+        if (now - sent > 5000) failures = 0;
+        await this.#sidecar.backOff(cause, failures, signal);
+      }
+    }
+  }
+
+  /** Renews the lock until it is lost or the work has ended. Never rejects. */
+  async renew() {
+    const { signal } = this.#renewals;
+    this.#watchDeadline();
+    // Short work needs no renewal, which would take a second connection.
+    await pause(Math.min(100, this.remainingMs() / 4), signal);
+    for (let failures = 0; this.remainingMs() > 0;) {
+      const sent = performance.now();
+      try {
+        // A longer wait would leave less of the TTL for a restart of the sidecar, or for a blocked event loop.
+        const body = { id: this.#id, wait_ms: Math.floor(this.ttlMs / 10) };
+        const grant = await this.#sidecar.request('locks/renew', body, this.ttlMs / 2, signal);
+        if (this.remainingMs() > 0) this.#deadline = Math.max(this.#deadline, sent + grant.valid_for_ms);
+        failures = 0;
+      } catch (error) {
+        if (hasCode(error, 'lock_lost')) this.#lose(error.reason ?? 'unknown');
+        else await this.#sidecar.backOff(error, failures++, signal);
+      }
+    }
+  }
+
+  /** Stops the renewals. Work that continues anyway sees the lock as not held. */
+  end() {
+    this.remainingMs();
+    this.#hasEnded = true;
+    this.#stop(new QuorateError('released', `the lock ${this.#target.path} was released`));
+  }
+
+  /**
+   * Treats the lock as lost.
+   * @param {string} reason
+   * @param {string} problem
+   */
+  interrupt(reason, problem) {
+    this.loss ??= new LockError('interrupted', this.#target.path, problem, { reason });
+    this.#stop(this.loss);
+  }
+
+  /**
+   * Releases the lock or leaves the queue. Never rejects.
+   * @param {AbortSignal} signal
+   */
+  async release(signal) {
+    if (!this.#mayBeQueued) return;
+    let attempts = 0;
+    try {
+      const { held } = await this.#sidecar.retry(this.ttlMs, signal, () => {
+        attempts++;
+        return this.#sidecar.request('locks/release', { id: this.#id }, this.ttlMs / 2, signal);
+      });
+      // Within the deadline, this is a loss that no renewal has reported yet, such as an eviction.
+      if (!held && attempts === 1 && performance.now() < this.#deadline) this.#lose('unknown');
+    } catch (error) {
+      this.#sidecar.warn('release', `cannot release ${this.#target.path}, which is left to expire: ${messageOf(error)}`);
+    }
+  }
+
+  /**
+   * @param {number} waitMs
+   * @param {number} timeoutMs
+   * @param {AbortSignal} signal
+   */
+  async #requestGrant(waitMs, timeoutMs, signal) {
+    const [sent, wasQueued] = [performance.now(), this.#mayBeQueued];
+    const body = { ...this.#target, id: this.#id, wait_ms: Math.ceil(Math.min(waitMs, WAIT_MAX_MS)) };
+    this.#mayBeQueued = true;
+    const grant = await this.#sidecar.request('locks/acquire', body, Math.min(timeoutMs, REPEAT_AFTER_MS), signal).catch((error) => {
+      // A request that waits can also fail with 401, when its token is revoked.
+      this.#mayBeQueued = hasCode(error, 'outcome_unknown', 'unauthenticated') || (wasQueued && !hasCode(error, 'lock_busy'));
+      throw error;
+    });
+    this.token = exact(grant.token);
+    if (sent + grant.valid_for_ms - performance.now() < grant.ttl_ms / 10) {
+      throw new QuorateError('unavailable', 'the grant arrived too late to be used');
+    }
+    if (grant.ttl_ms < this.ttlMs) {
+      this.#sidecar.warn('ttl', `the sidecar shortened the TTL of ${this.#target.path} from ${this.ttlMs} ms to ${grant.ttl_ms} ms`);
+    }
+    [this.#deadline, this.ttlMs] = [sent + grant.valid_for_ms, grant.ttl_ms];
+  }
+
+  #watchDeadline() {
+    const remaining = this.remainingMs();
+    if (remaining > 0) this.#timer = after(remaining, () => this.#watchDeadline());
+  }
+
+  /** @param {string} reason */
+  #lose(reason) {
+    this.interrupt(reason, `the lock was lost (${reason})`);
+  }
+
+  /** @param {QuorateError} reason */
+  #stop(reason) {
+    clearTimeout(this.#timer);
+    this.#renewals.abort(reason);
+    this.#work.abort(reason);
+  }
+}

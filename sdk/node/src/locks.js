@@ -1,0 +1,170 @@
+// Runs callbacks under locks, and stops them when the client closes.
+
+import { AsyncLocalStorage } from 'node:async_hooks';
+import { createHash } from 'node:crypto';
+import { LockError } from './errors.js';
+import { Lease } from './lease.js';
+import { onAbort, pause } from './waiting.js';
+
+/** @import * as api from '../index.js' */
+/** @import { Target } from './lease.js' */
+/** @import { Sidecar } from './sidecar.js' */
+
+/** How long a result waits for the release, which then continues in the background. */
+const RELEASE_WAIT_MS = 1000;
+/** How long the report of a loss waits for the callback to stop. */
+const STOP_WAIT_MS = 1000;
+
+export class Locks {
+  #sidecar;
+  /** @type {AsyncLocalStorage<api.Lock[]>} The locks whose callbacks enclose the caller. */
+  #enclosing = new AsyncLocalStorage();
+  /** @type {Set<Promise<unknown>>} */
+  #calls = new Set();
+  /** @type {Set<Promise<unknown>>} */
+  #releases = new Set();
+  // The steps of `close`, in order.
+  #closing = new AbortController();
+  #interrupting = new AbortController();
+  #closed = new AbortController();
+
+  /** @param {Sidecar} sidecar */
+  constructor(sidecar) {
+    this.#sidecar = sidecar;
+  }
+
+  /**
+   * @template T
+   * @param {Target} target
+   * @param {api.Work<T>} work
+   * @param {number} waitMs
+   * @param {AbortSignal} [signal]
+   * @returns {Promise<T>}
+   */
+  async run(target, work, waitMs, signal) {
+    const { path, ttl_ms: ttlMs } = target;
+    if (typeof work !== 'function') throw new TypeError(`invalid callback for ${path}: expected a function`);
+    if (!(Number.isSafeInteger(ttlMs) && ttlMs > 0 && typeof waitMs === 'number' && waitMs >= 0)) {
+      throw new RangeError(`invalid ttlMs ${ttlMs} or waitMs ${waitMs} for ${path}: expected a positive number of milliseconds`);
+    }
+    const enclosing = this.#enclosing.getStore()?.filter((outer) => outer.held) ?? [];
+    if (enclosing.some((outer) => outer.path === path)) {
+      throw new LockError('nested', path, 'the caller holds it already, and it is not reentrant');
+    }
+    return track(this.#calls, this.#call(target, work, waitMs, signal, enclosing));
+  }
+
+  /** @param {number} waitMs how long started work may continue */
+  async close(waitMs) {
+    this.#closing.abort();
+    await pause(waitMs, Promise.allSettled(this.#calls));
+    this.#interrupting.abort();
+    await Promise.allSettled(this.#calls);
+    await pause(RELEASE_WAIT_MS, Promise.all(this.#releases));
+    this.#closed.abort();
+    await Promise.all(this.#releases);
+    this.#enclosing.disable();
+  }
+
+  /**
+   * @template T
+   * @param {Target} target
+   * @param {api.Work<T>} work
+   * @param {number} waitMs
+   * @param {AbortSignal | undefined} signal
+   * @param {api.Lock[]} enclosing
+   * @returns {Promise<T>}
+   */
+  async #call(target, work, waitMs, signal, enclosing) {
+    const { path } = target;
+    const lease = new Lease(this.#sidecar, target);
+    const release = () => pause(RELEASE_WAIT_MS, track(this.#releases, lease.release(this.#closed.signal)));
+    // A nested call is part of work that has started. A leader's work does not end by itself.
+    const stopsWaiting = enclosing.length > 0 && target.kind === 'lock' ? this.#interrupting : this.#closing;
+    const stopsWorking = target.kind === 'lock' ? this.#interrupting : this.#closing;
+
+    const waiting = new AbortController();
+    const subscriptions = [
+      onAbort(signal, () => waiting.abort(signal?.reason)),
+      onAbort(stopsWaiting.signal, () => waiting.abort(new LockError('unavailable', path, 'the client is closed'))),
+    ];
+    try {
+      await lease.acquire(waitMs, waiting.signal);
+      waiting.signal.throwIfAborted();
+    } catch (error) {
+      await release();
+      throw error;
+    } finally {
+      for (const unsubscribe of subscriptions) unsubscribe();
+    }
+
+    const renewals = lease.renew();
+    const unsubscribe = onAbort(stopsWorking.signal, () => lease.interrupt('aborted', 'the client was closed'));
+    const lock = handle(path, lease);
+    const result = this.#enclosing.run([...enclosing, lock], async () => (lease.signal.throwIfAborted(), work(lock)));
+    let hasStopped = false;
+    // The release waits for the callback even after a loss, because the sidecar may still keep others out.
+    const finished = result.catch(() => {}).then(async () => {
+      hasStopped = true;
+      lease.end();
+      await Promise.all([renewals, release()]);
+    });
+    await pause(Infinity, lease.signal);
+    unsubscribe();
+    await pause(STOP_WAIT_MS, result);
+    if (hasStopped) await finished;
+    else this.#sidecar.warn('overrun', `the work under ${path} continues without its lock; pass lock.signal to what it awaits`);
+    if (!lease.loss) return result;
+    const { loss } = lease;
+    if (hasStopped) await result.catch((error) => { if (error !== loss && error?.cause !== loss) loss.cause = error; });
+    throw loss;
+  }
+}
+
+/**
+ * Returns the path of a lock. This is a stored format, shared with Rust's `Locks`: programs that disagree would not
+ * exclude each other.
+ * @param {string} name
+ * @param {[] | [unknown]} keys the key, if there is one
+ */
+export function lockPath(name, ...keys) {
+  if (typeof name !== 'string' || !name) throw new TypeError('invalid lock name: expected a string that is not empty');
+  const root = name.startsWith('/') ? name : `/locks/${name}`;
+  if (keys.length === 0) return root;
+  const [key] = keys;
+  // A larger number may have been rounded, and a lone surrogate has no UTF-8 form.
+  if (!(typeof key === 'bigint' || Number.isSafeInteger(key) || (typeof key === 'string' && !/\p{Surrogate}/u.test(key)))) {
+    throw new TypeError(`invalid key of type ${typeof key} for ${root}: expected a well-formed string, a safe integer or a bigint`);
+  }
+  const bytes = Buffer.from(String(key));
+  const escape = (/** @type {string} */ byte) => `%${byte.charCodeAt(0).toString(16).toUpperCase().padStart(2, '0')}`;
+  const node = bytes.length > 255
+    ? `%sha256-${createHash('sha256').update(bytes).digest('hex')}`
+    : bytes.toString('latin1').replace(/[^\w-]/g, escape) || '%';
+  return `${root.replace(/\/$/, '')}/${node}`;
+}
+
+/**
+ * @param {string} path
+ * @param {Lease} lease
+ * @returns {api.Lock}
+ */
+function handle(path, lease) {
+  return {
+    path, token: lease.token, ttlMs: lease.ttlMs, signal: lease.signal,
+    get held() { return lease.remainingMs() > 0; },
+    get remainingMs() { return lease.remainingMs(); },
+    check: () => lease.signal.throwIfAborted(),
+  };
+}
+
+/**
+ * Keeps a promise in the set until it settles.
+ * @template T
+ * @param {Set<Promise<unknown>>} pending
+ * @param {Promise<T>} promise
+ */
+function track(pending, promise) {
+  pending.add(promise);
+  return promise.finally(() => pending.delete(promise));
+}

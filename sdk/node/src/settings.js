@@ -1,0 +1,87 @@
+// The live settings of an application, with Spring's relaxed keys.
+
+import { QuorateError } from './errors.js';
+import { View } from './views.js';
+
+/** @typedef {{ key: string, value: string | null, from: string, error?: string }} Setting */
+
+const BOOLEANS = new Map(['true', 'on', 'yes', '1', 'false', 'off', 'no', '0'].map((word, index) => [word, index < 4]));
+const UNITS = new Map(Object.entries({ ns: 1e-6, us: 1e-3, ms: 1, '': 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 }));
+const BRACKETS = String.raw`\[([^[\]]+)\](?=$|[.[])`;
+const KEY_PART = new RegExp(`${BRACKETS}|(?:(?!${BRACKETS})[^.])+`, 'g');
+
+/** @extends {View<Map<string, Setting>>} */
+export class Settings extends View {
+  static source = {
+    route: 'config',
+    field: 'settings',
+    isAtomic: true,
+    parse: (/** @type {Setting[]} */ items) => new Map(items.map((item) => [normalize(item.key), item])),
+  };
+
+  /** @param {string} key */
+  has(key) {
+    return this.state.has(normalize(key));
+  }
+
+  /** @type {(key: string, fallback?: string) => string} */
+  get(key, fallback) {
+    return this.#get(key, fallback, 'text', (text) => text);
+  }
+
+  /** @type {(key: string, fallback?: number) => number} */
+  getInt(key, fallback) {
+    const parse = (/** @type {string} */ text) => (/^\s*[+-]?\d+\s*$/.test(text) && Number.isSafeInteger(+text) ? +text : undefined);
+    return this.#get(key, fallback, 'an integer below 2^53', parse);
+  }
+
+  /** @type {(key: string, fallback?: number) => number} */
+  getFloat(key, fallback) {
+    return this.#get(key, fallback, 'a number', (text) => (text.trim() && Number.isFinite(+text) ? +text : undefined));
+  }
+
+  /** @type {(key: string, fallback?: boolean) => boolean} */
+  getBool(key, fallback) {
+    return this.#get(key, fallback, 'true, false, on, off, yes, no, 1 or 0', (text) => BOOLEANS.get(text.trim().toLowerCase()));
+  }
+
+  /** @type {(key: string, fallback?: number) => number} */
+  getDurationMs(key, fallback) {
+    return this.#get(key, fallback, 'a duration such as 10s', (text) => milliseconds(text.trim().toLowerCase()));
+  }
+
+  /**
+   * @template T
+   * @param {string} key
+   * @param {T | undefined} fallback
+   * @param {string} expected
+   * @param {(text: string) => T | undefined} parse
+   * @returns {T}
+   */
+  #get(key, fallback, expected, parse) {
+    const setting = this.state.get(normalize(key));
+    if (!setting && fallback !== undefined) return fallback;
+    if (!setting) throw new QuorateError('not_found', `the setting ${key} of ${this.name} is not set`);
+    const value = setting.value === null ? undefined : parse(setting.value);
+    if (value !== undefined) return value;
+    // The value can be a secret.
+    throw new QuorateError('invalid', `invalid value for ${key} (${setting.from}): ${setting.error ?? `expected ${expected}`}`);
+  }
+}
+
+/**
+ * Splits a key, and normalizes the parts that are not in brackets.
+ * @param {string} key
+ */
+function normalize(key) {
+  return JSON.stringify([...key.matchAll(KEY_PART)].map((part) => part[1] ?? part[0].replace(/[-_]/g, '').toLowerCase()));
+}
+
+/** @param {string} text */
+function milliseconds(text) {
+  const simple = /^\+?(\d+)([a-z]*)$/.exec(text);
+  const unit = simple && UNITS.get(simple[2]);
+  if (unit) return Number(simple[1]) * unit;
+  const iso = /^\+?p(?=.)(?:(\d+)d)?(?:t(?=.)(?:(\d+)h)?(?:(\d+)m)?(?:(\d+(?:\.\d*)?)s)?)?$/.exec(text.replace(',', '.'));
+  return iso ? [...'dhms'].reduce((sum, name, index) => sum + Number(iso[index + 1] ?? 0) * Number(UNITS.get(name)), 0) : undefined;
+}

@@ -1,0 +1,206 @@
+// Sends requests to the sidecar, with the credentials of the environment.
+
+import { readFileSync } from 'node:fs';
+import http from 'node:http';
+import https from 'node:https';
+import { createSecureContext } from 'node:tls';
+import { QuorateError, hasCode, messageOf } from './errors.js';
+import { after, onAbort, pause } from './waiting.js';
+
+/** @import { ClientOptions } from '../index.js' */
+
+const WARNING_INTERVAL_MS = 10_000;
+
+export class Sidecar {
+  #base;
+  #agent;
+  #authorization;
+  #hasTokenFile;
+  #onWarning;
+  /** @type {Map<string, number>} */
+  #warnedAt = new Map();
+
+  /** @param {ClientOptions} options */
+  constructor(options) {
+    const { address = variable('HTTP') ?? '127.0.0.1:7601' } = options;
+    const { tlsCa = variable('TLS_CA'), tlsCert = variable('TLS_CERT'), tlsKey = variable('TLS_KEY') } = options;
+    const { token = variable('TOKEN'), tokenFile = options.token ? undefined : variable('TOKEN_FILE') } = options;
+    const user = variable('AUTH');
+    // Ignoring it would give this process other locks than a Rust process with the same environment.
+    if (variable('NAMESPACE')) {
+      throw new TypeError('cannot use QUORATE_NAMESPACE: the HTTP API has no namespaces; unset it, and use absolute lock paths');
+    }
+    this.#base = parseAddress(address);
+    const isTls = this.#base.protocol === 'https:';
+    if ((token || tokenFile || user) && !isTls && !/^(localhost|127(\.\d+){3}|\[::1\])$/.test(this.#base.hostname)) {
+      throw new TypeError(`cannot send credentials to ${this.#base.origin} in plaintext; use an https:// address`);
+    }
+    this.#hasTokenFile = Boolean(tokenFile);
+    this.#authorization = () => {
+      // An asynchronous read could wait behind the application's work in the thread pool.
+      if (tokenFile) return bearer(readFileSync(tokenFile, 'utf8'));
+      return token ? bearer(token) : user && `Basic ${Buffer.from(user).toString('base64')}`;
+    };
+    this.#authorization();
+    // The number of sockets is unlimited, so a renewal never waits behind other requests.
+    this.#agent = isTls ? tlsAgent(tlsCa, tlsCert, tlsKey) : new http.Agent({ keepAlive: true });
+    this.#onWarning = options.onWarning ?? ((/** @type {string} */ message) => console.warn(`quorate: ${message}`));
+  }
+
+  /**
+   * Sends one request, which is a POST if it has a body.
+   * @param {string} route
+   * @param {object | undefined} body
+   * @param {number} timeoutMs
+   * @param {AbortSignal} signal
+   * @returns {Promise<any>}
+   */
+  async request(route, body, timeoutMs, signal) {
+    const payload = body && JSON.stringify(body);
+    let timer, status, text = '', unsubscribe = () => {};
+    try {
+      signal.throwIfAborted();
+      const authorization = this.#authorization();
+      const headers = { 'content-type': 'application/json', ...(authorization && { authorization }) };
+      const protocol = this.#agent instanceof https.Agent ? https : http;
+      const request = protocol.request(new URL(route, this.#base), { method: body ? 'POST' : 'GET', headers, agent: this.#agent });
+      timer = after(timeoutMs, () => request.destroy(new Error(`timed out after ${Math.round(timeoutMs)} ms`)));
+      unsubscribe = onAbort(signal, () => request.destroy(new Error(messageOf(signal.reason))));
+      /** @type {http.IncomingMessage} */
+      const response = await new Promise((resolve, reject) => request.on('response', resolve).on('error', reject).end(payload));
+      for await (const chunk of response.setEncoding('utf8')) text += chunk;
+      status = Number(response.statusCode);
+    } catch (cause) {
+      const code = Reflect.get(Object(cause), 'code') === 'ECONNREFUSED' ? 'unreachable' : 'outcome_unknown';
+      throw new QuorateError(code, `no response to ${route.split('?')[0]} from ${this.#base.origin}: ${messageOf(cause)}`, { cause });
+    } finally {
+      clearTimeout(timer);
+      unsubscribe();
+    }
+    return this.#parse(status, text);
+  }
+
+  /**
+   * Whether the same request may succeed later. A token file can be rotated meanwhile.
+   * @param {unknown} error
+   */
+  isTemporary(error) {
+    const isRotating = this.#hasTokenFile && hasCode(error, 'unauthenticated');
+    return isRotating || hasCode(error, 'unreachable', 'outcome_unknown', 'unavailable', 'limit');
+  }
+
+  /**
+   * Repeats `attempt` after temporary failures, until the time is up or the signal aborts.
+   * @template T
+   * @param {number} withinMs
+   * @param {AbortSignal} signal
+   * @param {() => Promise<T>} attempt
+   * @returns {Promise<T>}
+   */
+  async retry(withinMs, signal, attempt) {
+    const end = performance.now() + withinMs;
+    for (let failures = 0; ; failures++) {
+      try {
+        return await attempt();
+      } catch (error) {
+        if (!this.isTemporary(error) || signal.aborted || performance.now() >= end) throw error;
+        await this.backOff(error, failures, signal);
+      }
+    }
+  }
+
+  /**
+   * Waits before a retry. The pauses stay short, because a lock must be renewed soon after its sidecar has restarted.
+   * @param {unknown} error
+   * @param {number} failures
+   * @param {AbortSignal} signal
+   */
+  async backOff(error, failures, signal) {
+    // A single failure is ordinary, for example on a connection that the sidecar has closed.
+    if (failures > 0 && !signal.aborted) this.warn(error instanceof QuorateError ? error.code : 'retry', `retrying: ${messageOf(error)}`);
+    await pause(Math.min(50 * 2 ** failures, hasCode(error, 'limit') ? 1000 : 400) * (1 - Math.random() / 2), signal);
+  }
+
+  /**
+   * Reports at most one warning per topic and interval, because an outage affects all requests alike.
+   * @param {string} topic
+   * @param {string} message
+   */
+  warn(topic, message) {
+    if (performance.now() - (this.#warnedAt.get(topic) ?? -Infinity) < WARNING_INTERVAL_MS) return;
+    this.#warnedAt.set(topic, performance.now());
+    // An exception in the application's handler must not stop a renewal loop.
+    queueMicrotask(() => this.#onWarning(message));
+  }
+
+  close() {
+    this.#agent.destroy();
+  }
+
+  /**
+   * @param {number} status
+   * @param {string} text
+   */
+  #parse(status, text) {
+    let reply;
+    try {
+      reply = JSON.parse(text);
+    } catch {
+      reply = undefined;
+    }
+    if (status === 200 && reply) return reply;
+    if (reply?.code && reply.error) throw new QuorateError(reply.code, reply.error, { reason: reply.reason });
+    const message = `unexpected response ${status} from ${this.#base.origin}; check that this is the sidecar's --http-addr`;
+    throw new QuorateError(status >= 500 ? 'outcome_unknown' : 'invalid', message);
+  }
+}
+
+/**
+ * Reads an environment variable, without the whitespace and quotes that environment files leave in it.
+ * @param {string} name the name without `QUORATE_`
+ */
+export function variable(name) {
+  return process.env[`QUORATE_${name}`]?.trim().replace(/^(["'])(.*)\1$/s, '$2') || undefined;
+}
+
+/**
+ * Rejects a fencing token that `JSON.parse` may have rounded. No ensemble reaches one before the year 2242.
+ * @param {number} token
+ */
+export function exact(token) {
+  if (Number.isSafeInteger(token)) return token;
+  throw new QuorateError('invalid', `invalid fencing token ${token}: expected an integer below 2^53`);
+}
+
+/** @param {string} address */
+function parseAddress(address) {
+  const text = address.includes('://') ? address : `http://${address}`;
+  const url = URL.canParse(text) ? new URL(text) : undefined;
+  if (url && /^https?:$/.test(url.protocol) && url.href === `${url.origin}/`) return new URL('/api/v1/', url);
+  // The value could contain a password.
+  throw new TypeError('invalid address or QUORATE_HTTP: expected HOST:PORT, http://HOST:PORT or https://HOST:PORT');
+}
+
+/** @param {string} token */
+function bearer(token) {
+  if (/^[!-~]+$/.test(token.trim())) return `Bearer ${token.trim()}`;
+  throw new TypeError('invalid token: expected printable ASCII characters without spaces');
+}
+
+/**
+ * Returns an agent that reads the files for each connection, so that they can be renewed.
+ * @param {...(string | undefined)} files the CA, the certificate and its key
+ */
+function tlsAgent(...files) {
+  if (!files[1] !== !files[2]) throw new TypeError('cannot load the client certificate: set both QUORATE_TLS_CERT and QUORATE_TLS_KEY');
+  const load = () => {
+    const [ca, cert, key] = files.map((file) => file && readFileSync(file));
+    return createSecureContext({ ca, cert, key });
+  };
+  load();
+  // A resumed TLS session would keep the previous certificate.
+  const agent = new https.Agent({ keepAlive: true, maxCachedSessions: 0 });
+  const connect = agent.createConnection.bind(agent);
+  agent.createConnection = (options, callback) => connect(Object.assign(options, { secureContext: load() }), callback);
+  return agent;
+}

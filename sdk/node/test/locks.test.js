@@ -1,0 +1,237 @@
+import assert from 'node:assert/strict';
+import { getEventListeners, once } from 'node:events';
+import { createServer, request } from 'node:http';
+import { after, test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { LockError } from 'quorate';
+import { PATIENT, connect, hold } from './clients.js';
+import { Member, freePort, launch, until } from './harness.js';
+
+/** @import { Lock } from 'quorate' */
+
+const [member] = await Member.ensemble(1);
+after(() => member.stop());
+const never = () => assert.fail('the work must not start');
+
+/**
+ * Starts a proxy to the sidecar. If `edit` returns nothing, the response is lost.
+ * @param {import('node:test').TestContext} t
+ * @param {(route: string, body: string) => string | undefined} edit
+ */
+async function proxy(t, edit) {
+  const [port, upstream] = [await freePort(), `http://${member.address}`];
+  const server = createServer((incoming, outgoing) => {
+    incoming.pipe(request(upstream + incoming.url, { method: 'POST', headers: incoming.headers }, async (response) => {
+      const body = edit(String(incoming.url), Buffer.concat(await response.toArray()).toString());
+      if (body) outgoing.writeHead(Number(response.statusCode)).end(body);
+      else outgoing.destroy();
+    })).on('error', () => outgoing.destroy());
+  }).listen(port, '127.0.0.1');
+  t.after(() => server.close());
+  return { address: `127.0.0.1:${port}` };
+}
+
+test('keys have the node names of the Rust SDK', async (t) => {
+  const client = connect(t, member);
+  /** @type {[import('quorate').LockKey, string][]} */
+  const names = [
+    ['Order_42-a', 'Order_42-a'], ['', '%'], ['%', '%25'], ['..', '%2E%2E'], ['7/a b\0', '7%2Fa%20b%00'], ['😀', '%F0%9F%98%80'],
+    [-42, '-42'], [2n ** 64n, '18446744073709551616'], ['a'.repeat(255), 'a'.repeat(255)], ['/'.repeat(255), '%2F'.repeat(255)],
+    ['a'.repeat(256), '%sha256-02d7160d77e18c6447be80c2e355c7ed4388545271702c50253b0914c65ce5fe'],
+  ];
+  for (const [key, name] of names) assert.equal(await client.lock('keys', key, (lock) => lock.path, PATIENT), `/locks/keys/${name}`);
+  assert.match(await client.lock('/', '😀'.repeat(64), (lock) => lock.path, PATIENT), /^\/%sha256-/);
+});
+
+test('invalid arguments are rejected before the work starts', async (t) => {
+  const client = connect(t, member);
+  for (const key of /** @type {any[]} */ ([undefined, null, {}, 1.5, 2 ** 53, '\ud83d'])) {
+    await assert.rejects(client.lock('bad', key, never), /invalid key/);
+  }
+  await assert.rejects(client.lock('bad', never, { waitMs: NaN }), RangeError);
+  await assert.rejects(client.lock('bad', never, /** @type {any} */ ({ ttl: 5 })), /unknown option ttl/);
+  await assert.rejects(client.lock('a//b', never), { kind: 'rejected', status: 500, retryable: false });
+});
+
+test('holders exclude each other, and their tokens rise', async (t) => {
+  const client = connect(t, member);
+  let [holders, last] = [0, 0];
+  await Promise.all(Array.from({ length: 20 }, () => client.lock('counter', 1, async (lock) => {
+    assert.ok(++holders === 1 && lock.token > last && lock.held);
+    last = lock.token;
+    await sleep(5);
+    holders--;
+  }, PATIENT)));
+});
+
+test('an error of the work propagates, and the lock is released', async (t) => {
+  const [client, failure] = [connect(t, member), new Error('declined')];
+  await assert.rejects(client.lock('fails', () => { throw failure; }, PATIENT), (error) => error === failure);
+  const escaped = await client.lock('fails', (lock) => lock, { ...PATIENT, waitMs: 10_000 });
+  assert.ok(!escaped.held && escaped.signal.aborted);
+  assert.throws(escaped.check, { code: 'released' });
+});
+
+test('errors have the kinds of the Rust SDK', async (t) => {
+  const client = connect(t, member);
+  await hold(client, 'kinds');
+  await assert.rejects(client.lock('kinds', never, { waitMs: 0 }), { kind: 'busy', status: 409, retryable: true, path: '/locks/kinds' });
+  const nested = client.lock('outer', () => client.lock('inner', () => client.lock('outer', never), PATIENT), PATIENT);
+  await assert.rejects(nested, { kind: 'nested', path: '/locks/outer' });
+  const absent = connect(t, { address: `127.0.0.1:${await freePort()}` });
+  await assert.rejects(absent.lock('kinds', never, { waitMs: 100 }), { kind: 'unavailable', status: 503, message: /ECONNREFUSED/ });
+});
+
+test('a shortened TTL is visible and reported', async (t) => {
+  const client = connect(t, member);
+  assert.equal(await client.lock('ttl', (lock) => lock.ttlMs, { ...PATIENT, ttlMs: 300_000 }), 40_000);
+  assert.match(client.warnings.join(), /from 300000 ms to 40000 ms/);
+});
+
+test('an eviction aborts the signal, and is reported even if the work ignores it', async (t) => {
+  const client = connect(t, member);
+  const evict = (/** @type {Lock} */ { path, token }) => member.api('locks/evict', { path, token });
+  const heeds = client.lock('evicted', (lock) => Promise.all([sleep(60_000, 0, { signal: lock.signal }), evict(lock)]), PATIENT);
+  await assert.rejects(heeds, { kind: 'interrupted', reason: 'evicted', status: 504 });
+  const hangs = client.lock('evicted', (lock) => evict(lock).then(() => new Promise(() => {})), PATIENT);
+  await assert.rejects(hangs, { kind: 'interrupted', reason: 'evicted' });
+  assert.match(client.warnings.join(), /continues without its lock/);
+  const cause = new Error('cleanup failed');
+  const fails = client.lock('evicted', async (lock) => {
+    await Promise.all([once(lock.signal, 'abort'), evict(lock)]);
+    throw cause;
+  }, PATIENT);
+  await assert.rejects(fails, { kind: 'interrupted', cause });
+});
+
+test('after the event loop was blocked past the deadline, the first access sees the loss', async (t) => {
+  const client = connect(t, member);
+  /** @type {((lock: Lock) => unknown)[]} */
+  const accesses = [
+    (lock) => assert.equal(lock.held, false), (lock) => assert.equal(lock.remainingMs, 0),
+    (lock) => assert.ok(lock.signal.aborted), (lock) => assert.ok(lock.signal.reason instanceof LockError),
+    (lock) => assert.throws(() => lock.signal.throwIfAborted(), LockError), (lock) => assert.throws(lock.check, LockError),
+    (lock) => assert.ok(AbortSignal.any([lock.signal]).aborted), () => 'no access',
+  ];
+  /** @type {Lock[]} */
+  const locks = [];
+  const unblocked = new AbortController();
+  const gate = once(unblocked.signal, 'abort');
+  const results = accesses.map((access, key) => client.lock('blocked', key, async (lock) => {
+    if (locks.push(lock) === accesses.length) {
+      await sleep(0);
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, lock.ttlMs);
+      unblocked.abort();
+    }
+    await gate;
+    return access(lock);
+  }, { ...PATIENT, ttlMs: 3000 }).then(never, (error) => error));
+  // A failed assertion would be the cause.
+  for (const error of await Promise.all(results)) assert.deepEqual([error.kind, error.reason, error.cause], ['interrupted', 'expired', undefined]);
+});
+
+test('aborted waiters leave the queue and remove their listeners', async (t) => {
+  const [client, caller, reason] = [connect(t, member), new AbortController(), new Error('disconnected')];
+  const { finish } = await hold(client, 'abort', { signal: caller.signal });
+  const wait = () => assert.rejects(client.lock('abort', never, { ...PATIENT, signal: caller.signal }), (error) => error === reason);
+  const waiters = Array.from({ length: 30 }, wait);
+  await member.queueHas('/locks/abort', 31);
+  assert.equal(getEventListeners(caller.signal, 'abort').length, 1);
+  // The request of one more is still on its way.
+  waiters.push(wait());
+  caller.abort(reason);
+  await Promise.all([...waiters, wait()]);
+  await finish();
+  assert.equal(getEventListeners(caller.signal, 'abort').length, 0);
+  // Without a release, the entries would stay for their TTL.
+  await client.lock('abort', () => {}, { waitMs: 30_000 });
+});
+
+test('requests whose responses are lost are repeated with the same id', async (t) => {
+  const seen = new Set(), tokens = new Set();
+  const client = connect(t, await proxy(t, (route, body) => {
+    tokens.add(JSON.parse(body).token ?? 'none');
+    return seen.has(route) ? body : void seen.add(route);
+  }));
+  const { lock, finish } = await hold(client, 'replies', { ttlMs: 10_000 });
+  await until('a renewal is lost', () => seen.size === 2);
+  await finish();
+  assert.deepEqual([seen.size, [...tokens]], [3, [lock.token, 'none']]);
+});
+
+test('a token that a number cannot represent is rejected', async (t) => {
+  const client = connect(t, await proxy(t, (_, body) => body.replace(/"token":\d+/, '"token":9007199254740993')));
+  await assert.rejects(client.lock('large', never, PATIENT), { kind: 'rejected', message: /2\^53/ });
+  await connect(t, member).lock('large', () => {}, { waitMs: 30_000 });
+});
+
+test('hundreds of holders and waiters do not starve the renewals', async (t) => {
+  const client = connect(t, member);
+  const holders = await Promise.all(Array.from({ length: 200 }, (_, i) => hold(client, `many/${i}`, { ttlMs: 8000 })));
+  const waiters = holders.map((_, i) => client.lock(`many/${i}`, () => {}, PATIENT));
+  await sleep(8000);
+  await Promise.all([...holders.map(({ finish }) => finish()), ...waiters]);
+});
+
+test('a holder keeps its token and a waiter its position through restarts', async (t) => {
+  const client = connect(t, member);
+  const { lock, finish } = await hold(client, 'restart');
+  const waiter = client.lock('restart', ({ token }) => token, PATIENT);
+  await member.queueHas(lock.path, 2);
+  const tokens = async () => (await member.api(`locks?at=${lock.path}`)).locks[0].queue.map((/** @type {Lock} */ entry) => entry.token);
+  const before = await tokens();
+  for (const signal of /** @type {const} */ (['SIGTERM', 'SIGKILL'])) {
+    await member.stop(signal);
+    await member.start();
+    const deadline = performance.now() + lock.remainingMs;
+    await until('the lock is renewed', () => performance.now() + lock.remainingMs > deadline + 100);
+  }
+  await finish();
+  assert.deepEqual([lock.token, await waiter], before);
+});
+
+test('a frozen sidecar costs the lock at its deadline', async (t) => {
+  const { result } = await hold(connect(t, member), 'frozen', { ttlMs: 2000 });
+  member.process?.child.kill('SIGSTOP');
+  t.after(() => member.process?.child.kill('SIGCONT'));
+  await assert.rejects(result, { kind: 'interrupted', reason: 'expired' });
+});
+
+test('a leader is visible, and hands over when its client closes', async (t) => {
+  const [first, second] = [connect(t, member), connect(t, member)];
+  const election = await second.election('/shop/leader');
+  assert.equal(election.leader?.name, undefined);
+  const lead = (/** @type {Lock} */ lock) => once(lock.signal, 'abort');
+  const term = assert.rejects(first.lead('/shop/leader', lead, { ...PATIENT, name: 'a', address: 'a:80' }), { reason: 'aborted' });
+  await until('a leads', () => election.leader?.name === 'a' && election.leader.address === 'a:80');
+  second.lead('/shop/leader', lead, { ...PATIENT, name: 'b' }).catch(() => {});
+  await Promise.all([first.close(), term]);
+  await until('b leads', () => election.leader?.name === 'b');
+});
+
+test('close rejects waiters, and lets started work finish', async (t) => {
+  const client = connect(t, member);
+  const { lock, finish } = await hold(client, 'close');
+  const waiter = client.lock('close', never, PATIENT);
+  const closed = client.close({ waitMs: 60_000 });
+  await assert.rejects(waiter, { kind: 'unavailable' });
+  await assert.rejects(client.lock('other', never), { kind: 'unavailable' });
+  assert.ok(lock.held);
+  await Promise.all([finish(), closed]);
+});
+
+test('the process exits after close, also if the sidecar is gone and work hangs', async (t) => {
+  const script = `
+    const client = new (await import(${JSON.stringify(import.meta.resolve('quorate'))})).Client({ onWarning() {} });
+    await Promise.all([client.register('exit', 80, { checks: [], address: '127.0.0.1' }), client.service('exit'), client.settings('exit')]);
+    const call = () => client.lock('exit', () => new Promise(() => console.log('held')), { waitMs: Infinity, ttlMs: 40000 });
+    for (const result of [call(), call()]) result.catch((error) => console.log(error.kind));
+    process.once('SIGTERM', () => client.close({ waitMs: 0 }).then(() => console.log('closed')));`;
+  const { child, lines, exited } = launch([process.execPath, '--input-type=module', '-e', script], { QUORATE_HTTP: member.address });
+  t.after(() => child.kill('SIGKILL'));
+  await until('the lock is held', () => lines.includes('held'));
+  await member.stop();
+  child.kill('SIGTERM');
+  assert.deepEqual(await Promise.race([exited, sleep(20_000, 'still running', { ref: false })]), [0, null]);
+  assert.deepEqual(lines.sort(), ['closed', 'held', 'interrupted', 'unavailable']);
+});

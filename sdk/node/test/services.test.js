@@ -1,0 +1,113 @@
+import assert from 'node:assert/strict';
+import { rmSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { after, test } from 'node:test';
+import { connect } from './clients.js';
+import { Member, directory, freePort, launch, until } from './harness.js';
+
+const [member] = await Member.ensemble(1);
+after(() => member.stop());
+const ALWAYS_UP = { address: '127.0.0.1', checks: [] };
+
+/**
+ * @param {string} application
+ * @param {Record<string, string | null>} values
+ * @param {string} [profile]
+ */
+function set(application, values, profile) {
+  return member.api('config', { application, profile, changes: Object.entries(values).map(([key, value]) => ({ key, value })) });
+}
+
+test('instances are followed, filtered and picked by weight', async (t) => {
+  const [client, name] = [connect(t, member), 'a&b=c+%é'];
+  const [service, canaries] = await Promise.all([client.service(name), client.service(name, { tag: 'canary' })]);
+  assert.throws(() => service.pick(), { code: 'no_instance', status: 503 });
+  await client.register(name, 1, { ...ALWAYS_UP, weight: 1, tags: ['canary'] });
+  const heavy = await client.register(name, 2, { ...ALWAYS_UP, weight: 9 });
+  await until('both are up', () => service.instances.length === 2 && canaries.instances.length === 1);
+  const picks = Array.from({ length: 10_000 }, () => service.pick()).filter(({ id }) => id === heavy.id).length;
+  assert.ok(picks > 8700 && picks < 9300, `${picks}`);
+  await heavy.close();
+  await until('one is left', () => service.instances.length === 1);
+  assert.equal(service.pick().uri, 'http://127.0.0.1:1');
+  await assert.rejects(client.register(name, 70_000), { code: 'invalid' });
+});
+
+test('an instance stays until the last worker of a cluster exits', async (t) => {
+  const [port, script] = [await freePort(), join(directory, 'cluster.mjs')];
+  writeFileSync(script, `
+    import cluster from 'node:cluster';
+    import { createServer } from 'node:net';
+    import { Client } from ${JSON.stringify(import.meta.resolve('quorate'))};
+    if (cluster.isPrimary) {
+      const workers = [cluster.fork(), cluster.fork()];
+      cluster.on('exit', () => console.log('exited'));
+      process.stdin.on('data', () => workers.pop().disconnect());
+    } else {
+      createServer().listen(${port}, '127.0.0.1');
+      const client = new Client();
+      await client.register('cluster', ${port}, { address: '127.0.0.1' });
+      process.on('disconnect', () => client.close());
+      console.log('registered');
+    }`);
+  const { child, lines } = launch([process.execPath, script], { QUORATE_HTTP: member.address });
+  t.after(() => child.kill());
+  const count = async () => (await member.api('instances?at=cluster&all=true')).instances.length;
+  await until('both have registered', async () => lines.length === 2 && await count() === 1);
+  child.stdin?.write('\n');
+  await until('one has exited', () => lines.length === 3);
+  assert.equal(await count(), 1);
+  child.stdin?.write('\n');
+  await until('both have exited', () => lines.length === 4);
+  await until('the instance is gone', async () => await count() === 0);
+});
+
+test('closing during the first request leaves no instance', async (t) => {
+  const client = connect(t, member);
+  await Promise.all([assert.rejects(client.register('early', 1, ALWAYS_UP), /the client is closed/), client.close()]);
+  assert.deepEqual((await member.api('instances?at=early&all=true')).instances, []);
+});
+
+test('settings have relaxed keys, profiles and types', async (t) => {
+  await set('typed', { 'pool.max-size': '20', 'hosts[0]': 'a', 'by[A-b]': 'x', on: 'Yes', rate: '0.5', wait: 'PT1M1.5S', loop: '${loop}' });
+  await set('typed', { 'pool.max-size': '30', idle: '2m', password: 'hunter2', big: '9007199254740993' }, 'prod');
+  const settings = await connect(t, member).settings('typed', { profiles: ['prod'] });
+  assert.deepEqual(
+    [settings.getInt('POOL.MAX_SIZE'), settings.get('hosts[0]'), settings.getBool('on'), settings.getFloat('rate'), settings.getInt('no', 0)],
+    [30, 'a', true, 0.5, 0],
+  );
+  assert.deepEqual([settings.getDurationMs('wait'), settings.getDurationMs('idle'), settings.getDurationMs('pool.maxSize')], [61_500, 120_000, 30]);
+  assert.deepEqual([settings.has('by[A-b]'), settings.has('by[ab]')], [true, false]);
+  assert.throws(() => settings.get('missing'), { code: 'not_found' });
+  for (const key of ['password', 'big', 'loop', 'rate']) assert.throws(() => settings.getInt(key, 1), { code: 'invalid', message: /^(?!.*hunter2)/ });
+});
+
+test('settings on several pages change together', async (t) => {
+  for (const prefix of ['b', 'c']) await set('paged', Object.fromEntries(Array.from({ length: 600 }, (_, i) => [`${prefix}${i}`, 'x'])));
+  const settings = await connect(t, member).settings('paged', { waitMs: 60_000 });
+  /** @type {number[][]} */
+  const seen = [];
+  settings.onChange(() => seen.push([settings.getInt('a', 0), settings.getInt('z', 0)]));
+  for (let i = 1; i <= 20; i++) await set('paged', { a: `${i}`, z: `${i}` });
+  await until('the last edit arrives', () => seen.at(-1)?.[0] === 20);
+  assert.ok(settings.has('c599') && seen.every(([a, z]) => a === z), `${seen}`);
+});
+
+test('views stay readable through an outage, and recover with a sidecar that has lost its data', async (t) => {
+  const client = connect(t, member);
+  await set('outage', { color: 'red' });
+  await client.register('outage', 1, { ...ALWAYS_UP, checks: [{ ttl_ms: 5000 }] });
+  const [settings, service] = await Promise.all([client.settings('outage'), client.service('outage')]);
+  await until('the views are current', () => service.instances.length === 1 && settings.has('color') && !settings.stale);
+
+  await member.stop();
+  await until('the outage is reported', () => settings.stale && service.stale && client.warnings.length > 0);
+  assert.deepEqual([settings.get('color'), service.pick().port], ['red', 1]);
+  await assert.rejects(client.service('outage', { waitMs: 0 }), { code: 'unreachable' });
+
+  rmSync(member.data, { recursive: true });
+  await member.start();
+  await set('outage', { color: 'blue' });
+  await until('the views recover', () => settings.get('color', '') === 'blue' && !settings.stale && !service.stale);
+  await until('the instance is registered again', async () => (await member.api('instances?at=outage')).instances.length === 1);
+});
