@@ -3,6 +3,7 @@
 mod cache;
 mod defaults;
 mod edits;
+mod history;
 mod local;
 mod offline;
 mod reports;

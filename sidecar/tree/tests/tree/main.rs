@@ -5,6 +5,7 @@ mod access_policy;
 mod beginnings;
 mod config_node;
 mod driver;
+mod history;
 mod lifecycle;
 mod listing;
 mod model;

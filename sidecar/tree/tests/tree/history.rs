@@ -1,0 +1,75 @@
+//! Tests of the rules for the history of settings.
+
+use quorate_tree::{AccessMode, AccessRules, Create, CreateMode, Grant, Identity, Op, Refusal, Reply, Wish, Zxid};
+
+use crate::{
+    driver::{Driver, create, identity, named, set},
+    snapshots::{load, parts},
+};
+
+const DIRECTORY: &str = "/config.quorate-history/web";
+
+fn record(data: &'static str) -> Op {
+    Op::Create(Create { data: Some(data.into()), ..create(&format!("{DIRECTORY}/"), CreateMode::PersistentSequential) })
+}
+
+#[test]
+fn from_level_6_a_history_has_the_grants_of_its_context() {
+    let mut driver = Driver::new();
+    let grant = Grant {
+        who: vec!["anyone".into()],
+        read: vec!["/config/web".into(), "/config/docs".into(), "/ns/web".into(), "/config/db/key".into()],
+        write: vec!["/config/web/key".into()],
+        ..Grant::default()
+    };
+    let rules = AccessRules { mode: AccessMode::On.into(), grants: vec![grant], ..AccessRules::default() };
+    driver.own(Op::RaiseLevel { level: 5 });
+    driver.own(Op::SetAccess { rules: rules.into(), replaces: Zxid(0) });
+    let wishes = [
+        (Wish::Read("/config.quorate-history/web/1"), true),
+        (Wish::Write("/config.quorate-history/web/1"), true),
+        (Wish::MakeWay("/config.quorate-history"), true),
+        (Wish::Read("/config.quorate-history/docs"), true),
+        (Wish::Read("/ns/.quorate-history/web/1"), true),
+        (Wish::Write("/config.quorate-history/docs/1"), false),
+        (Wish::Read("/config.quorate-history/db/key"), false),
+        (Wish::Read("/config.quorate-history/web,prod"), false),
+        (Wish::Read("/config.quorate-history"), false),
+        (Wish::Write("/config.quorate-history"), false),
+        (Wish::SetAcl("/config.quorate-history/web"), false),
+        (Wish::Read("/config.quorate-history2/web"), false),
+    ];
+    assert!(wishes.iter().all(|(wish, _)| driver.tree.access().refuses(&[], *wish)));
+
+    driver.own(Op::RaiseLevel { level: 6 });
+
+    let loaded = load(&parts(&mut driver.tree, 100)).unwrap();
+    for (wish, is_granted) in wishes {
+        assert_eq!([&driver.tree, &loaded].map(|tree| !tree.access().refuses(&[], wish)), [is_granted; 2], "{wish:?}");
+    }
+}
+
+#[test]
+fn from_level_6_a_record_names_its_creator_and_cannot_be_overwritten() {
+    let mut driver = Driver::new();
+    let anonymous = driver.open();
+    let ann = named(&anonymous, &[identity("ip", "::1"), identity("digest", "bob:hash"), identity("token", "ann")]);
+    driver.create(&ann, "/config.quorate-history", CreateMode::Persistent);
+    driver.create(&ann, DIRECTORY, CreateMode::Persistent);
+    driver.own(Op::RaiseLevel { level: 5 });
+    let Reply::Created { path, .. } = driver.accepted(&ann, record("token:bob\n{}")) else { panic!("not created") };
+    driver.accepted(&ann, Op::SetData(set(&path, "token:ann\n{}", -1)));
+
+    driver.own(Op::RaiseLevel { level: 6 });
+
+    for data in ["token:bob\n{}", "token:anna\n{}", "digest:bob\n{}", "token:ann", "\n{}", ""] {
+        driver.refused(&ann, record(data), Refusal::NoAuth);
+    }
+    driver.refused(&anonymous, record("token:ann\n{}"), Refusal::NoAuth);
+    driver.refused(&ann, Op::SetData(set(&path, "token:ann\n{}", -1)), Refusal::NoAuth);
+    let below = Create { data: Some("token:ann\n".into()), ..create(&format!("{path}/child"), CreateMode::Persistent) };
+    driver.refused(&ann, Op::Create(below), Refusal::NoAuth);
+    driver.accepted(&ann, record("token:ann\n{}"));
+    driver.accepted(&anonymous, record("\n{}"));
+    driver.accepted(&named(&anonymous, &[Identity::superuser()]), record("token:ann\n{}"));
+}
