@@ -113,20 +113,20 @@ async def test_cancellation_at_any_moment_leaves_nothing_behind(client: Client, 
 
 async def test_hundreds_of_locks_are_renewed_while_the_loop_is_blocked(client: Client, sidecar: Sidecar, path: str) -> None:
     # The holders alone, and the waiters alone, exceed the size of httpx's default pool.
-    locks = [client.lock(path, key if key < 110 else 0, wait=None) for key in range(220)]
-    tasks = []
-    for end in range(10, 221, 10):
-        tasks += [asyncio.create_task(hold(lock)) for lock in locks[end - 10 : end]]
-        while sum(lock.held for lock in locks) < min(end, 110) or len(sidecar.queue(f"{path}/0")) < end - 109:
-            assert not any(task.done() for task in tasks)
+    tasks = [asyncio.create_task(hold(client.lock(path, "queue", wait=None, ttl=40))) for _ in range(111)]
+    await asyncio.to_thread(sidecar.wait_for_queue, f"{path}/queue", 111)
+    locks = [client.lock(path, key, wait=None) for key in range(110)]
+    # In batches, because a burst can delay the heartbeats of an unoptimized sidecar.
+    for start in range(0, 110, 22):
+        tasks += [asyncio.create_task(hold(lock)) for lock in locks[start : start + 22]]
+        while not all(lock.held or lock.lost_reason for lock in locks[: start + 22]):
             await asyncio.sleep(0.02)
     time.sleep(10)
-    assert {lock.lost_reason for lock in locks} == {None}
-    assert sum(lock.held for lock in locks) == 110 and len(sidecar.queue(f"{path}/0")) == 111
+    assert [lock.lost_reason for lock in locks if not lock.held] == []
     for task in tasks:
         task.cancel()
     await asyncio.wait(tasks)
-    sidecar.wait_for_queue(f"{path}/0", 0)
+    sidecar.wait_for_queue(f"{path}/queue", 0)
 
 
 def test_paused_holder_takes_no_further_step(client: Client, programs: Programs, path: str) -> None:

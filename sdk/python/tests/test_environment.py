@@ -26,6 +26,7 @@ def test_proxy_variables_are_ignored(sidecar: Sidecar, path: str, monkeypatch: p
     [
         ({"QUORATE_HTTP": "sidecar.invalid:7601", "QUORATE_TOKEN": "secret"}, "in plaintext"),
         ({"QUORATE_HTTP": "user:secret@localhost:7601"}, "expected HOST:PORT"),
+        ({"QUORATE_HTTP": "localhost:76010"}, "expected HOST:PORT"),
         ({"QUORATE_TOKEN": "secret\nvalue"}, "invalid token"),
         ({"QUORATE_HTTP": "https://localhost:7601", "QUORATE_TLS_CERT": "a.pem"}, "set both"),
         ({"QUORATE_NAMESPACE": "shop"}, "no namespaces"),

@@ -10,9 +10,9 @@ class QuorateError(Exception):
     status = 500
     public_message = "internal error; see the service's log"
 
-    def __init__(self, message: str, code: str = "unavailable") -> None:
+    def __init__(self, message: str, code: str = "unavailable", reason: str | None = None) -> None:
         super().__init__(message)
-        self.code = code
+        self.code, self.reason = code, reason
         if code == "no_instance":
             self.status, self.public_message = 503, "a required service is unavailable; retry later"
 
@@ -23,8 +23,8 @@ class LockError(QuorateError):
     kind: str
     retryable = False
 
-    def __init__(self, message: str, path: str = "") -> None:
-        super().__init__(message, self.kind)
+    def __init__(self, message: str, path: str = "", reason: str | None = None) -> None:
+        super().__init__(message, self.kind, reason)
         self.path = path
 
 
@@ -47,10 +47,6 @@ class LockLostError(LockError):
 
     kind, status = "interrupted", 504
     public_message = "the request was interrupted; check its outcome before you retry"
-
-    def __init__(self, message: str, path: str = "", reason: str = "unknown") -> None:
-        super().__init__(message, path)
-        self.reason = reason
 
 
 class LockNestedError(LockError):

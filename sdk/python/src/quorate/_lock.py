@@ -15,7 +15,7 @@ import anyio
 
 from ._errors import LockBusyError, LockLostError, LockNestedError, LockRejectedError, LockUnavailableError, QuorateError
 from ._runtime import Job, call_soon, completion, log, now
-from ._sidecar import Rejection, Sidecar, backoff
+from ._sidecar import Sidecar, backoff
 
 # How long the end of the body waits for the release, which then continues in the background.
 RELEASE_WAIT = 1.0
@@ -58,7 +58,8 @@ class Lock:
     @property
     def remaining(self) -> float:
         """The seconds for which the lock is guaranteed without another renewal, or 0 if it is not held."""
-        return self._lease.remaining() if self._job and not self._job.is_inherited and not self._has_ended else 0
+        is_running = self._job and not self._job.is_inherited and not self._job.is_stopped
+        return self._lease.remaining() if is_running and not self._has_ended else 0
 
     @property
     def held(self) -> bool:
@@ -206,6 +207,15 @@ class Lease:
     async def hold(self, job: Job) -> None:
         await self._acquire()
         job.set_ready()
+        try:
+            await self._renew()
+        except Exception:
+            log.exception("failed to renew %s", self.path)
+            self._lose("unknown")
+        # The work may not have stopped yet, so the release waits for the end of the body.
+        await anyio.sleep_forever()
+
+    async def _renew(self) -> None:
         # Short work needs no renewal, and abandoning a request would close its connection.
         await anyio.sleep(min(0.1, self.remaining() / 4))
         pauses, has_failed = backoff(), False
@@ -217,15 +227,13 @@ class Lease:
                 grant, has_failed = await self._sidecar.request("locks/renew", timeout, body), False
             except QuorateError as error:
                 has_failed = True
-                if isinstance(error, Rejection) and error.code == "lock_lost":
-                    self._lose(error.reason)
+                if error.code == "lock_lost":
+                    self._lose(error.reason or "unknown")
                 else:
                     await self._sidecar.pause(error, pauses, self._deadline)
                 continue
             if self.remaining():
                 self._deadline, pauses = max(self._deadline, sent + grant["valid_for_ms"] / 1000), backoff()
-        # The work may not have stopped yet, so the release waits for the end of the body.
-        await anyio.sleep_forever()
 
     async def release(self) -> None:
         until, pauses, is_repeat = now() + self.ttl, backoff(), False
@@ -255,13 +263,14 @@ class Lease:
                 if error.code == "lock_busy" and now() >= until:
                     message = f"cannot acquire {self.path}: another holder still has it after {self._wait:g} s; retry, or wait longer"
                     raise LockBusyError(message, self.path) from None
+                message = str(error) if str(error).startswith("cannot acquire") else f"cannot acquire {self.path}: {error}"
                 if error.code == "lock_lost":
                     self._id, self._may_be_queued = uuid.uuid4().hex, False
                 elif error.code != "lock_busy" and not self._sidecar.is_temporary(error):
-                    raise LockRejectedError(f"cannot acquire {self.path}: {error}", self.path) from error
+                    raise LockRejectedError(message, self.path) from error
                 if now() >= give_up_at:
                     failure = LockRejectedError if error.code == "unauthenticated" else LockUnavailableError
-                    raise failure(f"cannot acquire {self.path}: {error}", self.path) from error
+                    raise failure(message, self.path) from error
                 await self._sidecar.pause(error, pauses, give_up_at)
 
     async def _request_grant(self, wait: float, timeout: float) -> None:

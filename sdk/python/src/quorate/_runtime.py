@@ -97,7 +97,7 @@ class Job:
         self.stops_at_exit = True
         self._run, self._cleanup = run, cleanup
         self._runtime = runtime()
-        self._is_stopped = False
+        self.is_stopped = False
         self._scope: anyio.CancelScope | None = None
 
     @property
@@ -117,7 +117,7 @@ class Job:
     def stop(self, wait: float = 0) -> None:
         """Stops the job, which does not depend on the caller from here on, and waits up to `wait` for its cleanup."""
         if not self.is_inherited:
-            self._is_stopped = True
+            self.is_stopped = True
             self._runtime.loop.call_soon_threadsafe(lambda: self._scope.cancel() if self._scope else None)
             concurrent.futures.wait([self.done], wait)
 
@@ -130,7 +130,7 @@ class Job:
         try:
             # httpx can swallow a `Task.cancel` that coincides with one of its own, but not the cancellation of a scope.
             with anyio.CancelScope() as self._scope:
-                if not self._is_stopped:
+                if not self.is_stopped:
                     await self._run(self)
         except Exception as error:
             if self.ready.done():

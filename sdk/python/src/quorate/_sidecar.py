@@ -27,7 +27,8 @@ File = str | os.PathLike[str]
 class Sidecar:
     def __init__(self, address: str | None, token: str | None, token_file: File | None, tls: dict[str, File | None]) -> None:
         address = address or variable("QUORATE_HTTP") or "127.0.0.1:7601"
-        if not re.fullmatch(r"(https?://)?([\w.-]+|\[[0-9a-fA-F:.]+\])(:\d{1,5})?/?", address):
+        parsed = re.fullmatch(r"(?:https?://)?(?:[\w.-]+|\[[0-9a-fA-F:.]+\])(?::(\d+))?/?", address)
+        if not parsed or int(parsed[1] or 0) > 65535:
             # The value could contain a password.
             raise ValueError("invalid address or QUORATE_HTTP: expected HOST:PORT, http://HOST:PORT or https://HOST:PORT")
         if variable("QUORATE_NAMESPACE"):
@@ -65,7 +66,8 @@ class Sidecar:
             if len(idle) < IDLE_CONNECTIONS_MAX:
                 idle.append(transport)
                 transport = None
-        except (httpx.HTTPError, OSError) as error:
+        except Exception as error:
+            # httpx does not wrap all errors of the layers below it.
             code = "unreachable" if isinstance(error, httpx.ConnectError) else "outcome_unknown"
             raise QuorateError(f"no response to {route} from {self._url}: {str(error) or type(error).__name__}", code) from error
         finally:
@@ -76,7 +78,7 @@ class Sidecar:
             reply = response.json()
             if response.status_code == 200:
                 return reply
-            raise Rejection(reply["error"], reply["code"], reply.get("reason", "unknown"))
+            raise QuorateError(reply["error"], reply["code"], reply.get("reason"))
         except (ValueError, LookupError, TypeError):
             code = "outcome_unknown" if response.status_code >= 500 else "invalid"
             message = f"unexpected response {response.status_code} to {route} from {self._url}; check that this is the --http-addr"
@@ -112,14 +114,6 @@ class Sidecar:
 
     def _ssl_context(self) -> ssl.SSLContext:
         return ssl_context(self._tls, tuple(os.stat(file).st_mtime_ns for file in self._tls if file))
-
-
-class Rejection(QuorateError):
-    """An error response. `reason` says why a lock was lost."""
-
-    def __init__(self, message: str, code: str = "invalid", reason: str = "unknown") -> None:
-        super().__init__(message, code)
-        self.reason = reason
 
 
 @functools.lru_cache(maxsize=8)
