@@ -71,7 +71,7 @@ if sys.version_info >= (3, 11):
         assert child.cancelled() and task and task.cancelling() == 0
 
 
-@pytest.mark.parametrize("outside", ["task", "scope"])
+@pytest.mark.parametrize("outside", ["task", "task during cleanup", "scope"])
 async def test_outside_cancellation_outranks_a_loss_which_is_logged(
     client: Client, sidecar: Sidecar, path: str, outside: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -85,10 +85,12 @@ async def test_outside_cancellation_outranks_a_loss_which_is_logged(
                     await asyncio.sleep(60)
                 finally:
                     scope.cancel() if outside == "scope" else task.cancel()
+                    if outside == "task during cleanup":
+                        await asyncio.sleep(60)
 
     task = asyncio.create_task(work())
     await asyncio.wait([task])
-    assert (task.cancelled(), scope.cancelled_caught) == (outside == "task", outside == "scope")
+    assert (task.cancelled(), scope.cancelled_caught) == (outside != "scope", outside == "scope")
     assert "the lock was lost (evicted)" in caplog.text
 
 

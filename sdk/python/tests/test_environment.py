@@ -2,6 +2,7 @@
 
 import logging
 import re
+import time
 from pathlib import Path
 
 import pytest
@@ -49,13 +50,13 @@ def test_lock_outlasts_the_rotation_of_its_token(
     [old_id] = re.findall(r"token:web\s+(\w+)", own_sidecar.cli("access", "show"))
     file.write_text(old)
     monkeypatch.setenv("QUORATE_TOKEN_FILE", str(file))
-    with Client(own_sidecar.address).lock("a") as lock:
+    with Client(own_sidecar.address).lock("a", ttl=15) as lock:
         new = own_sidecar.cli("access", "token", "web")
         own_sidecar.cli("access", "revoke", "web", old_id)
         eventually(lambda: "retrying" in caplog.text)
+        deadline = time.monotonic() + lock.remaining
         file.write_text(new)
-        remaining = lock.remaining
-        eventually(lambda: lock.remaining > remaining or not lock.held)
+        eventually(lambda: time.monotonic() + lock.remaining > deadline + 0.1)
     with pytest.raises(quorate.LockRejectedError), Client(own_sidecar.address, token=old).lock("a"):
         pass
     assert old.strip() not in caplog.text and new.strip() not in caplog.text

@@ -117,9 +117,9 @@ def test_holder_and_waiter_survive_a_restart(own_sidecar: Sidecar, how: signal.S
             own_sidecar.wait_for_queue("/locks/a", 2)
             queue = own_sidecar.queue("/locks/a")
             own_sidecar.stop(how)
+            deadline = time.monotonic() + lock.remaining
             own_sidecar.start()
-            remaining = lock.remaining
-            eventually(lambda: lock.remaining > remaining)
+            eventually(lambda: time.monotonic() + lock.remaining > deadline + 0.1)
         assert [lock.token, waiter.result()] == queue
 
 
