@@ -123,7 +123,7 @@ impl Leases {
         self.leases.iter().map(|lease| lease.expires).chain(self.unknown_until).max()
     }
 
-    /// Whether the instance is to be removed. If workers went on after the last departure, they may be stalled now, so
+    /// Whether the instance is to be removed. If workers continued after the last departure, they may be stalled now, so
     /// the instance stays while its checks show that it `responds`.
     pub(super) fn is_vacant(&self, responds: bool) -> bool {
         self.deadline().is_none()
