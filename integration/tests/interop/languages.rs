@@ -1,6 +1,6 @@
 //! The Go example, on the HTTP API and together with Rust and Curator. `.ci/sdks` tests the Python and Node.js libraries.
 
-use std::{net::TcpListener, path::Path, process::Command, time::Duration};
+use std::{fs, net::TcpListener, path::Path, process::Command, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use quorate::Client;
@@ -73,6 +73,43 @@ fn go_example_keeps_its_lock_through_restarts_of_the_sidecar() {
         cluster.start(1).await?;
 
         ensure!(holder.says("working").await? == token);
+        Ok(())
+    });
+}
+
+#[test]
+fn go_example_survives_a_token_rotation_and_leaves_the_queue_when_it_is_stopped() {
+    let Some(peer) = peers::find(peers::EXAMPLES).unwrap() else { return };
+
+    on_processes(Options { members: 1, http: true, ..Options::default() }, async |cluster| {
+        let (client, directory) = (connect(cluster.endpoints(), cluster.tick() * 20).await?, tempfile::tempdir()?);
+        let (admin, file) = (client.admin(), directory.path().join("token"));
+        admin.finish_upgrade().await?;
+        fs::write(&file, admin.issue_token("go").await?)?;
+        let mut command = Command::new(peer.join("go"));
+        command.args(["lock", LOCK, "600"]).env("QUORATE_HTTP", cluster.http_address(1).to_string());
+        command.env("QUORATE_TOKEN_FILE", &file);
+        let mut holder = Program::start("go", command)?;
+        let token = holder.says("working").await?;
+
+        admin.end_tokens("go", None).await?;
+        let rotated = directory.path().join("rotated");
+        fs::write(&rotated, admin.issue_token("go").await?)?;
+        fs::rename(rotated, file)?;
+        holder.is_silent().await;
+        // These steps take longer than the TTL.
+        for _ in 0..60 {
+            ensure!(holder.says("working").await? == token);
+        }
+
+        let waiter = example(&peer, cluster, 1, &["lock", LOCK, "600"])?;
+        queue_has(&client, 2).await?;
+        for (program, left) in [(waiter, 1), (holder, 0)] {
+            program.terminate()?;
+            ensure!(program.succeeds().await.is_err());
+            client.sync(LOCK).await?;
+            ensure!(Mutex::new(&client, LOCK)?.queue().await?.len() == left);
+        }
         Ok(())
     });
 }
