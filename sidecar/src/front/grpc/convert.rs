@@ -301,7 +301,7 @@ fn refused_reply(refused: Refused, too_large: Option<&TooLarge>) -> proto::Refus
         Refusal::BadArguments => (
             Reason::BadArguments,
             "malformed path, TTL out of range, or reserved node; \
-             use an absolute path outside /zookeeper, and a positive TTL only with a TTL mode",
+             use an absolute path outside /zookeeper without emoji, and a positive TTL only with a TTL mode",
         ),
         Refusal::QuotaExceeded => (
             Reason::QuotaExceeded,
