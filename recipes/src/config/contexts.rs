@@ -1,5 +1,6 @@
 //! The nodes that an application's settings are read from, and their precedence.
 
+use super::ConfigError;
 use crate::paths::join;
 
 /// The order in which contexts override each other. Spring uses one of two orders, depending on how the application
@@ -18,7 +19,18 @@ pub enum Precedence {
 }
 
 /// The profile that [`Precedence::ConfigImport`] reads when none is active.
-const NO_PROFILE: &str = "default";
+pub(super) const NO_PROFILE: &str = "default";
+
+/// Checks that a name from a user is one profile, which a comma-separated list of active profiles can contain.
+///
+/// # Errors
+/// Returns an error if the name is empty, is a list or an expression, or has surrounding whitespace.
+pub fn check_profile(name: &str) -> Result<(), ConfigError> {
+    if name.is_empty() || name.trim() != name || name.contains([',', '!', '&', '|', '(', ')']) {
+        return Err(ConfigError::ProfileName { profile: name.to_owned() });
+    }
+    Ok(())
+}
 
 /// How contexts are named; the defaults are Spring Cloud Zookeeper Config's.
 #[derive(Debug, Clone)]

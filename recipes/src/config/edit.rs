@@ -13,7 +13,9 @@ use super::{
     history::{self, Note, Touched},
     key::Key,
     nodes::{Context, KeyIndex},
-    plan::{Action, Step, Values, check, guard, plan},
+    plan::{Action, Step, Values, check, guard, plan, removed_elements},
+    spelling::Spellings,
+    warnings::{EditWarning, Review, warnings},
 };
 
 /// Fits into one request with a safety margin.
@@ -43,6 +45,7 @@ struct ContextEdit {
     profile: Option<String>,
     shared: bool,
     changes: Values,
+    spellings: Spellings,
     expected: Values,
     replace_lists: bool,
     remove_others: bool,
@@ -87,25 +90,31 @@ impl Edit {
         self
     }
 
-    /// Sets a key. If the key is already set, its node is kept, even if its name is spelled differently.
+    /// Sets a key. If the key is already set, its node is kept, even if its name is spelled differently. To
+    /// change the spelling, first [remove](Edit::remove) the old one in the same edit.
+    ///
+    /// The edit fails with [`ConfigError::Collision`] if it gives different values to two spellings of a key, or if the
+    /// stored spelling has another meaning, as `codes.-1` has for `codes.1`.
     pub fn set(mut self, key: impl Into<String>, value: impl ToString) -> Self {
-        let key = key.into();
-        self.own.changes.insert(Key::parse(&key), (key, Some(value.to_string())));
+        let ContextEdit { spellings, changes, replace_lists, .. } = &mut self.own;
+        spellings.insert(changes, key.into(), Some(value.to_string()), *replace_lists);
         self
     }
 
-    /// Removes a key. Does nothing if the key is not set.
+    /// Removes a key or, if it has no value of its own, the list with that name. Does nothing if neither is set.
     pub fn remove(mut self, key: impl Into<String>) -> Self {
-        let key = key.into();
-        self.own.changes.insert(Key::parse(&key), (key, None));
+        let ContextEdit { spellings, changes, replace_lists, .. } = &mut self.own;
+        spellings.insert(changes, key.into(), None, *replace_lists);
         self
     }
 
     /// Sets several keys, like a layer with higher precedence: a list replaces the stored list as a whole, and so do
     /// the lists of later calls.
     pub fn overlay<K: Into<String>, V: ToString>(mut self, settings: impl IntoIterator<Item = (K, V)>) -> Self {
-        let settings = settings.into_iter().map(|(key, value)| (key.into(), Some(value.to_string())));
-        let layer: Values = settings.map(|(key, value): (String, _)| (Key::parse(&key), (key, value))).collect();
+        let mut layer = Values::new();
+        for (key, value) in settings {
+            self.own.spellings.insert(&mut layer, key.into(), Some(value.to_string()), false);
+        }
         let scopes: BTreeSet<_> = layer.keys().map(Key::scope).collect();
         self.own.changes.retain(|key, _| !scopes.contains(&key.scope()));
         self.own.changes.extend(layer);
@@ -113,7 +122,7 @@ impl Edit {
         self
     }
 
-    /// Removes all keys of the context that this edit does not set.
+    /// Removes all keys of the context that this edit does not set, and gives the rest this edit's spelling.
     pub fn remove_others(mut self) -> Self {
         self.own.remove_others = true;
         self
@@ -153,6 +162,24 @@ impl Edit {
         steps(&parts)?;
         self.note.check()?;
         Ok(key_changes(&parts))
+    }
+
+    /// Returns the reasons why changes may not have their intended effect, such as a removed key that is not set, or a
+    /// value that an active profile overrides. They do not prevent a commit.
+    ///
+    /// # Errors
+    /// Returns an error if a profile is not active, or if keys collide.
+    pub fn warnings(&self) -> Result<Vec<EditWarning>, ConfigError> {
+        let resolved = self.resolve(&self.base)?;
+        let reviews =
+            resolved.iter().zip(self.parts()).map(|(Resolved { context, index, changes, renamed, .. }, part)| Review {
+                context,
+                profile: part.profile.as_deref(),
+                index,
+                changes,
+                renamed,
+            });
+        Ok(warnings(&reviews.collect::<Vec<_>>(), &self.base))
     }
 
     /// Makes all changes in one transaction and returns the new revision. By then, this [`Config`] and its live values
@@ -242,7 +269,7 @@ impl Edit {
             let context = nodes.iter().find(|context| context.path == path);
             let context =
                 context.ok_or_else(|| ConfigError::Profile { profile: part.profile.clone().unwrap_or_default() })?;
-            Ok(Resolved::new(context, part))
+            Resolved::new(context, part)
         };
         self.parts().map(resolve).collect()
     }
@@ -294,12 +321,17 @@ struct Resolved<'a> {
     index: KeyIndex<'a>,
     /// Including the removals that follow from the nodes.
     changes: Values,
+    /// The keys whose nodes are replaced to change their spelling.
+    renamed: BTreeSet<Key>,
     expected: &'a Values,
 }
 
 impl<'a> Resolved<'a> {
-    fn new(context: &'a Context, edit: &'a ContextEdit) -> Self {
-        let (index, mut changes) = (context.index(), edit.changes.clone());
+    fn new(context: &'a Context, edit: &'a ContextEdit) -> Result<Self, ConfigError> {
+        let index = context.index();
+        let renamed = edit.spellings.renamed(context, &index, &edit.changes, edit.remove_others)?;
+        let mut changes = removed_elements(context, &index, &edit.changes);
+        changes.extend(edit.changes.clone());
         let scopes: BTreeSet<_> = changes.keys().filter(|_| edit.replace_lists).map(Key::scope).collect();
         let indexed: BTreeSet<_> = changes.keys().filter(|_| edit.replace_lists).filter_map(Key::list).collect();
         for (key, nodes) in &index {
@@ -312,7 +344,7 @@ impl<'a> Resolved<'a> {
                 changes.entry(key.clone()).or_insert((written, None));
             }
         }
-        Self { context, index, changes, expected: &edit.expected }
+        Ok(Self { context, index, changes, renamed, expected: &edit.expected })
     }
 
     fn stored(&self, key: &Key) -> Option<String> {
@@ -333,7 +365,7 @@ fn steps(parts: &[Resolved<'_>]) -> Result<Vec<Step>, ConfigError> {
     let mut steps = Vec::new();
     for part in parts {
         part.expected.values().try_for_each(|(written, _)| check(written))?;
-        steps.extend(plan(part.context, &part.index, &part.changes)?);
+        steps.extend(plan(part.context, &part.index, &part.changes, &part.renamed)?);
     }
     match steps.iter().map(Step::bytes).sum() {
         bytes if bytes > BYTES_MAX => Err(ConfigError::TooLarge { bytes, bytes_max: BYTES_MAX }),
@@ -346,7 +378,12 @@ fn key_changes(parts: &[Resolved<'_>]) -> Vec<KeyChange> {
     for part in parts {
         for (key, (written, after)) in &part.changes {
             let (context, before) = (part.context.path.clone(), part.stored(key));
-            changes.push(KeyChange { context, key: written.clone(), before, after: after.clone() });
+            let mut change = KeyChange { context, key: written.clone(), before, after: after.clone() };
+            if let Some((old, _)) = part.renamed.get(key).and_then(|key| part.context.setting(&part.index[key])) {
+                changes.push(KeyChange { key: old, after: None, ..change.clone() });
+                change.before = None;
+            }
+            changes.push(change);
         }
     }
     changes.retain(|change| change.before != change.after);

@@ -51,6 +51,26 @@ pub enum ConfigError {
         /// The path of the other.
         second: String,
     },
+    /// Two keys differ only in case, hyphens or underscores, so a change of one would replace the other.
+    #[error(
+        "cannot edit setting {key:?}: it is the same setting as {other:?}, because keys ignore case, `-` and `_`; use \
+         one spelling, or put the name of a map entry in brackets, as in `codes[-1]`"
+    )]
+    Collision {
+        /// The key.
+        key: String,
+        /// The other key, which is stored or is in the same edit.
+        other: String,
+    },
+    /// The name is not that of one profile. Returned by [`check_profile`](super::check_profile).
+    #[error(
+        "invalid profile {profile:?}: a context belongs to one profile; use one name, without surrounding spaces or \
+         any of `,!&|()`"
+    )]
+    ProfileName {
+        /// The invalid name.
+        profile: String,
+    },
     /// The profile is not active in this configuration.
     #[error("cannot edit profile {profile:?}: it is not active; add it with `ConfigBuilder::profiles`")]
     Profile {

@@ -98,6 +98,12 @@ impl Key {
     }
 }
 
+/// Whether a key is a condition for the document that contains it, rather than a setting. Before Spring Boot 2.4,
+/// `spring.profiles` had the role of `spring.config.activate.on-profile`.
+pub(super) fn is_activation(key: &Key) -> bool {
+    key.starts_with(&Key::parse("spring.config.activate")) || key.scope() == Key::parse("spring.profiles")
+}
+
 pub(super) fn is_too_deep(written: &str) -> bool {
     written.matches(['.', '[']).count() >= PARTS_MAX
 }

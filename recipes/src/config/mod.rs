@@ -83,11 +83,13 @@ mod reporter;
 mod secrets;
 mod service_links;
 mod snapshot;
+mod spelling;
 mod updater;
 mod values;
+mod warnings;
 
 pub use builder::ConfigBuilder;
-pub use contexts::Precedence;
+pub use contexts::{Precedence, check_profile};
 pub use edit::{Edit, KeyChange};
 pub use env::Env;
 pub use error::{BindError, ConfigError};
@@ -97,5 +99,6 @@ pub use live::{ConfigEvent, Live, LiveBuilder, Validation};
 pub use report::{Rejection, ReplicaReport, ReplicaState, applications, replica_reports, report_changes};
 pub use secrets::{MASK, mask};
 pub use snapshot::{ConfigChange, ConfigSnapshot, Origin, Setting};
+pub use warnings::EditWarning;
 
 pub use crate::mirror::Freshness;

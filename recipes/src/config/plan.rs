@@ -6,10 +6,11 @@ use quorate::TxnOp;
 
 use super::{
     ConfigError,
-    key::{Key, spell},
+    key::{Key, Part, is_too_deep, spell},
     nodes::{Context, KeyIndex},
+    spelling::is_same,
 };
-use crate::paths::{join, parent};
+use crate::paths::{join, parent, validate};
 
 /// The original spelling of each key, and a value or `None` for a key that is not set.
 pub(super) type Values = BTreeMap<Key, (String, Option<String>)>;
@@ -58,45 +59,74 @@ impl Step {
     }
 }
 
-/// The operations that apply `changes` to the nodes of a context.
-pub(super) fn plan(context: &Context, index: &KeyIndex<'_>, changes: &Values) -> Result<Vec<Step>, ConfigError> {
+/// The operations that apply `changes` to the nodes of a context. A key keeps its node, unless it is `renamed`.
+pub(super) fn plan(
+    context: &Context,
+    index: &KeyIndex<'_>,
+    changes: &Values,
+    renamed: &BTreeSet<Key>,
+) -> Result<Vec<Step>, ConfigError> {
     let mut steps = Vec::new();
     for (key, (written, value)) in changes {
-        check(written)?;
-        let at = index.get(key).map_or(&[][..], Vec::as_slice);
+        let nodes = index.get(key).map_or(&[][..], Vec::as_slice);
         let step = |path: &str, action| Step { key: written.clone(), path: path.to_owned(), action };
-        let mut setting = at.iter().filter(|(path, node)| context.has_value(path, node));
-        match value {
-            Some(value) => match (setting.next(), setting.next(), at.first()) {
-                (Some((first, _)), Some((second, _)), _) => {
-                    let (first, second) = (first.to_string(), second.to_string());
-                    return Err(ConfigError::Duplicate { key: written.clone(), first, second });
-                }
-                (Some((path, node)), None, _) if node.data == value.as_bytes() => {
-                    steps.push(step(path, Action::Check { version: node.version }));
-                }
-                (Some((path, node)), None, _) | (None, None, Some((path, node))) => {
-                    if value.is_empty() && context.has_children(path) {
-                        let reason = "a node with children cannot hold an empty value; remove the key instead";
-                        return Err(ConfigError::Key { key: written.clone(), reason });
-                    }
-                    steps.push(step(path, Action::Set { value: value.clone(), version: node.version }));
-                }
-                (None, ..) => steps.push(step(&join(&context.path, written), Action::Create(value.clone()))),
-            },
-            None => {
-                for (path, node) in setting {
-                    if context.has_children(path) {
-                        steps.push(step(path, Action::Set { value: String::new(), version: node.version }));
-                    } else {
-                        steps.push(step(path, Action::Delete { version: node.version }));
-                    }
-                }
+        let is_spelled = |path| context.key_of(path).is_some_and(|stored| is_same(&stored, written));
+        let (kept, removed): (Vec<_>, Vec<_>) = nodes
+            .iter()
+            .copied()
+            .partition(|(path, _)| value.is_some() && (!renamed.contains(key) || is_spelled(path)));
+        for (path, node) in removed.iter().filter(|(path, node)| context.has_value(path, node)) {
+            if context.has_children(path) {
+                steps.push(step(path, Action::Set { value: String::new(), version: node.version }));
+            } else {
+                steps.push(step(path, Action::Delete { version: node.version }));
             }
+        }
+        // An invalid key that another client has created can be removed or left as it is.
+        let Some(value) = value else {
+            if nodes.is_empty() {
+                check(written)?;
+            }
+            continue;
+        };
+        let setting: Vec<_> = kept.iter().filter(|(path, node)| context.has_value(path, node)).collect();
+        if context.setting(&kept).is_some_and(|(_, stored)| stored == *value) {
+            steps.extend(setting.iter().map(|(path, node)| step(path, Action::Check { version: node.version })));
+            continue;
+        }
+        check_writable(written)?;
+        if let [(first, _), (second, _), ..] = setting[..] {
+            let (first, second) = (first.to_string(), second.to_string());
+            return Err(ConfigError::Duplicate { key: written.clone(), first, second });
+        }
+        match setting.first().copied().or(kept.first()) {
+            Some((path, _)) if value.is_empty() && context.has_children(path) => {
+                let reason = "a node with children cannot hold an empty value; remove the key instead";
+                return Err(ConfigError::Key { key: written.clone(), reason });
+            }
+            Some((path, node)) => steps.push(step(path, Action::Set { value: value.clone(), version: node.version })),
+            None => steps.push(step(&join(&context.path, written), Action::Create(value.clone()))),
         }
     }
     steps.extend(emptied_parents(context, &steps));
     Ok(steps)
+}
+
+/// The removals of the elements of each list that `changes` remove as a whole. A key that has a value of its own stands
+/// for that value only.
+pub(super) fn removed_elements(context: &Context, index: &KeyIndex<'_>, changes: &Values) -> Values {
+    let setting = |key: &Key| context.setting(index.get(key)?);
+    let mut removals = Values::new();
+    for (list, _) in changes.iter().filter(|(key, (_, value))| value.is_none() && setting(key).is_none()) {
+        let below = || index.range(list..).map(|(key, _)| key).take_while(|key| key.starts_with(list));
+        let parts: BTreeSet<_> = below().filter_map(|key| key.parts.get(list.parts.len())).collect();
+        // The child nodes `hosts/0` and `hosts/1` are a list, but `codes/0` and `codes/404` are a map.
+        let is_numbered = parts.iter().all(|part| part.index().is_some_and(|index| index < parts.len()));
+        let is_element = |part: &Part| is_numbered || matches!(part, Part::Index(_));
+        let elements = below().filter(|key| key.parts.get(list.parts.len()).is_some_and(is_element));
+        removals.extend(elements.filter_map(|key| Some((key.clone(), (setting(key)?.0, None)))));
+    }
+    removals
 }
 
 /// Deletes empty nodes that lose their last child, because they would otherwise be read as empty settings.
@@ -148,6 +178,23 @@ pub(super) fn check(key: &str) -> Result<(), ConfigError> {
     Ok(())
 }
 
+/// Checks that a key can be the name of a node, and that readers will find it.
+pub(super) fn check_writable(key: &str) -> Result<(), ConfigError> {
+    check(key)?;
+    let reason = if key.trim() != key {
+        "the key starts or ends with whitespace; remove it"
+    } else if is_too_deep(key) {
+        "the key has more than 128 parts; shorten it"
+    } else if key.contains(|c| c > '\u{ffff}') {
+        "a node name cannot contain a character above U+FFFF, such as an emoji; remove it"
+    } else if let Err(quorate::Error::InvalidPath { reason, .. }) = validate(&join("/", key)) {
+        reason
+    } else {
+        return Ok(());
+    };
+    Err(ConfigError::Key { key: key.to_owned(), reason })
+}
+
 #[cfg(test)]
 mod tests {
     use super::{super::snapshot::tests::nodes, *};
@@ -158,7 +205,7 @@ mod tests {
     ) -> Result<Vec<(String, Action)>, ConfigError> {
         let changes = changes.iter().map(|(key, value)| (Key::parse(key), (key.to_string(), value.map(str::to_owned))));
         let context = Context { path: "/config/a".into(), nodes: nodes(entries) };
-        let steps = plan(&context, &context.index(), &changes.collect())?;
+        let steps = plan(&context, &context.index(), &changes.collect(), &BTreeSet::new())?;
         Ok(steps.into_iter().map(|step| (step.path, step.action)).collect())
     }
 
@@ -220,7 +267,7 @@ mod tests {
 
     #[test]
     fn invalid_keys_are_rejected() {
-        for key in ["a/b", "", "a..b", ".a"] {
+        for key in ["a/b", "", "a..b", ".a", "a ", "a\u{1}b", "\u{1f600}"] {
             assert!(matches!(planned(&[], &[(key, Some("1"))]), Err(ConfigError::Key { .. })), "{key:?}");
         }
         let nested = [("/config/a/cache", ""), ("/config/a/cache/size", "1")];

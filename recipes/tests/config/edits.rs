@@ -76,6 +76,37 @@ async fn overlays_of_two_contexts_replace_lists_in_one_transaction() {
 }
 
 #[tokio::test]
+async fn spellings_of_one_key_do_not_replace_each_other_silently() {
+    let ensemble = ensemble(1).await;
+    let client = client(&ensemble).await;
+    put(&client, "/config/orders/codes/-1", "failed").await;
+    let config = orders(&client).await;
+
+    for edit in [
+        config.edit().set("codes.1", "done"),
+        config.edit().remove("codes.1"),
+        config.edit().set("a.Key", 1).set("a.key", 2),
+        config.edit().set("a.Key", 1).remove("a.key"),
+        config.edit().overlay([("a.1-2", 1), ("a.12", 1)]),
+    ] {
+        let result = edit.commit().await;
+        assert!(matches!(result, Err(ConfigError::Collision { .. })), "{result:?}");
+    }
+
+    config
+        .edit()
+        .overlay([("maxSize", 1)])
+        .set("max-size", 2)
+        .remove("codes.-1")
+        .set("codes.1", 3)
+        .commit()
+        .await
+        .unwrap();
+    assert_eq!(config.stored("/config/orders"), pairs(&[("codes.1", "3"), ("max-size", "2")]));
+    assert!(client.exists("/config/orders/codes").await.unwrap().is_none());
+}
+
+#[tokio::test]
 async fn a_viewer_does_not_reveal_its_environment() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;

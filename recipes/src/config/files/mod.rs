@@ -12,6 +12,11 @@
 //! # Ok::<_, files::FileError>(())
 //! ```
 
+#[doc(hidden)]
+pub mod export;
+#[doc(hidden)]
+pub mod import;
+mod map_keys;
 mod profiles;
 #[doc(hidden)]
 pub mod properties;
@@ -28,7 +33,7 @@ use std::{
     sync::Arc,
 };
 
-use super::key::Key;
+use super::key::{Key, is_activation};
 
 /// The maximum size of a file.
 const FILE_BYTES_MAX: usize = 4 << 20;
@@ -37,6 +42,7 @@ const EXPANDED_BYTES_MAX: usize = 16 << 20;
 const SETTINGS_MAX: usize = 100_000;
 /// How deeply values and profile expressions can be nested.
 const DEPTH_MAX: usize = 64;
+const ON_PROFILE: &str = "spring.config.activate.on-profile";
 
 /// The syntax of a settings file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -169,8 +175,16 @@ impl Collector {
 /// # Errors
 /// Returns an error if the file cannot be read, its format is unknown, or [`parse`] fails.
 pub fn read(path: &Path, format: Option<Format>) -> Result<Vec<Document>, FileError> {
+    let format = format_of(path, format)?;
+    parse(path, &read_bytes(path)?, format)
+}
+
+fn format_of(path: &Path, format: Option<Format>) -> Result<Format, FileError> {
     let unknown = "unknown format; use the extension .toml, .yml, .yaml or .properties";
-    let format = format.or_else(|| Format::of(path)).ok_or_else(|| FileError::new(path, None, unknown))?;
+    format.or_else(|| Format::of(path)).ok_or_else(|| FileError::new(path, None, unknown))
+}
+
+fn read_bytes(path: &Path) -> Result<Vec<u8>, FileError> {
     let mut bytes = Vec::new();
     fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)).map_err(
         |error| {
@@ -181,7 +195,7 @@ pub fn read(path: &Path, format: Option<Format>) -> Result<Vec<Document>, FileEr
             FileError { source: Some(Arc::new(error)), ..FileError::new(path, None, message) }
         },
     )?;
-    parse(path, &bytes, format)
+    Ok(bytes)
 }
 
 /// Parses the contents of a file, in UTF-8 or in UTF-16 with a byte-order mark. `path` only names the file. Empty
@@ -190,6 +204,16 @@ pub fn read(path: &Path, format: Option<Format>) -> Result<Vec<Document>, FileEr
 /// # Errors
 /// Returns an error with the line if the contents are invalid or ambiguous, or if they exceed a limit.
 pub fn parse(path: &Path, bytes: &[u8], format: Format) -> Result<Vec<Document>, FileError> {
+    parse_with(path, bytes, format, |settings| document(path, settings))
+}
+
+/// Parses a file, and converts the entries of each document that has any.
+fn parse_with<T>(
+    path: &Path,
+    bytes: &[u8],
+    format: Format,
+    convert: impl Fn(Vec<FileSetting>) -> Result<T, Problem>,
+) -> Result<Vec<T>, FileError> {
     if bytes.len() > FILE_BYTES_MAX {
         return Err(FileError::new(path, None, format!("it is larger than {} MiB; split it", FILE_BYTES_MAX >> 20)));
     }
@@ -201,7 +225,7 @@ pub fn parse(path: &Path, bytes: &[u8], format: Format) -> Result<Vec<Document>,
             Format::Properties => properties::collect(&decode(bytes, true)?, &mut collector)?,
         }
         let documents = collector.documents.into_iter().filter(|settings| !settings.is_empty());
-        documents.map(|settings| document(path, settings)).collect::<Result<_, _>>()
+        documents.map(convert).collect::<Result<_, _>>()
     };
     documents().map_err(|Problem { line, message }| FileError::new(path, Some(line), message))
 }
@@ -222,8 +246,7 @@ fn decode(bytes: &[u8], allow_latin1: bool) -> Result<String, Problem> {
 
 /// Separates the activation from the settings. Of a repeated key, the last value is kept.
 fn document(path: &Path, all: Vec<FileSetting>) -> Result<Document, Problem> {
-    let [activate, on_profile, legacy] =
-        ["spring.config.activate", "spring.config.activate.on-profile", "spring.profiles"].map(Key::parse);
+    let on_profile = Key::parse(ON_PROFILE);
     let last: BTreeMap<_, _> = all.iter().enumerate().map(|(at, setting)| (setting.key.clone(), at)).collect();
     let mut document = Document { path: path.to_owned(), on_profile: Vec::new(), settings: Vec::new() };
     for (_, setting) in all.into_iter().enumerate().filter(|(at, setting)| last[&setting.key] == *at) {
@@ -238,7 +261,7 @@ fn document(path: &Path, all: Vec<FileSetting>) -> Result<Document, Problem> {
                 }
                 document.on_profile.push(FileSetting { key: setting.key.clone(), value: expression.to_owned(), line });
             }
-        } else if scope == legacy || scope.starts_with(&activate) {
+        } else if is_activation(&scope) {
             let next = "use spring.config.activate.on-profile instead";
             return problem(line, format!("{:?} is not supported; {next}", setting.key));
         } else {

@@ -16,6 +16,12 @@ pub(super) fn matches(expression: &str, active: &[String]) -> Option<bool> {
     sequence(&mut tokens, active, 0).filter(|_| tokens.next().is_none())
 }
 
+/// The profiles of a valid expression that any one of them satisfies, such as `a` or `a | b`.
+pub(super) fn alternatives(expression: &str) -> Option<impl Iterator<Item = &str>> {
+    let names = expression.split(OPERATORS).map(str::trim).filter(|name| !name.is_empty());
+    (!expression.contains(['!', '&'])).then_some(names)
+}
+
 /// Operands joined by one kind of operator. As in Spring, mixing `&` and `|` requires parentheses.
 fn sequence<'a>(tokens: &mut Peekable<impl Iterator<Item = &'a str>>, active: &[String], depth: usize) -> Option<bool> {
     let mut value = operand(tokens, active, depth)?;

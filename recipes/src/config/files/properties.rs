@@ -124,7 +124,7 @@ fn property(line: usize, text: &str) -> Result<Property, BadEscape> {
 }
 
 /// Java also trims control characters, such as the end-of-file mark that some editors append.
-fn trimmed(text: &str) -> &str {
+pub(super) fn trimmed(text: &str) -> &str {
     text.trim_matches(|c: char| c <= ' ' || c.is_whitespace())
 }
 

@@ -74,7 +74,8 @@ async fn rolling_back_any_series_of_edits_restores_the_exact_nodes() {
                         states.push((committed.revision, after));
                     }
                 }
-                Ok(_) | Err(ConfigError::Duplicate { .. } | ConfigError::Key { .. }) => {}
+                Ok(_)
+                | Err(ConfigError::Duplicate { .. } | ConfigError::Key { .. } | ConfigError::Collision { .. }) => {}
                 Err(error) => panic!("seed {seed}: {error}"),
             }
         }

@@ -1,5 +1,7 @@
 //! `quorate config`, as processes against a real ensemble with running replicas.
 
+mod effects;
+
 use std::{fs, time::Duration};
 
 use quorate::Client;

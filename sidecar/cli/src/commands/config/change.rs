@@ -2,13 +2,16 @@
 
 use clap::Args;
 use quorate::Client;
-use quorate_recipes::config::Edit;
+use quorate_recipes::config::{Edit, check_profile};
 
 use super::{
     commit::{Change, Wait},
     target::Target,
 };
-use crate::exit::{Exit, Failure};
+use crate::{
+    exit::{Exit, Failure},
+    output,
+};
 
 /// Set one or more settings in one transaction
 #[derive(Args, Debug)]
@@ -37,7 +40,7 @@ pub(crate) struct Unset {
     /// The application; `application` has the settings that all share
     application: String,
 
-    /// The keys to remove
+    /// The keys to remove; the name of a list removes all of its elements
     #[arg(required = true, value_name = "KEY")]
     keys: Vec<String>,
 
@@ -92,16 +95,24 @@ impl Wait {
     ) -> Result<(), Failure> {
         let command =
             async |client: &Client| {
-                let config = target.within(target.viewer(client, application, profile)).await?;
+                let config = target.editor(client, application, &[profile.cloned()].into()).await?;
+                let context = target.context(application, profile.map(String::as_str));
+                // A context with an invalid profile can still be emptied.
+                if values.iter().any(|(_, value)| value.is_some()) || config.stored(&context).is_empty() {
+                    profile.map(|profile| check_profile(profile)).transpose()?;
+                }
                 let edit = values.iter().fold(profile.into_iter().fold(config.edit(), Edit::profile), |edit, value| {
                     match *value {
                         (key, Some(value)) => edit.set(key, value),
                         (key, None) => edit.remove(key),
                     }
                 });
-                let contexts = vec![target.context(application, profile.map(String::as_str))];
+                edit.preview()?;
+                for warning in edit.warnings()? {
+                    output::message(output::plain(format!("warning: {warning}")));
+                }
                 let keys = values.iter().map(|(key, _)| key.to_string()).collect();
-                self.commit(target, client, application, Change { edit, contexts, keys }).await
+                self.commit(target, client, application, Change { edit, contexts: vec![context], keys }).await
             };
         target.ensemble.with_client(command).await
     }

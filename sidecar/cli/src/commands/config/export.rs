@@ -2,7 +2,7 @@
 
 use clap::Args;
 use quorate::Client;
-use quorate_recipes::config::applications;
+use quorate_recipes::config::files;
 use serde_json::json;
 
 use super::target::Target;
@@ -12,6 +12,8 @@ use crate::{
 };
 
 /// Print the stored settings of an application and its profiles, as a properties file that `import` and Spring read
+///
+/// The file names the profile of each setting, so that `import` returns it to the same context.
 #[derive(Args, Debug)]
 pub(crate) struct Export {
     /// The application; `application` has the settings that all share
@@ -52,21 +54,22 @@ impl Export {
             };
             return Ok(output::json(&contexts.into_iter().map(context).collect::<Vec<_>>())?);
         }
-        let document = |(profile, settings): Stored| {
-            let activation = profile.filter(|_| self.profile.is_none());
-            let activation = activation.map(|profile| ("spring.config.activate.on-profile".to_owned(), profile));
-            let line = |(key, value): (String, String)| format!("{}={}", escaped(&key, true), escaped(&value, false));
-            activation.into_iter().chain(settings).map(line).collect::<Vec<_>>().join("\n")
-        };
-        Ok(output::line(&contexts.into_iter().map(document).collect::<Vec<_>>().join("\n#---\n"))?)
+        let mut file = files::export::Export::default();
+        for (profile, settings) in &contexts {
+            file.add(&self.target.context(&self.application, profile.as_deref()), profile.as_deref(), settings);
+        }
+        for omitted in &file.omitted {
+            let warning = format!("warning: a properties file cannot express {omitted}; `-o json` includes it");
+            output::message(output::plain(warning));
+        }
+        Ok(output::line(&file.text())?)
     }
 
     async fn read(&self, client: &Client) -> Result<Vec<Stored>, Failure> {
         let Self { target, application, .. } = self;
         let mut profiles = vec![self.profile.clone()];
         if self.profile.is_none() {
-            let all = target.within(applications(client, &target.root)).await?;
-            profiles.extend(all.into_iter().filter(|(name, _)| name == application).flat_map(|(_, all)| all).map(Some));
+            profiles.extend(target.profiles(client, application).await?.into_iter().map(Some));
         }
         let config = target.read(client, target.viewer(client, application, profiles.iter().flatten())).await?;
         let stored = |profile: Option<String>| {
@@ -75,19 +78,4 @@ impl Export {
         };
         Ok(profiles.into_iter().filter_map(stored).collect())
     }
-}
-
-/// Escapes a key or a value. The result is printable ASCII, because Spring reads properties files as Latin-1.
-fn escaped(text: &str, is_key: bool) -> String {
-    let mut escaped = String::new();
-    for (at, c) in text.char_indices() {
-        match c {
-            '\n' => escaped.push_str("\\n"),
-            '\\' => escaped.push_str("\\\\"),
-            ' ' | '=' | ':' | '#' | '!' if is_key || at == 0 => escaped.extend(['\\', c]),
-            ' '..='~' => escaped.push(c),
-            _ => escaped.extend(c.encode_utf16(&mut [0; 2]).iter().map(|unit| format!("\\u{unit:04x}"))),
-        }
-    }
-    escaped
 }

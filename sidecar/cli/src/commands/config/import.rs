@@ -1,18 +1,22 @@
 //! `quorate config diff` and `import`: compares a settings file with the ensemble, and applies it.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use quorate::Client;
 use quorate_recipes::config::{
-    ConfigError, Edit,
-    files::{self, Document},
+    ConfigError, KeyChange, check_profile,
+    files::{
+        self,
+        import::{Import as File, Plan},
+    },
 };
 use serde_json::json;
 
 use super::{
     commit::{Change, Wait},
     differences::differences,
+    file_name::FileName,
     target::Target,
 };
 use crate::{
@@ -53,6 +57,10 @@ pub(super) struct Source {
     #[arg(long)]
     profile: Option<String>,
 
+    /// The file is not for a profile, whatever its name suggests
+    #[arg(long, conflicts_with = "profile")]
+    no_profile: bool,
+
     /// The syntax of the file [default: by its extension]
     #[arg(long, value_enum)]
     format: Option<Syntax>,
@@ -60,6 +68,10 @@ pub(super) struct Source {
     /// Also remove the keys that the file lacks, from the contexts that it has settings for
     #[arg(long)]
     prune: bool,
+
+    /// Skip the entries that cannot be stored instead of failing; --prune does not remove their keys
+    #[arg(long)]
+    skip_unsupported: bool,
 
     #[command(flatten)]
     pub(super) target: Target,
@@ -72,13 +84,10 @@ enum Syntax {
     Toml,
 }
 
-/// The documents for each profile, or for no profile.
-type ByProfile = BTreeMap<Option<String>, Vec<Document>>;
-
 impl Diff {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let (documents, ensemble) = (self.source.read()?, &self.source.target.ensemble);
-        let preview = async |client: &Client| Ok(self.source.change(client, documents).await?.edit.preview()?);
+        let (file, ensemble) = (self.source.read()?, &self.source.target.ensemble);
+        let preview = async |client: &Client| Ok(self.source.change(client, &file).await?.edit.preview()?);
         let changes = ensemble.with_client(preview).await?;
         Ok(output::print(ensemble.output, json!({ "changes": changes }), |_| differences(&changes))?)
     }
@@ -86,75 +95,99 @@ impl Diff {
 
 impl Import {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let (documents, Source { target, application, .. }) = (self.source.read()?, &self.source);
+        let (file, Source { target, application, .. }) = (self.source.read()?, &self.source);
         let command = async |client: &Client| {
-            self.wait.commit(target, client, application, self.source.change(client, documents).await?).await
+            self.wait.commit(target, client, application, self.source.change(client, &file).await?).await
         };
         target.ensemble.with_client(command).await
     }
 }
 
 impl Source {
-    fn read(&self) -> Result<ByProfile, Failure> {
+    fn read(&self) -> Result<File, Failure> {
         let format = self.format.map(|syntax| match syntax {
             Syntax::Yaml => files::Format::Yaml,
             Syntax::Properties => files::Format::Properties,
             Syntax::Toml => files::Format::Toml,
         });
-        let stem = self.file.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
-        let in_name = stem.strip_prefix("application-").or_else(|| stem.strip_prefix("bootstrap-"));
-        let profile = self.profile.as_deref().or(in_name);
-        let invalid = |problem: String| {
-            Failure::new(Exit::Usage, output::plain(format!("cannot load the file {}{problem}", self.file.display())))
-        };
-
-        let mut documents = ByProfile::new();
-        for document in files::read(&self.file, format).map_err(ConfigError::File)? {
-            if let Some(setting) = document.settings.iter().find(|setting| setting.key.contains('/')) {
-                return Err(invalid(format!(":{}: the key {:?} contains a slash", setting.line, setting.key))
-                    .next("a node name cannot contain a slash; keep this setting in the application's own file"));
-            }
-            if document.on_profile.is_empty() {
-                documents.entry(profile.map(str::to_owned)).or_default().push(document.clone());
-            }
-            for condition in &document.on_profile {
-                let name = &condition.value;
-                if name.contains(['!', '&', '|', '(', '/']) {
-                    return Err(invalid(format!(":{}: unsupported profile condition {name:?}", condition.line))
-                        .next("use a plain profile name, without `!`, `&`, `|`, `(` or `/`"));
-                }
-                if let Some(profile) = profile.filter(|profile| *profile != name.as_str()) {
-                    let problem = format!(
-                        ":{}: the profile condition {name:?} differs from the file's profile {profile:?}",
-                        condition.line
-                    );
-                    return Err(invalid(problem).next("use the same profile as in --profile or the file name"));
-                }
-                documents.entry(Some(name.clone())).or_default().push(document.clone());
+        let mut file = File::read(&self.file, format).map_err(ConfigError::File)?;
+        if file.is_empty() {
+            return Err(self
+                .invalid("it has no settings")
+                .next("check the file; `quorate config unset` removes settings"));
+        }
+        let in_name = FileName::new(&self.file, &self.application).profile().filter(|_| !file.is_export());
+        if self.no_profile {
+            file.assign(&None);
+        } else if let Some(profile) = self.profile.as_deref().or(in_name) {
+            check_profile(profile)?;
+            file.assign(&Some(profile.to_owned()));
+            if file.is_empty() {
+                return Err(self
+                    .invalid(&format!("the export has no settings for the profile {profile:?}"))
+                    .next("omit --profile to import all of its contexts"));
             }
         }
-        if documents.is_empty() {
-            return Err(
-                invalid(": it has no settings".into()).next("check the file; `quorate config unset` removes settings")
-            );
-        }
-        Ok(documents)
+        Ok(file)
     }
 
-    async fn change(&self, client: &Client, documents: ByProfile) -> Result<Change, Failure> {
-        let Self { target, application, .. } = self;
-        let config = target.within(target.viewer(client, application, documents.keys().flatten())).await?;
-        let edits = documents.iter().map(|(profile, documents)| {
-            let edit = documents.iter().fold(profile.iter().fold(config.edit(), Edit::profile), |edit, document| {
-                edit.overlay(document.settings.iter().map(|setting| (&setting.key, &setting.value)))
-            });
-            if self.prune { edit.remove_others() } else { edit }
-        });
-        let settings = documents.values().flatten().flat_map(|document| &document.settings);
-        Ok(Change {
-            edit: edits.reduce(Edit::and).expect("a file without settings was rejected"),
-            contexts: documents.keys().map(|profile| target.context(application, profile.as_deref())).collect(),
-            keys: settings.map(|setting| setting.key.clone()).collect(),
-        })
+    /// Plans the import, and prints its warnings.
+    async fn change(&self, client: &Client, file: &File) -> Result<Change, Failure> {
+        let (Self { target, application, .. }, profiles) = (self, file.profiles());
+        let config = target.editor(client, application, &profiles).await?;
+        let Plan { edit, keys, unsupported, mut warnings } = file.plan(&config, self.prune)?;
+        warnings.extend(self.check_name(client, file, &edit.preview()?).await?);
+        let path = self.file.display();
+        let entries = unsupported.iter().map(|(line, entry)| output::plain(format!("{path}:{line}: {entry}")));
+        if !unsupported.is_empty() && (!self.skip_unsupported || profiles.is_empty()) {
+            let next = match profiles.is_empty() {
+                true => "keep these settings in the application's own file",
+                false => {
+                    "correct them, or keep them in the application's own file and pass --skip-unsupported to import the rest"
+                }
+            };
+            let failure = self.invalid("these entries cannot be stored").line();
+            let message = entries.fold(format!("{failure}:"), |message, entry| format!("{message}\n  - {entry}"));
+            return Err(Failure::new(Exit::Usage, message).next(next));
+        }
+        warnings.extend(entries.map(|entry| format!("skipping {entry}")));
+        warnings.extend(edit.warnings()?.iter().map(ToString::to_string));
+        for warning in warnings {
+            output::message(output::plain(format!("warning: {warning}")));
+        }
+        let contexts = profiles.iter().map(|profile| target.context(application, profile.as_deref())).collect();
+        Ok(Change { edit, contexts, keys })
+    }
+
+    /// Refuses to change one context with a file whose name suggests another, unless a flag has settled the question.
+    /// Returns a warning instead if that context does not change.
+    async fn check_name(&self, client: &Client, file: &File, changes: &[KeyChange]) -> Result<Option<String>, Failure> {
+        let (Self { target, application, .. }, profiles) = (self, file.profiles());
+        // Only documents without a condition are in doubt, or an export of one context, which may have been copied.
+        let is_in_doubt = |own: &&Option<String>| if file.is_export() { profiles.len() == 1 } else { own.is_none() };
+        let own = profiles.first().filter(is_in_doubt).filter(|_| self.profile.is_none() && !self.no_profile);
+        let Some(own) = own.map(Option::as_deref) else { return Ok(None) };
+        let existing = match target.profiles(client, application).await {
+            Err(failure) if failure.is(Exit::NotPermitted) => Vec::new(),
+            existing => existing?,
+        };
+        let name = FileName::new(&self.file, application);
+        let is_own = own.is_some_and(|own| name.known_profile(&[own.to_owned()]) == Some(own));
+        let suffix = name.suffix().filter(|_| !file.is_export());
+        let suggested = name.profile().or(suffix).or_else(|| name.known_profile(&existing)).filter(|_| !is_own);
+        let Some(suggested) = suggested else { return Ok(None) };
+        let context = target.context(application, own);
+        let problem = format!("its name suggests the profile {suggested:?}, but its settings are for {context}");
+        let flag = own.map_or("--no-profile".to_owned(), |own| format!("--profile {own}"));
+        let next =
+            output::plain(format!("pass `--profile {suggested}` to store them there, or `{flag}` for {context}"));
+        match changes.iter().any(|change| change.context == context) {
+            true => Err(self.invalid(&problem).next(next)),
+            false => Ok(Some(format!("{}: {problem}; {next}", self.file.display()))),
+        }
+    }
+
+    fn invalid(&self, problem: &str) -> Failure {
+        Failure::new(Exit::Usage, output::plain(format!("cannot load the file {}: {problem}", self.file.display())))
     }
 }

@@ -4,6 +4,7 @@ mod change;
 mod commit;
 mod differences;
 mod export;
+mod file_name;
 mod import;
 mod replicas;
 mod show;

@@ -1,11 +1,11 @@
 //! The options that all `config` commands share, and the mapping of settings errors to exit codes.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use clap::Args;
 use quorate::{Client, Error};
 use quorate_gateway::inspect::{Area, omission};
-use quorate_recipes::config::{Config, ConfigBuilder, ConfigError};
+use quorate_recipes::config::{Config, ConfigBuilder, ConfigError, applications};
 
 use crate::{
     commands::inspect::warn_if_partial,
@@ -49,6 +49,34 @@ impl Target {
         Ok(config)
     }
 
+    /// The profiles of an application that have a context which the caller may read.
+    pub(super) async fn profiles(&self, client: &Client, application: &str) -> Result<Vec<String>, Failure> {
+        let all = self.within(applications(client, &self.root)).await?;
+        Ok(all.into_iter().filter(|(name, _)| name == application).flat_map(|(_, profiles)| profiles).collect())
+    }
+
+    /// Reads the contexts to edit. With the context that has no profile, it also reads those of all profiles if it may,
+    /// so that the edit can warn about the values that they override.
+    pub(super) async fn editor(
+        &self,
+        client: &Client,
+        application: &str,
+        edited: &BTreeSet<Option<String>>,
+    ) -> Result<Config, Failure> {
+        if edited.contains(&None) {
+            let with_all = async {
+                let existing = self.profiles(client, application).await?;
+                let profiles: BTreeSet<_> = existing.iter().chain(edited.iter().flatten()).collect();
+                self.within(self.viewer(client, application, profiles)).await
+            };
+            match with_all.await {
+                Err(failure) if failure.is(Exit::NotPermitted) => {}
+                result => return result,
+            }
+        }
+        self.within(self.viewer(client, application, edited.iter().flatten())).await
+    }
+
     /// Applies --timeout to an operation on the settings.
     pub(super) async fn within<T>(
         &self,
@@ -73,7 +101,11 @@ impl From<ConfigError> for Failure {
                     error => Self::from_client(error),
                 };
             }
-            ConfigError::Key { .. } | ConfigError::TooLarge { .. } | ConfigError::File(_) => Exit::Usage,
+            ConfigError::Key { .. }
+            | ConfigError::Collision { .. }
+            | ConfigError::ProfileName { .. }
+            | ConfigError::TooLarge { .. }
+            | ConfigError::File(_) => Exit::Usage,
             _ => Exit::Refused,
         };
         Self::new(exit, output::plain(error.to_string()))
