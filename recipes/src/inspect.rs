@@ -26,7 +26,10 @@
 use std::collections::BTreeMap;
 
 use futures_util::{Stream, StreamExt as _, future::try_join, stream};
-use quorate::{Client, EphemeralNode, internal::queue};
+use quorate::{
+    Client, EphemeralNode,
+    internal::{Action, audited, queue},
+};
 
 use crate::{
     FencingToken, Participant, Result,
@@ -266,6 +269,6 @@ pub async fn evict(client: &Client, path: &str, token: FencingToken) -> Result<O
     let entries = read(client, path).await?.map(|queue| queue.entries).unwrap_or_default();
     let Some(entry) = entries.into_iter().find(|entry| entry.participant.token == token) else { return Ok(None) };
     let queue = WaitQueue::new(client, paths::parent(&entry.participant.path), Label::LOCK, "lock")?;
-    queue.evict(&entry.participant).await?;
+    audited(Action::EvictLock, &format!("{path} {token}"), queue.evict(&entry.participant)).await?;
     Ok(Some(entry))
 }

@@ -54,6 +54,7 @@
 #![deny(missing_docs)]
 #![warn(unnameable_types)]
 
+mod action;
 mod admin;
 mod builder;
 mod client;
@@ -121,10 +122,11 @@ pub use crate::{
 pub mod internal {
     pub use quorate_proto::{
         queue,
-        v1::{Turn, turn::State as TurnState},
+        v1::{Turn, action::Kind as Action, turn::State as TurnState},
     };
 
     pub use crate::{
+        action::audited,
         connection::saved::SavedSession,
         duration::parse as parse_duration,
         environment::set_up as from_variables,

@@ -353,6 +353,9 @@ pub struct Request {
     /// The caller's W3C `traceparent`, if its trace is sampled.
     #[prost(string, tag = "4")]
     pub traceparent: ::prost::alloc::string::String,
+    /// The operator action that this write performs, for the audit log. Servers before 0.4.0 ignore it.
+    #[prost(message, optional, tag = "5")]
+    pub action: ::core::option::Option<Action>,
     #[prost(
         oneof = "request::Op",
         tags = "10, 11, 12, 13, 14, 20, 21, 22, 23, 24, 30, 31, 32, 40, 41, 42"
@@ -399,6 +402,70 @@ pub mod request {
         /// Closes the session and deletes its ephemeral nodes. The server closes the stream after the reply.
         #[prost(message, tag = "42")]
         Close(super::CloseRequest),
+    }
+}
+/// Names the purpose of a write. It does not affect the write, and is not replicated.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Action {
+    /// A server ignores an action of a kind that it does not know.
+    #[prost(enumeration = "action::Kind", tag = "1")]
+    pub kind: i32,
+    /// What the action affects. It must not contain node data. The server keeps the first 2,048 characters.
+    #[prost(string, tag = "2")]
+    pub about: ::prost::alloc::string::String,
+}
+/// Nested message and enum types in `Action`.
+pub mod action {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Kind {
+        Unspecified = 0,
+        EditSettings = 1,
+        SetInstanceStatus = 2,
+        EvictLock = 3,
+        RunJob = 4,
+        PauseJob = 5,
+        ResumeJob = 6,
+    }
+    impl Kind {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "KIND_UNSPECIFIED",
+                Self::EditSettings => "KIND_EDIT_SETTINGS",
+                Self::SetInstanceStatus => "KIND_SET_INSTANCE_STATUS",
+                Self::EvictLock => "KIND_EVICT_LOCK",
+                Self::RunJob => "KIND_RUN_JOB",
+                Self::PauseJob => "KIND_PAUSE_JOB",
+                Self::ResumeJob => "KIND_RESUME_JOB",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "KIND_UNSPECIFIED" => Some(Self::Unspecified),
+                "KIND_EDIT_SETTINGS" => Some(Self::EditSettings),
+                "KIND_SET_INSTANCE_STATUS" => Some(Self::SetInstanceStatus),
+                "KIND_EVICT_LOCK" => Some(Self::EvictLock),
+                "KIND_RUN_JOB" => Some(Self::RunJob),
+                "KIND_PAUSE_JOB" => Some(Self::PauseJob),
+                "KIND_RESUME_JOB" => Some(Self::ResumeJob),
+                _ => None,
+            }
+        }
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -3,7 +3,10 @@
 use std::{pin::pin, time::Duration};
 
 use futures_util::StreamExt;
-use quorate::{Client, DataEvent, Node, Release, TxnOp};
+use quorate::{
+    Client, DataEvent, Node, Release, TxnOp,
+    internal::{Action, audited},
+};
 use uuid::Uuid;
 
 use super::{
@@ -125,7 +128,7 @@ impl JobControl {
         let request = paths::join(&self.queue.child(REQUESTS), &Uuid::new_v4().to_string());
         let _cleanup = client.janitor().reserve().await?.on_drop(Release::node(&request));
         // Not retried in a new session, because the first request may have run.
-        client.create(&request).ephemeral().parents().await?;
+        audited(Action::RunJob, path, client.create(&request).ephemeral().parents()).await?;
         tokio::select! {
             biased;
             claimed = self.until(&request, |node| node.is_none_or(|node| node.stat.version != UNCLAIMED)) => claimed?,
@@ -171,7 +174,8 @@ impl JobControl {
         if !self.exists().await? {
             return Err(self.not_found());
         }
-        match self.queue.client().create(&self.queue.child(PAUSED)).await {
+        match audited(Action::PauseJob, self.queue.path(), self.queue.client().create(&self.queue.child(PAUSED))).await
+        {
             Ok(_) => Ok(true),
             Err(quorate::Error::NodeExists { .. }) => Ok(false),
             Err(error) => Err(error.into()),
@@ -194,7 +198,8 @@ impl JobControl {
         if Pause::read(&self.queue).await?.resumed.is_some() {
             txn = txn.op(TxnOp::delete(self.queue.child(RESUMED)));
         }
-        match txn.op(TxnOp::create(self.queue.child(RESUMED), "")).commit().await {
+        let txn = txn.op(TxnOp::create(self.queue.child(RESUMED), ""));
+        match audited(Action::ResumeJob, self.queue.path(), txn.commit()).await {
             Ok(_) => Ok(true),
             Err(quorate::Error::Txn { index, source }) => match *source {
                 quorate::Error::NoNode { .. } if index == 0 => Ok(false),

@@ -14,7 +14,7 @@ use super::{
     core::Core,
     outbox::{Entry, Shut, Waiter},
 };
-use crate::{error::Result, runtime::wake_batcher::CallWaker, trace};
+use crate::{action, error::Result, runtime::wake_batcher::CallWaker, trace};
 
 /// A request and its raw reply.
 pub(crate) struct ReplyFuture {
@@ -42,6 +42,7 @@ impl ReplyFuture {
     fn send(&mut self, op: Op, cx: &Context<'_>) -> Result<Stage> {
         let (reply, result) = oneshot::channel();
         let mut entry = Entry::new(op, Waiter::Caller(reply));
+        entry.request.action = action::label(entry.op());
         if let Some(traceparent) = trace::current() {
             entry.request.traceparent = traceparent;
         }

@@ -229,6 +229,7 @@ impl Member {
                 slot: SlotId(first.0 + at),
                 permit: Some(Box::new(self.writes.clone().try_acquire_owned().unwrap())),
                 rejection: None,
+                action: None,
             })
             .collect();
         (commands, completions.into_iter())

@@ -37,7 +37,10 @@ pub(crate) use watches::{WatchKind, WatchLimits};
 
 use crate::{
     config::{MemoryBudget, limits},
-    telemetry::{audit::Audit, metrics::SessionMetrics},
+    telemetry::{
+        audit::{Action, Audit},
+        metrics::SessionMetrics,
+    },
 };
 use attached::Attached;
 use permissions::Previous;
@@ -95,6 +98,7 @@ pub(crate) enum Completion {
         permit: Option<Box<dyn std::fmt::Debug + Send + Sync>>,
         /// The response to send if the write was replaced with a placeholder, which fails with `InvalidAcl`.
         rejection: Option<Declined>,
+        action: Option<Box<Action>>,
     },
     /// A task that awaits the outcome. If the sender is dropped, the outcome is unknown.
     Ticket(oneshot::Sender<Settled>),
@@ -268,14 +272,11 @@ impl Replica {
                         let ungranted = ungranted(&tree, identities, &command.op, &outcome);
                         let rejection = completion.as_ref().and_then(|completion| completion.rejection(&outcome));
                         let full = rejection.map(|_| Refused::from(Refusal::LimitExceeded));
-                        audit.wrote(
-                            identities,
-                            *session,
-                            &command.op,
-                            full.as_ref().or(outcome.as_ref().err()),
-                            ungranted.as_ref(),
-                            zxid,
-                        );
+                        let refused = full.as_ref().or(outcome.as_ref().err());
+                        audit.wrote(identities, *session, &command.op, refused, ungranted.as_ref(), zxid);
+                        if let Some(Completion::Write { action: Some(action), .. }) = &completion {
+                            audit.acted(&command.author, action, &command.op, refused, zxid);
+                        }
                     }
                     attached.fire(&changes, &tree, &mut to_wake, &self.metrics);
                     if matches!(command.op, Op::SetAccess { .. } | Op::SetAcl(_)) && outcome.is_ok() {

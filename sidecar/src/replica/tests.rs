@@ -103,7 +103,13 @@ impl Member {
         let permit = self.permits.clone().try_acquire_owned().unwrap();
         (
             self.command(ME, author, op),
-            Completion::Write { queue: queue.clone(), slot, permit: Some(Box::new(permit)), rejection: None },
+            Completion::Write {
+                queue: queue.clone(),
+                slot,
+                permit: Some(Box::new(permit)),
+                rejection: None,
+                action: None,
+            },
         )
     }
 

@@ -259,6 +259,7 @@ impl Attachment {
 
                             op,
                             traceparent: Some(request.traceparent).filter(|trace| !trace.is_empty()),
+                            action: request.action,
                         });
                         SubmitKind::Write
                     }

@@ -3,7 +3,10 @@
 use bytes::Bytes;
 use quorate_tree::{Op, WriteNumber};
 
-use crate::replica::{Read, RequestResult};
+use crate::{
+    replica::{Read, RequestResult},
+    telemetry::audit::Action,
+};
 
 /// One request of an attached session.
 #[derive(Debug)]
@@ -14,6 +17,8 @@ pub(crate) struct Request {
     pub(crate) write: Option<WriteNumber>,
     /// The W3C trace context, or empty if the caller's trace is not sampled.
     pub(crate) traceparent: String,
+    /// The operator action that a write performs, if the client has named one.
+    pub(crate) action: Option<Box<Action>>,
     pub(crate) kind: RequestKind,
 }
 

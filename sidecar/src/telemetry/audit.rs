@@ -16,7 +16,7 @@ use std::{
 
 use parking_lot::Mutex;
 pub(crate) use quorate_tree::caller_name as name_of;
-use quorate_tree::{Identity, MemberId, MultiOp, Op, Refusal, Refused, SessionId, Zxid};
+use quorate_tree::{Author, Identity, MemberId, MultiOp, Op, Refusal, Refused, SessionId, Zxid};
 use serde::Serialize;
 
 use super::metrics::AuditMetrics;
@@ -77,6 +77,19 @@ pub(crate) struct Entry {
     result: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     zxid: Option<u64>,
+}
+
+/// The operator action that a write performs, according to the client that sent it.
+#[derive(Debug)]
+pub(crate) struct Action {
+    op: &'static str,
+    about: String,
+}
+
+impl Action {
+    pub(crate) fn new(op: &'static str, about: &str) -> Self {
+        Self { op, about: about.chars().take(ABOUT_CHARS_MAX).collect() }
+    }
 }
 
 /// An administrative operation in progress. It is logged on drop, with the result `unknown` if it was cancelled.
@@ -237,6 +250,29 @@ impl Audit {
             }
             _ => {}
         }
+    }
+
+    /// Records the operator action of a committed write. The entry has the path that the write has changed first,
+    /// because the description of the action is not verified.
+    pub(crate) fn acted(&self, author: &Author, action: &Action, op: &Op, refused: Option<&Refused>, zxid: Zxid) {
+        let result = match refused.map(|refused| refused.reason) {
+            None => "done",
+            // The client has lost a race, and either retries or finds that there is nothing left to do.
+            Some(Refusal::NoNode | Refusal::NodeExists | Refusal::BadVersion | Refusal::NotEmpty) => return,
+            Some(_) => "failed",
+        };
+        let path = match op {
+            Op::Create(create) => Some(create.path.as_str()),
+            Op::SetData(set) => Some(set.path.as_str()),
+            Op::Delete(delete) => Some(delete.path.as_str()),
+            Op::Multi(parts) => parts.iter().find(|part| !matches!(part, MultiOp::Check(_))).map(path_of),
+            _ => None,
+        };
+        self.write(Level::Access, || Entry {
+            about: Some(action.about.clone()),
+            zxid: Some(zxid.0),
+            ..Entry::new(&author.identities, Some(author.session), action.op, path, result)
+        });
     }
 
     /// Records a read. `by_rules` is true if the access policy does not grant it.

@@ -2,7 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use quorate::{Client, Error};
+use quorate::{
+    Client, Error,
+    internal::{Action, audited},
+};
 
 use super::{
     HealthStatus, OnConflict, Registration, Timeouts,
@@ -158,6 +161,7 @@ impl Registry {
         let (path, override_path) = (self.path(service, id), self.override_path(service, id));
         self.client.sync(&path).await?;
         let is_overridden = self.client.exists(&override_path).await.is_ok_and(|stat| stat.is_some());
+        let (about, mut is_audited) = (format!("{service}/{id} {}", status.as_str()), false);
         let instance = loop {
             let Some(node) = self.client.get(&path).opt().await? else { break None };
             let Ok(before) = json::read(service, id, &node.data) else { break None };
@@ -165,15 +169,20 @@ impl Registry {
             if after == before {
                 break Some(after);
             }
-            match self.client.set(&path, json::write(&after)).version(node.stat.version).await {
-                Ok(_) => break Some(after.as_stored().into_owned()),
+            let write = self.client.set(&path, json::write(&after)).version(node.stat.version);
+            match audited(Action::SetInstanceStatus, &about, write).await {
+                Ok(_) => {
+                    is_audited = true;
+                    break Some(after.as_stored().into_owned());
+                }
                 Err(Error::BadVersion { .. } | Error::NoNode { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
         };
         let needs_write = if status == Status::Up { is_overridden } else { instance.is_some() };
         if needs_write {
-            match overrides::write(&self.client, &override_path, (status != Status::Up).then_some(status)).await {
+            let write = overrides::write(&self.client, &override_path, (status != Status::Up).then_some(status));
+            match if is_audited { write.await } else { audited(Action::SetInstanceStatus, &about, write).await } {
                 // The owner of the instance saves the override if it has the permission.
                 Err(Error::NoAuth { .. }) if instance.is_some() && !is_overridden => {}
                 written => written?,

@@ -144,17 +144,13 @@ async fn evict(State(holds): State<Holds>, Caller(principal): Caller, Json(reque
     let failed = |error: ApiError| error.during(format!("evict the token {token} from {path:?}"));
     let client = holds.gateway.pool().writer(&principal, Purpose::Requests).map_err(failed)?;
     client.connected().await.map_err(failed)?;
-    let evict = async {
-        let evicted =
-            inspect::evict(&client, &path, FencingToken(token)).await.map_err(recipe_error).map_err(failed)?;
-        evicted.map(|_| json!({}).into()).ok_or_else(|| {
-            ApiError::not_found(format!(
-                "cannot evict the token {token} from {path:?}: no contender has it; list the tokens with \
-                 `GET /api/v1/locks`"
-            ))
-        })
-    };
-    holds.gateway.host().audited(&principal, "evict_lock", format!("{path} {token}"), evict).await
+    let evicted = inspect::evict(&client, &path, FencingToken(token)).await.map_err(recipe_error).map_err(failed)?;
+    evicted.map(|_| json!({}).into()).ok_or_else(|| {
+        ApiError::not_found(format!(
+            "cannot evict the token {token} from {path:?}: no contender has it; list the tokens with \
+             `GET /api/v1/locks`"
+        ))
+    })
 }
 
 fn key(principal: Principal, id: &str) -> Result<Key, ApiError> {

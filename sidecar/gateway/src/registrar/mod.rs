@@ -222,7 +222,6 @@ impl Registrar {
     ) -> Result<Instance, ApiError> {
         check_names(service, id)?;
         let failed = |error: ApiError| error.during(format!("set the status of instance {id:?} of {service:?}"));
-        let (host, about) = (self.shared.gateway.host(), format!("{service}/{id} {}", status.as_str()));
         let key = (service.to_owned(), id.to_owned());
         let record = self.shared.entries.lock().get(&key).and_then(|entry| entry.record.clone());
         if status == Status::OutOfService
@@ -230,12 +229,13 @@ impl Registrar {
             && self.shared.may_defer(&record, caller).await
         {
             let drain = self.request(key, |reply| Command::Drain { caller: caller.clone(), reply });
-            return host.audited(caller, "set_instance_status", about, drain).await;
+            // The registration writes the status later, possibly after an outage, so no write carries this action.
+            let about = format!("{service}/{id} {}", status.as_str());
+            return self.shared.gateway.host().audited(caller, "set_instance_status", about, drain).await;
         }
         let client = self.shared.gateway.pool().writer(caller, Purpose::Requests).map_err(failed)?;
         client.connected().await.map_err(failed)?;
-        let registry = Registry::spring(&client);
-        Ok(host.audited(caller, "set_instance_status", about, registry.set_status(service, id, status)).await?)
+        Ok(Registry::spring(&client).set_status(service, id, status).await?)
     }
 
     /// Renews the caller's TTL checks with this id.

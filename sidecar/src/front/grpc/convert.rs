@@ -10,6 +10,7 @@ use crate::{
     injection::is_injected,
     replica::{ContenderRead, Declined, Event, EventKind, Part, Read, Rearm, RequestResult, WatchKind},
     session::{Request, RequestKind, TooLarge},
+    telemetry::audit::Action,
 };
 
 /// Why a request message is invalid.
@@ -33,7 +34,7 @@ pub(super) enum Malformed {
 pub(super) fn request(request: proto::Request) -> Result<Request, Malformed> {
     use proto::request::Op as ProtoOp;
 
-    let proto::Request { seq, write, answered, traceparent, op } = request;
+    let proto::Request { seq, write, answered, traceparent, action, op } = request;
     let read = |read, linearizable| RequestKind::Read { read, linearizable };
     let kind = match op.ok_or(Malformed::NoOperation)? {
         ProtoOp::Get(r) => read(Read::Get { path: r.path, watch: r.watch }, r.linearizable),
@@ -65,7 +66,7 @@ pub(super) fn request(request: proto::Request) -> Result<Request, Malformed> {
         ProtoOp::Heartbeat(proto::HeartbeatRequest {}) => RequestKind::Heartbeat,
         ProtoOp::Close(proto::CloseRequest {}) => {
             let kind = RequestKind::Write(Op::CloseSession { nodes_max: EPHEMERALS_AT_ONCE });
-            return Ok(Request { tag: seq, write: None, traceparent, kind });
+            return Ok(Request { tag: seq, write: None, traceparent, action: None, kind });
         }
     };
     let write = match (&kind, write) {
@@ -73,7 +74,22 @@ pub(super) fn request(request: proto::Request) -> Result<Request, Malformed> {
         (RequestKind::Write(_), number) => Some(WriteNumber { number, answered }),
         _ => None,
     };
-    Ok(Request { tag: seq, write, traceparent, kind })
+    Ok(Request { tag: seq, write, traceparent, action: action.as_ref().and_then(audited_action), kind })
+}
+
+fn audited_action(action: &proto::Action) -> Option<Box<Action>> {
+    use proto::action::Kind;
+
+    let op = match action.kind() {
+        Kind::Unspecified => return None,
+        Kind::EditSettings => "edit_settings",
+        Kind::SetInstanceStatus => "set_instance_status",
+        Kind::EvictLock => "evict_lock",
+        Kind::RunJob => "run_job",
+        Kind::PauseJob => "pause_job",
+        Kind::ResumeJob => "resume_job",
+    };
+    Some(Box::new(Action::new(op, &action.about)))
 }
 
 fn watch(request: proto::WatchRequest) -> Result<Read, Malformed> {

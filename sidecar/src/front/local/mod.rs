@@ -177,7 +177,8 @@ impl Host {
         self.0.context.member.replica().read(|tree| principal.with_valid_token(tree.access()))
     }
 
-    /// Runs an operator's action, and records it with its result in the audit log.
+    /// Runs an operator's action, and records it with its result in the audit log. The actions of the recipes are
+    /// already recorded with their writes.
     ///
     /// # Errors
     /// Returns the error of `action`.

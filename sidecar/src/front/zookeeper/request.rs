@@ -118,7 +118,7 @@ fn refusal(xid: i32, op: Option<OpCode>, error: ErrorCode) -> ParsedRequest {
 }
 
 pub(super) fn request_of(tag: Tag, kind: RequestKind) -> Request {
-    Request { tag: tag.pack(), write: None, traceparent: String::new(), kind }
+    Request { tag: tag.pack(), write: None, traceparent: String::new(), action: None, kind }
 }
 
 fn convert(

@@ -34,7 +34,7 @@ use crate::{
     ensemble::Ensemble,
     fair_queue::{BYTES_PER_COST, FairQueue},
     replica::{Completion, Declined, Replica, SessionQueue, SlotId},
-    telemetry::LogThrottle,
+    telemetry::{LogThrottle, audit::Action},
 };
 
 /// The cost that a session may have in flight outside the window. It covers releasing a lock and acquiring the next.
@@ -58,6 +58,7 @@ pub(super) struct Write {
     pub(super) author: Author,
     pub(super) op: Op,
     pub(super) traceparent: Option<String>,
+    pub(super) action: Option<Box<Action>>,
     /// The slot of its response, or `None` if the server writes on the session's behalf.
     pub(super) slot: Option<SlotId>,
 }
@@ -170,7 +171,7 @@ impl WriteScheduler {
         };
         let completion = write.slot.map_or(Completion::Nobody, |slot| {
             let queue = permit.writer.queue.clone();
-            Completion::Write { queue, slot, permit: Some(Box::new(permit)), rejection }
+            Completion::Write { queue, slot, permit: Some(Box::new(permit)), rejection, action: write.action }
         });
         self.ensemble.propose(write.author, write.op, write.traceparent, completion);
     }
