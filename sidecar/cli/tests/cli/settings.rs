@@ -162,3 +162,30 @@ fn any_text_survives_an_export_and_is_escaped_in_the_terminal() {
     }
     assert!(!printed.contains(['\u{1b}', '\u{9b}', '\u{202e}', '\r']), "{printed:?}");
 }
+
+#[test]
+fn secrets_are_masked_in_tables_and_diffs_unless_requested() {
+    let fixture = Fixture::start();
+    fixture.out(&["set", "orders", "db.password=hunter1", "login=app/${db.password}", "url=redis://app:hunter2@cache"]);
+    fixture.write("application.yml", "db.password: hunter3");
+    let config = fixture.runtime.block_on(Config::spring(&fixture.client).application("orders").build()).unwrap();
+    let check = |password: &String| if password == "hunter4" { Err(format!("{password} is weak")) } else { Ok(()) };
+    let _live = config.live("db.password").validate(check).into_future().into_inner().unwrap();
+    eventually("the replica reports", || fixture.json(&["show", "orders"])["replicas"].get(0).cloned());
+
+    for (command, masked) in [
+        ("diff orders application.yml --prune", "- url=redis://app:******@cache"),
+        ("import orders application.yml", "+ db.password=******"),
+        ("set orders db.password=hunter4 --wait", "****** is weak"),
+        ("show orders", "app/******"),
+        ("unset orders db.password", "- db.password=******"),
+    ] {
+        let output = fixture.run(&command.split(' ').collect::<Vec<_>>());
+        assert!(output.out.contains(masked) && !format!("{output:?}").contains("hunter"), "{output:?}");
+    }
+
+    for command in ["show orders --show-secrets", "show orders -o json", "get orders url", "export orders"] {
+        assert!(fixture.out(&command.split(' ').collect::<Vec<_>>()).contains("hunter2"), "{command}");
+    }
+    assert!(fixture.out(&["unset", "orders", "url", "--show-secrets"]).contains("hunter2"));
+}

@@ -8,7 +8,7 @@ use quorate_recipes::config::{ConfigError, Edit, KeyChange, ReplicaReport, Repli
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::{differences::differences, replicas, target::Target};
+use super::{differences::differences, replicas, secrets::Secrets, target::Target};
 use crate::{
     ensemble::duration,
     exit::{Exit, Failure},
@@ -27,6 +27,9 @@ pub(super) struct Wait {
     /// How long --wait waits
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration, requires = "wait")]
     wait_timeout: Duration,
+
+    #[command(flatten)]
+    secrets: Secrets,
 }
 
 /// An edit, with the contexts and keys that it affects.
@@ -69,7 +72,7 @@ impl Wait {
             replicas::read(target, client, Some(application)).await?;
         }
         if !is_json {
-            output::line(&differences(&changes))?;
+            output::line(&differences(&changes, self.secrets))?;
         }
         // The client's request timeout applies, and reports whether the outcome is unknown.
         let revision = edit.commit().await?;
@@ -105,7 +108,10 @@ impl Wait {
             true => output::json(
                 &json!({ "revision": revision, "changes": changes, "replicas": replicas::json(&reports) }),
             )?,
-            false => output::line(&replicas::table(&reports))?,
+            false => {
+                let values = || changes.iter().filter_map(|change| Some((&*change.key, change.after.as_deref()?)));
+                output::line(&replicas::table(&reports, |reason| self.secrets.display_quoting(reason, values())))?;
+            }
         }
         let total = reports.len();
         match (rejected, pending) {

@@ -17,6 +17,7 @@ use super::{
     commit::{Change, Wait},
     differences::differences,
     file_name::FileName,
+    secrets::Secrets,
     target::Target,
 };
 use crate::{
@@ -29,6 +30,9 @@ use crate::{
 pub(crate) struct Diff {
     #[command(flatten)]
     pub(super) source: Source,
+
+    #[command(flatten)]
+    secrets: Secrets,
 }
 
 /// Apply a YAML, properties or TOML file in one transaction, and show what changes
@@ -89,7 +93,7 @@ impl Diff {
         let (file, ensemble) = (self.source.read()?, &self.source.target.ensemble);
         let preview = async |client: &Client| Ok(self.source.change(client, &file).await?.edit.preview()?);
         let changes = ensemble.with_client(preview).await?;
-        Ok(output::print(ensemble.output, json!({ "changes": changes }), |_| differences(&changes))?)
+        Ok(output::print(ensemble.output, json!({ "changes": changes }), |_| differences(&changes, self.secrets))?)
     }
 }
 

@@ -7,6 +7,7 @@ mod export;
 mod file_name;
 mod import;
 mod replicas;
+mod secrets;
 mod show;
 mod target;
 

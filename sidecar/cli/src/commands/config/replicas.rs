@@ -51,8 +51,9 @@ pub(super) fn json(reports: &[ReplicaReport]) -> Vec<Value> {
     reports.iter().map(one).collect()
 }
 
-/// A summary line and a table, with the replicas that need attention first.
-pub(super) fn table(reports: &[ReplicaReport]) -> String {
+/// A summary line and a table, with the replicas that need attention first. `display` masks the reason of a
+/// rejection.
+pub(super) fn table(reports: &[ReplicaReport], display: impl Fn(&str) -> String) -> String {
     if reports.is_empty() {
         return "no running replica reports on these settings".into();
     }
@@ -62,7 +63,7 @@ pub(super) fn table(reports: &[ReplicaReport]) -> String {
     {
         let before = rows.len();
         rows.extend(reports.iter().filter(|report| report.state == state).map(|report| {
-            let reasons: Vec<_> = report.rejected.iter().map(|rejection| &*rejection.reason).collect();
+            let reasons: Vec<_> = report.rejected.iter().map(|rejection| display(&rejection.reason)).collect();
             let (replica, revision) = (format!("{}[{}]", report.host, report.pid), report.revision.to_string());
             [replica, report.application.clone(), report.profiles.join(","), word.into(), revision, reasons.join("; ")]
         }));

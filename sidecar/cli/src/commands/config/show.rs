@@ -1,6 +1,6 @@
 //! `quorate config show` and `get`: effective settings and where they come from.
 
-use std::collections::BTreeMap;
+use std::{borrow::Cow, collections::BTreeMap};
 
 use clap::{Args, ValueEnum};
 use quorate::Client;
@@ -11,6 +11,7 @@ use serde_json::json;
 
 use super::{
     replicas,
+    secrets::Secrets,
     target::{SHARED, Target},
 };
 use crate::{
@@ -29,6 +30,9 @@ pub(crate) struct Show {
 
     #[command(flatten)]
     view: View,
+
+    #[command(flatten)]
+    secrets: Secrets,
 
     #[command(flatten)]
     pub(super) target: Target,
@@ -128,11 +132,16 @@ impl Show {
         if rows.is_empty() {
             output::message("no settings; run `quorate config show` to list the applications and their profiles");
         } else {
-            let cells = |row: Row<'_>| [row.key.into(), row.value.map_or(format!("({UNUSABLE})"), abridged), row.from];
+            let cells = |row: Row<'_>| {
+                let value = if self.secrets.show_secrets { row.value.map(Cow::from) } else { snapshot.masked(row.key) };
+                [row.key.into(), value.as_deref().map_or(format!("({UNUSABLE})"), abridged), row.from]
+            };
             output::line(&output::table(["KEY", "VALUE", "FROM"], [false; 3], rows.into_iter().map(cells).collect()))?;
         }
-        let replicas =
-            reports.map_or_else(|| "the replicas were not checked".into(), |reports| replicas::table(&reports));
+        let values = || snapshot.settings().filter_map(|setting| Some((setting.key, setting.value?)));
+        let table =
+            |reports: Vec<_>| replicas::table(&reports, |reason| self.secrets.display_quoting(reason, values()));
+        let replicas = reports.map_or_else(|| "the replicas were not checked".into(), table);
         output::line(&format!("\nrevision {}: {replicas}", snapshot.revision()))?;
         Ok(())
     }
