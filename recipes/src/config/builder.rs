@@ -205,14 +205,16 @@ impl ConfigBuilder {
         mirror.fill().await?;
         let declared = client.declare("config", &paths.join(","), format!("revision {}", mirror.zxid()));
         let mut merger = Merger::new(defaults, paths, self.env, placeholders);
+        let usage = self.report.then(|| merger.track_usage());
         // A watch channel holds only the latest value, so it cannot fill up.
         let (publish, state) = watch::channel(State::next(&mut mirror, &mut merger));
         let (requests, requested) = watch::channel(0);
         let (refreshes, refreshed) = watch::channel(Refreshed::default());
         let subscribers = Arc::new(Subscribers::new(mirror.zxid()));
         let stop = CancellationToken::new();
-        if self.report {
-            client.spawn_keeper(Reporter::new(&client, &self.contexts, subscribers.clone()).run(stop.clone()));
+        if let Some(usage) = usage {
+            let reporter = Reporter::new(&client, &self.contexts, subscribers.clone(), state.clone(), usage);
+            client.spawn_keeper(reporter.run(stop.clone()));
         }
         let updater =
             Updater { client, mirror, merger, subscribers: subscribers.clone(), requested, refreshes, declared };

@@ -17,6 +17,7 @@ use super::{
     nodes::{Context, Nodes},
     placeholders::Placeholders,
     snapshot::{Entry, Unusable},
+    usage::Usage,
     values::is_document,
 };
 use crate::{mirror::NodeChange, paths::parent};
@@ -82,6 +83,11 @@ impl Merger {
             merger.define(&Key::parse(&entry.written), entry.layer, entry.written.clone(), Some(entry));
         }
         merger
+    }
+
+    /// Makes the snapshots record what the application binds.
+    pub(super) fn track_usage(&mut self) -> Arc<Usage> {
+        self.snapshot.usage.get_or_insert_default().clone()
     }
 
     pub(super) fn contexts(&self) -> &[Context] {

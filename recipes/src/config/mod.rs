@@ -85,6 +85,7 @@ mod service_links;
 mod snapshot;
 mod spelling;
 mod updater;
+mod usage;
 mod values;
 mod warnings;
 
@@ -96,7 +97,7 @@ pub use error::{BindError, ConfigError};
 pub use handle::Config;
 pub use history::{Committed, History, HistoryEntry, HistoryError, HistoryWarning, Rollback};
 pub use live::{ConfigEvent, Live, LiveBuilder, Validation};
-pub use report::{Rejection, ReplicaReport, ReplicaState, applications, replica_reports, report_changes};
+pub use report::{Rejection, ReplicaReport, ReplicaState, UnboundKeys, applications, replica_reports, report_changes};
 pub use secrets::{MASK, mask};
 pub use snapshot::{ConfigChange, ConfigSnapshot, Origin, Setting};
 pub use warnings::EditWarning;

@@ -33,7 +33,7 @@ pub(super) struct Placeholders {
     variables: Variables,
     /// For each value with placeholders, the [scopes](Key::scope) that were looked up to resolve it, and the shared work
     /// that it took.
-    dependencies: BTreeMap<Key, (BTreeSet<Key>, usize)>,
+    dependencies: BTreeMap<Key, (Arc<BTreeSet<Key>>, usize)>,
     /// The same relation, as pairs of a scope and a key that depends on it.
     dependents: BTreeSet<(Key, Key)>,
     shared_work_left: usize,
@@ -69,8 +69,8 @@ impl Placeholders {
         for key in &outdated {
             let (scopes, shared_work) = self.dependencies.remove(key).unwrap_or_default();
             self.shared_work_left += shared_work;
-            for scope in scopes {
-                self.dependents.remove(&(scope, key.clone()));
+            for scope in &*scopes {
+                self.dependents.remove(&(scope.clone(), key.clone()));
             }
         }
         for key in outdated {
@@ -89,9 +89,11 @@ impl Placeholders {
             // A failure counts too, which limits the time of an update.
             let shared_work = (allowed - resolver.work_left).saturating_sub(own_work);
             self.shared_work_left -= shared_work;
-            let resolved = Entry { value, local_reference: resolver.local, ..entry.clone() };
-            self.dependents.extend(resolver.scopes.iter().map(|scope| (scope.clone(), key.clone())));
-            self.dependencies.insert(key.clone(), (resolver.scopes, shared_work));
+            let scopes = Arc::new(resolver.scopes);
+            let resolved =
+                Entry { value, local_reference: resolver.local, references: Some(scopes.clone()), ..entry.clone() };
+            self.dependents.extend(scopes.iter().map(|scope| (scope.clone(), key.clone())));
+            self.dependencies.insert(key.clone(), (scopes, shared_work));
             snapshot.entries.insert(key.into(), resolved.into());
         }
     }

@@ -39,9 +39,35 @@ pub struct ReplicaReport {
     pub revision: u64,
     /// The live values that have rejected their settings and kept an earlier value.
     pub rejected: Vec<Rejection>,
+    /// The changed keys that the replica does not bind. Replicas before version 0.4.0 do not report them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unbound: Option<UnboundKeys>,
     /// How the report compares with the current settings.
     #[serde(default)]
     pub state: ReplicaState,
+}
+
+impl ReplicaReport {
+    /// Whether the replica binds a key that the edit with this revision has set. Returns `None` if it has not reported
+    /// that. A key whose effective value the edit did not change counts as bound.
+    pub fn binds(&self, key: &str, revision: u64) -> Option<bool> {
+        let (unbound, key) = (self.unbound.as_ref()?, Key::parse(key));
+        if unbound.keys.iter().any(|listed| Key::parse(listed) == key) {
+            return Some(false);
+        }
+        (unbound.since < revision && revision <= self.revision).then_some(true)
+    }
+}
+
+/// Keys that have changed while a replica was running, and that it has not read with `live`, `bind`, `get` or `text`,
+/// directly or through a placeholder.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct UnboundKeys {
+    /// The list is complete for the keys that have changed after this revision.
+    pub since: u64,
+    /// The keys, starting with the most recently changed.
+    pub keys: Vec<String>,
 }
 
 /// Whether a replica uses the current settings.

@@ -5,9 +5,15 @@ use std::{sync::Arc, time::Duration};
 use futures_util::StreamExt;
 use quorate::{Client, Error, SessionId};
 use serde_json::json;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::{contexts::Contexts, report::reports_path, updater::Subscribers};
+use super::{
+    contexts::Contexts,
+    report::reports_path,
+    updater::{State, Subscribers},
+    usage::{UnboundTracker, Usage},
+};
 use crate::{paths::join, process};
 
 /// The minimum time between two writes.
@@ -23,16 +29,35 @@ pub(super) struct Reporter {
     client: Client,
     contexts: Contexts,
     subscribers: Arc<Subscribers>,
+    state: watch::Receiver<State>,
+    usage: Arc<Usage>,
+    unbound: UnboundTracker,
     path: String,
     /// Whether the node may have been created.
     may_exist: bool,
 }
 
 impl Reporter {
-    pub(super) fn new(client: &Client, contexts: &Contexts, subscribers: Arc<Subscribers>) -> Self {
+    pub(super) fn new(
+        client: &Client,
+        contexts: &Contexts,
+        subscribers: Arc<Subscribers>,
+        state: watch::Receiver<State>,
+        usage: Arc<Usage>,
+    ) -> Self {
         let parent = reports_path(&contexts.root, Some(&contexts.application));
         let path = join(&parent, &uuid::Uuid::new_v4().to_string());
-        Self { client: client.clone(), contexts: contexts.clone(), subscribers, path, may_exist: false }
+        let unbound = UnboundTracker::new(state.borrow().snapshot.clone());
+        Self {
+            client: client.clone(),
+            contexts: contexts.clone(),
+            subscribers,
+            state,
+            usage,
+            unbound,
+            path,
+            may_exist: false,
+        }
     }
 
     /// Runs until `stop` is cancelled, and then deletes the node. A client that closes deletes it with its session.
@@ -59,6 +84,7 @@ impl Reporter {
                 tokio::select! {
                     biased;
                     _ = revision.changed() => continue,
+                    () = self.usage.changed.notified() => continue,
                     change = states.next() => if change.is_some() { continue } else { return },
                 }
             };
@@ -79,7 +105,12 @@ impl Reporter {
         }
     }
 
-    fn report(&self, revision: u64) -> String {
+    fn report(&mut self, revision: u64) -> String {
+        let snapshot = self.state.borrow().snapshot.clone();
+        // The live values have not yet bound a later snapshot.
+        if snapshot.revision() == revision {
+            self.unbound.advance(snapshot);
+        }
         let subscribers = self.subscribers.current();
         let rejected: Vec<_> = subscribers.iter().filter_map(|live| live.rejection()).take(REJECTIONS_MAX).collect();
         let report = json!({
@@ -91,6 +122,7 @@ impl Reporter {
             "pid": std::process::id(),
             "revision": revision,
             "rejected": rejected,
+            "unbound": self.unbound.report(),
         });
         report.to_string()
     }

@@ -1,10 +1,11 @@
 //! The effective keys and values at one revision.
 
-use std::{fmt, path::PathBuf, sync::Arc};
+use std::{collections::BTreeSet, fmt, path::PathBuf, sync::Arc};
 
 use super::{
     env::split_key,
     key::{Key, Part, append, spell, squeeze, without_brackets},
+    usage::{Shape, Usage},
 };
 use crate::shared_map::SharedMap;
 
@@ -56,6 +57,8 @@ pub struct ConfigSnapshot {
     pub(super) entries: SharedMap<Arc<Key>, Arc<Entry>>,
     pub(super) revision: u64,
     pub(super) history: History,
+    /// `None` unless the replica publishes a report.
+    pub(super) usage: Option<Arc<Usage>>,
 }
 
 /// Orders the snapshots of one `Config`, whose revisions decrease if the client moves to an ensemble with lower zxids.
@@ -119,6 +122,8 @@ pub(super) struct Entry {
     pub(super) origin: Origin,
     /// The first source other than a node that a placeholder in the value has read, at any depth.
     pub(super) local_reference: Option<Origin>,
+    /// The [scopes](Key::scope) that its placeholders refer to, at any depth.
+    pub(super) references: Option<Arc<BTreeSet<Key>>>,
     /// The precedence of its context or environment. Higher layers override lower ones.
     pub(super) layer: usize,
 }
@@ -132,7 +137,7 @@ impl fmt::Debug for Entry {
 
 impl Entry {
     pub(super) fn new(written: String, value: Text, origin: Origin, layer: usize) -> Self {
-        Self { written, raw: value.clone(), value, origin, local_reference: None, layer }
+        Self { written, raw: value.clone(), value, origin, local_reference: None, references: None, layer }
     }
 
     /// The source in this process that the value is derived from, if any. Such a value must not appear in an error.
@@ -208,6 +213,7 @@ impl ConfigSnapshot {
     /// The value of a key with its placeholders resolved. `None` if the key is not set, is not UTF-8, or has circular
     /// or oversized placeholders.
     pub fn text(&self, key: &str) -> Option<&str> {
+        self.record_binding::<str>(key, Shape::new());
         self.entry(key)?.value.as_deref().ok()
     }
 

@@ -8,6 +8,7 @@ use crate::config::{
     env::is_unprefixed,
     key::{Key, Part, append, spell, squeeze, without_brackets},
     snapshot::{Entry, Unusable},
+    usage::Shape,
 };
 
 /// What earlier attempts have revealed about the target type.
@@ -17,6 +18,8 @@ pub(super) struct Hints {
     flat_maps: BTreeSet<Key>,
     /// Keys with an empty value that their type does not accept, or with only unrelated variables. They count as not set.
     pub(super) unset: BTreeSet<Key>,
+    /// What the current attempt has found the type to read. It does not affect binding.
+    pub(super) shape: Shape,
 }
 
 impl Hints {
@@ -169,8 +172,18 @@ impl<'a> Branch<'a> {
         Some(Self { key: key.clone(), ..child })
     }
 
+    /// Records that the type ignores everything below this key except `fields`.
+    pub(super) fn reads_only(&self, fields: Vec<Key>) {
+        if !self.is_whole {
+            self.hints.borrow_mut().shape.insert(self.key.clone(), fields);
+        }
+    }
+
     pub(super) fn text(&self) -> Result<&'a str, DeError> {
         self.need_whole_keys()?;
+        if self.snapshot.below(&self.key).nth(1).is_some() {
+            self.reads_only(Vec::new());
+        }
         match self.entry() {
             Some(_) if self.is_unset() => Err(DeError::new(EMPTY)),
             Some(entry) => entry.value.as_deref().map_err(|problem| match problem {

@@ -191,6 +191,8 @@ impl<'de> Deserializer<'de> for Branch<'_> {
                 found.push(((*name).to_owned(), branch));
             }
         }
+        let declared = fields.iter().map(|name| self.key.child(Part::name(name)));
+        self.reads_only(declared.chain(found.iter().map(|(_, field)| field.key.clone())).collect());
         if found.iter().all(|(_, field)| field.is_unset()) {
             self.unset_if_unrelated();
         }

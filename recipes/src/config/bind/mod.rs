@@ -41,7 +41,9 @@ impl ConfigSnapshot {
             let known = branch.hints.borrow().len();
             let bound = T::deserialize(branch.clone()).map_err(|error| error.at(&branch));
             // Bind again even after a success, because the type may have swallowed the error that led to a hint.
+            let shape = std::mem::take(&mut branch.hints.borrow_mut().shape);
             if branch.hints.borrow().len() == known {
+                self.record_binding::<T>(prefix, shape);
                 return bound;
             }
         }
