@@ -5,14 +5,17 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, future::try_join, stream};
-use quorate::{Acl, AclList, Client, CreateMode, Error, Permissions, Stat, TxnOp};
+use quorate::{
+    Acl, AclList, Client, CreateMode, Error, Permissions, Stat, TxnOp,
+    internal::{Action, audited},
+};
 
 use super::{
     HistoryWarning, REQUESTS_MAX,
     directory::{self, Directory},
     record::{After, Before, NodeChange, Note, Record},
 };
-use crate::mirror::Mirrored;
+use crate::{mirror::Mirrored, paths::name};
 
 /// The total size of the records of one edit of one context. It fits into a node.
 const BYTES_MAX: usize = 1000 * 1024;
@@ -43,14 +46,15 @@ pub(in crate::config) async fn commit(
     for node in touched {
         contexts.entry(node.context.clone()).or_default().push(node);
     }
-    let author = client.identity().await?;
+    let (author, about) = (client.identity().await?, describe(&contexts));
     let mut drafts = Vec::new();
     for (context, nodes) in contexts {
         drafts.push(Draft::prepare(client, context, nodes, author.clone(), note).await?);
     }
     loop {
         let records = drafts.iter().flat_map(|draft| &draft.records);
-        let error = match ops.iter().chain(records).cloned().fold(client.txn(), quorate::Txn::op).commit().await {
+        let txn = ops.iter().chain(records).cloned().fold(client.txn(), quorate::Txn::op);
+        let error = match audited(Action::EditSettings, &about, txn.commit()).await {
             Ok(results) => return Ok((results.zxid(), drafts.into_iter().find_map(|draft| draft.warning))),
             Err(error) => error,
         };
@@ -69,6 +73,15 @@ pub(in crate::config) async fn commit(
         let Some(draft) = draft else { return Err(error) };
         drafts[draft].reject(cause);
     }
+}
+
+/// Names each context and its changed keys for the audit log: `orders a b; orders,prod c`.
+fn describe(contexts: &BTreeMap<String, Vec<Touched>>) -> String {
+    let describe = |(context, nodes): (&String, &Vec<Touched>)| {
+        let keys = nodes.iter().map(|node| node.path[context.len() + 1..].replace('/', "."));
+        keys.fold(name(context).to_owned(), |text, key| text + " " + &key)
+    };
+    contexts.iter().map(describe).collect::<Vec<_>>().join("; ")
 }
 
 /// Whether an ACL lacks the password hashes that the server shows only to clients with the `ADMIN` permission.

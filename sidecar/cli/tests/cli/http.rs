@@ -1,6 +1,7 @@
 //! The HTTP port of `quorate serve`.
 
 use std::{
+    convert::Infallible,
     fs,
     net::{TcpListener, UdpSocket},
     path::Path,
@@ -8,13 +9,15 @@ use std::{
     time::Duration,
 };
 
+use quorate::Client;
 use quorate_integration::{
     admin,
     eventually::{SOON, eventually},
     peers,
 };
+use quorate_recipes::{CancellationToken, Instance, Job, Registry, job::JobControl};
 use quorate_tls::authority::{Authority, Request};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::process::{free_port, http_get, quorate, run, start};
 
@@ -84,35 +87,64 @@ fn unsafe_or_unreadable_gateway_settings_fail_the_check_and_the_start() {
     }
 }
 
-#[tokio::test]
-async fn operator_actions_are_written_to_the_audit_log() {
+#[tokio::test(flavor = "multi_thread")]
+async fn operator_actions_are_audited_once_from_http_and_the_command_line() {
     let dir = tempfile::tempdir().unwrap();
     let address = format!("127.0.0.1:{}", free_port());
     let mut member =
         start(&mut serve(dir.path(), &["--http-addr", &address, "--audit=access", "--audit-file=audit.log"]));
+    let endpoint = format!("http://{}", member.err("client door: ").split(' ').next().unwrap());
     member.err("ready");
     let post = async |route: &str, body| {
         admin::post(address.parse().unwrap(), &format!("/api/v1/{route}"), &body).await.unwrap().1
     };
+    let command = |line: &str| {
+        let output = run(quorate(line.split(' ')).env("QUORATE_ENDPOINT", &endpoint));
+        assert_eq!(output.code, Some(0), "{line}: {output:?}");
+    };
+    let client = Client::builder(endpoint.as_str()).connect().await.unwrap();
+    let _instance = Registry::spring(&client)
+        .register(Instance::builder("orders").id("a").address("127.0.0.1").port(1))
+        .await
+        .unwrap();
+    let job = Job::builder(&client, "/jobs/report").cron("-", "UTC").build().unwrap();
+    tokio::spawn(async move { job.run(CancellationToken::new(), |_| async { Ok::<_, Infallible>(()) }).await });
+    JobControl::new(&client, "/jobs/report").unwrap().run(SOON).await.unwrap();
 
-    let token = post("locks/acquire", json!({"id": "a", "path": "/lock"})).await["token"].clone();
-    post("locks/evict", json!({"path": "/lock", "token": token})).await;
-    post("services/status", json!({"service": "orders", "id": "unknown", "status": "UP"})).await;
+    let first = post("locks/acquire", json!({"id": "a", "path": "/lock"})).await["token"].clone();
+    post("locks/evict", json!({"path": "/lock", "token": first})).await;
+    post("services/status", json!({"service": "orders", "id": "a", "status": "OUT_OF_SERVICE"})).await;
     post("config", json!({"application": "orders", "changes": [{"key": "password", "value": "secret"}]})).await;
+    let second = post("locks/acquire", json!({"id": "b", "path": "/lock"})).await["token"].clone();
+    command(&format!("locks evict /lock --token {second}"));
+    command("service enable orders a");
+    command("config set orders --profile prod password=secret user=app");
+    command("job pause report");
+    command("job resume report");
 
     let probe = || async {
         let log = fs::read_to_string(dir.path().join("audit.log"))?;
-        anyhow::ensure!(log.contains("edit_settings"), "{log}");
+        anyhow::ensure!(log.contains("resume_job") && log.ends_with('\n'), "{log}");
         Ok(log)
     };
     let log = eventually("the last action is recorded", SOON, probe).await.unwrap();
-    for parts in [
-        ["evict_lock", "/lock", "done"],
-        ["set_instance_status", "orders/unknown", "failed"],
-        ["edit_settings", "password", "done"],
-    ] {
-        assert!(log.lines().any(|line| parts.iter().all(|part| line.contains(part))), "{parts:?}: {log}");
-    }
+    let lines = log.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let actions = lines.filter(|line| line["op"] != "session").map(|line| {
+        assert!(line["result"] == "done" && line["times"].is_null(), "{line}");
+        format!("{} {}", line["op"].as_str().unwrap(), line["about"].as_str().unwrap())
+    });
+    let expected = [
+        "run_job /jobs/report",
+        &format!("evict_lock /lock {first}"),
+        "set_instance_status orders/a OUT_OF_SERVICE",
+        "edit_settings orders password",
+        &format!("evict_lock /lock {second}"),
+        "set_instance_status orders/a UP",
+        "edit_settings orders,prod password user",
+        "pause_job /jobs/report",
+        "resume_job /jobs/report",
+    ];
+    assert_eq!(actions.collect::<Vec<_>>(), expected);
     assert!(!log.contains("secret"));
 }
 

@@ -148,10 +148,7 @@ pub(super) async fn edit(
             None => edit.remove(key),
         };
     }
-    let keys: Vec<_> = request.changes.iter().map(|change| change.key.as_str()).collect();
-    let context: Vec<_> = [&request.application].into_iter().chain(&request.profile).map(String::as_str).collect();
-    let about = format!("{} {}", context.join(","), keys.join(" "));
-    let revision = match gateway.host().audited(&principal, "edit_settings", about, edit.commit()).await {
+    let revision = match edit.commit().await {
         Ok(revision) => revision,
         // A request that is repeated after a lost response succeeds again.
         Err(ConfigError::Mismatch { current, .. }) if request.is_applied(&current) => {
