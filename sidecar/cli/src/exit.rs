@@ -23,6 +23,8 @@ Exit codes:
   8  lock or session lost while the command ran
   9  permission denied
   10 corrupt data
+  11 a change of settings failed and was rolled back
+  12 a change of settings failed, and so did its rollback
   128+N  terminated by signal N";
 
 /// The running command without its arguments, such as `quorate member list`.
@@ -47,6 +49,8 @@ pub(super) enum Exit {
     Lost,
     NotPermitted,
     Damaged,
+    RolledBack,
+    NotRolledBack,
     /// Standard output was closed. Nothing is printed, and the code is that of SIGPIPE.
     BrokenPipe,
     /// Terminated by the signal with this number. Nothing is printed.
@@ -74,6 +78,8 @@ impl Exit {
             Self::Lost => 8,
             Self::NotPermitted => 9,
             Self::Damaged => 10,
+            Self::RolledBack => 11,
+            Self::NotRolledBack => 12,
             Self::BrokenPipe => 128 + 13,
             Self::Interrupted(signal) => 128 + signal,
         }

@@ -1,6 +1,7 @@
 //! `quorate config`, as processes against a real ensemble with running replicas.
 
 mod effects;
+mod rollout;
 
 use std::{fs, time::Duration};
 
@@ -102,7 +103,7 @@ fn waiting_fails_when_a_replica_rejects_the_value_or_does_not_read_it() {
     }
     assert!(fixture.out(&["show", "orders"]).contains("expected a number of type u32"));
     assert_eq!(fixture.json(&["show"])[0]["rejected"], 1);
-    fixture.out(&["set", "application", "unrelated", "1", "--wait"]);
+    assert_eq!(fixture.run(&["set", "application", "unrelated", "1", "--wait"]).code, Some(0));
     fixture.out(&["set", "orders", "pool.max", "3", "--wait"]);
 
     let _slow = fixture.replica("test", Duration::from_secs(3_600), 2);
@@ -169,8 +170,8 @@ fn secrets_are_masked_in_tables_and_diffs_unless_requested() {
     fixture.out(&["set", "orders", "db.password=hunter1", "login=app/${db.password}", "url=redis://app:hunter2@cache"]);
     fixture.write("application.yml", "db.password: hunter3");
     let config = fixture.runtime.block_on(Config::spring(&fixture.client).application("orders").build()).unwrap();
-    let check = |password: &String| if password == "hunter4" { Err(format!("{password} is weak")) } else { Ok(()) };
-    let _live = config.live("db.password").validate(check).into_future().into_inner().unwrap();
+    let check = |db: &Value| if db["password"] == "hunter4" { Err("hunter4 is weak") } else { Ok(()) };
+    let _live = config.live("db").validate(check).into_future().into_inner().unwrap();
     eventually("the replica reports", || fixture.json(&["show", "orders"])["replicas"].get(0).cloned());
 
     for (command, masked) in [

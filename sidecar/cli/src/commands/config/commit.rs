@@ -4,32 +4,50 @@ use std::time::Duration;
 
 use clap::Args;
 use quorate::Client;
-use quorate_recipes::config::{ConfigError, Edit, KeyChange, ReplicaReport, ReplicaState};
+use quorate_recipes::config::{Committed, ConfigError, Edit, KeyChange, Rollback};
 use serde_json::json;
-use tokio::time::{Instant, sleep};
 
-use super::{differences::differences, replicas, secrets::Secrets, target::Target};
+use super::{
+    differences::differences,
+    health::{Health, HealthOptions},
+    replicas,
+    rollout::{Rollout, Verdict},
+    secrets::Secrets,
+    target::Target,
+    undo::undo,
+};
 use crate::{
     ensemble::duration,
     exit::{Exit, Failure},
     output::{self, Format},
+    signals::Stop,
 };
 
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
-
-/// Whether to wait for the replicas.
+/// How to commit an edit, and whether to wait for its effect.
 #[derive(Args, Debug)]
 pub(super) struct Wait {
+    /// The reason for the change, which `quorate config history` shows
+    #[arg(short, long, value_name = "TEXT")]
+    message: Option<String>,
+
+    #[command(flatten)]
+    pub(super) secrets: Secrets,
+
     /// Wait until the running replicas have applied the change, and fail if one rejects it
     #[arg(long)]
     wait: bool,
 
-    /// How long --wait waits
+    /// How long --wait waits for the replicas, or for an unavailable ensemble
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration, requires = "wait")]
     wait_timeout: Duration,
 
+    /// Undo the change if a replica rejects it or instances become unhealthy, and exit with code 11, or with 12 if it
+    /// cannot be undone
+    #[arg(long, requires = "wait")]
+    rollback_on_failure: bool,
+
     #[command(flatten)]
-    secrets: Secrets,
+    health: HealthOptions,
 }
 
 /// An edit, with the contexts and keys that it affects.
@@ -43,22 +61,41 @@ pub(super) struct Change<T = Edit> {
 
 /// An atomic change to the settings that has not been committed yet.
 pub(super) trait Transaction {
+    fn message(self, message: &str) -> Self;
     fn preview(&self) -> Result<Vec<KeyChange>, ConfigError>;
-    async fn commit(self) -> Result<u64, ConfigError>;
+    async fn apply(self) -> Result<Committed, ConfigError>;
 }
 
 impl Transaction for Edit {
+    fn message(self, message: &str) -> Self {
+        self.message(message)
+    }
+
     fn preview(&self) -> Result<Vec<KeyChange>, ConfigError> {
         self.preview()
     }
 
-    async fn commit(self) -> Result<u64, ConfigError> {
-        self.commit().await
+    async fn apply(self) -> Result<Committed, ConfigError> {
+        self.apply().await
+    }
+}
+
+impl Transaction for Rollback {
+    fn message(self, message: &str) -> Self {
+        self.message(message)
+    }
+
+    fn preview(&self) -> Result<Vec<KeyChange>, ConfigError> {
+        self.check().map(|()| self.changes().to_vec())
+    }
+
+    async fn apply(self) -> Result<Committed, ConfigError> {
+        self.apply().await
     }
 }
 
 impl Wait {
-    /// Prints the differences, commits them and, with --wait, reports how the replicas have responded.
+    /// Prints the differences, commits them and, with --wait, reports their effect.
     pub(super) async fn commit(
         &self,
         target: &Target,
@@ -66,72 +103,94 @@ impl Wait {
         application: &str,
         Change { edit, contexts, keys }: Change<impl Transaction>,
     ) -> Result<(), Failure> {
-        let (changes, is_json) = (edit.preview()?, target.ensemble.output == Format::Json);
-        if self.wait {
-            // Fail before the change if its effect cannot be observed.
-            replicas::read(target, client, Some(application)).await?;
-        }
-        if !is_json {
+        let edit = self.message.as_deref().into_iter().fold(edit, Transaction::message);
+        let (changes, format) = (edit.preview()?, target.ensemble.output);
+        // Fail before the change if its effect cannot be observed.
+        let reports = if self.wait { replicas::read(target, client, Some(application)).await? } else { Vec::new() };
+        let health = match self.rollback_on_failure && !changes.is_empty() {
+            true => self.health.start(target, client, application, &contexts, &reports).await?,
+            false => None,
+        };
+        if format == Format::Table {
             output::line(&differences(&changes, self.secrets))?;
         }
+        // A signal during the commit is handled afterwards, when it is known whether the change is stored.
+        let stop = self.wait.then(Stop::listen).transpose()?;
         // The client's request timeout applies, and reports whether the outcome is unknown.
-        let revision = edit.commit().await?;
-        if !is_json && !changes.is_empty() {
-            output::line(&format!("committed as revision {revision}"))?;
-        }
-        if !self.wait {
-            if is_json {
-                output::json(&json!({ "revision": revision, "changes": changes }))?;
-            }
-            return Ok(());
-        }
-
-        let has_read = |report: &ReplicaReport| report.revision >= revision || report.state != ReplicaState::Pending;
-        // Ignore earlier rejections of other keys, which this change did not cause.
-        let has_rejected = |report: &&ReplicaReport| {
-            let mut rejections = report.rejected.iter().filter(|_| has_read(report));
-            rejections
-                .any(|one| (!changes.is_empty() && one.revision >= revision) || keys.iter().any(|key| one.covers(key)))
+        let committed = edit.apply().await?;
+        let printed = match format == Format::Table && !committed.changes.is_empty() {
+            true => output::line(&format!("committed as revision {}", committed.revision)),
+            false => Ok(()),
         };
-        let started = Instant::now();
-        let (reports, rejected, pending) = loop {
-            let mut reports = replicas::read(target, client, Some(application)).await?;
-            reports.retain(|report| report.contexts.iter().any(|context| contexts.contains(context)));
-            let rejected = reports.iter().filter(has_rejected).count();
-            let pending = reports.iter().filter(|report| !has_read(report)).count();
-            if rejected > 0 || pending == 0 || started.elapsed() >= self.wait_timeout {
-                break (reports, rejected, pending);
-            }
-            sleep(POLL_INTERVAL).await;
-        };
-        match is_json {
-            true => output::json(
-                &json!({ "revision": revision, "changes": changes, "replicas": replicas::json(&reports) }),
-            )?,
-            false => {
-                let values = || changes.iter().filter_map(|change| Some((&*change.key, change.after.as_deref()?)));
-                output::line(&replicas::table(&reports, |reason| self.secrets.display_quoting(reason, values())))?;
-            }
+        committed.warning.iter().for_each(warn);
+        if let Some(stop) = stop {
+            // A closed standard output must not prevent a rollback.
+            self.follow(Rollout::new(target, client, application, &committed, contexts, keys), health, stop).await?;
+        } else if format == Format::Json {
+            output::json(&json!({ "revision": committed.revision, "changes": committed.changes }))?;
         }
-        let total = reports.len();
-        match (rejected, pending) {
-            (0, 0) => Ok(()),
-            (0, _) => {
-                let waited = humantime::format_duration(self.wait_timeout);
-                let message = format!(
-                    "timed out after {waited} waiting for {pending} of {total} replicas to apply revision {revision} \
-                     of the settings of {application}"
-                );
-                Err(Failure::new(Exit::TimedOut, message)
-                    .next(format!("the change is stored; run `quorate config show {application}` to follow it")))
-            }
-            _ => Err(Failure::new(
-                Exit::Refused,
-                format_args!(
-                    "{rejected} of {total} replicas rejected revision {revision} of the settings of {application}"
-                ),
-            )
-            .next("the change is stored, and a restarted replica cannot use it; correct it with `quorate config set`")),
-        }
+        Ok(printed?)
     }
+
+    /// Waits for the effect of a committed edit, undoes the edit if that is requested, and prints the outcome.
+    async fn follow(&self, mut rollout: Rollout<'_>, health: Option<Health>, mut stop: Stop) -> Result<(), Failure> {
+        let Rollout { target, client, application, committed, .. } = rollout;
+        let Committed { revision, changes, .. } = committed;
+        let verdict = stop.or(async { Ok(rollout.observe(self.wait_timeout, health).await) }).await;
+        let verdict = verdict.inspect_err(|_| {
+            output::message(format_args!("interrupted: revision {revision} is stored, and will not be rolled back"));
+        })?;
+        let values = || changes.iter().filter_map(|change| Some((&*change.key, change.after.as_deref()?)));
+        let stored = format!("the change is stored; run `quorate config show {application}` to follow it");
+        let mut rollback = None;
+        let result = match verdict {
+            Verdict::Applied => Ok(()),
+            Verdict::Pending(message) => Err(Failure::new(Exit::TimedOut, message).next(stored)),
+            Verdict::Unobserved(failure) => {
+                Err(failure.context(format_args!("cannot observe the effect of revision {revision}")).next(stored))
+            }
+            Verdict::Failed { summary, detail } if self.rollback_on_failure && !changes.is_empty() => {
+                // The history shows the reason to others, so it is always masked.
+                let detail =
+                    detail.map(|detail| format!(" ({})", Secrets::default().display_quoting(&detail, values())));
+                let reason = output::plain(summary + &detail.unwrap_or_default());
+                let undone = undo(target, client, application, committed, &reason).await;
+                rollback = undone.as_ref().ok().map(|undone| undone.revision);
+                Err(match undone {
+                    Ok(Committed { revision, warning, .. }) => {
+                        warning.iter().for_each(warn);
+                        Failure::new(Exit::RolledBack, reason)
+                            .next(format!("the change was rolled back in revision {revision}"))
+                    }
+                    Err(problem) => Failure::new(Exit::NotRolledBack, format_args!("{reason}, and {problem}"))
+                        .next(format!("run `quorate config history {application}`, and correct the settings")),
+                })
+            }
+            Verdict::Failed { summary, .. } => Err(Failure::new(Exit::Refused, output::plain(summary)).next(
+                "the change is stored, and a restarted replica cannot use it; correct it with `quorate config set` or \
+                 `quorate config rollback`",
+            )),
+        };
+        let unbound = rollout.unbound();
+        let printed = match target.ensemble.output {
+            Format::Json => output::json(&json!({
+                "revision": revision,
+                "changes": changes,
+                "replicas": replicas::json(&rollout.reports),
+                "unbound": unbound.iter().map(|unbound| unbound.key).collect::<Vec<_>>(),
+                "rollback_revision": rollback,
+            })),
+            Format::Table => {
+                unbound.iter().for_each(warn);
+                output::line(&replicas::table(&rollout.reports, |reason| {
+                    self.secrets.display_quoting(reason, values())
+                }))
+            }
+        };
+        result.and(printed.map_err(Failure::from))
+    }
+}
+
+fn warn(warning: impl ToString) {
+    output::message(format_args!("warning: {}", output::plain(warning.to_string())));
 }

@@ -5,11 +5,14 @@ mod commit;
 mod differences;
 mod export;
 mod file_name;
+mod health;
 mod import;
 mod replicas;
+mod rollout;
 mod secrets;
 mod show;
 mod target;
+mod undo;
 
 use clap::Subcommand;
 

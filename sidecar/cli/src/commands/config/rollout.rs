@@ -1,0 +1,168 @@
+//! Follows a committed edit until it has succeeded or failed.
+
+use std::{collections::BTreeSet, fmt, time::Duration};
+
+use quorate::Client;
+use quorate_recipes::config::{Committed, KeyChange, Rejection, ReplicaReport, ReplicaState};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    health::{Health, Unhealthy},
+    replicas,
+    target::Target,
+};
+use crate::exit::Failure;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A committed edit, and how the replicas have responded so far.
+pub(super) struct Rollout<'a> {
+    pub(super) target: &'a Target,
+    pub(super) client: &'a Client,
+    pub(super) application: &'a str,
+    pub(super) committed: &'a Committed,
+    contexts: Vec<String>,
+    keys: Vec<String>,
+    /// The last reports of the replicas that read one of the contexts.
+    pub(super) reports: Vec<ReplicaReport>,
+    /// The sessions of the replicas that have accepted the edit. What they reject afterwards is a later edit.
+    accepted: BTreeSet<u64>,
+}
+
+pub(super) enum Verdict {
+    Applied,
+    /// Some replicas have not read the edit in time.
+    Pending(String),
+    /// A replica has rejected the edit, or instances have become unhealthy.
+    Failed {
+        summary: String,
+        /// The application's own description, which may quote a secret.
+        detail: Option<String>,
+    },
+    /// The replicas or instances could not be read.
+    Unobserved(Failure),
+}
+
+/// A key that the edit has set, and that no replica is known to bind.
+pub(super) struct Unbound<'a> {
+    pub(super) key: &'a str,
+    /// The number of replicas that have not reported whether they bind it.
+    unknown: usize,
+}
+
+impl<'a> Rollout<'a> {
+    pub(super) fn new(
+        target: &'a Target,
+        client: &'a Client,
+        application: &'a str,
+        committed: &'a Committed,
+        contexts: Vec<String>,
+        keys: Vec<String>,
+    ) -> Self {
+        Self { target, client, application, committed, contexts, keys, reports: Vec::new(), accepted: BTreeSet::new() }
+    }
+
+    /// Waits up to `timeout` for the replicas, and meanwhile for the window of `health` to pass. It outlasts an outage
+    /// that is shorter than `timeout`. Cancel safe.
+    pub(super) async fn observe(&mut self, timeout: Duration, mut health: Option<Health>) -> Verdict {
+        let (started, mut is_settled) = (Instant::now(), false);
+        let mut observed = started;
+        loop {
+            let check = async {
+                if !is_settled {
+                    if let Some(rejected) = self.read_reports().await? {
+                        return Ok(Some(rejected));
+                    }
+                    is_settled = self.pending() == 0;
+                }
+                if let Some(health) = health.as_mut().filter(|health| !health.has_passed()) {
+                    if let Some(Unhealthy { summary, detail }) = health.check(self.target, self.client).await? {
+                        let summary = format!("{summary} after {self}");
+                        return Ok(Some(Verdict::Failed { summary, detail }));
+                    }
+                    if !health.has_passed() {
+                        return Ok(None);
+                    }
+                }
+                Ok(if is_settled { Some(Verdict::Applied) } else { self.timed_out(started, timeout) })
+            };
+            match check.await {
+                Ok(Some(verdict)) => return verdict,
+                Ok(None) => observed = Instant::now(),
+                Err(failure) if observed.elapsed() >= timeout => return Verdict::Unobserved(failure),
+                Err(_) => health.iter_mut().for_each(Health::interrupt),
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// The keys that at least one replica ignores, and that none binds.
+    pub(super) fn unbound(&self) -> Vec<Unbound<'a>> {
+        let unbound = |KeyChange { context, key, .. }: &'a KeyChange| {
+            let readers = self.reports.iter().filter(|report| report.contexts.contains(context));
+            let binds: Vec<_> = readers.map(|report| report.binds(key, self.committed.revision)).collect();
+            let unknown = binds.iter().filter(|binds| binds.is_none()).count();
+            (unknown < binds.len() && !binds.contains(&Some(true))).then_some(Unbound { key, unknown })
+        };
+        self.committed.changes.iter().filter(|change| change.after.is_some()).filter_map(unbound).collect()
+    }
+
+    /// Returns a verdict if a replica has rejected the edit.
+    async fn read_reports(&mut self) -> Result<Option<Verdict>, Failure> {
+        self.reports = replicas::read(self.target, self.client, Some(self.application)).await?;
+        self.reports.retain(|report| report.contexts.iter().any(|context| self.contexts.contains(context)));
+        let rejections: Vec<_> = self.reports.iter().filter_map(|report| self.rejection(report)).collect();
+        if let Some(first) = rejections.first() {
+            let summary = format!("{} of {} replicas rejected {self}", rejections.len(), self.reports.len());
+            return Ok(Some(Verdict::Failed { summary, detail: Some(first.reason.clone()) }));
+        }
+        // One session can have several reports.
+        let pending = self.reports.iter().filter(|report| !self.has_read(report));
+        let pending: BTreeSet<_> = pending.map(|report| report.session).collect();
+        self.accepted.extend(self.reports.iter().map(|report| report.session).filter(|one| !pending.contains(one)));
+        Ok(None)
+    }
+
+    fn has_read(&self, report: &ReplicaReport) -> bool {
+        report.revision >= self.committed.revision || report.state != ReplicaState::Pending
+    }
+
+    fn pending(&self) -> usize {
+        self.reports.iter().filter(|report| !self.has_read(report)).count()
+    }
+
+    /// Ignores earlier rejections of other keys, which this edit did not cause.
+    fn rejection<'r>(&self, report: &'r ReplicaReport) -> Option<&'r Rejection> {
+        let Committed { revision, changes, .. } = self.committed;
+        let is_caused = |one: &&Rejection| {
+            (!changes.is_empty() && one.revision >= *revision) || self.keys.iter().any(|key| one.covers(key))
+        };
+        report
+            .rejected
+            .iter()
+            .find(is_caused)
+            .filter(|_| self.has_read(report) && !self.accepted.contains(&report.session))
+    }
+
+    fn timed_out(&self, started: Instant, timeout: Duration) -> Option<Verdict> {
+        let (waited, pending, total) = (humantime::format_duration(timeout), self.pending(), self.reports.len());
+        let message = format!("timed out after {waited} waiting for {pending} of {total} replicas to apply {self}");
+        (started.elapsed() >= timeout).then_some(Verdict::Pending(message))
+    }
+}
+
+impl fmt::Display for Rollout<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "revision {} of the settings of {}", self.committed.revision, self.application)
+    }
+}
+
+impl fmt::Display for Unbound<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "no replica binds the key {:?}", self.key)?;
+        if self.unknown > 0 {
+            write!(f, ", except perhaps {} that did not report on it", self.unknown)?;
+        }
+        f.write_str("; check its spelling")
+    }
+}

@@ -1,0 +1,196 @@
+//! `--wait --rollback-on-failure`, and the warning about keys that no replica binds.
+
+use std::time::Duration;
+
+use quorate::{Acl, Client, Permissions};
+use quorate_recipes::{
+    Config, Instance, Registry,
+    config::History,
+    discovery::{Registration, Status},
+};
+use rustix::process::Signal;
+use serde_json::json;
+
+use super::Fixture;
+use crate::process::{Finished, Running, eventually, quorate, start};
+
+/// Longer than any test, for those that must end before the window does.
+const LONG: &str = "--health-window 1h";
+
+impl Fixture {
+    fn block_on<T>(&self, future: impl IntoFuture<Output = T>) -> T {
+        self.runtime.block_on(future.into_future())
+    }
+
+    fn run_line(&self, line: &str) -> Finished {
+        self.run(&line.split(' ').collect::<Vec<_>>())
+    }
+
+    /// Starts `config LINE --wait --rollback-on-failure`, and waits for its commit.
+    fn roll_out(&self, line: &str) -> Running {
+        let mut command = quorate(format!("config {line} --wait --rollback-on-failure").split(' '));
+        let mut running = start(command.env("QUORATE_ENDPOINT", self.ensemble.endpoint(1)));
+        running.out("committed as revision");
+        running
+    }
+
+    /// Registers an instance of `orders` in a session of its own.
+    fn instance(&self, id: &str) -> (Registration, Client) {
+        let client = self.block_on(Client::builder(self.ensemble.endpoints()).connect()).unwrap();
+        let instance = Instance::builder("orders").id(id).address("127.0.0.1").port(1);
+        (self.block_on(Registry::spring(&client).register(instance)).unwrap(), client)
+    }
+
+    /// Creates the node of an instance as Curator does. Deleting it looks like a crash.
+    fn spring_instance(&self, id: &str) -> String {
+        let (path, data) =
+            (format!("/services/orders/{id}"), json!({"name": "orders", "id": id, "address": "a", "port": 1}));
+        self.block_on(self.client.create(&path).data(data.to_string()).ephemeral().parents()).unwrap();
+        path
+    }
+
+    fn value(&self) -> String {
+        self.out(&["get", "orders", "pool.max"]).trim().to_owned()
+    }
+}
+
+#[track_caller]
+fn assert_exit(finished: &Finished, code: i32, error: &str) {
+    assert!(finished.code == Some(code) && finished.err.contains(error), "{finished:?}");
+}
+
+#[test]
+fn a_rejected_edit_is_rolled_back_with_its_reason() {
+    let fixture = Fixture::start();
+    fixture.out(&["set", "orders", "pool.max=1", "old=1", "-m", "first"]);
+    let _pool = fixture.replica("prod", Duration::ZERO, 1);
+    fixture.write("application.yml", "pool.max: 2O\nnew: 1");
+    let before = fixture.out(&["export", "orders"]);
+
+    for edit in
+        ["set orders --profile prod pool.max=2O", "unset orders pool.max", "import orders application.yml --prune"]
+    {
+        let failed = fixture.run_line(&format!("{edit} --wait --rollback-on-failure"));
+        assert_exit(&failed, 11, "the change was rolled back in revision");
+        assert_eq!(fixture.out(&["export", "orders"]), before);
+    }
+
+    let entries = fixture.block_on(History::new(&fixture.client, "/config", "orders").entries()).unwrap();
+    let message = entries[0].message.as_deref().unwrap();
+    assert!(message.contains("1 of 1 replicas rejected") && message.contains("expected a number"), "{message}");
+    assert_eq!((entries[0].undoes, entries[6].message.as_deref()), (Some(entries[1].revision), Some("first")));
+}
+
+#[test]
+fn an_edit_without_a_history_record_is_rolled_back() {
+    let fixture = Fixture::start();
+    fixture.out(&["set", "orders", "pool.max=1"]);
+    let _pool = fixture.replica("prod", Duration::ZERO, 1);
+    fixture
+        .block_on(fixture.client.set_acl("/config.quorate-history/orders", [Acl::world(Permissions::READ)]))
+        .unwrap();
+
+    let failed = fixture.run_line("set orders pool.max=2O new=1 --wait --rollback-on-failure");
+
+    assert_exit(&failed, 11, "warning: the history omits this edit");
+    assert_eq!(fixture.out(&["export", "orders"]).trim(), "pool.max=1");
+}
+
+#[test]
+fn instances_that_fail_or_crash_cause_a_rollback() {
+    let fixture = Fixture::start();
+    fixture.out(&["set", "orders", "pool.max=1"]);
+    let (instance, _client) = fixture.instance("a");
+
+    let running = fixture.roll_out(&format!("set application shared=1 {LONG}"));
+    fixture.block_on(instance.set_status(Status::Down)).unwrap();
+    assert_exit(&running.end(), 11, "instance a of orders is down");
+
+    let crashing = fixture.spring_instance("b");
+    let running = fixture.roll_out(&format!("set orders pool.max=2 {LONG}"));
+    fixture.block_on(fixture.client.delete(&crashing)).unwrap();
+    assert_exit(&running.end(), 11, "instance b of orders has vanished");
+    assert_eq!(fixture.value(), "1");
+
+    fixture.block_on(instance.set_status(Status::Up)).unwrap();
+    let running = fixture.roll_out(&format!("set orders pool.max=2 {LONG}"));
+    fixture.out(&["set", "orders", "pool.max=3"]);
+    fixture.block_on(instance.set_status(Status::Down)).unwrap();
+    assert_exit(
+        &running.end(),
+        12,
+        "not rolled back: cannot roll back: that would overwrite a later change to pool.max",
+    );
+    assert_eq!(fixture.value(), "3");
+}
+
+#[test]
+fn deploys_earlier_failures_and_other_profiles_do_not_cause_a_rollback() {
+    let fixture = Fixture::start();
+    let [leaving, failing, other] = ["leaving", "failing", "other"].map(|id| fixture.instance(id));
+    let (replaced, _staying) = (fixture.spring_instance("replaced"), fixture.spring_instance("staying"));
+    fixture.block_on(failing.0.set_status(Status::Down)).unwrap();
+    let _config = fixture.block_on(Config::spring(&other.1).application("orders").profiles(["test"])).unwrap();
+    eventually("the replica reports", || fixture.json(&["show", "orders"])["replicas"].get(0).cloned());
+
+    let running = fixture.roll_out("set orders --profile prod pool.max=2 --health-window 2s");
+    // In this order, the instances are healthy wherever the window ends.
+    fixture.spring_instance("replacement");
+    fixture.block_on(fixture.client.delete(&replaced)).unwrap();
+    fixture.block_on(leaving.0.deregister()).unwrap();
+    fixture.block_on(other.0.set_status(Status::Down)).unwrap();
+
+    assert_exit(&running.end(), 0, "");
+}
+
+#[test]
+fn an_edit_stays_if_its_outcome_is_not_known() {
+    let mut fixture = Fixture::start();
+    fixture.out(&["set", "orders", "pool.max=1"]);
+    let _instance = fixture.instance("a");
+
+    assert_exit(
+        &fixture.run_line("set orders pool.max=2 --wait --rollback-on-failure --service x"),
+        3,
+        "nothing was changed",
+    );
+    assert_eq!(fixture.value(), "1");
+
+    let running = fixture.roll_out(&format!("set orders pool.max=3 {LONG}"));
+    running.signal(Signal::INT);
+    assert_exit(&running.end(), 130, "is stored, and will not be rolled back");
+    assert_eq!(fixture.value(), "3");
+
+    let _slow = fixture.replica("prod", Duration::from_secs(3_600), 1);
+    let late = fixture.roll_out("set orders pool.max=4 --wait-timeout 100ms --health-window 0s");
+    assert_exit(&late.end(), 6, "the change is stored");
+    assert_eq!(fixture.value(), "4");
+
+    let running = fixture.roll_out(&format!("set orders pool.max=5 --wait-timeout 100ms --timeout 3s {LONG}"));
+    fixture.ensemble.kill(1);
+    let unobserved = running.end();
+    assert!(unobserved.code != Some(0) && unobserved.err.contains("cannot observe the effect"), "{unobserved:?}");
+}
+
+#[test]
+fn waiting_warns_of_keys_that_no_replica_binds() {
+    let fixture = Fixture::start();
+    fixture.out(&["set", "orders", "pool.max=${size:1}"]);
+    let pool = fixture.replica("prod", Duration::ZERO, 1);
+    pool.config().get::<Option<String>>("greeting").unwrap();
+
+    let warned = fixture.run_line("set orders size=2 greeting=hi pool.maks=3 --wait");
+    assert_eq!(warned.err, "warning: no replica binds the key \"pool.maks\"; check its spelling\n");
+    assert_eq!(fixture.json(&["set", "orders", "pool.maks=4", "--wait"])["unbound"], json!(["pool.maks"]));
+    fixture.out(&["unset", "orders", "pool.maks", "--wait"]);
+
+    let old = json!({
+        "application": "orders", "profiles": [], "contexts": ["/config/orders"], "host": "old", "pid": 1,
+        "revision": u32::MAX, "rejected": [],
+    });
+    fixture.block_on(fixture.client.create("/config-status/orders/old").data(old.to_string()).ephemeral()).unwrap();
+    assert_exit(&fixture.run_line("set orders typo=1 --wait"), 0, "except perhaps 1 that did not report");
+    drop(pool);
+    eventually("one replica is left", || fixture.json(&["show", "orders"])["replicas"].get(1).is_none().then_some(()));
+    fixture.out(&["set", "orders", "typo=2", "--wait"]);
+}
