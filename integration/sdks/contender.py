@@ -17,11 +17,11 @@ def step(lock: quorate.Lock) -> bool:
     file = Path(commands, str(lock.token))
     command = file.read_text() if file.exists() else ""
     if command == "block":
-        print("blocked", lock.token, flush=True)
+        print(f"blocked {lock.token}", flush=True)
         # A call through PyDLL keeps the interpreter lock, like a busy extension module, so the renewals stop too.
         ctypes.PyDLL(None).read(0, ctypes.create_string_buffer(1), 1)
     before, is_held, after = time.monotonic_ns() // 1000, lock.held, time.monotonic_ns() // 1000
-    print("held" if is_held else "unheld", lock.token, before, after, flush=True)
+    print(f"{'held' if is_held else 'unheld'} {lock.token} {before} {after}", flush=True)
     return bool(command)
 
 

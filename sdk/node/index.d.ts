@@ -200,7 +200,10 @@ export class QuorateError extends Error {
   constructor(code: string, message: string, details?: { cause?: unknown; reason?: string });
   /** A code of the HTTP API, `unreachable`, `no_instance`, `released` or the kind of a `LockError`. */
   readonly code: string;
-  /** Why work was interrupted: `expired`, `evicted`, `session_lost`, `permission_denied`, `unknown`, or `aborted` by `close`. */
+  /**
+   * Why work was interrupted: `expired`, `evicted`, `session_lost`, `permission_denied` or `unknown`. It is `aborted` if the
+   * client was closed, or the lock of an enclosing call was lost.
+   */
   readonly reason: string | undefined;
   /** 409 for `busy`, 503 for `unavailable` and `no_instance`, 504 for `interrupted`, and otherwise 500. */
   readonly status: number;

@@ -79,7 +79,7 @@ export class Locks {
     const { path } = target;
     const lease = new Lease(this.#sidecar, target);
     const release = () => pause(RELEASE_WAIT_MS, track(this.#releases, lease.release(this.#closed.signal)));
-    // A nested call is part of work that has started. A leader's work does not end by itself.
+    // A nested call is part of work that has started. A leader's work runs until it is interrupted.
     const stopsWaiting = enclosing.length > 0 && target.kind === 'lock' ? this.#interrupting : this.#closing;
     const stopsWorking = target.kind === 'lock' ? this.#interrupting : this.#closing;
 
@@ -87,6 +87,7 @@ export class Locks {
     const subscriptions = [
       onAbort(signal, () => waiting.abort(signal?.reason)),
       onAbort(stopsWaiting.signal, () => waiting.abort(new LockError('unavailable', path, 'the client is closed'))),
+      onLoss(enclosing, (loss) => waiting.abort(loss)),
     ];
     try {
       await lease.acquire(waitMs, waiting.signal);
@@ -99,7 +100,10 @@ export class Locks {
     }
 
     const renewals = lease.renew();
-    const unsubscribe = onAbort(stopsWorking.signal, () => lease.interrupt('aborted', 'the client was closed'));
+    const interruptions = [
+      onAbort(stopsWorking.signal, () => lease.interrupt('aborted', 'the client was closed')),
+      onLoss(enclosing, (loss) => lease.interrupt('aborted', `the enclosing work under ${loss.path} was interrupted`)),
+    ];
     const lock = handle(path, lease);
     const result = this.#enclosing.run([...enclosing, lock], async () => (lease.signal.throwIfAborted(), work(lock)));
     let hasStopped = false;
@@ -110,7 +114,7 @@ export class Locks {
       await Promise.all([renewals, release()]);
     });
     await pause(Infinity, lease.signal);
-    unsubscribe();
+    for (const unsubscribe of interruptions) unsubscribe();
     await pause(STOP_WAIT_MS, result);
     if (hasStopped) await finished;
     else this.#sidecar.warn('overrun', `the work under ${path} continues without its lock; pass lock.signal to what it awaits`);
@@ -132,7 +136,7 @@ export function lockPath(name, ...keys) {
   const root = name.startsWith('/') ? name : `/locks/${name}`;
   if (keys.length === 0) return root;
   const [key] = keys;
-  // A larger number may have been rounded, and a lone surrogate has no UTF-8 form.
+  // A larger number may have been rounded, and an unpaired surrogate has no UTF-8 form.
   if (!(typeof key === 'bigint' || Number.isSafeInteger(key) || (typeof key === 'string' && !/\p{Surrogate}/u.test(key)))) {
     throw new TypeError(`invalid key of type ${typeof key} for ${root}: expected a well-formed string, a safe integer or a bigint`);
   }
@@ -156,6 +160,16 @@ function handle(path, lease) {
     get remainingMs() { return lease.remainingMs(); },
     check: () => lease.signal.throwIfAborted(),
   };
+}
+
+/**
+ * Calls `callback` if the innermost of the enclosing locks is lost, but not if it is released.
+ * @param {api.Lock[]} enclosing
+ * @param {(loss: LockError) => void} callback
+ */
+function onLoss(enclosing, callback) {
+  const signal = enclosing.at(-1)?.signal;
+  return onAbort(signal, () => signal?.reason instanceof LockError && callback(signal.reason));
 }
 
 /**

@@ -51,6 +51,9 @@ export class Registration {
     this.#stop.signal.throwIfAborted();
     // The request is not aborted, because the deregistration needs the id in its response.
     const reply = await this.#sidecar.request('services/register', this.#request, RESPONSE_MS, new AbortController().signal);
+    if (!this.id && Object.keys(reply.clamped ?? {}).length > 0) {
+      this.#sidecar.warn('clamped', `the sidecar changed the checks of ${this.#request.service}: ${JSON.stringify(reply.clamped)}`);
+    }
     this.id = reply.id;
     return Math.min(reply.worker_ttl_ms, ...this.#request.checks.map((check) => check.ttl_ms ?? Infinity)) / 3;
   }

@@ -118,7 +118,7 @@ export class Sidecar {
   async backOff(error, failures, signal) {
     // A single failure is ordinary, for example on a connection that the sidecar has closed.
     if (failures > 0 && !signal.aborted) this.warn(error instanceof QuorateError ? error.code : 'retry', `retrying: ${messageOf(error)}`);
-    await pause(Math.min(50 * 2 ** failures, hasCode(error, 'limit') ? 1000 : 400) * (1 - Math.random() / 2), signal);
+    await pause(Math.min(50 * 2 ** failures, hasCode(error, 'limit', 'forbidden') ? 1000 : 400) * (1 - Math.random() / 2), signal);
   }
 
   /**

@@ -104,6 +104,20 @@ test('an eviction aborts the signal, and is reported even if the work ignores it
   await assert.rejects(fails, { kind: 'interrupted', cause });
 });
 
+test('the loss of a lock interrupts the calls that its work has made', async (t) => {
+  const client = connect(t, member);
+  await hold(client, 'taken');
+  /** @type {Promise<unknown>[]} */
+  const inner = [];
+  await assert.rejects(client.lock('enclosing', ({ path, token }) => {
+    const evicted = (/** @type {Lock} */ lock) => Promise.all([once(lock.signal, 'abort'), member.api('locks/evict', { path, token })]);
+    inner.push(assert.rejects(client.lock('taken', never, PATIENT), { path, reason: 'evicted' }));
+    inner.push(assert.rejects(client.lock('enclosed', evicted, PATIENT), { path: '/locks/enclosed', reason: 'aborted' }));
+    return Promise.all(inner);
+  }, PATIENT), { reason: 'evicted' });
+  await Promise.all(inner);
+});
+
 test('after the event loop was blocked past the deadline, the first access sees the loss', async (t) => {
   const client = connect(t, member);
   /** @type {((lock: Lock) => unknown)[]} */

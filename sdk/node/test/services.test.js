@@ -30,6 +30,8 @@ test('instances are followed, filtered and picked by weight', async (t) => {
   await heavy.close();
   await until('one is left', () => service.instances.length === 1);
   assert.equal(service.pick().uri, 'http://127.0.0.1:1');
+  await client.register(name, 3, { ...ALWAYS_UP, checks: [{ ttl_ms: 1e12 }] });
+  assert.match(client.warnings.join(), /changed the checks .*ttl_ms/);
   await assert.rejects(client.register(name, 70_000), { code: 'invalid' });
 });
 
