@@ -86,6 +86,7 @@ fn an_edit_without_a_history_record_is_rolled_back() {
     let fixture = Fixture::start();
     fixture.out(&["set", "orders", "pool.max=1"]);
     let _pool = fixture.replica("prod", Duration::ZERO, 1);
+    let before = fixture.out(&["export", "orders"]);
     fixture
         .block_on(fixture.client.set_acl("/config.quorate-history/orders", [Acl::world(Permissions::READ)]))
         .unwrap();
@@ -93,7 +94,7 @@ fn an_edit_without_a_history_record_is_rolled_back() {
     let failed = fixture.run_line("set orders pool.max=2O new=1 --wait --rollback-on-failure");
 
     assert_exit(&failed, 11, "warning: the history omits this edit");
-    assert_eq!(fixture.out(&["export", "orders"]).trim(), "pool.max=1");
+    assert_eq!(fixture.out(&["export", "orders"]), before);
 }
 
 #[test]
