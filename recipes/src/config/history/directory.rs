@@ -4,7 +4,10 @@
 //! that may not list the directory from guessing a name. The size in the name lets an edit prune without reading.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use quorate::{Acl, Client, Error, Permissions};
+use quorate::{
+    Acl, Client, Error, Permissions, Txn,
+    internal::{Action, audited},
+};
 
 use super::REQUESTS_MAX;
 use crate::paths::{join, name, parent};
@@ -15,6 +18,7 @@ const SUFFIX: &str = ".quorate-history";
 const EDITS_MAX: usize = 100;
 /// The total size of the records that a context keeps in addition to those of the latest edit.
 const OLDER_KIB_MAX: u64 = 1024;
+const PURGED_AT_ONCE: usize = 2048;
 
 /// The records of a context, as listed at one time.
 #[derive(Debug, PartialEq)]
@@ -93,24 +97,33 @@ impl Directory {
             }
             kept += edit.len();
         }
-        self.delete_oldest(client, self.records.len() - kept).await
-    }
-
-    /// Deletes all records and returns their number. The directory remains, because its sequence number shows that the
-    /// current values are not direct changes.
-    pub(super) async fn purge(&self, client: &Client) -> quorate::Result<usize> {
-        self.delete_oldest(client, self.records.len()).await?;
-        Ok(self.records.len())
-    }
-
-    async fn delete_oldest(&self, client: &Client, count: usize) -> quorate::Result<()> {
-        let deletions = stream::iter(self.records()).take(count).map(|path| async move {
+        let deletions = stream::iter(self.records()).take(self.records.len() - kept).map(|path| async move {
             match client.delete(&path).await {
                 Ok(()) | Err(Error::NoNode { .. }) => Ok(()),
                 Err(error) => Err(error),
             }
         });
         deletions.buffered(REQUESTS_MAX).try_collect().await
+    }
+}
+
+/// Deletes all records of a context and returns their number. The directory remains, because its sequence number shows
+/// that the current values are not direct changes.
+pub(super) async fn purge(client: &Client, context: &str) -> quorate::Result<usize> {
+    let (about, mut deleted) = (format!("{} (history purged)", name(context)), 0);
+    loop {
+        let records = Directory::list(client, context).await?.records();
+        let txn = records.iter().take(PURGED_AT_ONCE).fold(client.txn(), Txn::delete);
+        if txn.is_empty() {
+            return Ok(deleted);
+        }
+        match audited(Action::EditSettings, &about, txn).await {
+            Ok(results) if results.len() == records.len() => return Ok(deleted + results.len()),
+            Ok(results) => deleted += results.len(),
+            // A concurrent edit has pruned a record.
+            Err(Error::Txn { source, .. }) if matches!(*source, Error::NoNode { .. }) => {}
+            Err(error) => return Err(error),
+        }
     }
 }
 

@@ -18,10 +18,7 @@ use std::{
 
 use quorate::{Client, Error};
 
-use self::{
-    directory::Directory,
-    timeline::{Stored, Timeline},
-};
+use self::timeline::{Stored, Timeline};
 pub use self::{
     error::{HistoryError, HistoryWarning},
     rollback::Rollback,
@@ -230,7 +227,7 @@ impl History {
         self.client.sync(&self.contexts.root).await?;
         let mut deleted = 0;
         for context in self.paths().await? {
-            deleted += Directory::list(&self.client, &context).await?.purge(&self.client).await?;
+            deleted += directory::purge(&self.client, &context).await?;
         }
         Ok(deleted)
     }

@@ -150,7 +150,8 @@ impl Rollback {
             let mut reverted = events_from(timeline, revision);
             reverted.retain(|path, _| keys.contains(&key(path)));
             let is_conflict = |events: &[&Event], current: &State| {
-                events[0].revision > revision || (events.len() > 1 && events[0].after != *current)
+                let Event { revision: first, after, .. } = events[0];
+                *first > revision || if *after == State::Unknown { events.len() > 1 } else { after != current }
             };
             let is_truncated = timeline.edits.iter().any(|edit| edit.revision == revision && edit.is_truncated);
             rollback.unavailable.extend(is_truncated.then(|| timeline.context.path.clone()));
