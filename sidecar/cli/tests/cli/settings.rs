@@ -1,6 +1,7 @@
 //! `quorate config`, as processes against a real ensemble with running replicas.
 
 mod effects;
+mod history;
 mod rollout;
 
 use std::{fs, time::Duration};

@@ -6,8 +6,10 @@ mod differences;
 mod export;
 mod file_name;
 mod health;
+mod history;
 mod import;
 mod replicas;
+mod rollback;
 mod rollout;
 mod secrets;
 mod show;
@@ -28,6 +30,8 @@ pub(crate) enum Config {
     Diff(import::Diff),
     Import(import::Import),
     Export(export::Export),
+    History(history::History),
+    Rollback(rollback::Rollback),
 }
 
 impl Config {
@@ -40,6 +44,8 @@ impl Config {
             Self::Diff(diff) => diff.run().await,
             Self::Import(import) => import.run().await,
             Self::Export(export) => export.run().await,
+            Self::History(history) => history.run().await,
+            Self::Rollback(rollback) => rollback.run().await,
         }
     }
 }

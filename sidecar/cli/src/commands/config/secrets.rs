@@ -11,7 +11,7 @@ const QUOTED_BYTES_MIN: usize = 4;
 /// Whether to print secrets.
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub(super) struct Secrets {
-    /// Print passwords and other likely secrets instead of masking them; `-o json` always has the values
+    /// Print passwords and other likely secrets instead of masking them; `-o json` masks them only in `history`
     #[arg(long)]
     pub(super) show_secrets: bool,
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use clap::Args;
 use quorate::{Client, Error};
 use quorate_gateway::inspect::{Area, omission};
-use quorate_recipes::config::{Config, ConfigBuilder, ConfigError, applications};
+use quorate_recipes::config::{Config, ConfigBuilder, ConfigError, HistoryError, applications};
 
 use crate::{
     commands::inspect::warn_if_partial,
@@ -106,6 +106,8 @@ impl From<ConfigError> for Failure {
             | ConfigError::ProfileName { .. }
             | ConfigError::TooLarge { .. }
             | ConfigError::File(_) => Exit::Usage,
+            ConfigError::History(HistoryError::MessageTooLong { .. }) => Exit::Usage,
+            ConfigError::History(HistoryError::Denied { .. }) => Exit::NotPermitted,
             _ => Exit::Refused,
         };
         Self::new(exit, output::plain(error.to_string()))

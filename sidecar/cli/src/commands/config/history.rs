@@ -1,0 +1,128 @@
+//! `quorate config history`: lists the changes to an application's settings, or deletes their records.
+
+use std::time::UNIX_EPOCH;
+
+use clap::Args;
+use quorate::Client;
+use quorate_recipes::config::{self, HistoryEntry};
+use serde_json::{Value, json};
+
+use super::{differences::differences, secrets::Secrets, target::Target};
+use crate::{
+    exit::Failure,
+    output::{self, Format},
+};
+
+/// Show who changed the settings, when, and from which values
+#[derive(Args, Debug)]
+pub(crate) struct History {
+    #[command(flatten)]
+    scope: Scope,
+
+    /// Show only the changes to this key and the keys below it
+    #[arg(long)]
+    key: Option<String>,
+
+    /// The number of changes to show, newest first
+    #[arg(long, value_name = "N", default_value_t = 20)]
+    limit: usize,
+
+    /// Delete the history instead of showing it; the settings do not change
+    #[arg(long, conflicts_with_all = ["key", "limit"])]
+    purge: bool,
+
+    #[command(flatten)]
+    secrets: Secrets,
+
+    #[command(flatten)]
+    target: Target,
+}
+
+/// The contexts whose history a command uses.
+#[derive(Args, Debug)]
+pub(super) struct Scope {
+    /// The application; `application` has the settings that all share
+    pub(super) application: String,
+
+    /// Use only the settings of this profile, instead of all of the application's settings
+    #[arg(long)]
+    profile: Option<String>,
+}
+
+impl Scope {
+    pub(super) fn history(&self, target: &Target, client: &Client) -> config::History {
+        let history = config::History::new(client, &target.root, &self.application);
+        self.profile.iter().fold(history, config::History::profile)
+    }
+}
+
+impl History {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let Self { scope, key, limit, purge, secrets, target } = &self;
+        let command = async |client: &Client| {
+            let (history, format) = (scope.history(target, client), target.ensemble.output);
+            if *purge {
+                let records = target.within(history.purge()).await?;
+                let text = |_| format!("records deleted from the history: {records}");
+                return Ok(output::print(format, json!({ "deleted_records": records }), text)?);
+            }
+            let mut entries = target.within(history.entries()).await?;
+            if let Some(key) = key {
+                entries.retain_mut(|entry| entry.retain_key(key));
+            }
+            let omitted = entries.len().saturating_sub(*limit);
+            entries.truncate(*limit);
+            if format == Format::Json {
+                let entries: Vec<_> = entries.iter().map(|entry| json(entry, *secrets)).collect();
+                return Ok(output::json(&json!({ "entries": entries, "omitted": omitted }))?);
+            }
+            let mut sections: Vec<_> = entries.iter().map(|entry| text(entry, *secrets)).collect();
+            if omitted > 0 {
+                sections.push(format!("{omitted} more; pass a higher --limit to show them"));
+            }
+            Ok(output::line(&if sections.is_empty() { "no changes".into() } else { sections.join("\n\n") })?)
+        };
+        target.ensemble.with_client(command).await
+    }
+}
+
+fn text(entry: &HistoryEntry, secrets: Secrets) -> String {
+    let author = if entry.direct { "direct change" } else { entry.author.as_deref().unwrap_or("anonymous") };
+    let heading = [
+        Some(format!("revision {}", entry.revision)),
+        entry.time.map(|time| humantime::format_rfc3339_seconds(time).to_string()),
+        Some(author.to_owned()),
+        entry.undoes.map(|revision| format!("(undoes revision {revision})")),
+        entry.restores.map(|revision| format!("(restores revision {revision})")),
+        (!entry.complete).then(|| "(incomplete)".to_owned()),
+    ];
+    let mut lines = vec![output::plain(heading.into_iter().flatten().collect::<Vec<_>>().join("  "))];
+    // The indentation keeps a message from passing as a heading or a change.
+    lines.extend(
+        entry.message.iter().flat_map(|message| message.lines()).map(|line| output::plain(format!("    {line}"))),
+    );
+    if !entry.changes.is_empty() {
+        lines.push(differences(&entry.changes, secrets));
+    }
+    lines.join("\n")
+}
+
+fn json(entry: &HistoryEntry, secrets: Secrets) -> Value {
+    let mut changes = entry.changes.clone();
+    for change in &mut changes {
+        for value in [&mut change.before, &mut change.after].into_iter().flatten() {
+            *value = secrets.display(&change.key, value).into_owned();
+        }
+    }
+    json!({
+        "revision": entry.revision,
+        "time_ms": entry.time.and_then(|time| time.duration_since(UNIX_EPOCH).ok()).map(|since| since.as_millis()),
+        "author": entry.author,
+        "message": entry.message,
+        "direct": entry.direct,
+        "complete": entry.complete,
+        "undoes": entry.undoes,
+        "restores": entry.restores,
+        "changes": changes,
+    })
+}

@@ -1,0 +1,119 @@
+//! `quorate config rollback`: reverts changes from the history.
+
+use clap::Args;
+use quorate::Client;
+use quorate_recipes::config::{self, ConfigError, History, HistoryError};
+use serde_json::json;
+
+use super::{
+    commit::{Change, Wait},
+    differences::differences,
+    history::Scope,
+    target::Target,
+};
+use crate::{
+    exit::{Exit, Failure},
+    output,
+};
+
+/// Undo a change, or return to an earlier revision, in a new edit
+#[derive(Args, Debug)]
+pub(crate) struct Rollback {
+    #[command(flatten)]
+    scope: Scope,
+
+    /// The change to undo, as `quorate config history` shows it [default: the latest]
+    revision: Option<u64>,
+
+    /// Undo all changes after this revision
+    #[arg(long, value_name = "REVISION", conflicts_with = "revision")]
+    to: Option<u64>,
+
+    /// Show what would change, and change nothing
+    #[arg(long, conflicts_with = "wait")]
+    dry_run: bool,
+
+    /// Overwrite conflicting changes, and skip keys whose earlier values are not available
+    #[arg(long)]
+    force: bool,
+
+    #[command(flatten)]
+    wait: Wait,
+
+    #[command(flatten)]
+    target: Target,
+}
+
+impl Rollback {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let (application, target) = (&self.scope.application, &self.target);
+        let command = async |client: &Client| {
+            let rollback = self.prepare(&self.scope.history(target, client)).await?.force(self.force);
+            let checked = rollback.check().map_err(|error| self.explain(error));
+            if checked.is_ok() {
+                for key in rollback.unavailable() {
+                    output::message(output::plain(format!(
+                        "warning: skipping {key}: its earlier state is not available"
+                    )));
+                }
+            }
+            let changes = rollback.changes();
+            if self.dry_run {
+                let (conflicts, unavailable) = (rollback.conflicts(), rollback.unavailable());
+                let value = json!({ "changes": changes, "conflicts": conflicts, "unavailable": unavailable });
+                output::print(target.ensemble.output, value, |_| differences(changes, self.wait.secrets))?;
+                return checked;
+            }
+            checked?;
+            let contexts = changes.chunk_by(|a, b| a.context == b.context).map(|all| all[0].context.clone()).collect();
+            let keys = changes.iter().map(|change| change.key.clone()).collect();
+            self.wait.commit(target, client, application, Change { edit: rollback, contexts, keys }).await
+        };
+        target.ensemble.with_client(command).await
+    }
+
+    async fn prepare(&self, history: &History) -> Result<config::Rollback, Failure> {
+        let revision = match (self.to, self.revision) {
+            (Some(revision), _) | (_, Some(revision)) => revision,
+            (None, None) => self.latest(history).await?,
+        };
+        let rollback =
+            async { if self.to.is_some() { history.restore(revision).await } else { history.undo(revision).await } };
+        self.target.ensemble.within(rollback).await?.map_err(|error| self.explain(error))
+    }
+
+    /// A rollback is not undone implicitly, because a retry after a lost response would bring the bad value back.
+    async fn latest(&self, history: &History) -> Result<u64, Failure> {
+        let application = &self.scope.application;
+        let entries = self.target.within(history.entries()).await?;
+        let latest = entries.first().ok_or_else(|| {
+            Failure::new(
+                Exit::NotFound,
+                format_args!("cannot roll back: the settings of {application} have no history"),
+            )
+        })?;
+        if latest.undoes.or(latest.restores).is_some() {
+            let message = format!("cannot roll back: the latest change, revision {}, is a rollback", latest.revision);
+            return Err(Failure::new(Exit::Refused, message).next(format!(
+                "to undo it or an earlier change, pass a revision from `quorate config history {application}`"
+            )));
+        }
+        Ok(latest.revision)
+    }
+
+    fn explain(&self, error: ConfigError) -> Failure {
+        let ConfigError::History(cause) = &error else { return error.into() };
+        let (exit, step) = match cause {
+            HistoryError::NoRevision { .. } | HistoryError::TooOld { .. } => (
+                Exit::NotFound,
+                format!("run `quorate config history {}` to list the revisions", self.scope.application),
+            ),
+            HistoryError::Conflict { .. } => {
+                (Exit::Refused, "pass --dry-run to see the differences, or --force to overwrite it".to_owned())
+            }
+            HistoryError::Incomplete { .. } => (Exit::Refused, "pass --force to roll back the other keys".to_owned()),
+            _ => return error.into(),
+        };
+        Failure::new(exit, output::plain(cause.to_string())).next(step)
+    }
+}
