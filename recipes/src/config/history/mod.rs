@@ -232,6 +232,17 @@ impl History {
         Ok(deleted)
     }
 
+    /// Returns the paths of the subtrees that [`History::entries`] and rollbacks load, so that a server can limit its memory.
+    ///
+    /// # Errors
+    /// The same as for [`History::entries`].
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn subtrees(&self) -> Result<Vec<String>, ConfigError> {
+        Ok(self.paths().await?.into_iter().flat_map(|context| [directory::path(&context), context]).collect())
+    }
+
     async fn timelines(&self) -> Result<Vec<Timeline>, ConfigError> {
         let mut stored = Vec::new();
         for context in self.paths().await? {
@@ -248,10 +259,14 @@ impl History {
         let mut paths = BTreeSet::from([own.clone()]);
         if profiles.is_empty() {
             let root = parent(&own);
-            for listed in [root.to_owned(), directory::root(&own)] {
+            // Asking first keeps denials out of the audit log, which matters because the console polls.
+            let granted = self.client.readable(root).await?.subtrees;
+            let may_list = granted.iter().any(|path| path == root);
+            paths.extend(granted);
+            for listed in [root.to_owned(), directory::root(&own)].into_iter().filter(|_| may_list) {
                 match self.client.children(&listed).opt().await {
                     Ok(list) => paths.extend(list.iter().flat_map(|list| &list.names).map(|name| join(root, name))),
-                    Err(Error::NoAuth { .. }) => paths.extend(self.client.readable(root).await?.subtrees),
+                    Err(Error::NoAuth { .. }) => {}
                     Err(error) => return Err(error),
                 }
             }

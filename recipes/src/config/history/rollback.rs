@@ -56,6 +56,11 @@ impl Rollback {
         &self.changes
     }
 
+    /// Returns the latest revision of the history that the rollback was prepared from.
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
     /// Returns the keys for which the rollback would overwrite a change that it was not asked to revert.
     pub fn conflicts(&self) -> &[String] {
         &self.conflicts
