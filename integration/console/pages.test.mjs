@@ -165,6 +165,107 @@ test('the second of two concurrent editors sees the conflict, and can overwrite'
   assert.equal(await stored(), '7');
 });
 
+test('a bad value is found in the history with its author and rolled back, and a running service follows', async (t) => {
+  const [{ uri }] = (await demo.api('instances?at=payments')).instances;
+  const uses = (count) => eventually(async () => assert.match(await (await fetch(uri)).text(), new RegExp(`uses ${count} database`)));
+  await eventually(() => demo.run('upgrade', 'finish'));
+  const token = await demo.run('access', 'token', 'ann');
+  const page = await open(t, 'settings', 'payments');
+  await press(page, 'Sign in');
+  await page.getByLabel('Access token').fill(token);
+  await page.keyboard.press('Enter');
+  await expectText(page.locator('.account'), 'token:ann');
+
+  await press(page, 'Edit');
+  await type(page, 'db.pool.max-size', '0');
+  await press(page, 'Review changes');
+  await page.getByLabel('Message').fill('<b>save</b> connections\u202e');
+  await page.keyboard.press('Enter');
+  await uses(0);
+
+  await page.getByRole('link', { name: 'History' }).click();
+  const entries = page.getByRole('list', { name: 'Changes' }).getByRole('listitem');
+  await expectText(entries.first(), /token:ann \d+ s ago .*<b>save<\/b> connections\\u202e db.pool.max-size 0/);
+  await expectText(entries.last(), /Changed directly in the nodes.* provider.retries 3/);
+  await press(entries.first(), 'Undo');
+  await page.getByRole('dialog').waitFor();
+  await checkAppearance(page, 'rollback');
+  await confirm(page, 'Roll back', 'db.pool.max-size 0');
+  await uses(10);
+  await expectText(entries.first(), /token:ann.* Undoes revision/);
+  await checkAppearance(page, 'history');
+});
+
+test('a rollback applies only the diff that was shown, and warns before it overwrites a later change', async (t) => {
+  const set = (key, value) => demo.api('config', { application: 'undo', changes: [{ key, value }] });
+  const stored = async () => (await demo.api('config/contexts?at=undo')).contexts[0].settings.map(({ key, value }) => `${key}=${value}`);
+  const [first, second] = [await set('size', '1'), await set('size', '2')];
+  const page = await openTab(t, browser, `${demo.url}/#/settings?at=undo&view=history`);
+
+  await press(page, `Undo… revision ${second.revision}`);
+  await expectText(page.getByRole('dialog'), 'size 2 1');
+  await set('size', '3');
+  await confirm(page, 'Roll back', 'size 2 1');
+  await expectText(page.getByRole('dialog', { name: 'Overwrite' }), 'Nothing was rolled back');
+  assert.deepEqual(await stored(), ['size=3']);
+  await checkAppearance(page, 'rollback-conflict');
+  await confirm(page, 'Overwrite', 'size Overwrites a later change 3 1');
+  await expectText(page.locator('#toast'), 'Rolled back 1 setting');
+
+  await set('other', 'x');
+  await press(page, `Restore… revision ${first.revision}`);
+  await confirm(page, 'Roll back', 'all changes after that revision. other x');
+  await eventually(async () => assert.deepEqual(await stored(), ['size=1']));
+});
+
+test('secrets are masked on every page until they are revealed, and the mask is never saved', async (t) => {
+  const set = (application, values) =>
+    demo.api('config', { application, changes: Object.entries(values).map(([key, value]) => ({ key, value })) });
+  await set('application', { 'smtp.password': 'hunter-shared' });
+  t.after(() => set('application', { 'smtp.password': null }));
+  await set('vault', { 'smtp.password': 'hunter-old', login: 'app/${smtp.password}', url: 'redis://app:hunter-url@cache', size: '1' });
+  const page = await open(t, 'settings', 'vault');
+  const expectMasked = async (locator, expected) => {
+    await expectText(locator, expected);
+    assert.doesNotMatch(await page.locator('body').innerText(), /hunter/);
+  };
+  await expectMasked(page.locator('main'), /app\/\*{6} .* \*{6} Overrides \*{6} .*redis:\/\/app:\*{6}@cache/);
+
+  await press(page, 'Edit');
+  await page.getByRole('textbox', { name: 'url' }).fill('redis://app:******@other');
+  await press(page, 'Review changes');
+  await expectText(page.locator('#toast'), 'contains the mask');
+  await press(page, 'Undo url');
+  assert.equal(await page.getByRole('textbox', { name: 'smtp.password' }).inputValue(), '');
+  await type(page, 'smtp.password', 'hunter-new');
+  await type(page, 'size', '2');
+  await checkAppearance(page, 'edit-secrets');
+  await set('vault', { 'smtp.password': 'hunter-other' });
+  await press(page, 'Review changes');
+  await expectMasked(page.getByRole('dialog'), 'smtp.password ****** ******');
+  await confirm(page, 'Save', 'size 1 2');
+  await expectMasked(page.getByRole('dialog', { name: 'Overwrite' }), 'Changed since you began with ******');
+  await confirm(page, 'Overwrite', 'size 1 2');
+  await expectText(page.locator('#toast'), 'Saved 2 changes');
+
+  await press(page, 'Show secrets');
+  await expectText(page.locator('main'), /app\/hunter-new .* redis:\/\/app:hunter-url@cache/);
+  await press(page, 'Hide secrets');
+  await expectMasked(page.locator('main'), 'app/******');
+  const [record] = (await demo.api('nodes/children?at=/config.quorate-history/vault')).children;
+  for (const [route, title] of [
+    ['settings?at=vault&view=history', 'History'],
+    ['nodes?at=/config/vault/url', 'url'],
+    [`nodes?at=/config.quorate-history/vault/${record.name}`, record.name],
+  ]) {
+    await page.goto(`${demo.url}/#/${route}`);
+    await expectText(page.locator('h1'), title);
+    await expectMasked(page.locator('main'), '******');
+    await press(page, 'Show secrets');
+    await expectText(page.locator('main'), 'hunter');
+  }
+});
+
 test('a session shows what it owns, and can be expired', async (t) => {
   const { session } = await demo.contend('/locks/backup');
   const page = await open(t, 'sessions');

@@ -90,7 +90,7 @@ pub(crate) async fn charge_bodies(
 ) -> Result<Response, ApiError> {
     if request.method() != Method::GET {
         // Only an edit can be very large, and a renewal must pass even if it declares no length.
-        let undeclared = if request.uri().path() == "/api/v1/config" { u64::MAX } else { 0 };
+        let undeclared = if request.uri().path().starts_with("/api/v1/config") { u64::MAX } else { 0 };
         let bytes = request.body().size_hint().exact().unwrap_or(undeclared).min(EDIT_BYTES_MAX as u64);
         let _charge = buffers.charge(bytes as usize)?;
         return Ok(next.run(request).await);

@@ -9,7 +9,10 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use quorate::Error;
-use quorate_recipes::{config::ConfigError, discovery::DiscoveryError};
+use quorate_recipes::{
+    config::{ConfigError, HistoryError},
+    discovery::DiscoveryError,
+};
 use quorate_sidecar::internal::gateway::Rejection;
 use serde_json::{Map, Value, json};
 
@@ -257,7 +260,18 @@ impl From<ConfigError> for ApiError {
                     current.iter().map(|(key, value)| json!({ "key": key, "value": value })).collect();
                 Self::conflict(&error).with("current", current)
             }
-            ConfigError::Conflict { .. } | ConfigError::Duplicate { .. } => Self::conflict(error),
+            ConfigError::Conflict { key } => Self::conflict(&error).with("keys", vec![key.clone()]),
+            ConfigError::History(HistoryError::Conflict { keys } | HistoryError::Incomplete { keys }) => {
+                Self::conflict(&error).with("keys", keys.clone())
+            }
+            ConfigError::History(HistoryError::NoRevision { .. } | HistoryError::TooOld { .. }) => {
+                Self::not_found(error)
+            }
+            ConfigError::History(HistoryError::Denied { .. }) => Self::forbidden(error),
+            ConfigError::History(HistoryError::MessageTooLong { .. }) => {
+                Self::bad_request(error).with("field", "message")
+            }
+            ConfigError::Duplicate { .. } => Self::conflict(error),
             ConfigError::TooLarge { .. } => Self::too_large(error),
             _ => Self::bad_request(error),
         }

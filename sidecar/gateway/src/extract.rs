@@ -175,6 +175,10 @@ impl Page {
         }
     }
 
+    pub(crate) fn limit(&self) -> usize {
+        self.limit
+    }
+
     /// Returns this page of `items`, which are sorted by `key`, and the `after` of the next page if there is one.
     pub fn of<T>(&self, items: impl IntoIterator<Item = T>, key: impl Fn(&T) -> &str) -> (Vec<T>, Option<String>) {
         let is_earlier = |item: &T| self.after.as_deref().is_some_and(|after| key(item) <= after);

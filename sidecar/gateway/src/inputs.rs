@@ -16,6 +16,10 @@ pub struct Inputs {
 }
 
 impl Inputs {
+    pub(crate) fn new(host: &Host, subtrees: Vec<String>) -> Self {
+        Self { host: host.clone(), subtrees, has_ephemerals: false }
+    }
+
     /// Omits what the access policy hides from `client`, so that another team's data cannot make its view too large.
     pub(crate) async fn of<S: Source>(host: &Host, client: &Client, key: &str) -> Result<Self, ApiError> {
         let mut subtrees = Vec::new();

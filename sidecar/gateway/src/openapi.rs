@@ -5,13 +5,14 @@ use std::sync::LazyLock;
 use axum::{Router, http::header, routing::get};
 use serde_json::{Value, json};
 
-const PARTS: [&str; 6] = [
+const PARTS: [&str; 7] = [
     include_str!("openapi/core.json"),
     include_str!("openapi/registrations.json"),
     include_str!("openapi/locks.json"),
     include_str!("openapi/inspect.json"),
     include_str!("openapi/console.json"),
     include_str!("openapi/usage.json"),
+    include_str!("openapi/history.json"),
 ];
 
 /// The errors that any operation can return, and those that an operation with a request body can.

@@ -1,9 +1,9 @@
 //! `GET config` and `POST config`.
 
-use std::collections::BTreeSet;
+use std::{borrow::Cow, collections::BTreeSet, ops::Not};
 
 use axum::{extract::State, response::Response};
-use quorate_recipes::config::ConfigError;
+use quorate_recipes::config::{ConfigError, mask};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::check_name;
@@ -29,6 +29,7 @@ pub(super) struct ReadQuery {
     profile: Option<String>,
     after: Option<String>,
     limit: Option<usize>,
+    reveal: Option<bool>,
     index: Option<u64>,
     wait_ms: Option<u64>,
 }
@@ -44,9 +45,11 @@ struct SettingPage<'a> {
 #[derive(Serialize)]
 struct SettingJson<'a> {
     key: &'a str,
-    value: Option<&'a str>,
-    raw: Option<&'a str>,
+    value: Option<Cow<'a, str>>,
+    raw: Option<Cow<'a, str>>,
     from: String,
+    #[serde(skip_serializing_if = "Not::not")]
+    masked: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
 }
@@ -59,19 +62,28 @@ pub(super) async fn read(
     let key = view_key(&query.at, query.profile.as_deref())?;
     let (page, blocking) = (Page::new(query.after, query.limit)?, Blocking::new(query.index, query.wait_ms));
     let snapshot = gateway.views().read::<CheckedConfiguration>(&principal, &key, blocking).await?;
-    Ok(gateway.respond(&snapshot, ("config", &page), || {
+    let reveal = query.reveal.unwrap_or(true);
+    Ok(gateway.respond(&snapshot, ("config", &page, reveal), || {
         let (ConfigValue(config), partial) = &snapshot.value;
         // The recipe's order ignores case and punctuation.
         let mut settings: Vec<_> = config.settings().collect();
         settings.sort_by_key(|setting| setting.key);
         let (settings, next) = page.of(settings, |setting| setting.key);
         let settings = settings.into_iter();
-        let settings = settings.map(|one| SettingJson {
-            key: one.key,
-            value: one.value,
-            raw: one.raw,
-            from: one.origin.to_string(),
-            error: if one.value.is_none() { config.value_error(one.key) } else { None },
+        let settings = settings.map(|one| {
+            let (value, raw) = if reveal {
+                (one.value.map(Cow::from), one.raw.map(Cow::from))
+            } else {
+                (config.masked(one.key), one.raw.map(|raw| mask(one.key, raw)))
+            };
+            SettingJson {
+                key: one.key,
+                masked: [&value, &raw].iter().any(|text| matches!(text, Some(Cow::Owned(_)))),
+                value,
+                raw,
+                from: one.origin.to_string(),
+                error: if one.value.is_none() { config.value_error(one.key) } else { None },
+            }
         });
         SettingPage { revision: config.revision(), settings: settings.collect(), next, partial: *partial }
     }))
@@ -97,6 +109,7 @@ pub(crate) fn view_key(at: &str, profile: Option<&str>) -> Result<String, ApiErr
 pub(super) struct Edit {
     application: String,
     profile: Option<String>,
+    message: Option<String>,
     changes: Vec<Change>,
 }
 
@@ -119,6 +132,8 @@ fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<S
 #[derive(Serialize)]
 pub(super) struct Edited {
     revision: u64,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 pub(super) async fn edit(
@@ -139,6 +154,9 @@ pub(super) async fn edit(
     if let Some(profile) = &request.profile {
         edit = edit.profile(profile);
     }
+    if let Some(message) = &request.message {
+        edit = edit.message(message);
+    }
     for Change { key, before, value } in &request.changes {
         if let Some(before) = before {
             edit = edit.expect(key, before.as_deref());
@@ -148,16 +166,21 @@ pub(super) async fn edit(
             None => edit.remove(key),
         };
     }
-    let revision = match edit.commit().await {
-        Ok(revision) => revision,
+    let mut warnings: Vec<_> = edit.warnings()?.iter().map(ToString::to_string).collect();
+    let revision = match edit.apply().await {
+        Ok(committed) => {
+            warnings.extend(committed.warning.map(|warning| warning.to_string()));
+            committed.revision
+        }
         // A request that is repeated after a lost response succeeds again.
         Err(ConfigError::Mismatch { current, .. }) if request.is_applied(&current) => {
             config.refresh().await?;
+            warnings.clear();
             config.revision()
         }
         Err(error) => return Err(error.into()),
     };
-    Ok(axum::Json(Edited { revision }))
+    Ok(axum::Json(Edited { revision, warnings }))
 }
 
 impl Edit {

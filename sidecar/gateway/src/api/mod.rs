@@ -3,12 +3,13 @@
 use axum::{
     Router,
     http::{Method, StatusCode, Uri},
-    routing::get,
+    routing::{get, post},
 };
 
 use crate::{error::ApiError, gateway::Gateway};
 
 pub(crate) mod config;
+mod config_history;
 pub(crate) mod reports;
 mod services;
 mod status;
@@ -20,6 +21,8 @@ pub(crate) fn routes(gateway: &Gateway) -> Router {
         .route("/api/v1/services", get(services::list))
         .route("/api/v1/instances", get(services::instances))
         .route("/api/v1/config", get(config::read).post(config::edit))
+        .route("/api/v1/config/history", get(config_history::history))
+        .route("/api/v1/config/rollback", post(config_history::rollback))
         .route("/api/v1/status", get(status::status))
         .route("/api/v1/sessions", get(status::sessions))
         .with_state(gateway.clone())

@@ -29,9 +29,11 @@ const FILES: &[(&str, &str)] = files![
     "nodes.js",
     "overview.js",
     "pages.css",
+    "secrets.js",
     "services.js",
     "sessions.js",
     "settings-editor.js",
+    "settings-history.js",
     "settings.js",
     "usage.js",
 ];

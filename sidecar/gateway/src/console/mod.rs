@@ -1,13 +1,17 @@
-//! The web console: its static files, and the routes for its node browser and its search.
+//! The web console: its static files, and the routes for its node browser, its search and its editor.
 //!
 //! The pages in `static/` are plain ES modules that use the public HTTP API with the visitor's credential. They make no
 //! judgments of their own: problems come from `inspect`, which the command line also uses.
 
-use axum::{Router, routing::get};
+use axum::{
+    Router,
+    routing::{get, post},
+};
 
 use crate::gateway::Gateway;
 
 mod files;
+mod mask;
 mod nodes;
 mod search;
 
@@ -16,6 +20,7 @@ pub(crate) fn routes(gateway: &Gateway) -> Router {
         .route("/api/v1/nodes", get(nodes::node))
         .route("/api/v1/nodes/children", get(nodes::children))
         .route("/api/v1/search", get(search::search))
+        .route("/api/v1/config/mask", post(mask::mask))
         .with_state(gateway.clone())
         .merge(files::routes())
 }

@@ -15,6 +15,7 @@ use crate::{
     error::ApiError,
     extract::{Caller, Page, Query},
     gateway::Gateway,
+    inspect::settings::masked_data,
 };
 
 const DATA_BYTES_MAX: usize = 64 * 1024;
@@ -33,23 +34,29 @@ const PERMISSIONS: [(Permissions, &str); 5] = [
 #[serde(deny_unknown_fields)]
 pub(super) struct NodeQuery {
     at: String,
+    reveal: Option<bool>,
 }
 
 pub(super) async fn node(
     State(gateway): State<Gateway>,
     Caller(principal): Caller,
-    Query(NodeQuery { at }): Query<NodeQuery>,
+    Query(NodeQuery { at, reveal }): Query<NodeQuery>,
 ) -> Result<axum::Json<Value>, ApiError> {
     let reader = gateway.pool().reader(&principal)?;
     let (data, stat) = match reader.get(&at).await {
-        Ok(node) => (Some(STANDARD.encode(&node.data[..node.data.len().min(DATA_BYTES_MAX)])), node.stat),
+        Ok(node) => (Some(node.data), node.stat),
         // A caller with a grant below the node may still see its metadata.
         Err(denied @ Error::NoAuth { .. }) => (None, reader.exists(&at).await?.ok_or(denied)?),
         Err(error) => return Err(error.into()),
     };
     let acl = if_permitted(reader.get_acl(&at).await)?.map(|list| list.acl.iter().map(acl_json).collect::<Vec<_>>());
     let lock = stat.ephemeral_owner.and_then(|_| inspect::lock_path(&at));
-    Ok(axum::Json(json!({ "data": data, "stat": stat_json(&stat), "acl": acl, "lock": lock })))
+    let masked = data.as_ref().filter(|_| reveal == Some(false)).and_then(|data| masked_data(&at, data));
+    let data = masked.as_ref().map(String::as_bytes).or(data.as_deref());
+    let data = data.map(|data| STANDARD.encode(&data[..data.len().min(DATA_BYTES_MAX)]));
+    Ok(axum::Json(
+        json!({ "data": data, "masked": masked.is_some(), "stat": stat_json(&stat), "acl": acl, "lock": lock }),
+    ))
 }
 
 fn if_permitted<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {

@@ -1,6 +1,6 @@
 //! Applications, and which of their replicas have applied or rejected the current settings.
 
-use std::collections::BTreeMap;
+use std::{borrow::Cow, collections::BTreeMap, ops::Not};
 
 use quorate::{Client, Error, SessionId};
 use quorate_recipes::{
@@ -59,7 +59,7 @@ pub struct Replica {
 }
 
 /// The stored settings of one context.
-#[derive(Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Context {
     path: String,
     application: String,
@@ -67,12 +67,27 @@ pub(crate) struct Context {
     pub(crate) settings: Vec<Stored>,
 }
 
-#[derive(Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Stored {
     key: String,
     pub(crate) value: String,
     /// Whether a context of higher precedence also sets the key.
     overridden: bool,
+    #[serde(skip_serializing_if = "Not::not")]
+    masked: bool,
+}
+
+impl Context {
+    /// A copy with its likely secrets masked.
+    pub(crate) fn masked(&self) -> Self {
+        let mut copy = self.clone();
+        for stored in &mut copy.settings {
+            if let Cow::Owned(masked) = config::mask(&stored.key, &stored.value) {
+                (stored.value, stored.masked) = (masked, true);
+            }
+        }
+        copy
+    }
 }
 
 /// Reads the applications and the reports of their replicas, as far as the caller may.
@@ -136,6 +151,20 @@ pub(crate) fn problems(report: &SettingsReport) -> Vec<Problem> {
     report.applications.iter().filter(|application| application.rejected > 0).filter_map(problem).collect()
 }
 
+/// The data of a node with its likely secrets masked, or `None` if it has none or does not belong to the settings.
+pub(crate) fn masked_data(path: &str, data: &[u8]) -> Option<String> {
+    let rest = path.strip_prefix(ROOT)?;
+    // A record of the history can have the values of any keys.
+    if rest.starts_with(".quorate-history/") && !data.is_empty() {
+        return Some(config::MASK.to_owned());
+    }
+    let (_context, key) = rest.strip_prefix('/')?.split_once('/').unwrap_or_default();
+    match config::mask(key, &String::from_utf8_lossy(data)) {
+        Cow::Owned(masked) => Some(masked),
+        Cow::Borrowed(_) => None,
+    }
+}
+
 /// Returns what each context stores, highest precedence first.
 pub(crate) fn contexts(config: &Config) -> Vec<Context> {
     let snapshot = config.snapshot();
@@ -145,8 +174,12 @@ pub(crate) fn contexts(config: &Config) -> Vec<Context> {
             _ => false,
         };
         let stored = config.stored(&path).into_iter();
-        let settings =
-            stored.map(|(key, value)| Stored { overridden: !snapshot.origin(&key).is_none_or(is_own), key, value });
+        let settings = stored.map(|(key, value)| Stored {
+            overridden: !snapshot.origin(&key).is_none_or(is_own),
+            key,
+            value,
+            masked: false,
+        });
         let settings = settings.collect();
         let (application, profile) = config.context_name(&path).unwrap_or_default();
         Context { path, application, profile, settings }

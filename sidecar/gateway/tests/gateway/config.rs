@@ -64,4 +64,7 @@ async fn an_edit_applies_all_changes_or_none_and_can_be_repeated() {
         .await
         .ok();
     assert_eq!((stored("a").await, stored("b").await), (Some("5".into()), None));
+
+    let without_effect = http.post(CONFIG, edit(json!([{ "key": "misspelled", "value": null }]))).await.ok();
+    assert!(without_effect["warnings"][0].as_str().unwrap().contains("misspelled"), "{without_effect}");
 }

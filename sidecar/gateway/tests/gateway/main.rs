@@ -3,6 +3,7 @@
 mod access;
 mod checks;
 mod config;
+mod config_history;
 mod console;
 mod consul;
 mod consul_agent;

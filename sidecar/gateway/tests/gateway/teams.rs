@@ -21,13 +21,13 @@ async fn start() -> Harness {
 }
 
 /// A client of the team `name`, and its HTTP client.
-async fn team(h: &Harness, name: &str) -> (Client, Http) {
+pub(crate) async fn team(h: &Harness, name: &str) -> (Client, Http) {
     let token = h.client().await.admin().issue_token(name).await.unwrap();
     (Client::builder(h.ensemble.endpoints()).token(&token).connect().await.unwrap(), h.http(1).token(&token))
 }
 
 /// Enforces the guide's policy, and lets the team `rival` write everywhere.
-async fn start_with_policy() -> Harness {
+pub(crate) async fn start_with_policy() -> Harness {
     let h = start().await;
     let mut blocks = GUIDE.split("```toml\n").skip(1).filter_map(|rest| rest.split("```").next());
     let policy = blocks.find(|block| block.contains("[web]")).unwrap().replace("mode = \"trial\"", "mode = \"on\"");

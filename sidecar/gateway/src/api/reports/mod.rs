@@ -75,7 +75,7 @@ parameters!(SessionsQuery { q: Option<String>, after: Option<String>, limit: Opt
 parameters!(SessionQuery { at: String });
 parameters!(ApplicationsQuery {});
 parameters!(ReplicasQuery { at: String, after: Option<String>, limit: Option<usize> });
-parameters!(ContextsQuery { at: String, profile: Option<String> });
+parameters!(ContextsQuery { at: String, profile: Option<String>, reveal: Option<bool> });
 
 async fn locks(
     State(gateway): State<Gateway>,
@@ -214,7 +214,11 @@ async fn contexts(
     let key = view_key(&query.at, query.profile.as_deref())?;
     let snapshot = gateway.views().read::<Contexts>(&principal, &key, query.blocking()).await?;
     let (revision, contexts) = &snapshot.value;
-    Ok(gateway.respond(&snapshot, (), || json!({ "revision": revision, "contexts": contexts })))
+    let reveal = query.reveal.unwrap_or(true);
+    Ok(gateway.respond(&snapshot, reveal, || {
+        let contexts = if reveal { json!(contexts) } else { contexts.iter().map(|one| json!(one.masked())).collect() };
+        json!({ "revision": revision, "contexts": contexts })
+    }))
 }
 
 /// Pages through items in the order of a key that is computed from them.

@@ -9,7 +9,7 @@ const TIMEOUT_MS = 15_000;
 export class ApiError extends Error {
   /**
    * @param {number} status
-   * @param {{ error: string, current?: { key: string, value: string | null }[] }} body
+   * @param {{ error: string, keys?: string[], current?: { key: string, value: string | null }[] }} body
    */
   constructor(status, body) {
     super(body.error);

@@ -9,6 +9,7 @@ import { jobsPage } from './jobs.js';
 import { locksPage } from './locks.js';
 import { nodesPage } from './nodes.js';
 import { overviewPage, recordSample } from './overview.js';
+import { revealsSecrets } from './secrets.js';
 import { servicesPage } from './services.js';
 import { sessionsPage } from './sessions.js';
 import { settingsPage } from './settings.js';
@@ -40,6 +41,7 @@ const STALE_AFTER_MS = 5000;
 let overview = null;
 /** The page on the screen, which lags behind the URL while the next one loads. */
 let shown = { hash: /** @type {string | null} */ (null), page: '', at: '', view: /** @type {View} */ (() => pageTitle('Loading…')) };
+let mayShowSecrets = false;
 /** @type {unknown} */
 let lastError = null;
 let updatedAt = Date.now();
@@ -103,8 +105,10 @@ async function load(signal) {
   const isOutage = lastError instanceof ApiError && (lastError.status === 0 || lastError.status >= 429);
   if (lastError instanceof ApiError && lastError.status === 401) overview = null;
   if (!isOutage) updatedAt = Date.now();
-  // During an outage the last data stays on the screen, and the banner shows its age.
-  if (isOutage && hash === shown.hash) draw();
+  // During an outage the last data stays on the screen, and the banner shows its age. Secrets can still be hidden.
+  const mustHide = mayShowSecrets && !revealsSecrets();
+  mayShowSecrets = revealsSecrets();
+  if (isOutage && hash === shown.hash && !mustHide) draw();
   else show({ hash, page, at: query.at ?? '', view: result.status === 'fulfilled' ? result.value : errorView(result.reason) });
   if (isDenied(lastError)) return () => sleep(RETRY_DENIED_MS);
   return (!lastError && blockingReads.find(Boolean)) || idle;

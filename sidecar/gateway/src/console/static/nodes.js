@@ -4,6 +4,7 @@ import { optional } from './api.js';
 import { PAGE_SIZE, ago, facts, filterField, href, link, muted, name, pageTitle, redraw, reload, section } from './components.js';
 import { h } from './dom.js';
 import { bytes, escapeInvisible, number } from './format.js';
+import { reveal, revealButton } from './secrets.js';
 
 /**
  * @import { ChildPage, Context, NodeDetails, Read, View } from './types.js'
@@ -41,7 +42,7 @@ export async function nodesPage({ query, read }) {
   const prefix = query.q && (query.q.startsWith('/') ? query.q : `/${query.q}`);
   /** @type {[NodeDetails | null, ChildPage | null, unknown]} */
   const [node, matches] = await Promise.all([
-    optional(read('nodes', { at: selected }), 404),
+    optional(read('nodes', { at: selected, reveal: reveal() }), 404),
     prefix ? optional(read('nodes/children', { at: parentOf(prefix), prefix: baseName(prefix), limit: PAGE_SIZE }), 400, 403, 404) : null,
     loadExpanded(read),
   ]);
@@ -193,7 +194,7 @@ function onTreeKey(event) {
 }
 
 /** @param {NodeDetails} node */
-function nodeDetails({ data, stat, acl, lock }) {
+function nodeDetails({ data, masked, stat, acl, lock }) {
   const entries = acl?.map((entry) => h('li', h('code', name(`${entry.scheme}:${entry.id}`)), muted(entry.permissions.join(', '))));
   return [
     facts({
@@ -208,8 +209,9 @@ function nodeDetails({ data, stat, acl, lock }) {
     data &&
       dataViewer(
         Uint8Array.from(atob(data), (character) => character.charCodeAt(0)),
-        stat.data_length,
+        masked ? 0 : stat.data_length,
       ),
+    h('div.buttons', revealButton(Boolean(masked))),
     entries && section('ACL', h('ul.rows', entries)),
     h('details', h('summary', 'All metadata'), facts(stat)),
   ];
@@ -219,7 +221,7 @@ function nodeDetails({ data, stat, acl, lock }) {
  * Offers JSON, text and hex, and starts with the first of them that suits the data.
  *
  * @param {Uint8Array} data
- * @param {number} length The length of the complete data.
+ * @param {number} length The length of the complete data, or 0 if secrets in it are masked.
  */
 function dataViewer(data, length) {
   const text = decode(data, data.length < length);
@@ -238,7 +240,7 @@ function dataViewer(data, length) {
     };
     return h('button.small', { 'aria-pressed': String(format === shown), onclick }, format);
   });
-  const size = data.length < length ? `first ${bytes(data.length)} of ${bytes(length)}` : bytes(length);
+  const size = data.length < length ? `first ${bytes(data.length)} of ${bytes(length)}` : length > 0 ? bytes(length) : 'masked';
   return h(
     'section',
     h('div.tabs', h('h2', 'Data ', muted(size)), tabs),

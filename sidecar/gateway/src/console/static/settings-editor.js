@@ -1,10 +1,11 @@
 // Edits the settings of one context. Each change records the value that it replaces, so the server can detect a concurrent edit.
 
 import { ApiError, post } from './api.js';
-import { badge, muted, name, redraw } from './components.js';
+import { badge, muted, name, redraw, reload, toast } from './components.js';
 import { confirmAction } from './dialogs.js';
 import { h } from './dom.js';
 import { escapeInvisible, plural } from './format.js';
+import { MASK, mask, revealsSecrets } from './secrets.js';
 
 /**
  * @import { Setting, SettingsContext } from './types.js'
@@ -13,6 +14,7 @@ import { escapeInvisible, plural } from './format.js';
  * @property {string | null} before The value in the edited context when the change began, or null if it had none.
  * @property {string | null} shown The effective value at that time, which may be inherited.
  * @property {string | null} value Null removes the key.
+ * @property {boolean} [isSecret] Whether the server has recognized a secret in the new value.
  */
 
 /**
@@ -31,16 +33,34 @@ export function showValue(value) {
   return value ? name(value) : muted(value === null ? '(binary data)' : '(empty)');
 }
 
+/** @param {SettingsContext} context */
+export function isEditing(context) {
+  return drafts.has(context.path);
+}
+
+/** The optional message of an edit or a rollback. */
+export function messageField(text = '') {
+  const input = /** @type {HTMLInputElement} */ (h('input', { value: text, maxlength: 256, autocomplete: 'off' }));
+  return { label: h('label', 'Message for the history (optional)', input), text: () => input.value.trim() || undefined };
+}
+
+/** @param {string[]} [warnings] */
+export function describeWarnings(warnings = []) {
+  return warnings.map((warning) => ` Warning: ${warning}.`).join('');
+}
+
 export class Editor {
   /**
    * @param {SettingsContext} context The context with the highest precedence, so that every change takes effect.
    * @param {Setting[]} settings The effective settings on the page.
+   * @param {Setting[] | null} unmasked The same settings with their secrets, which a change needs for its `before`. Null until loaded.
    */
-  constructor(context, settings) {
+  constructor(context, settings, unmasked) {
     this.context = context;
     this.settings = settings;
+    this.unmasked = new Map(unmasked?.map((setting) => [setting.key, setting.raw]));
     /** Undefined unless the context is being edited. */
-    this.changes = drafts.get(context.path);
+    this.changes = unmasked ? drafts.get(context.path) : undefined;
   }
 
   buttons() {
@@ -48,14 +68,15 @@ export class Editor {
     const start = () => {
       drafts.set(context.path, new Map());
       redraw();
+      if (this.settings.some((setting) => setting.masked)) reload();
     };
     const discard = () => {
       drafts.delete(context.path);
       redraw();
     };
-    if (!changes) return h('div.buttons', h('button', { onclick: start }, 'Edit'));
+    if (!changes) return h('button', { onclick: start }, 'Edit');
     const review = { disabled: changes.size === 0, onclick: () => this.#confirm([...changes.values()], []) };
-    return h('div.buttons', h('button', { onclick: discard }, 'Discard'), h('button.primary', review, 'Review changes…'));
+    return [h('button', { onclick: discard }, 'Discard'), h('button.primary', review, 'Review changes…')];
   }
 
   notice() {
@@ -81,14 +102,17 @@ export class Editor {
    */
   field(setting) {
     const { changes } = this;
-    const { key, raw } = setting;
+    const { key } = setting;
+    const raw = this.#raw(setting);
     if (!changes || raw === null) return null;
     const change = changes.get(key);
+    // The field of a masked value starts empty, so that the mask cannot be saved.
+    const isMasked = raw !== setting.raw;
     const stored = this.#storedValue(setting);
     const set = (/** @type {string | null} */ value) => {
       const { before, shown } = changes.get(key) ?? { before: stored, shown: raw };
-      if (value === shown) changes.delete(key);
-      else changes.set(key, { key, before, shown, value });
+      if (value === (isMasked ? '' : shown)) changes.delete(key);
+      else changes.set(key, { ...changes.get(key), key, before, shown, value });
       redraw();
     };
     const undo = () => {
@@ -97,32 +121,38 @@ export class Editor {
     };
     const oninput = (/** @type {{ target: HTMLTextAreaElement }} */ { target }) => set(target.value);
     const attributes = { rows: 1, spellcheck: 'false', 'aria-label': escapeInvisible(key), disabled: change?.value === null, oninput };
+    const secret = { 'data-secret': isMasked || (change?.isSecret && !revealsSecrets()), placeholder: isMasked && 'New value' };
     const button = (/** @type {string} */ text, /** @type {() => void} */ onclick) =>
       h('button.small', { onclick }, text, h('span.visually-hidden', ' ', name(key)));
     return [
+      isMasked && h('code', showValue(setting.raw)),
       h(
         'div.field',
-        h(change ? 'textarea.changed' : 'textarea', attributes, change?.value ?? raw),
+        h(change ? 'textarea.changed' : 'textarea', attributes, secret, change?.value ?? (isMasked ? '' : raw)),
         change ? button('Undo', undo) : stored !== null && button('Remove', () => set(null)),
       ),
       change &&
         change.before !== stored &&
         setting.from &&
-        h('small', badge('warning', ['Changed to ', showValue(raw), ' since you began'])),
+        h('small', badge('warning', ['Changed to ', showValue(setting.raw), ' since you began'])),
     ];
   }
 
   addForm() {
     const { changes } = this;
     if (!changes) return null;
-    const onsubmit = (/** @type {SubmitEvent & { target: HTMLFormElement }} */ event) => {
+    const onsubmit = async (/** @type {SubmitEvent & { target: HTMLFormElement }} */ event) => {
       event.preventDefault();
       const form = new FormData(event.target);
       const key = String(form.get('key')).trim();
       const existing = this.settings.find((setting) => setting.key === key);
-      const { before, shown } = changes.get(key) ?? { before: existing ? this.#storedValue(existing) : null, shown: existing?.raw ?? null };
-      changes.set(key, { key, before, shown, value: String(form.get('value')) });
+      const base = existing ? { before: this.#storedValue(existing), shown: this.#raw(existing) } : { before: null, shown: null };
+      const { before, shown } = changes.get(key) ?? base;
+      const change = { key, before, shown, value: String(form.get('value')), isSecret: false };
+      changes.set(key, change);
       event.target.reset();
+      redraw();
+      change.isSecret = (await mask([{ key, value: change.value }]))[0].value !== change.value;
       redraw();
     };
     return h(
@@ -135,8 +165,13 @@ export class Editor {
   }
 
   /** @param {Setting} setting */
-  #storedValue({ from, raw }) {
-    return from.startsWith(`${this.context.path}/`) ? raw : null;
+  #raw({ key, raw, masked }) {
+    return masked ? (this.unmasked.get(key) ?? null) : raw;
+  }
+
+  /** @param {Setting} setting */
+  #storedValue(setting) {
+    return setting.from.startsWith(`${this.context.path}/`) ? this.#raw(setting) : null;
   }
 
   /**
@@ -144,22 +179,29 @@ export class Editor {
    *
    * @param {Change[]} changes
    * @param {string[]} conflicts The keys that someone else has changed.
+   * @param {string} [text] The message that was entered before the conflict.
    */
-  #confirm(changes, conflicts) {
+  async #confirm(changes, conflicts, text) {
     const { application, profile, path } = this.context;
     const hasConflicts = conflicts.length > 0;
+    const masked = await maskChanges(changes);
+    if (!hasConflicts && document.querySelector('dialog')) return;
+    const copied = changes.find(({ value, before }, index) => masked[index].isSecret && value?.includes(MASK) && !before?.includes(MASK));
+    if (copied) return toast(`The new value of ${copied.key} contains the mask ${MASK}. Enter the secret, or choose Show secrets.`);
+    const visible = revealsSecrets() ? changes : masked;
+    const message = messageField(text);
     const run = async () => {
       try {
         const body = { application, profile, changes: changes.map(({ key, before, value }) => ({ key, before, value })) };
-        const { revision } = await post('config', body);
+        const { revision, warnings } = await post('config', { ...body, message: message.text() });
         drafts.delete(path);
-        return `Saved ${plural(changes.length, 'change')} as revision ${revision}.`;
+        return `Saved ${plural(changes.length, 'change')} as revision ${revision}.${describeWarnings(warnings)}`;
       } catch (error) {
         if (!(error instanceof ApiError && error.body.current)) throw error;
         const current = new Map(error.body.current.map(({ key, value }) => [key, value]));
         const rebased = changes.map((change) => ({ ...change, before: current.get(change.key) ?? null }));
         const changed = rebased.filter((change, index) => change.before !== changes[index].before);
-        this.#confirm(rebased, [...conflicts, ...changed.map(({ key }) => key)]);
+        await this.#confirm(rebased, [...conflicts, ...changed.map(({ key }) => key)], message.text());
         return null;
       }
     };
@@ -167,10 +209,13 @@ export class Editor {
       title: hasConflicts
         ? 'Someone else has changed these settings'
         : ['Save ', plural(changes.length, 'change'), ' to ', name(path), '?'],
-      body: h(
-        'div.diff',
-        changes.map((change) => diff(change, conflicts.includes(change.key))),
-      ),
+      body: [
+        h(
+          'div.diff',
+          visible.map((change) => diff(change, conflicts.includes(change.key))),
+        ),
+        message.label,
+      ],
       effects: [
         hasConflicts
           ? 'Nothing was saved. The diff now starts from the current values. Overwrite them, or cancel and continue editing.'
@@ -184,6 +229,25 @@ export class Editor {
       run,
     });
   }
+}
+
+/**
+ * Returns copies for display, with their likely secrets masked.
+ *
+ * @param {Change[]} changes
+ * @returns {Promise<Change[]>}
+ */
+async function maskChanges(changes) {
+  const maskPart = (/** @type {'before' | 'shown' | 'value'} */ part) =>
+    mask(changes.map((change) => ({ key: change.key, value: change[part] ?? '' })));
+  const [before, shown, value] = await Promise.all([maskPart('before'), maskPart('shown'), maskPart('value')]);
+  return changes.map((change, index) => ({
+    key: change.key,
+    before: change.before && before[index].value,
+    shown: change.shown && shown[index].value,
+    value: change.value && value[index].value,
+    isSecret: value[index].masked,
+  }));
 }
 
 /**

@@ -4,7 +4,9 @@ import { optional } from './api.js';
 import { PAGE_SIZE, badge, emptyState, href, link, muted, name, pageTitle, pager, section, table } from './components.js';
 import { h } from './dom.js';
 import { escapeInvisible, number, plural } from './format.js';
-import { Editor, showValue } from './settings-editor.js';
+import { reveal, revealButton } from './secrets.js';
+import { Editor, isEditing, showValue } from './settings-editor.js';
+import { historyPage } from './settings-history.js';
 
 /**
  * @import { Application, Context, Replica, Setting, SettingsContext, View } from './types.js'
@@ -22,6 +24,7 @@ let defaultApplication = '';
  * @returns {Promise<View>}
  */
 export async function settingsPage({ query, read }) {
+  if (query.view === 'history' && query.at) return historyPage(query, read);
   // A caller may be allowed to read only the application in the URL.
   const listing = read('config/applications');
   /** @type {Application[]} */
@@ -35,20 +38,26 @@ export async function settingsPage({ query, read }) {
   }
   const at = query.at ?? defaultApplication;
   const { profile } = query;
+  const page = { at, profile, after: query.after, limit: PAGE_SIZE };
   /** @type {[{ revision: number, settings: Setting[], next: string | null }, { contexts: SettingsContext[] }, ReplicaPage | null]} */
   const [{ revision, settings, next }, { contexts }, replicaPage] = await Promise.all([
-    read('config', { at, profile, after: query.after, limit: PAGE_SIZE }),
-    read('config/contexts', { at, profile }),
+    read('config', { ...page, reveal: reveal() }),
+    read('config/contexts', { at, profile, reveal: reveal() }),
     optional(read('config/replicas', { at, limit: PAGE_SIZE }), 403),
   ]);
+  const hasMasked = settings.some((setting) => setting.masked);
+  /** @type {Setting[] | null} */
+  const unmasked = !hasMasked ? settings : isEditing(contexts[0]) ? (await read('config', page)).settings : null;
+  const canReveal = hasMasked || contexts.some((context) => context.settings.some((stored) => stored.masked));
   const application = applications.find((one) => one.name === at);
   const overridden = overriddenValues(contexts);
 
   return () => {
-    const editor = new Editor(contexts[0], settings);
+    const editor = new Editor(contexts[0], settings, unmasked);
+    const history = h('a.button', { href: href('settings', { at, view: 'history' }) }, 'History');
     return [
       pageTitle(verdict(at, application), 'Revision ', h('code', revision), '.'),
-      h('div.toolbar', selectors(applications, at, profile), editor.buttons()),
+      h('div.toolbar', selectors(applications, at, profile), h('div.buttons', revealButton(canReveal), history, editor.buttons())),
       h(
         'div.panes',
         section(

@@ -173,13 +173,42 @@ export interface Setting {
   value: string | null;
   raw: string | null;
   from: string;
+  masked?: boolean;
 }
 
 export interface SettingsContext {
   path: string;
   application: string;
   profile: string | null;
-  settings: { key: string; value: string; overridden: boolean }[];
+  settings: { key: string; value: string; overridden: boolean; masked?: boolean }[];
+}
+
+export interface KeyChange {
+  context: string;
+  key: string;
+  before: string | null;
+  after: string | null;
+  masked: boolean;
+}
+
+export interface HistoryEntry {
+  revision: number;
+  time_ms: number | null;
+  author: string | null;
+  message: string | null;
+  direct: boolean;
+  complete: boolean;
+  undoes: number | null;
+  restores: number | null;
+  changes: KeyChange[];
+}
+
+export interface Rollback {
+  revision: number;
+  changes: KeyChange[];
+  conflicts: string[];
+  unavailable: string[];
+  warnings: string[];
 }
 
 export interface Replica {
@@ -194,6 +223,7 @@ export interface Replica {
 
 export interface NodeDetails {
   data: string | null;
+  masked?: boolean;
   stat: Record<'czxid' | 'mzxid' | 'ctime_ms' | 'mtime_ms' | 'data_length' | 'num_children', number> & { ephemeral_owner: string | null };
   acl: { scheme: string; id: string; permissions: string[] }[] | null;
   lock: string | null;
