@@ -13,7 +13,7 @@ use quorate_integration::{
 };
 use quorate_recipes::{
     Discovery, Election, Mutex,
-    config::{Config, Precedence},
+    config::{Config, History, Precedence},
     election::Layout,
 };
 use tempfile::TempDir;
@@ -67,6 +67,14 @@ fn context_precedence_matches_spring() {
                 client.create(&format!("/config/{context}/{key}")).parents().data(*context).await?;
             }
         }
+        // Spring must find neither the records of these edits nor the key that was rolled back.
+        for application in ["orders", "application"] {
+            let config = Config::spring(&client).application(application).await?;
+            let revision = config.edit().set("mistake.size", 0).commit().await?;
+            let history = History::new(&client, "/config", application);
+            history.undo(revision).await?.apply().await?;
+            ensure!(history.entries().await?[0].undoes == Some(revision), "the rollback was not recorded");
+        }
 
         let mut command = peers::java(&peer, Some(classes.path()));
         command.args(["Settings", &cluster.zookeeper_addresses()]).arg(classes.path());
@@ -81,6 +89,7 @@ fn context_precedence_matches_spring() {
                 let config = config.build().await?;
                 ensure!(!told.is_empty() && config.snapshot().keys().count() == told.len(), "{start}{told:?}");
                 for (key, value) in told {
+                    ensure!(keys.iter().any(|(known, _)| known == key), "{start}Spring sees the key {key}");
                     let ours: String = config.get(key).with_context(|| format!("{start}{key}"))?;
                     ensure!(ours == value, "{start}{key}: {value} there, {ours} here");
                 }
@@ -133,6 +142,15 @@ fn a_spring_boot_application_and_a_rust_service_work_together() {
 
         // Both pick up a changed setting at run time.
         client.set("/config/application/greeting", "good day").or_create().await?;
+        answers(payments, "/", "good day from payments").await?;
+        answers(orders, "/", "good day from orders").await?;
+
+        // Both follow an edit and its rollback.
+        let config = Config::spring(&client).await?;
+        let revision = config.edit().set("greeting", "go away").commit().await?;
+        answers(payments, "/", "go away from payments").await?;
+        answers(orders, "/", "go away from orders").await?;
+        History::new(&client, "/config", "application").undo(revision).await?.apply().await?;
         answers(payments, "/", "good day from payments").await?;
         answers(orders, "/", "good day from orders").await?;
 
