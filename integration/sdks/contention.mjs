@@ -14,7 +14,7 @@
 import assert from 'node:assert/strict';
 import { openSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { Member, directory, launch, until } from '../../sdk/node/test/harness.js';
+import { Member, directory, launch, until } from '../../sdk/node/test/harness.mjs';
 
 const KEY = 'order 7/a%2F😀.';
 const TTL_MS = 2000;

@@ -1,5 +1,7 @@
 // The errors of the package.
 
+'use strict';
+
 /** @import * as api from '../index.js' */
 
 /** @type {Partial<Record<string, [number, string]>>} */
@@ -10,7 +12,7 @@ const RESPONSES = {
   no_instance: [503, 'a required service is unavailable; retry later'],
 };
 
-export class QuorateError extends Error {
+class QuorateError extends Error {
   name = 'QuorateError';
 
   /**
@@ -27,7 +29,7 @@ export class QuorateError extends Error {
   }
 }
 
-export class LockError extends QuorateError {
+class LockError extends QuorateError {
   name = 'LockError';
 
   /**
@@ -50,12 +52,14 @@ export class LockError extends QuorateError {
  * @param {...string} codes
  * @returns {error is QuorateError}
  */
-export function hasCode(error, ...codes) {
+function hasCode(error, ...codes) {
   return error instanceof QuorateError && codes.includes(error.code);
 }
 
 /** @param {unknown} error */
-export function messageOf(error) {
+function messageOf(error) {
   // A failure to connect to several addresses has only a code.
   return error instanceof Error ? error.message || String(Reflect.get(error, 'code')) : String(error);
 }
+
+module.exports = { QuorateError, LockError, hasCode, messageOf };

@@ -1,22 +1,22 @@
 // The entry point of the package. `../index.d.ts` documents it.
 
-import { hostname } from 'node:os';
-import { basename } from 'node:path';
-import { QuorateError } from './errors.js';
-import { Locks, lockPath } from './locks.js';
-import { Registration } from './registration.js';
-import { Settings } from './settings.js';
-import { Sidecar, variable } from './sidecar.js';
-import { Election, Service } from './views.js';
+'use strict';
 
-export { LockError, QuorateError } from './errors.js';
+const { hostname } = require('node:os');
+const { basename } = require('node:path');
+const { LockError, QuorateError } = require('./errors.js');
+const { Locks, lockPath } = require('./locks.js');
+const { Registration } = require('./registration.js');
+const { Settings } = require('./settings.js');
+const { Sidecar, variable } = require('./sidecar.js');
+const { Election, Service } = require('./views.js');
 
 /** @import * as api from '../index.js' */
 
 const TTL_MS = 10_000;
 const START_WITHIN_MS = 10_000;
 
-export class Client {
+class Client {
   #sidecar;
   #locks;
   #name;
@@ -129,3 +129,5 @@ function reject(unknown) {
   const [name] = Object.keys(unknown);
   if (name) throw new TypeError(`unknown option ${name}`);
 }
+
+module.exports = { Client, LockError, QuorateError };

@@ -3,10 +3,12 @@
 // The deadline counts from when a request was sent. Every accessor compares it with the clock, because timers run late
 // after the event loop was blocked. A lost lock stays lost.
 
-import { randomUUID } from 'node:crypto';
-import { LockError, QuorateError, hasCode, messageOf } from './errors.js';
-import { exact } from './sidecar.js';
-import { after, pause } from './waiting.js';
+'use strict';
+
+const { randomUUID } = require('node:crypto');
+const { LockError, QuorateError, hasCode, messageOf } = require('./errors.js');
+const { exact } = require('./sidecar.js');
+const { after, pause } = require('./waiting.js');
 
 /** @import { Sidecar } from './sidecar.js' */
 /** @typedef {{ path: string, kind: 'lock' | 'election', ttl_ms: number, holder: object }} Target */
@@ -17,7 +19,7 @@ const WAIT_MAX_MS = 600_000;
 /** How long a call that does not wait for another holder still waits for the sidecar. */
 const TRY_WITHIN_MS = 3000;
 
-export class Lease {
+class Lease {
   token = 0;
   ttlMs;
   /** @type {LockError | undefined} */
@@ -186,3 +188,5 @@ export class Lease {
     this.#work.abort(reason);
   }
 }
+
+module.exports = { Lease };

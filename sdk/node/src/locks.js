@@ -1,10 +1,12 @@
 // Runs callbacks under locks, and stops them when the client closes.
 
-import { AsyncLocalStorage } from 'node:async_hooks';
-import { createHash } from 'node:crypto';
-import { LockError } from './errors.js';
-import { Lease } from './lease.js';
-import { onAbort, pause } from './waiting.js';
+'use strict';
+
+const { AsyncLocalStorage } = require('node:async_hooks');
+const { createHash } = require('node:crypto');
+const { LockError } = require('./errors.js');
+const { Lease } = require('./lease.js');
+const { onAbort, pause } = require('./waiting.js');
 
 /** @import * as api from '../index.js' */
 /** @import { Target } from './lease.js' */
@@ -15,7 +17,7 @@ const RELEASE_WAIT_MS = 1000;
 /** How long the report of a loss waits for the callback to stop. */
 const STOP_WAIT_MS = 1000;
 
-export class Locks {
+class Locks {
   #sidecar;
   /** @type {AsyncLocalStorage<api.Lock[]>} The locks whose callbacks enclose the caller. */
   #enclosing = new AsyncLocalStorage();
@@ -131,7 +133,7 @@ export class Locks {
  * @param {string} name
  * @param {[] | [unknown]} keys the key, if there is one
  */
-export function lockPath(name, ...keys) {
+function lockPath(name, ...keys) {
   if (typeof name !== 'string' || !name) throw new TypeError('invalid lock name: expected a string that is not empty');
   const root = name.startsWith('/') ? name : `/locks/${name}`;
   if (keys.length === 0) return root;
@@ -182,3 +184,5 @@ function track(pending, promise) {
   pending.add(promise);
   return promise.finally(() => pending.delete(promise));
 }
+
+module.exports = { Locks, lockPath };

@@ -1,8 +1,10 @@
 // Registers this process as one worker of an instance.
 
-import { randomUUID } from 'node:crypto';
-import { messageOf } from './errors.js';
-import { pause } from './waiting.js';
+'use strict';
+
+const { randomUUID } = require('node:crypto');
+const { messageOf } = require('./errors.js');
+const { pause } = require('./waiting.js');
 
 /** @import * as api from '../index.js' */
 /** @import { Sidecar } from './sidecar.js' */
@@ -10,7 +12,7 @@ import { pause } from './waiting.js';
 const RESPONSE_MS = 5000;
 const DEREGISTER_WITHIN_MS = 3000;
 
-export class Registration {
+class Registration {
   id = '';
   #sidecar;
   #request;
@@ -85,3 +87,5 @@ export class Registration {
     });
   }
 }
+
+module.exports = { Registration };

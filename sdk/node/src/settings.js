@@ -1,7 +1,9 @@
 // The live settings of an application, with Spring's relaxed keys.
 
-import { QuorateError } from './errors.js';
-import { View } from './views.js';
+'use strict';
+
+const { QuorateError } = require('./errors.js');
+const { View } = require('./views.js');
 
 /** @typedef {{ key: string, value: string | null, from: string, error?: string }} Setting */
 
@@ -11,7 +13,7 @@ const BRACKETS = String.raw`\[([^[\]]+)\](?=$|[.[])`;
 const KEY_PART = new RegExp(`${BRACKETS}|(?:(?!${BRACKETS})[^.])+`, 'g');
 
 /** @extends {View<Map<string, Setting>>} */
-export class Settings extends View {
+class Settings extends View {
   static source = {
     route: 'config',
     field: 'settings',
@@ -85,3 +87,5 @@ function milliseconds(text) {
   const iso = /^\+?p(?=.)(?:(\d+)d)?(?:t(?=.)(?:(\d+)h)?(?:(\d+)m)?(?:(\d+(?:\.\d*)?)s)?)?$/.exec(text.replace(',', '.'));
   return iso ? [...'dhms'].reduce((sum, name, index) => sum + Number(iso[index + 1] ?? 0) * Number(UNITS.get(name)), 0) : undefined;
 }
+
+module.exports = { Settings };

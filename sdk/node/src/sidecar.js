@@ -1,17 +1,19 @@
 // Sends requests to the sidecar, with the credentials of the environment.
 
-import { readFileSync } from 'node:fs';
-import http from 'node:http';
-import https from 'node:https';
-import { createSecureContext } from 'node:tls';
-import { QuorateError, hasCode, messageOf } from './errors.js';
-import { after, onAbort, pause } from './waiting.js';
+'use strict';
+
+const { readFileSync } = require('node:fs');
+const http = require('node:http');
+const https = require('node:https');
+const { createSecureContext } = require('node:tls');
+const { QuorateError, hasCode, messageOf } = require('./errors.js');
+const { after, onAbort, pause } = require('./waiting.js');
 
 /** @import { ClientOptions } from '../index.js' */
 
 const WARNING_INTERVAL_MS = 10_000;
 
-export class Sidecar {
+class Sidecar {
   #base;
   #agent;
   #authorization;
@@ -159,7 +161,7 @@ export class Sidecar {
  * Reads an environment variable, without the whitespace and quotes that environment files leave in it.
  * @param {string} name the name without `QUORATE_`
  */
-export function variable(name) {
+function variable(name) {
   return process.env[`QUORATE_${name}`]?.trim().replace(/^(["'])(.*)\1$/s, '$2') || undefined;
 }
 
@@ -167,7 +169,7 @@ export function variable(name) {
  * Rejects a fencing token that `JSON.parse` may have rounded. No ensemble reaches one before the year 2242.
  * @param {number} token
  */
-export function exact(token) {
+function exact(token) {
   if (Number.isSafeInteger(token)) return token;
   throw new QuorateError('invalid', `invalid fencing token ${token}: expected an integer below 2^53`);
 }
@@ -204,3 +206,5 @@ function tlsAgent(...files) {
   agent.createConnection = (options, callback) => connect(Object.assign(options, { secureContext: load() }), callback);
   return agent;
 }
+
+module.exports = { Sidecar, variable, exact };

@@ -1,9 +1,11 @@
 // Local copies of services and elections, which blocking queries keep current.
 
-import { isDeepStrictEqual } from 'node:util';
-import { QuorateError } from './errors.js';
-import { exact } from './sidecar.js';
-import { pause } from './waiting.js';
+'use strict';
+
+const { isDeepStrictEqual } = require('node:util');
+const { QuorateError } = require('./errors.js');
+const { exact } = require('./sidecar.js');
+const { pause } = require('./waiting.js');
 
 /** @import * as api from '../index.js' */
 /** @import { Sidecar } from './sidecar.js' */
@@ -12,7 +14,7 @@ const POLL_WAIT_MS = 20_000;
 const RESPONSE_MS = 10_000;
 
 /** @template State */
-export class View {
+class View {
   #sidecar;
   #source;
   #query;
@@ -118,7 +120,7 @@ export class View {
 }
 
 /** @extends {View<readonly api.Instance[]>} */
-export class Service extends View {
+class Service extends View {
   static source = { route: 'instances', field: 'instances', parse: (/** @type {api.Instance[]} */ items) => Object.freeze(items) };
 
   get instances() {
@@ -134,7 +136,7 @@ export class Service extends View {
 }
 
 /** @extends {View<api.Leader | undefined>} */
-export class Election extends View {
+class Election extends View {
   static source = {
     route: 'locks',
     field: 'locks',
@@ -149,3 +151,5 @@ export class Election extends View {
     return this.state;
   }
 }
+
+module.exports = { View, Service, Election };

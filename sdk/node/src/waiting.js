@@ -1,5 +1,7 @@
 // Timers and abort listeners that leave nothing behind.
 
+'use strict';
+
 /** The longest delay of `setTimeout`, which fires immediately for a longer one. */
 const DELAY_MAX_MS = 2 ** 31 - 1;
 
@@ -18,7 +20,7 @@ function notify() {
  * @param {() => void} callback
  * @returns {() => void} a function that unsubscribes
  */
-export function onAbort(signal, callback) {
+function onAbort(signal, callback) {
   if (signal?.aborted) callback();
   if (!signal || signal.aborted) return () => {};
   const callbacks = subscribers.get(signal) ?? new Set();
@@ -35,7 +37,7 @@ export function onAbort(signal, callback) {
  * @param {number} ms
  * @param {() => void} callback
  */
-export function after(ms, callback) {
+function after(ms, callback) {
   return ms > DELAY_MAX_MS ? undefined : setTimeout(callback, Math.max(0, ms));
 }
 
@@ -44,7 +46,7 @@ export function after(ms, callback) {
  * @param {number} ms
  * @param {AbortSignal | Promise<unknown>} until
  */
-export async function pause(ms, until) {
+async function pause(ms, until) {
   let timer, unsubscribe = () => {};
   await new Promise((resolve) => {
     const wake = () => resolve(undefined);
@@ -55,3 +57,5 @@ export async function pause(ms, until) {
   clearTimeout(timer);
   unsubscribe();
 }
+
+module.exports = { onAbort, after, pause };

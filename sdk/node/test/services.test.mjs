@@ -2,8 +2,8 @@ import assert from 'node:assert/strict';
 import { rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, test } from 'node:test';
-import { connect } from './clients.js';
-import { Member, directory, freePort, launch, until } from './harness.js';
+import { connect } from './clients.mjs';
+import { Member, directory, freePort, launch, until } from './harness.mjs';
 
 const [member] = await Member.ensemble(1);
 after(() => member.stop());

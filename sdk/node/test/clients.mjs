@@ -2,7 +2,7 @@
 
 import { once } from 'node:events';
 import { Client } from 'quorate';
-import { until } from './harness.js';
+import { until } from './harness.mjs';
 
 /** @import { TestContext } from 'node:test' */
 /** @import { ClientOptions, Lock, LockOptions } from 'quorate' */

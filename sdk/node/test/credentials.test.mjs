@@ -3,10 +3,10 @@ import { copyFileSync, writeFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { inspect } from 'node:util';
+import { inspect, types } from 'node:util';
 import { Client } from 'quorate';
-import { PATIENT, connect, hold } from './clients.js';
-import { Member, directory, quorate, until } from './harness.js';
+import { PATIENT, connect, hold } from './clients.mjs';
+import { Member, directory, quorate, until } from './harness.mjs';
 
 /** @param {string} name */
 const file = (name) => join(directory, name);
@@ -26,8 +26,9 @@ function withEnvironment(variables, create) {
   }
 }
 
-test('CommonJS can require the package', { skip: !process.features.require_module }, () => {
-  assert.equal(createRequire(import.meta.url)('quorate').Client, Client);
+test('the package is CommonJS, because Jest and older versions of Node.js cannot require an ES module', () => {
+  const required = createRequire(import.meta.url)('quorate');
+  assert.ok(required.Client === Client && !types.isModuleNamespaceObject(required));
 });
 
 test('an invalid environment is reported without its secrets', () => {

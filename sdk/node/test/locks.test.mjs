@@ -4,8 +4,8 @@ import { createServer, request } from 'node:http';
 import { after, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { LockError } from 'quorate';
-import { PATIENT, connect, hold } from './clients.js';
-import { Member, freePort, launch, until } from './harness.js';
+import { PATIENT, connect, hold } from './clients.mjs';
+import { Member, freePort, launch, until } from './harness.mjs';
 
 /** @import { Lock } from 'quorate' */
 
