@@ -8,7 +8,7 @@
 const { randomUUID } = require('node:crypto');
 const { LockError, QuorateError, hasCode, messageOf } = require('./errors.js');
 const { exact } = require('./sidecar.js');
-const { after, pause } = require('./waiting.js');
+const { after, now, pause } = require('./waiting.js');
 
 /** @import { Sidecar } from './sidecar.js' */
 /** @typedef {{ path: string, kind: 'lock' | 'election', ttl_ms: number, holder: object }} Target */
@@ -18,6 +18,8 @@ const REPEAT_AFTER_MS = 60_000;
 const WAIT_MAX_MS = 600_000;
 /** How long a call that does not wait for another holder still waits for the sidecar. */
 const TRY_WITHIN_MS = 3000;
+/** Timers stop while the machine is suspended, so none waits longer than this before it checks the deadline. */
+const TIMER_MAX_MS = 250;
 
 class Lease {
   token = 0;
@@ -30,8 +32,7 @@ class Lease {
   #mayBeQueued = false;
   #deadline = 0;
   #hasEnded = false;
-  /** @type {NodeJS.Timeout | undefined} */
-  #timer;
+  #cancelTimer = () => {};
   #work = new AbortController();
   #renewals = new AbortController();
 
@@ -53,7 +54,7 @@ class Lease {
   /** Returns 0 unless the lock is held, and reports the loss if the deadline has passed. */
   remainingMs() {
     if (this.#hasEnded || this.loss) return 0;
-    const remaining = this.#deadline - performance.now();
+    const remaining = this.#deadline - now();
     if (remaining <= 0) this.#lose('expired');
     return Math.max(remaining, 0);
   }
@@ -65,26 +66,26 @@ class Lease {
    */
   async acquire(waitMs, signal) {
     const { path } = this.#target;
-    const [until, giveUpAt] = [waitMs, waitMs || TRY_WITHIN_MS].map((ms) => performance.now() + ms);
+    const [until, giveUpAt] = [waitMs, waitMs || TRY_WITHIN_MS].map((ms) => now() + ms);
     for (let failures = 0; ; failures++) {
       signal.throwIfAborted();
-      const sent = performance.now();
+      const sent = now();
       try {
         return await this.#requestGrant(Math.max(until - sent, 0), Math.max(giveUpAt - sent, 0) + 2000, signal);
       } catch (cause) {
         signal.throwIfAborted();
-        const now = performance.now();
+        const failed = now();
         // The sidecar's clock may run faster than this one.
-        if (hasCode(cause, 'lock_busy') && now + 100 >= until) {
+        if (hasCode(cause, 'lock_busy') && failed + 100 >= until) {
           throw new LockError('busy', path, `another holder still has it after ${waitMs} ms; retry, or wait longer`);
         }
         if (hasCode(cause, 'lock_lost')) [this.#id, this.#mayBeQueued] = [randomUUID(), false];
         const isTemporary = this.#sidecar.isTemporary(cause) || hasCode(cause, 'lock_busy', 'lock_lost');
-        if (!isTemporary || now >= giveUpAt) {
+        if (!isTemporary || failed >= giveUpAt) {
           const kind = isTemporary && !hasCode(cause, 'unauthenticated') ? 'unavailable' : 'rejected';
           throw new LockError(kind, path, messageOf(cause).replace(/^cannot acquire ".*?": /, ''), { cause });
         }
-        if (now - sent > 5000) failures = 0;
+        if (failed - sent > 5000) failures = 0;
         await this.#sidecar.backOff(cause, failures, signal);
       }
     }
@@ -97,7 +98,7 @@ class Lease {
     // Short work needs no renewal, which would take a second connection.
     await pause(Math.min(100, this.remainingMs() / 4), signal);
     for (let failures = 0; this.remainingMs() > 0;) {
-      const sent = performance.now();
+      const sent = now();
       try {
         // A longer wait would leave less of the TTL for a restart of the sidecar, or for a blocked event loop.
         const body = { id: this.#id, wait_ms: Math.floor(this.ttlMs / 10) };
@@ -141,7 +142,7 @@ class Lease {
         return this.#sidecar.request('locks/release', { id: this.#id }, this.ttlMs / 2, signal);
       });
       // Within the deadline, this is a loss that no renewal has reported yet, such as an eviction.
-      if (!held && attempts === 1 && performance.now() < this.#deadline) this.#lose('unknown');
+      if (!held && attempts === 1 && now() < this.#deadline) this.#lose('unknown');
     } catch (error) {
       this.#sidecar.warn('release', `cannot release ${this.#target.path}, which is left to expire: ${messageOf(error)}`);
     }
@@ -153,7 +154,7 @@ class Lease {
    * @param {AbortSignal} signal
    */
   async #requestGrant(waitMs, timeoutMs, signal) {
-    const [sent, wasQueued] = [performance.now(), this.#mayBeQueued];
+    const [sent, wasQueued] = [now(), this.#mayBeQueued];
     const body = { ...this.#target, id: this.#id, wait_ms: Math.ceil(Math.min(waitMs, WAIT_MAX_MS)) };
     this.#mayBeQueued = true;
     const grant = await this.#sidecar.request('locks/acquire', body, Math.min(timeoutMs, REPEAT_AFTER_MS), signal).catch((error) => {
@@ -162,7 +163,7 @@ class Lease {
       throw error;
     });
     this.token = exact(grant.token);
-    if (sent + grant.valid_for_ms - performance.now() < grant.ttl_ms / 10) {
+    if (sent + grant.valid_for_ms - now() < grant.ttl_ms / 10) {
       throw new QuorateError('unavailable', 'the grant arrived too late to be used');
     }
     if (grant.ttl_ms < this.ttlMs) {
@@ -173,7 +174,7 @@ class Lease {
 
   #watchDeadline() {
     const remaining = this.remainingMs();
-    if (remaining > 0) this.#timer = after(remaining, () => this.#watchDeadline());
+    if (remaining > 0) this.#cancelTimer = after(Math.min(remaining, TIMER_MAX_MS), () => this.#watchDeadline());
   }
 
   /** @param {string} reason */
@@ -183,7 +184,7 @@ class Lease {
 
   /** @param {QuorateError} reason */
   #stop(reason) {
-    clearTimeout(this.#timer);
+    this.#cancelTimer();
     this.#renewals.abort(reason);
     this.#work.abort(reason);
   }

@@ -7,7 +7,7 @@ const http = require('node:http');
 const https = require('node:https');
 const { createSecureContext } = require('node:tls');
 const { QuorateError, hasCode, messageOf } = require('./errors.js');
-const { after, onAbort, pause } = require('./waiting.js');
+const { after, now, onAbort, pause } = require('./waiting.js');
 
 /** @import { ClientOptions } from '../index.js' */
 
@@ -59,14 +59,14 @@ class Sidecar {
    */
   async request(route, body, timeoutMs, signal) {
     const payload = body && JSON.stringify(body);
-    let timer, status, text = '', unsubscribe = () => {};
+    let status, text = '', cancel = () => {}, unsubscribe = () => {};
     try {
       signal.throwIfAborted();
       const authorization = this.#authorization();
       const headers = { 'content-type': 'application/json', ...(authorization && { authorization }) };
       const protocol = this.#agent instanceof https.Agent ? https : http;
       const request = protocol.request(new URL(route, this.#base), { method: body ? 'POST' : 'GET', headers, agent: this.#agent });
-      timer = after(timeoutMs, () => request.destroy(new Error(`timed out after ${Math.round(timeoutMs)} ms`)));
+      cancel = after(timeoutMs, () => request.destroy(new Error(`timed out after ${Math.round(timeoutMs)} ms`)));
       unsubscribe = onAbort(signal, () => request.destroy(new Error(messageOf(signal.reason))));
       /** @type {http.IncomingMessage} */
       const response = await new Promise((resolve, reject) => request.on('response', resolve).on('error', reject).end(payload));
@@ -76,7 +76,7 @@ class Sidecar {
       const code = Reflect.get(Object(cause), 'code') === 'ECONNREFUSED' ? 'unreachable' : 'outcome_unknown';
       throw new QuorateError(code, `no response to ${route.split('?')[0]} from ${this.#base.origin}: ${messageOf(cause)}`, { cause });
     } finally {
-      clearTimeout(timer);
+      cancel();
       unsubscribe();
     }
     return this.#parse(status, text);
@@ -100,12 +100,12 @@ class Sidecar {
    * @returns {Promise<T>}
    */
   async retry(withinMs, signal, attempt) {
-    const end = performance.now() + withinMs;
+    const end = now() + withinMs;
     for (let failures = 0; ; failures++) {
       try {
         return await attempt();
       } catch (error) {
-        if (!this.isTemporary(error) || signal.aborted || performance.now() >= end) throw error;
+        if (!this.isTemporary(error) || signal.aborted || now() >= end) throw error;
         await this.backOff(error, failures, signal);
       }
     }
@@ -129,8 +129,8 @@ class Sidecar {
    * @param {string} message
    */
   warn(topic, message) {
-    if (performance.now() - (this.#warnedAt.get(topic) ?? -Infinity) < WARNING_INTERVAL_MS) return;
-    this.#warnedAt.set(topic, performance.now());
+    if (now() - (this.#warnedAt.get(topic) ?? -Infinity) < WARNING_INTERVAL_MS) return;
+    this.#warnedAt.set(topic, now());
     // An exception in the application's handler must not stop a renewal loop.
     queueMicrotask(() => this.#onWarning(message));
   }

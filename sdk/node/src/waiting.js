@@ -1,12 +1,25 @@
-// Timers and abort listeners that leave nothing behind.
+// The clock, and timers and abort listeners that leave nothing behind.
 
 'use strict';
+
+const os = require('node:os');
+// An application's tests can replace the globals with fake timers, but the sidecar keeps real time.
+const { performance } = require('node:perf_hooks');
+const { clearTimeout, setTimeout } = require('node:timers');
 
 /** The longest delay of `setTimeout`, which fires immediately for a longer one. */
 const DELAY_MAX_MS = 2 ** 31 - 1;
 
 /** @type {WeakMap<AbortSignal, Set<() => void>>} */
 const subscribers = new WeakMap();
+
+let uptimeOffset = 0;
+
+/** Reads a monotonic clock in milliseconds. On Linux, only the uptime includes suspended time, but it advances in steps of 10 ms. */
+function now() {
+  if (process.platform === 'linux') uptimeOffset = Math.max(uptimeOffset, os.uptime() * 1000 - performance.now());
+  return performance.now() + uptimeOffset;
+}
 
 /** @this {AbortSignal} */
 function notify() {
@@ -36,9 +49,11 @@ function onAbort(signal, callback) {
  * Like `setTimeout`, but also for `Infinity`.
  * @param {number} ms
  * @param {() => void} callback
+ * @returns {() => void} a function that cancels the timer
  */
 function after(ms, callback) {
-  return ms > DELAY_MAX_MS ? undefined : setTimeout(callback, Math.max(0, ms));
+  const timer = ms > DELAY_MAX_MS ? undefined : setTimeout(callback, Math.max(0, ms));
+  return () => clearTimeout(timer);
 }
 
 /**
@@ -47,15 +62,15 @@ function after(ms, callback) {
  * @param {AbortSignal | Promise<unknown>} until
  */
 async function pause(ms, until) {
-  let timer, unsubscribe = () => {};
+  let cancel = () => {}, unsubscribe = () => {};
   await new Promise((resolve) => {
     const wake = () => resolve(undefined);
-    timer = after(ms, wake);
+    cancel = after(ms, wake);
     if (until instanceof Promise) until.then(wake, wake);
     else unsubscribe = onAbort(until, wake);
   });
-  clearTimeout(timer);
+  cancel();
   unsubscribe();
 }
 
-module.exports = { onAbort, after, pause };
+module.exports = { now, onAbort, after, pause };

@@ -1,6 +1,7 @@
 import assert from 'node:assert/strict';
 import { getEventListeners, once } from 'node:events';
 import { createServer, request } from 'node:http';
+import os from 'node:os';
 import { after, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { LockError } from 'quorate';
@@ -142,6 +143,31 @@ test('after the event loop was blocked past the deadline, the first access sees 
   }, { ...PATIENT, ttlMs: 3000 }).then(never, (error) => error));
   // A failed assertion would be the cause.
   for (const error of await Promise.all(results)) assert.deepEqual([error.kind, error.reason, error.cause], ['interrupted', 'expired', undefined]);
+});
+
+test('time in which the machine was suspended counts against the deadline', { skip: process.platform !== 'linux' }, async (t) => {
+  const client = connect(t, member);
+  const [checked, unchecked] = await Promise.all([hold(client, 'suspended/a'), hold(client, 'suspended/b')]);
+  const { uptime } = os;
+  t.mock.method(os, 'uptime', () => uptime() + 60);
+  assert.equal(checked.lock.held, false);
+  await Promise.all([checked, unchecked].map(({ result }) => assert.rejects(result, { kind: 'interrupted', reason: 'expired' })));
+});
+
+test("the fake timers of an application's tests do not affect a lock", async (t) => {
+  const client = connect(t, member);
+  const later = performance.now() + 60_000;
+  await client.lock('faked', (lock) => {
+    const clock = t.mock.getter(globalThis, 'performance', () => ({ now: () => later }));
+    const { held } = lock;
+    clock.mock.restore();
+    assert.ok(held);
+  }, PATIENT);
+  t.mock.timers.enable();
+  const result = client.lock('faked', () => 'done', PATIENT);
+  t.mock.timers.tick(120_000);
+  t.mock.timers.reset();
+  assert.deepEqual([await result, client.warnings], ['done', []]);
 });
 
 test('aborted waiters leave the queue and remove their listeners', async (t) => {
