@@ -136,7 +136,7 @@ export interface Registration {
 export interface View {
   /** Whether the latest request failed, or was answered by a sidecar without a quorum. */
   readonly stale: boolean;
-  /** Calls `listener` after each change. Returns a function that removes it. */
+  /** Calls `listener` after each change, and reports its errors as warnings. Returns a function that removes it. */
   onChange(listener: () => void): () => void;
   /** Stops the updates. */
   close(): void;

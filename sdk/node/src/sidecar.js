@@ -132,7 +132,7 @@ class Sidecar {
     if (now() - (this.#warnedAt.get(topic) ?? -Infinity) < WARNING_INTERVAL_MS) return;
     this.#warnedAt.set(topic, now());
     // An exception in the application's handler must not stop a renewal loop.
-    queueMicrotask(() => this.#onWarning(message));
+    void Promise.resolve(message).then(this.#onWarning);
   }
 
   close() {

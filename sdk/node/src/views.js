@@ -3,7 +3,7 @@
 'use strict';
 
 const { isDeepStrictEqual } = require('node:util');
-const { QuorateError } = require('./errors.js');
+const { QuorateError, messageOf } = require('./errors.js');
 const { exact } = require('./sidecar.js');
 const { pause } = require('./waiting.js');
 
@@ -104,7 +104,9 @@ class View {
         items = items.concat(page[field]);
       }
       const state = parse(items);
-      if (!isDeepStrictEqual(state, this.#state)) for (const listener of this.#listeners) queueMicrotask(listener);
+      // A listener that rejects a mistyped setting must not stop every replica.
+      const report = (/** @type {unknown} */ error) => this.#sidecar.warn('listener', `a listener of ${this.name} failed: ${messageOf(error)}`);
+      if (!isDeepStrictEqual(state, this.#state)) for (const listener of this.#listeners) Promise.resolve().then(listener).catch(report);
       this.#state = state;
     }
     // If a later page was newer, the next request returns immediately.

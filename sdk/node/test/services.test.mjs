@@ -84,6 +84,17 @@ test('settings have relaxed keys, profiles and types', async (t) => {
   for (const key of ['password', 'big', 'loop', 'rate']) assert.throws(() => settings.getInt(key, 1), { code: 'invalid', message: /^(?!.*hunter2)/ });
 });
 
+test('a listener that fails is reported, and is called again', async (t) => {
+  const client = connect(t, member);
+  const settings = await client.settings('listener');
+  let size = 0;
+  settings.onChange(() => size = settings.getInt('size'));
+  await set('listener', { size: '5O' });
+  await until('the failure is reported', () => /listener failed: invalid value for size/.test(client.warnings.join()));
+  await set('listener', { size: '50' });
+  await until('the correction arrives', () => size === 50);
+});
+
 test('settings on several pages change together', async (t) => {
   for (const prefix of ['b', 'c']) await set('paged', Object.fromEntries(Array.from({ length: 600 }, (_, i) => [`${prefix}${i}`, 'x'])));
   const settings = await connect(t, member).settings('paged', { waitMs: 60_000 });
