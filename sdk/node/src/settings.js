@@ -33,13 +33,12 @@ class Settings extends View {
 
   /** @type {(key: string, fallback?: number) => number} */
   getInt(key, fallback) {
-    const parse = (/** @type {string} */ text) => (/^\s*[+-]?\d+\s*$/.test(text) && Number.isSafeInteger(+text) ? +text : undefined);
-    return this.#get(key, fallback, 'an integer below 2^53', parse);
+    return this.#get(key, fallback, 'an integer below 2^53', (text) => integer(text.replace(/\s/g, '')));
   }
 
   /** @type {(key: string, fallback?: number) => number} */
   getFloat(key, fallback) {
-    return this.#get(key, fallback, 'a number', (text) => (text.trim() && Number.isFinite(+text) ? +text : undefined));
+    return this.#get(key, fallback, 'a number', (text) => (!/[box]/i.test(text) && Number.isFinite(+text) ? +text : undefined));
   }
 
   /** @type {(key: string, fallback?: boolean) => boolean} */
@@ -62,8 +61,9 @@ class Settings extends View {
    */
   #get(key, fallback, expected, parse) {
     const setting = this.state.get(normalize(key));
-    if (!setting && fallback !== undefined) return fallback;
-    if (!setting) throw new QuorateError('not_found', `the setting ${key} of ${this.name} is not set`);
+    const isUnset = !setting || (expected !== 'text' && setting.value?.trim() === '');
+    if (isUnset && fallback !== undefined) return fallback;
+    if (isUnset) throw new QuorateError('not_found', `the setting ${key} of ${this.name} is not set`);
     const value = setting.value === null ? undefined : parse(setting.value);
     if (value !== undefined) return value;
     // The value can be a secret.
@@ -72,11 +72,18 @@ class Settings extends View {
 }
 
 /**
- * Splits a key, and normalizes the parts that are not in brackets.
+ * Splits a key, and normalizes the parts that are not in brackets. As in Rust, a final sigma has no special form.
  * @param {string} key
  */
 function normalize(key) {
-  return JSON.stringify([...key.matchAll(KEY_PART)].map((part) => part[1] ?? part[0].replace(/[-_]/g, '').toLowerCase()));
+  return JSON.stringify([...key.matchAll(KEY_PART)].map((part) => part[1] ?? part[0].replace(/[-_]/g, '').replaceAll('Σ', 'σ').toLowerCase()));
+}
+
+/** @param {string} text */
+function integer(text) {
+  const [, minus, hex, decimal, unit = 'B'] = /^(-?)(?:(?:0[xX]|#)([\da-fA-F]+)|\+?(\d+)([KMGT]?B)?)$/.exec(text) ?? [];
+  const value = hex ? parseInt(hex, 16) : Number(decimal) * 1024 ** 'BKMGT'.indexOf(unit[0]);
+  return Number.isSafeInteger(value) ? (minus ? 0 - value : value) : undefined;
 }
 
 /** @param {string} text */

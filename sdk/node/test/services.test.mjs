@@ -84,6 +84,16 @@ test('settings have relaxed keys, profiles and types', async (t) => {
   for (const key of ['password', 'big', 'loop', 'rate']) assert.throws(() => settings.getInt(key, 1), { code: 'invalid', message: /^(?!.*hunter2)/ });
 });
 
+test('settings have the value formats of the Rust SDK', async (t) => {
+  await set('formats', { hex: '0xFF', color: '-#10', size: '10MB', spaced: '1 000', lower: '10mb', empty: '', 'ΟΔΟΣ': '1' });
+  const settings = await connect(t, member).settings('formats');
+  assert.deepEqual(['hex', 'color', 'size', 'spaced', 'empty', 'οδοσ'].map((key) => settings.getInt(key, 7)), [255, -16, 10 << 20, 1000, 7, 1]);
+  assert.deepEqual([settings.get('empty', 'x'), settings.getBool('empty', true), settings.getFloat('empty', 2)], ['', true, 2]);
+  assert.throws(() => settings.getDurationMs('empty'), { code: 'not_found' });
+  assert.throws(() => settings.getInt('lower'), { code: 'invalid' });
+  assert.throws(() => settings.getFloat('hex'), { code: 'invalid' });
+});
+
 test('a listener that fails is reported, and is called again', async (t) => {
   const client = connect(t, member);
   const settings = await client.settings('listener');
