@@ -227,6 +227,6 @@ export class LockError extends QuorateError {
   constructor(kind: LockErrorKind, path: string, problem: string, details?: { cause?: unknown; reason?: string });
   readonly kind: LockErrorKind;
   readonly path: string;
-  /** Whether the work did not start, and a retry may succeed. */
+  /** Whether the work did not start, and a retry may succeed. It cannot once the client is closed. */
   readonly retryable: boolean;
 }

@@ -43,7 +43,7 @@ class LockError extends QuorateError {
     super(kind, kind === 'interrupted' ? interrupted : `cannot acquire ${path}: ${problem}`, details);
     this.kind = kind;
     this.path = path;
-    this.retryable = kind === 'busy' || kind === 'unavailable';
+    this.retryable = kind === 'busy' || (kind === 'unavailable' && this.reason !== 'aborted');
   }
 }
 

@@ -88,7 +88,7 @@ class Locks {
     const waiting = new AbortController();
     const subscriptions = [
       onAbort(signal, () => waiting.abort(signal?.reason)),
-      onAbort(stopsWaiting.signal, () => waiting.abort(new LockError('unavailable', path, 'the client is closed'))),
+      onAbort(stopsWaiting.signal, () => waiting.abort(new LockError('unavailable', path, 'the client is closed', { reason: 'aborted' }))),
       onLoss(enclosing, (loss) => waiting.abort(loss)),
     ];
     try {

@@ -255,7 +255,7 @@ test('close rejects waiters, and lets started work finish', async (t) => {
   const waiter = client.lock('close', never, PATIENT);
   const closed = client.close({ waitMs: 60_000 });
   await assert.rejects(waiter, { kind: 'unavailable' });
-  await assert.rejects(client.lock('other', never), { kind: 'unavailable' });
+  await assert.rejects(client.lead('/other', never), { kind: 'unavailable', reason: 'aborted', retryable: false });
   assert.ok(lock.held);
   await Promise.all([finish(), closed]);
 });
