@@ -26,10 +26,11 @@ class Client {
   #closed;
 
   /** @param {api.ClientOptions} [options] */
-  constructor(options = {}) {
-    this.#sidecar = new Sidecar(options);
+  constructor({ name, address, token, tokenFile, tlsCa, tlsCert, tlsKey, onWarning, ...unknown } = {}) {
+    reject(unknown);
+    this.#sidecar = new Sidecar({ address, token, tokenFile, tlsCa, tlsCert, tlsKey, onWarning });
     this.#locks = new Locks(this.#sidecar);
-    this.#name = options.name ?? variable('CLIENT_NAME');
+    this.#name = name ?? variable('CLIENT_NAME');
   }
 
   /**

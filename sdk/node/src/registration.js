@@ -57,7 +57,8 @@ class Registration {
       this.#sidecar.warn('clamped', `the sidecar changed the checks of ${this.#request.service}: ${JSON.stringify(reply.clamped)}`);
     }
     this.id = reply.id;
-    return Math.min(reply.worker_ttl_ms, ...this.#request.checks.map((check) => check.ttl_ms ?? Infinity)) / 3;
+    const ttls = this.#request.checks.map((check, i) => reply.clamped?.[`checks[${i}].ttl_ms`] ?? check.ttl_ms ?? Infinity);
+    return Math.min(reply.worker_ttl_ms, ...ttls) / 3;
   }
 
   /**

@@ -46,6 +46,10 @@ test('an invalid environment is reported without its secrets', () => {
   }
 });
 
+test('a misspelled option does not select the default sidecar', () => {
+  assert.throws(() => new Client(/** @type {any} */ ({ url: 'localhost:1' })), /unknown option url/);
+});
+
 test("a team's token is rotated while it holds a lock and follows its settings", async (t) => {
   const [member] = await Member.ensemble(1);
   t.after(() => member.stop());

@@ -1,4 +1,5 @@
 import assert from 'node:assert/strict';
+import { subscribe, unsubscribe } from 'node:diagnostics_channel';
 import { rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, test } from 'node:test';
@@ -33,6 +34,16 @@ test('instances are followed, filtered and picked by weight', async (t) => {
   await client.register(name, 3, { ...ALWAYS_UP, checks: [{ ttl_ms: 1e12 }] });
   assert.match(client.warnings.join(), /changed the checks .*ttl_ms/);
   await assert.rejects(client.register(name, 70_000), { code: 'invalid' });
+});
+
+test('a check is renewed at the rate of the TTL that the sidecar applies', async (t) => {
+  await connect(t, member).register('clamped', 1, { ...ALWAYS_UP, checks: [{ ttl_ms: 15 }] });
+  let requests = 0;
+  const [began, count] = [performance.now(), () => requests++];
+  subscribe('http.client.request.start', count);
+  t.after(() => unsubscribe('http.client.request.start', count));
+  await until('it is renewed', () => requests >= 3);
+  assert.ok(performance.now() - began > 900);
 });
 
 test('an instance stays until the last worker of a cluster exits', async (t) => {
