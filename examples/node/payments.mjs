@@ -4,14 +4,14 @@
 //   curl -X POST localhost:8081/payments/42
 
 import { once } from 'node:events';
+import { setTimeout as sleep } from 'node:timers/promises';
 import express from 'express';
 import { Client, QuorateError } from 'quorate';
 
 const port = Number(process.env.PORT ?? 8081);
 
 const client = new Client();
-const settings = await client.settings('payments');
-const orders = await client.service('orders');
+const [settings, orders] = await Promise.all([client.settings('payments'), client.service('orders')]);
 
 const app = express();
 
@@ -33,9 +33,11 @@ app.use(/** @type {express.ErrorRequestHandler} */ ((error, _request, response, 
 
 const server = app.listen(port, process.env.HOST ?? '0.0.0.0');
 await once(server, 'listening');
-await client.register('payments', port);
+const registration = await client.register('payments', port);
 
 await Promise.race([once(process, 'SIGINT'), once(process, 'SIGTERM')]);
-// This deregisters, and waits for work under locks.
+// Callers take a moment to see the removal, and their last requests still need the client.
+await registration.close();
+await sleep(500);
+await once(server.close(), 'close');
 await client.close();
-server.close();

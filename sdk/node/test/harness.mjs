@@ -110,7 +110,7 @@ export class Member {
 
   async start() {
     const log = openSync(`${this.data}.log`, 'w');
-    const { child } = this.process = launch([BINARY, 'serve', ...this.flags], {}, log);
+    const { child } = this.process = launch([BINARY, 'serve', ...this.flags], { QUORATE_ADVERTISE: '127.0.0.1' }, log);
     closeSync(log);
     await until('the member is ready', () => {
       const text = readFileSync(`${this.data}.log`, 'utf8');

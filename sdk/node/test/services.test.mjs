@@ -1,6 +1,8 @@
 import assert from 'node:assert/strict';
 import { subscribe, unsubscribe } from 'node:diagnostics_channel';
 import { rmSync, writeFileSync } from 'node:fs';
+import { createServer } from 'node:http';
+import { createConnection } from 'node:net';
 import { join } from 'node:path';
 import { after, test } from 'node:test';
 import { connect } from './clients.mjs';
@@ -73,6 +75,29 @@ test('an instance stays until the last worker of a cluster exits', async (t) => 
   child.stdin?.write('\n');
   await until('both have exited', () => lines.length === 4);
   await until('the instance is gone', async () => await count() === 0);
+});
+
+test('the Express example serves a request that arrives after it has deregistered', { skip: !process.env.PAYMENTS_EXAMPLE }, async (t) => {
+  const [client, ordersPort, port] = [connect(t, member), await freePort(), await freePort()];
+  const orders = createServer((_, response) => response.end('{}')).listen(ordersPort, '127.0.0.1');
+  t.after(() => orders.close());
+  await client.register('orders', ordersPort, ALWAYS_UP);
+  const count = async (/** @type {string} */ query) => (await member.api(`instances?at=${query}`)).instances.length;
+  await until('orders is up', () => count('orders'));
+  const env = { QUORATE_HTTP: member.address, HOST: '127.0.0.1', PORT: `${port}` };
+  const { child, exited } = launch([process.execPath, `${process.env.PAYMENTS_EXAMPLE}`], env);
+  t.after(() => child.kill('SIGKILL'));
+  await until('payments is up', () => count('payments'));
+
+  const socket = createConnection(port, '127.0.0.1');
+  await new Promise((written) => socket.write('POST /payments/1 HTTP/1.1\r\nHost: payments\r\n', written));
+  // Connections are accepted in order.
+  await fetch(`http://127.0.0.1:${port}`, { method: 'HEAD' });
+  child.kill('SIGTERM');
+  await until('payments has deregistered', async () => await count('payments&all=true') === 0);
+  socket.write('Connection: close\r\n\r\n');
+  assert.match((await socket.toArray()).join(''), /^HTTP\/1.1 200/);
+  assert.deepEqual(await exited, [0, null]);
 });
 
 test('closing during the first request leaves no instance', async (t) => {
