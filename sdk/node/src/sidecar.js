@@ -12,6 +12,8 @@ const { after, now, onAbort, pause } = require('./waiting.js');
 /** @import { ClientOptions } from '../index.js' */
 
 const WARNING_INTERVAL_MS = 10_000;
+/** How many acquisitions connect at a time. The TLS handshakes of a larger burst would keep the event loop from renewals. */
+const LANES = 8;
 
 class Sidecar {
   #base;
@@ -21,6 +23,8 @@ class Sidecar {
   #onWarning;
   /** @type {Map<string, number>} */
   #warnedAt = new Map();
+  /** @type {Promise<unknown>[]} Each resolves when its acquisitions have been sent. */
+  #lanes = Array(LANES).fill(Promise.resolve());
 
   /** @param {ClientOptions} options */
   constructor(options) {
@@ -59,23 +63,34 @@ class Sidecar {
    */
   async request(route, body, timeoutMs, signal) {
     const payload = body && JSON.stringify(body);
-    let status, text = '', cancel = () => {}, unsubscribe = () => {};
+    /** @type {http.ClientRequest | undefined} */
+    let request;
+    let status, text = '', leaveLane = () => {};
+    const stop = new AbortController();
+    const cancel = after(timeoutMs, () => stop.abort(`timed out after ${Math.round(timeoutMs)} ms`));
+    const unsubscribe = onAbort(signal, () => stop.abort(signal.reason));
     try {
-      signal.throwIfAborted();
+      if (route === 'locks/acquire') {
+        const [turn, sent] = [this.#lanes.shift(), new Promise((resolve) => leaveLane = () => resolve(undefined))];
+        this.#lanes.push(sent.then(() => turn));
+        await new Promise((resolve) => (turn?.then(resolve), stop.signal.onabort = resolve));
+      }
+      stop.signal.throwIfAborted();
       const authorization = this.#authorization();
       const headers = { 'content-type': 'application/json', ...(authorization && { authorization }) };
       const protocol = this.#agent instanceof https.Agent ? https : http;
-      const request = protocol.request(new URL(route, this.#base), { method: body ? 'POST' : 'GET', headers, agent: this.#agent });
-      cancel = after(timeoutMs, () => request.destroy(new Error(`timed out after ${Math.round(timeoutMs)} ms`)));
-      unsubscribe = onAbort(signal, () => request.destroy(new Error(messageOf(signal.reason))));
+      request = protocol.request(new URL(route, this.#base), { method: body ? 'POST' : 'GET', headers, agent: this.#agent });
+      stop.signal.onabort = () => request?.destroy(new Error(messageOf(stop.signal.reason)));
+      request.on('finish', leaveLane);
       /** @type {http.IncomingMessage} */
-      const response = await new Promise((resolve, reject) => request.on('response', resolve).on('error', reject).end(payload));
+      const response = await new Promise((resolve, reject) => request?.on('response', resolve).on('error', reject).end(payload));
       for await (const chunk of response.setEncoding('utf8')) text += chunk;
       status = Number(response.statusCode);
     } catch (cause) {
-      const code = Reflect.get(Object(cause), 'code') === 'ECONNREFUSED' ? 'unreachable' : 'outcome_unknown';
+      const code = !request || Reflect.get(Object(cause), 'code') === 'ECONNREFUSED' ? 'unreachable' : 'outcome_unknown';
       throw new QuorateError(code, `no response to ${route.split('?')[0]} from ${this.#base.origin}: ${messageOf(cause)}`, { cause });
     } finally {
+      leaveLane();
       cancel();
       unsubscribe();
     }

@@ -1,12 +1,13 @@
 import assert from 'node:assert/strict';
 import { copyFileSync, writeFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
+import { createServer } from 'node:net';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { inspect, types } from 'node:util';
 import { Client } from 'quorate';
 import { PATIENT, connect, hold } from './clients.mjs';
-import { Member, directory, quorate, until } from './harness.mjs';
+import { Member, directory, freePort, quorate, until } from './harness.mjs';
 
 /** @param {string} name */
 const file = (name) => join(directory, name);
@@ -106,4 +107,19 @@ test('TLS verifies the sidecar, and presents a certificate that can be replaced'
   await assert.rejects(client.service('web', { waitMs: 0 }));
   for (const suffix of ['.pem', '-key.pem']) copyFileSync(file(`web${suffix}`), file(`own${suffix}`));
   assert.ok(await client.lock('tls', (lock) => lock.held, PATIENT));
+});
+
+test('a burst of acquisitions makes few TLS handshakes at a time, and can be cancelled meanwhile', async (t) => {
+  /** @type {import('node:net').Socket[]} */
+  const sockets = [];
+  const port = await freePort();
+  const silent = createServer((socket) => sockets.push(socket.on('error', () => {}))).listen(port, '127.0.0.1');
+  t.after(() => (silent.close(), sockets.forEach((socket) => socket.destroy())));
+  const [client, caller] = [connect(t, { address: `https://127.0.0.1:${port}` }), new AbortController()];
+  for (let key = 0; key < 8; key++) client.lock('burst', key, () => {}, PATIENT).catch(() => {});
+  const later = Array.from({ length: 40 }, (_, key) => client.lock('later', key, () => {}, { ...PATIENT, signal: caller.signal }));
+  await until('the first ones connect', () => sockets.length >= 8);
+  caller.abort();
+  await Promise.all(later.map((result) => assert.rejects(result, { name: 'AbortError' })));
+  assert.equal(sockets.length, 8);
 });
