@@ -48,4 +48,5 @@ async def place_order(order_id: int) -> dict[str, object]:
 
 
 if __name__ == "__main__":
-    uvicorn.run("orders:app", host=os.environ.get("HOST", "0.0.0.0"), port=PORT, workers=3)
+    # By default, Uvicorn replaces a worker that takes five seconds to start.
+    uvicorn.run("orders:app", host=os.environ.get("HOST", "0.0.0.0"), port=PORT, workers=3, timeout_worker_healthcheck=15)

@@ -1,4 +1,4 @@
-// Runs real sidecars for tests. QUORATE names the binary, and PORT_BASE the first of a thousand ports.
+// Runs real sidecars for tests. QUORATE names the binary, and PORT_BASE the first of two hundred ports.
 
 import { execFile, spawn } from 'node:child_process';
 import { createHash, randomInt } from 'node:crypto';
@@ -42,11 +42,11 @@ export async function until(what, probe) {
 
 // Below the ephemeral ports, so that no outgoing connection takes a port during a restart.
 const portBase = Number(process.env.PORT_BASE ?? 20_000 + 1000 * randomInt(10));
-let portOffset = randomInt(1000);
+let portOffset = randomInt(200);
 
 /** @returns {Promise<number>} */
 export async function freePort() {
-  const port = portBase + portOffset++ % 1000;
+  const port = portBase + portOffset++ % 200;
   const server = createServer().listen(port, '127.0.0.1');
   const isFree = await once(server, 'listening').then(() => true, () => false);
   await new Promise((closed) => server.close(closed));

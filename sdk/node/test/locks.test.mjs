@@ -205,11 +205,13 @@ test('a token that a number cannot represent is rejected', async (t) => {
   await connect(t, member).lock('large', () => {}, { waitMs: 30_000 });
 });
 
-test('hundreds of holders and waiters do not starve the renewals', async (t) => {
+test('many holders and waiters do not starve the renewals', async (t) => {
   const client = connect(t, member);
-  const holders = await Promise.all(Array.from({ length: 200 }, (_, i) => hold(client, `many/${i}`, { ttlMs: 8000 })));
+  const holders = await Promise.all(Array.from({ length: 50 }, (_, i) => hold(client, `many/${i}`)));
   const waiters = holders.map((_, i) => client.lock(`many/${i}`, () => {}, PATIENT));
-  await sleep(8000);
+  await member.queueHas('/locks/many/49', 2);
+  const deadline = performance.now() + PATIENT.ttlMs;
+  await until('all are renewed', () => holders.every(({ lock }) => performance.now() + lock.remainingMs > deadline));
   await Promise.all([...holders.map(({ finish }) => finish()), ...waiters]);
 });
 

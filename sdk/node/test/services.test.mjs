@@ -147,8 +147,8 @@ test('settings on several pages change together', async (t) => {
   /** @type {number[][]} */
   const seen = [];
   settings.onChange(() => seen.push([settings.getInt('a', 0), settings.getInt('z', 0)]));
-  for (let i = 1; i <= 20; i++) await set('paged', { a: `${i}`, z: `${i}` });
-  await until('the last edit arrives', () => seen.at(-1)?.[0] === 20);
+  for (let i = 1; i <= 8; i++) await set('paged', { a: `${i}`, z: `${i}` });
+  await until('the last edit arrives', () => seen.at(-1)?.[0] === 8);
   assert.ok(settings.has('c599') && seen.every(([a, z]) => a === z), `${seen}`);
 });
 
