@@ -17,7 +17,7 @@ use crate::{
     commands::inspect::failure,
     ensemble::duration,
     exit::{Exit, Failure},
-    output::{self, Format},
+    output,
 };
 
 /// Which instances to watch after an edit, and for how long.
@@ -109,12 +109,10 @@ impl HealthOptions {
         })?;
         services.retain(|service| !service.instances.is_empty());
         if services.is_empty() {
-            if target.ensemble.output == Format::Table {
-                output::message(output::plain(format!(
-                    "warning: no instance of {application} that uses these settings is registered, so only a rejection \
-                     causes a rollback; pass --service if the service has another name"
-                )));
-            }
+            output::message(output::plain(format!(
+                "warning: no instance of {application} that uses these settings is registered, so only a rejection \
+                 causes a rollback; pass --service if the service has another name"
+            )));
             return Ok(None);
         }
         Ok(Some(Health { services, window: self.health_window, started: None, had_outage: false, has_passed: false }))
