@@ -1,10 +1,14 @@
 """Tokens, TLS and the other variables."""
 
+import asyncio
 import logging
 import re
+import signal
 import time
 from pathlib import Path
+from typing import Any
 
+import anyio
 import pytest
 from processes import Sidecar, cli, eventually, free_port
 
@@ -76,3 +80,36 @@ def test_tls_uses_the_variables_of_the_rust_sdk(tmp_path: Path, monkeypatch: pyt
         monkeypatch.setenv("QUORATE_TLS_KEY", str(tmp_path / "web-key.pem"))
         with Client(address).lock("a") as lock:
             assert lock.held
+
+
+def test_burst_of_acquisitions_starts_few_handshakes_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Simultaneous TLS handshakes take the background thread's time from renewals."""
+    cli(tmp_path, "tls", "init")
+    cli(tmp_path, "tls", "issue", "web")
+    connect, ports, closed_port = anyio.connect_tcp, [], free_port()
+
+    async def recorded_connect(**arguments: Any) -> Any:
+        ports.append(arguments["remote_port"])
+        return await connect(**arguments)
+
+    async def work(lock: quorate.Lock) -> None:
+        async with lock:
+            pass
+
+    async def burst(sidecar: Sidecar, client: Client) -> None:
+        sidecar.process.send_signal(signal.SIGSTOP)
+        tasks = asyncio.gather(*(work(client.lock("burst", key, wait=None, ttl=40)) for key in range(24)))
+        await asyncio.sleep(0)
+        # This request starts after the burst, and does not wait for a sidecar that hangs.
+        with pytest.raises(quorate.QuorateError):
+            Client(f"127.0.0.1:{closed_port}").settings("a", wait=0).start()
+        handshakes = len(ports) - ports.count(closed_port)
+        sidecar.process.send_signal(signal.SIGCONT)
+        await tasks
+        assert handshakes == 8
+
+    monkeypatch.setattr(anyio, "connect_tcp", recorded_connect)
+    with Sidecar(tmp_path, "--tls-authority", "authority.pem") as sidecar:
+        address = f"https://{sidecar.address}"
+        client = Client(address, tls_ca=tmp_path / "ca.pem", tls_cert=tmp_path / "web.pem", tls_key=tmp_path / "web-key.pem")
+        asyncio.run(burst(sidecar, client))

@@ -59,6 +59,7 @@ class Runtime:
         self.loop.set_default_executor(Resolver())
         self.jobs: set[Job] = set()
         self.idle: dict[object, list[httpx.AsyncHTTPTransport]] = {}
+        self.senders: dict[object, asyncio.Semaphore] = {}
         threading.Thread(target=self.loop.run_forever, name="quorate", daemon=True).start()
 
 

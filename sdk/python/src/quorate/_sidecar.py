@@ -1,6 +1,8 @@
 """Sends requests to the sidecar, with the credentials of the environment."""
 
+import asyncio
 import base64
+import contextlib
 import functools
 import ipaddress
 import json
@@ -19,6 +21,8 @@ from ._errors import QuorateError
 from ._runtime import log, now, runtime
 
 IDLE_CONNECTIONS_MAX = 32
+# How many requests per route connect and send at once. Renewals are exempt, so that a burst of TLS handshakes cannot starve them.
+SENDERS_MAX = 8
 WARNING_INTERVAL = 10.0
 
 File = str | os.PathLike[str]
@@ -54,13 +58,21 @@ class Sidecar:
         headers = {"Content-Type": "application/json", **self._authorization()}
         url = self._url.copy_with(path=f"/api/v1/{route}", params=query)
         method, content = ("POST", json.dumps(without_none(body))) if body else ("GET", None)
-        request = httpx.Request(method, url, headers=headers, content=content)
+        sending = contextlib.AsyncExitStack()
+
+        async def trace(event: str, _: object) -> None:
+            if event == "http11.receive_response_headers.started":
+                await sending.aclose()
+
         # Each request has its own transport. A shared pool takes quadratic time in its connections, and has a limit that waiters
         # could exhaust. Unlike httpx's clients, a transport also ignores proxy variables and logs no requests.
         idle, transport = runtime().idle.setdefault((self._url, self._tls), []), None
         try:
-            transport = idle.pop() if idle else httpx.AsyncHTTPTransport(self._ssl_context(), limits=httpx.Limits(keepalive_expiry=60))
             with anyio.fail_after(timeout):
+                if route != "locks/renew":
+                    await sending.enter_async_context(runtime().senders.setdefault((self._url, route), asyncio.Semaphore(SENDERS_MAX)))
+                transport = idle.pop() if idle else httpx.AsyncHTTPTransport(self._ssl_context(), limits=httpx.Limits(keepalive_expiry=60))
+                request = httpx.Request(method, url, headers=headers, content=content, extensions={"trace": trace})
                 response = await transport.handle_async_request(request)
                 await response.aread()
             if len(idle) < IDLE_CONNECTIONS_MAX:
@@ -68,9 +80,10 @@ class Sidecar:
                 transport = None
         except Exception as error:
             # httpx does not wrap all errors of the layers below it.
-            code = "unreachable" if isinstance(error, httpx.ConnectError) else "outcome_unknown"
+            code = "unreachable" if not transport or isinstance(error, httpx.ConnectError) else "outcome_unknown"
             raise QuorateError(f"no response to {route} from {self._url}: {str(error) or type(error).__name__}", code) from error
         finally:
+            await sending.aclose()
             if transport:
                 with anyio.CancelScope(shield=True):
                     await transport.aclose()
