@@ -56,6 +56,18 @@ async def test_loss_of_the_outer_lock_releases_the_inner_one(client: Client, sid
         pass
 
 
+async def test_blocking_lock_is_nested_in_the_same_task_but_not_in_another_thread(client: Client, path: str) -> None:
+    def try_lock() -> None:
+        with client.lock(path, wait=0):
+            pass
+
+    async with client.lock(path, wait=30):
+        with pytest.raises(quorate.LockNestedError):
+            try_lock()
+    with client.lock(path, wait=30), pytest.raises(quorate.LockBusyError):
+        await asyncio.to_thread(try_lock)
+
+
 if sys.version_info >= (3, 11):
 
     async def test_timeouts_and_task_groups_keep_their_meaning(client: Client, sidecar: Sidecar, path: str) -> None:

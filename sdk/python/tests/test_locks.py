@@ -13,6 +13,7 @@ from processes import Programs, Sidecar, eventually, free_port, line
 
 import quorate
 from quorate import Client
+from quorate._runtime import now
 
 
 def token_of(lock: quorate.Lock) -> int:
@@ -67,6 +68,31 @@ def test_lock_is_exclusive_and_not_reentrant(client: Client, sidecar: Sidecar, p
         assert lock.held
     assert not lock.held and lock.lost_reason is None
     assert token_of(client.lock(path, wait=30)) > lock.token
+
+
+def test_reading_held_during_the_grant_does_not_lose_the_lock(
+    client: Client, sidecar: Sidecar, path: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sidecar.post("locks/acquire", id="before-the-grant", path=path, ttl_ms=40_000)
+    lock, reader, finish = client.lock(path, wait=30), threading.current_thread(), threading.Event()
+
+    def hold() -> None:
+        with lock:
+            finish.wait(60)
+
+    def clock_that_waits_for_the_grant() -> float:
+        if threading.current_thread() is reader and not lock.token:
+            sidecar.post("locks/release", id="before-the-grant")
+            eventually(lambda: lock.token)
+        return now()
+
+    with ThreadPoolExecutor() as pool:
+        holder = pool.submit(hold)
+        sidecar.wait_for_queue(path, 2)
+        monkeypatch.setattr("quorate._lock.now", clock_that_waits_for_the_grant)
+        reason = lock.lost_reason
+        finish.set()
+        assert (reason, holder.exception()) == (None, None)
 
 
 def test_missing_sidecar_is_unavailable() -> None:

@@ -36,6 +36,7 @@ class Lock:
         self._lease = lease
         self._job: Job | None = None
         self._task: asyncio.Task[Any] | None = None
+        self._owner: object = None
         self._timer: asyncio.TimerHandle | None = None
         self._cancelling = 0
         self._has_cancelled = self._has_ended = False
@@ -132,8 +133,9 @@ class Lock:
     def _prepare(self, task: "asyncio.Task[Any] | None") -> Job:
         if self._job:
             raise RuntimeError(f"cannot use this Lock for {self.path} twice; call the client for each `with` statement")
-        # Another task inherits the context, but can wait for this one.
-        if any(outer.path == self.path and outer._task is task and outer.held for outer in _enclosing.get()):
+        # Another task or thread can inherit the context, but can also wait for this one.
+        self._owner = (asyncio._get_running_loop() and asyncio.current_task()) or threading.current_thread()
+        if any(outer.path == self.path and outer._owner is self._owner and outer.held for outer in _enclosing.get()):
             raise LockNestedError(f"cannot acquire {self.path}: the caller holds it already, and it is not reentrant", self.path)
         self._task, self._job = task, Job(self._lease.hold, self._lease.release)
         return self._job
@@ -199,8 +201,9 @@ class Lease:
         self._may_be_queued = False
 
     def remaining(self) -> float:
-        remaining = self._deadline - now()
-        if remaining <= 0 and self.token:
+        # The token is read first, because the grant can arrive in between.
+        is_granted, remaining = self.token, self._deadline - now()
+        if remaining <= 0 and is_granted:
             self._lose("expired")
         return 0 if self.lost_reason else max(remaining, 0)
 
