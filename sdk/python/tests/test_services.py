@@ -70,6 +70,20 @@ def test_settings_have_relaxed_keys_and_types(client: Client, sidecar: Sidecar) 
         eventually(lambda: "on" not in settings)
 
 
+def test_values_have_the_formats_that_rust_accepts(client: Client, sidecar: Sidecar) -> None:
+    integers = {" +42 ": 42, "010": 10, "0xFF": 255, "-#1B": -27, "512B": 512, "10 MB": 10 << 20, "2TB": 2 << 40}
+    invalid = ["1_000", "10mb", "1K", "1.0", "0x"]
+    keys = {text: f"key{number}" for number, text in enumerate([*integers, *invalid])}
+    sidecar.set("formats", {"empty": "", **{key: text for text, key in keys.items()}})
+    with client.settings("formats") as settings:
+        eventually(lambda: "empty" in settings)
+        assert {text: settings.get_int(keys[text]) for text in integers} == integers
+        for text in invalid:
+            with pytest.raises(QuorateError, match="expected an integer"):
+                settings.get_int(keys[text])
+        assert (settings.get("empty", "a"), settings.get_int("empty", 7), settings.get_bool("empty", True)) == ("", 7, True)
+
+
 def test_settings_of_several_pages_change_together(client: Client, sidecar: Sidecar) -> None:
     for page in "mn":
         sidecar.set("pages", {f"{page}{number}": "x" for number in range(501)})

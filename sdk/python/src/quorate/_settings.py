@@ -19,7 +19,7 @@ class Settings(View[dict[tuple[str, ...], Any]]):
     """The effective settings. Keys are relaxed: `max-pool-size`, `maxPoolSize` and `MAX_POOL_SIZE` are the same key.
 
     A getter raises `QuorateError` with the code `not_found` if the key is not set and there is no default, and with the
-    code `invalid` if the value does not have its type.
+    code `invalid` if the value does not have its type. Except for `get`, an empty value counts as not set.
     """
 
     _route, _field, _is_atomic = "config", "settings", True
@@ -32,8 +32,8 @@ class Settings(View[dict[tuple[str, ...], Any]]):
         return self._get(key, default, str, "text")
 
     def get_int(self, key: str, default: int | None = None) -> int:
-        """Parses a whole number."""
-        return self._get(key, default, int, "an integer")
+        """Parses `42`, `0xFF`, `#FF` or a size such as `10MB`, in powers of 1024."""
+        return self._get(key, default, integer, "an integer")
 
     def get_float(self, key: str, default: float | None = None) -> float:
         """Parses a number."""
@@ -49,7 +49,7 @@ class Settings(View[dict[tuple[str, ...], Any]]):
 
     def _get(self, key: str, default: T | None, parse: Callable[[str], T], expected: str) -> T:
         setting = self._current().get(parts(key))
-        if setting is None:
+        if setting is None or (parse is not str and setting["value"] is not None and not setting["value"].strip()):
             if default is None:
                 raise QuorateError(f"the setting {key} of {self._query['at']} is not set", "not_found")
             return default
@@ -68,6 +68,15 @@ class Settings(View[dict[tuple[str, ...], Any]]):
 def parts(key: str) -> tuple[str, ...]:
     """Splits a key, and normalizes the parts that are not in brackets."""
     return tuple(part[1] or re.sub("[-_]", "", part[2]).lower() for part in KEY_PART.finditer(key))
+
+
+def integer(text: str) -> int:
+    text = "".join(text.split())
+    if hexadecimal := re.fullmatch(r"(-?)(?:0[xX]|#)([0-9a-fA-F]+)", text):
+        return int(hexadecimal[1] + hexadecimal[2], 16)
+    if decimal := re.fullmatch(r"([+-]?[0-9]+)(?:([KMGT])?B)?", text):
+        return int(decimal[1]) << 10 * " KMGT".index(decimal[2] or " ")
+    raise ValueError
 
 
 def seconds(text: str) -> float:
