@@ -44,8 +44,6 @@ async fn work(lock: SharedGuard, commands: PathBuf) -> Result<(), LockError> {
         let (before, is_held, after) = (micros(), lock.is_held(), micros());
         println!("{} {token} {before} {after}", if is_held { "held" } else { "unheld" });
         if !command.is_empty() {
-            // `Locks::run` reports a loss only at an await point, and returns the result of work that has finished.
-            tokio::task::yield_now().await;
             return Ok(());
         }
         tokio::time::sleep(Duration::from_millis(20)).await;

@@ -337,7 +337,11 @@ impl Hold {
         let mut lost = pin!(self.lost());
         poll_fn(|cx| match lost.as_mut().poll(cx) {
             Poll::Ready(reason) => Poll::Ready(Err(self.lost_for(reason))),
-            Poll::Pending => work.as_mut().poll(cx).map(Ok),
+            // Work that blocks its thread can outlast the hold within one poll.
+            Poll::Pending => work.as_mut().poll(cx).map(|output| match self.now() {
+                HoldState::Lost(reason) => Err(self.lost_for(reason)),
+                _ => Ok(output),
+            }),
         })
         .await
     }
@@ -473,7 +477,7 @@ impl Hold {
 
     /// Returns the state, or `Lost` if the session lease has expired in the meantime. If the hold is over, this cancels
     /// the token, which must agree with the result. It never publishes a state, because the caller may be borrowing one.
-    fn now(&self) -> HoldState {
+    pub(crate) fn now(&self) -> HoldState {
         let Inner { session, state, cancellation, .. } = &*self.inner;
         let mut state = *state.borrow();
         if !state.is_over() && !session.is_live() {

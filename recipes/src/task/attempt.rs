@@ -21,7 +21,7 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::{Instrument, Span, field};
 
 use super::{StopPolicy, Supervisor, TaskKind, watchdog::if_some};
-use crate::queue::Hold;
+use crate::queue::{Hold, HoldState};
 
 /// The application's code, with its error formatted for the log.
 pub(crate) type Code = BoxFuture<'static, Result<(), String>>;
@@ -166,7 +166,11 @@ impl Active {
                 let limit = policy.run_within.filter(|_| self.has_timed_out.load(Ordering::Acquire));
                 limit.map_or(Ended::Aborted, Ended::TimedOut)
             }
-            result = code => return result.map_or_else(Ended::Failed, |()| Ended::Succeeded),
+            result = code => match (result, hold.as_ref().map(Hold::now)) {
+                // Code that blocks its thread can outlast the lock within one poll, and its caller must not see a success.
+                (Ok(()), Some(HoldState::Lost(reason))) if self.supervisor.kind == TaskKind::Lock => Ended::Lost(reason),
+                (result, _) => return result.map_or_else(Ended::Failed, |()| Ended::Succeeded),
+            },
         };
         self.abort();
         ended

@@ -235,6 +235,40 @@ async fn nested_call_fails_immediately_only_for_a_lock_that_encloses_it() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn loss_is_reported_if_blocked_work_finishes_after_it() {
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let (locks, runtime) = (patient_locks(&client), tokio::runtime::Handle::current());
+    let lose = move |hold: &quorate_recipes::Hold| {
+        tokio::task::block_in_place(|| {
+            runtime.block_on(async {
+                client.delete(hold.path()).await.unwrap();
+                in_time(hold.lost()).await;
+            });
+        });
+    };
+
+    let guard = locks.mutex("scoped").lock().await.unwrap();
+    let scoped = guard.scope(async { lose(&guard) }).await;
+    let run = locks.run("run", |guard| async move {
+        lose(&guard);
+        Ok::<_, LockError>(())
+    });
+    let run = in_time(run).await;
+
+    assert!(
+        matches!(
+            (&scoped, &run),
+            (
+                Err(quorate_recipes::Error::Lost { .. }),
+                Err(LockError::Interrupted { cause: Interruption::Lost(_), .. })
+            )
+        ),
+        "{scoped:?}, {run:?}"
+    );
+}
+
 #[tokio::test]
 async fn interrupted_call_stops_the_work_of_its_nested_call() {
     let ensemble = patient_ensemble(1).await;
