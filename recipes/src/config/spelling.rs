@@ -1,4 +1,4 @@
-//! Tells apart keys that relaxed binding treats as one, so that an edit of one does not silently replace the other.
+//! Distinguishes keys that relaxed binding treats as one, so that an edit of one does not silently replace the other.
 
 use std::collections::BTreeSet;
 

@@ -6,7 +6,7 @@ use crate::config::{
     key::{Key, is_activation},
 };
 
-/// The first line. It tells an import that the documents name their profiles, whatever the file's name suggests.
+/// The first line. It marks a file whose documents name their profiles, whatever the file's name suggests.
 pub(super) const HEADER: &str = "# quorate config export";
 
 /// A properties file that is being written.

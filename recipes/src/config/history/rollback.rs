@@ -301,10 +301,10 @@ fn key_changes(before: &Context, after: &Context) -> Vec<KeyChange> {
     let unchanged =
         |key: &str| KeyChange { context: before.path.clone(), key: key.to_owned(), before: None, after: None };
     for (key, value) in after.settings() {
-        changes.entry(Key::parse(&key)).or_insert_with(|| unchanged(&key)).after = Some(value);
+        changes.entry((Key::parse(&key), key.clone())).or_insert_with(|| unchanged(&key)).after = Some(value);
     }
     for (key, value) in before.settings() {
-        changes.entry(Key::parse(&key)).or_insert_with(|| unchanged(&key)).before = Some(value);
+        changes.entry((Key::parse(&key), key.clone())).or_insert_with(|| unchanged(&key)).before = Some(value);
     }
     changes.into_values().filter(|change| change.before != change.after).collect()
 }
