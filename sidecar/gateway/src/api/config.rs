@@ -187,6 +187,10 @@ impl Edit {
     fn check(&self) -> Result<(), ApiError> {
         check_name("application", &self.application)?;
         self.profile.iter().try_for_each(|profile| check_name("profile", profile))?;
+        // Reads split the profile at commas. A context with such a name can still be emptied.
+        if let Some(profile) = self.profile.as_ref().filter(|_| self.changes.iter().any(|one| one.value.is_some())) {
+            quorate_recipes::config::check_profile(profile).map_err(|error| ApiError::invalid("profile", error))?;
+        }
         let count = self.changes.len();
         if !(1..=CHANGES_MAX).contains(&count) {
             return Err(ApiError::invalid("changes", format!("expected 1 to {CHANGES_MAX} changes, not {count}")));

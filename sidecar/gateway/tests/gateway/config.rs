@@ -43,6 +43,18 @@ async fn effective_settings_name_their_origin_and_follow_changes() {
 }
 
 #[tokio::test]
+async fn an_edit_that_readers_would_not_see_is_rejected() {
+    let h = Harness::start(1).await;
+    for body in [
+        json!({ "application": "orders", "profile": "prod,eu", "changes": [{ "key": "a", "value": "1" }] }),
+        edit(json!([{ "key": "a ", "value": "1" }])),
+        edit(json!([{ "key": "codes.-1", "value": "failed" }, { "key": "codes.1", "value": "done" }])),
+    ] {
+        assert_eq!(h.http(1).post(CONFIG, body.clone()).await.status, 400, "{body}");
+    }
+}
+
+#[tokio::test]
 async fn an_edit_applies_all_changes_or_none_and_can_be_repeated() {
     let h = Harness::start(1).await;
     let (client, http) = (h.client().await, h.http(1));
