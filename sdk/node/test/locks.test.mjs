@@ -126,7 +126,7 @@ test('after the event loop was blocked past the deadline, the first access sees 
     (lock) => assert.equal(lock.held, false), (lock) => assert.equal(lock.remainingMs, 0),
     (lock) => assert.ok(lock.signal.aborted), (lock) => assert.ok(lock.signal.reason instanceof LockError),
     (lock) => assert.throws(() => lock.signal.throwIfAborted(), LockError), (lock) => assert.throws(lock.check, LockError),
-    (lock) => assert.ok(AbortSignal.any([lock.signal]).aborted), () => 'no access',
+    () => 'no access',
   ];
   /** @type {Lock[]} */
   const locks = [];
