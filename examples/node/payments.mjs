@@ -36,6 +36,8 @@ await once(server, 'listening');
 const registration = await client.register('payments', port);
 
 await Promise.race([once(process, 'SIGINT'), once(process, 'SIGTERM')]);
+// A caller could otherwise keep its connection, and thus this process, alive.
+server.prependListener('request', (_request, response) => response.setHeader('Connection', 'close'));
 // Callers take a moment to see the removal, and their last requests still need the client.
 await registration.close();
 await sleep(500);

@@ -95,8 +95,8 @@ test('the Express example serves a request that arrives after it has deregistere
   await fetch(`http://127.0.0.1:${port}`, { method: 'HEAD' });
   child.kill('SIGTERM');
   await until('payments has deregistered', async () => await count('payments&all=true') === 0);
-  socket.write('Connection: close\r\n\r\n');
-  assert.match((await socket.toArray()).join(''), /^HTTP\/1.1 200/);
+  socket.write('\r\n');
+  assert.match((await socket.toArray()).join(''), /^HTTP\/1.1 200.*Connection: close/s);
   assert.deepEqual(await exited, [0, null]);
 });
 
