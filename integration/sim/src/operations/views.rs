@@ -8,7 +8,9 @@ use quorate::{Client, Permissions};
 use quorate_integration::{admin, ensemble::Ensemble};
 use quorate_recipes::{
     Cache, Config, Counter, Discovery, Election, Instance, Registration, Registry, ServiceView, SharedValue,
-    discovery::InstanceBuilder, election::LeaderEvent,
+    config::{Committed, History},
+    discovery::InstanceBuilder,
+    election::LeaderEvent,
 };
 use tokio::{sync::watch, time::sleep};
 
@@ -149,10 +151,24 @@ pub(super) async fn change_nodes(client: Client, rest: Duration) -> Result<()> {
             0 => _ = mode.set(&value).await,
             1 => _ = visits.increment().await,
             2 => _ = client.delete(&path).await,
+            3 if parent == SETTINGS => edit_setting(&client, &path[parent.len() + 1..], value).await?,
             _ => _ = client.set(&path, value.to_string()).or_create().await,
         }
         sleep(rest / 2).await;
     }
+}
+
+/// Fails if an edit that reports no warning is missing from the history.
+async fn edit_setting(client: &Client, key: &str, value: u64) -> Result<()> {
+    let Ok(config) = Config::spring(client).application(WEB).viewer().await else { return Ok(()) };
+    if let Ok(Committed { revision, changes, warning: None, .. }) = config.edit().set(key, value).apply().await
+        && !changes.is_empty()
+        && let Ok(entries) = History::new(client, "/config", WEB).entries().await
+    {
+        let is_recorded = entries.iter().any(|entry| entry.revision == revision && entry.author.is_some());
+        ensure!(is_recorded, "the history lacks the edit {revision}: {entries:?}");
+    }
+    Ok(())
 }
 
 /// Keeps replacing one instance with another.
