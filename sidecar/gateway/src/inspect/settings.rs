@@ -153,12 +153,11 @@ pub(crate) fn problems(report: &SettingsReport) -> Vec<Problem> {
 
 /// The data of a node with its likely secrets masked, or `None` if it has none or does not belong to the settings.
 pub(crate) fn masked_data(path: &str, data: &[u8]) -> Option<String> {
-    let rest = path.strip_prefix(ROOT)?;
-    // A record of the history can have the values of any keys.
-    if rest.starts_with(".quorate-history/") && !data.is_empty() {
+    // A record can have the values of any keys. That of the application `shop/orders` is below `/config/shop.quorate-history`.
+    if path.contains(".quorate-history/") && !data.is_empty() {
         return Some(config::MASK.to_owned());
     }
-    let (_context, key) = rest.strip_prefix('/')?.split_once('/').unwrap_or_default();
+    let (_context, key) = path.strip_prefix(ROOT)?.strip_prefix('/')?.split_once('/').unwrap_or_default();
     match config::mask(key, &String::from_utf8_lossy(data)) {
         Cow::Owned(masked) => Some(masked),
         Cow::Borrowed(_) => None,

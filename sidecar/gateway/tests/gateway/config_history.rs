@@ -110,11 +110,10 @@ async fn secrets_are_masked_by_default_only_in_the_history() {
     let (client, http) = (h.client().await, h.http(1));
     set(&http, "login", "app/${db.password}").await;
     let revision = set(&http, "db.password", "hunter2").await;
-    let records = "/config.quorate-history/web";
-    let record = format!(
-        "{records}/{}",
-        client.children(records).await.unwrap().names.iter().max_by_key(|name| name.rsplit('-').next()).unwrap()
-    );
+    let nested = json!({ "application": "shop/web", "changes": [{ "key": "db.password", "value": "hunter2" }] });
+    http.post("/api/v1/config", nested).await.ok();
+    let records = "/config/shop.quorate-history/web";
+    let record = format!("{records}/{}", client.children(records).await.unwrap().names[0]);
 
     let read = async |route: &str| {
         let body = http.get(&format!("/api/v1/{route}")).await.ok();
