@@ -103,7 +103,7 @@ def test_burst_of_acquisitions_starts_few_handshakes_at_once(tmp_path: Path, mon
         # This request starts after the burst, and does not wait for a sidecar that hangs.
         with pytest.raises(quorate.QuorateError):
             Client(f"127.0.0.1:{closed_port}").settings("a", wait=0).start()
-        handshakes = len(ports) - ports.count(closed_port)
+        handshakes = ports.count(int(sidecar.address.rsplit(":", 1)[1]))
         sidecar.process.send_signal(signal.SIGCONT)
         await tasks
         assert handshakes == 8
