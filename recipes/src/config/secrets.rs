@@ -7,7 +7,10 @@ pub const MASK: &str = "******";
 
 /// Endings of the names of secrets, without punctuation and in the singular.
 const SECRET: &[&str] = &[
+    "auth",
+    "authcode",
     "authorization",
+    "authuserinfo",
     "credential",
     "key",
     "pass",
@@ -15,6 +18,8 @@ const SECRET: &[&str] = &[
     "passphrase",
     "passwd",
     "password",
+    "psw",
+    "pw",
     "pwd",
     "salt",
     "secret",
@@ -29,6 +34,7 @@ const SECRET: &[&str] = &[
 const ORDINARY: &[&str] = &[
     "bypass",
     "cachekey",
+    "clientauth",
     "compass",
     "foreignkey",
     "hashkey",
@@ -112,6 +118,7 @@ fn is_secret_name(name: &str) -> bool {
     let is_secret = |stem| ends_with_any(stem, SECRET) && !ends_with_any(stem, ORDINARY);
     is_secret(stem)
         || stem.strip_suffix('s').is_some_and(is_secret)
+        || name.rsplit(['.', '-', '_', '/']).next().is_some_and(|word| word.eq_ignore_ascii_case("sk"))
         || name.split(['.', '[', '/']).any(|part| ends_with_any(&letters(part), GROUPS))
 }
 
@@ -141,7 +148,8 @@ fn literal_part(value: &str, mut range: Range<usize>) -> Option<Range<usize>> {
     (!range.is_empty()).then_some(range)
 }
 
-/// Finds the secrets in `password=x`, `password: x`, `"password":"x"` and `${password:x}`.
+/// Finds the secrets in `password=x`, `password: x`, `"password":"x"`, `${password:x}` and Spring Cloud Gateway's
+/// `AddRequestHeader=X-Api-Key, x`.
 fn find_assignments(value: &str, secrets: &mut Vec<Range<usize>>) {
     let mut from = 0;
     while let Some(at) = value[from..].find(['=', ':']).map(|offset| from + offset) {
@@ -149,6 +157,13 @@ fn find_assignments(value: &str, secrets: &mut Vec<Range<usize>>) {
         let name = &head[head.trim_end_matches(is_name_char).len()..];
         let before = &value[..from + head.len() - name.len()];
         from = at + 1;
+        if name.ends_with("RequestHeader") || name.ends_with("RequestParameter") {
+            let rest = value[from..].trim_start_matches(is_name_char);
+            let header = &value[from..value.len() - rest.len()];
+            if let Some(text) = rest.strip_prefix(',').filter(|_| is_secret_name(header)) {
+                return secrets.push(value.len() - text.trim_start().len()..value.len());
+            }
+        }
         if !is_secret_name(name) {
             continue;
         }
@@ -212,24 +227,25 @@ fn find_unnested(text: &str, wanted: char) -> Option<usize> {
     })
 }
 
-/// Finds the secrets in `scheme://user:password@host`, Oracle's `user/password@host` and `Bearer token`.
+/// Finds the secrets in `scheme://user:password@host`, Oracle's `user/password@host`, `Bearer token` and `--password x`.
 fn find_in_addresses(key: &str, value: &str, secrets: &mut Vec<Range<usize>>) {
     let is_address = ends_with_any(&letters(key), ADDRESSES);
     let (mut start, mut previous) = (0, "");
     for word in value.split([' ', '\t', '\n', '"']) {
-        if previous.ends_with("Bearer") && word.len() >= TOKEN_BYTES_MIN {
+        let is_flag = previous.starts_with("--") && !previous.contains('=') && is_secret_name(previous);
+        if (previous.ends_with("Bearer") && word.len() >= TOKEN_BYTES_MIN) || (is_flag && !word.starts_with("--")) {
             secrets.push(start..start + word.len());
         }
         let (mut offset, mut scheme) = (start, None);
         for part in word.split("://") {
             let range = match scheme {
-                Some(scheme) => user_secret(part, ends_with_any(scheme, &["http", "https"])),
+                Some(scheme) => user_secret(part, scheme),
                 None if part.contains("jdbc:oracle:") => part
                     .find('/')
                     .zip(part.rfind('@'))
                     .map(|(slash, at)| slash + 1..at)
                     .filter(|range| !range.is_empty()),
-                None if is_address && !part.contains("mailto:") => user_secret(part, false),
+                None if is_address && !part.contains("mailto:") => user_secret(part, ""),
                 None => None,
             };
             secrets.extend(range.map(|range| offset + range.start..offset + range.end));
@@ -240,20 +256,25 @@ fn find_in_addresses(key: &str, value: &str, secrets: &mut Vec<Range<usize>>) {
 }
 
 /// The password in what follows the scheme of a URL. It extends to the last `@`, because passwords are often not encoded.
-fn user_secret(address: &str, is_http: bool) -> Option<Range<usize>> {
+fn user_secret(address: &str, scheme: &str) -> Option<Range<usize>> {
     let info = &address[..address.rfind('@')?];
     let colon = find_unnested(info, ':');
     let user = &info[..colon.unwrap_or(info.len())];
     if user.contains(['/', '?', '[']) {
         return None;
     }
-    if is_http && user.len() >= TOKEN_BYTES_MIN && user.chars().all(|c| c != '.' && is_name_char(c)) && colon.is_none()
-    {
+    let password = colon.map(|colon| &info[colon + 1..]);
+    if password.and_then(|text| text.split_once(['/', '?', ';'])).is_some_and(|(port, _)| port.parse::<u16>().is_ok()) {
+        return None;
+    }
+    let is_token = ends_with_any(scheme, &["http", "https"])
+        && user.len() >= TOKEN_BYTES_MIN
+        && user.chars().all(|c| c != '.' && is_name_char(c));
+    // In these schemes, a single word before the host is the password.
+    if is_token || (password.is_none() && ends_with_any(scheme, &["nats", "redis", "rediss"])) {
         return Some(0..info.len());
     }
-    let password = &info[colon? + 1..];
-    let is_port = password.split_once(['/', '?', ';']).is_some_and(|(port, _)| port.parse::<u16>().is_ok());
-    (!is_port).then_some(info.len() - password.len()..info.len())
+    Some(info.len() - password?.len()..info.len())
 }
 
 #[cfg(test)]
@@ -265,7 +286,8 @@ mod tests {
         let keys = "spring.datasource.password DB_PASSWORD db.pass-word dbPass ssl.keyStorePassword client-secret api.key \
             APIKEY aws.secret-access-key vault.token tokens[0] api-keys.1 api-keys.partner jwt.base64-secret \
             jwt.secret.base64 secret_key_base admin.password-hash password2 gcp.credentials.encoded secrets[a.b] \
-            headers[Authorization] app-role.secret-id slack.webhook-url";
+            headers[Authorization] app-role.secret-id slack.webhook-url redis.auth mail.auth-code db.pw db.psw oss.sk \
+            kafka.basic.auth.user.info";
         for key in keys.split_whitespace() {
             assert_eq!(mask(key, "hunter2"), MASK, "{key}");
         }
@@ -276,7 +298,7 @@ mod tests {
     #[test]
     fn ordinary_settings_are_borrowed() {
         let keys = "token-ttl cache.key-prefix password.min-length jwt.token-uri ssl.key-store key-serializer public-key \
-            rabbit.routing-key proxy.bypass token.database secret-name keycloak.realm";
+            rabbit.routing-key proxy.bypass token.database secret-name keycloak.realm ssl.client-auth task";
         let values = [
             ("db.password", ""),
             ("db.password", "${DB_PASSWORD}"),
@@ -319,7 +341,12 @@ mod tests {
             ("sasl.jaas.config", r#"PlainLoginModule required username="app" password = "<x\" y>";"#),
             ("a", r#"{"user":"app","password":"<x>","api_keys":[<"y","z">]}"#),
             ("a", "db:\n  password: <x y>\n  user: app"),
-            ("a", "AddRequestHeader=Authorization, Bearer <0123456789abcdefghij>"),
+            ("a", "Bearer <0123456789abcdefghij>"),
+            ("a", "AddRequestHeader=Authorization, <Basic eDp5>"),
+            ("a", "SetRequestHeader=X-Api-Key,<x>"),
+            ("a", "--use-token --password <x> --user app"),
+            ("a", "redis://<x>@cache:6379"),
+            ("a", "https://<ghp_0123456789abcdefghij:x-oauth-basic>@example.com/a.git"),
             ("rabbitmq.addresses", "app:<x>@one:5672"),
             ("db.password", "${PW:<x>}"),
             ("db.password", "${A:${B:<x>}}"),
@@ -348,7 +375,7 @@ mod tests {
     /// With quadratic time, this would take hours.
     #[test]
     fn repetitive_values_take_linear_time() {
-        for piece in ["${a:", "${key:", "key:", "key=\"", " ", "://", "a:@", "; key=true", "."] {
+        for piece in ["${a:", "${key:", "key:", "key=\"", " ", "://", "a:@", "; key=true", ".", "RequestHeader="] {
             let text = piece.repeat((256 << 10) / piece.len());
             assert!(mask(&text, &format!("{text} password=hunter2")).ends_with(MASK), "{piece}");
         }
