@@ -14,7 +14,7 @@ use super::{
     key::Key,
     nodes::{Context, KeyIndex},
     plan::{Action, Step, Values, check, guard, plan, removed_elements},
-    spelling::Spellings,
+    spelling::{Acls, Spellings, kept_acls},
     warnings::{EditWarning, Review, warnings},
 };
 
@@ -90,21 +90,31 @@ impl Edit {
         self
     }
 
-    /// Sets a key. If the key is already set, its node is kept, even if its name is spelled differently. To
-    /// change the spelling, first [remove](Edit::remove) the old one in the same edit.
+    /// Sets a key, and overrides earlier calls for it. If the key is already set, its node is kept, even if its name is
+    /// spelled differently. To change the spelling, first [remove](Edit::remove) the old one in the same edit.
     ///
-    /// The edit fails with [`ConfigError::Collision`] if it gives different values to two spellings of a key, or if the
-    /// stored spelling has another meaning, as `codes.-1` has for `codes.1`.
+    /// The edit fails with [`ConfigError::Collision`] if the stored spelling, or that of an earlier call, has another
+    /// meaning, as `codes.-1` has for `codes.1`.
     pub fn set(mut self, key: impl Into<String>, value: impl ToString) -> Self {
-        let ContextEdit { spellings, changes, replace_lists, .. } = &mut self.own;
-        spellings.insert(changes, key.into(), Some(value.to_string()), *replace_lists);
+        self.own.spellings.insert(&mut self.own.changes, key.into(), Some(value.to_string()), true);
         self
     }
 
     /// Removes a key or, if it has no value of its own, the list with that name. Does nothing if neither is set.
     pub fn remove(mut self, key: impl Into<String>) -> Self {
-        let ContextEdit { spellings, changes, replace_lists, .. } = &mut self.own;
-        spellings.insert(changes, key.into(), None, *replace_lists);
+        self.own.spellings.insert(&mut self.own.changes, key.into(), None, true);
+        self
+    }
+
+    /// Sets the keys that have a value and removes the others, for changes that a user has requested together. Unlike
+    /// with [`Edit::set`], the edit fails with [`ConfigError::Collision`] if two spellings of a key get different values.
+    pub fn change_all<K: Into<String>, V: ToString>(
+        mut self,
+        changes: impl IntoIterator<Item = (K, Option<V>)>,
+    ) -> Self {
+        for (key, value) in changes {
+            self.own.spellings.insert(&mut self.own.changes, key.into(), value.map(|value| value.to_string()), false);
+        }
         self
     }
 
@@ -226,9 +236,10 @@ impl Edit {
             if is_read_only {
                 return Ok(Committed { revision: self.config.revision(), changes: Vec::new(), warning: None });
             }
-            let touched = touched(&parts, &steps);
+            let acls = self.acls(&parts).await?;
+            let touched = touched(&parts, &steps, &acls);
             let steps: Vec<_> = parts.iter().flat_map(Resolved::guards).chain(steps).collect();
-            let index = match self.send(&parts, &steps, touched).await {
+            let index = match self.send(&parts, &steps, touched, &acls).await {
                 Ok((revision, warning)) => {
                     // The edit is committed, even if reading it back fails.
                     let _ = self.config.refresh().await;
@@ -295,11 +306,20 @@ impl Edit {
         }
     }
 
+    async fn acls(&self, parts: &[Resolved<'_>]) -> Result<Acls, ConfigError> {
+        let (client, mut acls) = (self.config.client().ok_or(ConfigError::Local)?, Acls::new());
+        for Resolved { context, index, changes, renamed, .. } in parts {
+            acls.extend(kept_acls(client, context, index, changes, renamed).await?);
+        }
+        Ok(acls)
+    }
+
     async fn send(
         &self,
         parts: &[Resolved<'_>],
         steps: &[Step],
         touched: Vec<Touched>,
+        acls: &Acls,
     ) -> quorate::Result<(u64, Option<HistoryWarning>)> {
         let client = self.config.client().expect("an edit of local settings does not resolve");
         for Resolved { context, .. } in parts {
@@ -310,7 +330,7 @@ impl Edit {
                 }
             }
         }
-        let ops: Vec<_> = steps.iter().map(Step::op).collect();
+        let ops: Vec<_> = steps.iter().map(|step| step.op(acls)).collect();
         history::commit(client, &ops, touched, &self.note).await
     }
 }
@@ -391,7 +411,7 @@ fn key_changes(parts: &[Resolved<'_>]) -> Vec<KeyChange> {
 }
 
 /// The nodes that the steps write. A node that is emptied and then deleted appears once.
-fn touched(parts: &[Resolved<'_>], steps: &[Step]) -> Vec<Touched> {
+fn touched(parts: &[Resolved<'_>], steps: &[Step], acls: &Acls) -> Vec<Touched> {
     let written = steps.iter().filter_map(|step| match &step.action {
         Action::Create(value) | Action::Set { value, .. } => Some((&*step.path, Some(value))),
         Action::Delete { .. } => Some((&*step.path, None)),
@@ -400,7 +420,13 @@ fn touched(parts: &[Resolved<'_>], steps: &[Step]) -> Vec<Touched> {
     let touch = |(path, after): (&str, Option<&String>)| {
         let context = parts.iter().map(|part| part.context).find(|context| context.key_of(path).is_some())?;
         let (before, after) = (context.nodes.get(path).cloned(), after.cloned().map(Into::into));
-        Some(Touched { context: context.path.clone(), path: path.to_owned(), before, after, acl: None })
+        Some(Touched {
+            context: context.path.clone(),
+            path: path.to_owned(),
+            before,
+            after,
+            acl: acls.get(path).cloned(),
+        })
     };
     let mut last = BTreeMap::new();
     last.extend(written);

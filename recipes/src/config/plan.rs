@@ -8,7 +8,7 @@ use super::{
     ConfigError,
     key::{Key, Part, is_too_deep, spell},
     nodes::{Context, KeyIndex},
-    spelling::is_same,
+    spelling::{Acls, is_same},
 };
 use crate::paths::{join, parent, validate};
 
@@ -48,10 +48,12 @@ impl Step {
         }
     }
 
-    pub(super) fn op(&self) -> TxnOp {
+    pub(super) fn op(&self, acls: &Acls) -> TxnOp {
         let path = &*self.path;
         match &self.action {
-            Action::Create(value) => TxnOp::create(path, value.clone()),
+            Action::Create(value) => {
+                acls.get(path).cloned().into_iter().fold(TxnOp::create(path, value.clone()), TxnOp::acl)
+            }
             Action::Set { value, version } => TxnOp::set(path, value.clone()).version(*version),
             Action::Delete { version } => TxnOp::delete(path).version(*version),
             Action::Check { version } => TxnOp::check(path, *version),

@@ -1,13 +1,20 @@
 //! Distinguishes keys that relaxed binding treats as one, so that an edit of one does not silently replace the other.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate::{Acl, Client, Error, Permissions};
 
 use super::{
     ConfigError,
+    history::is_masked,
     key::{Key, spell, without_brackets},
     nodes::{Context, KeyIndex},
     plan::Values,
 };
+use crate::paths::join;
+
+/// The ACLs of new nodes, by path.
+pub(super) type Acls = BTreeMap<String, Vec<Acl>>;
 
 /// What the spellings of the keys in an edit imply.
 #[derive(Default)]
@@ -59,6 +66,40 @@ impl Spellings {
     }
 }
 
+/// The ACLs that the nodes of `renamed` keys take from the nodes that they replace.
+///
+/// # Errors
+/// Returns an error if an ACL cannot be copied, because the new node would otherwise reveal its value.
+pub(super) async fn kept_acls(
+    client: &Client,
+    context: &Context,
+    index: &KeyIndex<'_>,
+    changes: &Values,
+    renamed: &BTreeSet<Key>,
+) -> Result<Acls, ConfigError> {
+    let mut acls = Acls::new();
+    for key in renamed {
+        let written = &changes[key].0;
+        for (path, _) in &index[key] {
+            let acl = match client.get_acl(*path).await {
+                // The transaction will report the conflict.
+                Err(Error::NoNode { .. }) => continue,
+                list => list?.acl,
+            };
+            if is_masked(&acl) {
+                let reason =
+                    "changing its spelling needs the ADMIN permission, to copy its ACL; use the stored spelling";
+                return Err(ConfigError::Key { key: written.clone(), reason });
+            }
+            let kept = acls.entry(join(&context.path, written)).or_default();
+            if kept.is_empty() || acl != [Acl::world(Permissions::ALL)] {
+                *kept = acl;
+            }
+        }
+    }
+    Ok(acls)
+}
+
 /// Whether two spellings of a key give the same names in a map.
 pub(super) fn is_same(one: &str, other: &str) -> bool {
     one == other || names(one, str::to_owned) == names(other, str::to_owned)
@@ -74,11 +115,12 @@ fn names(written: &str, convert: fn(&str) -> String) -> Vec<String> {
 }
 
 /// A name in lower case, with only the hyphens and underscores that do not separate words: at its start, or between
-/// digits.
+/// digits, where both count as a hyphen.
 pub(super) fn meaning(name: &str) -> String {
     let is_kept = |(at, c): &(usize, char)| {
         let is_digit = |c: char| c.is_ascii_digit();
         !matches!(c, '-' | '_') || *at == 0 || (name[..*at].ends_with(is_digit) && name[at + 1..].starts_with(is_digit))
     };
-    name.char_indices().filter(is_kept).flat_map(|(_, c)| c.to_lowercase()).collect()
+    let kept = name.char_indices().filter(is_kept).map(|(at, c)| if c == '_' && at > 0 { '-' } else { c });
+    kept.flat_map(char::to_lowercase).collect()
 }

@@ -10,6 +10,7 @@ use super::{
     key::{Key, Part, append, is_activation, spell},
     nodes::{Context, KeyIndex},
     plan::Values,
+    secrets::mask,
     spelling::is_same,
 };
 
@@ -88,6 +89,19 @@ impl Review<'_> {
         stored.chain(changed).filter(|key| self.is_set(key))
     }
 
+    /// Whether a key is in a list element that is also set in the other notation, as `hosts.0` is for `hosts[0]`.
+    fn has_twin(&self, key: &Key) -> bool {
+        key.parts.iter().enumerate().any(|(at, part)| {
+            let twin = match (part, part.index()) {
+                (Part::Index(_), Some(index)) => Part::Name(index.to_string()),
+                (Part::Name(_), Some(index)) => Part::Index(index),
+                (_, None) => return false,
+            };
+            let twin = Key { parts: key.parts[..at].to_vec() }.child(twin);
+            self.remaining(&twin).next().is_some()
+        })
+    }
+
     fn about_key(&self, key: &Key) -> Option<String> {
         let (written, value) = &self.changes[key];
         let nodes = self.index.get(key).into_iter().flatten().filter(|(path, node)| self.context.has_value(path, node));
@@ -100,8 +114,13 @@ impl Review<'_> {
                     Some(_) => "name each of the keys below it",
                     None => "check the key, the application and the profile",
                 };
-                Some(format!("{written:?} is not set in this context, so nothing is removed; {next}"))
+                // The key may be a mistaken `KEY=VALUE`.
+                Some(format!("{:?} is not set in this context, so nothing is removed; {next}", mask("", written)))
             }
+            _ if self.has_twin(key) => Some(format!(
+                "{written:?} is in a list that has an element in both notations, such as `[0]` and `.0`, and only the \
+                 first is read; remove the list and set it again"
+            )),
             _ if self.renamed.contains(key) => None,
             (_, Some(_)) if nodes.count() > 1 => {
                 Some(format!("several nodes define {written:?}, and only one is used; remove the key and set it again"))

@@ -85,8 +85,9 @@ async fn spellings_of_one_key_do_not_replace_each_other_silently() {
     for edit in [
         config.edit().set("codes.1", "done"),
         config.edit().remove("codes.1"),
-        config.edit().set("a.Key", 1).set("a.key", 2),
-        config.edit().set("a.Key", 1).remove("a.key"),
+        config.edit().set("a.-1", 1).set("a.1", 2),
+        config.edit().change_all([("a.Key", Some(1)), ("a.key", Some(2))]),
+        config.edit().change_all([("a.Key", Some(1)), ("a.key", None)]),
         config.edit().overlay([("a.1-2", 1), ("a.12", 1)]),
     ] {
         let result = edit.commit().await;
@@ -104,6 +105,19 @@ async fn spellings_of_one_key_do_not_replace_each_other_silently() {
         .unwrap();
     assert_eq!(config.stored("/config/orders"), pairs(&[("codes.1", "3"), ("max-size", "2")]));
     assert!(client.exists("/config/orders/codes").await.unwrap().is_none());
+}
+
+#[tokio::test]
+async fn the_last_call_for_any_spelling_of_a_key_wins() {
+    let ensemble = ensemble(1).await;
+    let client = client(&ensemble).await;
+    put(&client, "/config/orders/tls.v1_2", "off").await;
+    let config = orders(&client).await;
+
+    let edit = config.edit().set("maxSize", 1).set("max-size", 2).set("minSize", 1).remove("min-size");
+    edit.set("tls.v1-2", "on").commit().await.unwrap();
+
+    assert_eq!(config.stored("/config/orders"), pairs(&[("max-size", "2"), ("tls.v1_2", "on")]));
 }
 
 #[tokio::test]

@@ -25,7 +25,7 @@ pub use self::{
 };
 pub(super) use self::{
     record::Note,
-    recorder::{Touched, commit},
+    recorder::{Touched, commit, is_masked},
 };
 use super::{ConfigError, KeyChange, contexts::Contexts, key::Key};
 use crate::paths::{join, name, parent};

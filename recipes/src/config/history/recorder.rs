@@ -85,7 +85,7 @@ fn describe(contexts: &BTreeMap<String, Vec<Touched>>) -> String {
 }
 
 /// Whether an ACL lacks the password hashes that the server shows only to clients with the `ADMIN` permission.
-pub(super) fn is_masked(acl: &[Acl]) -> bool {
+pub(in crate::config) fn is_masked(acl: &[Acl]) -> bool {
     acl.iter().any(|entry| entry.scheme == "digest" && entry.id.ends_with(":x"))
 }
 

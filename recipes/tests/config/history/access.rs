@@ -73,6 +73,23 @@ async fn acl_of_a_setting_hides_its_values_and_is_restored() {
 }
 
 #[tokio::test]
+async fn acl_of_a_setting_survives_a_change_of_its_spelling() {
+    let ensemble = ensemble(1).await;
+    let (ann, bob, eve) = (user(&ensemble, "ann").await, user(&ensemble, "bob").await, user(&ensemble, "eve").await);
+    let acl = [only("ann"), vec![Acl::digest(Permissions::READ, "bob", "secret")]].concat();
+    put(&ann, "/config/orders/open", 1).await;
+    ann.create("/config/orders/passWord").data("hunter2").acl(acl.clone()).await.unwrap();
+    let rename =
+        async |client: &Client| orders(client).await.edit().set("password", "hunter2").remove_others().commit().await;
+
+    assert!(matches!(rename(&bob).await, Err(ConfigError::Key { .. })), "only an administrator can copy the ACL");
+    rename(&ann).await.unwrap();
+
+    assert_eq!(ann.get_acl("/config/orders/password").await.unwrap().acl, acl);
+    assert!(!reveals(&eve, "hunter2").await);
+}
+
+#[tokio::test]
 async fn acl_of_a_context_hides_its_history() {
     let ensemble = ensemble(1).await;
     let (ann, bob) = (user(&ensemble, "ann").await, user(&ensemble, "bob").await);

@@ -157,15 +157,12 @@ pub(super) async fn edit(
     if let Some(message) = &request.message {
         edit = edit.message(message);
     }
-    for Change { key, before, value } in &request.changes {
+    for Change { key, before, .. } in &request.changes {
         if let Some(before) = before {
             edit = edit.expect(key, before.as_deref());
         }
-        edit = match value {
-            Some(value) => edit.set(key, value),
-            None => edit.remove(key),
-        };
     }
+    let edit = edit.change_all(request.changes.iter().map(|change| (&change.key, change.value.as_ref())));
     let mut warnings: Vec<_> = edit.warnings()?.iter().map(ToString::to_string).collect();
     let revision = match edit.apply().await {
         Ok(committed) => {

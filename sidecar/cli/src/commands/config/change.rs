@@ -58,22 +58,23 @@ pub(crate) struct Unset {
 impl Set {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let settings = match &self.settings[..] {
-            [key, value] if !key.contains('=') => Some(vec![(&**key, &**value)]),
+            [key, value] if !key.contains('=') => vec![Some((&**key, &**value))],
             settings => settings.iter().map(|setting| setting.split_once('=')).collect(),
         };
-        let settings = settings.ok_or_else(|| {
+        let mut values = Vec::new();
+        for (nth, setting) in (1..).zip(settings) {
+            let problem = match setting {
+                None => "has no `=VALUE`",
+                Some((key, _)) if is_yaml(key) => "has a colon after its key",
+                Some((key, value)) => {
+                    values.push((key, Some(value)));
+                    continue;
+                }
+            };
             // The argument may be a secret, so only its position is shown.
-            let nth = 1 + self.settings.iter().take_while(|setting| setting.contains('=')).count();
-            Failure::new(
-                Exit::Usage,
-                format_args!(
-                    "cannot change the settings of {}: setting number {nth} has no `=VALUE`",
-                    self.application
-                ),
-            )
-            .next("pass KEY VALUE, or one or more KEY=VALUE")
-        })?;
-        let values: Vec<_> = settings.into_iter().map(|(key, value)| (key, Some(value))).collect();
+            let message = format!("cannot change the settings of {}: setting number {nth} {problem}", self.application);
+            return Err(Failure::new(Exit::Usage, message).next("pass KEY VALUE, or one or more KEY=VALUE"));
+        }
         self.wait.edit(&self.target, &self.application, self.profile.as_ref(), &values).await
     }
 }
@@ -93,27 +94,26 @@ impl Wait {
         profile: Option<&String>,
         values: &[(&str, Option<&str>)],
     ) -> Result<(), Failure> {
-        let command =
-            async |client: &Client| {
-                let config = target.editor(client, application, &[profile.cloned()].into()).await?;
-                let context = target.context(application, profile.map(String::as_str));
-                // A context with an invalid profile can still be emptied.
-                if values.iter().any(|(_, value)| value.is_some()) || config.stored(&context).is_empty() {
-                    profile.map(|profile| check_profile(profile)).transpose()?;
-                }
-                let edit = values.iter().fold(profile.into_iter().fold(config.edit(), Edit::profile), |edit, value| {
-                    match *value {
-                        (key, Some(value)) => edit.set(key, value),
-                        (key, None) => edit.remove(key),
-                    }
-                });
-                edit.preview()?;
-                for warning in edit.warnings()? {
-                    output::message(output::plain(format!("warning: {warning}")));
-                }
-                let keys = values.iter().map(|(key, _)| key.to_string()).collect();
-                self.commit(target, client, application, Change { edit, contexts: vec![context], keys }).await
-            };
+        let command = async |client: &Client| {
+            let config = target.editor(client, application, &[profile.cloned()].into()).await?;
+            let context = target.context(application, profile.map(String::as_str));
+            // A context with an invalid profile can still be emptied.
+            if values.iter().any(|(_, value)| value.is_some()) || config.stored(&context).is_empty() {
+                profile.map(|profile| check_profile(profile)).transpose()?;
+            }
+            let edit = profile.into_iter().fold(config.edit(), Edit::profile).change_all(values.iter().copied());
+            edit.preview()?;
+            for warning in edit.warnings()? {
+                output::message(output::plain(format!("warning: {warning}")));
+            }
+            let keys = values.iter().map(|(key, _)| key.to_string()).collect();
+            self.commit(target, client, application, Change { edit, contexts: vec![context], keys }).await
+        };
         target.ensemble.with_client(command).await
     }
+}
+
+/// Whether a key is evidently the start of `key: value`.
+fn is_yaml(key: &str) -> bool {
+    key.ends_with(':') || (!key.ends_with(']') && (key.contains(": ") || key.contains("://")))
 }

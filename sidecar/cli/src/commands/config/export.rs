@@ -70,6 +70,13 @@ impl Export {
         let mut profiles = vec![self.profile.clone()];
         if self.profile.is_none() {
             profiles.extend(target.profiles(client, application).await?.into_iter().map(Some));
+            let readable = target.within(async { Ok(client.readable(&target.root).await?) }).await?;
+            if !readable.all_nodes && !readable.subtrees.contains(&target.root) {
+                output::message(format_args!(
+                    "warning: the export omits any profiles that the caller may not read, because it may not list {}",
+                    target.root
+                ));
+            }
         }
         let config = target.read(client, target.viewer(client, application, profiles.iter().flatten())).await?;
         let stored = |profile: Option<String>| {

@@ -177,7 +177,7 @@ impl Source {
         };
         let name = FileName::new(&self.file, application);
         let is_own = own.is_some_and(|own| name.known_profile(&[own.to_owned()]) == Some(own));
-        let suffix = name.suffix().filter(|_| !file.is_export());
+        let suffix = name.suffix().or(name.directory(&existing)).filter(|_| !file.is_export());
         let suggested = name.profile().or(suffix).or_else(|| name.known_profile(&existing)).filter(|_| !is_own);
         let Some(suggested) = suggested else { return Ok(None) };
         let context = target.context(application, own);

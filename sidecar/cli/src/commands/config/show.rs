@@ -191,7 +191,11 @@ impl Get {
         let failure = |exit, problem| {
             Failure::new(
                 exit,
-                format_args!("cannot get setting {:?} of {}: it is {problem}", self.key, self.application),
+                format_args!(
+                    "cannot get setting {:?} of {}: it is {problem}",
+                    config::mask("", &self.key),
+                    self.application
+                ),
             )
         };
         let Some(row) = snapshot.setting(&self.key).map(row) else {

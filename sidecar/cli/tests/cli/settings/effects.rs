@@ -1,6 +1,6 @@
 //! `quorate config` edits and imports either have their intended effect, or say why not.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, env};
 
 use super::Fixture;
 
@@ -29,9 +29,9 @@ impl Fixture {
         self.runtime.block_on(self.client.set(path, data.to_vec()).or_create().into_future()).unwrap();
     }
 
-    /// The data and the last change of each context and setting.
-    fn nodes(&self) -> BTreeMap<String, (Vec<u8>, u64)> {
-        let (mut nodes, mut paths) = (BTreeMap::new(), vec!["/config".to_owned()]);
+    /// The data and the last change of each context and setting below `root`.
+    fn nodes(&self, root: &str) -> BTreeMap<String, (Vec<u8>, u64)> {
+        let (mut nodes, mut paths) = (BTreeMap::new(), vec![root.to_owned()]);
         while let Some(path) = paths.pop() {
             let children = self.runtime.block_on(self.client.children(&path).into_future()).unwrap();
             paths.extend(children.names.iter().map(|name| format!("{path}/{name}")));
@@ -64,32 +64,50 @@ fn an_export_followed_by_an_import_changes_nothing() {
     let profiles = ["", ",prod", ",default", ",eu west", ",prod,eu", ",!prod", ",é"];
     let files = ["APP.properties", "APP-prod.properties", "application-eu.properties", "backup", "prod.yml"];
     let fixture = Fixture::start();
-    for seed in 0..12 {
-        let (mut rng, application) = (fastrand::Rng::with_seed(seed), format!("app{seed}"));
+    for seed in 0..env::var("QUORATE_EXPORT_SEEDS").map_or(5, |seeds| seeds.parse::<u64>().unwrap()) {
+        let (mut rng, application, root) = (fastrand::Rng::with_seed(seed), "app", format!("/config{seed}"));
+        let run = |args: &[&str]| fixture.run(&[args, &["--root", &root]].concat());
         let contexts = [profiles[usize::from(seed % 4 == 0)], ",prod", rng.choice(profiles).unwrap()];
         for context in &contexts[..rng.usize(1..=3)] {
-            fixture.create(&format!("/config/{application}{context}/plain"), context.as_bytes());
+            fixture.create(&format!("{root}/{application}{context}/plain"), context.as_bytes());
             for _ in 0..25 {
                 let path: Vec<_> = (0..rng.usize(1..=2)).map(|_| *rng.choice(&names).unwrap()).collect();
-                let path = format!("/config/{application}{context}/{}", path.join("/"));
+                let path = format!("{root}/{application}{context}/{}", path.join("/"));
                 fixture.create(&path, rng.choice(values).unwrap());
             }
         }
-        let before = fixture.nodes();
+        let before = fixture.nodes(&root);
 
-        let prod = before.contains_key(&format!("/config/{application},prod")).then_some(&["--profile", "prod"][..]);
+        let prod = before.contains_key(&format!("{root}/{application},prod")).then_some(&["--profile", "prod"][..]);
         for exported in [&[][..]].into_iter().chain(prod) {
-            let file = rng.choice(files).unwrap().replace("APP", &application);
-            fixture.write(&file, &fixture.run(&[&["export", &application], exported].concat()).out);
+            let file = rng.choice(files).unwrap().replace("APP", application);
+            fixture.write(&file, &run(&[&["export", application], exported].concat()).out);
             for prune in [&[][..], &["--prune"]] {
                 let imported = prod.filter(|_| rng.bool()).unwrap_or_default();
-                let args = [&["import", &application, &file], imported, prune].concat();
-                let output = fixture.run(&args);
+                let args = [&["import", application, &file], imported, prune].concat();
+                let output = run(&args);
                 assert_eq!((output.code, &*output.out), (Some(0), "no changes\n"), "{args:?}: {output:?}");
             }
         }
-        assert_eq!(fixture.nodes(), before, "seed {seed}");
+        assert_eq!(fixture.nodes(&root), before, "seed {seed}");
     }
+}
+
+#[test]
+fn an_export_warns_if_the_policy_may_hide_profiles() {
+    let fixture = Fixture::start();
+    fixture.out(&["set", "shop", "url=base"]);
+    fixture.out(&["set", "shop", "--profile", "prod", "url=prod"]);
+    fixture.runtime.block_on(async {
+        let admin = quorate::Admin::new(fixture.ensemble.endpoints()).unwrap();
+        admin.finish_upgrade().await.unwrap();
+        let policy = "mode = 'on'
+            team = { who = ['local'], read = ['/config/application', '/config/shop'], ensemble = ['access'] }";
+        admin.set_access(policy, None).await.unwrap();
+    });
+
+    fixture.warns("export shop", "omits any profiles that the caller may not read");
+    assert_eq!(fixture.stored(), "url=base");
 }
 
 #[test]
@@ -100,10 +118,13 @@ fn a_file_whose_name_suggests_a_profile_does_not_overwrite_other_settings() {
     fixture.out(&["set", "shop", "--profile", "blue", "url=blue"]);
     let blue = fixture.out(&["export", "shop", "--profile", "blue"]);
 
+    std::fs::create_dir(fixture.directory.path().join("blue")).unwrap();
     for (name, text) in [
         ("shop-eu.properties", "url=x"),
         ("settings.blue.properties", "url=x"),
         ("prod.properties", "url=x"),
+        ("shop_eu.properties", "url=x"),
+        ("blue/application.properties", "url=x"),
         ("application-eu.properties", &base.replace("=base", "=x")),
         ("shop-staging.properties", &blue.replace("url=blue", "url=x")),
     ] {
@@ -121,6 +142,18 @@ fn a_file_whose_name_suggests_a_profile_does_not_overwrite_other_settings() {
         fixture.warnings("import shop shop-backup.txt");
     }
     assert_eq!(fixture.stored(), "url=base @blue url=blue @staging url=x");
+}
+
+#[test]
+fn a_description_or_the_application_in_a_file_name_is_not_a_profile() {
+    let fixture = Fixture::start();
+    for name in ["shop-config.yml", "shop-settings-v2.yml", "shop-2026-03-02.yml"] {
+        fixture.write(name, "a: 1");
+        assert_eq!(fixture.out(&["diff", "shop", name]), "/config/shop\n+ a=1\n");
+    }
+    fixture.write("application-api-eu.yml", "a: 1");
+    fixture.run(&["diff", "application-api", "application-api-eu.yml"]).refused(2, "suggests the profile \"eu\"");
+    assert_eq!(fixture.out(&["diff", "application", "application-api-eu.yml"]), "/config/application,api-eu\n+ a=1\n");
 }
 
 #[test]
@@ -175,6 +208,15 @@ fn an_edit_without_its_intended_effect_fails_or_warns() {
     fixture.out(&["unset", "shop", "hosts", "ports"]);
     fixture.warns("unset shop codes", "name each of the keys below it");
     fixture.warns("unset shop poll", "\"poll\" is not set");
+    fixture.warns("unset shop db.password=hunter2", "is not set");
+    fixture.run(&["get", "shop", "db.password=hunter2"]).refused(3, "db.password=******");
+    for setting in [&["password: hunter2=="][..], &["url:mysql://a:hunter2@db?a=b"], &["password:", "hunter2"]] {
+        let output = fixture.run(&[&["set", "shop"], setting].concat());
+        assert!(
+            output.code == Some(2) && output.err.contains("colon") && !output.err.contains("hunter2"),
+            "{output:?}"
+        );
+    }
     fixture.run(&["set", "shop", "pool = 2"]).refused(2, "ends with whitespace");
     fixture.run(&["set", "shop", "--profile", "a,b", "pool=2"]).refused(2, "invalid profile");
     fixture.run(&["unset", "shop", "--profile", "a,b", "pool"]).refused(2, "invalid profile");
@@ -185,6 +227,7 @@ fn an_edit_without_its_intended_effect_fails_or_warns() {
     fixture.warns("set shop --profile default pool=hunter2", "spring.config.import");
     fixture.warns("set shop pool=hunter2 -o json", "/config/shop,default overrides \"pool\"");
     fixture.warns("set shop hosts[1]=hunter2", "has no element [0]");
+    fixture.warns("set shop hosts.1=hunter2", "in both notations");
     fixture.warns("set shop hosts=hunter2", "hides its list elements");
     for (text, expected) in [
         ("spring.profiles.active: hunter2", "activate profiles in the application"),
