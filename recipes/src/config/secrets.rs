@@ -50,8 +50,24 @@ const ORDINARY: &[&str] = &[
     "shardkey",
     "sortkey",
 ];
-/// Words that can follow the name of a secret, as in `password-hash` and `secret.base64`.
-const FORMS: &[&str] = &["base", "content", "data", "hash", "hex", "json", "new", "old", "pem", "value"];
+/// Words that can follow the name of a secret, as in `password-hash`, `secret.base64` and `password.prod`.
+const FORMS: &[&str] = &[
+    "base",
+    "content",
+    "data",
+    "dev",
+    "hash",
+    "hex",
+    "json",
+    "new",
+    "old",
+    "pem",
+    "prod",
+    "production",
+    "staging",
+    "test",
+    "value",
+];
 /// Endings of the names of maps whose values are all secrets.
 const GROUPS: &[&str] = &["apikeys", "credentials", "passwords", "secrets"];
 /// Endings of the names of addresses, which can have a password without having a scheme.
@@ -287,7 +303,7 @@ mod tests {
             APIKEY aws.secret-access-key vault.token tokens[0] api-keys.1 api-keys.partner jwt.base64-secret \
             jwt.secret.base64 secret_key_base admin.password-hash password2 gcp.credentials.encoded secrets[a.b] \
             headers[Authorization] app-role.secret-id slack.webhook-url redis.auth mail.auth-code db.pw db.psw oss.sk \
-            kafka.basic.auth.user.info";
+            kafka.basic.auth.user.info db.password.prod api-key-staging";
         for key in keys.split_whitespace() {
             assert_eq!(mask(key, "hunter2"), MASK, "{key}");
         }
