@@ -28,7 +28,7 @@ use std::collections::BTreeMap;
 use futures_util::{Stream, StreamExt as _, future::try_join, stream};
 use quorate::{
     Client, EphemeralNode,
-    internal::{Action, audited, queue},
+    internal::{Action, audit_failure, audited, queue},
 };
 
 use crate::{
@@ -267,8 +267,12 @@ pub fn instance_name(node: &str) -> Option<(&str, &str)> {
 /// If the future is dropped after its first poll, the entry may or may not be deleted.
 pub async fn evict(client: &Client, path: &str, token: FencingToken) -> Result<Option<Entry>> {
     let entries = read(client, path).await?.map(|queue| queue.entries).unwrap_or_default();
-    let Some(entry) = entries.into_iter().find(|entry| entry.participant.token == token) else { return Ok(None) };
+    let about = format!("{path} {token}");
+    let Some(entry) = entries.into_iter().find(|entry| entry.participant.token == token) else {
+        audit_failure(client, Action::EvictLock, &about).await;
+        return Ok(None);
+    };
     let queue = WaitQueue::new(client, paths::parent(&entry.participant.path), Label::LOCK, "lock")?;
-    audited(Action::EvictLock, &format!("{path} {token}"), queue.evict(&entry.participant)).await?;
+    audited(Action::EvictLock, &about, queue.evict(&entry.participant)).await?;
     Ok(Some(entry))
 }

@@ -2,7 +2,7 @@
 
 use quorate_proto::v1::{self, action::Kind, request::Op};
 
-use crate::op;
+use crate::{Client, op};
 
 /// The server keeps no more than this.
 const ABOUT_CHARS_MAX: usize = 2_048;
@@ -18,8 +18,15 @@ pub fn audited<F: IntoFuture>(kind: Kind, about: &str, write: F) -> impl Future<
     ACTION.scope(action, write.into_future())
 }
 
-/// The label of the enclosing [`audited`], unless `op` only reads or creates a missing parent.
+/// Logs an action that has failed because of a conflict or a missing target, which no write records. Cancel safe.
+pub async fn audit_failure(client: &Client, kind: Kind, about: &str) {
+    // The caller reports the action's own error.
+    _ = audited(kind, about, client.identity()).await;
+}
+
+/// The label of the enclosing [`audited`], unless `op` only reads nodes or creates a missing parent.
 pub(crate) fn label(op: &Op) -> Option<v1::Action> {
     let is_parent = || matches!(op, Op::Create(create) if create.mode() == v1::CreateMode::Container);
-    ACTION.try_with(|action| (op::is_write(op) && !is_parent()).then(|| action.clone())).ok().flatten()
+    let is_failure = || matches!(op, Op::GetAcl(request) if request.identity);
+    ACTION.try_with(|action| (op::is_write(op) && !is_parent() || is_failure()).then(|| action.clone())).ok().flatten()
 }

@@ -126,7 +126,7 @@ pub mod internal {
     };
 
     pub use crate::{
-        action::audited,
+        action::{audit_failure, audited},
         connection::saved::SavedSession,
         duration::parse as parse_duration,
         environment::set_up as from_variables,

@@ -353,7 +353,8 @@ pub struct Request {
     /// The caller's W3C `traceparent`, if its trace is sampled.
     #[prost(string, tag = "4")]
     pub traceparent: ::prost::alloc::string::String,
-    /// The operator action that this write performs, for the audit log. Servers before 0.4.0 ignore it.
+    /// The operator action that this write performs, for the audit log. On a request for the client's identity, an
+    /// action that has failed without a write. Servers before 0.4.0 ignore it.
     #[prost(message, optional, tag = "5")]
     pub action: ::core::option::Option<Action>,
     #[prost(

@@ -219,6 +219,20 @@ impl Edit {
     /// # Cancel safety
     /// The same as for [`Edit::commit`].
     pub async fn apply(self) -> Result<Committed, ConfigError> {
+        let result = self.attempt().await;
+        if matches!(result, Err(ConfigError::Conflict { .. } | ConfigError::Mismatch { .. }))
+            && let (Some(client), Ok(parts)) = (self.config.client(), self.resolve(&self.base))
+        {
+            let mut keys = Vec::new();
+            for Resolved { context, changes, .. } in &parts {
+                keys.extend(changes.values().map(|(key, _)| (&*context.path, key.clone())));
+            }
+            history::audit_conflict(client, keys).await;
+        }
+        result
+    }
+
+    async fn attempt(&self) -> Result<Committed, ConfigError> {
         self.note.check()?;
         let has_expectations = self.parts().any(|part| !part.expected.is_empty());
         let mut round = 0;

@@ -5,7 +5,7 @@ use std::{pin::pin, time::Duration};
 use futures_util::StreamExt;
 use quorate::{
     Client, DataEvent, Node, Release, TxnOp,
-    internal::{Action, audited},
+    internal::{Action, audit_failure, audited},
 };
 use uuid::Uuid;
 
@@ -122,7 +122,7 @@ impl JobControl {
             tokio::select! {
                 biased;
                 found = self.until(path, |node| node.is_some_and(Record::is_in)) => found?,
-                () = &mut deadline => return Err(self.not_found()),
+                () = &mut deadline => return Err(self.missing(Action::RunJob).await),
             }
         }
         let request = paths::join(&self.queue.child(REQUESTS), &Uuid::new_v4().to_string());
@@ -172,7 +172,7 @@ impl JobControl {
     /// If the future is dropped, the job may or may not be paused. The call can be retried.
     pub async fn pause(&self) -> Result<bool, ControlError> {
         if !self.exists().await? {
-            return Err(self.not_found());
+            return Err(self.missing(Action::PauseJob).await);
         }
         match audited(Action::PauseJob, self.queue.path(), self.queue.client().create(&self.queue.child(PAUSED))).await
         {
@@ -192,7 +192,7 @@ impl JobControl {
     /// If the future is dropped, the job may or may not be resumed. The call can be retried.
     pub async fn resume(&self) -> Result<bool, ControlError> {
         if !self.exists().await? {
-            return Err(self.not_found());
+            return Err(self.missing(Action::ResumeJob).await);
         }
         let mut txn = self.queue.client().txn().op(TxnOp::delete(self.queue.child(PAUSED)));
         if Pause::read(&self.queue).await?.resumed.is_some() {
@@ -207,6 +207,12 @@ impl JobControl {
             },
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Audits an action on a job that does not exist, and returns its error.
+    async fn missing(&self, action: Action) -> ControlError {
+        audit_failure(self.queue.client(), action, self.queue.path()).await;
+        self.not_found()
     }
 
     async fn exists(&self) -> Result<bool> {

@@ -265,7 +265,12 @@ impl Attachment {
                     }
                 },
                 RequestKind::Auth { scheme, credential } => SubmitKind::Ready(self.authenticate(&scheme, &credential)),
-                RequestKind::WhoAmI => SubmitKind::Ready(RequestResult::Identities(self.identities.to_vec())),
+                RequestKind::WhoAmI => {
+                    if let Some(action) = &request.action {
+                        self.sessions.audit.abandoned(&self.identities, self.granted.session, action);
+                    }
+                    SubmitKind::Ready(RequestResult::Identities(self.identities.to_vec()))
+                }
                 RequestKind::Answered(answer) => SubmitKind::Ready(answer),
                 RequestKind::Heartbeat => {
                     self.send_keepalive(Some(tag));

@@ -17,7 +17,7 @@ pub(crate) struct Request {
     pub(crate) write: Option<WriteNumber>,
     /// The W3C trace context, or empty if the caller's trace is not sampled.
     pub(crate) traceparent: String,
-    /// The operator action that a write performs, if the client has named one.
+    /// The operator action that a write performs, or that has failed if the request is [`RequestKind::WhoAmI`].
     pub(crate) action: Option<Box<Action>>,
     pub(crate) kind: RequestKind,
 }

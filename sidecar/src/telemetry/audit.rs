@@ -259,6 +259,8 @@ impl Audit {
             None => "done",
             // The client has lost a race, and either retries or finds that there is nothing left to do.
             Some(Refusal::NoNode | Refusal::NodeExists | Refusal::BadVersion | Refusal::NotEmpty) => return,
+            // The client retries with a smaller record of its edit, or with none.
+            Some(_) if refused.is_some_and(|refused| is_about_record(op, refused)) => return,
             Some(_) => "failed",
         };
         let path = match op {
@@ -272,6 +274,14 @@ impl Audit {
             about: Some(action.about.clone()),
             zxid: Some(zxid.0),
             ..Entry::new(&author.identities, Some(author.session), action.op, path, result)
+        });
+    }
+
+    /// Records an operator action that has failed without a write that records it.
+    pub(crate) fn abandoned(&self, identities: &[Identity], session: SessionId, action: &Action) {
+        self.write(Level::Access, || Entry {
+            about: Some(action.about.clone()),
+            ..Entry::new(identities, Some(session), action.op, None, "failed")
         });
     }
 
@@ -352,6 +362,20 @@ impl Entry {
     fn repeats(&self, other: &Self) -> bool {
         Self { zxid: None, ..self.clone() } == Self { zxid: None, ..other.clone() }
     }
+}
+
+/// Whether a write was rejected for creating a record in the history of settings.
+fn is_about_record(op: &Op, refused: &Refused) -> bool {
+    let create = match op {
+        // The placeholder of a write that did not fit into the tree.
+        Op::Create(create) => create,
+        Op::Multi(parts) => match refused.failed_op.and_then(|nth| parts.get(nth as usize)) {
+            Some(MultiOp::Create(create)) => create,
+            _ => return false,
+        },
+        _ => return false,
+    };
+    quorate_tree::is_history_record(&create.path)
 }
 
 fn path_of(part: &MultiOp) -> &str {

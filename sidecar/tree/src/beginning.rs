@@ -22,7 +22,8 @@ pub struct Beginning {
 impl Tree {
     /// Starts a new ensemble from this state. Expires all sessions, replaces the members with the initial one, and sets
     /// the zxids of every node to the new zxid, so that a client that saw later writes in the old ensemble detects a
-    /// change. Data, ACLs, versions, timestamps, the access policy and the feature level are kept.
+    /// change. Data, ACLs, versions, timestamps, the access policy and the feature level are kept. So is the czxid of
+    /// a record in the history of settings, which is the revision of its edit.
     pub fn begin(&mut self, beginning: &Beginning) {
         assert!(beginning.zxid > self.zxid, "zxids are never reused");
         self.thaw();
@@ -40,8 +41,9 @@ impl Tree {
         self.members.name_ensemble(beginning.ensemble_id, &mut unused);
         for id in (0..self.nodes.slot_count()).map(|slot| NodeId(slot as u32)) {
             if self.nodes.try_get(id).is_some() {
+                let is_record = self.is_record(id);
                 let node = self.nodes.get_mut(id);
-                (node.czxid, node.mzxid) = (self.zxid, self.zxid);
+                (node.czxid, node.mzxid) = (if is_record { node.czxid } else { self.zxid }, self.zxid);
                 if let Some(directory) = &mut node.directory {
                     directory.pzxid = self.zxid;
                 }

@@ -41,7 +41,7 @@ pub use crate::{
         Author, Check, Command, Create, CreateMode, Delete, EPHEMERALS_AT_ONCE, Lane, MultiOp, Op, Reap, SetAcl,
         SetData, WriteNumber,
     },
-    history::record_author,
+    history::{is_history_record, record_author},
     ids::{MemberId, SessionId, Zxid},
     limits::Limits,
     listing::ChildPiece,

@@ -112,7 +112,10 @@ impl Directory {
 pub(super) async fn purge(client: &Client, context: &str) -> quorate::Result<usize> {
     let (about, mut deleted) = (format!("{} (history purged)", name(context)), 0);
     loop {
-        let records = Directory::list(client, context).await?.records();
+        // This includes nodes that are not named like records, because they use up the directory's space.
+        let directory = path(context);
+        let names = client.children(&directory).opt().await?.into_iter().flat_map(|list| list.names);
+        let records: Vec<_> = names.map(|name| join(&directory, &name)).collect();
         let txn = records.iter().take(PURGED_AT_ONCE).fold(client.txn(), Txn::delete);
         if txn.is_empty() {
             return Ok(deleted);

@@ -25,7 +25,7 @@ pub use self::{
 };
 pub(super) use self::{
     record::Note,
-    recorder::{Touched, commit, is_masked},
+    recorder::{Touched, audit_conflict, commit, is_masked},
 };
 use super::{ConfigError, KeyChange, contexts::Contexts, key::Key};
 use crate::paths::{join, name, parent};
@@ -198,8 +198,8 @@ impl History {
     /// a [conflict](Rollback::conflicts).
     ///
     /// # Errors
-    /// Returns [`HistoryError::TooOld`] if the history does not reach back to the revision, and the errors of
-    /// [`History::entries`].
+    /// Returns [`HistoryError::TooOld`] if the history does not reach back to the revision,
+    /// [`HistoryError::NoRevision`] if the revision is later than all changes, and the errors of [`History::entries`].
     ///
     /// # Cancel safety
     /// This method is cancel safe.
@@ -207,7 +207,8 @@ impl History {
         self.client.sync(&self.contexts.root).await?;
         let timelines = self.timelines().await?;
         let first = timelines.iter().flat_map(Timeline::revisions).min();
-        let first = first.ok_or(HistoryError::NoRevision { revision })?;
+        let is_reached = timelines.iter().flat_map(Timeline::revisions).any(|known| known >= revision);
+        let first = first.filter(|_| is_reached).ok_or(HistoryError::NoRevision { revision })?;
         let oldest = timelines.iter().map(|timeline| timeline.horizon).fold(first, u64::max).saturating_sub(1);
         if revision < oldest {
             return Err(HistoryError::TooOld { revision, oldest }.into());

@@ -57,6 +57,7 @@ pub(super) struct Before {
     /// `None` if it is withheld.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) data: Option<Data>,
+    /// This and `mzxid` are results of [`dated`].
     pub(super) czxid: u64,
     pub(super) mzxid: u64,
     pub(super) mtime_ms: i64,
@@ -74,6 +75,12 @@ pub(super) struct After {
 pub(super) enum Data {
     Text(String),
     Binary(Vec<u8>),
+}
+
+/// Replaces a node's zxid with 0 if it is that of its context's creation. A restore or a recovery gives all nodes one
+/// zxid, which does not show when they were written.
+pub(super) fn dated(zxid: u64, context_czxid: u64) -> u64 {
+    if zxid == context_czxid { 0 } else { zxid }
 }
 
 impl Record {

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, future::try_join, stream};
 use quorate::{
     Acl, AclList, Client, CreateMode, Error, Permissions, Stat, TxnOp,
-    internal::{Action, audited},
+    internal::{Action, audit_failure, audited},
 };
 
 use super::{
     HistoryWarning, REQUESTS_MAX,
     directory::{self, Directory},
-    record::{After, Before, NodeChange, Note, Record},
+    record::{After, Before, NodeChange, Note, Record, dated},
 };
 use crate::{mirror::Mirrored, paths::name};
 
@@ -34,6 +34,12 @@ pub(in crate::config) struct Touched {
     pub(in crate::config) acl: Option<Vec<Acl>>,
 }
 
+impl Touched {
+    pub(super) fn key(&self) -> String {
+        self.path[self.context.len() + 1..].replace('/', ".")
+    }
+}
+
 /// Commits `ops`, which change the `touched` nodes of existing contexts, and returns the revision. The index of an
 /// [`Error::Txn`] refers to `ops`.
 pub(in crate::config) async fn commit(
@@ -42,11 +48,12 @@ pub(in crate::config) async fn commit(
     touched: Vec<Touched>,
     note: &Note,
 ) -> quorate::Result<(u64, Option<HistoryWarning>)> {
+    let about = describe(touched.iter().map(|node| (&*node.context, node.key())));
     let mut contexts = BTreeMap::<_, Vec<_>>::new();
     for node in touched {
         contexts.entry(node.context.clone()).or_default().push(node);
     }
-    let (author, about) = (client.identity().await?, describe(&contexts));
+    let author = client.identity().await?;
     let mut drafts = Vec::new();
     for (context, nodes) in contexts {
         drafts.push(Draft::prepare(client, context, nodes, author.clone(), note).await?);
@@ -75,13 +82,18 @@ pub(in crate::config) async fn commit(
     }
 }
 
+/// Audits an edit of these contexts and keys that has failed because of a conflict.
+pub(in crate::config) async fn audit_conflict(client: &Client, keys: Vec<(&str, String)>) {
+    audit_failure(client, Action::EditSettings, &describe(keys)).await;
+}
+
 /// Names each context and its changed keys for the audit log: `orders a b; orders,prod c`.
-fn describe(contexts: &BTreeMap<String, Vec<Touched>>) -> String {
-    let describe = |(context, nodes): (&String, &Vec<Touched>)| {
-        let keys = nodes.iter().map(|node| node.path[context.len() + 1..].replace('/', "."));
-        keys.fold(name(context).to_owned(), |text, key| text + " " + &key)
-    };
-    contexts.iter().map(describe).collect::<Vec<_>>().join("; ")
+fn describe<'a>(keys: impl IntoIterator<Item = (&'a str, String)>) -> String {
+    let mut contexts = BTreeMap::new();
+    for (context, key) in keys {
+        contexts.entry(context).or_insert_with(|| name(context).to_owned()).extend([" ", &key]);
+    }
+    contexts.into_values().collect::<Vec<_>>().join("; ")
 }
 
 /// Whether an ACL lacks the password hashes that the server shows only to clients with the `ADMIN` permission.
@@ -118,18 +130,21 @@ impl Draft {
         note: &Note,
     ) -> quorate::Result<Self> {
         let images = stream::iter(touched).map(|node| Image::read(client, node)).buffered(REQUESTS_MAX);
-        let prepared = try_join(prepare_directory(client, &context), images.try_collect()).await;
+        let prepared = try_join(prepare_directory(client, &context), images.try_collect::<Vec<_>>()).await;
         let (note, nodes, records) = (note.clone(), Vec::new(), Vec::new());
         let mut draft = Self { context, author, note, nodes, attempt: 0, records, bytes: 0, warning: None };
         match prepared {
-            Ok((true, nodes)) => {
+            Ok((Some(context_czxid), mut nodes)) => {
+                for (_, stat) in nodes.iter_mut().filter_map(|node| node.before.as_mut()) {
+                    (stat.czxid, stat.mzxid) = (dated(stat.czxid, context_czxid), dated(stat.mzxid, context_czxid));
+                }
                 draft.nodes = nodes;
                 draft.encode_below(BYTES_MAX);
                 if draft.attempt > 1 {
                     draft.warning = Some(HistoryWarning::TooLarge { context: draft.context.clone() });
                 }
             }
-            Ok((false, _)) => draft.warning = Some(HistoryWarning::Acl { path: draft.context.clone() }),
+            Ok((None, _)) => draft.warning = Some(HistoryWarning::Acl { path: draft.context.clone() }),
             Err(error) if is_rejection(&error) => draft.warn(&error),
             Err(error) => return Err(error),
         }
@@ -234,9 +249,10 @@ impl Image {
     }
 }
 
-/// Gives the directory the context's ACL, and prunes it. Returns `false` if it would reveal what the context hides.
-async fn prepare_directory(client: &Client, context: &str) -> quorate::Result<bool> {
-    let (wanted, path) = (client.get_acl(context).await?.acl, directory::path(context));
+/// Gives the directory the context's ACL, and prunes it. Returns the context's czxid, or `None` if the directory would
+/// reveal what the context hides.
+async fn prepare_directory(client: &Client, context: &str) -> quorate::Result<Option<u64>> {
+    let (AclList { acl: wanted, stat, .. }, path) = (client.get_acl(context).await?, directory::path(context));
     match client.get_acl(&path).await {
         Ok(found) if found.acl == wanted => {}
         Ok(_) => {
@@ -247,15 +263,15 @@ async fn prepare_directory(client: &Client, context: &str) -> quorate::Result<bo
                 };
             let is_public = |entry: &Acl| entry.scheme == "world" && entry.permissions.contains(Permissions::READ);
             if !is_copied && !wanted.iter().any(is_public) {
-                return Ok(false);
+                return Ok(None);
             }
         }
-        Err(Error::NoNode { .. }) if is_masked(&wanted) => return Ok(false),
+        Err(Error::NoNode { .. }) if is_masked(&wanted) => return Ok(None),
         Err(Error::NoNode { .. }) => directory::create(client, context, wanted).await?,
         Err(error) => return Err(error),
     }
     Directory::list(client, context).await?.prune(client).await?;
-    Ok(true)
+    Ok(Some(stat.czxid))
 }
 
 fn is_about_size(error: &Error) -> bool {

@@ -10,7 +10,7 @@ use quorate::{Acl, Client, Error, Permissions, TxnOp};
 
 use super::{
     Committed, HistoryError, Note, Touched, directory,
-    recorder::{commit, is_masked},
+    recorder::{audit_conflict, commit, is_masked},
     timeline::{AclSource, Event, State, Timeline},
 };
 use crate::{
@@ -112,8 +112,13 @@ impl Rollback {
     /// Not cancel-safe: if the future is dropped after its first poll, the rollback may or may not take effect, but
     /// only as a whole.
     pub async fn apply(self) -> Result<Committed, ConfigError> {
-        self.check()?;
+        let checked = self.check();
         let Self { client, note, revision, writes, missing_contexts, changes, .. } = self;
+        let audit = || audit_conflict(&client, changes.iter().map(|one| (&*one.context, one.key.clone())).collect());
+        if let Err(error) = checked {
+            audit().await;
+            return Err(error);
+        }
         if writes.is_empty() {
             return Ok(Committed { revision, changes, warning: None });
         }
@@ -121,10 +126,11 @@ impl Rollback {
             create_context(&client, context).await?;
         }
         let ops: Vec<_> = writes.iter().map(op).collect();
-        let keys: Vec<_> = writes.iter().map(|node| node.path[node.context.len() + 1..].replace('/', ".")).collect();
+        let keys: Vec<_> = writes.iter().map(Touched::key).collect();
         match commit(&client, &ops, writes, &note).await {
             Ok((revision, warning)) => Ok(Committed { revision, changes, warning }),
             Err(Error::Txn { index, source }) if is_conflict(&source) => {
+                audit().await;
                 Err(ConfigError::Conflict { key: keys[index].clone() })
             }
             Err(error) => Err(error.into()),

@@ -11,7 +11,7 @@ use quorate::{Client, Error, Stat};
 use super::{
     HistoryEntry, HistoryError, REQUESTS_MAX,
     directory::{self, Directory},
-    record::{Data, NodeChange, Note, Record},
+    record::{Data, NodeChange, Note, Record, dated},
 };
 use crate::{
     config::{
@@ -90,6 +90,7 @@ pub(super) enum AclSource {
 /// A node as a record found it, or as it is now.
 struct Observed {
     state: State,
+    /// This and `mzxid` are results of [`dated`].
     czxid: u64,
     mzxid: u64,
     mtime_ms: i64,
@@ -187,12 +188,20 @@ impl Timeline {
     /// `recorded` has the revisions of the recorded edits of all contexts, which no direct change can have.
     pub(super) fn new(mut stored: Stored, recorded: &BTreeSet<u64>) -> Self {
         let mut log = Log { events: Vec::new(), latest: BTreeMap::new(), horizon: stored.horizon, recorded };
+        // The ACL that hid a deleted node also hides the values that were recorded before it was set.
+        let mut withheld = stored.hidden.clone();
+        let last_acls: BTreeMap<_, _> =
+            stored.edits.iter().flat_map(|(_, changes)| changes).map(|(path, (_, acl))| (path, acl)).collect();
+        for (path, acl) in last_acls {
+            if *acl == AclSource::Unknown && !stored.nodes.contains_key(path) {
+                withheld.insert(path.clone());
+            }
+        }
         let mut edits = Vec::new();
         for (edit, changes) in std::mem::take(&mut stored.edits) {
             for (path, (node, acl)) in changes {
                 let state = |data: Option<Data>| {
-                    data.filter(|_| !stored.hidden.contains(&path))
-                        .map_or(State::Unknown, |data| State::Data(data.into()))
+                    data.filter(|_| !withheld.contains(&path)).map_or(State::Unknown, |data| State::Data(data.into()))
                 };
                 let after = node.after.map_or(State::Absent, |after| state(after.data));
                 let found = node.before.map(|before| Observed {
@@ -203,7 +212,7 @@ impl Timeline {
                 });
                 let before = found.as_ref().map_or(State::Absent, |found| found.state.clone());
                 match found {
-                    Some(found) if found.mzxid < edit.revision => log.observe(&path, found),
+                    Some(found) if found.mzxid < edit.revision => log.observe(&path, found, edit.revision),
                     Some(_) => {}
                     None => log.observe_absence(&path, edit.revision),
                 }
@@ -217,10 +226,12 @@ impl Timeline {
             log.observe_absence(&path, stored.deleted_by(&path).unwrap_or(recorded.last().map_or(0, |last| last + 1)));
         }
         let mut nodes = Nodes::default();
+        let created = stored.nodes.get(&stored.context).map_or(0, |context| context.stat.czxid);
         for (path, quorate::Node { data, stat, .. }) in stored.nodes {
             let Stat { version, czxid, mzxid, mtime_ms, .. } = stat;
             if path != stored.context {
-                log.observe(&path, Observed { state: State::Data(data.clone()), czxid, mzxid, mtime_ms });
+                let (czxid, mzxid) = (dated(czxid, created), dated(mzxid, created));
+                log.observe(&path, Observed { state: State::Data(data.clone()), czxid, mzxid, mtime_ms }, created);
             }
             nodes.insert(path.into(), Mirrored { data, version, czxid, mzxid });
         }
@@ -289,14 +300,19 @@ impl Log<'_> {
         self.push(Event { revision, time_ms, path: path.to_owned(), before, after, acl });
     }
 
-    fn observe(&mut self, path: &str, Observed { state, czxid, mzxid, mtime_ms }: Observed) {
+    /// Notes the state of a node. If its mzxid is not known, it was written by the zxid `by`.
+    fn observe(&mut self, path: &str, Observed { state, czxid, mut mzxid, mtime_ms }: Observed, by: u64) {
+        if mzxid == 0 {
+            let Some(latest) = self.latest(path).filter(|latest| latest.time_ms < Some(mtime_ms)) else { return };
+            mzxid = self.approximate(latest, by);
+        }
         let before = match self.latest(path) {
             Some(latest) if mzxid <= latest.revision || (latest.after == state && state != State::Unknown) => return,
             Some(latest) => latest.after.clone(),
             None if mzxid < self.horizon => return,
             None if czxid == mzxid => State::Absent,
             None => {
-                if czxid >= self.horizon {
+                if czxid >= self.horizon.max(1) {
                     self.push_direct(path, czxid, None, State::Absent, State::Unknown);
                 }
                 State::Unknown
@@ -308,8 +324,12 @@ impl Log<'_> {
     /// Notes that a node no longer existed at the zxid `by`.
     fn observe_absence(&mut self, path: &str, by: u64) {
         let Some(latest) = self.latest(path).filter(|latest| latest.after != State::Absent) else { return };
+        self.push_direct(path, self.approximate(latest, by), None, latest.after.clone(), State::Absent);
+    }
+
+    /// The last revision that a direct change after `latest` and by the zxid `by` can have.
+    fn approximate(&self, latest: &Event, by: u64) -> u64 {
         let earliest = latest.revision + 1;
-        let revision = (earliest..=by).rev().find(|zxid| !self.recorded.contains(zxid)).unwrap_or(earliest);
-        self.push_direct(path, revision, None, latest.after.clone(), State::Absent);
+        (earliest..=by).rev().find(|zxid| !self.recorded.contains(zxid)).unwrap_or(earliest)
     }
 }

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use quorate::{
     Client, Error,
-    internal::{Action, audited},
+    internal::{Action, audit_failure, audited},
 };
 
 use super::{
@@ -187,6 +187,8 @@ impl Registry {
                 Err(Error::NoAuth { .. }) if instance.is_some() && !is_overridden => {}
                 written => written?,
             }
+        } else if instance.is_none() {
+            audit_failure(&self.client, Action::SetInstanceStatus, &about).await;
         }
         instance.ok_or(DiscoveryError::NotFound { path })
     }

@@ -90,6 +90,19 @@ async fn acl_of_a_setting_survives_a_change_of_its_spelling() {
 }
 
 #[tokio::test]
+async fn later_acl_hides_earlier_values_even_after_a_removal() {
+    let ensemble = ensemble(1).await;
+    let (ann, bob) = (user(&ensemble, "ann").await, user(&ensemble, "bob").await);
+    orders(&ann).await.edit().set("password", "hunter2").commit().await.unwrap();
+    ann.set_acl("/config/orders/password", only("ann")).await.unwrap();
+
+    orders(&ann).await.edit().remove("password").commit().await.unwrap();
+
+    assert_eq!(summary(&history(&bob)).await, ["edit password:<unknown>>-", "edit password:-><unknown>"]);
+    assert_eq!(summary(&history(&ann)).await, ["edit password:hunter2>-", "edit password:->hunter2"]);
+}
+
+#[tokio::test]
 async fn acl_of_a_context_hides_its_history() {
     let ensemble = ensemble(1).await;
     let (ann, bob) = (user(&ensemble, "ann").await, user(&ensemble, "bob").await);

@@ -77,3 +77,14 @@ async fn edit_succeeds_when_a_quota_rejects_its_record() {
 
     assert_eq!(summary(&history).await, ["direct a:1>2", "edit b:-><unknown>", "edit a:->1"]);
 }
+
+#[tokio::test]
+async fn purge_deletes_nodes_that_are_not_records() {
+    let ensemble = ensemble(1).await;
+    let client = client(&ensemble).await;
+    orders(&client).await.edit().set("a", 1).commit().await.unwrap();
+    client.create(&format!("{DIRECTORY}/stray")).data("\n").await.unwrap();
+
+    assert_eq!(history(&client).purge().await.unwrap(), 2);
+    assert!(nodes(&client, DIRECTORY).await.is_empty());
+}

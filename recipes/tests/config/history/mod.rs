@@ -96,6 +96,7 @@ async fn undo_detects_later_changes_and_can_be_repeated() {
     assert_eq!((repeated.revision, repeated.changes), (undone.revision, vec![]));
     assert_eq!(history.entries().await.unwrap()[0].undoes, Some(bad));
     assert!(matches!(history_error(history.undo(bad + 1000).await), HistoryError::NoRevision { .. }));
+    assert!(matches!(history_error(history.restore(bad + 1000).await), HistoryError::NoRevision { .. }));
 }
 
 #[tokio::test]
@@ -168,4 +169,31 @@ async fn deleted_settings_can_be_restored_until_their_history_is_purged() {
     config.edit().profile("prod").set("a", 1).commit().await.unwrap();
     assert_eq!(summary(&history).await, ["edit a:->1"]);
     assert!(matches!(history_error(history.restore(revision).await), HistoryError::TooOld { .. }));
+}
+
+#[tokio::test]
+async fn history_survives_recoveries_of_the_ensemble() {
+    let mut ensemble = ensemble(1).await;
+    let old = client(&ensemble).await;
+    for key in ["kept", "edited"] {
+        put(&old, &format!("/config/orders/{key}"), 0).await;
+    }
+    let config = orders(&old).await;
+    let first = config.edit().set("a", 1).set("b", 1).commit().await.unwrap();
+    let second = config.edit().set("a", 2).commit().await.unwrap();
+    // Only its time shows that the direct change is later than the edit.
+    while old.set("/config/orders/b", "2").await.unwrap().mtime_ms
+        <= old.get("/config/orders/a").await.unwrap().stat.mtime_ms
+    {}
+
+    ensemble.recover(1).await.unwrap();
+    orders(&client(&ensemble).await).await.edit().set("edited", 1).commit().await.unwrap();
+    ensemble.recover(1).await.unwrap();
+
+    let client = client(&ensemble).await;
+    let history = history(&client);
+    assert_eq!(summary(&history).await, ["direct b:1>2", "edit edited:0>1", "edit a:1>2", "edit a:->1 b:->1"]);
+    assert_eq!(history.undo(second).await.unwrap().changes().len(), 1);
+    history.restore(first).await.unwrap().force(true).apply().await.unwrap();
+    assert_eq!(Vec::from_iter(nodes(&client, "/config/orders").await.into_values()), ["1", "1", "0", "0"]);
 }

@@ -98,10 +98,11 @@ async fn operator_actions_are_audited_once_from_http_and_the_command_line() {
     let post = async |route: &str, body| {
         admin::post(address.parse().unwrap(), &format!("/api/v1/{route}"), &body).await.unwrap().1
     };
-    let command = |line: &str| {
+    let exits = |code, line: &str| {
         let output = run(quorate(line.split(' ')).env("QUORATE_ENDPOINT", &endpoint));
-        assert_eq!(output.code, Some(0), "{line}: {output:?}");
+        assert_eq!(output.code, Some(code), "{line}: {output:?}");
     };
+    let command = |line: &str| exits(0, line);
     let client = Client::builder(endpoint.as_str()).connect().await.unwrap();
     let _instance = Registry::spring(&client)
         .register(Instance::builder("orders").id("a").address("127.0.0.1").port(1))
@@ -120,6 +121,19 @@ async fn operator_actions_are_audited_once_from_http_and_the_command_line() {
     command("service enable orders a");
     command("config set orders --profile prod password=secret user=app");
     command("job pause report");
+
+    let edit =
+        |before, value| json!({"application": "web", "changes": [{"key": "a", "before": before, "value": value}]});
+    let revision = post("config", edit(None, "1")).await["revision"].clone();
+    post("config", edit(Some("0"), "2")).await;
+    command("config set web a=3");
+    exits(1, &format!("config rollback web {revision}"));
+    post("config/rollback", json!({"application": "web", "mode": "undo", "revision": revision})).await;
+    post("locks/evict", json!({"path": "/lock", "token": first})).await;
+    exits(3, "service disable orders b");
+    // The records of this edit are rejected, and it is repeated without them.
+    command("create -p /zookeeper/quota/config.quorate-history/zookeeper_limits countHardLimit=1");
+    command("config set web a=4");
     command("job resume report");
 
     let probe = || async {
@@ -130,8 +144,9 @@ async fn operator_actions_are_audited_once_from_http_and_the_command_line() {
     let log = eventually("the last action is recorded", SOON, probe).await.unwrap();
     let lines = log.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let actions = lines.filter(|line| line["op"] != "session").map(|line| {
-        assert!(line["result"] == "done" && line["times"].is_null(), "{line}");
-        format!("{} {}", line["op"].as_str().unwrap(), line["about"].as_str().unwrap())
+        assert!(line["times"].is_null(), "{line}");
+        let [op, about, result] = ["op", "about", "result"].map(|field| line[field].as_str().unwrap());
+        format!("{op} {about} {result}").replace(" done", "")
     });
     let expected = [
         "run_job /jobs/report",
@@ -142,6 +157,14 @@ async fn operator_actions_are_audited_once_from_http_and_the_command_line() {
         "set_instance_status orders/a UP",
         "edit_settings orders,prod password user",
         "pause_job /jobs/report",
+        "edit_settings web a",
+        "edit_settings web a failed",
+        "edit_settings web a",
+        "edit_settings web a failed",
+        "edit_settings web a failed",
+        &format!("evict_lock /lock {first} failed"),
+        "set_instance_status orders/b OUT_OF_SERVICE failed",
+        "edit_settings web a",
         "resume_job /jobs/report",
     ];
     assert_eq!(actions.collect::<Vec<_>>(), expected);

@@ -147,7 +147,13 @@ pub(super) async fn rollback(
     }
     // A dry run lists conflicts instead of failing.
     rollback = rollback.force(request.force || request.dry_run);
-    rollback.check()?;
+    if let Err(error) = rollback.check() {
+        if !request.dry_run {
+            // This fails in the same way, and audits the attempt.
+            _ = rollback.apply().await;
+        }
+        return Err(error.into());
+    }
 
     let (revision, changes) = (rollback.revision(), rollback.changes().to_vec());
     // A request that is repeated after a lost response has nothing left to change, and succeeds again.

@@ -148,7 +148,9 @@ impl Tree {
         if self.quotas.0.is_empty() {
             return Ok(None);
         }
-        let found = enclosing(path).find_map(|subtree| Some((subtree, self.quotas.0.get(subtree)?)));
+        let limits =
+            |subtree: &str| self.quotas.0.get(subtree).or_else(|| self.quotas.0.get(self.settings_root(subtree)?));
+        let found = enclosing(path).find_map(|subtree| Some((subtree, limits(subtree)?)));
         let Some((subtree, limits)) = found else { return Ok(None) };
         let limits = Limits::parse(self.nodes.get(*limits).data.as_slice());
         let after = self.usage_of(subtree).after(nodes, bytes);

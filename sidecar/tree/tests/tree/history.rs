@@ -73,3 +73,36 @@ fn from_level_6_a_record_names_its_creator_and_cannot_be_overwritten() {
     driver.accepted(&anonymous, record("\n{}"));
     driver.accepted(&named(&anonymous, &[Identity::superuser()]), record("token:ann\n{}"));
 }
+
+#[test]
+fn from_level_6_a_history_is_no_way_around_a_quota() {
+    let mut driver = Driver::new();
+    let author = driver.open();
+    let sized = |path: &str, bytes: usize| {
+        Op::Create(Create { data: Some(vec![b'\n'; bytes].into()), ..create(path, CreateMode::PersistentSequential) })
+    };
+    driver.own(Op::RaiseLevel { level: 6 });
+    for path in ["/config.quorate-history", DIRECTORY, "/config.quorate-history/api", "/zookeeper/quota/config"] {
+        driver.create(&author, path, CreateMode::Persistent);
+    }
+
+    for (path, count, bytes) in
+        [("/config.quorate-history/web/", 8, 1 << 20), ("/config.quorate-history/api/", 4095, 1)]
+    {
+        for _ in 0..count {
+            driver.accepted(&author, sized(path, bytes));
+        }
+        driver.refused(&author, sized(path, 1), Refusal::QuotaExceeded);
+    }
+
+    let limits = |subtree: &str, data: &'static str| {
+        let path = format!("/zookeeper/quota{subtree}/zookeeper_limits");
+        Op::Create(Create { data: Some(data.into()), ..create(&path, CreateMode::Persistent) })
+    };
+    driver.accepted(&author, limits("/config", "countHardLimit=100"));
+    driver.refused(&author, sized("/config.quorate-history/new", 0), Refusal::QuotaExceeded);
+    driver.create(&author, "/config", CreateMode::Persistent);
+    driver.create(&author, "/zookeeper/quota/config.quorate-history", CreateMode::Persistent);
+    driver.accepted(&author, limits("/config.quorate-history", "countHardLimit=10000"));
+    driver.accepted(&author, sized("/config.quorate-history/new", 0));
+}

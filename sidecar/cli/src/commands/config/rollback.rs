@@ -64,7 +64,11 @@ impl Rollback {
                 output::print(target.ensemble.output, value, |_| differences(changes, self.wait.secrets))?;
                 return checked;
             }
-            checked?;
+            if checked.is_err() {
+                // This fails in the same way, and audits the attempt.
+                _ = rollback.apply().await;
+                return checked;
+            }
             let contexts = changes.chunk_by(|a, b| a.context == b.context).map(|all| all[0].context.clone()).collect();
             let keys = changes.iter().map(|change| change.key.clone()).collect();
             self.wait.commit(target, client, application, Change { edit: rollback, contexts, keys }).await
