@@ -125,7 +125,8 @@ impl Wait {
         committed.warning.iter().for_each(warn);
         if let Some(stop) = stop {
             // A closed standard output must not prevent a rollback.
-            self.follow(Rollout::new(target, client, application, &committed, contexts, keys), health, stop).await?;
+            let rollout = Rollout::new(target, client, application, &committed, contexts, keys, &reports);
+            self.follow(rollout, health, stop).await?;
         } else if format == Format::Json {
             output::json(&json!({ "revision": committed.revision, "changes": committed.changes }))?;
         }
@@ -156,6 +157,13 @@ impl Wait {
                 let reason = output::plain(summary + &detail.unwrap_or_default());
                 let undone = undo(target, client, application, committed, &reason).await;
                 rollback = undone.as_ref().ok().map(|undone| undone.revision);
+                if let Some(rollback) = rollback {
+                    for later in rollout.later_revisions().await.into_iter().filter(|later| *later < rollback) {
+                        warn(format_args!(
+                            "revision {later} has also changed the settings and may be the cause; it stays"
+                        ));
+                    }
+                }
                 Err(match undone {
                     Ok(Committed { revision, warning, .. }) => {
                         warning.iter().for_each(warn);

@@ -1,15 +1,21 @@
 //! Follows a committed edit until it has succeeded or failed.
 
-use std::{collections::BTreeSet, fmt, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    time::Duration,
+};
 
 use quorate::Client;
-use quorate_recipes::config::{Committed, KeyChange, Rejection, ReplicaReport, ReplicaState};
+use quorate_recipes::config::{
+    Committed, ConfigError, History, HistoryEntry, KeyChange, Rejection, ReplicaReport, ReplicaState,
+};
 use tokio::time::{Instant, sleep};
 
 use super::{
     health::{Health, Unhealthy},
     replicas,
-    target::Target,
+    target::{SHARED, Target},
 };
 use crate::exit::Failure;
 
@@ -27,6 +33,8 @@ pub(super) struct Rollout<'a> {
     pub(super) reports: Vec<ReplicaReport>,
     /// The sessions of the replicas that have accepted the edit. What they reject afterwards is a later edit.
     accepted: BTreeSet<u64>,
+    /// The revision that each session had reported before the edit.
+    earlier: BTreeMap<u64, u64>,
 }
 
 pub(super) enum Verdict {
@@ -58,8 +66,11 @@ impl<'a> Rollout<'a> {
         committed: &'a Committed,
         contexts: Vec<String>,
         keys: Vec<String>,
+        earlier: &[ReplicaReport],
     ) -> Self {
-        Self { target, client, application, committed, contexts, keys, reports: Vec::new(), accepted: BTreeSet::new() }
+        let earlier = earlier.iter().map(|report| (report.session, report.revision)).collect();
+        let (reports, accepted) = (Vec::new(), BTreeSet::new());
+        Self { target, client, application, committed, contexts, keys, reports, accepted, earlier }
     }
 
     /// Waits up to `timeout` for the replicas, and meanwhile for the window of `health` to pass. It outlasts an outage
@@ -107,11 +118,39 @@ impl<'a> Rollout<'a> {
         self.committed.changes.iter().filter(|change| change.after.is_some()).filter_map(unbound).collect()
     }
 
+    /// The revisions of the later changes to the settings, which may be the real cause of a failure.
+    pub(super) async fn later_revisions(&self) -> Vec<u64> {
+        let others = self.other_changes(self.application).await.unwrap_or_default();
+        others.iter().map(|entry| entry.revision).filter(|revision| *revision > self.committed.revision).collect()
+    }
+
+    /// The other changes to the settings of an application and to the shared ones, as far as the client may read them.
+    async fn other_changes(&self, application: &str) -> Result<Vec<HistoryEntry>, Failure> {
+        let mut others = Vec::new();
+        for name in BTreeSet::from([application, SHARED]) {
+            match self.target.ensemble.within(History::new(self.client, &self.target.root, name).entries()).await? {
+                Ok(entries) => others.extend(entries),
+                Err(ConfigError::Client(error)) if error.is_retryable() => {
+                    return Err(ConfigError::Client(error).into());
+                }
+                Err(_) => {}
+            }
+        }
+        others.retain(|entry| entry.revision != self.committed.revision);
+        Ok(others)
+    }
+
     /// Returns a verdict if a replica has rejected the edit.
     async fn read_reports(&mut self) -> Result<Option<Verdict>, Failure> {
         self.reports = replicas::read(self.target, self.client, Some(self.application)).await?;
         self.reports.retain(|report| report.contexts.iter().any(|context| self.contexts.contains(context)));
-        let rejections: Vec<_> = self.reports.iter().filter_map(|report| self.rejection(report)).collect();
+        let (mut rejections, mut others) = (Vec::new(), BTreeMap::new());
+        for report in self.reports.iter().filter(|one| self.has_read(one) && !self.accepted.contains(&one.session)) {
+            if report.rejected.iter().any(|one| self.may_cause(one)) && !others.contains_key(&report.application) {
+                others.insert(report.application.clone(), self.other_changes(&report.application).await?);
+            }
+            rejections.extend(others.get(&report.application).and_then(|others| self.rejection(report, others)));
+        }
         if let Some(first) = rejections.first() {
             let summary = format!("{} of {} replicas rejected {self}", rejections.len(), self.reports.len());
             return Ok(Some(Verdict::Failed { summary, detail: Some(first.reason.clone()) }));
@@ -131,17 +170,27 @@ impl<'a> Rollout<'a> {
         self.reports.iter().filter(|report| !self.has_read(report)).count()
     }
 
-    /// Ignores earlier rejections of other keys, which this edit did not cause.
-    fn rejection<'r>(&self, report: &'r ReplicaReport) -> Option<&'r Rejection> {
+    /// Excludes earlier rejections of other keys, and later ones of a value that has accepted the edit.
+    fn may_cause(&self, rejection: &Rejection) -> bool {
         let Committed { revision, changes, .. } = self.committed;
-        let is_caused = |one: &&Rejection| {
-            (!changes.is_empty() && one.revision >= *revision) || self.keys.iter().any(|key| one.covers(key))
+        let is_new = !changes.is_empty() && rejection.revision >= *revision;
+        (is_new || self.names_key_of(rejection)) && rejection.applied_revision < *revision
+    }
+
+    fn names_key_of(&self, rejection: &Rejection) -> bool {
+        self.keys.iter().any(|key| rejection.covers(key))
+    }
+
+    /// The edit can affect other keys through placeholders. It is blamed for their rejection, unless one of the `others`
+    /// has changed them at about the same time.
+    fn rejection<'r>(&self, report: &'r ReplicaReport, others: &[HistoryEntry]) -> Option<&'r Rejection> {
+        let since = self.earlier.get(&report.session).copied().unwrap_or(self.committed.revision);
+        let is_explained = |one: &Rejection| {
+            let concurrent = others.iter().filter(|entry| since < entry.revision && entry.revision <= one.revision);
+            let mut changes = concurrent.flat_map(|entry| &entry.changes);
+            changes.any(|change| report.contexts.contains(&change.context) && one.covers(&change.key))
         };
-        report
-            .rejected
-            .iter()
-            .find(is_caused)
-            .filter(|_| self.has_read(report) && !self.accepted.contains(&report.session))
+        report.rejected.iter().find(|one| self.may_cause(one) && (self.names_key_of(one) || !is_explained(one)))
     }
 
     fn timed_out(&self, started: Instant, timeout: Duration) -> Option<Verdict> {

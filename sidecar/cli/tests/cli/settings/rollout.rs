@@ -82,6 +82,35 @@ fn a_rejected_edit_is_rolled_back_with_its_reason() {
 }
 
 #[test]
+fn a_rejection_is_attributed_to_the_edit_that_caused_it() {
+    let fixture = Fixture::start();
+    fixture.out(&["set", "orders", "pool.max=1"]);
+    // This replica reads each edit together with the next one, and reports when the test does.
+    let report = |revision: u64, rejected: serde_json::Value| {
+        let report = json!({
+            "application": "orders", "profiles": [], "contexts": ["/config/orders"], "host": "slow", "pid": 1,
+            "revision": revision, "rejected": rejected,
+        });
+        report.to_string()
+    };
+    let path = "/config-status/orders/slow";
+    let set = |setting| fixture.json(&["set", "orders", setting])["revision"].as_u64().unwrap();
+    fixture.block_on(fixture.client.create(path).ephemeral().parents()).unwrap();
+
+    for (edit, other, code) in [("timeout=5", "pool.max=2O", 0), ("size=2O", "timeout=6", 11)] {
+        let applied = set("pool.max=${size:1}");
+        fixture.block_on(fixture.client.set(path, report(applied, json!([])))).unwrap();
+        let running = fixture.roll_out(&format!("set orders {edit} --health-window 0s"));
+        let revision = set(other);
+        let rejected = json!([{"prefix": "pool", "revision": revision, "applied_revision": applied, "reason": "bad"}]);
+        fixture.block_on(fixture.client.set(path, report(revision, rejected))).unwrap();
+
+        let warning = format!("revision {revision} has also changed the settings");
+        assert_exit(&running.end(), code, if code == 0 { "" } else { &warning });
+    }
+}
+
+#[test]
 fn an_edit_without_a_history_record_is_rolled_back() {
     let fixture = Fixture::start();
     fixture.out(&["set", "orders", "pool.max=1"]);
