@@ -96,13 +96,15 @@ impl Rollback {
                 format_args!("cannot roll back: the settings of {application} have no history"),
             )
         })?;
-        if latest.undoes.or(latest.restores).is_some() {
-            let message = format!("cannot roll back: the latest change, revision {}, is a rollback", latest.revision);
-            return Err(Failure::new(Exit::Refused, message).next(format!(
-                "to undo it or an earlier change, pass a revision from `quorate config history {application}`"
-            )));
-        }
-        Ok(latest.revision)
+        let reason = if latest.undoes.or(latest.restores).is_some() {
+            format!("the latest change, revision {}, is a rollback", latest.revision)
+        } else if latest.time.is_none() {
+            format!("revision {} is a direct deletion, which may be older than other changes", latest.revision)
+        } else {
+            return Ok(latest.revision);
+        };
+        Err(Failure::new(Exit::Refused, format_args!("cannot roll back: {reason}"))
+            .next(format!("to undo it or another change, pass a revision from `quorate config history {application}`")))
     }
 
     fn explain(&self, error: ConfigError) -> Failure {

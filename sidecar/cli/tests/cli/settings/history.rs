@@ -60,4 +60,7 @@ fn rollback_detects_conflicts_and_is_safe_to_repeat() {
     fixture.run(&["rollback", "orders", "--to", &first]).refused(1, "--force");
     fixture.out(&["rollback", "orders", "--to", &first, "--force"]);
     assert_eq!(max(), "1\n");
+
+    fixture.runtime.block_on(fixture.client.delete("/config/orders/max").into_future()).unwrap();
+    fixture.run(&["rollback", "orders"]).refused(1, "is a direct deletion");
 }
