@@ -57,8 +57,8 @@
 //! several keys appears as one change, unless settings keep changing faster than they can be read. A reconnect is not
 //! reported as a change. Invalid settings are reported, and the last valid value is kept.
 //!
-//! **Limits.** Values are not encrypted, so do not store secrets in them. There is no
-//! per-user targeting as in a feature flag service.
+//! **Limits.** Values are not encrypted, so do not store secrets in them. There is no per-user targeting as in a
+//! feature flag service.
 
 mod bind;
 mod builder;

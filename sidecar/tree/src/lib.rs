@@ -74,7 +74,7 @@ pub const RULES: u32 = 2;
 /// 3. Membership changes ([`Op::ChangeMembers`]).
 /// 4. Proposal streams for observers ([`Op::EnrolObserver`]).
 /// 5. A session may delete its own ephemeral nodes despite the access policy, and by a numbered write despite an ACL.
-/// 6. The history of settings has the grants of the settings, and its records name their true authors.
+/// 6. The history of settings has the grants and quota of the settings, and its records name their true authors.
 pub const LEVEL_MAX: u32 = 6;
 
 /// The feature level that observers require.
