@@ -9,7 +9,7 @@ use futures_util::{Stream, StreamExt as _, future::ready, stream};
 use quorate::{Client, Error};
 use serde::{Deserialize, Serialize};
 
-use super::{ConfigError, key::Key};
+use super::{ConfigError, history::is_history_root, key::Key};
 use crate::{
     mirror::read::{latest_zxid, walk},
     paths::{join, name, parent, readable_subtrees},
@@ -222,6 +222,8 @@ pub async fn applications(client: &Client, root: &str) -> Result<Vec<(String, Ve
             contexts.push(name(&subtree).to_owned());
         }
     }
+    // The history of the application `shop/orders` is next to the context `shop`.
+    contexts.retain(|context| !is_history_root(context));
     let mut applications = BTreeMap::<String, BTreeSet<String>>::new();
     for name in contexts {
         let (application, profile) = name.split_once(',').unzip();

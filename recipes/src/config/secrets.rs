@@ -68,8 +68,9 @@ const FORMS: &[&str] = &[
     "test",
     "value",
 ];
-/// Endings of the names of maps whose values are all secrets.
-const GROUPS: &[&str] = &["apikeys", "credentials", "passwords", "secrets"];
+/// Endings of the names of maps whose values are all secrets. The application `a` reads the history of `a/b/c` as such
+/// a map.
+const GROUPS: &[&str] = &["apikeys", "credentials", "passwords", "quoratehistory", "secrets"];
 /// Endings of the names of addresses, which can have a password without having a scheme.
 const ADDRESSES: &[&str] = &["address", "addresses", "dsn", "uri", "uris", "url", "urls"];
 /// A user name in an HTTP URL, or a word after `Bearer`, is assumed to be a token if it has this many bytes.

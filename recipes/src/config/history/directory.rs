@@ -43,6 +43,11 @@ pub(super) fn root(context: &str) -> String {
     format!("{}{SUFFIX}", parent(context))
 }
 
+/// Whether a node with this name is the [`root`] of a history.
+pub(in crate::config) fn is_history_root(name: &str) -> bool {
+    name.ends_with(SUFFIX)
+}
+
 pub(super) fn path(context: &str) -> String {
     join(&root(context), name(context))
 }

@@ -19,13 +19,14 @@ use std::{
 use quorate::{Client, Error};
 
 use self::timeline::{Stored, Timeline};
+pub(super) use self::{
+    directory::is_history_root,
+    record::Note,
+    recorder::{Touched, audit_conflict, commit, is_masked},
+};
 pub use self::{
     error::{HistoryError, HistoryWarning},
     rollback::Rollback,
-};
-pub(super) use self::{
-    record::Note,
-    recorder::{Touched, audit_conflict, commit, is_masked},
 };
 use super::{ConfigError, KeyChange, contexts::Contexts, key::Key};
 use crate::paths::{join, name, parent};

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate::Client;
-use quorate_recipes::config::{ConfigError, History, HistoryEntry, HistoryError, Rollback};
+use quorate_recipes::config::{Config, ConfigError, History, HistoryEntry, HistoryError, Rollback, applications, mask};
 
 use super::{client, ensemble, orders, put};
 
@@ -196,4 +196,22 @@ async fn history_survives_recoveries_of_the_ensemble() {
     assert_eq!(history.undo(second).await.unwrap().changes().len(), 1);
     history.restore(first).await.unwrap().force(true).apply().await.unwrap();
     assert_eq!(Vec::from_iter(nodes(&client, "/config/orders").await.into_values()), ["1", "1", "0", "0"]);
+}
+
+#[tokio::test]
+async fn history_of_a_nested_application_is_not_listed_and_is_masked() {
+    let ensemble = ensemble(1).await;
+    let client = client(&ensemble).await;
+    for application in ["shop/orders", "shop/eu/orders"] {
+        let config = Config::spring(&client).application(application).await.unwrap();
+        config.edit().set("password", "hunter2").commit().await.unwrap();
+    }
+
+    assert_eq!(applications(&client, "/config").await.unwrap(), [("shop".to_owned(), Vec::<String>::new())]);
+    let shop = Config::spring(&client).application("shop").await.unwrap();
+    let stored = shop.stored("/config/shop");
+    assert_eq!(stored.len(), 3, "two settings and one record");
+    for (key, value) in stored {
+        assert!(!mask(&key, &value).contains("hunter2"), "{key}");
+    }
 }
