@@ -312,7 +312,7 @@ impl Log<'_> {
             None if mzxid < self.horizon => return,
             None if czxid == mzxid => State::Absent,
             None => {
-                if czxid >= self.horizon.max(1) {
+                if (self.horizon.max(1)..mzxid).contains(&czxid) {
                     self.push_direct(path, czxid, None, State::Absent, State::Unknown);
                 }
                 State::Unknown

@@ -215,3 +215,18 @@ async fn history_of_a_nested_application_is_not_listed_and_is_masked() {
         assert!(!mask(&key, &value).contains("hunter2"), "{key}");
     }
 }
+
+#[tokio::test]
+async fn damaged_record_cannot_add_a_future_revision() {
+    let ensemble = ensemble(1).await;
+    let client = client(&ensemble).await;
+    orders(&client).await.edit().set("a", 1).commit().await.unwrap();
+    let record = concat!(
+        "\n",
+        r#"{"format":1,"nodes":[{"path":"b","after":null,"#,
+        r#""before":{"data":"1","czxid":18446744073709551615,"mzxid":1,"mtime_ms":1}}]}"#
+    );
+    client.create(&format!("{DIRECTORY}/damaged-1-0000000009")).data(record).await.unwrap();
+
+    assert_eq!(summary(&history(&client)).await[0], "edit b:1>-");
+}
