@@ -2,7 +2,7 @@
 
 use quorate_proto::v1::{self, action::Kind, request::Op};
 
-use crate::{Client, op};
+use crate::op;
 
 /// The server keeps no more than this.
 const ABOUT_CHARS_MAX: usize = 2_048;
@@ -16,12 +16,6 @@ tokio::task_local! {
 pub fn audited<F: IntoFuture>(kind: Kind, about: &str, write: F) -> impl Future<Output = F::Output> + use<F> {
     let action = v1::Action { kind: kind.into(), about: about.chars().take(ABOUT_CHARS_MAX).collect() };
     ACTION.scope(action, write.into_future())
-}
-
-/// Logs an action that has failed because of a conflict or a missing target, which no write records. Cancel safe.
-pub async fn audit_failure(client: &Client, kind: Kind, about: &str) {
-    // The caller reports the action's own error.
-    _ = audited(kind, about, client.identity()).await;
 }
 
 /// The label of the enclosing [`audited`], unless `op` only reads nodes or creates a missing parent.

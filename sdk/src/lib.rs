@@ -126,7 +126,7 @@ pub mod internal {
     };
 
     pub use crate::{
-        action::{audit_failure, audited},
+        action::audited,
         connection::saved::SavedSession,
         duration::parse as parse_duration,
         environment::set_up as from_variables,
@@ -135,6 +135,7 @@ pub mod internal {
             shared_state, timer_runtime,
         },
         model::path::check as check_path,
+        operations::identity::audit_failure,
         operations::turn::{TurnMode, TurnQuery, TurnWatch},
         trace::current as traceparent,
         transport::unix::socket_endpoint,

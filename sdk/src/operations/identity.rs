@@ -3,6 +3,7 @@
 use quorate_proto::v1::{self, reply, request::Op};
 
 use crate::{
+    action::audited,
     client::Client,
     error::{Error, Result},
     op::mismatch,
@@ -31,4 +32,10 @@ impl Client {
             Err(error) => Err(error),
         }
     }
+}
+
+/// Logs an action that has failed because of a conflict or a missing target, which no write records. Cancel safe.
+pub async fn audit_failure(client: &Client, kind: v1::action::Kind, about: &str) {
+    // The caller reports the action's own error.
+    _ = audited(kind, about, client.identity()).await;
 }
