@@ -67,6 +67,10 @@ impl History {
                 return Ok(output::print(format, json!({ "deleted_records": records }), text)?);
             }
             let mut entries = target.within(history.entries()).await?;
+            // The SDK can write a context such as `orders,a,b`, so only a profile without a history is a mistake.
+            if let Some(profile) = scope.profile.as_ref().filter(|_| entries.is_empty()) {
+                config::check_profile(profile)?;
+            }
             if let Some(key) = key {
                 entries.retain_mut(|entry| entry.retain_key(key));
             }

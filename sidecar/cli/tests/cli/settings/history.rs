@@ -36,6 +36,7 @@ fn history_shows_authors_messages_and_direct_changes_without_secrets() {
 
     assert_eq!(fixture.json(&["history", "orders", "--purge"]), json!({ "deleted_records": 2 }));
     assert_eq!(fixture.out(&["history", "orders"]), "no changes\n");
+    fixture.run(&["history", "orders", "--profile", "a,b"]).refused(2, "invalid profile");
 }
 
 #[test]
