@@ -81,7 +81,7 @@ pub(super) async fn kept_acls(
     for key in renamed {
         let written = &changes[key].0;
         for (path, _) in &index[key] {
-            let acl = match client.get_acl(*path).await {
+            let acl = match client.get_acl(path).await {
                 // The transaction will report the conflict.
                 Err(Error::NoNode { .. }) => continue,
                 list => list?.acl,
