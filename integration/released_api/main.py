@@ -152,7 +152,7 @@ def generate(source: Path) -> list[Check]:
             print(f"not checked in {name}: {subject}")
     errors = release.errors(checks, file)
     if invalid := [f"{check.code}\n    {message}" for check, message in errors.items() if not check.tentative]:
-        sys.exit("\n".join([*invalid, f"{file} does not compile against its own release; fix the generator in .ci/released_api"]))
+        sys.exit("\n".join([*invalid, f"{file} does not compile against its own release; fix the generator in integration/released_api"]))
     return [check for check in checks if check not in errors]
 
 
