@@ -8,11 +8,15 @@ verify:
 verify-slow:
     CI_SLOW=1 .ci/run
 
-# The quick half of `verify`: formatting, lints and unit tests.
+# The quick half of `verify`: formatting, lints and the first tier of tests.
 quick:
     cargo fmt --all --check
     .ci/lints
-    cargo test --workspace --lib --bins
+    cargo test --workspace
+
+# The second tier of tests, with third-party programs.
+integration:
+    .ci/integration
 
 # Three members in one process, on loopback, with data that goes away.
 dev *ARGS:

@@ -2,4 +2,3 @@
 
 mod manual;
 mod signals;
-mod tutorial;

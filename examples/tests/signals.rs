@@ -1,42 +1,18 @@
 //! The example service shuts down gracefully on a signal, as it must in a container.
 
-use std::{
-    env,
-    path::{Path, PathBuf},
-    process::{Command, Stdio},
-    time::Duration,
-};
+use std::{path::Path, process::Stdio};
 
 use anyhow::{Context, Result, ensure};
 use futures_util::StreamExt;
 use quorate::{Client, TreeEvent};
 use quorate_recipes::discovery::Discovery;
 use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::{cargo::example, wait::PATIENCE};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
     time::timeout,
 };
-
-const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Builds an example and returns its path. Cargo does not build examples when a single test is selected.
-fn example(name: &str) -> Result<PathBuf> {
-    let test = env::current_exe()?;
-    let target = test.ancestors().nth(2).context("the test is not in target/<profile>/deps")?;
-    let profile = target.file_name().context("no profile directory")?.to_string_lossy().replace("debug", "dev");
-    let mut build = Command::new(env!("CARGO"));
-    // Build with `--workspace`, like the tests, so that dependencies keep their features and are not rebuilt.
-    build.args(["build", "--quiet", "--workspace", "--example", name, "--profile", &profile]);
-    // Cargo's variables for this test would trigger a rebuild of dependencies that read them.
-    for (variable, _) in env::vars_os() {
-        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|own| variable.to_string_lossy().starts_with(own)) {
-            build.env_remove(variable);
-        }
-    }
-    ensure!(build.status()?.success(), "{name} cannot be built");
-    Ok(target.join("examples").join(name))
-}
 
 async fn shuts_down_gracefully(service: &Path, signal: Signal) -> Result<()> {
     let ensemble = TestEnsemble::start(1).await?;

@@ -11,11 +11,18 @@ pub mod checkers;
 pub mod harness;
 pub mod workloads;
 
+pub use quorate_testkit::{peers, process, wait};
+
 pub use self::{
     checkers::{history, holders, linearizable, model, order},
-    harness::{admin, cluster, ensemble, eventually, local, peers, pki, process, proxy, raw, wait},
+    harness::{admin, cluster, ensemble, local, pki, proxy, raw},
     workloads::{self as work, load},
 };
+
+/// The waits that return an error, which scenarios use.
+pub mod eventually {
+    pub use quorate_testkit::wait::{PATIENCE as SOON, TooLate, never, try_eventually as eventually};
+}
 
 /// The directory of this package, which contains the files that tests read.
 pub const DIRECTORY: &str = env!("CARGO_MANIFEST_DIR");

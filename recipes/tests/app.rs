@@ -13,13 +13,13 @@ use std::{
 };
 
 use quorate::{Acl, Client, Permissions};
-use quorate_integration::wait::{PATIENCE, eventually, soon};
 use quorate_recipes::{
     App, CancellationToken, Election, Locks, Registry,
     app::{AppError, Check, NotReady, Running},
     discovery::{Discovery, Instance, InstanceBuilder, PayloadProfile, RoundRobin, ServiceView, Status},
 };
 use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::wait::{PATIENCE, eventually, soon};
 use serde_json::Value;
 use tokio::{sync::oneshot, task::JoinHandle};
 

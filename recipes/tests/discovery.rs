@@ -4,12 +4,12 @@ use std::time::{Duration, Instant};
 
 use futures_util::{Stream, StreamExt, future::join_all};
 use quorate::{Acl, ChangeReason, Client, DataEvent, Error, Node, Permissions, RetryPolicy, SessionId, clock::Clock};
-use quorate_integration::wait::{PATIENCE, soon};
 use quorate_recipes::discovery::{
     Change, Discovery, DiscoveryError, HealthStatus, Instance, InstanceBuilder, LeastBusy, OnConflict, PayloadProfile,
     Random, Registration, RegistrationState, Registry, RoundRobin, ServiceSummary, ServiceView, Status,
 };
 use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::wait::{PATIENCE, soon};
 use serde_json::Value;
 
 use crate::logs;

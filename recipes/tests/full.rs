@@ -5,9 +5,9 @@
 use std::time::Duration;
 
 use quorate::{Client, RetryPolicy};
-use quorate_integration::wait::{PATIENCE, eventually, soon};
 use quorate_recipes::{CancellationToken, Instance, Job, Partitions, Registry, Result, discovery::HealthStatus};
 use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::wait::{PATIENCE, eventually, soon};
 
 use crate::logs;
 

@@ -11,9 +11,9 @@ use quorate::{
     clock::Clock,
     metrics::{Labels, Recorder},
 };
-use quorate_integration::wait::{PATIENCE, eventually, soon};
 use quorate_recipes::{CancellationToken, Config, Election, Instance, Locks, Registry};
 use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::wait::{PATIENCE, eventually, soon};
 
 use crate::logs;
 

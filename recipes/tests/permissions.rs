@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use quorate::{Acl, Client, ClientBuilder, Error::NoAuth, LostReason, Permissions};
-use quorate_integration::wait::{PATIENCE, eventually, soon};
 use quorate_recipes::{
     Cache, CancellationToken, Config, Discovery, Election, Error, Hold, Instance, Job, Mutex, Partition, Partitions,
     Registry, RwLock, Semaphore,
@@ -13,6 +12,7 @@ use quorate_recipes::{
     election::LeaderEvent,
 };
 use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::wait::{PATIENCE, eventually, soon};
 use tokio::sync::mpsc;
 
 use crate::logs;

@@ -4,12 +4,12 @@ use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 
 use futures_util::StreamExt;
 use quorate::Client;
-use quorate_integration::wait::{PATIENCE, eventually, soon};
 use quorate_recipes::{
     Cache, Config, Counter, Discovery, Election, Error, Instance, Mutex, Registration, Registry, RwLock, Semaphore,
     discovery::{RegistrationState, ServiceView},
 };
 use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::wait::{PATIENCE, eventually, soon};
 use tokio::time::sleep;
 
 const SESSION_TIMEOUT: Duration = Duration::from_secs(4);

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use quorate::{ChangeReason, Client, CreateMode, SessionState};
-use quorate_integration::wait::PATIENCE;
 use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::wait::PATIENCE;
 use tokio::{task::JoinHandle, time::timeout};
 
 /// Starts three members that wait practically forever for their clients at shutdown.

@@ -17,6 +17,7 @@ fn text(output: &Output) -> String {
 }
 
 #[test]
+#[ignore = "second tier: needs fixed addresses"]
 fn a_seed_produces_the_same_log_in_any_environment() {
     let elsewhere = tempfile::tempdir().unwrap();
     let mut other = Command::new(example("sim").unwrap());
@@ -29,10 +30,8 @@ fn a_seed_produces_the_same_log_in_any_environment() {
         text
     });
 
-    if runs[0].contains("cannot disable address space randomization") {
-        println!("SKIPPED: this system cannot disable address space randomization");
-        return;
-    }
+    let is_randomized = runs[0].contains("cannot disable address space randomization");
+    assert!(!is_randomized, "this test needs a system that can disable address space randomization");
     let lines = runs[0].lines().count();
     assert!(lines > 1_000, "{lines} lines");
     // Two runs that have diverged can log the same lines for a long time, but their digests differ.
@@ -43,22 +42,25 @@ fn a_seed_produces_the_same_log_in_any_environment() {
     assert_eq!(lines, runs[1].lines().count());
 }
 
-/// Runs ten seeds, or as many as `QUORATE_SIM_SEEDS` specifies.
 #[test]
-fn seeds_violate_no_guarantee() {
-    let seeds: u64 = std::env::var("QUORATE_SIM_SEEDS").map_or(10, |seeds| seeds.parse().expect("a number of seeds"));
-
-    let output = simulate(&["--seeds", &seeds.to_string()]);
+fn a_few_seeds_violate_no_guarantee() {
+    let output = simulate(&["--seeds", "3"]);
 
     assert!(output.status.success(), "{}", text(&output));
-    // Fewer seeds can miss the rare events.
-    if seeds >= 100 {
-        assert!(!text(&output).contains(" in 0 seeds"), "an event no longer occurs: {}", text(&output));
-    }
+}
+
+#[test]
+#[ignore = "second tier: long"]
+fn a_hundred_seeds_violate_no_guarantee_and_cover_every_event() {
+    let output = simulate(&["--seeds", "100"]);
+
+    assert!(output.status.success(), "{}", text(&output));
+    assert!(!text(&output).contains(" in 0 seeds"), "an event no longer occurs: {}", text(&output));
 }
 
 /// Covers long-lived sessions and long outages.
 #[test]
+#[ignore = "second tier: long"]
 fn a_tenth_of_an_hour_violates_no_guarantee() {
     let output = simulate(&["--seed", "11", "--hours", "0.1"]);
 
@@ -66,6 +68,7 @@ fn a_tenth_of_an_hour_violates_no_guarantee() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn a_full_tree_violates_no_guarantee() {
     let output = simulate(&["--seed", "13", "--scenario", "memory"]);
 
@@ -73,6 +76,7 @@ fn a_full_tree_violates_no_guarantee() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn crash_detection_violates_no_guarantee_unless_a_closed_connection_counts_as_an_exit() {
     let arguments = ["--seed", "42", "--inject", "closed-connection-ends-the-session"];
 
@@ -83,6 +87,7 @@ fn crash_detection_violates_no_guarantee_unless_a_closed_connection_counts_as_an
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn http_locks_survive_restarts() {
     let output = simulate(&["--seed", "23", "--scenario", "http-restart"]);
 
@@ -98,6 +103,7 @@ fn a_member_that_exits_without_a_fault_fails_the_seed() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn a_panic_in_a_task_fails_the_seed_and_the_printed_arguments_reproduce_it() {
     let hunt = simulate(&["--seeds", "1", "--hours", "0.5", "--chance", "2", "--inject", "panic-in-a-task"]);
 

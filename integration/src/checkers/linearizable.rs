@@ -325,6 +325,3 @@ fn is_subset(smaller: &[u32], larger: &[u32]) -> bool {
     let mut rest = larger.iter();
     smaller.len() <= larger.len() && smaller.iter().all(|element| rest.any(|other| other == element))
 }
-
-#[cfg(test)]
-mod tests;

@@ -1,13 +1,9 @@
-//! Starts ensembles, injects faults and waits for conditions.
+//! Starts ensembles and injects faults.
 
 pub mod admin;
 pub mod cluster;
 pub mod ensemble;
-pub mod eventually;
 pub mod local;
-pub mod peers;
 pub mod pki;
-pub mod process;
 pub mod proxy;
 pub mod raw;
-pub mod wait;

@@ -3,15 +3,16 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
+use bytes::Bytes;
 use quorate::Client;
+use quorate_testkit::zookeeper::{self, Message, creation, new_session};
+use quorate_wire::{ConnectRequest, Create, CreateKind, Request, create_flags};
 use tokio::{task::JoinSet, time::timeout};
 use tokio_util::sync::CancellationToken;
-use zookeeper_client::{Acls, CreateMode};
 
 use crate::{
     ensemble::Ensemble,
-    eventually::SOON,
     load::{close, connect, pause},
 };
 
@@ -78,33 +79,49 @@ async fn create(
     stop: CancellationToken,
 ) -> Vec<String> {
     let mut acknowledged = Vec::new();
-    let mode = CreateMode::PersistentSequential.with_acls(Acls::anyone_all());
-    let path = format!("{PARENT}/n-");
-    while !stop.is_cancelled() {
-        let connector = zookeeper_client::Client::connector();
-        let connecting = timeout(SOON, connector.with_session_timeout(session).connect(&addresses));
-        let Ok(Ok(client)) = connecting.await else {
+    let mut pairs = 0;
+    let timeout_ms = session.as_millis() as i32;
+    // As in ZooKeeper's own clients, a connection that is silent for this long counts as lost.
+    let silence_max = session * 2 / 3;
+    let mut lost_session = None;
+    for address in addresses.split(',').cycle().take_while(|_| !stop.is_cancelled()) {
+        // One attempt to resume follows each lost connection. If it fails, the next address gets a new session.
+        let request = ConnectRequest { timeout_ms, ..lost_session.take().unwrap_or_else(new_session) };
+        let connected = timeout(silence_max, zookeeper::Client::try_connect(address, &request)).await;
+        let Some(mut client) = connected.ok().and_then(Result::ok).filter(|client| client.granted.timeout_ms > 0)
+        else {
             pause(Duration::from_millis(50)).await;
             continue;
         };
         while !stop.is_cancelled() {
-            let data = format!("{nth}:{}", acknowledged.len());
-            let second = format!("{data}{PIPELINED}");
-            match tokio::try_join!(
-                client.create(&path, data.as_bytes(), &mode),
-                client.create(&path, second.as_bytes(), &mode)
-            ) {
-                Ok(_) => acknowledged.extend([data, second]),
-                // The node may have been created, so the next one needs different data.
-                Err(error) => {
-                    tracing::info!(%error, "a ZooKeeper client opens a new session");
-                    acknowledged.push(String::new());
-                    break;
-                }
+            // The nodes of a failed pair may have been created, so no data is used twice.
+            pairs += 1;
+            let pair = [format!("{nth}:{pairs}"), format!("{nth}:{pairs}{PIPELINED}")];
+            if let Err(error) = create_pair(&mut client, &pair, silence_max).await {
+                tracing::info!(%error, "a ZooKeeper client reconnects");
+                lost_session = Some(client.resumption());
+                break;
             }
+            acknowledged.extend(pair);
             pause(rest * 2).await;
         }
     }
-    acknowledged.retain(|data| !data.is_empty());
     acknowledged
+}
+
+/// Sends two creates without waiting in between, and then waits for both replies.
+async fn create_pair(client: &mut zookeeper::Client, pair: &[String; 2], within: Duration) -> Result<()> {
+    let path = format!("{PARENT}/n-");
+    for data in pair {
+        let empty = creation(CreateKind::Create2, &path, "", create_flags::PERSISTENT_SEQUENTIAL);
+        let request = Request::Create(Create { data: Some(Bytes::from(data.clone())), ..empty });
+        timeout(within, client.try_send_all(&[request])).await??;
+    }
+    for _ in pair {
+        match timeout(within, client.try_hear()).await?? {
+            Message::Reply { result: Ok(_), .. } => {}
+            other => bail!("a create failed: {other:?}"),
+        }
+    }
+    Ok(())
 }

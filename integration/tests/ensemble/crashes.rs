@@ -179,9 +179,8 @@ fn an_exit_is_detected_across_pid_namespaces() {
         command.args(["--user", "--map-root-user", "--pid", "--fork", "--kill-child"]).env_clear();
         command
     };
-    if !isolated().arg("/bin/true").status().is_ok_and(|status| status.success()) {
-        return println!("SKIPPED: this system cannot create PID namespaces");
-    }
+    let probe = isolated().arg("/bin/true").status();
+    assert!(probe.is_ok_and(|status| status.success()), "this test needs `unshare` and unprivileged PID namespaces");
     on_processes(with_sockets(1), async |cluster| {
         // All three have the process id 1, and none can see the others.
         let [mut sidecar, mut holder, mut waiter] = [(); 3].map(|()| isolated());

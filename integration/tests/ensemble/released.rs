@@ -96,14 +96,10 @@ fn sample_file(commit: &str, extension: &str) -> PathBuf {
     Path::new(quorate_integration::DIRECTORY).join(format!("released/{commit}.{extension}"))
 }
 
-/// The binary of a released commit, if the environment names one. `scripts/released` builds it.
-fn released_binary(commit: &str) -> Option<OsString> {
+/// The binary of a released commit.
+fn released_binary(commit: &str) -> OsString {
     let variable = format!("QUORATE_RELEASED_BINARY_{commit}");
-    let binary = env::var_os(&variable);
-    if binary.is_none() {
-        eprintln!("SKIPPED: {variable} is not set (scripts/released builds the binary and sets it)");
-    }
-    binary
+    env::var_os(&variable).unwrap_or_else(|| panic!("{variable} is not set: run scripts/released"))
 }
 
 /// Runs one scenario at a time, because the members in the samples listen on fixed ports.
@@ -360,9 +356,10 @@ fn backups_verify_and_restore_whole() {
 
 /// The feature level is not raised, so every machine can also roll back.
 #[test]
+#[ignore = "scripts/released runs it"]
 fn rolling_upgrade_and_rollback_lose_nothing_under_load() {
     for sample in SAMPLES {
-        let Some(released) = released_binary(sample.commit) else { continue };
+        let released = released_binary(sample.commit);
         on_sample_ports(sample_options(4), async |cluster| {
             let current = process::binary()?.into_os_string();
             start_sample(cluster, sample, &released).await?;
@@ -386,8 +383,9 @@ fn rolling_upgrade_and_rollback_lose_nothing_under_load() {
 
 /// Upgrades the members from version 0.1.0 one at a time, and then rolls the last one back.
 #[test]
+#[ignore = "scripts/released runs it"]
 fn rolling_upgrade_from_0_1_loses_nothing_under_load() {
-    let Some(released) = released_binary(V0_1) else { return };
+    let released = released_binary(V0_1);
     on_sample_ports(options(), async |cluster| {
         restore(cluster, V0_1).await?;
         for id in cluster.ids() {
@@ -418,8 +416,9 @@ fn rolling_upgrade_from_0_1_loses_nothing_under_load() {
 
 /// The first membership change raises the feature level, as `quorate upgrade finish` does.
 #[test]
+#[ignore = "scripts/released runs it"]
 fn rolling_upgrade_is_reversible_in_any_order_until_membership_changes() {
-    let Some(released) = released_binary(V0_1) else { return };
+    let released = released_binary(V0_1);
     on_sample_ports(options(), async |cluster| {
         restore(cluster, V0_1).await?;
         cluster.ids().into_iter().try_for_each(|id| start_released(cluster, id, &released))?;
@@ -464,8 +463,9 @@ fn rolling_upgrade_is_reversible_in_any_order_until_membership_changes() {
 
 /// The upgrade doubles as the first of the two rolling restarts that enable TLS.
 #[test]
+#[ignore = "scripts/released runs it"]
 fn rolling_upgrade_can_enable_tls_and_be_rolled_back() {
-    let Some(released) = released_binary(V0_1) else { return };
+    let released = released_binary(V0_1);
     on_sample_ports(options(), async |cluster| {
         restore(cluster, V0_1).await?;
         for id in cluster.ids() {

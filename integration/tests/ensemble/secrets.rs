@@ -1,16 +1,10 @@
 //! Searches all logs, traces, responses and stored files of a run for every secret that the run used.
 
-use std::{fs, path::Path, sync::Arc};
+use std::{fs, path::Path};
 
 use anyhow::{Context, Result, ensure};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use opentelemetry_proto::tonic::collector::trace::v1::{
-    ExportTraceServiceRequest, ExportTraceServiceResponse,
-    trace_service_server::{TraceService, TraceServiceServer},
-};
-use parking_lot::Mutex;
-use prost::Message;
 use quorate::{Admin, Client};
 use quorate_integration::{
     admin,
@@ -22,24 +16,8 @@ use quorate_integration::{
     process,
     raw::RawSession,
 };
-use tonic::{
-    Request, Response, Status,
-    transport::{Server, server::TcpIncoming},
-};
-
-#[derive(Clone, Default)]
-struct Collector(Arc<Mutex<Vec<u8>>>);
-
-#[tonic::async_trait]
-impl TraceService for Collector {
-    async fn export(
-        &self,
-        request: Request<ExportTraceServiceRequest>,
-    ) -> Result<Response<ExportTraceServiceResponse>, Status> {
-        self.0.lock().extend(request.into_inner().encode_to_vec());
-        Ok(Response::new(ExportTraceServiceResponse::default()))
-    }
-}
+use quorate_testkit::otlp::Collector;
+use tonic::transport::{Server, server::TcpIncoming};
 
 #[test]
 fn secrets_appear_in_no_log_trace_or_data_file() {
@@ -61,9 +39,7 @@ fn secrets_appear_in_no_log_trace_or_data_file() {
             member.env("OTEL_TRACES_SAMPLER", "always_on").env("OTEL_BSP_SCHEDULE_DELAY", "200");
             cluster.start_with(id, member)?;
         }
-        tokio::spawn(
-            Server::builder().add_service(TraceServiceServer::new(traces.clone())).serve_with_incoming(incoming),
-        );
+        traces.serve_grpc_on(Server::builder(), incoming);
         cluster.all_ready().await?;
         // Send all requests through a follower, so that they also cross a peer connection.
         let at = cluster.follower().await?;
@@ -96,7 +72,7 @@ fn secrets_appear_in_no_log_trace_or_data_file() {
         let caller = "00-7468652d74726163652d6f662d746573-b7ad6b7169203331-01";
         quorate::with_traceparent(caller, async { client.create("/a").data("public").await }).await??;
         eventually("the last trace is exported", SOON, async || {
-            ensure!(String::from_utf8_lossy(&traces.0.lock()).contains("the-trace-of-tes"));
+            ensure!(String::from_utf8_lossy(&traces.bytes()).contains("the-trace-of-tes"));
             Ok(())
         })
         .await?;
@@ -116,7 +92,7 @@ fn secrets_appear_in_no_log_trace_or_data_file() {
             places.push((format!("the log of {id}"), cluster.log(id).into_bytes()));
             read_all(&cluster.data(id), &mut places)?;
         }
-        places.push(("traces".into(), traces.0.lock().clone()));
+        places.push(("traces".into(), traces.bytes()));
         ensure!(places.len() > 20, "too few files were searched");
         let authority = fs::read_to_string(pki.path("authority.pem"))?;
         let key = authority.lines().skip_while(|line| !line.contains("PRIVATE KEY")).nth(2).context("no CA key")?;

@@ -98,13 +98,10 @@ fn mass_reconnect(crowd: usize, election_timeout_ms: u64) {
 }
 
 /// Runs `crowd` callers from another IP address, which reconnect whenever they are rejected, on a separate thread until
-/// the guard is dropped. Returns `None` if this machine has no second loopback address.
-fn start_flood(crowd: usize, door: SocketAddr, connector: Connector) -> Result<Option<DropGuard>> {
+/// the guard is dropped.
+fn start_flood(crowd: usize, door: SocketAddr, connector: Connector) -> Result<DropGuard> {
     let from = SocketAddr::from(([127, 0, 0, 2], 0));
-    if TcpSocket::new_v4()?.bind(from).is_err() {
-        eprintln!("SKIPPED: 127.0.0.2 is not an address of this machine");
-        return Ok(None);
-    }
+    TcpSocket::new_v4()?.bind(from).context("this test needs the loopback address 127.0.0.2")?;
     let (runtime, stop) = (runtime::Builder::new_current_thread().enable_all().build()?, CancellationToken::new());
     let guard = stop.clone().drop_guard();
     thread::spawn(move || {
@@ -121,7 +118,7 @@ fn start_flood(crowd: usize, door: SocketAddr, connector: Connector) -> Result<O
         };
         runtime.block_on(stop.run_until_cancelled(join_all((0..crowd).map(insist))));
     });
-    Ok(Some(guard))
+    Ok(guard)
 }
 
 /// Measures connecting while `crowd` callers stay silent, and as many keep reconnecting with an untrusted certificate.
@@ -140,9 +137,7 @@ fn connect_during_flood(crowd: usize) {
                 .filter(|line| line.starts_with("quorate_tls_handshakes_total") && line.contains("failed"));
             anyhow::Ok(lines.filter_map(|line| line.rsplit(' ').next()?.parse::<usize>().ok()).sum::<usize>())
         };
-        let Some(_strangers) = start_flood(crowd, door, Connector::new(Arc::new(unknown), &[HTTP2]))? else {
-            return Ok(());
-        };
+        let _strangers = start_flood(crowd, door, Connector::new(Arc::new(unknown), &[HTTP2]))?;
         let (began, mut times) = (Instant::now(), Vec::new());
         for _ in 0..crowd {
             silent.push(TcpStream::connect(door).await?);

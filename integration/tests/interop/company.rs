@@ -123,7 +123,7 @@ impl Certs {
 /// Members advertise addresses that differ from their listen addresses, as they do behind NAT.
 #[test]
 fn rotated_certificates_are_used_by_all_listeners_and_peer_connections() {
-    let Some(_) = peers::find(peers::OPENSSL).unwrap() else { return };
+    peers::find(peers::OPENSSL);
 
     on_processes(Options { proxied: true, ..Options::default() }, async |cluster| {
         let company = Certs::secure(cluster).await?;
@@ -153,7 +153,7 @@ fn rotated_certificates_are_used_by_all_listeners_and_peer_connections() {
 
 #[test]
 fn cli_and_curl_connect_or_report_why_they_cannot() {
-    let Some(_) = peers::find(peers::OPENSSL).unwrap() else { return };
+    peers::find(peers::OPENSSL);
 
     on_processes(Options { members: 1, ..Options::default() }, async |cluster| {
         let company = Certs::secure(cluster).await?;
@@ -186,8 +186,8 @@ fn cli_and_curl_connect_or_report_why_they_cannot() {
 
 #[test]
 fn prometheus_scrapes_with_a_certificate_or_a_token() {
-    let Some(_) = peers::find(peers::OPENSSL).unwrap() else { return };
-    let Some(peer) = peers::find(peers::PROMETHEUS).unwrap() else { return };
+    peers::find(peers::OPENSSL);
+    let peer = peers::find(peers::PROMETHEUS);
 
     on_processes(Options { members: 1, ..Options::default() }, async |cluster| {
         let (company, operator) = (Certs::secure(cluster).await?, quorate::Admin::new(cluster.endpoints())?);
@@ -227,7 +227,7 @@ async fn restart_with(cluster: &mut Cluster, more: &[&str]) -> Result<()> {
 
 #[test]
 fn tokens_work_until_revoked_or_their_signing_key_is_replaced() {
-    let Some(_) = peers::find(peers::OPENSSL).unwrap() else { return };
+    peers::find(peers::OPENSSL);
 
     on_processes(Options { members: 1, ..Options::default() }, async |cluster| {
         let company = Certs::secure(cluster).await?;
@@ -267,7 +267,7 @@ fn tokens_work_until_revoked_or_their_signing_key_is_replaced() {
 
 #[test]
 fn optional_listeners_reload_certificates_and_peers_can_have_their_own_ca() {
-    let Some(_) = peers::find(peers::OPENSSL).unwrap() else { return };
+    peers::find(peers::OPENSSL);
 
     on_processes(Options { members: 1, ..Options::default() }, async |cluster| {
         let (company, [secure, feed]) = (Certs::secure(cluster).await?, [(); 2].map(|()| free_address().to_string()));

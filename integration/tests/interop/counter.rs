@@ -66,7 +66,7 @@ fn curator_and_rust_share_a_counter() {
     if let Ok(path) = env::var(COUNT_AT) {
         return increment_forever(&path).unwrap();
     }
-    let Some(peer) = peers::find(peers::CURATOR).unwrap() else { return };
+    let peer = peers::find(peers::CURATOR);
     let classes = compile(&peer, "java/Counting.java");
 
     on_processes(options(), async |cluster| {

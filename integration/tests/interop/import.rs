@@ -1,5 +1,5 @@
 //! Migration from a real ZooKeeper: a member starts from the same `zoo.cfg`, an import copies the nodes, and zkCli sees
-//! the same tree on both servers. The test is skipped with a message if ZooKeeper has not been fetched.
+//! the same tree on both servers.
 
 use std::{
     fs,
@@ -125,7 +125,7 @@ fn quorate(args: &[&str]) -> Result<Output> {
 
 #[test]
 fn zkcli_sees_the_same_tree_after_an_import_from_zookeeper() -> Result<()> {
-    let Some(zookeeper) = peers::find(peers::ZOOKEEPER)? else { return Ok(()) };
+    let zookeeper = peers::find(peers::ZOOKEEPER);
     let old = Home::new("")?;
     let mut command = peers::java(&zookeeper, None);
     command.args(["org.apache.zookeeper.server.quorum.QuorumPeerMain", &old.file().display().to_string()]);

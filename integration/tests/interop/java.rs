@@ -24,10 +24,10 @@ use crate::{
     program::{Program, listed_queue, source},
 };
 
-/// Compiles `Interop.java` once, and returns a function that builds commands to run it. `None` if Curator is missing.
-pub(crate) fn curator() -> Result<Option<impl Fn(&[&str]) -> Command>> {
+/// Compiles `Interop.java` once, and returns a function that builds commands to run it.
+pub(crate) fn curator() -> impl Fn(&[&str]) -> Command {
     static CLASSES: OnceLock<TempDir> = OnceLock::new();
-    let Some(peer) = peers::find(peers::CURATOR)? else { return Ok(None) };
+    let peer = peers::find(peers::CURATOR);
     let classes = CLASSES.get_or_init(|| {
         let classes = TempDir::with_prefix("quorate-java-").expect("a directory");
         let compiled = Command::new("javac")
@@ -40,11 +40,11 @@ pub(crate) fn curator() -> Result<Option<impl Fn(&[&str]) -> Command>> {
         classes
     });
     let classes: PathBuf = classes.path().into();
-    Ok(Some(move |arguments: &[&str]| {
+    move |arguments: &[&str]| {
         let mut command = peers::java(&peer, Some(&classes));
         command.arg("Interop").args(arguments);
         command
-    }))
+    }
 }
 
 /// Starts the Java program, and waits until it is connected and accepts commands.
@@ -70,7 +70,7 @@ async fn native(cluster: &Cluster) -> Result<Client> {
 
 #[test]
 fn zookeepers_command_line_works() {
-    let Some(peer) = peers::find(peers::ZOOKEEPER).unwrap() else { return };
+    let peer = peers::find(peers::ZOOKEEPER);
 
     on_processes(options(), async |cluster| {
         let mut command = peers::java(&peer, None);
@@ -128,7 +128,7 @@ fn zookeepers_command_line_works() {
 
 #[test]
 fn curator_and_its_recipes_work() {
-    let Some(command) = curator().unwrap() else { return };
+    let command = curator();
 
     on_processes(options(), async |cluster| {
         let said = Program::start("curator", command(&["check", &cluster.zookeeper_addresses()]))?.succeeds().await?;
@@ -139,7 +139,7 @@ fn curator_and_its_recipes_work() {
 
 #[test]
 fn curators_mutex_and_ours_exclude_each_other() {
-    let Some(command) = curator().unwrap() else { return };
+    let command = curator();
 
     on_processes(options(), async |cluster| {
         let mut java = serving(cluster, command).await?;
@@ -180,7 +180,7 @@ fn curators_mutex_and_ours_exclude_each_other() {
 
 #[test]
 fn curators_leader_latch_and_our_election_elect_one_leader() {
-    let Some(command) = curator().unwrap() else { return };
+    let command = curator();
 
     on_processes(options(), async |cluster| {
         let mut java = serving(cluster, command).await?;
@@ -217,7 +217,7 @@ fn curators_leader_latch_and_our_election_elect_one_leader() {
 
 #[test]
 fn curators_leader_selector_excludes_our_locks_and_our_elections_step_down_for_it() {
-    let Some(command) = curator().unwrap() else { return };
+    let command = curator();
 
     on_processes(options(), async |cluster| {
         let mut java = serving(cluster, command).await?;
@@ -258,7 +258,7 @@ fn curators_leader_selector_excludes_our_locks_and_our_elections_step_down_for_i
 
 #[test]
 fn curators_leader_selector_and_an_election_with_selector_layout_elect_one_leader() {
-    let Some(command) = curator().unwrap() else { return };
+    let command = curator();
 
     on_processes(options(), async |cluster| {
         let mut java = serving(cluster, command).await?;
@@ -297,7 +297,7 @@ fn curators_leader_selector_and_an_election_with_selector_layout_elect_one_leade
 
 #[test]
 fn curators_discovery_and_our_registry_find_each_others_instances() {
-    let Some(command) = curator().unwrap() else { return };
+    let command = curator();
 
     on_processes(options(), async |cluster| {
         let mut java = serving(cluster, command).await?;
@@ -323,7 +323,7 @@ fn curators_discovery_and_our_registry_find_each_others_instances() {
 
 #[test]
 fn ephemerals_of_either_protocol_fire_watches_of_the_other() {
-    let Some(command) = curator().unwrap() else { return };
+    let command = curator();
 
     on_processes(options(), async |cluster| {
         let mut java = serving(cluster, command).await?;
@@ -351,7 +351,7 @@ fn ephemerals_of_either_protocol_fire_watches_of_the_other() {
 
 #[test]
 fn curator_session_fails_over_with_its_ephemerals_and_watches() {
-    let Some(command) = curator().unwrap() else { return };
+    let command = curator();
 
     on_processes(options(), async |cluster| {
         let doors: Vec<_> = cluster.ids().into_iter().map(|id| (id, cluster.zookeeper_address(id).port())).collect();

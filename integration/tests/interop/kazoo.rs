@@ -26,7 +26,7 @@ pub(crate) fn python(peer: &Path, script: &str, arguments: &[&str]) -> Command {
 
 #[test]
 fn kazoo_and_its_recipes_work() {
-    let Some(peer) = peers::find(peers::KAZOO).unwrap() else { return };
+    let peer = peers::find(peers::KAZOO);
 
     on_processes(options(), async |cluster| {
         let program = Program::start("kazoo", python(&peer, "kazoo/recipes.py", &[&cluster.zookeeper_addresses()]))?;
@@ -38,7 +38,7 @@ fn kazoo_and_its_recipes_work() {
 
 #[test]
 fn kazoos_locks_and_ours_exclude_each_other() {
-    let Some(peer) = peers::find(peers::KAZOO).unwrap() else { return };
+    let peer = peers::find(peers::KAZOO);
 
     on_processes(options(), async |cluster| {
         let mut kazoo = Program::start("kazoo", python(&peer, "kazoo/locks.py", &[&cluster.zookeeper_addresses()]))?;
@@ -86,7 +86,7 @@ fn kazoos_locks_and_ours_exclude_each_other() {
 
 #[test]
 fn kazoo_reuses_its_lock_on_a_path_that_quorate_created() {
-    let Some(peer) = peers::find(peers::KAZOO).unwrap() else { return };
+    let peer = peers::find(peers::KAZOO);
 
     let options =
         Options { members: 1, arguments: vec!["--reap-period-ms".into(), "100".into()], ..Options::default() };
@@ -133,7 +133,7 @@ async fn home(program: &mut Program, doors: &[(u8, String)]) -> Result<u8> {
 
 #[test]
 fn kazoo_session_fails_over_with_its_ephemerals_and_watches() {
-    let Some(peer) = peers::find(peers::KAZOO).unwrap() else { return };
+    let peer = peers::find(peers::KAZOO);
 
     on_processes(options(), async |cluster| {
         let doors: Vec<_> =

@@ -32,7 +32,7 @@ fn example(peer: &Path, cluster: &Cluster, member: u8, arguments: &[&str]) -> Re
 
 #[test]
 fn go_example_registers_discovers_follows_and_locks() {
-    let Some(peer) = peers::find(peers::EXAMPLES).unwrap() else { return };
+    let peer = peers::find(peers::EXAMPLES);
 
     on_processes(Options { members: 1, http: true, ..Options::default() }, async |cluster| {
         let client = connect(cluster.endpoints(), cluster.tick() * 20).await?;
@@ -57,7 +57,7 @@ fn go_example_registers_discovers_follows_and_locks() {
 
 #[test]
 fn go_example_keeps_its_lock_through_restarts_of_the_sidecar() {
-    let Some(peer) = peers::find(peers::EXAMPLES).unwrap() else { return };
+    let peer = peers::find(peers::EXAMPLES);
 
     on_processes(Options { members: 1, http: true, ..Options::default() }, async |cluster| {
         let mut holder = example(&peer, cluster, 1, &["lock", LOCK, "600"])?;
@@ -79,7 +79,7 @@ fn go_example_keeps_its_lock_through_restarts_of_the_sidecar() {
 
 #[test]
 fn go_example_survives_a_token_rotation_and_leaves_the_queue_when_it_is_stopped() {
-    let Some(peer) = peers::find(peers::EXAMPLES).unwrap() else { return };
+    let peer = peers::find(peers::EXAMPLES);
 
     on_processes(Options { members: 1, http: true, ..Options::default() }, async |cluster| {
         let (client, directory) = (connect(cluster.endpoints(), cluster.tick() * 20).await?, tempfile::tempdir()?);
@@ -126,7 +126,8 @@ async fn queue_has(client: &Client, length: usize) -> Result<()> {
 
 #[test]
 fn rust_go_and_java_hold_one_lock_in_turn_through_kills_pauses_and_partitions() {
-    let (Some(peer), Some(curator)) = (peers::find(peers::EXAMPLES).unwrap(), curator().unwrap()) else { return };
+    let peer = peers::find(peers::EXAMPLES);
+    let curator = curator();
 
     on_processes(Options { proxied: true, http: true, ..Options::default() }, async |cluster| {
         let leader = cluster.leader().await?;
@@ -184,7 +185,7 @@ fn rust_go_and_java_hold_one_lock_in_turn_through_kills_pauses_and_partitions() 
 
 #[test]
 fn curator_follows_an_http_leader_with_a_description() {
-    let Some(curator) = curator().unwrap() else { return };
+    let curator = curator();
 
     on_processes(Options { members: 1, http: true, ..Options::default() }, async |cluster| {
         let post = async |route: &str, body| {

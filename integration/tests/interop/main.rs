@@ -1,6 +1,6 @@
 //! Third-party ZooKeeper clients on a real three-member ensemble, alone and together with the SDK.
 //!
-//! `.ci/peers` fetches the clients. If one is missing, its tests report that they were skipped.
+//! `.ci/peers` fetches the clients. If one is missing, its tests fail.
 
 mod company;
 mod counter;

@@ -38,9 +38,8 @@ fn nginx(peer: &Path, directory: &Path, name: &str, address: SocketAddr) -> Resu
 
 #[test]
 fn a_stopped_nginx_disappears_for_all_callers_and_returns() {
-    let (Some(peer), Some(spring)) = (peers::find(peers::NGINX).unwrap(), peers::find(peers::ORDERS).unwrap()) else {
-        return;
-    };
+    let peer = peers::find(peers::NGINX);
+    let spring = peers::find(peers::ORDERS);
     let directory = TempDir::with_prefix("quorate-nginx-").unwrap();
     let (directory, [a, b, orders]) = (directory.path(), [(); 3].map(|()| free_address()));
     for (id, address) in [("a", a), ("b", b)] {

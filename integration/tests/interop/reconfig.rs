@@ -65,7 +65,7 @@ impl Joiner {
 
 #[test]
 fn kazoo_changes_the_membership() {
-    let Some(peer) = peers::find(peers::KAZOO).unwrap() else { return };
+    let peer = peers::find(peers::KAZOO);
 
     on_processes(options(), async |cluster| {
         let second = Joiner::start(cluster, 2).await?;
@@ -79,7 +79,7 @@ fn kazoo_changes_the_membership() {
 /// The test finally removes the only member in Curator's connect string.
 #[test]
 fn curator_tracks_reachable_member_addresses_and_keeps_its_chroot() {
-    let Some(command) = curator().unwrap() else { return };
+    let command = curator();
 
     on_processes(options(), async |cluster| {
         let mut java = Program::start("curator", command(&["reconfig", &cluster.zookeeper_addresses()]))?;

@@ -67,7 +67,7 @@ async fn queue_is(client: &Client, path: &str, expected: (usize, usize)) -> Resu
 
 #[test]
 fn curator_shares_the_read_write_lock() {
-    let Some(peer) = peers::find(peers::CURATOR).unwrap() else { return };
+    let peer = peers::find(peers::CURATOR);
 
     on_processes(options(), async |cluster| {
         let mut java = curator(&peer, cluster).await?;
@@ -115,7 +115,7 @@ fn curator_shares_the_read_write_lock() {
 
 #[test]
 fn curator_shares_the_semaphore() {
-    let Some(peer) = peers::find(peers::CURATOR).unwrap() else { return };
+    let peer = peers::find(peers::CURATOR);
 
     on_processes(options(), async |cluster| {
         let mut java = curator(&peer, cluster).await?;

@@ -53,7 +53,7 @@ pub(crate) fn compile(peer: &Path, program: &str) -> TempDir {
 
 #[test]
 fn context_precedence_matches_spring() {
-    let Some(peer) = peers::find(peers::SPRING).unwrap() else { return };
+    let peer = peers::find(peers::SPRING);
     let classes = compile(&peer, "spring/Settings.java");
 
     on_processes(options(), async |cluster| {
@@ -101,7 +101,7 @@ fn context_precedence_matches_spring() {
 
 #[test]
 fn a_spring_boot_application_and_a_rust_service_work_together() {
-    let Some(peer) = peers::find(peers::ORDERS).unwrap() else { return };
+    let peer = peers::find(peers::ORDERS);
     let example = example("payments").unwrap();
 
     on_processes(options(), async |cluster| {

@@ -41,7 +41,7 @@ impl Java {
 /// One test, because starting the ensemble and the JVM takes longer than the comparisons.
 #[test]
 fn jobs_and_settings_behave_as_in_spring_and_shedlock() {
-    let Some(peer) = peers::find(peers::SPRING).unwrap() else { return };
+    let peer = peers::find(peers::SPRING);
     let classes = compile(&peer, "spring/Reference.java");
 
     on_processes(options(), async |cluster| {

@@ -26,7 +26,7 @@ async fn secured(cluster: &mut Cluster) -> Result<Pki> {
 
 #[test]
 fn kazoo_connects_over_tls() {
-    let Some(peer) = peers::find(peers::KAZOO).unwrap() else { return };
+    let peer = peers::find(peers::KAZOO);
 
     on_processes(Options::default(), async |cluster| {
         let pki = secured(cluster).await?;
@@ -43,7 +43,7 @@ fn kazoo_connects_over_tls() {
 
 #[test]
 fn python_grpc_client_connects_over_tls() {
-    let Some(peer) = peers::find(peers::GRPC).unwrap() else { return };
+    let peer = peers::find(peers::GRPC);
 
     on_processes(Options { members: 1, ..Options::default() }, async |cluster| {
         let pki = secured(cluster).await?;
@@ -61,7 +61,7 @@ fn python_grpc_client_connects_over_tls() {
 
 #[test]
 fn zkcli_connects_over_tls() {
-    let Some(peer) = peers::find(peers::ZOOKEEPER).unwrap() else { return };
+    let peer = peers::find(peers::ZOOKEEPER);
 
     on_processes(Options { members: 1, ..Options::default() }, async |cluster| {
         let pki = secured(cluster).await?;

@@ -136,9 +136,7 @@ const CASES: [Case; 10] = [
 
 #[test]
 fn clients_and_member_explain_each_tls_misconfiguration() {
-    let found =
-        [peers::FAKETIME, peers::OPENSSL, peers::ZOOKEEPER, peers::KAZOO].map(|peer| peers::find(peer).unwrap());
-    let [Some(faketime), Some(_), Some(java), Some(kazoo)] = found else { return };
+    let [faketime, _, java, kazoo] = [peers::FAKETIME, peers::OPENSSL, peers::ZOOKEEPER, peers::KAZOO].map(peers::find);
 
     on_processes(Options { members: 1, ..Options::default() }, async |cluster| {
         let dir = tempfile::tempdir()?;

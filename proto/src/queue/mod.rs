@@ -233,32 +233,3 @@ impl Class {
         }
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The positions of the granted contenders in a queue with these labels and a limit of 3.
-    fn granted(labels: &[&str], permits_taken: u64) -> Vec<usize> {
-        let name = |(at, label)| format!("_c_{:08}-0000-8000-8000-000000000000-{label}{at:010}", 99 - at);
-        let names: Vec<_> = labels.iter().enumerate().map(name).collect();
-        let (queue, request) = (Queue::new(&names), TurnRequest { nodes: 1, limit: 3, notify: false });
-        let state = |at: usize| queue.turn(prefix_of(&names[at]), &request, permits_taken).state();
-        (0..names.len()).filter(|at| state(*at) == State::Granted).collect()
-    }
-
-    #[test]
-    fn only_compatible_contenders_at_the_front_are_granted() {
-        assert_eq!(granted(&["latch-", "lock-", "__READ__"], 0), [0]);
-        assert_eq!(granted(&["__READ__", "__READ__", "__WRIT__", "__READ__"], 0), [0, 1]);
-        assert_eq!(granted(&["lease-", "lock-", "lease-", "lease-", "lease-"], 0), [0, 1, 2, 3]);
-    }
-
-    #[test]
-    fn waiters_for_one_permit_share_the_free_ones_but_do_not_pass_other_waiters() {
-        assert_eq!(granted(&[ONE_PERMIT; 4], 0), [0, 1, 2]);
-        assert_eq!(granted(&[ONE_PERMIT; 4], 1), [0, 1]);
-        assert_eq!(granted(&[ONE_PERMIT; 4], u64::MAX), [0]);
-        assert_eq!(granted(&[ONE_PERMIT, "lock-", ONE_PERMIT], 0), [0]);
-    }
-}

@@ -201,15 +201,3 @@ fn classify_call(error: &(dyn StdError + 'static)) -> Option<Class> {
     let is_timeout = error.is_timeout() || error.status() == Some(StatusCode::GATEWAY_TIMEOUT);
     Some(if is_timeout { INTERRUPTED } else { CALL_FAILED })
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn cause_omits_the_user_info_and_query_of_urls() {
-        let error = crate::error::context("bad url (http://me:secret@stock/a@b?key=secret)", "https://stock#secret");
-
-        assert_eq!(Problem::from(error).cause.unwrap(), "bad url (http://stock/a@b): https://stock");
-    }
-}

@@ -7,13 +7,13 @@ mod traces;
 use std::{io::Write, process::Command};
 
 use process::{Process, ensemble};
-use quorate_integration::{peers, wait::eventually};
 use quorate_starter::{
     Boot, CancellationToken, Locks, Problem, Result, Service,
     axum::{extract::State, routing},
     reqwest::{self, Method},
     testing::TestService,
 };
+use quorate_testkit::{peers, wait::eventually};
 
 fn http() -> reqwest::Client {
     reqwest::Client::builder().no_proxy().build().unwrap()
@@ -59,8 +59,8 @@ async fn failing_task_is_named_without_its_error() {
     service.stop().await.unwrap();
 }
 
-#[tokio::test]
-async fn metrics_have_bounded_labels_and_pass_promtool() {
+/// Returns the metrics after requests with unusual paths and methods.
+async fn metrics_with_bounded_labels() -> String {
     let service = start_with_failing_task().await;
     for path in ["/orders/secret1", "/orders/secret2?secret", "/secret"] {
         get(service.url(path)).await;
@@ -73,8 +73,19 @@ async fn metrics_have_bounded_labels_and_pass_promtool() {
     assert!(text.contains(series) && !text.contains("secret"), "{text}");
     assert!(get(service.management_url("/actuator/prometheus")).await.1.contains(series));
     service.stop().await.unwrap();
+    text
+}
 
-    let Some(tools) = peers::find("deploy").unwrap() else { return };
+#[tokio::test]
+async fn metrics_have_bounded_labels() {
+    metrics_with_bounded_labels().await;
+}
+
+#[tokio::test]
+#[ignore = "second tier: needs promtool"]
+async fn metrics_pass_promtool() {
+    let tools = peers::find(peers::DEPLOY);
+    let text = metrics_with_bounded_labels().await;
     let mut file = tempfile::NamedTempFile::new().unwrap();
     file.write_all(text.as_bytes()).unwrap();
     let mut promtool = Command::new(tools.join("bin/promtool"));

@@ -8,13 +8,13 @@ use std::{
 
 use axum::{Router, extract::State, routing::get};
 use quorate::Client;
-use quorate_integration::wait::eventually;
 use quorate_recipes::{Mutex, app::NotReady};
 use quorate_sidecar::testing::TestEnsemble;
 use quorate_starter::{
     Boot, Live, Result, Service,
     testing::{TestError, TestService, TestServiceBuilder},
 };
+use quorate_testkit::wait::eventually;
 use serde::Deserialize;
 use tokio::process::Command;
 use tonic::service::Routes;

@@ -4,9 +4,9 @@ use std::{fs, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use quorate::Client;
-use quorate_integration::wait::PATIENCE;
 use quorate_recipes::Discovery;
 use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::wait::PATIENCE;
 use tokio::{
     task::JoinSet,
     time::{Instant, MissedTickBehavior, interval},

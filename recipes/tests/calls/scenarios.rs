@@ -4,9 +4,9 @@ use std::{env, path::PathBuf, time::Duration};
 
 use futures_util::StreamExt;
 use quorate::Client;
-use quorate_integration::wait::PATIENCE;
 use quorate_recipes::discovery::{Change, Discovery, ServiceView};
 use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::wait::PATIENCE;
 use tempfile::TempDir;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;

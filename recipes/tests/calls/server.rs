@@ -200,7 +200,7 @@ impl FromStr for Behavior {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "a part of another test"]
+#[ignore = "run as a child process by another test"]
 async fn serves() {
     let arguments = env::var(ARGUMENTS).expect("this runs only as the child process of a test");
     let [protocol, manner, id, port, endpoint, processed] = arguments.splitn(6, ' ').collect::<Vec<_>>()[..] else {

@@ -14,9 +14,9 @@ use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::{Stream, StreamExt};
 use quorate::{Client, TxnOp};
-use quorate_integration::wait::{PATIENCE, soon};
 use quorate_recipes::config::{Config, ConfigError, ConfigEvent, Env, Live, Origin};
 use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::wait::{PATIENCE, soon};
 use serde::Deserialize;
 
 use crate::logs;

@@ -4,8 +4,8 @@ use std::{future::ready, net::SocketAddr, path::Path, time::Duration};
 
 use axum::{Router, routing::get};
 use quorate::Client;
-use quorate_integration::wait::eventually;
 use quorate_recipes::{App, CancellationToken, Config, Discovery, Instance, Registry, discovery::RoundRobin};
+use quorate_testkit::wait::eventually;
 use serde_json::json;
 use tokio::{net::TcpListener, task::JoinHandle};
 

@@ -1,10 +1,10 @@
 //! Requested runs, pauses and live schedules.
 
-use quorate_integration::wait::eventually;
 use quorate_recipes::{
     Config,
     job::{ControlError, JobControl, JobInfo, JobSettings},
 };
+use quorate_testkit::wait::eventually;
 
 use super::*;
 

@@ -12,12 +12,12 @@ use std::{
 
 use futures_util::StreamExt;
 use quorate::{Client, DataEvent};
-use quorate_integration::wait::{PATIENCE, soon};
 use quorate_recipes::{
     Error, Job,
     job::{JobBuilder, Missed, Outcome, Run, RunRecord},
 };
 use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::wait::{PATIENCE, soon};
 use tokio::{sync::mpsc, time::timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -465,9 +465,9 @@ const DUE_TIMES: usize = 500;
 
 /// The entry point of the child processes that the test below starts.
 #[tokio::test]
-#[ignore = "it is started by the test of three processes"]
+#[ignore = "run as a child process by another test"]
 async fn replica_subprocess() {
-    let Ok(endpoint) = env::var("JOBS_ENDPOINT") else { return };
+    let endpoint = env::var("JOBS_ENDPOINT").expect("this runs only as the child process of a test");
     let ahead_s: i64 = env::var("JOBS_AHEAD_S").unwrap().parse().unwrap();
     let client = Client::builder(endpoint).session_timeout(Duration::from_secs(2)).connect().await.unwrap();
     let ahead = Duration::from_secs(ahead_s.unsigned_abs());
@@ -496,6 +496,7 @@ fn start_replica(endpoint: &str, ahead_s: i64) -> Child {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn three_processes_whose_clocks_differ_run_each_due_time_once() {
     let ensemble = TestEnsemble::start(3).await.unwrap();
     let client = client(&ensemble).await;

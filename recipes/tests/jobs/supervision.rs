@@ -1,12 +1,12 @@
 //! Time limits, overdue runs and the metrics of jobs.
 
 use quorate::ChildrenEvent;
-use quorate_integration::wait::eventually;
 use quorate_recipes::{
     Config, Mutex,
     job::{JobControl, JobSettings},
     task::{TaskState, statuses},
 };
+use quorate_testkit::wait::eventually;
 
 use super::*;
 use crate::metrics::Recorded;

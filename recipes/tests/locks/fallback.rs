@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use quorate::{Admin, ChangeReason, Client, DataEvent, Error};
-use quorate_integration::wait::PATIENCE;
 use quorate_recipes::Mutex;
 use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::wait::PATIENCE;
 use tokio::time::timeout;
 
 /// Starts members that, at shutdown, wait practically forever for clients without another endpoint.

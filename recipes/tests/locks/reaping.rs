@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use quorate::{Client, CreateMode, Error};
-use quorate_integration::wait::eventually;
 use quorate_recipes::{Counter, Mutex, SharedValue};
 use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::wait::eventually;
 
 use super::support::client;
 

@@ -3,12 +3,12 @@
 use std::{future::Future, time::Duration};
 
 use quorate::{Client, ClientBuilder, SessionState};
-pub(crate) use quorate_integration::wait::{PATIENCE, eventually};
 use quorate_recipes::{
     HoldState, LockGuard, Mutex,
     lock::{Lock, WaitEvent},
 };
 use quorate_sidecar::testing::TestEnsemble;
+pub(crate) use quorate_testkit::wait::{PATIENCE, eventually};
 use tokio::{sync::mpsc, task::JoinHandle, time::timeout};
 
 /// Starts an ensemble whose session timeouts are long enough for a slow test machine.

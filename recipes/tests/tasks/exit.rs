@@ -2,8 +2,8 @@
 
 use std::{env, process::Command};
 
-use quorate_integration::wait::soon;
 use quorate_recipes::task::{OnOverrun, TaskKind};
+use quorate_testkit::wait::soon;
 
 use super::replica::{Replica, SHORT_SESSION, Settings, ensemble};
 

@@ -3,12 +3,12 @@
 use std::{panic::AssertUnwindSafe, time::Duration};
 
 use futures_util::{FutureExt, future::join_all};
-use quorate_integration::wait::{eventually, soon};
 use quorate_recipes::task::{
     TaskKind::{self, Background, Job, Leader, Lock, Partition},
     TaskState,
 };
 use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::wait::{eventually, soon};
 
 use self::Failure::{BlockedRuntime, Error, Hang, LostSession, Panic, Shutdown};
 use super::replica::{JOB_INTERVAL, Replica, Run, SHORT_SESSION, Settings, Step, ensemble};

@@ -9,7 +9,6 @@ use std::{
 
 use futures_util::FutureExt;
 use quorate::{Client, metrics::PrometheusRecorder};
-use quorate_integration::wait::{PATIENCE, eventually, soon};
 use quorate_recipes::{
     App, CancellationToken, Election, Hold, Instance, Job, Leadership, Locks, Partition, Partitions, SharedGuard,
     app::Running,
@@ -17,6 +16,7 @@ use quorate_recipes::{
     task::{self, OnOverrun, TaskKind, TaskState, TaskStatus},
 };
 use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::wait::{PATIENCE, eventually, soon};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::DropGuard;
 

@@ -13,9 +13,8 @@ use std::{
 
 use quorate::{Admin, Client, Error, SessionState};
 use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::wait::PATIENCE;
 use tokio::{io::DuplexStream, net::TcpStream};
-
-const PATIENCE: Duration = Duration::from_secs(60);
 
 type Connecting = Pin<Box<dyn Future<Output = io::Result<DuplexStream>> + Send>>;
 

@@ -7,8 +7,8 @@ use quorate::{
     Acl, Admin, ChildrenEvent, Client, CreateMode, DataEvent, Error, LostReason, Permissions, Role, SessionState,
     TreeEvent,
 };
-use quorate_integration::wait::{PATIENCE, soon};
 use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::wait::{PATIENCE, soon};
 
 async fn one() -> (TestEnsemble, Client) {
     let ensemble = TestEnsemble::start(1).await.unwrap();

@@ -13,8 +13,8 @@ use std::{
 };
 
 use quorate::{Client, ClientBuilder};
-pub(crate) use quorate_integration::wait::{PATIENCE, eventually, soon};
 use quorate_proto::v1::{self, reply, request::Op, server_item::Item, session_server};
+pub(crate) use quorate_testkit::wait::{PATIENCE, eventually, soon};
 use tokio::{net::TcpListener, sync::mpsc, task::JoinHandle};
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::{Request, Response, Status, Streaming, transport::Server};

@@ -176,6 +176,9 @@ fn move_options_after_command(mut args: Vec<OsString>) -> Vec<OsString> {
             _ => break,
         };
     }
+    if end == 1 {
+        return args;
+    }
     let mut command = &Cli::command();
     let mut at = end;
     while let Some(found) = args.get(at).and_then(|name| command.find_subcommand(name)) {

@@ -53,7 +53,7 @@ impl Gateway {
     pub(crate) async fn start(host: Host, settings: &Settings) -> Result<Self, StartError> {
         let local_token = LocalToken::load(host.clone(), settings.token_file.clone()).await?;
         let tasks = TaskTracker::new();
-        let pool = Pool::new(host.clone(), tasks.clone());
+        let pool = Pool::new(host.clone(), tasks.clone(), settings.session_timeout);
         let (waiters, buffers) = (Waiters::new(host.clone()), Buffers::new(Limits::of(&host)));
         let gateway = Self(Arc::new(Inner {
             views: Views::new(host.clone(), pool.clone(), waiters.clone()),

@@ -5,6 +5,10 @@
 //!
 //! The HTTP API is stable. The Rust items of this crate serve the `quorate` binary and may change in any version.
 
+// The compiler generates code for every `pub async fn`, even in a test binary, and `start` reaches the whole crate.
+// The unit tests are therefore built without that module. The tests in `tests/` cover it.
+#![cfg_attr(test, allow(dead_code, unused_imports))]
+
 mod api;
 mod buffers;
 mod checks;
@@ -24,6 +28,7 @@ mod pool;
 mod registrar;
 mod settings;
 mod sources;
+#[cfg(not(test))]
 mod start;
 mod strict;
 mod views;
@@ -31,6 +36,8 @@ mod waiters;
 
 pub use quorate_sidecar::internal::gateway::{Host, Principal, StartError, StoredPrincipal};
 
+#[cfg(not(test))]
+pub use self::start::{preflight, start};
 pub use self::{
     dns::{DnsSettings, Domain, InvalidDomain},
     error::ApiError,
@@ -41,6 +48,5 @@ pub use self::{
     registrar::RegistrarSettings,
     settings::Settings,
     sources::{Catalog, ConfigValue, Configuration, Instances, ServiceInstances, Services},
-    start::{preflight, start},
     views::{Blocking, Snapshot, Source, Views},
 };

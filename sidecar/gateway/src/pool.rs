@@ -55,6 +55,7 @@ pub struct Pool {
     host: Host,
     runtime: Handle,
     tasks: TaskTracker,
+    session_timeout: Duration,
     state: Arc<Mutex<State>>,
 }
 
@@ -104,8 +105,9 @@ struct Entry {
 pub struct Pooled(Arc<Entry>);
 
 impl Pool {
-    pub(crate) fn new(host: Host, tasks: TaskTracker) -> Self {
-        Self { host, runtime: Handle::current(), tasks, state: Arc::default() }
+    pub(crate) fn new(host: Host, tasks: TaskTracker, session_timeout: Option<Duration>) -> Self {
+        let session_timeout = session_timeout.unwrap_or(SESSION_TIMEOUT);
+        Self { host, runtime: Handle::current(), tasks, session_timeout, state: Arc::default() }
     }
 
     /// Returns a client that can only read. Its session is local to this sidecar, so it works without a quorum.
@@ -191,9 +193,9 @@ impl Pool {
 
     fn open(&self, key: &Key, resume: Option<SavedSession>) -> quorate::Result<Client> {
         let (kind, name, timeout) = match key.purpose {
-            None => (SessionKind::ReadOnly, "reads", SESSION_TIMEOUT),
-            Some(Purpose::Requests) => (SessionKind::Replicated, "requests", SESSION_TIMEOUT),
-            Some(Purpose::Registrations) => (SessionKind::Replicated, "registrations", SESSION_TIMEOUT),
+            None => (SessionKind::ReadOnly, "reads", self.session_timeout),
+            Some(Purpose::Requests) => (SessionKind::Replicated, "requests", self.session_timeout),
+            Some(Purpose::Registrations) => (SessionKind::Replicated, "registrations", self.session_timeout),
             Some(Purpose::Locks { ttl }) => (SessionKind::Replicated, "locks", ttl),
             // A resumed session keeps its timeout if that is longer than the requested one.
             Some(Purpose::ResumedLocks(_)) => (SessionKind::Replicated, "locks", *self.host.session_timeouts().start()),

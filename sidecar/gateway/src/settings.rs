@@ -1,6 +1,6 @@
 //! The settings of the gateway.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 /// The settings of the gateway. The address of the HTTP port is among the sidecar's listener settings.
 #[derive(Clone, Debug, Default)]
@@ -15,6 +15,9 @@ pub struct Settings {
     /// Replaces the limit on holders and waiters of locks, so that a test can reach it.
     #[doc(hidden)]
     pub holds_max: Option<usize>,
+    /// Replaces the timeout of the gateway's own sessions, so that a test need not wait as long for one to expire.
+    #[doc(hidden)]
+    pub session_timeout: Option<Duration>,
 }
 
 impl Settings {

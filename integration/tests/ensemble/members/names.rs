@@ -16,22 +16,23 @@ struct Names {
 }
 
 impl Names {
-    /// Wipes all members and configures them with host names. Returns `None` if mount namespaces are unavailable.
-    async fn of(cluster: &mut Cluster) -> Result<Option<Self>> {
+    /// Wipes all members and configures them with host names.
+    async fn of(cluster: &mut Cluster) -> Result<Self> {
         let [hosts, sources] = ["hosts", "nsswitch.conf"].map(|name| cluster.data(1).with_file_name(name));
         fs::write(&hosts, "")?;
         fs::write(&sources, "hosts: files\n")?;
         let names = Self { hosts, sources };
-        if !names.command().arg("true").output().is_ok_and(|output| output.status.success()) {
-            eprintln!("SKIPPED: no mount namespace can be made here");
-            return Ok(None);
-        }
+        let probe = names.command().arg("true").output();
+        ensure!(
+            probe.is_ok_and(|output| output.status.success()),
+            "this test needs `unshare` and unprivileged mount namespaces"
+        );
         cluster.kill_all().await?;
         for id in cluster.ids() {
             cluster.wipe(id).await?;
             cluster.peer_flags(id, &["--ensemble", &list(cluster), "--insecure"]);
         }
-        Ok(Some(names))
+        Ok(names)
     }
 
     fn command(&self) -> Command {
@@ -69,7 +70,7 @@ fn list(cluster: &Cluster) -> String {
 #[test]
 fn members_share_one_certificate_with_a_wildcard() {
     on_processes(with_voters(3), async |cluster| {
-        let Some(names) = Names::of(cluster).await? else { return Ok(()) };
+        let names = Names::of(cluster).await?;
         names.resolve_to(&[1, 2, 3])?;
         let pki = Pki::new().await?;
         let authority = Authority::parse(&pki.path("authority.pem"), &fs::read(pki.path("authority.pem"))?)?;
@@ -93,7 +94,7 @@ fn members_share_one_certificate_with_a_wildcard() {
 #[test]
 fn failed_name_resolution_is_retried_and_not_cached() {
     on_processes(with_voters(3), async |cluster| {
-        let Some(names) = Names::of(cluster).await? else { return Ok(()) };
+        let names = Names::of(cluster).await?;
         names.start(cluster, 1)?;
         logs(cluster, 1, "waiting for the listen address to resolve").await?;
         // The name of member 2 resolves to an address where nothing will listen.
@@ -113,7 +114,7 @@ fn failed_name_resolution_is_retried_and_not_cached() {
 #[ignore = "slow"]
 fn follower_restarting_with_a_new_ip_address_causes_no_election() {
     on_processes(Options { election_timeout_ms: 5_000, ..with_voters(3) }, async |cluster| {
-        let Some(names) = Names::of(cluster).await? else { return Ok(()) };
+        let names = Names::of(cluster).await?;
         let mut addresses = [1, 2, 3];
         names.resolve_to(&addresses)?;
         cluster.ids().into_iter().try_for_each(|id| names.start(cluster, id))?;

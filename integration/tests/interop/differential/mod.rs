@@ -65,7 +65,7 @@ fn reaping_steps() -> usize {
 /// Checks that the comparison itself reports no false differences.
 #[test]
 fn zookeeper_does_not_differ_from_itself() {
-    let Some(peer) = peers::find(peers::ZOOKEEPER).unwrap() else { return };
+    let peer = peers::find(peers::ZOOKEEPER);
 
     for (reaping, steps) in [(Reaping::Soon, reaping_steps()), (Reaping::Never, all_steps())] {
         compare(reaping, steps, || Ok([Server::zookeeper(&peer, reaping)?, Server::zookeeper(&peer, reaping)?]))
@@ -75,7 +75,7 @@ fn zookeeper_does_not_differ_from_itself() {
 
 #[test]
 fn quorate_does_not_differ_from_zookeeper() {
-    let Some(peer) = peers::find(peers::ZOOKEEPER).unwrap() else { return };
+    let peer = peers::find(peers::ZOOKEEPER);
 
     for (reaping, steps) in [(Reaping::Soon, reaping_steps()), (Reaping::Never, all_steps())] {
         compare(reaping, steps, || Ok([Server::zookeeper(&peer, reaping)?, Server::quorate(reaping)?]))

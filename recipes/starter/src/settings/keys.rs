@@ -14,7 +14,7 @@ pub(super) enum Scope {
 }
 
 const NAME: &str = "NAME";
-const KEYS: &[(&str, Scope)] = &[
+pub(super) const KEYS: &[(&str, Scope)] = &[
     ("spring.application.name", Local),
     ("spring.profiles.active", Local),
     ("server.address", Local),
@@ -150,20 +150,4 @@ pub(super) fn relaxed(key: &str) -> String {
 
 fn squeezed(key: &str) -> String {
     relaxed(key).replace('.', "")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn reference_lists_every_key_with_its_scope() {
-        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/starter-settings.md");
-        let page = std::fs::read_to_string(page).unwrap();
-
-        let rows = page.lines().filter(|line| line.starts_with("| `"));
-        let listed: Vec<_> = rows.map(|row| row.split(" | ").take(2).collect::<Vec<_>>().join(" | ")).collect();
-
-        assert_eq!(listed, KEYS.iter().map(|(key, scope)| format!("| `{key}` | {scope:?}")).collect::<Vec<_>>());
-    }
 }

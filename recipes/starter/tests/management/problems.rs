@@ -165,3 +165,12 @@ fn assert_problem(problem: Problem, status: u16, code: Code) {
     let sent = Status::from(problem);
     assert!(sent.code() == code && !format!("{sent:?}").contains("secret"), "{sent:?}");
 }
+
+#[test]
+fn cause_omits_the_user_info_and_query_of_urls() {
+    let error = anyhow::anyhow!("https://stock#secret").context("bad url (http://me:secret@stock/a@b?key=secret)");
+
+    let problem = format!("{:?}", Problem::from(error));
+
+    assert!(problem.contains(r#"cause: Some("bad url (http://stock/a@b): https://stock")"#), "{problem}");
+}

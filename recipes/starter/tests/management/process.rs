@@ -6,13 +6,13 @@ use std::{
     time::Duration,
 };
 
-use quorate_integration::wait::{eventually, soon};
 use quorate_sidecar::testing::{TestEnsemble, free_port};
 use quorate_starter::{
     Boot, HttpClient, Locks, Problem, Result, Service, Starter,
     axum::{extract::State, routing::get},
     recipes::calls::Grpc,
 };
+use quorate_testkit::wait::{eventually, soon};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::NamedTempFile;
 use tokio::process::{Child, Command};
@@ -33,7 +33,7 @@ impl Process {
     pub(super) fn spawn(ensemble: &TestEnsemble, name: &str, variables: &[(&str, &str)]) -> Self {
         let (log, port, management_port) = (NamedTempFile::new().unwrap(), free_port(), free_port());
         let child = Command::new(env::current_exe().unwrap())
-            .args(["--exact", "--nocapture", "management::process::child_entry_point"])
+            .args(["--exact", "--ignored", "--nocapture", "management::process::child_entry_point"])
             .env_clear()
             .envs([("CHILD_SERVICE", name), ("SPRING_APPLICATION_NAME", name), ("TOKIO_WORKER_THREADS", "1")])
             .env("QUORATE_ENDPOINT", ensemble.endpoint(1))
@@ -89,8 +89,9 @@ impl Drop for Process {
 }
 
 #[test]
+#[ignore = "run as a child process by another test"]
 fn child_entry_point() -> ExitCode {
-    let Ok(name) = env::var("CHILD_SERVICE") else { return ExitCode::SUCCESS };
+    let name = env::var("CHILD_SERVICE").expect("this runs only as the child process of a test");
     let starter = Starter::new()
         .set("server.address", "127.0.0.1")
         .set("management.server.address", "127.0.0.1")

@@ -1,29 +1,11 @@
 //! Trace export to an OTLP receiver.
 
-use std::{
-    fs,
-    future::ready,
-    iter::successors,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{fs, iter::successors, time::Duration};
 
-use opentelemetry_proto::tonic::{
-    collector::trace::v1::{
-        ExportTraceServiceRequest, ExportTraceServiceResponse,
-        trace_service_server::{TraceService, TraceServiceServer},
-    },
-    common::v1::any_value::Value,
-    trace::v1::{Span, span::SpanKind, status::StatusCode},
-};
-use prost::Message;
-use quorate_starter::axum::{self, Router, body::Bytes, routing::post};
+use quorate_testkit::otlp::{Collector, Span, SpanKind, StatusCode, attribute};
 use quorate_tls::authority;
 use tokio::net::TcpListener;
-use tonic::{
-    Request, Response, Status,
-    transport::{Certificate, Identity, Server, ServerTlsConfig, server::TcpIncoming},
-};
+use tonic::transport::{Certificate, Identity, Server, ServerTlsConfig};
 
 use super::{Process, ensemble, get, http};
 
@@ -31,56 +13,18 @@ const ENDPOINT: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
 const OVER_HTTP: (&str, &str) = ("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf");
 const ONLY_AT_EXIT: (&str, &str) = ("OTEL_BSP_SCHEDULE_DELAY", "3600000");
 
-/// Keeps the spans that it receives, each with its service's name before its own.
-#[derive(Clone, Default)]
-struct Collector(Arc<Mutex<Vec<Span>>>);
-
-impl Collector {
-    fn serve_grpc(&self, mut server: Server, scheme: &str) -> String {
-        let incoming = TcpIncoming::bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        let endpoint = format!("{scheme}://{}", incoming.local_addr().unwrap());
-        tokio::spawn(server.add_service(TraceServiceServer::new(self.clone())).serve_with_incoming(incoming));
-        endpoint
-    }
-
-    async fn serve_http(&self) -> String {
-        let (collector, (listener, endpoint)) = (self.clone(), listen().await);
-        let export = move |body: Bytes| {
-            collector.add(ExportTraceServiceRequest::decode(body).unwrap());
-            ready(())
-        };
-        let router: Router = Router::new().route("/v1/traces", post(export));
-        tokio::spawn(axum::serve(listener, router).into_future());
-        endpoint
-    }
-
-    fn add(&self, request: ExportTraceServiceRequest) {
-        for batch in request.resource_spans {
-            let name = batch.resource.unwrap().attributes.into_iter().find(|pair| pair.key == "service.name");
-            let Some(Value::StringValue(service)) = name.unwrap().value.unwrap().value else { panic!("not a string") };
-            let spans = batch.scope_spans.into_iter().flat_map(|scope| scope.spans);
-            self.0.lock().unwrap().extend(spans.map(|span| Span { name: format!("{service} {}", span.name), ..span }));
+/// Returns the span with this name, followed by its ancestors. Each name starts with that of the span's service.
+fn ancestry(collector: &Collector, name: &str) -> Vec<Span> {
+    let mut spans = Vec::new();
+    for batch in collector.batches() {
+        let service = attribute(&batch, "service.name").unwrap();
+        for span in batch.scope_spans.iter().flat_map(|scope| &scope.spans) {
+            spans.push(Span { name: format!("{service} {}", span.name), ..span.clone() });
         }
     }
-
-    /// Returns the span with this name, followed by its ancestors.
-    fn ancestry(&self, name: &str) -> Vec<Span> {
-        let spans = self.0.lock().unwrap().clone();
-        let first = spans.iter().find(|span| span.name == name);
-        assert!(first.is_some(), "no {name} in {spans:?}");
-        successors(first, |child| spans.iter().find(|span| span.span_id == child.parent_span_id)).cloned().collect()
-    }
-}
-
-#[tonic::async_trait]
-impl TraceService for Collector {
-    async fn export(
-        &self,
-        request: Request<ExportTraceServiceRequest>,
-    ) -> Result<Response<ExportTraceServiceResponse>, Status> {
-        self.add(request.into_inner());
-        Ok(Response::new(ExportTraceServiceResponse::default()))
-    }
+    let first = spans.iter().find(|span| span.name == name);
+    assert!(first.is_some(), "no {name} in {spans:?}");
+    successors(first, |child| spans.iter().find(|span| span.span_id == child.parent_span_id)).cloned().collect()
 }
 
 async fn listen() -> (TcpListener, String) {
@@ -108,7 +52,7 @@ async fn one_trace_continues_through_the_lock_to_the_called_service() {
         ("stock GET /items/{id}", "orders GET"),
         ("stock grpc.health.v1.Health/Check", "orders grpc.health.v1.Health/Check"),
     ] {
-        let spans = collector.ancestry(server);
+        let spans = ancestry(&collector, server);
         let names: Vec<_> = spans.iter().map(|span| span.name.as_str()).collect();
         assert_eq!(names, [server, client, "orders quorate.lock.run", "orders GET /orders/{id}"]);
         assert!(spans.iter().all(|span| span.trace_id == [0xab_u8; 16]));
@@ -144,7 +88,7 @@ async fn failed_request_is_exported_over_mutual_tls_and_logged_with_its_trace_id
     get(stock.url("/fail")).await;
     let log = stock.stop().await;
 
-    let span = collector.ancestry("renamed GET /fail").remove(0);
+    let span = ancestry(&collector, "renamed GET /fail").remove(0);
     assert_eq!(span.status.unwrap().code(), StatusCode::Error);
     assert!(log.contains(&format!("trace_id={:032x}", u128::from_be_bytes(span.trace_id.try_into().unwrap()))));
 }

@@ -12,9 +12,9 @@ use axum::{
     extract::{ConnectInfo, State},
     routing::{get, post},
 };
-use quorate_integration::wait::{eventually, soon};
 use quorate_recipes::{calls::Grpc, task::describe};
 use quorate_starter::{Boot, Hold, HttpClient, Result, Service, Starter};
+use quorate_testkit::wait::{eventually, soon};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
@@ -31,7 +31,7 @@ impl Process {
         let directory = TempDir::new().unwrap();
         fs::write(directory.path().join("application.yml"), file).unwrap();
         let child = Command::new(env::current_exe().unwrap())
-            .args(["--exact", "--nocapture", "startup::process::child_entry_point"])
+            .args(["--exact", "--ignored", "--nocapture", "startup::process::child_entry_point"])
             .current_dir(directory.path())
             .env_clear()
             .env("CHILD_ENDPOINT", endpoint)
@@ -96,8 +96,9 @@ pub(super) fn http() -> reqwest::Client {
 }
 
 #[test]
+#[ignore = "run as a child process by another test"]
 fn child_entry_point() -> ExitCode {
-    let Ok(endpoint) = env::var("CHILD_ENDPOINT") else { return ExitCode::SUCCESS };
+    let endpoint = env::var("CHILD_ENDPOINT").expect("this runs only as the child process of a test");
     Starter::new()
         .set("spring.application.name", "orders")
         .set("server.address", "127.0.0.1")

@@ -116,41 +116,17 @@ impl Traces {
 
 #[cfg(test)]
 mod tests {
-    use opentelemetry_proto::tonic::collector::trace::v1::{
-        ExportTraceServiceRequest, ExportTraceServiceResponse,
-        trace_service_server::{TraceService, TraceServiceServer},
-    };
+    use quorate_testkit::otlp::Collector;
     use quorate_tls::authority;
-    use tokio::sync::mpsc;
-    use tonic::{
-        Request, Response, Status,
-        transport::{Certificate, Identity, ServerTlsConfig, server::TcpIncoming},
-    };
+    use tonic::transport::{Certificate, Identity, Server, ServerTlsConfig, server::TcpIncoming};
     use tracing_subscriber::layer::SubscriberExt;
 
     use super::*;
 
-    /// A collector that forwards exports to a channel, and rejects them when the channel is full.
-    struct Collector(mpsc::Sender<ExportTraceServiceRequest>);
-
-    #[tonic::async_trait]
-    impl TraceService for Collector {
-        async fn export(
-            &self,
-            request: Request<ExportTraceServiceRequest>,
-        ) -> Result<Response<ExportTraceServiceResponse>, Status> {
-            self.0.try_send(request.into_inner()).map_err(|_| Status::resource_exhausted("full"))?;
-            Ok(Response::new(ExportTraceServiceResponse::default()))
-        }
-    }
-
     #[tokio::test]
     async fn spans_reach_the_collector_with_resource_attributes() {
-        let incoming = TcpIncoming::bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        let endpoint = format!("http://{}", incoming.local_addr().unwrap());
-        let (collector, mut collected) = mpsc::channel(16);
-        let server = tonic::transport::Server::builder().add_service(TraceServiceServer::new(Collector(collector)));
-        let server = tokio::spawn(server.serve_with_incoming(incoming));
+        let collector = Collector::default();
+        let endpoint = collector.serve_grpc(Server::builder(), "http");
 
         let traces = start(&endpoint, &Standard(|_: &str| None)).unwrap();
         let subscriber = tracing_subscriber::registry().with(traces.layer());
@@ -160,12 +136,11 @@ mod tests {
         });
         tokio::task::spawn_blocking(move || traces.flush(Duration::from_secs(20))).await.unwrap().unwrap();
 
-        let sent = collected.recv().await.unwrap().resource_spans.remove(0);
+        let sent = collector.batches().remove(0);
         let resource = format!("{:?}", sent.resource);
         assert!(resource.contains("service.version") && resource.contains(super::super::VERSION), "{resource}");
         let spans = &sent.scope_spans[0].spans;
         assert_eq!((spans.len(), spans[0].name.as_str()), (1, "write"));
-        server.abort();
     }
 
     #[tokio::test]
@@ -191,17 +166,13 @@ mod tests {
         let tls = ServerTlsConfig::new()
             .identity(Identity::from_pem(certificate, key))
             .client_ca_root(Certificate::from_pem(ca));
-        let (collector, mut collected) = mpsc::channel(16);
-        let mut server = tonic::transport::Server::builder().tls_config(tls).unwrap();
-        let server = tokio::spawn(
-            server.add_service(TraceServiceServer::new(Collector(collector))).serve_with_incoming(incoming),
-        );
+        let collector = Collector::default();
+        collector.serve_grpc_on(Server::builder().tls_config(tls).unwrap(), incoming);
         let subscriber = tracing_subscriber::registry().with(traces.layer());
         tracing::subscriber::with_default(subscriber, || drop(tracing::info_span!(target: "quorate", "write")));
         tokio::task::spawn_blocking(move || traces.flush(Duration::from_secs(20))).await.unwrap().unwrap();
 
-        assert!(collected.try_recv().is_ok());
-        server.abort();
+        assert!(!collector.batches().is_empty());
     }
 
     #[tokio::test]

@@ -13,7 +13,7 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-use crate::process::{eventually, quorate, run, start, start_unread};
+use crate::process::{eventually_blocking, quorate, run, start, start_unread};
 
 /// A member with more data than a pipe can buffer, and a directory to work in.
 struct Setup {
@@ -141,7 +141,7 @@ fn a_truncated_or_interrupted_restore_leaves_no_data() {
     assert_eq!(setup.files("data"), [""; 0]);
 
     let (restoring, _stalled) = begin();
-    eventually("the restore has begun", || (!setup.files("data").is_empty()).then_some(()));
+    eventually_blocking("the restore has begun", || (!setup.files("data").is_empty()).then_some(()));
     restoring.signal(Signal::INT);
     assert_eq!(restoring.end().code, Some(130));
     assert_eq!(setup.files("data"), [""; 0]);
@@ -150,7 +150,7 @@ fn a_truncated_or_interrupted_restore_leaves_no_data() {
 #[cfg(target_os = "linux")]
 #[test]
 fn a_terminal_shows_progress_but_never_carries_a_backup() {
-    use crate::process::{Terminal, start_uncaptured};
+    use crate::{process::start_uncaptured, terminal::Terminal};
 
     let setup = Setup::new();
     let mut terminal = Terminal::open();

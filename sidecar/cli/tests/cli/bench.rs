@@ -5,7 +5,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
-use crate::process::{eventually, quorate, run, start};
+use crate::process::{eventually_blocking, quorate, run, start};
 
 const SHORT: [&str; 8] = ["--duration", "300ms", "--warm-up", "50ms", "--keys", "20", "--sessions", "3"];
 const WORKLOADS: [&str; 11] =
@@ -188,7 +188,7 @@ fn interrupted_benchmark_deletes_its_nodes() {
         command
     };
     let bench = start(&mut command(&["bench", "create", "--duration", "1h", "--sessions", "2"]));
-    eventually("nodes", || {
+    eventually_blocking("nodes", || {
         let tree = run(&mut command(&["tree", "/bench"]));
         tree.out.contains("n-0000000003").then_some(())
     });

@@ -10,12 +10,12 @@ use std::{
 };
 
 use quorate::Client;
-use quorate_integration::{
-    admin,
-    eventually::{SOON, eventually},
-    peers,
-};
+use quorate_integration::admin;
 use quorate_recipes::{CancellationToken, Instance, Job, Registry, job::JobControl};
+use quorate_testkit::{
+    peers,
+    wait::{PATIENCE, try_eventually},
+};
 use quorate_tls::authority::{Authority, Request};
 use serde_json::{Value, json};
 
@@ -30,8 +30,9 @@ fn serve(dir: &Path, flags: &[&str]) -> Command {
 }
 
 #[test]
+#[ignore = "second tier: needs curl"]
 fn the_http_port_authenticates_by_certificate_or_token() {
-    let Some(_curl) = peers::find(peers::OPENSSL).unwrap() else { return };
+    peers::find(peers::OPENSSL);
     let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new("Acme").unwrap());
     let request = Request { name: "ops".into(), hosts: Vec::new(), member: None, lasts: Duration::from_secs(3_600) };
     let issued = authority.issue(&request).unwrap();
@@ -110,7 +111,7 @@ async fn operator_actions_are_audited_once_from_http_and_the_command_line() {
         .unwrap();
     let job = Job::builder(&client, "/jobs/report").cron("-", "UTC").build().unwrap();
     tokio::spawn(async move { job.run(CancellationToken::new(), |_| async { Ok::<_, Infallible>(()) }).await });
-    JobControl::new(&client, "/jobs/report").unwrap().run(SOON).await.unwrap();
+    JobControl::new(&client, "/jobs/report").unwrap().run(PATIENCE).await.unwrap();
 
     let first = post("locks/acquire", json!({"id": "a", "path": "/lock"})).await["token"].clone();
     post("locks/evict", json!({"path": "/lock", "token": first})).await;
@@ -141,7 +142,7 @@ async fn operator_actions_are_audited_once_from_http_and_the_command_line() {
         anyhow::ensure!(log.contains("resume_job") && log.ends_with('\n'), "{log}");
         Ok(log)
     };
-    let log = eventually("the last action is recorded", SOON, probe).await.unwrap();
+    let log = try_eventually("the last action is recorded", PATIENCE, probe).await.unwrap();
     let lines = log.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let actions = lines.filter(|line| line["op"] != "session").map(|line| {
         assert!(line["times"].is_null(), "{line}");
@@ -183,7 +184,7 @@ fn denied_dns_queries_are_logged_once() {
     assert_eq!(applied.out, "the rules hold from now on\n");
 
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-    socket.set_read_timeout(Some(SOON)).unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
     let query = b"\0\x01\0\0\0\x01\0\0\0\0\0\0\x03web\x07service\x07quorate\x08internal\0\0\x01\0\x01";
     for _ in 0..3 {
         let mut response = [0; 512];

@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
-use crate::process::{eventually, quorate, run, start};
+use crate::process::{eventually_blocking, quorate, run, start};
 
 /// Markup, a terminal escape code and a direction mark.
 const HOSTILE: &str = "<b>x</b>\u{1b}[2J\u{202e}txt";
@@ -66,7 +66,9 @@ impl Setup {
         let mutex = Mutex::new(&self.client(name).await, "/locks/close").unwrap();
         let holder = HolderInfo::current().instance(name);
         let waiter = tokio::spawn(async move { mutex.lock().data(holder).await.unwrap() });
-        eventually("the waiter is queued", || self.json("locks show close")["queue"].get(length - 1).map(drop));
+        eventually_blocking("the waiter is queued", || {
+            self.json("locks show close")["queue"].get(length - 1).map(drop)
+        });
         waiter
     }
 }
@@ -162,7 +164,7 @@ async fn jobs_are_found_anywhere_with_their_schedules_and_outcomes() {
     client.create("/jobs/crashed").data(format!(r#"{{"v":1,{past},"runs":[{run}]}}"#)).await.unwrap();
     client.create("/jobs/other").data("not a job").await.unwrap();
 
-    let jobs = eventually("both jobs have run", || {
+    let jobs = eventually_blocking("both jobs have run", || {
         let jobs = setup.json("job list");
         (jobs[0]["path"] == "/billing/100%2F/export" && jobs[3]["runs"].get(1).is_some()).then_some(jobs)
     });
@@ -285,7 +287,8 @@ async fn check_warns_of_the_problems_of_applications_and_still_succeeds() {
     run_job(&client, "/jobs/export", Err(HOSTILE));
     setup.text("service disable shop/orders a");
 
-    let found = eventually("all problems", || Some(problems(" --stuck-after 1ms")).filter(|all| all.get(3).is_some()));
+    let found =
+        eventually_blocking("all problems", || Some(problems(" --stuck-after 1ms")).filter(|all| all.get(3).is_some()));
     assert_eq!(column(&found, "at"), ["orders", "/jobs/export", "shop/orders", "/locks/close"]);
     assert!(found[0]["what"].as_str().unwrap().contains("expected a number"), "{found}");
     assert!(setup.text("check").contains(ESCAPED));
@@ -301,7 +304,7 @@ async fn check_warns_of_a_failing_leader_task_without_quoting_its_error() {
         async move { election.try_run(CancellationToken::new(), |_| async { Err::<(), _>("hunter2") }).await },
     );
 
-    let problem = eventually("the report", || {
+    let problem = eventually_blocking("the report", || {
         setup.json("check").as_array().unwrap().iter().find(|problem| problem["area"] == "tasks").cloned()
     });
 
@@ -381,7 +384,9 @@ async fn a_member_without_a_quorum_reports_that_instead_of_a_stale_result() {
     ensemble.kill(2);
     let setup = Setup { endpoint: ensemble.endpoint(1), ensemble };
 
-    eventually("exit code 5", || (run(&mut setup.command("locks list --timeout 1s")).code == Some(5)).then_some(()));
+    eventually_blocking("exit code 5", || {
+        (run(&mut setup.command("locks list --timeout 1s")).code == Some(5)).then_some(())
+    });
     setup.fails("session expire 0x0200000000000007 --timeout 1s", 4, "it is not ready");
     // The gRPC error details show that the member has responded, so the SDK does not name the request again.
     let named_once = format!("{}: cannot ", setup.endpoint);
@@ -454,12 +459,13 @@ async fn top_ranks_the_clients_of_all_servers_and_names_those_it_cannot_reach() 
     });
     let first = |key: &str| setup.json(&format!("top --interval 100ms -n 1 --sort {key}"))["sessions"][0].clone();
 
-    let busy = eventually("the reader is first", || {
+    let busy = eventually_blocking("the reader is first", || {
         Some(first("out")).filter(|row| row["sent_bytes_per_second"].as_u64() > Some(5_000))
     });
     reading.abort();
     assert!(busy["client_name"] == HOSTILE && busy["address"] == "127.0.0.1" && busy["identity"] == "anyone", "{busy}");
-    let large = eventually("the owner is first", || Some(first("ephemeral-bytes")).filter(|row| row["member"] == 2));
+    let large =
+        eventually_blocking("the owner is first", || Some(first("ephemeral-bytes")).filter(|row| row["member"] == 2));
     assert!(large["ephemerals"] == 1 && large["ephemeral_bytes"].as_u64() > Some(5_000), "{large}");
     let _local = setup.client(HOSTILE).await;
     assert!(setup.text("top --interval 100ms --endpoints-only").contains(ESCAPED));
@@ -496,7 +502,7 @@ async fn du_distinguishes_a_lost_quorum_from_an_unreachable_server() {
     let mut setup = Setup::start().await;
 
     setup.ensemble.kill(1);
-    eventually("du reports no quorum", || (run(&mut setup.command("du")).code == Some(5)).then_some(()));
+    eventually_blocking("du reports no quorum", || (run(&mut setup.command("du")).code == Some(5)).then_some(()));
 
     setup.ensemble.stop(2).await.unwrap();
     setup.fails("du", 4, &setup.endpoint);

@@ -29,7 +29,7 @@ const PAGES: [(&str, &str, usize); 6] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "opens 10,000 sessions"]
+#[ignore = "slow: opens 10,000 sessions"]
 async fn commands_and_routes_are_complete_for_a_large_fleet() {
     let data = tempfile::tempdir().unwrap();
     let [peer, client, http] = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));

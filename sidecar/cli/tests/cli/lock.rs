@@ -8,7 +8,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-use crate::process::{Running, eventually, quorate, run, start};
+use crate::process::{Process, eventually_blocking, quorate, run, start};
 
 /// An ensemble with session timeouts of 1 to 10 seconds, and a working directory for the commands.
 struct Setup {
@@ -52,7 +52,7 @@ impl Setup {
 
     fn written(&self, name: &str) -> String {
         let whole = || fs::read_to_string(self.file(name)).ok().filter(|text| text.ends_with('\n'));
-        eventually("the script writes", whole)
+        eventually_blocking("the script writes", whole)
     }
 }
 
@@ -70,7 +70,7 @@ fn is_gone(pid: &str) -> bool {
 
 const FOREVER: &str = "echo $$ > pid; while :; do sleep 0.05; done";
 
-fn held(setup: &Setup, options: &[&str], script: &str) -> (Running, String) {
+fn held(setup: &Setup, options: &[&str], script: &str) -> (Process, String) {
     let holder = start(&mut setup.lock(options, script));
     let pid = setup.written("pid");
     (holder, pid)
@@ -125,7 +125,9 @@ fn interrupted_waiter_leaves_the_queue() {
     waiting.signal(Signal::INT);
 
     assert_eq!(waiting.end().code, Some(128 + 2));
-    eventually("the waiter left", || (setup.quorate(&["ls", "/locks/job"]).out.lines().count() == 2).then_some(()));
+    eventually_blocking("the waiter left", || {
+        (setup.quorate(&["ls", "/locks/job"]).out.lines().count() == 2).then_some(())
+    });
     assert!(!setup.file("wrong").exists());
     drop(holder);
 }
@@ -215,7 +217,7 @@ fn command_is_killed_while_the_ensemble_is_unresponsive() {
 
     setup.runtime.block_on(setup.ensemble.pause(1)).unwrap();
 
-    eventually("the command is gone", || is_gone(&pid).then_some(()));
+    eventually_blocking("the command is gone", || is_gone(&pid).then_some(()));
     // The ensemble has been paused all along, so no other client can have acquired the lock.
     setup.ensemble.resume(1).unwrap();
     let said = holder.end();
@@ -261,7 +263,7 @@ fn holder_keeps_the_lock_when_the_leader_crashes() {
     let leader = setup.runtime.block_on(setup.ensemble.leader()).unwrap();
 
     setup.ensemble.kill(leader);
-    eventually("another one leads", || {
+    eventually_blocking("another one leads", || {
         let known = setup.runtime.block_on(setup.ensemble.leader()).unwrap();
         (known != leader).then_some(())
     });

@@ -1,14 +1,10 @@
 //! A node whose list of children is very large.
 
-use std::time::Duration;
-
 use futures_util::StreamExt as _;
 use quorate::{ChildrenEvent, Client};
 use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::wait::PATIENCE;
 use tokio::time::timeout;
-
-/// The timeout of every wait.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Creates 12 MB of names below `/big`, which exceeds the default reply limit of ZooKeeper's client.
 async fn crowd(client: &Client) -> Vec<String> {

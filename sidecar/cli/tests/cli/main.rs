@@ -2,6 +2,7 @@
 
 mod backups;
 mod bench;
+mod crashes;
 mod http;
 mod import;
 mod inspect;
@@ -21,6 +22,8 @@ mod serve;
 mod settings;
 mod signals;
 mod status;
+#[cfg(target_os = "linux")]
+mod terminal;
 mod tls;
 mod traces;
 mod usage;

@@ -4,11 +4,11 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use crate::process::{Running, free_ports, http_get, is_free, quorate, start};
+use crate::process::{Process, free_ports, http_get, is_free, quorate, start};
 
 /// Three member processes, each with its own ports.
 pub(crate) struct Members {
-    pub(crate) running: [Option<Running>; 3],
+    pub(crate) running: [Option<Process>; 3],
     first_port: u16,
     data: TempDir,
 }

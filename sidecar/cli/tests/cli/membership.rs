@@ -8,17 +8,19 @@ use serde_json::Value;
 
 use crate::{
     members::Members,
-    process::{Running, eventually, free_port, quorate, run, start},
+    process::{Process, eventually_blocking, free_port, quorate, run, start},
 };
 
 /// Three members, of which member 3 is down. Removing member 2 then stays pending, because 1 and 3 have no quorum.
 fn with_member_3_down() -> Members {
     let mut members = Members::started();
-    eventually("all members vote", || (voters(&members) == [1, 2, 3]).then_some(()));
-    eventually("the upgrade is finished", || (run(&mut at(&members, "upgrade finish")).code == Some(0)).then_some(()));
+    eventually_blocking("all members vote", || (voters(&members) == [1, 2, 3]).then_some(()));
+    eventually_blocking("the upgrade is finished", || {
+        (run(&mut at(&members, "upgrade finish")).code == Some(0)).then_some(())
+    });
     members.kill(3);
     for id in [1, 2] {
-        eventually("member 3 is reported down", || {
+        eventually_blocking("member 3 is reported down", || {
             let status = run(&mut members.status(id));
             (status.code == Some(0) && status.out.contains(" down ")).then_some(())
         });
@@ -90,8 +92,10 @@ fn the_server_completes_two_removals_only_if_the_first_is_confirmed() {
     assert!(is_refused(&outdated, "changed concurrently"), "{outdated:?}");
     let said = succeeds(&members, "member remove 3 --confirm-removal 2");
     assert!(said.contains("also completes the pending removal of member 2"), "{said}");
-    eventually("member 1 is the only voter", || (voters(&members) == [1]).then_some(()));
-    eventually("`check` warns", || run(&mut members.check(1)).out.contains("cannot tolerate a failure").then_some(()));
+    eventually_blocking("member 1 is the only voter", || (voters(&members) == [1]).then_some(()));
+    eventually_blocking("`check` warns", || {
+        run(&mut members.check(1)).out.contains("cannot tolerate a failure").then_some(())
+    });
 }
 
 #[test]
@@ -111,7 +115,7 @@ fn cancel_reverts_a_pending_replacement_and_a_pending_move() {
 }
 
 /// Starts a server with `id` that waits to be added, and returns it with its peer address.
-fn joiner(members: &Members, id: &str, dir: &std::path::Path) -> (Running, String) {
+fn joiner(members: &Members, id: &str, dir: &std::path::Path) -> (Process, String) {
     let (peer, join) = (format!("127.0.0.1:{}", free_port()), list(members)[0]["peer_address"].clone());
     let mut serve = quorate(["serve", "--id", id, "--join", join.as_str().unwrap(), "--peer-addr", &peer]);
     serve.args(["--client-addr", "127.0.0.1:0", "--admin-addr", "127.0.0.1:0", "--data-dir"]).arg(dir);
@@ -131,7 +135,7 @@ fn two_servers_that_wait_with_one_id_are_both_listed_and_neither_is_promoted() {
     let (members, dir) = (Members::started(), tempfile::tempdir().unwrap());
     let joiners = ["a", "b"].map(|name| joiner(&members, "7", &dir.path().join(name)));
 
-    eventually("both are listed", || {
+    eventually_blocking("both are listed", || {
         let list = list(&members);
         let is_listed = |peer: &String| list.iter().any(|member| member["id"] == 7 && member["peer_address"] == **peer);
         joiners.iter().all(|(_, peer)| is_listed(peer)).then_some(())
@@ -141,7 +145,9 @@ fn two_servers_that_wait_with_one_id_are_both_listed_and_neither_is_promoted() {
     assert!(list(&members).iter().all(|member| member["id"] != 7 || member["wanted"] == false));
 
     // Only a server that is not running yet needs a start command.
-    eventually("the upgrade is finished", || (run(&mut at(&members, "upgrade finish")).code == Some(0)).then_some(()));
+    eventually_blocking("the upgrade is finished", || {
+        (run(&mut at(&members, "upgrade finish")).code == Some(0)).then_some(())
+    });
     let said = succeeds(&members, &format!("member add 7={} 8=127.0.0.1:{} --no-wait", joiners[0].1, free_port()));
     assert!(said.contains("quorate serve --id 8") && !said.contains("quorate serve --id 7"), "{said}");
 }
@@ -150,9 +156,11 @@ fn two_servers_that_wait_with_one_id_are_both_listed_and_neither_is_promoted() {
 #[test]
 fn a_terminal_shows_how_far_a_new_member_has_caught_up() {
     let (members, dir) = (Members::started(), tempfile::tempdir().unwrap());
-    eventually("the upgrade is finished", || (run(&mut at(&members, "upgrade finish")).code == Some(0)).then_some(()));
+    eventually_blocking("the upgrade is finished", || {
+        (run(&mut at(&members, "upgrade finish")).code == Some(0)).then_some(())
+    });
     let (_running, peer) = joiner(&members, "4", dir.path());
-    let mut terminal = crate::process::Terminal::open();
+    let mut terminal = crate::terminal::Terminal::open();
 
     // Member 4 gets no vote while the members that are added with it are missing.
     let mut add =

@@ -4,7 +4,7 @@ use quorate::Client;
 use serde_json::Value;
 
 use crate::{
-    process::{eventually, free_port, http_get, quorate, run, start},
+    process::{eventually_blocking, free_port, http_get, quorate, run, start},
     serve::serve_alone,
 };
 
@@ -27,7 +27,7 @@ async fn check_warns_of_a_small_observer_and_a_full_tree_until_data_is_deleted()
     for at in 0..20 {
         write(at).await.unwrap();
     }
-    let checked = eventually("the observer is reported", || {
+    let checked = eventually_blocking("the observer is reported", || {
         Some(command("check").out).filter(|out| out.contains("too small for the tree"))
     });
     assert!(!checked.contains("the tree uses"), "{checked}");

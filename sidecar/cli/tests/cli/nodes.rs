@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
-use crate::process::{Finished, eventually, quorate, run, start};
+use crate::process::{Finished, eventually_blocking, quorate, run, start};
 
 /// A single-member ensemble, with helpers that run commands against it.
 struct Ensemble {
@@ -276,5 +276,5 @@ fn command_closes_its_session_on_exit() {
     ensemble.out(&["create", "/x"]);
 
     let none = || (ensemble.json(&["session", "list"]) == json!([])).then_some(());
-    eventually("no session is left", none);
+    eventually_blocking("no session is left", none);
 }

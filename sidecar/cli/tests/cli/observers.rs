@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use quorate_sidecar::testing::TestEnsemble;
 use serde_json::Value;
 
-use crate::process::{eventually, http_get, quorate, run};
+use crate::process::{eventually_blocking, http_get, quorate, run};
 
 /// Starts three members and `count` observers, lists them from every member, and pauses one.
 fn all_are_listed_and_a_paused_one_is_flagged(count: u8, feed_max: usize, election_timeout: Duration) {
@@ -20,7 +20,7 @@ fn all_are_listed_and_a_paused_one_is_flagged(count: u8, feed_max: usize, electi
     let all: BTreeSet<&str> = ensemble.observers().map(address).collect();
     // Waits for a complete list in which exactly these observers are not ready.
     let list = |member: u8, unresponsive: &[&str]| {
-        eventually("a complete list", || {
+        eventually_blocking("a complete list", || {
             let listed: Value = serde_json::from_str(&command(member, "observer list -o json").out).ok()?;
             let rows = listed["observers"].as_array()?.clone();
             let has_expected_state = |row: &Value| {
@@ -50,7 +50,9 @@ fn all_are_listed_and_a_paused_one_is_flagged(count: u8, feed_max: usize, electi
     let metrics = |id| http_get(&ensemble.config(id).admin_addr.as_ref().unwrap().to_string(), "/metrics").unwrap().1;
     let gauge =
         |id, name| Some(metrics(id).lines().find(|line| line.starts_with(name))?.rsplit_once(' ')?.1.to_owned());
-    eventually("one tolerated failure", || gauge(1, "quorate_tolerated_failures").filter(|value| value == "1"));
+    eventually_blocking("one tolerated failure", || {
+        gauge(1, "quorate_tolerated_failures").filter(|value| value == "1")
+    });
     assert_eq!((gauge(1, "quorate_voters"), gauge(paused, "quorate_voters")), (Some("3".into()), None));
 
     runtime.block_on(ensemble.pause(paused)).unwrap();
@@ -58,7 +60,7 @@ fn all_are_listed_and_a_paused_one_is_flagged(count: u8, feed_max: usize, electi
     list(1, &[address(paused)]);
     // Its upstream frees the slot after three and a half election timeouts, and must keep listing it.
     let is_disconnected = |row: &Value| row["silent_ms"].as_u64() > Some(election_timeout.as_millis() as u64 * 5);
-    eventually("it has lost its slot", || list(2, &[address(paused)]).into_iter().find(is_disconnected));
+    eventually_blocking("it has lost its slot", || list(2, &[address(paused)]).into_iter().find(is_disconnected));
     let table = command(3, "observer list").out;
     assert!(table.lines().any(|line| line.contains(address(paused)) && line.contains("unresponsive for")), "{table}");
     let (checked, finished) = (command(1, "check"), command(1, "upgrade finish"));

@@ -5,7 +5,7 @@
 //! this test with its binary, then remove the lines that earlier files contain:
 //!
 //! ```text
-//! QUORATE_TEST_BINARY=.../quorate QUORATE_RECORD=integration/released/COMMIT.txt cargo test -p quorate-cli --test cli released
+//! QUORATE_BINARY=.../quorate QUORATE_RECORD=integration/released/COMMIT.txt cargo test -p quorate-cli --test cli released
 //! ```
 
 use std::{
@@ -20,7 +20,7 @@ use serde_json::Value;
 
 use crate::{
     members::Members,
-    process::{Finished, Running, http_get, quorate, run, start},
+    process::{Finished, Process, http_get, quorate, run, start},
 };
 
 const RELEASED: &str = concat!(
@@ -199,7 +199,7 @@ fn held_session(members: &Members, offered: &mut BTreeSet<String>) {
     assert!(!holder.has_ended());
 }
 
-fn held(members: &Members, words: &[&str], sign: &str) -> Running {
+fn held(members: &Members, words: &[&str], sign: &str) -> Process {
     let mut running = start(quorate([words[0], "--endpoint", &members.endpoint(1)]).args(&words[1..]));
     running.out(sign);
     running

@@ -14,7 +14,9 @@ use tokio::runtime::Runtime;
 use tonic::transport::{Identity, Server, ServerTlsConfig};
 
 use crate::{
-    process::{Running, eventually, free_port, free_ports, http_get, is_free, quorate, run, start, start_uncaptured},
+    process::{
+        Process, eventually_blocking, free_port, free_ports, http_get, is_free, quorate, run, start, start_uncaptured,
+    },
     traces::export_trace,
 };
 
@@ -32,7 +34,7 @@ fn serve(data_dir: &Path, ensemble: &str, peer: &str) -> Command {
     command
 }
 
-fn started(data_dir: &TempDir) -> Running {
+fn started(data_dir: &TempDir) -> Process {
     start(&mut serve_alone(data_dir.path()))
 }
 
@@ -97,7 +99,7 @@ fn with_open_files(files: u32, command: &Command) -> Command {
 /// Opens a ZooKeeper session with a requested timeout of 40 seconds.
 fn zookeeper_session(address: &str) -> TcpStream {
     let mut socket = TcpStream::connect(address).unwrap();
-    socket.set_read_timeout(Some(crate::process::WITHIN)).unwrap();
+    socket.set_read_timeout(Some(crate::process::PATIENCE)).unwrap();
     let mut handshake = 44_i32.to_be_bytes().to_vec();
     // Version, zxid, timeout, session, password.
     handshake.extend([[0; 4], [0; 4], [0; 4], 40_000_i32.to_be_bytes(), [0; 4], [0; 4]].concat());
@@ -121,14 +123,14 @@ fn clients_over_the_connection_limit_are_rejected_immediately() {
     // The two client listeners share a quarter of the file descriptors.
     let mut sessions: Vec<_> = (0..32).map(|_| zookeeper_session(address)).collect();
     let closed = |mut caller: TcpStream| {
-        caller.set_read_timeout(Some(crate::process::WITHIN)).unwrap();
+        caller.set_read_timeout(Some(crate::process::PATIENCE)).unwrap();
         // The close appears as a reset or as the end of the stream.
         caller.read(&mut [0; 4]).map_or_else(|error| error.kind() != std::io::ErrorKind::WouldBlock, |read| read == 0)
     };
     assert!(closed(TcpStream::connect(address).unwrap()), "as ZooKeeper does it");
     member.logged("connection limit reached; rejecting new connections");
     sessions.pop();
-    eventually("a free connection slot", || {
+    eventually_blocking("a free connection slot", || {
         let mut caller = TcpStream::connect(address).ok()?;
         caller.write_all(b"ruok").ok()?;
         let mut answer = String::new();
@@ -158,7 +160,7 @@ fn clients_over_the_connection_limit_are_rejected_immediately() {
     // One free slot is enough for a command, although it first probes for a slot.
     drop(clients.pop());
     let get = || run(&mut quorate(["get", "/", "--endpoint", &endpoint]));
-    eventually("a free connection slot", || (get().code == Some(0)).then_some(()));
+    eventually_blocking("a free connection slot", || (get().code == Some(0)).then_some(()));
 }
 
 /// Peer connections must not exhaust the file descriptors, or clients would get no response.
@@ -280,7 +282,7 @@ fn member_accepts_connections_again_after_running_out_of_file_descriptors() {
 
     // The member already has more than three files open, so a limit of three makes `accept` fail.
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    let id = member.id();
+    let id = member.pid();
     let allow = |current| _ = prlimit(Some(id), Resource::Nofile, Rlimit { current, maximum }).unwrap();
     allow(Some(3));
     let caller = TcpStream::connect(peer).unwrap();
@@ -350,7 +352,7 @@ fn member_serves_and_shuts_down_with_closed_or_stalled_output() {
         command.args(["--admin-addr", &admin]).stdout(output.try_clone().unwrap()).stderr(output);
         let member = start_uncaptured(&mut command);
 
-        eventually(reader, || http_get(&admin, "/readyz").ok().filter(|(status, _)| *status == 200));
+        eventually_blocking(reader, || http_get(&admin, "/readyz").ok().filter(|(status, _)| *status == 200));
         member.signal(Signal::TERM);
 
         assert_eq!(member.end().code, Some(0), "{reader}");
@@ -571,7 +573,7 @@ fn check_reports_whether_a_member_would_start_and_changes_nothing() {
 }
 
 /// Starts a member, and waits until it is ready.
-fn started_in(data_dir: &Path) -> Running {
+fn started_in(data_dir: &Path) -> Process {
     let mut member = start(&mut serve_alone(data_dir));
     member.err("ready");
     member

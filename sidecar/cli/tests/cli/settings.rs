@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-use crate::process::{Finished, eventually, quorate, run};
+use crate::process::{Finished, eventually_blocking, quorate, run};
 
 struct Fixture {
     client: Client,
@@ -56,7 +56,7 @@ impl Fixture {
         let builder = Config::spring(&self.client).application("orders").profiles([profile]).debounce(debounce);
         let live = self.runtime.block_on(async { builder.await.unwrap().live("pool.max").await.unwrap() });
         let replicas = || self.json(&["show", "orders"])["replicas"].as_array().map(Vec::len);
-        eventually("the replica reports", || replicas().filter(|replicas| *replicas == count));
+        eventually_blocking("the replica reports", || replicas().filter(|replicas| *replicas == count));
         live
     }
 }
@@ -173,7 +173,7 @@ fn secrets_are_masked_in_tables_and_diffs_unless_requested() {
     let config = fixture.runtime.block_on(Config::spring(&fixture.client).application("orders").build()).unwrap();
     let check = |db: &Value| if db["password"] == "hunter4" { Err("hunter4 is weak") } else { Ok(()) };
     let _live = config.live("db").validate(check).into_future().into_inner().unwrap();
-    eventually("the replica reports", || fixture.json(&["show", "orders"])["replicas"].get(0).cloned());
+    eventually_blocking("the replica reports", || fixture.json(&["show", "orders"])["replicas"].get(0).cloned());
 
     for (command, masked) in [
         ("diff orders application.yml --prune", "- url=redis://app:******@cache"),

@@ -4,7 +4,7 @@ use quorate_sidecar::testing::TestEnsemble;
 use rustix::process::Signal;
 use tokio::runtime::Runtime;
 
-use crate::process::{Running, eventually, quorate, start};
+use crate::process::{Process, eventually_blocking, quorate, start};
 
 /// A timeout that outlasts any test, so that only the signal can stop the command.
 const FOREVER: &str = "1h";
@@ -26,7 +26,7 @@ impl Setup {
         self.runtime.block_on(async { [2, 3].map(|member| self.ensemble.kill(member)) });
     }
 
-    fn run(&self, args: &[&str]) -> Running {
+    fn run(&self, args: &[&str]) -> Process {
         start(quorate(args).env("QUORATE_ENDPOINT", self.ensemble.endpoint(1)))
     }
 }
@@ -38,9 +38,9 @@ impl Drop for Setup {
 }
 
 /// Waits until the command has installed a handler for this signal.
-fn takes(command: &Running, signal: Signal) {
-    eventually("the signal handler is installed", || {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", command.id().as_raw_nonzero())).ok()?;
+fn takes(command: &Process, signal: Signal) {
+    eventually_blocking("the signal handler is installed", || {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", command.pid().as_raw_nonzero())).ok()?;
         let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:"))?;
         let caught = u64::from_str_radix(caught.trim(), 16).ok()?;
         (caught & 1 << (signal.as_raw() - 1) != 0).then_some(())

@@ -6,13 +6,13 @@ use serde_json::Value;
 
 use crate::{
     members::Members,
-    process::{eventually, http_get, quorate, run},
+    process::{eventually_blocking, http_get, quorate, run},
 };
 
 #[test]
 fn status_of_one_endpoint_covers_all_members_and_warns_of_failed_ones() {
     let mut members = Members::started();
-    let told = eventually("all are up", || {
+    let told = eventually_blocking("all are up", || {
         let told = run(&mut members.status(1));
         (told.err.contains("failure tolerance: 1 of 3 voters")).then_some(told)
     });
@@ -27,7 +27,7 @@ fn status_of_one_endpoint_covers_all_members_and_warns_of_failed_ones() {
 
     members.kill(3);
 
-    let told = eventually("one is down", || {
+    let told = eventually_blocking("one is down", || {
         let told = run(&mut members.status(1));
         told.out.contains(" down ").then_some(told)
     });
@@ -41,7 +41,7 @@ fn status_of_one_endpoint_covers_all_members_and_warns_of_failed_ones() {
 
     // The last member has no quorum, and reports that whether it was leader or follower.
     members.kill(2);
-    eventually("no leader", || members.metric(1, "quorate_has_leader").filter(|value| value == "0"));
+    eventually_blocking("no leader", || members.metric(1, "quorate_has_leader").filter(|value| value == "0"));
     let told = run(members.status(1).args(["-o", "json"]));
     let told: Value = serde_json::from_str(&told.out).unwrap();
     assert_eq!((&told[0]["leader"], &told[0]["may_fail"]), (&Value::Null, &Value::Null), "{told}");
@@ -73,7 +73,8 @@ fn nearly_full_disk_is_reported_in_logs_status_and_readiness() {
     let lines =
         tracing_subscriber::fmt().json().with_max_level(tracing::Level::ERROR).with_writer(log.reopen().unwrap());
     tracing::subscriber::set_global_default(lines.finish()).unwrap();
-    let logged = |what: &str| eventually(what, || std::fs::read_to_string(&log).unwrap().contains(what).then_some(()));
+    let logged =
+        |what: &str| eventually_blocking(what, || std::fs::read_to_string(&log).unwrap().contains(what).then_some(()));
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let ensemble = runtime.block_on(TestEnsemble::builder().members(3).observers(1).start()).unwrap();
     let status = |sidecar| run(&mut quorate(["status", "--endpoint", &ensemble.endpoint(sidecar)]));
@@ -86,12 +87,14 @@ fn nearly_full_disk_is_reported_in_logs_status_and_readiness() {
     logged(r#"nearly out of disk space; free up space on the disks of their data directories","members":"2""#);
     logged("disk is nearly full; this observer");
     let warning = "the disk of member 2 is nearly full: ";
-    let told = eventually("a warning", || Some(status(2)).filter(|told| told.err.contains(warning)));
+    let told = eventually_blocking("a warning", || Some(status(2)).filter(|told| told.err.contains(warning)));
     let free: Vec<_> = told.out.lines().take(2).filter_map(|line| line.split_whitespace().last()).collect();
     assert!(free[0] == "DISK-FREE" && free[1].trim_end_matches('M').parse::<u64>().is_ok(), "{told:?}");
     let admin = ensemble.config(2).admin_addr.as_ref().unwrap().to_string();
     let is_ready_and_warns = |(code, checks): &(u16, String)| *code == 200 && checks.contains(warning);
-    eventually("a detail of readiness", || http_get(&admin, "/readyz?verbose").ok().filter(is_ready_and_warns));
+    eventually_blocking("a detail of readiness", || {
+        http_get(&admin, "/readyz?verbose").ok().filter(is_ready_and_warns)
+    });
     assert!(status(observer).err.contains("pass a member as --endpoint"));
 }
 
@@ -100,7 +103,9 @@ fn a_restarted_member_is_not_reported_as_down_in_the_table_that_shows_it_ready()
     let mut members = Members::started();
     members.kill(3);
     for id in [1, 2] {
-        eventually("member 3 is reported down", || run(&mut members.status(id)).out.contains(" down ").then_some(()));
+        eventually_blocking("member 3 is reported down", || {
+            run(&mut members.status(id)).out.contains(" down ").then_some(())
+        });
     }
     members.start(3);
     members.running[2].as_mut().unwrap().err("ready");

@@ -8,7 +8,7 @@ use std::{
 
 use tempfile::TempDir;
 
-use crate::process::{Finished, Running, eventually, free_port, http_get, quorate, run, start};
+use crate::process::{Finished, Process, eventually_blocking, free_port, http_get, quorate, run, start};
 
 /// The stores that keytool wrote for the tests of `quorate-tls`.
 fn stores() -> PathBuf {
@@ -23,7 +23,7 @@ fn command(line: &str) -> Command {
 }
 
 struct Member {
-    process: Running,
+    process: Process,
     port: u16,
     secure_port: u16,
     /// Dropped after the process is killed.
@@ -117,7 +117,7 @@ fn a_trust_store_is_optional_without_client_authentication() {
 
 /// A single-member ensemble. Its directory has a CA from `quorate tls init`.
 struct Standalone {
-    process: Running,
+    process: Process,
     port: u16,
     dir: TempDir,
 }
@@ -241,10 +241,10 @@ fn a_gauge_shows_that_the_certificate_files_are_rejected() {
         let (_, metrics) = http_get(&admin, "/metrics").unwrap();
         metrics.contains(&format!("\nquorate_tls_reload_failing {value}\n")).then_some(())
     };
-    eventually("the gauge is 0", || is(0));
+    eventually_blocking("the gauge is 0", || is(0));
 
     fs::write(dir.path().join("authority.pem"), "").unwrap();
 
     member.logged("failed to reload TLS certificates");
-    eventually("the gauge is 1", || is(1));
+    eventually_blocking("the gauge is 1", || is(1));
 }

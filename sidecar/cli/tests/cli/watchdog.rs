@@ -12,11 +12,11 @@ use rustix::process::{Pid, Signal};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::process::{Running, eventually, is_gone, quorate, start};
+use crate::process::{Process, eventually_blocking, is_gone, quorate, start};
 
 /// A watchdog process. The test plays the role of `quorate lock`.
 struct Watchdog {
-    running: Running,
+    running: Process,
     lock: BufReader<UnixStream>,
     dir: TempDir,
 }
@@ -36,7 +36,7 @@ fn watchdog(args: &[&str], held_ms: u64, script: &str) -> Watchdog {
     command.arg(&socket).args(args).args(["--", "sh", "-c", script]).current_dir(dir.path());
     let running = start(&mut command);
     let (stream, _) = listener.accept().unwrap();
-    stream.set_read_timeout(Some(crate::process::WITHIN)).unwrap();
+    stream.set_read_timeout(Some(crate::process::PATIENCE)).unwrap();
     let mut watchdog = Watchdog { running, lock: BufReader::new(stream), dir };
     watchdog.tell(&in_ms(held_ms));
     watchdog
@@ -66,7 +66,7 @@ impl Watchdog {
 
     fn until_written(&self, name: &str) -> String {
         let path = self.file(name);
-        eventually("the script writes", || fs::read_to_string(&path).ok().filter(|text| text.ends_with('\n')))
+        eventually_blocking("the script writes", || fs::read_to_string(&path).ok().filter(|text| text.ends_with('\n')))
     }
 }
 
@@ -131,7 +131,7 @@ fn command_that_ignores_sigterm_is_killed_with_its_children() {
 
     assert_eq!(watchdog.receive(), json!("terminated"));
     assert_eq!(watchdog.receive(), json!("killed"));
-    eventually("all processes have exited", || (is_gone(group) && is_gone(child)).then_some(()));
+    eventually_blocking("all processes have exited", || (is_gone(group) && is_gone(child)).then_some(()));
     // This is a lower bound, so a slow machine cannot fail it.
     assert!(began.elapsed() >= Duration::from_millis(held_ms - 500), "{:?}", began.elapsed());
     assert_eq!(watchdog.running.end().code, Some(128 + 9));
@@ -149,7 +149,7 @@ fn grace_period_never_extends_past_the_deadline() {
 
     assert_eq!(watchdog.receive(), json!("terminated"));
     assert_eq!(watchdog.receive(), json!("killed"));
-    eventually("the command is gone", || is_gone(group).then_some(()));
+    eventually_blocking("the command is gone", || is_gone(group).then_some(()));
 }
 
 #[test]
@@ -179,7 +179,7 @@ fn command_is_stopped_when_the_holder_is_killed() {
     let Watchdog { running, lock, dir } = watchdog;
     drop(lock);
 
-    eventually("the command is gone", || is_gone(group).then_some(()));
+    eventually_blocking("the command is gone", || is_gone(group).then_some(()));
     assert_eq!(running.end().code, Some(128 + 9));
     drop(dir);
 }
@@ -192,7 +192,7 @@ fn command_is_stopped_when_the_holder_goes_silent() {
     // Simulate a suspended or hung holder: the socket stays open, but no message arrives.
     assert_eq!(watchdog.receive(), json!("terminated"));
 
-    eventually("the command is gone", || is_gone(group).then_some(()));
+    eventually_blocking("the command is gone", || is_gone(group).then_some(()));
 }
 
 #[test]

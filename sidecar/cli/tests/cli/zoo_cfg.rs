@@ -11,7 +11,7 @@ use std::{
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::process::{WITHIN, eventually, free_port, quorate, run, start};
+use crate::process::{PATIENCE, eventually_blocking, free_port, quorate, run, start};
 
 /// Creates a directory with a `zoo.cfg` that uses it as `dataDir`.
 fn home(text: &str) -> TempDir {
@@ -29,7 +29,7 @@ fn serve(home: &Path) -> Command {
 /// The response to a four-letter word, or nothing while the ZooKeeper port is closed.
 fn word(port: u16, word: &str) -> String {
     let Ok(mut stream) = TcpStream::connect(("127.0.0.1", port)) else { return String::new() };
-    stream.set_read_timeout(Some(WITHIN)).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
     let mut answer = String::new();
     if stream.write_all(word.as_bytes()).is_ok() {
         let _ = stream.read_to_string(&mut answer);
@@ -81,7 +81,7 @@ fn three_zoo_cfg_files_on_one_host_form_an_ensemble() {
         member.err("ready");
     }
 
-    let modes = eventually("one leads and two follow", || {
+    let modes = eventually_blocking("one leads and two follow", || {
         let mut modes: Vec<_> = ports
             .iter()
             .filter_map(|port| {

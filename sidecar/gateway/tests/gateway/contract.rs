@@ -2,8 +2,8 @@
 
 use std::{net::TcpListener, path::Path};
 
-use quorate_integration::peers;
 use quorate_recipes::discovery::{Instance, Registry};
+use quorate_testkit::peers;
 use serde_json::Value;
 use tokio::process::Command;
 
@@ -31,18 +31,19 @@ async fn the_document_has_no_construct_that_breaks_generators() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: needs Schemathesis"]
 async fn responses_conform_to_the_openapi_document() {
     run_schemathesis(&["--phases=examples,fuzzing", "--max-examples=10"]).await;
 }
 
 #[tokio::test]
-#[ignore = "takes about a minute"]
-async fn responses_conform_to_the_openapi_document_in_a_long_run() {
+#[ignore = "slow: takes about a minute"]
+async fn responses_to_many_requests_conform_to_the_openapi_document() {
     run_schemathesis(&["--phases=examples,coverage,fuzzing", "--max-examples=50"]).await;
 }
 
 async fn run_schemathesis(arguments: &[&str]) {
-    let Some(environment) = peers::find(peers::SCHEMATHESIS).unwrap() else { return };
+    let environment = peers::find(peers::SCHEMATHESIS);
     let h = Harness::start(1).await;
     let client = h.client().await;
     let instance = Instance::builder("orders").address("127.0.0.1").port(8080).tag("canary");

@@ -12,8 +12,8 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 use quorate::Client;
 use quorate_gateway::Settings;
-pub(crate) use quorate_integration::wait::eventually;
 use quorate_sidecar::testing::{TestEnsemble, TestEnsembleBuilder};
+pub(crate) use quorate_testkit::wait::eventually;
 use serde_json::Value;
 use tokio::net::TcpStream;
 

@@ -137,7 +137,7 @@ async fn a_connection_beyond_the_limit_is_closed_until_another_one_closes() {
 }
 
 #[tokio::test]
-#[ignore = "opens a thousand sessions"]
+#[ignore = "slow: opens a thousand sessions"]
 async fn sessions_that_hold_locks_are_not_closed_for_new_ones() {
     let h = Harness::with(TestEnsemble::builder().members(1).tick(Duration::from_secs(30)), |_, _| {}).await;
     let post = async |user: usize, route: &str, body| {
@@ -156,7 +156,7 @@ async fn sessions_that_hold_locks_are_not_closed_for_new_ones() {
 }
 
 #[tokio::test]
-#[ignore = "opens thousands of sessions and views"]
+#[ignore = "slow: opens thousands of sessions and views"]
 async fn idle_sessions_and_views_make_space_for_new_ones() {
     let h = Harness::start(1).await;
     let http = &h.http(1);

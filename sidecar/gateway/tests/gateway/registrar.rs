@@ -260,7 +260,7 @@ async fn deregister_on_stop_removes_instances_until_the_restart() {
 }
 
 #[tokio::test]
-#[ignore = "registers a thousand instances"]
+#[ignore = "slow: registers a thousand instances"]
 async fn registrations_beyond_the_limit_are_rejected_only_for_the_identity_that_used_it() {
     let h = Harness::start(1).await;
     let http = h.http(1);

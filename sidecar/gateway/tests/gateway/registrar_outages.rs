@@ -10,7 +10,7 @@ use crate::{
     consul_agent::put,
     harness::{Harness, eventually},
     registrar::{REGISTER, disappears, node, orders, status_becomes},
-    registrar_restarts::{OBSERVER, start},
+    registrar_restarts::{OBSERVER, SHORT_SESSION, start, start_with_short_sessions},
 };
 
 async fn lose_quorum(h: &mut Harness) {
@@ -26,12 +26,12 @@ fn service(name: &str) -> Value {
 
 #[tokio::test]
 async fn an_outage_longer_than_the_session_timeout_leaves_no_gap() {
-    let (mut h, client) = start().await;
+    let (mut h, client) = start_with_short_sessions().await;
     h.http(OBSERVER).post(REGISTER, orders(json!([]))).await.ok();
     let before = node(&client).await.unwrap();
 
     h.ensemble.kill(1);
-    sleep(Duration::from_secs(11)).await;
+    sleep(SHORT_SESSION + Duration::from_secs(1)).await;
     h.ensemble.restart(1).await.unwrap();
 
     let client = Client::builder(h.ensemble.endpoint(1)).connect().await.unwrap();
@@ -44,7 +44,7 @@ async fn an_outage_longer_than_the_session_timeout_leaves_no_gap() {
 
 #[tokio::test]
 async fn consul_requests_without_a_quorum_take_effect_when_it_returns() {
-    let (mut h, _) = start().await;
+    let (mut h, _) = start_with_short_sessions().await;
     for name in ["old", "drained"] {
         put(&h.http(OBSERVER), "service/register", service(name)).await.ok();
     }

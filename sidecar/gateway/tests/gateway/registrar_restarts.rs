@@ -23,9 +23,20 @@ use crate::{
 
 pub(crate) const OBSERVER: u8 = 2;
 
+pub(crate) const SHORT_SESSION: Duration = Duration::from_secs(4);
+
 /// Starts a member and an observer, and connects a client to the member.
 pub(crate) async fn start() -> (Harness, Client) {
-    let h = Harness::with(builder(1).observers(1), |_, _| {}).await;
+    start_with(|_, _| {}).await
+}
+
+/// Like [`start`], for a test that waits until a session of the gateway has expired.
+pub(crate) async fn start_with_short_sessions() -> (Harness, Client) {
+    start_with(|_, settings| settings.session_timeout = Some(SHORT_SESSION)).await
+}
+
+async fn start_with(change: fn(u8, &mut quorate_gateway::Settings)) -> (Harness, Client) {
+    let h = Harness::with(builder(1).observers(1), change).await;
     let client = Client::builder(h.ensemble.endpoint(1)).connect().await.unwrap();
     (h, client)
 }
@@ -364,8 +375,8 @@ async fn registrations_of_version_0_3_0_are_restored() {
     h.ensemble.kill(OBSERVER);
     let directory = h.ensemble.config(OBSERVER).data_dir.join("registrations");
     fs::create_dir_all(&directory).unwrap();
-    for file in fs::read_dir(Path::new(quorate_integration::DIRECTORY).join("released/ec4c2d4.registrations")).unwrap()
-    {
+    let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../integration/released/ec4c2d4.registrations");
+    for file in fs::read_dir(released).unwrap() {
         let file = file.unwrap();
         fs::copy(file.path(), directory.join(file.file_name())).unwrap();
     }

@@ -52,13 +52,11 @@ async fn listener_can_rebind_its_port_immediately() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: needs IPv6"]
 async fn dual_stack_listener_reports_ipv4_peers_as_ipv4() {
     let metrics = Metrics::new(MemberId(1)).connections.of("client");
-    // Skip the test on hosts without IPv6.
-    let Ok(mut listener) = Listener::bind("client", &"[::]:0".parse().unwrap(), bounds(1, 0), metrics).await else {
-        return;
-    };
-    let Ok(client) = TcpStream::connect(("127.0.0.1", listener.address().port())).await else { return };
+    let mut listener = Listener::bind("client", &"[::]:0".parse().unwrap(), bounds(1, 0), metrics).await.unwrap();
+    let client = TcpStream::connect(("127.0.0.1", listener.address().port())).await.unwrap();
 
     let connection = listener.accept().await;
 

@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use super::Fixture;
-use crate::process::{Finished, Running, eventually, quorate, start};
+use crate::process::{Finished, Process, eventually_blocking, quorate, start};
 
 /// Longer than any test, for those that must end before the window does.
 const LONG: &str = "--health-window 1h";
@@ -27,7 +27,7 @@ impl Fixture {
     }
 
     /// Starts `config LINE --wait --rollback-on-failure`, and waits for its commit.
-    fn roll_out(&self, line: &str) -> Running {
+    fn roll_out(&self, line: &str) -> Process {
         let mut command = quorate(format!("config {line} --wait --rollback-on-failure").split(' '));
         let mut running = start(command.env("QUORATE_ENDPOINT", self.ensemble.endpoint(1)));
         running.out("committed as revision");
@@ -161,7 +161,7 @@ fn deploys_earlier_failures_and_other_profiles_do_not_cause_a_rollback() {
     let (replaced, _staying) = (fixture.spring_instance("replaced"), fixture.spring_instance("staying"));
     fixture.block_on(failing.0.set_status(Status::Down)).unwrap();
     let _config = fixture.block_on(Config::spring(&other.1).application("orders").profiles(["test"])).unwrap();
-    eventually("the replica reports", || fixture.json(&["show", "orders"])["replicas"].get(0).cloned());
+    eventually_blocking("the replica reports", || fixture.json(&["show", "orders"])["replicas"].get(0).cloned());
 
     let running = fixture.roll_out("set orders --profile prod pool.max=2 --health-window 2s");
     // In this order, the instances are healthy wherever the window ends.
@@ -221,6 +221,8 @@ fn waiting_warns_of_keys_that_no_replica_binds() {
     fixture.block_on(fixture.client.create("/config-status/orders/old").data(old.to_string()).ephemeral()).unwrap();
     assert_exit(&fixture.run_line("set orders typo=1 --wait"), 0, "except perhaps 1 that did not report");
     drop(pool);
-    eventually("one replica is left", || fixture.json(&["show", "orders"])["replicas"].get(1).is_none().then_some(()));
+    eventually_blocking("one replica is left", || {
+        fixture.json(&["show", "orders"])["replicas"].get(1).is_none().then_some(())
+    });
     fixture.out(&["set", "orders", "typo=2", "--wait"]);
 }

@@ -10,7 +10,7 @@ mod steps;
 
 use std::{
     env,
-    net::Ipv4Addr,
+    net::{Ipv4Addr, SocketAddr},
     path::Path,
     process::Stdio,
     time::{Duration, Instant},
@@ -18,8 +18,11 @@ use std::{
 
 use futures_util::future::{TryFutureExt as _, join_all};
 use hyper::Method;
-use quorate_integration::{cluster::free_address, peers};
-use quorate_sidecar::{Address, testing::TestEnsemble};
+use quorate_sidecar::{
+    Address,
+    testing::{TestEnsemble, free_port},
+};
+use quorate_testkit::peers;
 use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 
@@ -57,8 +60,9 @@ impl Server {
 }
 
 #[tokio::test]
+#[ignore = "second tier: needs Consul"]
 async fn seeded_sequences_have_the_same_effects_as_in_consul() {
-    let Some(peer) = peers::find(peers::CONSUL).unwrap() else { return };
+    let peer = peers::find(peers::CONSUL);
     let (_process, consul) = start_consul(&peer).await;
     let builder = TestEnsemble::builder().members(1);
     let harness = Harness::with(builder, |_, settings| settings.dns.addr = Some(Address::loopback(0))).await;
@@ -83,7 +87,7 @@ async fn seeded_sequences_have_the_same_effects_as_in_consul() {
 }
 
 async fn start_consul(peer: &Path) -> (Child, Server) {
-    let [http, dns, server, gossip] = [(); 4].map(|()| free_address());
+    let [http, dns, server, gossip] = [(); 4].map(|()| SocketAddr::from((Ipv4Addr::LOCALHOST, free_port())));
     let ports = json!({
         "http": http.port(), "dns": dns.port(), "server": server.port(), "serf_lan": gossip.port(), "serf_wan": -1, "grpc": -1,
     });

@@ -8,7 +8,7 @@ use std::{
 use futures_util::future::try_join_all;
 use hickory_proto::rr::{RData, RecordType};
 use parking_lot::Mutex;
-use quorate_integration::wait::PATIENCE;
+use quorate_testkit::wait::PATIENCE;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 

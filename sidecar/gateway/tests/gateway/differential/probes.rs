@@ -11,7 +11,7 @@ use axum::{
     routing::any,
 };
 use parking_lot::Mutex;
-use quorate_integration::wait::soon;
+use quorate_testkit::wait::soon;
 use rand::{SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 use serde_json::{Value, json};
 use tokio::{net::TcpListener, time::sleep};

@@ -2,7 +2,6 @@
 
 use std::{
     collections::HashSet,
-    env,
     fs::{self, File},
     io::Write,
     os::unix::process::CommandExt,
@@ -13,9 +12,10 @@ use std::{
 };
 
 use quorate_sidecar::testing::is_free;
+use quorate_testkit::cargo;
 use rustix::process::{Pid, Signal, kill_process_group};
 
-const PAGE: &str = include_str!("../../docs/tutorial.md");
+const PAGE: &str = include_str!("../../../docs/tutorial.md");
 /// The timeout is long because the first command may have to build the programs.
 const PATIENCE: Duration = Duration::from_secs(1_200);
 
@@ -72,12 +72,7 @@ impl Reader {
         let mut shell = Command::new("bash");
         shell.arg("-e").current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
         shell.env("TMPDIR", &folder);
-        // Cargo's variables for this test would trigger a rebuild of dependencies that read them.
-        for (variable, _) in env::vars_os() {
-            if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|own| variable.to_string_lossy().starts_with(own)) {
-                shell.env_remove(variable);
-            }
-        }
+        cargo::remove_test_variables(&mut shell);
         shell.stdin(Stdio::piped()).stdout(output.try_clone().unwrap()).stderr(output).process_group(0);
         let mut reader = Self { shell: shell.spawn().unwrap(), folder, pasted: 0 };
         // The default ports may be in use on the test machine.

@@ -1,14 +1,12 @@
-//! Locates the third-party servers and clients that `.ci/peers` fetches. If one is missing, its test is skipped with a
-//! message, or fails if `QUORATE_PEERS_REQUIRED` is set.
+//! Locates the third-party servers and clients that `.ci/peers` fetches. A test whose program is missing fails.
 
 use std::{
     env,
-    io::{self, Write as _},
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
 
-use anyhow::{Context, Result, ensure};
+use crate::cargo;
 
 /// The jars of ZooKeeper 3.9.
 pub const ZOOKEEPER: &str = "zookeeper";
@@ -34,25 +32,17 @@ pub const EXAMPLES: &str = "examples";
 pub const FAKETIME: &str = "faketime";
 /// A conda environment with nginx.
 pub const NGINX: &str = "nginx";
+/// Helm, kubectl and promtool, in `bin`.
+pub const DEPLOY: &str = "deploy";
 /// The Prometheus server.
 pub const PROMETHEUS: &str = "prometheus";
 
-/// Returns the directory of a third-party program. If it was not fetched, prints a notice and returns `None`.
-pub fn find(peer: &str) -> Result<Option<PathBuf>> {
-    let directory = directory()?.join(peer);
-    if directory.join(".complete").is_file() {
-        return Ok(Some(directory));
-    }
-    let required = env::var_os("QUORATE_PEERS_REQUIRED").is_some();
-    ensure!(!required, "{peer} is not in {} (.ci/peers fetches it)", directory.display());
-    let test = std::thread::current().name().unwrap_or("a test").to_owned();
-    // Write to stderr directly, because the test harness captures the output of `eprintln!`.
-    let _ = writeln!(
-        io::stderr(),
-        "\n== SKIPPED: {test}, because {peer} is not in {} (.ci/peers fetches it)\n",
-        directory.display()
-    );
-    Ok(None)
+/// Returns the directory of a third-party program, and panics if it has not been fetched.
+#[track_caller]
+pub fn find(peer: &str) -> PathBuf {
+    let directory = directory().join(peer);
+    assert!(directory.join(".complete").is_file(), "{} is missing: run `.ci/peers {peer}`", directory.display());
+    directory
 }
 
 /// Builds a `java` command whose class path has the jars in `peer`, and optionally a directory of classes.
@@ -70,11 +60,9 @@ pub fn java(peer: &Path, classes: Option<&Path>) -> Command {
     command
 }
 
-fn directory() -> Result<PathBuf> {
-    if let Some(directory) = env::var_os("QUORATE_PEERS") {
-        return Ok(directory.into());
+fn directory() -> PathBuf {
+    match env::var_os("QUORATE_PEERS") {
+        Some(directory) => directory.into(),
+        None => cargo::profile_directory().expect("Cargo has built this test").with_file_name("peers"),
     }
-    // The test runs from target/<profile>/deps.
-    let test = env::current_exe().context("the path of this test")?;
-    Ok(test.ancestors().nth(3).context("the test is not in target/<profile>/deps")?.join("peers"))
 }

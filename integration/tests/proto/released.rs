@@ -1,6 +1,6 @@
 //! Checks that no message, field, enum value or method of a released version has changed.
 //!
-//! `tests/released/COMMIT.txt` has a line for each item that the version added. To record another version, set
+//! `released/COMMIT.txt` has a line for each item that the version added. To record another version, set
 //! `QUORATE_RECORD_PROTO` to the directory of its `.proto` files. The test then prints the new lines.
 
 use std::{collections::BTreeSet, env, path::Path};
@@ -30,7 +30,7 @@ fn released_protocol_definitions_are_unchanged() {
         let is_new = |line: &&String| !RELEASED.lines().any(|released| released == *line);
         return definitions(Path::new(&folder)).iter().filter(is_new).for_each(|line| println!("{line}"));
     }
-    let definitions = definitions(&Path::new(env!("CARGO_MANIFEST_DIR")).join("proto"));
+    let definitions = definitions(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../proto/proto"));
 
     let changed: Vec<&str> = RELEASED.lines().filter(|line| !definitions.contains(*line)).collect();
 

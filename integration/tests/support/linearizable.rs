@@ -1,12 +1,13 @@
 //! Tests the checker with fixed histories, and with random ones that are linearizable by construction.
 
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use std::sync::Arc;
 
-use super::*;
-use crate::{
-    history::ClientId,
-    model::{CreateSequential, NodeCall, NodeModel, NodeReply, NodeState, SequenceModel, SequenceNumber},
+use quorate_integration::{
+    history::{ClientId, History, Operation, Outcome, Stamp},
+    linearizable::*,
+    model::{CreateSequential, Model, NodeCall, NodeModel, NodeReply, NodeState, SequenceModel, SequenceNumber},
 };
+use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
 /// An operation on `/k` with its invocation and return times. Without a return time, its outcome is unknown.
 fn operation<C, R>(client: u32, times: (u64, Option<u64>), call: C, reply: Option<R>) -> Operation<C, R> {

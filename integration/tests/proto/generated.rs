@@ -1,4 +1,4 @@
-//! Checks that the generated code in `src/generated` and `examples/shop` matches the `.proto` files. It is checked in
+//! Checks that the generated code in `proto/src/generated` and `examples/shop` matches the `.proto` files. It is checked in
 //! so that users need to build neither the parser nor the generator.
 //!
 //! After changing a `.proto` file, run `QUORATE_GENERATE=1 cargo test --workspace --test proto`.
@@ -14,7 +14,7 @@ const SHOP: [&str; 1] = ["stock.v1.rs"];
 
 #[test]
 fn generated_code_matches_the_proto_files() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proto");
     check(&root.join("src/generated"), &FILES, |into| generate(&root.join("proto"), into));
     let shop = root.join("../examples/shop");
     check(&shop, &SHOP, |into| {

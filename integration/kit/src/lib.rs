@@ -1,0 +1,10 @@
+//! What the tests of all crates share. This crate does not depend on the server, the SDK or the recipes.
+
+pub mod cargo;
+#[cfg(feature = "otlp")]
+pub mod otlp;
+pub mod peers;
+pub mod process;
+pub mod wait;
+#[cfg(feature = "zookeeper")]
+pub mod zookeeper;

@@ -1,0 +1,111 @@
+//! The order of the contenders in a wait queue, and which of them are granted.
+
+use quorate_proto::{
+    queue::*,
+    v1::{TurnRequest, turn::State},
+};
+
+/// The node that a mutex creates for kazoo.
+const SECOND: &str = "_c_6d4e51216c1780238f7b8922f8b70cae__lock__0000000002";
+
+#[test]
+fn names_sort_like_curator_after_the_sequence_counter_wraps() {
+    let names = ["_c_b-lock-2147483647", "_c_c-lock-0000000003", "_c_a-lock--2147483648", "_c_d-lock--2147483647"];
+
+    assert_eq!(
+        Label::LOCK.in_order(names),
+        ["_c_d-lock--2147483647", "_c_a-lock--2147483648", "_c_c-lock-0000000003", "_c_b-lock-2147483647"]
+    );
+}
+
+#[test]
+fn uuid_prefix_does_not_affect_the_order() {
+    let names = [
+        "_c_ffffffff-ffff-4fff-8fff-ffffffffffff-lock-0000000001",
+        "_c_00000000-0000-4000-8000-000000000000-lock-0000000002",
+    ];
+
+    assert_eq!(Label::LOCK.in_order(names), names);
+}
+
+#[test]
+fn name_with_several_labels_is_parsed_by_the_last_one() {
+    assert_eq!(Label::of("_c_x-lock-lock-0000000007"), Some((Label::LOCK, "0000000007")));
+    assert_eq!(Label::of("_c_x-lock-a__lock__0000000007"), Some((Label::KAZOO_LOCK, "0000000007")));
+    assert_eq!(Label::of("no label 0000000007"), None);
+}
+
+#[test]
+fn contenders_from_all_client_libraries_sort_by_sequence_number() {
+    let names = [
+        "fe0192837465564738291098afbecd01__lock__0000000001",
+        "lock-0000000002",
+        "_c_x-latch-0000000003",
+        "000192837465564738291098afbecd01__rlock__0000000004",
+        "_c_x-__WRIT__0000000005",
+        "_c_x-__READ__0000000006",
+        "_c_0123456789abcdef0123456789abcdef-lock-0000000007",
+    ];
+    let mut mixed = names;
+    mixed.reverse();
+
+    assert_eq!(Label::LOCK.in_order(mixed), names);
+}
+
+#[test]
+fn children_that_are_not_contenders_are_ignored() {
+    let names = ["stray", "lock-", "lock-123", "0000000001", "locks", "leases", SECOND];
+
+    assert_eq!(Label::LOCK.in_order(names), Vec::<String>::new());
+    // A lease of kazoo's semaphore.
+    assert_eq!(Label::LOCK.in_order(["0a1b2c3d4e5f60718293a41234567890"]), Vec::<String>::new());
+}
+
+#[test]
+fn foreign_contenders_that_ignore_our_entries_are_detected() {
+    let ours = "_c_6d4e5121-6c17-8023-8f7b-8922f8b70cae-";
+    let (lock, latch) = (format!("{ours}lock-0000000001"), format!("{ours}latch-0000000001"));
+    let java = "_c_6d4e5121-6c17-4023-8f7b-8922f8b70cae-";
+    let (javas_lock, javas_latch) = (format!("{java}lock-0000000001"), format!("{java}latch-0000000001"));
+    let kazoo = "fe0192837465564738291098afbecd01__lock__0000000001";
+    let writer = format!("{java}__WRIT__0000000001");
+
+    for (name, by_a_lock, by_an_election) in [
+        (lock.as_str(), true, true),
+        (&latch, true, true),
+        (SECOND, true, true),
+        (&javas_lock, true, false),
+        (&javas_latch, false, true),
+        ("_c_0123456789abcdef0123456789abcdef-lock-0000000001", true, false),
+        (kazoo, true, false),
+        (&writer, false, false),
+        ("stray", true, true),
+    ] {
+        assert_eq!(!Label::LOCK.is_disregarded_by(name), by_a_lock, "{name}");
+        assert_eq!(!Label::LATCH.is_disregarded_by(name), by_an_election, "{name}");
+    }
+}
+
+/// The positions of the granted contenders in a queue with these labels and a limit of 3.
+fn granted(labels: &[&str], permits_taken: u64) -> Vec<usize> {
+    let name = |(at, label)| format!("_c_{:08}-0000-8000-8000-000000000000-{label}{at:010}", 99 - at);
+    let names: Vec<_> = labels.iter().enumerate().map(name).collect();
+    let (queue, request) = (Queue::new(&names), TurnRequest { nodes: 1, limit: 3, notify: false });
+    let state = |at: usize| queue.turn(prefix_of(&names[at]), &request, permits_taken).state();
+    (0..names.len()).filter(|at| state(*at) == State::Granted).collect()
+}
+
+#[test]
+fn only_compatible_contenders_at_the_front_are_granted() {
+    assert_eq!(granted(&["latch-", "lock-", "__READ__"], 0), [0]);
+    assert_eq!(granted(&["__READ__", "__READ__", "__WRIT__", "__READ__"], 0), [0, 1]);
+    assert_eq!(granted(&["lease-", "lock-", "lease-", "lease-", "lease-"], 0), [0, 1, 2, 3]);
+}
+
+#[test]
+fn waiters_for_one_permit_share_the_free_ones_but_do_not_pass_other_waiters() {
+    assert_eq!(granted(&[ONE_PERMIT; 4], 0), [0, 1, 2]);
+    assert_eq!(granted(&[ONE_PERMIT; 4], 1), [0, 1]);
+    assert_eq!(granted(&[ONE_PERMIT; 4], u64::MAX), [0]);
+    assert_eq!(granted(&[ONE_PERMIT, "lock-", ONE_PERMIT], 0), [0]);
+}
