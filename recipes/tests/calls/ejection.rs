@@ -68,6 +68,7 @@ async fn scenario(protocol: Protocol, fault: Fault) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "second tier: long"]
 async fn no_call_fails_five_seconds_after_a_fault_and_traffic_returns_on_recovery() {
     let faults = [Fault::Deadlock, Fault::Freeze, Fault::FailingCheck];
     join_all(faults.into_iter().flat_map(|fault| [scenario(Protocol::Http, fault), scenario(Protocol::Grpc, fault)]))

@@ -198,6 +198,7 @@ async fn partial_frames_share_a_memory_limit() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn connection_without_a_handshake_is_closed_after_ten_seconds() {
     let ensemble = member().await;
     let address = ensemble.zookeeper_endpoint(1);

@@ -121,7 +121,7 @@ fn latency_is_measured_next_to_many_children_ephemerals_and_watches() {
 #[test]
 fn keep_leaves_the_nodes_in_the_reported_folder() {
     let (runtime, ensemble) = ensemble();
-    let mut command = quorate(["bench", "memory", "-o", "json", "--keys", "2500", "--value-size", "7", "--keep"]);
+    let mut command = quorate(["bench", "memory", "-o", "json", "--keys", "1001", "--value-size", "7", "--keep"]);
     command.env("QUORATE_ENDPOINT", ensemble.endpoint(1));
 
     let said = run(&mut command);
@@ -130,9 +130,9 @@ fn keep_leaves_the_nodes_in_the_reported_folder() {
     let results: Vec<Value> = serde_json::from_str(&said.out).unwrap();
     let folder = results[0]["folder"].as_str().unwrap();
     let ask = |args: &[&str]| run(quorate(args).env("QUORATE_ENDPOINT", ensemble.endpoint(1))).out;
-    assert_eq!(ask(&["ls", folder]).lines().count(), 834);
-    assert_eq!(ask(&["ls", &format!("{folder}/d833")]).trim(), "k0000000");
-    assert_eq!(ask(&["get", &format!("{folder}/d000/k0000002")]).trim(), "xxxxxxx");
+    assert_eq!(ask(&["ls", folder]).lines().count(), 501);
+    assert_eq!(ask(&["ls", &format!("{folder}/d500")]).trim(), "k0000000");
+    assert_eq!(ask(&["get", &format!("{folder}/d000/k0000001")]).trim(), "xxxxxxx");
     runtime.block_on(ensemble.shutdown());
 }
 

@@ -7,6 +7,7 @@ use std::{
 };
 
 use bytes::BytesMut;
+use futures_util::future::try_join_all;
 use quorate::{Acl, Client, CreateMode, Permissions};
 use quorate_sidecar::testing::TestEnsemble;
 use quorate_wire::{ConnectResponse, PASSWORD_BYTES};
@@ -232,9 +233,13 @@ fn sequence_numbers_continue_after_an_import() {
         created.unwrap().path
     };
     let first = next(&both.from, "/queue");
-    for _ in 0..1200 {
-        let path = next(&both.from, "/queue");
-        both.runtime.block_on(async { both.from.delete(&path).await }).unwrap();
+    let create_and_delete = async |_| {
+        let created = both.from.create("/queue/n-").mode(CreateMode::PersistentSequential).await?;
+        both.from.delete(&created.path).await
+    };
+    // Concurrent writes share their commits, which makes them cheaper.
+    for _ in 0..12 {
+        both.runtime.block_on(async { try_join_all((0..100).map(create_and_delete)).await }).unwrap();
     }
     both.runtime.block_on(async { both.from.delete(&first).await }).unwrap();
     let kept = next(&both.from, "/queue");

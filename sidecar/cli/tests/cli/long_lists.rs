@@ -40,6 +40,7 @@ async fn sdk_lists_watches_and_deletes_a_huge_child_list() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "second tier: long"]
 async fn cli_lists_and_deletes_a_huge_child_list() {
     let ensemble = TestEnsemble::start(1).await.unwrap();
     let client = Client::builder(ensemble.endpoints()).connect().await.unwrap();

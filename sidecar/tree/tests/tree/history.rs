@@ -75,6 +75,7 @@ fn from_level_6_a_record_names_its_creator_and_cannot_be_overwritten() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn from_level_6_a_history_is_no_way_around_a_quota() {
     let mut driver = Driver::new();
     let author = driver.open();

@@ -43,6 +43,7 @@ impl Fixture {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn an_export_followed_by_an_import_changes_nothing() {
     let names = "a|A|a.b|a-b|aB|b|0|1|-1|l|l[0]|l[1]|l[01]|l[0].a|m[X-y]|m[a.b]|[0]|l[]|a[| a|a |a b|a..b|.a|#a|!a|a=b|a:b|\\|%2F|é|\
                  \u{202e}|a\u{a0}|#---|spring.profiles|spring.profiles.active|spring.config.activate.on-profile";

@@ -177,6 +177,7 @@ fn flush_mark_is_written_when_idle_and_on_close() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn any_bit_flip_is_detected_or_harmless() {
     for (name, dir, acknowledged) in scenarios() {
         let image = Image::of(dir.path());
