@@ -19,8 +19,16 @@ pub async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
 
 /// Polls `check` until it returns `true` or `Some`, and panics with `what` after [`PATIENCE`].
 pub async fn eventually<C: Condition>(what: &str, mut check: impl AsyncFnMut() -> C) -> C::Value {
-    let polling = try_eventually(what, PATIENCE, async || check().await.met().ok_or("the condition does not hold"));
-    polling.await.unwrap_or_else(|_| timed_out(what))
+    // A closure around `check` for `try_eventually` would keep the compiler from proving that this future is `Send`.
+    let polling = async {
+        loop {
+            if let Some(value) = check().await.met() {
+                return value;
+            }
+            sleep(PAUSE).await;
+        }
+    };
+    soon(what, polling).await
 }
 
 /// Like [`eventually`], for a test without a runtime.

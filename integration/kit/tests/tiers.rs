@@ -1,4 +1,4 @@
-//! No test is left out of both tiers by mistake. `.ci/integration` finds the targets with `test = false` by itself.
+//! No test is left out of both tiers by mistake. `.ci/integration` finds the targets with `test = false` automatically.
 
 use std::{
     fs,

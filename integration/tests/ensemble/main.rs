@@ -32,7 +32,6 @@ mod successors;
 mod tls;
 mod tls_callers;
 mod tls_crowds;
-mod tutorial;
 mod wiped_disk;
 
 /// How many times a randomized scenario is repeated.

@@ -15,7 +15,7 @@ use quorate_sidecar::testing::is_free;
 use quorate_testkit::cargo;
 use rustix::process::{Pid, Signal, kill_process_group};
 
-const PAGE: &str = include_str!("../../../docs/tutorial.md");
+const PAGE: &str = include_str!("../../docs/tutorial.md");
 /// The timeout is long because the first command may have to build the programs.
 const PATIENCE: Duration = Duration::from_secs(1_200);
 
