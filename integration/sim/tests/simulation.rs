@@ -2,14 +2,19 @@
 
 #![cfg(target_os = "linux")]
 
-use std::process::{Command, Output};
+use std::{
+    path::PathBuf,
+    process::{Command, Output},
+    sync::LazyLock,
+};
 
 use quorate_integration::process::example;
 use quorate_sim::injected::IN_THE_PRODUCT;
 
+static SIM: LazyLock<PathBuf> = LazyLock::new(|| example("sim").expect("the simulation can be built"));
+
 fn simulate(arguments: &[&str]) -> Output {
-    let mut command = Command::new(example("sim").expect("the simulation can be built"));
-    command.args(arguments).output().expect("the simulation can be started")
+    Command::new(&*SIM).args(arguments).output().expect("the simulation can be started")
 }
 
 fn text(output: &Output) -> String {
@@ -20,7 +25,7 @@ fn text(output: &Output) -> String {
 #[ignore = "second tier: needs fixed addresses"]
 fn a_seed_produces_the_same_log_in_any_environment() {
     let elsewhere = tempfile::tempdir().unwrap();
-    let mut other = Command::new(example("sim").unwrap());
+    let mut other = Command::new(&*SIM);
     other.args(["--log=debug", "--chance", "0", "--seed=3", "--turns"]).arg(elsewhere.path().join("turns"));
     other.env("TMPDIR", elsewhere.path()).env("QUORATE_TOKEN", "inherited from the shell");
 

@@ -4,6 +4,7 @@ use std::{
     io::{Read as _, Write as _},
     net::TcpListener,
     process::Command,
+    time::Duration,
 };
 
 use bytes::BytesMut;
@@ -28,7 +29,9 @@ impl Move {
     fn start() -> Self {
         let runtime = Runtime::new().unwrap();
         let (ensembles, from, to) = runtime.block_on(async {
-            let ensembles = vec![TestEnsemble::start(1).await.unwrap(), TestEnsemble::start(1).await.unwrap()];
+            // No test here waits for a session to expire, so sessions are long enough for a busy machine.
+            let builder = TestEnsemble::builder().members(1).tick(Duration::from_secs(2));
+            let ensembles = vec![builder.clone().start().await.unwrap(), builder.start().await.unwrap()];
             let client = async |at: &TestEnsemble| {
                 Client::builder(at.endpoints()).auth("digest", "op:secret").connect().await.unwrap()
             };

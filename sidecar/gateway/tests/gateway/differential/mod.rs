@@ -64,7 +64,7 @@ impl Server {
 async fn seeded_sequences_have_the_same_effects_as_in_consul() {
     let peer = peers::find(peers::CONSUL);
     let (_process, consul) = start_consul(&peer).await;
-    let builder = TestEnsemble::builder().members(1);
+    let builder = TestEnsemble::builder().members(1).tick(Duration::from_secs(2));
     let harness = Harness::with(builder, |_, settings| settings.dns.addr = Some(Address::loopback(0))).await;
     let mut quorate = Server { http: harness.http(1), dns: Dns(harness.address(1, "dns")), default_address: None };
     quorate.put("service/register", &json!({"Name": "host"})).await;
