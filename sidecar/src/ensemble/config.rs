@@ -83,8 +83,9 @@ impl EnsembleConfig {
             // a silent leader is replaced after N/2 + N/3 to N/2 + N/2.
             election_timeout_min: election_ms / 3,
             election_timeout_max: election_ms / 2,
-            // openraft also uses this as the heartbeat response timeout. `HeartbeatTimer` schedules the heartbeats.
+            // `HeartbeatTimer` schedules the heartbeats, so this only decides when openraft logs a response as late.
             heartbeat_interval: election_ms / 10,
+            enable_tick: false,
             enable_pre_vote: Some(true),
             // Elections are enabled later, once this disk may vote.
             enable_elect: false,
@@ -97,7 +98,7 @@ impl EnsembleConfig {
             // A whole snapshot is sent in one call.
             install_snapshot_timeout: Duration::from_secs(60 * 60).as_millis() as u64,
             max_payload_entries: 1024,
-            api_batch_linger_ms: 0,
+            api_batch_linger_ms: Some(0),
             ..Config::default()
         }
     }
@@ -176,6 +177,11 @@ impl Timing {
     /// The timeout of a peer request that is normally answered immediately.
     pub(crate) fn call_timeout(self) -> Duration {
         self.election / 2
+    }
+
+    /// The timeout of a vote request, which waits for the voter's disk.
+    pub(crate) fn vote_timeout(self) -> Duration {
+        self.election * 16
     }
 
     /// The minimum interval between keepalives. Each needs a quorum confirmation, so many sessions should share one.

@@ -3,7 +3,10 @@
 use std::{io, panic::AssertUnwindSafe, path::PathBuf, sync::Arc};
 
 use futures_util::FutureExt;
-use openraft::{ConfigError, errors::Fatal};
+use openraft::{
+    ConfigError,
+    errors::{Fatal, RaftError},
+};
 use quorate_tree::{LoadError, MemberId, Zxid};
 use tokio::{sync::watch, task::JoinError};
 use tracing::{Instrument, error};
@@ -66,6 +69,15 @@ pub(crate) enum EnsembleError {
     },
     Panicked(#[from] JoinError),
     Ended,
+}
+
+impl From<RaftError<Types, ConfigError>> for EnsembleError {
+    fn from(error: RaftError<Types, ConfigError>) -> Self {
+        match error {
+            RaftError::APIError(config) => Self::RaftConfig(config),
+            RaftError::Fatal(fatal) => Self::Raft(fatal),
+        }
+    }
 }
 
 impl From<&EnsembleError> for Diagnostic {

@@ -3,8 +3,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use openraft::{BasicNode, EntryPayload, RaftTypeConfig, vote::RaftLeaderId};
-use openraft_rt_tokio::TokioRuntime;
+use openraft::{BasicNode, ChangeMembers, EntryPayload, RaftTypeConfig, TokioRuntime, vote::RaftLeaderId};
 
 /// The types that openraft is instantiated with.
 #[derive(Debug, Clone, Copy, Default, Eq, PartialEq, Ord, PartialOrd)]
@@ -21,11 +20,11 @@ pub(crate) struct EntryApplied;
 pub(crate) type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>;
 pub(crate) type Vote = openraft::impls::Vote<LeaderId>;
 pub(crate) type LogId = openraft::LogId<<LeaderId as RaftLeaderId>::Committed>;
-pub(crate) type Payload = EntryPayload<BatchBytes, u64, BasicNode>;
+pub(crate) type Payload = EntryPayload<BatchBytes, Membership>;
 pub(crate) type Entry = openraft::impls::Entry<<LeaderId as RaftLeaderId>::Committed, Payload>;
 pub(crate) type Membership = openraft::Membership<u64, BasicNode>;
-pub(crate) type TypedMembership = openraft::StoredMembership<<LeaderId as RaftLeaderId>::Committed, u64, BasicNode>;
-pub(crate) type TypedSnapshotMeta = openraft::SnapshotMeta<<LeaderId as RaftLeaderId>::Committed, u64, BasicNode>;
+pub(crate) type TypedMembership = openraft::StoredMembership<<LeaderId as RaftLeaderId>::Committed, Membership>;
+pub(crate) type TypedSnapshotMeta = openraft::SnapshotMeta<<LeaderId as RaftLeaderId>::Committed, Membership>;
 
 impl RaftTypeConfig for Types {
     type D = BatchBytes;
@@ -35,6 +34,8 @@ impl RaftTypeConfig for Types {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
+    type Membership = Membership;
+    type MembershipEdit = ChangeMembers<u64, BasicNode>;
     type Payload = Payload;
     type Entry = Entry;
     type AsyncRuntime = TokioRuntime;

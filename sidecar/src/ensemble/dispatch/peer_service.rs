@@ -8,7 +8,7 @@ use std::{
 use futures_util::{Sink, SinkExt, Stream, StreamExt, stream};
 use openraft::{
     errors::Fatal,
-    raft::{StreamAppendError, StreamAppendResult, TransferLeaderRequest, VoteRequest},
+    raft::{AppendError, AppendResult, TransferLeaderRequest, VoteRequest},
 };
 use quorate_proto::peer::{self, StreamKind, peer_server::Peer};
 use quorate_tree::{MemberId, Zxid};
@@ -153,7 +153,7 @@ impl PeerService {
                 let Some(answer) = std::pin::pin!(answers).next().await else { return Ok(()) };
                 let answer = answer.map_err(io::Error::other)?;
                 let mut reply = append_reply(&answer);
-                if !matches!(answer, Err(StreamAppendError::HigherVote(_))) {
+                if !matches!(answer, Err(AppendError::HigherVote(_))) {
                     reply.promise_ms = u32::try_from(self.promise.lasts().as_millis()).unwrap_or(0);
                     reply.cannot_forward = self.contact.borrow().cannot_forward(term, self.timing);
                     // A member that cannot forward must not look ready, even though it receives heartbeats.
@@ -214,7 +214,7 @@ impl PeerService {
 }
 
 async fn send_replies(
-    results: impl Stream<Item = Result<StreamAppendResult<Types>, Fatal<Types>>>,
+    results: impl Stream<Item = Result<AppendResult<Types>, Fatal<Types>>>,
     replies: impl Sink<peer::AppendReply, Error = io::Error>,
 ) -> io::Result<()> {
     results.map(|result| result.map(|result| append_reply(&result)).map_err(io::Error::other)).forward(replies).await
@@ -276,14 +276,13 @@ impl Peer for PeerService {
         self.check_vote().await?;
         let request = request.into_inner();
         let vote = request.vote.ok_or_else(|| missing("vote request", "vote"))?;
-        let asked: VoteRequest<Types> = VoteRequest {
-            vote: codec::vote_from_proto(&vote).map_err(malformed)?,
-            last_log_id: codec::optional_log_id_from_proto(request.last_log_id.as_ref()).map_err(malformed)?,
-            leadership_transfer: request.leadership_transfer,
-        };
-        let term = self.raft.with_raft_state(|state| state.vote_ref().leader_id.term).await.map_err(ended)?;
-        // Only a transfer by the current leader waives the vote promise. A delayed one from an older term does not.
-        let is_offered = asked.leadership_transfer && asked.vote.leader_id.term == term + 1;
+        let vote = codec::vote_from_proto(&vote).map_err(malformed)?;
+        let last_log_id = codec::optional_log_id_from_proto(request.last_log_id.as_ref()).map_err(malformed)?;
+        let current = self.raft.with_raft_state(|state| *state.vote_ref()).await.map_err(ended)?;
+        // Only a transfer by the current leader waives its lease and the vote promise. The request need not name that
+        // leader, because a term has only one, and its successor campaigns in the next term.
+        let is_offered = request.leadership_transfer && vote.leader_id.term == current.leader_id.term + 1;
+        let asked = VoteRequest::<Types> { vote, last_log_id, leadership_transfer_from: is_offered.then_some(current) };
         let answer = if request.pre { self.raft.pre_vote(asked).await } else { self.raft.vote(asked).await };
         let answer = answer.map_err(ended)?;
         if answer.vote_granted && !request.pre && !is_offered {

@@ -1,7 +1,7 @@
-//! Schedules the leader's heartbeats, and enables openraft's election timer only when it is needed.
+//! Schedules the leader's heartbeats, and notices on a follower when they are overdue.
 //!
-//! openraft drives both from one tick, which wakes its core eighty times per second. To keep an idle member cheap, the
-//! tick runs only while this member has no leader or the leader is overdue.
+//! openraft's own heartbeat timer is off, because each heartbeat carries the leader's current state, and an idle member
+//! is cheaper if its timers fire together.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-/// The task that triggers heartbeats and switches openraft's tick on and off.
+/// The task that triggers heartbeats, or waits for them.
 pub(crate) struct HeartbeatTimer {
     pub(crate) member: MemberId,
     pub(crate) raft: Raft,
@@ -41,7 +41,7 @@ impl HeartbeatTimer {
                 match now.leader {
                     Some(_) if now.leads => self.lead(now.term).await,
                     Some(_) => self.follow().await,
-                    None => self.raft.runtime_config().tick(true),
+                    None => {}
                 }
                 // Wait for a leadership change. If Raft has stopped, `leader_watch` shuts this member down.
                 std::future::pending::<()>().await;
@@ -58,7 +58,6 @@ impl HeartbeatTimer {
 
     /// Sends heartbeats as the leader of `term`. Returns when Raft has stopped.
     async fn lead(&self, term: u64) {
-        self.raft.runtime_config().tick(false);
         // There is no quorum confirmation at the start of a term, or until new voters have responded.
         let mut known_at = Instant::now();
         loop {
@@ -88,10 +87,8 @@ impl HeartbeatTimer {
     async fn follow(&self) {
         let mut contact = self.contact.subscribe();
         loop {
-            // No election can start before the leader's lease has expired.
             let overdue_at = contact.borrow_and_update().heard.map(|heard| heard + self.timing.lease());
             let is_overdue = overdue_at.is_none_or(|at| at <= Instant::now());
-            self.raft.runtime_config().tick(is_overdue);
             if is_overdue {
                 self.contact.send_if_modified(|contact| !std::mem::replace(&mut contact.is_overdue, true));
                 contact.mark_unchanged();

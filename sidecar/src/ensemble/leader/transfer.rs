@@ -102,15 +102,14 @@ impl LeadershipTransfer {
         self.leader.hold(time_limit).await;
         let handed_over = async {
             self.matched(target).await?;
-            self.followers.offer(current.term);
             self.raft.trigger().transfer_leader(target.0.into()).await.ok()?;
-            leadership.wait_for(|now| now.term > current.term && now.leader.is_some()).await.ok()?;
-            Some(())
+            leadership.wait_for(|now| now.term > current.term && now.leader.is_some()).await.ok()?.leader
         };
         match timeout(time_limit, handed_over).await {
-            Ok(Some(())) => Ok(()),
+            Ok(Some(leader)) if leader != self.identity.member() => Ok(()),
             Ok(None) => Err(TransferError::Stopping { member: target }),
-            Err(_elapsed) => Err(TransferError::NotTaken { member: target, within: time_limit }),
+            // If the target does not take over, this member campaigns and may win again.
+            Ok(Some(_)) | Err(_) => Err(TransferError::NotTaken { member: target, within: time_limit }),
         }
     }
 

@@ -246,7 +246,7 @@ impl MembershipReconciler {
             wanted: known.members.keys().map(|member| member.0.into()).collect(),
             is_agreed: known.is_agreed(),
             voters: membership.get_joint_config().clone(),
-            learners: membership.learner_ids().collect(),
+            learners: membership.non_write_voter_ids().collect(),
             present: present.collect(),
         }
     }

@@ -55,7 +55,8 @@ pub(crate) async fn track(raft: Raft, identity: Arc<MemberIdentity>, dir: Arc<Da
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            changed = metrics.changed() => if changed.is_err() { return },
+            // The metrics of a follower also change with every request from its leader.
+            changed = metrics.wait_until(|now| now.membership_config.log_id() != logged.log_id()) => if changed.is_err() { return },
             _ = changes.changed() => {}
             () = tokio::time::sleep(EXPIRY_CHECK_INTERVAL), if !known.others.is_empty() => {}
         }

@@ -20,7 +20,7 @@ use super::{
     caller_proof::CallerProof,
     early_connections::EarlyConnections,
     socket::{PeerConnector, PeerIo, PeerSockets},
-    stream::{self, MESSAGE_BYTES_MAX, PeerStream, RequestStream},
+    stream::{self, Frames, MESSAGE_BYTES_MAX, PeerStream},
 };
 use crate::ensemble::{
     config::Timing,
@@ -346,19 +346,19 @@ impl PeerLink {
         .await
     }
 
-    /// Like [`Self::exchange`], but for one request at a time.
-    pub(crate) async fn open_requests<Out, In, Note>(
+    /// Like [`Self::exchange`], but the caller sends and receives each message itself.
+    pub(crate) async fn open_frames<Out, In>(
         &self,
         kind: StreamKind,
         disk_id: u64,
-    ) -> Result<RequestStream<PeerIo<quorate_tls::Stream>, Out, In, Note>, LinkError>
+    ) -> Result<Frames<PeerIo<quorate_tls::Stream>, Out, In>, LinkError>
     where
         Out: Message,
         In: Message + Default,
     {
         let opening = self.opening(kind, disk_id);
         self.open_with_timeout(kind, async {
-            stream::open_request_stream(self.early.take_or_connect(&self.connector).await?, opening).await
+            stream::begin(self.early.take_or_connect(&self.connector).await?, opening).await
         })
         .await
     }

@@ -6,7 +6,6 @@
 //! vanished peer, when sent data stays unacknowledged ([`PeerSockets`](super::socket::PeerSockets)).
 
 use std::{
-    collections::VecDeque,
     io,
     marker::PhantomData,
     pin::Pin,
@@ -37,11 +36,11 @@ const LENGTH_BYTES: usize = 4;
 /// The most memory that is reserved at once for a message, so a forged length cannot force a large allocation.
 const RESERVE_BYTES_MAX: usize = 1024 * 1024;
 
-/// The maximum number of requests in flight on a [`RequestStream`].
-const UNANSWERED_MAX: usize = 16;
-
 /// The write buffer is flushed at this size, even if more messages are ready.
 const WRITE_BYTES: usize = 256 * 1024;
+
+/// A connection that carries length-prefixed messages.
+pub(crate) type Frames<Io, Out, In> = Framed<Io, Messages<Out, In>>;
 
 /// A codec for length-prefixed Protobuf messages, which writes `Out` and reads `In`.
 #[derive(Debug)]
@@ -119,24 +118,11 @@ where
     Ok(PeerStream { frames: begin(socket, opening).await?, outgoing: outgoing.fuse() })
 }
 
-/// Opens a stream on a new peer connection, for one request at a time.
+/// Sends the opening message, which identifies the caller and the kind of stream, and waits for the peer to accept it.
 ///
 /// # Cancel safety
 /// Cancel safe: the connection is closed.
-pub(crate) async fn open_request_stream<Io, Out, In, Note>(
-    socket: Io,
-    opening: StreamOpening,
-) -> Result<RequestStream<Io, Out, In, Note>, Status>
-where
-    Io: AsyncRead + AsyncWrite + Unpin,
-    Out: Message,
-    In: Message + Default,
-{
-    Ok(RequestStream { frames: begin(socket, opening).await?, unanswered: VecDeque::new() })
-}
-
-/// Sends the opening message, which identifies the caller and the kind of stream, and waits for the peer to accept it.
-async fn begin<Io, Out, In>(mut socket: Io, opening: StreamOpening) -> Result<Framed<Io, Messages<Out, In>>, Status>
+pub(crate) async fn begin<Io, Out, In>(mut socket: Io, opening: StreamOpening) -> Result<Frames<Io, Out, In>, Status>
 where
     Io: AsyncRead + AsyncWrite + Unpin,
     Out: Message,
@@ -155,54 +141,10 @@ where
     Ok(frames)
 }
 
-/// A stream for one request at a time. Each request has a local note, which is returned with a late response.
-#[derive(Debug)]
-pub(crate) struct RequestStream<Io, Out, In, Note> {
-    frames: Framed<Io, Messages<Out, In>>,
-    /// The notes of the requests in flight, including those whose callers were cancelled, oldest first.
-    unanswered: VecDeque<Note>,
-}
-
-impl<Io, Out, In, Note> RequestStream<Io, Out, In, Note>
-where
-    Io: AsyncRead + AsyncWrite + Unpin,
-    Out: Message,
-    In: Message + Default,
-{
-    /// Sends a request and returns its response. Responses to earlier, cancelled requests are passed to `late`. The
-    /// stream is unusable after an error.
-    ///
-    /// # Cancel safety
-    /// Cancel safe: the next call passes this request's response to its `late`.
-    pub(crate) async fn ask(&mut self, request: Out, note: Note, mut late: impl FnMut(Note, In)) -> io::Result<In> {
-        // Limit the backlog of a paused peer, which would have to answer all of it when it resumes.
-        while self.unanswered.len() >= UNANSWERED_MAX {
-            let (note, answer) = self.next_answer().await?;
-            late(note, answer);
-        }
-        self.frames.feed(request).await?;
-        self.unanswered.push_back(note);
-        self.frames.flush().await?;
-        loop {
-            let (note, answer) = self.next_answer().await?;
-            if self.unanswered.is_empty() {
-                return Ok(answer);
-            }
-            late(note, answer);
-        }
-    }
-
-    async fn next_answer(&mut self) -> io::Result<(Note, In)> {
-        let answer = self.frames.next().await.unwrap_or_else(|| Err(io::ErrorKind::UnexpectedEof.into()))?;
-        let note = self.unanswered.pop_front().ok_or(io::ErrorKind::InvalidData)?;
-        Ok((note, answer))
-    }
-}
-
 /// The initiating side of a peer stream. It ends when the peer closes the connection.
 #[derive(Debug)]
 pub(crate) struct PeerStream<Io, S: Stream, In> {
-    frames: Framed<Io, Messages<S::Item, In>>,
+    frames: Frames<Io, S::Item, In>,
     outgoing: Fuse<S>,
 }
 
@@ -352,37 +294,6 @@ mod tests {
 
         assert_eq!(numbers, (1..=1_000).collect::<Vec<_>>());
         answering.await.unwrap().unwrap();
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn request_gets_its_own_response_after_earlier_ones_were_cancelled() {
-        let (near, far) = tokio::io::duplex(1_000);
-        let (resume, told) = tokio::sync::oneshot::channel();
-        let answering = tokio::spawn(async {
-            let caller = Caller::read(far, TIMEOUT).await.unwrap();
-            let (mut answers, mut asked) = caller.accept::<BarrierReply, DigestMark>().await.unwrap();
-            told.await.unwrap();
-            while let Some(Ok(mark)) = asked.next().await {
-                answers.send(BarrierReply { number: mark.zxid, log_index: 0 }).await.unwrap();
-            }
-        });
-        let mut requests = open_request_stream::<_, DigestMark, BarrierReply, u64>(near, opening()).await.unwrap();
-        let request = |zxid| DigestMark { zxid, digest: 1, known: true };
-
-        for cancelled in 0..2 * UNANSWERED_MAX as u64 {
-            let asked = requests.ask(request(cancelled), cancelled, |_, _| unreachable!("nothing is answered"));
-            assert!(tokio::time::timeout(Duration::from_millis(1), asked).await.is_err());
-        }
-        assert_eq!(requests.unanswered.len(), UNANSWERED_MAX);
-        resume.send(()).unwrap();
-        let mut late = Vec::new();
-        for number in 100..103 {
-            let answer = requests.ask(request(number), number, |note, answer| late.push((note, answer.number)));
-            assert_eq!(answer.await.unwrap().number, number);
-        }
-        assert_eq!(late, (0..UNANSWERED_MAX as u64).map(|number| (number, number)).collect::<Vec<_>>());
-        drop(requests);
-        answering.await.unwrap();
     }
 
     #[tokio::test]

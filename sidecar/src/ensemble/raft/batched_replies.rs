@@ -12,7 +12,7 @@ use std::{
 };
 
 use futures_util::{Stream, StreamExt};
-use openraft::raft::StreamAppendResult;
+use openraft::raft::AppendResult;
 use tokio::time::{Sleep, sleep};
 
 use crate::ensemble::codec::types::{LogId, Types};
@@ -28,7 +28,7 @@ pub(crate) struct BatchedReplies<S> {
     inner: S,
     /// The last matched log id that `inner` reported.
     last: Option<Option<LogId>>,
-    held: VecDeque<StreamAppendResult<Types>>,
+    held: VecDeque<AppendResult<Types>>,
     /// The timer that runs while replies are held.
     hold: Option<Pin<Box<Sleep>>>,
     /// Whether the held replies are being flushed.
@@ -40,7 +40,7 @@ impl<S> BatchedReplies<S> {
         Self { inner, last: None, held: VecDeque::new(), hold: None, releasing: false }
     }
 
-    fn is_redundant(&mut self, reply: &StreamAppendResult<Types>) -> bool {
+    fn is_redundant(&mut self, reply: &AppendResult<Types>) -> bool {
         let Ok(matched) = reply else { return false };
         self.last.replace(*matched) == Some(*matched)
     }
@@ -48,9 +48,9 @@ impl<S> BatchedReplies<S> {
 
 impl<S, E> Stream for BatchedReplies<S>
 where
-    S: Stream<Item = Result<StreamAppendResult<Types>, E>> + Unpin,
+    S: Stream<Item = Result<AppendResult<Types>, E>> + Unpin,
 {
-    type Item = Result<StreamAppendResult<Types>, E>;
+    type Item = Result<AppendResult<Types>, E>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
     use crate::ensemble::codec::log_id_of;
 
-    type Reply = Result<StreamAppendResult<Types>, ()>;
+    type Reply = Result<AppendResult<Types>, ()>;
 
     fn matched(index: u64) -> Reply {
         Ok(Ok(Some(log_id_of(1, index))))

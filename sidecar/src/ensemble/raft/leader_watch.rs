@@ -29,12 +29,15 @@ pub(crate) async fn follow(
     stop: CancellationToken,
 ) -> Option<EnsembleError> {
     let mut server = raft.server_metrics();
+    let mut votes = raft.watch_vote_progress();
     let mut last_leader = None;
     // When the leaderless period was detected, and how long the leader had already been silent by then.
     let mut leaderless = Some((Clock::now(), Duration::ZERO));
     loop {
+        let vote;
         let now = {
             let metrics = server.borrow_and_update();
+            vote = metrics.vote;
             let leader = metrics.current_leader.filter(|_leader| metrics.vote.committed);
             Leadership {
                 term: metrics.vote.leader_id.term,
@@ -61,12 +64,20 @@ pub(crate) async fn follow(
             }
             (Some(_), None) | (None, Some(_)) => {}
         }
+        let changed = async {
+            // A follower's metrics change with every request from its leader, but the leader changes only with the vote.
+            if now.leader.is_some() && !now.leads {
+                // If Raft has stopped, the metrics report that too.
+                _ = votes.wait_until(|stored| *stored != Some(vote)).await;
+            }
+            server.changed().await
+        };
         tokio::select! {
             biased;
             () = stop.cancelled() => return None,
             Ok(()) = contact.changed(), if silent => {}
             () = tokio::time::sleep_until(lost_at.unwrap_or_else(Instant::now)), if lost_at.is_some() && !silent => {}
-            changed = server.changed() => {
+            changed = changed => {
                 if changed.is_err() {
                     leadership.send_modify(|known| *known = Leadership { term: known.term, ..Leadership::default() });
                     return Some(stop_cause(&raft));

@@ -12,7 +12,7 @@ use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{Backoff, RPCOption},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
+        AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse,
         TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
@@ -20,6 +20,7 @@ use quorate_proto::peer;
 use quorate_tree::MemberId;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+use tonic::{Response, Status};
 
 use super::{
     batched_commits::BatchedCommits,
@@ -35,6 +36,7 @@ use crate::{
             self,
             types::{LogId, Types, Vote},
         },
+        config::Timing,
         identity::handshake::truncate,
         leadership::{heartbeat_quorum::HeartbeatQuorum, vote_promise::VotePromise},
         peers::{
@@ -55,7 +57,7 @@ pub(crate) struct Network {
     pub(crate) snapshot_requests: mpsc::Sender<SnapshotRequest>,
     pub(crate) followers: Arc<HeartbeatQuorum>,
     pub(crate) promise: Arc<VotePromise>,
-    pub(crate) retry: Duration,
+    pub(crate) timing: Timing,
     pub(crate) metrics: EnsembleMetrics,
 }
 
@@ -90,7 +92,7 @@ impl RaftNetworkFactory<Types> for Network {
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &BasicNode) -> PeerNetwork {
-        self.client(target, node, Some(HeartbeatStream::default()))
+        self.client(target, node, Some(HeartbeatStream::new(self.timing.silence_max())))
     }
 
     async fn new_snapshot_client(&mut self, target: u64, node: &BasicNode) -> PeerNetwork {
@@ -104,48 +106,31 @@ impl PeerNetwork {
         self.link.as_ref().ok_or_else(|| Unreachable::new(&error()).into())
     }
 
-    async fn heartbeat(&mut self, request: AppendEntriesRequest<Types>) -> RpcResult<StreamAppendResult<Types>> {
+    async fn heartbeat(&mut self, request: AppendEntriesRequest<Types>) -> RpcResult<AppendResult<Types>> {
         let link = self.link()?.clone();
-        let (Network { followers, metrics, .. }, peer) = (&self.shared, link.peer());
+        let Network { followers, metrics, .. } = &self.shared;
         let term = request.vote.leader_id.term;
         if followers.heartbeats_suspended(term) {
-            tokio::time::sleep(self.shared.retry).await;
             return Err(network_error("this leader is stepping down"));
         }
-        let heard = |asked_at, reply: &peer::AppendReply| {
-            metrics.peer_answered(peer, Clock::now().since(asked_at));
-            if !matches!(append_result(*reply), Err(_) | Ok(Err(StreamAppendError::HigherVote(_)))) {
-                let promise = Duration::from_millis(reply.promise_ms.into());
-                followers.answered(peer, term, asked_at, promise);
-                followers.set_cannot_forward(peer, reply.cannot_forward);
-            }
-        };
         let request = peer::AppendRequest { leader: followers.leader_state(), ..append_to_proto(request) };
         let heartbeats =
             self.heartbeats.as_mut().ok_or_else(|| network_error("this Raft client has no heartbeat stream"))?;
-        let reply = heartbeats.ask(&link, request, heard).await.map_err(rpc_error)?;
-        append_result(reply)
+        let asked_at = Clock::now();
+        let reply = heartbeats.ask(&link, request).await.map_err(rpc_error)?;
+        metrics.peer_answered(link.peer(), Clock::now().since(asked_at));
+        let result = append_result(reply)?;
+        if !matches!(result, Err(AppendError::HigherVote(_))) {
+            followers.answered(link.peer(), term, asked_at, Duration::from_millis(reply.promise_ms.into()));
+            followers.set_cannot_forward(link.peer(), reply.cannot_forward);
+        }
+        Ok(result)
     }
 
     async fn log_stream<S>(
         &mut self,
         requests: S,
-    ) -> RpcResult<BoxStream<'static, RpcResult<StreamAppendResult<Types>>>>
-    where
-        S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
-    {
-        let opened = self.open_log_stream(requests).await;
-        if opened.is_err() {
-            // openraft backs off between requests on a stream, but not between attempts to open one.
-            tokio::time::sleep(self.shared.retry).await;
-        }
-        opened
-    }
-
-    async fn open_log_stream<S>(
-        &mut self,
-        requests: S,
-    ) -> RpcResult<BoxStream<'static, RpcResult<StreamAppendResult<Types>>>>
+    ) -> RpcResult<BoxStream<'static, RpcResult<AppendResult<Types>>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {
@@ -176,19 +161,20 @@ impl PeerNetwork {
     async fn ask_for_vote(&mut self, request: VoteRequest<Types>, pre: bool) -> RpcResult<VoteResponse<Types>> {
         let link = self.link()?;
         let disk_id = link.disk_id().await.map_err(rpc_error)?;
-        if !pre && !request.leadership_transfer {
+        let leadership_transfer = request.leadership_transfer_from.is_some();
+        if !pre && !leadership_transfer {
             // A candidate votes for itself, so it must honor its own vote promise before it can win.
             self.shared.promise.over().await;
         }
         let request = peer::VoteRequest {
             vote: Some(codec::vote_to_proto(&request.vote)),
             last_log_id: request.last_log_id.as_ref().map(codec::log_id_to_proto),
-            leadership_transfer: request.leadership_transfer,
+            leadership_transfer,
             pre,
         };
         let request = link.request(request, disk_id);
-        let reply = link.prompt().vote(request).await;
-        let reply = reply.map_err(|status| rpc_error(link.failed("vote", status)))?.into_inner();
+        let timeout = if pre { self.shared.timing.call_timeout() } else { self.shared.timing.vote_timeout() };
+        let reply = call(link, "vote", timeout, link.prompt().vote(request)).await?;
         let vote = required_vote(reply.vote.as_ref())?;
         let last_log_id = codec::optional_log_id_from_proto(reply.last_log_id.as_ref()).map_err(garbled)?;
         // Ignore the vote of an unregistered disk, which lacks what its replacement has acknowledged. Also ignore all
@@ -207,15 +193,15 @@ impl RaftNetworkV2<Types> for PeerNetwork {
         &mut self,
         rpc: AppendEntriesRequest<Types>,
         _option: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<Types>> {
-        self.heartbeat(rpc).await.map(AppendEntriesResponse::from)
+    ) -> RpcResult<AppendResult<Types>> {
+        self.heartbeat(rpc).await
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         mut input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<Types>>>>>
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<AppendResult<Types>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
@@ -258,6 +244,8 @@ impl RaftNetworkV2<Types> for PeerNetwork {
         request: TransferLeaderRequest<Types>,
         _option: RPCOption,
     ) -> RpcResult<TransferLeaderResponse<Types>> {
+        // Every transfer passes through here, including the one that openraft starts for a removed leader.
+        self.shared.followers.offer(request.from_leader().leader_id.term);
         let link = self.link()?;
         let disk_id = link.disk_id().await.map_err(rpc_error)?;
         let message = peer::TransferRequest {
@@ -266,8 +254,8 @@ impl RaftNetworkV2<Types> for PeerNetwork {
             last_log_id: request.last_log_id().map(codec::log_id_to_proto),
         };
         let message = link.request(message, disk_id);
-        let reply = link.prompt().transfer_leadership(message).await;
-        let reply = reply.map_err(|status| rpc_error(link.failed("leadership transfer", status)))?.into_inner();
+        let timeout = self.shared.timing.call_timeout();
+        let reply = call(link, "leadership transfer", timeout, link.prompt().transfer_leadership(message)).await?;
         if reply.refused.is_empty() {
             return Ok(Ok(()));
         }
@@ -275,8 +263,20 @@ impl RaftNetworkV2<Types> for PeerNetwork {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        Some(Backoff::new(std::iter::repeat(self.shared.retry)))
+        Some(Backoff::new(std::iter::repeat(self.shared.timing.retry())))
     }
+}
+
+/// Waits for the response to a gRPC request. openraft never cancels one, so they would pile up for a hung peer.
+async fn call<T>(
+    link: &PeerLink,
+    request: &'static str,
+    timeout: Duration,
+    response: impl Future<Output = Result<Response<T>, Status>>,
+) -> RpcResult<T> {
+    let response = tokio::time::timeout(timeout, response).await;
+    let response = response.map_err(|_elapsed| network_error(&format!("{request} request timed out")))?;
+    response.map(Response::into_inner).map_err(|status| rpc_error(link.failed(request, status)))
 }
 
 pub(crate) fn append_to_proto(request: AppendEntriesRequest<Types>) -> peer::AppendRequest {
@@ -301,25 +301,25 @@ pub(crate) fn append_from_proto(
     })
 }
 
-pub(crate) fn append_reply(result: &StreamAppendResult<Types>) -> peer::AppendReply {
+pub(crate) fn append_reply(result: &AppendResult<Types>) -> peer::AppendReply {
     use peer::append_reply::Result as Proto;
 
     let result = match result {
         Ok(matched) => Proto::Matched(peer::Matched { log_id: matched.as_ref().map(codec::log_id_to_proto) }),
-        Err(StreamAppendError::Conflict(log_id)) => Proto::Conflict(codec::log_id_to_proto(log_id)),
-        Err(StreamAppendError::HigherVote(vote)) => Proto::HigherVote(codec::vote_to_proto(vote)),
+        Err(AppendError::Conflict { log_id, .. }) => Proto::Conflict(codec::log_id_to_proto(log_id)),
+        Err(AppendError::HigherVote(vote)) => Proto::HigherVote(codec::vote_to_proto(vote)),
     };
     peer::AppendReply { result: Some(result), ..Default::default() }
 }
 
-fn append_result(reply: peer::AppendReply) -> RpcResult<StreamAppendResult<Types>> {
+fn append_result(reply: peer::AppendReply) -> RpcResult<AppendResult<Types>> {
     use peer::append_reply::Result as Proto;
 
     let conflict = |log_id: &peer::LogId| -> RpcResult<LogId> { codec::log_id_from_proto(log_id).map_err(garbled) };
     match reply.result {
         Some(Proto::Matched(matched)) => Ok(Ok(matched.log_id.as_ref().map(conflict).transpose()?)),
-        Some(Proto::Conflict(log_id)) => Ok(Err(StreamAppendError::Conflict(conflict(&log_id)?))),
-        Some(Proto::HigherVote(vote)) => Ok(Err(StreamAppendError::HigherVote(required_vote(Some(&vote))?))),
+        Some(Proto::Conflict(log_id)) => Ok(Err(AppendError::Conflict { log_id: conflict(&log_id)?, hint: None })),
+        Some(Proto::HigherVote(vote)) => Ok(Err(AppendError::HigherVote(required_vote(Some(&vote))?))),
         None => Err(garbled(codec::CodecError::Missing { message: "append reply", field: "result" })),
     }
 }

@@ -1,7 +1,7 @@
 //! The connection on which the leader replicates the log to one follower.
 //!
-//! A new leader finds the end of a follower's log by binary search. openraft opens a stream for each step, and commits
-//! nothing in the meantime. A stream whose requests have all been answered therefore passes its connection on to the
+//! A new leader probes for the end of a follower's log. openraft opens a stream for each probe, and commits nothing in
+//! the meantime. A stream whose requests have all been answered therefore passes its connection on to the
 //! next one.
 
 use std::{
@@ -68,6 +68,8 @@ impl ReplicationStream {
                     *kept.lock() = connection.take().map(|connection| (connection, disk_id));
                     return Poll::Ready(None);
                 }
+                // openraft polls a stream to its end, even after an error.
+                Poll::Ready(Some(Err(_))) => connection = None,
                 _ => {}
             }
             reply

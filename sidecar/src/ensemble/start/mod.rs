@@ -130,7 +130,7 @@ impl Member {
             snapshot_requests: snapshot_requests.clone(),
             followers: followers.clone(),
             promise: promise.clone(),
-            retry: timing.retry(),
+            timing,
             metrics: config.metrics.clone(),
         };
         let store = LogStore::new(disk.log.clone()).with_purge_limit(replica.applied());

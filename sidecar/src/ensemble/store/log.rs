@@ -4,11 +4,7 @@
 //! saved: a restarted member applies its log again once a leader has confirmed that index. It must therefore not resume
 //! leadership without an election, so `enable_leader_restore` stays off.
 //!
-//! openraft panics if it has to apply an entry that it has purged, and it purges up to the end of a snapshot. A local
-//! snapshot contains only applied entries. A snapshot from the leader counts as applied once openraft has passed it to
-//! the state machine, which happens before it selects entries to apply. Only the purge after an earlier such snapshot
-//! can delay that, and it delays appends too, so no entries are waiting. This store also refuses to purge entries that
-//! the replica has not applied, because the next start would need them.
+//! This store refuses to purge entries that the replica has not applied, because the next start would need them.
 
 use std::{
     fmt::Debug,

@@ -162,7 +162,7 @@ async fn writing_until(cluster: &Cluster, member: u8, session: SessionId, done: 
     }
 }
 
-/// openraft panics if it has to apply entries that it has purged for a snapshot (see `store/log.rs`).
+/// Entries that a snapshot covers are purged, so openraft must not select them for applying.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_survives_repeated_snapshot_installs_under_load() {
     let (cluster, session) = with_small_snapshots().await;
