@@ -8,7 +8,7 @@ use quorate_tree::{Limits, MemberId};
 use super::error::EnsembleError;
 use crate::{config::Address, net::PeerSecurity, telemetry::metrics::EnsembleMetrics};
 
-/// The minimum election timeout. With a shorter one, a single slow log flush looks like a leader failure.
+/// The minimum election timeout. With a shorter one, a scheduling delay looks like a leader failure.
 pub(crate) const ELECTION_TIMEOUT_MS_MIN: u64 = 50;
 
 /// The consensus settings of one member or observer.
@@ -187,6 +187,11 @@ impl Timing {
     /// The minimum interval between keepalives. Each needs a quorum confirmation, so many sessions should share one.
     pub(crate) fn keepalive_spacing(self) -> Duration {
         self.election / 10
+    }
+
+    /// An entry that takes longer than this to commit shows that disks are slow, so reads stop waiting for entries.
+    pub(crate) fn slow_commit(self) -> Duration {
+        self.election / 5
     }
 
     /// How long a follower refuses to vote for another member after it has answered a heartbeat. The cap is about the

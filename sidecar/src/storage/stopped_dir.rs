@@ -204,7 +204,7 @@ mod tests {
     async fn stopped(dir: &Path) {
         let data = DataDir::open(dir, MemberId(1), false, None).unwrap();
         let log = data.open_log(LogOptions { segment_bytes: 4096, ..LogOptions::default() }).unwrap();
-        log.save_vote(bytes::Bytes::from_static(b"vote"), |_| {}).await;
+        log.save_vote(bytes::Bytes::from_static(b"vote"), |_| {});
         log.close().await;
         data.set_joined(7, "1=a:1").unwrap();
         data.mark_stale_copy("a doubt").unwrap();

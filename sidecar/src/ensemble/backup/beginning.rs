@@ -119,7 +119,7 @@ pub(super) async fn begin(
     let mut store = LogStore::new(log.clone());
     // The term comes from the clock, so no other member can have been the leader in it.
     store.save_vote(&Vote::new(before.term, member.0.into())).await.map_err(EnsembleError::Log)?;
-    log.purge(before).await;
+    log.purge(before);
     log.close().await;
 
     let applied = codec::log_id_of(before.term, before.index);

@@ -5,14 +5,14 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use futures_util::{Sink, SinkExt, Stream, StreamExt, stream};
+use futures_util::{FutureExt, SinkExt, StreamExt, stream::BoxStream};
 use openraft::{
-    errors::Fatal,
-    raft::{AppendError, AppendResult, TransferLeaderRequest, VoteRequest},
+    errors::RaftError,
+    raft::{AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest},
 };
 use quorate_proto::peer::{self, StreamKind, peer_server::Peer};
 use quorate_tree::{MemberId, Zxid};
-use tokio::sync::watch;
+use tokio::{sync::watch, task::unconstrained, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::{Request, Response, Status, Streaming};
@@ -40,14 +40,20 @@ use crate::{
             state_machine::{Raft, SnapshotFile, TypedSnapshot},
         },
         store::{
+            election_pause::ElectionPause,
             snapshot_writer,
             snapshots::{SnapshotPoint, SnapshotStore},
         },
         topology::slots::Slots,
     },
+    injection::is_injected,
     net::Connection,
-    storage::{DataDir, DiskSpace},
+    storage::{DataDir, DiskSpace, Log},
 };
+
+/// The number of replication requests that may wait for the disk. Raft applies committed entries before they are on
+/// this disk, so the replica stays current for as long as requests are read.
+const APPENDS_IN_FLIGHT_MAX: usize = 16_384;
 
 /// The server side of the peer protocol.
 pub(crate) struct PeerService {
@@ -61,6 +67,8 @@ pub(crate) struct PeerService {
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) contact: watch::Sender<Contact>,
     pub(crate) promise: Arc<VotePromise>,
+    pub(crate) election_pause: Arc<ElectionPause>,
+    pub(crate) log: Log,
     pub(crate) leader: LeaderHandle,
     pub(crate) snapshot_store: Arc<SnapshotStore>,
     pub(crate) space: DiskSpace,
@@ -149,9 +157,7 @@ impl PeerService {
                 if term >= self.leadership.borrow().term {
                     self.promise.renew();
                 }
-                let answers = self.raft.stream_append(Box::pin(stream::once(std::future::ready(request))));
-                let Some(answer) = std::pin::pin!(answers).next().await else { return Ok(()) };
-                let answer = answer.map_err(io::Error::other)?;
+                let answer = self.heartbeat(request).await?;
                 let mut reply = append_reply(&answer);
                 if !matches!(answer, Err(AppendError::HigherVote(_))) {
                     reply.promise_ms = u32::try_from(self.promise.lasts().as_millis()).unwrap_or(0);
@@ -172,32 +178,60 @@ impl PeerService {
         }
     }
 
-    /// Serves a leader's replication stream: passes AppendEntries requests to Raft, and sends back the replies.
+    /// Passes a heartbeat to Raft. At the start of a term or during a snapshot's installation, Raft's response can wait
+    /// for the disk. The leader only needs to know that this member follows it, so that is then reported without it.
+    async fn heartbeat(&self, request: AppendEntriesRequest<Types>) -> io::Result<AppendResult<Types>> {
+        if is_injected("heartbeat-waits-for-the-disk") {
+            self.log.wait_for_writer().await;
+        }
+        let vote = request.vote;
+        let mut answer = std::pin::pin!(self.raft.append_entries(request));
+        if let Ok(answer) = timeout(self.timing.retry(), &mut answer).await {
+            return answer.map_err(io::Error::other);
+        }
+        // Raft handles requests in order, so this sees the effect of the heartbeat.
+        let follows = self.raft.with_raft_state(move |state| *state.vote_ref() == vote).await;
+        if !follows.map_err(io::Error::other)? {
+            return answer.await.map_err(io::Error::other);
+        }
+        answer.now_or_never().unwrap_or(Ok(Ok(None))).map_err(io::Error::other)
+    }
+
+    /// Serves a leader's replication stream: passes AppendEntries requests to Raft, and sends back the replies. The
+    /// stream closes after a rejected request.
     async fn append(&self, caller: Caller<PeerIo<Connection>>) -> io::Result<()> {
         let (replies, requests) = caller.accept::<peer::AppendReply, peer::AppendRequest>().await?;
-        let append_memory = self.append_memory.clone();
-        let requests = requests.then(move |request| {
-            let append_memory = append_memory.clone();
-            async move { append_from_proto(append_memory.admit(request?).await).map_err(malformed_frame) }
-        });
-        let end = self.stop.child_token();
-        let requests = requests.take_until(end.clone().cancelled_owned()).scan((), |(), request| {
-            if let Err(error) = &request {
-                // The leader notices a broken connection and reconnects.
-                debug!(%error, "replication stream from the leader closed");
-            }
-            std::future::ready(request.ok())
-        });
-        // openraft reads the requests in another task, which would otherwise keep the connection open.
-        let _end = end.drop_guard();
-        let results = Box::pin(self.raft.stream_append(Box::pin(requests)));
-        let sending = send_replies(BatchedReplies::new(results), replies);
+        let results = BatchedReplies::new(self.submit_appends(requests.boxed()));
+        let sending = results.map(|result| Ok(append_reply(&result.map_err(io::Error::other)?))).forward(replies);
         tokio::select! {
             biased;
             // Stop before Raft does: a request that is still waiting would make openraft log an error.
             () = self.stop.cancelled() => Ok(()),
             sent = sending => sent,
         }
+    }
+
+    /// Passes requests to Raft, and yields the results in order. `Raft::stream_append` would stop reading at 64.
+    fn submit_appends(
+        &self,
+        requests: BoxStream<'static, io::Result<peer::AppendRequest>>,
+    ) -> BoxStream<'_, Result<AppendResult<Types>, RaftError<Types>>> {
+        let requests = requests.then(|request| self.admit_entries(request)).scan((), |(), request| {
+            if let Err(error) = &request {
+                // The leader notices a broken connection and reconnects.
+                debug!(%error, "replication stream from the leader closed");
+            }
+            std::future::ready(request.ok())
+        });
+        // The first poll submits a request. Tokio's budget must not defer that, or a later one could overtake it.
+        let results = requests.map(|request| unconstrained(self.raft.append_entries(request)));
+        results.buffered(APPENDS_IN_FLIGHT_MAX).boxed()
+    }
+
+    /// Waits until the log and the memory budget have capacity for a request, and decodes it.
+    async fn admit_entries(&self, request: io::Result<peer::AppendRequest>) -> io::Result<AppendEntriesRequest<Types>> {
+        self.log.capacity().await;
+        append_from_proto(self.append_memory.admit(request?).await).map_err(malformed_frame)
     }
 
     async fn forward(&self, from: Sender, caller: Caller<PeerIo<Connection>>) -> io::Result<()> {
@@ -211,13 +245,6 @@ impl PeerService {
             Err(LeaderGone) => Ok(()),
         }
     }
-}
-
-async fn send_replies(
-    results: impl Stream<Item = Result<AppendResult<Types>, Fatal<Types>>>,
-    replies: impl Sink<peer::AppendReply, Error = io::Error>,
-) -> io::Result<()> {
-    results.map(|result| result.map(|result| append_reply(&result)).map_err(io::Error::other)).forward(replies).await
 }
 
 pub(super) fn ended<E: std::fmt::Display>(fatal: E) -> Status {
@@ -285,13 +312,14 @@ impl Peer for PeerService {
         let asked = VoteRequest::<Types> { vote, last_log_id, leadership_transfer_from: is_offered.then_some(current) };
         let answer = if request.pre { self.raft.pre_vote(asked).await } else { self.raft.vote(asked).await };
         let answer = answer.map_err(ended)?;
+        let is_paused = request.pre && self.election_pause.is_active(self.timing.contact_lost());
         if answer.vote_granted && !request.pre && !is_offered {
             // The candidate can win as soon as it has this vote, so withhold it until the vote promise has expired.
             self.promise.over().await;
         }
         Ok(Response::new(peer::VoteReply {
             vote: Some(codec::vote_to_proto(&answer.vote)),
-            granted: answer.vote_granted,
+            granted: answer.vote_granted && !is_paused,
             last_log_id: answer.last_log_id.as_ref().map(codec::log_id_to_proto),
         }))
     }

@@ -40,7 +40,7 @@ use crate::{
     },
     injection::is_injected,
     replica::{AppliedTo, Replica},
-    storage::EntryId,
+    storage::{EntryId, Log},
 };
 
 /// How often a follower samples whether its replica is current, for tracking the leader's clock.
@@ -56,6 +56,7 @@ pub(crate) struct LeaderTask {
     pub(crate) free_space: Arc<FreeSpace>,
     pub(crate) leader: LeaderHandle,
     pub(crate) queue: LeaderQueue,
+    pub(crate) log: Log,
     /// The last entry that is durable on this disk.
     pub(crate) stored: watch::Receiver<Option<EntryId>>,
     pub(crate) leadership: watch::Receiver<Leadership>,
@@ -73,6 +74,8 @@ struct Leading {
     applied: watch::Receiver<AppliedTo>,
     /// When an extra heartbeat was last triggered to renew the read lease.
     renewed_at: Option<Moment>,
+    /// Whether the last entry was slow to commit. Reads then avoid the shortcuts that make them wait for entries.
+    is_slow: bool,
     /// Whether the wait for the leases of a previous ensemble is running or over.
     lease_wait_started: bool,
     expiry_log: ExpiryLog,
@@ -84,8 +87,8 @@ enum Completed {
     Confirmation(Result<u64, Unconfirmed>),
 }
 
-/// The outcome of an entry: applied, or rejected with a reason.
-type EntryEnd = (EntryInFlight, Result<(), String>);
+/// The outcome of an entry: applied after some time, or rejected with a reason.
+type EntryEnd = (EntryInFlight, Result<Duration, String>);
 
 /// The reason why a quorum did not confirm this leader.
 struct Unconfirmed(String);
@@ -107,22 +110,26 @@ impl LeaderTask {
         let mut backlog = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
         self.leadership.mark_changed();
         loop {
+            let has_capacity = self.log.has_capacity();
             if let Some(leading) = &mut leading {
                 self.end_sessions(leading);
-                self.propose(leading).await;
+                if has_capacity {
+                    self.propose(leading).await;
+                }
                 self.answer_reads(leading).await;
                 self.confirm(leading);
             }
-            let announces_durable = leading.is_some() && self.followers.is_far();
+            let announces_durable = leading.as_ref().is_some_and(|leading| !leading.is_slow) && self.followers.is_far();
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
                 Ok(()) = self.stored.changed(), if announces_durable => {
                     let stored = *self.stored.borrow_and_update();
-                    if let (Some(leading), Some(stored)) = (&leading, stored) {
+                    if let (Some(leading), Some(stored)) = (&mut leading, stored) {
                         self.announce_durable(leading, stored);
                     }
                 }
+                () = self.log.capacity(), if !has_capacity => {}
                 // The sender outlives this task, because the ensemble stops the task first.
                 Ok(()) = self.leadership.changed() => {
                     let now = *self.leadership.borrow_and_update();
@@ -132,7 +139,10 @@ impl LeaderTask {
                     }
                 }
                 Some((leading, completed)) = next_completed(&mut leading) => match completed {
-                    Completed::Entry((entry, Ok(()))) => leading.engine.entry_applied(&entry),
+                    Completed::Entry((entry, Ok(took))) => {
+                        leading.is_slow = took > self.timing.slow_commit();
+                        leading.engine.entry_applied(&entry);
+                    }
                     Completed::Entry((entry, Err(reason))) => {
                         if leading.engine.entry_refused(&entry) {
                             debug!(
@@ -193,6 +203,7 @@ impl LeaderTask {
             confirmation: None,
             applied: self.replica.applied(),
             renewed_at: None,
+            is_slow: false,
             lease_wait_started: false,
             expiry_log: ExpiryLog::default(),
         }
@@ -259,10 +270,11 @@ impl LeaderTask {
                 );
                 return engine.cannot_propose();
             }
+            let proposed_at = Clock::now();
             let end = async move {
                 let _open = spans;
                 let end = match end.await {
-                    Ok(Ok(_applied)) => Ok(()),
+                    Ok(Ok(_applied)) => Ok(Clock::now().since(proposed_at)),
                     Ok(Err(refused)) => Err(refused.to_string()),
                     Err(_dropped) => Err("Raft has stopped".into()),
                 };
@@ -276,7 +288,9 @@ impl LeaderTask {
     async fn answer_reads(&self, leading: &mut Leading) {
         // Read the applied index before checking the lease. Afterwards, a new leader could have committed more.
         let applied = leading.applied.borrow().log_index;
-        if leading.engine.could_use_lease() {
+        // Under the lease, a read waits for the entries in flight. A confirmation takes only a round trip.
+        let would_wait_for_disks = leading.is_slow && !leading.in_flight.is_empty();
+        if leading.engine.could_use_lease() && !would_wait_for_disks {
             let until = self.lease_until(leading.engine.term());
             let now = Clock::now();
             if let Some(until) = until.filter(|until| *until > now || is_injected("trust-an-expired-lease")) {
@@ -295,7 +309,7 @@ impl LeaderTask {
     }
 
     /// Reports a durable entry to the members with proposals in flight, so that they can commit them early.
-    fn announce_durable(&self, Leading { engine, streams, .. }: &Leading, stored: EntryId) {
+    fn announce_durable(&self, Leading { engine, streams, .. }: &mut Leading, stored: EntryId) {
         if stored.term != engine.term() {
             return;
         }
@@ -304,7 +318,7 @@ impl LeaderTask {
             writes_refused: self.followers.refuses_writes(),
             ..Default::default()
         };
-        for stream in engine.streams_in_flight() {
+        for stream in engine.allow_early_commits() {
             streams.tell(stream, self.member, frame.clone());
         }
     }

@@ -151,7 +151,7 @@ impl ObserverReplica {
         let id = snapshot.id();
         self.replace(tree, id.index).await?;
         if self.cache.log.term(id.index).is_none() {
-            self.cache.log.purge(id).await;
+            self.cache.log.purge(id);
         }
         (self.last, self.membership) = (Some(id), snapshot.meta.last_membership.clone());
         self.cache.snapshots.install(snapshot);
@@ -220,7 +220,7 @@ impl ObserverReplica {
         let before = self.cache.snapshots.current();
         self.cache.snapshots.install(snapshot);
         if let Some(before) = before {
-            self.cache.log.purge(before.id()).await;
+            self.cache.log.purge(before.id());
         }
     }
 }

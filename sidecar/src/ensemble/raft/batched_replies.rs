@@ -23,7 +23,7 @@ pub(crate) const HOLD: Duration = Duration::from_millis(5);
 /// The maximum number of delayed replies.
 pub(crate) const HELD_MAX: usize = 16;
 
-/// Delays the replies of `inner` that repeat the previous one, and preserves their order.
+/// Delays the replies of `inner` that repeat the previous one, and preserves their order. The stream closes after a rejection.
 pub(crate) struct BatchedReplies<S> {
     inner: S,
     /// The last matched log id that `inner` reported.
@@ -33,11 +33,13 @@ pub(crate) struct BatchedReplies<S> {
     hold: Option<Pin<Box<Sleep>>>,
     /// Whether the held replies are being flushed.
     releasing: bool,
+    /// Whether `inner` has reported a conflict or a higher vote, after which the leader starts a new stream.
+    is_rejected: bool,
 }
 
 impl<S> BatchedReplies<S> {
     pub(crate) fn new(inner: S) -> Self {
-        Self { inner, last: None, held: VecDeque::new(), hold: None, releasing: false }
+        Self { inner, last: None, held: VecDeque::new(), hold: None, releasing: false, is_rejected: false }
     }
 
     fn is_redundant(&mut self, reply: &AppendResult<Types>) -> bool {
@@ -62,9 +64,13 @@ where
                 this.releasing = false;
                 this.hold = None;
             }
+            if this.is_rejected {
+                return Poll::Ready(None);
+            }
             match this.inner.poll_next_unpin(context) {
                 Poll::Ready(Some(Ok(reply))) => {
                     this.releasing = !this.is_redundant(&reply) || this.held.len() + 1 >= HELD_MAX;
+                    this.is_rejected = reply.is_err();
                     this.held.push_back(reply);
                 }
                 // Drop the held replies: they are redundant, and the stream is closing.
@@ -83,6 +89,7 @@ where
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
+    use openraft::raft::AppendError;
     use tokio::{sync::mpsc, time::Instant};
     use tokio_stream::wrappers::ReceiverStream;
 
@@ -137,6 +144,17 @@ mod tests {
         for _ in 0..=HELD_MAX {
             assert_eq!(replies.next().now_or_never(), Some(Some(matched(7))));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn replies_end_after_a_rejection() {
+        let (sender, mut replies) = replies();
+        let conflict = || Ok(Err(AppendError::Conflict { log_id: log_id_of(1, 7), hint: None }));
+        sender.send(conflict()).await.unwrap();
+        sender.send(matched(8)).await.unwrap();
+
+        assert_eq!(replies.next().now_or_never(), Some(Some(conflict())));
+        assert_eq!(replies.next().now_or_never(), Some(None));
     }
 
     #[tokio::test(start_paused = true)]

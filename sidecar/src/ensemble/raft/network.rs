@@ -12,8 +12,8 @@ use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{Backoff, RPCOption},
     raft::{
-        AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse,
-        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 use quorate_proto::peer;
@@ -43,7 +43,10 @@ use crate::{
             link::{LinkError, PeerLink},
             links::Links,
         },
-        store::snapshots::{SnapshotRequest, SnapshotStore},
+        store::{
+            election_pause::ElectionPause,
+            snapshots::{SnapshotRequest, SnapshotStore},
+        },
     },
     injection::is_injected,
     telemetry::metrics::EnsembleMetrics,
@@ -57,6 +60,7 @@ pub(crate) struct Network {
     pub(crate) snapshot_requests: mpsc::Sender<SnapshotRequest>,
     pub(crate) followers: Arc<HeartbeatQuorum>,
     pub(crate) promise: Arc<VotePromise>,
+    pub(crate) election_pause: Arc<ElectionPause>,
     pub(crate) timing: Timing,
     pub(crate) metrics: EnsembleMetrics,
 }
@@ -127,10 +131,7 @@ impl PeerNetwork {
         Ok(result)
     }
 
-    async fn log_stream<S>(
-        &mut self,
-        requests: S,
-    ) -> RpcResult<BoxStream<'static, RpcResult<AppendResult<Types>>>>
+    async fn log_stream<S>(&mut self, requests: S) -> RpcResult<BoxStream<'static, RpcResult<AppendResult<Types>>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {
@@ -220,6 +221,9 @@ impl RaftNetworkV2<Types> for PeerNetwork {
     }
 
     async fn pre_vote(&mut self, rpc: VoteRequest<Types>, _option: RPCOption) -> RpcResult<VoteResponse<Types>> {
+        if self.shared.election_pause.is_active(self.shared.timing.contact_lost()) {
+            return Err(network_error("the previous election may still be running"));
+        }
         self.ask_for_vote(rpc, true).await
     }
 

@@ -35,8 +35,7 @@ use crate::{
 };
 
 pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
-pub(crate) type TypedSnapshot =
-    openraft::Snapshot<<LeaderId as RaftLeaderId>::Committed, Membership, SnapshotFile>;
+pub(crate) type TypedSnapshot = openraft::Snapshot<<LeaderId as RaftLeaderId>::Committed, Membership, SnapshotFile>;
 
 /// openraft's handle for a snapshot: a file to send, or a received snapshot that is already loaded.
 #[derive(Debug)]

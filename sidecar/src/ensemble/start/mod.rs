@@ -50,7 +50,8 @@ use super::{
         state_machine::{Raft, StateMachine},
     },
     store::{
-        applied_log::AppliedLog, disk::EnsembleDisk, free_space::FreeSpace, log::LogStore, snapshots::SnapshotRequest,
+        applied_log::AppliedLog, disk::EnsembleDisk, election_pause::ElectionPause, free_space::FreeSpace,
+        log::LogStore, snapshots::SnapshotRequest,
     },
 };
 use crate::{net::Listener, replica::Replica, storage::EntryId};
@@ -83,6 +84,7 @@ struct Member {
     links: Links,
     raft: Raft,
     promise: Arc<VotePromise>,
+    election_pause: Arc<ElectionPause>,
     /// The last entry that is durable on this disk.
     stored: watch::Receiver<Option<EntryId>>,
     digests: Arc<DigestMarks>,
@@ -124,17 +126,19 @@ impl Member {
             dir: Arc::downgrade(&disk.dir),
             digests: digests.clone(),
         };
+        let store = LogStore::new(disk.log.clone()).with_purge_limit(replica.applied());
+        let stored = store.stored();
+        let election_pause = store.election_pause();
         let network = Network {
             links: links.clone(),
             snapshot_store: disk.snapshots.clone(),
             snapshot_requests: snapshot_requests.clone(),
             followers: followers.clone(),
             promise: promise.clone(),
+            election_pause: election_pause.clone(),
             timing,
             metrics: config.metrics.clone(),
         };
-        let store = LogStore::new(disk.log.clone()).with_purge_limit(replica.applied());
-        let stored = store.stored();
         let machine = StateMachine::new(replica.clone(), disk.snapshots.clone(), Box::new(dispatcher));
         let (machine, raft_config) = (machine.await.map_err(EnsembleError::Log)?, Arc::new(config.raft().validate()?));
         let raft = Raft::new(config.member.0.into(), raft_config, network, store, machine).await?;
@@ -197,7 +201,20 @@ impl Member {
             stop: CancellationToken::new(),
             hangup,
         });
-        let member = Self { config, timing, disk, parts, links, raft, promise, stored, digests, view, hand_over };
+        let member = Self {
+            config,
+            timing,
+            disk,
+            parts,
+            links,
+            raft,
+            promise,
+            election_pause,
+            stored,
+            digests,
+            view,
+            hand_over,
+        };
 
         // Start the disk checks first, because every handshake uses the stale disk check.
         member.check_disk();
@@ -298,6 +315,7 @@ impl Member {
             free_space: self.view.free_space.clone(),
             leader: self.hand_over.leader.clone(),
             queue,
+            log: self.disk.log.clone(),
             stored: self.stored.clone(),
             leadership: self.view.leadership.clone(),
             timing: self.timing,
@@ -319,6 +337,8 @@ impl Member {
             leadership: self.view.leadership.clone(),
             contact,
             promise: self.promise.clone(),
+            election_pause: self.election_pause.clone(),
+            log: self.disk.log.clone(),
             leader: self.hand_over.leader.clone(),
             snapshot_store: self.disk.snapshots.clone(),
             space: self.disk.space.clone(),

@@ -4,12 +4,15 @@
 //! saved: a restarted member applies its log again once a leader has confirmed that index. It must therefore not resume
 //! leadership without an election, so `enable_leader_restore` stays off.
 //!
+//! openraft handles no heartbeat while it waits for a method of this store, so only a new vote waits for the disk.
+//!
 //! This store refuses to purge entries that the replica has not applied, because the next start would need them.
 
 use std::{
     fmt::Debug,
     io,
     ops::{Bound, Range, RangeBounds},
+    sync::Arc,
 };
 
 use futures_core::Stream;
@@ -18,8 +21,12 @@ use openraft::{
     LogState, OptionalSend, RaftLogReader,
     storage::{IOFlushed, RaftLogStorage},
 };
-use tokio::sync::{oneshot, watch};
+use tokio::{
+    sync::{oneshot, watch},
+    time::Instant,
+};
 
+use super::election_pause::ElectionPause;
 use crate::{
     ensemble::codec::{
         self,
@@ -41,11 +48,17 @@ pub(crate) struct LogStore {
     applied: Option<watch::Receiver<AppliedTo>>,
     /// The last entry that was written to disk.
     stored: watch::Sender<Option<EntryId>>,
+    election_pause: Arc<ElectionPause>,
 }
 
 impl LogStore {
     pub(crate) fn new(log: Log) -> Self {
-        Self { log, applied: None, stored: watch::Sender::new(None) }
+        Self { log, applied: None, stored: watch::Sender::new(None), election_pause: Arc::default() }
+    }
+
+    /// The pause that follows each vote that this store has waited for.
+    pub(crate) fn election_pause(&self) -> Arc<ElectionPause> {
+        self.election_pause.clone()
     }
 
     /// Subscribes to the last durable entry among those appended since the log was opened.
@@ -116,10 +129,20 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        let is_same_candidate = self.read_vote().await?.is_some_and(|stored| stored.leader_id == vote.leader_id);
+        if vote.committed && is_same_candidate {
+            // The vote is already durable, and this only adds that its candidate has won. If the write fails, the log
+            // fails all later ones and the member stops.
+            self.log.save_vote(codec::encode_vote(vote), drop);
+            return Ok(());
+        }
+        let began = Instant::now();
         let (done, durable) = oneshot::channel();
         // The send fails only if the caller was cancelled.
-        self.log.save_vote(codec::encode_vote(vote), |result| _ = done.send(result)).await;
-        durable.await.expect("the log reports the result of every write")
+        self.log.save_vote(codec::encode_vote(vote), |result| _ = done.send(result));
+        durable.await.expect("the log reports the result of every write")?;
+        self.election_pause.vote_stored(began.elapsed());
+        Ok(())
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
@@ -136,12 +159,13 @@ impl RaftLogStorage<Types> for LogStore {
                 stored.send_replace(last);
             }
         };
-        Ok(self.log.append(entries, done).await?)
+        // The leader task and the replication stream have waited for capacity.
+        Ok(self.log.append_now(entries, done)?)
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
         // The truncation is durable before any later append. If a crash loses it, the leader truncates again.
-        Ok(self.log.truncate_after(last_log_id.map(|log_id| log_id.index)).await?)
+        Ok(self.log.truncate_after(last_log_id.map(|log_id| log_id.index))?)
     }
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
@@ -155,7 +179,7 @@ impl RaftLogStorage<Types> for LogStore {
             );
             return Err(io::Error::other(error));
         }
-        self.log.purge(EntryId { index: log_id.index, term: log_id.leader_id.term }).await;
+        self.log.purge(EntryId { index: log_id.index, term: log_id.leader_id.term });
         Ok(())
     }
 }

@@ -2,6 +2,7 @@
 
 pub(super) mod applied_log;
 pub(super) mod disk;
+pub(super) mod election_pause;
 pub(super) mod free_space;
 pub(super) mod log;
 pub(super) mod rate_limiter;

@@ -347,7 +347,7 @@ pub(crate) async fn align_log(log: &Log, snapshot: &StoredSnapshot) -> Result<()
         "log conflicts with the snapshot; discarding its uncommitted entries (no action is needed)"
     );
     let kept = state.purged.map(|purged| purged.index);
-    log.truncate_after(kept).await.map_err(|error| EnsembleError::Log(error.into()))?;
-    log.purge(id).await;
+    log.truncate_after(kept).map_err(|error| EnsembleError::Log(error.into()))?;
+    log.purge(id);
     Ok(())
 }

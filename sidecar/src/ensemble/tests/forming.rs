@@ -152,6 +152,7 @@ async fn disk_registration_is_retried_if_the_leader_task_starts_late() {
         free_space: parts.view.free_space.clone(),
         leader: leader.clone(),
         queue,
+        log: parts.view.log.clone(),
         stored: watch::channel(None).1,
         leadership,
         timing: parts.hand_over.timing,

@@ -16,7 +16,7 @@ use crate::ensemble::{
 const MIB: usize = 1 << 20;
 
 /// The name of the failpoint that pauses a member's next log write.
-fn log_write(cluster: &Cluster, member: u8) -> String {
+pub(super) fn log_write(cluster: &Cluster, member: u8) -> String {
     format!("log-before-write@{}", cluster.hosts[&member].data_dir.path().join("log").display())
 }
 

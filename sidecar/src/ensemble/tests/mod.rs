@@ -47,6 +47,7 @@ mod old_copies;
 mod peer_health;
 mod proposal_streams;
 mod sessions;
+mod slow_disks;
 mod snapshots;
 
 /// The timeout for every wait, which is far longer than any of them should take.

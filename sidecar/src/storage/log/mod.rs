@@ -5,10 +5,11 @@
 //! The only other disk accesses are reads of uncached entries, and a thread that creates and removes segment files
 //! (`preallocated`). See `block`, `segment`, `record` and `recover` for the format and recovery.
 //!
-//! Limits: callers wait once `queue_bytes` of requests are queued. Apart from queued entries, memory holds
+//! Limits: producers of entries wait once `queue_bytes` are queued. Apart from queued entries, memory holds
 //! `cache_bytes` of payloads and 16 bytes of index per entry. The threads `quorate-log` and `quorate-spares` exit on
 //! [`Log::close`], when the last handle is dropped, or on a failure.
 
+mod backlog;
 mod block;
 mod cache;
 mod error;
@@ -216,14 +217,38 @@ impl Log {
         Ok(())
     }
 
-    /// Appends entries. They are readable when this returns, and durable when `done` reports success. Waits while the
-    /// queue is full. A rejected append changes nothing and does not call `done`. Otherwise, the writer thread calls
-    /// `done` exactly once, in request order, so it must not block.
+    /// Whether the queue is within its limit, so that a producer may hand over more entries.
+    pub(crate) fn has_capacity(&self) -> bool {
+        self.shared.backlog.has_capacity()
+    }
+
+    /// Waits until the queue is within its limit.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub(crate) async fn capacity(&self) {
+        self.shared.backlog.capacity().await;
+    }
+
+    /// Waits for capacity, and then appends entries as [`Log::append_now`] does.
     ///
     /// # Cancel safety
     ///
     /// When cancelled, nothing was appended.
     pub(crate) async fn append(
+        &self,
+        entries: Vec<LogEntry>,
+        done: impl FnOnce(io::Result<()>) + Send + 'static,
+    ) -> Result<(), LogError> {
+        self.capacity().await;
+        self.append_now(entries, done)
+    }
+
+    /// Appends entries whose producer has waited for [`Log::capacity`]. They are readable when this returns, and
+    /// durable when `done` reports success. A rejected append changes nothing and does not call `done`. Otherwise, the
+    /// writer thread calls `done` exactly once, in request order, so it must not block.
+    pub(crate) fn append_now(
         &self,
         entries: Vec<LogEntry>,
         done: impl FnOnce(io::Result<()>) + Send + 'static,
@@ -235,7 +260,7 @@ impl Log {
             }
         }
         let bytes = entries.iter().map(|entry| entry.payload.len() + record::ENTRY_HEADER_BYTES).sum();
-        let waiting = Waiting::new(Some(Box::new(done)), self.shared.room(bytes).await);
+        let waiting = Waiting::new(Some(Box::new(done)), self.shared.backlog.charge(bytes));
         self.shared.request(waiting, |inner| {
             inner.log_index.check(&entries)?;
             let ticket = inner.next_ticket;
@@ -250,13 +275,9 @@ impl Log {
         })
     }
 
-    /// Replaces the vote. The vote and all earlier requests are durable when `done` succeeds (see [`Log::append`]).
-    ///
-    /// # Cancel safety
-    ///
-    /// When cancelled, the vote is unchanged.
-    pub(crate) async fn save_vote(&self, vote: Bytes, done: impl FnOnce(io::Result<()>) + Send + 'static) {
-        let waiting = Waiting::new(Some(Box::new(done)), self.shared.room(vote.len()).await);
+    /// Replaces the vote. The vote and all earlier requests are durable when `done` succeeds (see [`Log::append_now`]).
+    pub(crate) fn save_vote(&self, vote: Bytes, done: impl FnOnce(io::Result<()>) + Send + 'static) {
+        let waiting = Waiting::new(Some(Box::new(done)), self.shared.backlog.charge(vote.len()));
         let Ok(()) = self.shared.request::<Infallible>(waiting, |inner| {
             inner.log_index.set_vote(vote.clone());
             Ok(Some(Request::Vote(vote)))
@@ -264,12 +285,8 @@ impl Log {
     }
 
     /// Removes the entries after `keep`, or all entries for `None`. This becomes durable before any later request.
-    ///
-    /// # Cancel safety
-    ///
-    /// When cancelled, nothing was removed.
-    pub(crate) async fn truncate_after(&self, keep: Option<u64>) -> Result<(), LogError> {
-        let waiting = Waiting::new(None, self.shared.room(0).await);
+    pub(crate) fn truncate_after(&self, keep: Option<u64>) -> Result<(), LogError> {
+        let waiting = Waiting::new(None, self.shared.backlog.charge(0));
         self.shared.request(waiting, |inner| {
             let keep = inner.log_index.truncation(keep)?;
             if inner.log_index.last() == keep {
@@ -282,12 +299,8 @@ impl Log {
     }
 
     /// Removes the entries up to `upto`, which may be beyond the last entry. Segments are deleted once that is durable.
-    ///
-    /// # Cancel safety
-    ///
-    /// When cancelled, nothing was removed.
-    pub(crate) async fn purge(&self, upto: EntryId) {
-        let waiting = Waiting::new(None, self.shared.room(0).await);
+    pub(crate) fn purge(&self, upto: EntryId) {
+        let waiting = Waiting::new(None, self.shared.backlog.charge(0));
         let Ok(()) = self.shared.request::<Infallible>(waiting, |inner| {
             if inner.log_index.purged().is_some_and(|purged| purged.index >= upto.index) {
                 return Ok(None);
@@ -307,7 +320,7 @@ impl Log {
         let (done, answer) = tokio::sync::oneshot::channel();
         // Sending fails only if the caller has stopped waiting.
         let done: shared::Done = Box::new(|result| _ = done.send(result));
-        let waiting = Waiting::new(Some(done), self.shared.room(0).await);
+        let waiting = Waiting::new(Some(done), self.shared.backlog.charge(0));
         let Ok(()) = self.shared.request::<Infallible>(waiting, |_inner| Ok(Some(Request::Nothing)));
         if !matches!(answer.await, Ok(Ok(()))) {
             std::future::pending().await

@@ -13,26 +13,22 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::watch;
 
 use super::{
     EntryId, LogEntry, LogFailure,
+    backlog::{Backlog, Charge},
     cache::Cache,
     index::{Location, LogIndex},
 };
 use crate::storage::data_dir::DirLock;
-
-/// The bytes that a queued request is charged in addition to its payloads.
-const REQUEST_OVERHEAD_BYTES: usize = 64;
 
 pub(super) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 pub(super) struct Shared {
     pub(super) inner: Mutex<Inner>,
     wake: Condvar,
-    /// The queue's free capacity in bytes. Requests wait in FIFO order when it is exhausted.
-    room: Arc<Semaphore>,
-    room_bytes: u32,
+    pub(super) backlog: Arc<Backlog>,
     failure: watch::Sender<Option<LogFailure>>,
     ended: watch::Sender<bool>,
 }
@@ -42,7 +38,7 @@ pub(super) struct Inner {
     pub(super) cache: Cache,
     /// The open segment files, by sequence number.
     pub(super) files: BTreeMap<u32, Arc<File>>,
-    /// Bounded, because each request holds a permit for its size.
+    /// Bounded, because producers wait while the [`Backlog`] has no capacity.
     pub(super) queue: VecDeque<Queued>,
     pub(super) next_ticket: u32,
     /// Set when the log fails or closes. Later requests complete with this error.
@@ -93,12 +89,12 @@ pub(super) enum Request {
 /// A request's callback and its share of the queue capacity. The callback runs exactly once, at the latest on drop.
 pub(super) struct Waiting {
     done: Option<Done>,
-    _room: OwnedSemaphorePermit,
+    _charge: Charge,
 }
 
 impl Waiting {
-    pub(super) fn new(done: Option<Done>, room: OwnedSemaphorePermit) -> Self {
-        Self { done, _room: room }
+    pub(super) fn new(done: Option<Done>, charge: Charge) -> Self {
+        Self { done, _charge: charge }
     }
 
     pub(super) fn complete(mut self, result: io::Result<()>) {
@@ -117,7 +113,7 @@ impl Drop for Waiting {
 }
 
 impl Shared {
-    pub(super) fn new(log_index: LogIndex, cache: Cache, files: BTreeMap<u32, Arc<File>>, room_bytes: u32) -> Self {
+    pub(super) fn new(log_index: LogIndex, cache: Cache, files: BTreeMap<u32, Arc<File>>, queue_bytes: u32) -> Self {
         let inner = Inner {
             log_index,
             cache,
@@ -130,18 +126,10 @@ impl Shared {
         Self {
             inner: Mutex::new(inner),
             wake: Condvar::new(),
-            room: Arc::new(Semaphore::new(room_bytes as usize)),
-            room_bytes,
+            backlog: Arc::new(Backlog::new(queue_bytes as usize)),
             failure: watch::channel(None).0,
             ended: watch::channel(false).0,
         }
-    }
-
-    /// Reserves queue capacity for a request. A request larger than the whole queue waits until the queue is empty.
-    pub(super) async fn room(&self, payload_bytes: usize) -> OwnedSemaphorePermit {
-        let bytes = payload_bytes.saturating_add(REQUEST_OVERHEAD_BYTES);
-        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(self.room_bytes);
-        self.room.clone().acquire_many_owned(bytes).await.expect("the semaphore is never closed")
     }
 
     /// Runs `change` on the in-memory state, and queues the request that it returns, if any, under the same lock. If

@@ -78,7 +78,7 @@ async fn append(log: &Log, entries: Vec<LogEntry>) -> io::Result<()> {
 
 async fn save_vote(log: &Log, vote: &'static str) -> io::Result<()> {
     let (done, acknowledged) = oneshot::channel();
-    log.save_vote(vote.into(), |result| done.send(result).unwrap()).await;
+    log.save_vote(vote.into(), |result| done.send(result).unwrap());
     acknowledged.await.unwrap()
 }
 
@@ -123,9 +123,9 @@ fn acknowledged_requests_survive_reopen() {
         run(async {
             append(&log, entries(1, 1..=20)).await.unwrap();
             save_vote(&log, "for two").await.unwrap();
-            log.truncate_after(Some(15)).await.unwrap();
+            log.truncate_after(Some(15)).unwrap();
             append(&log, entries(2, 16..=40)).await.unwrap();
-            log.purge(id(1, 7)).await;
+            log.purge(id(1, 7));
             append(&log, entries(2, 41..=41)).await.unwrap();
             log.abandon().await;
         });
@@ -150,7 +150,7 @@ fn purge_deletes_only_fully_purged_segments() {
     let before = segments(dir.path());
 
     run(async {
-        log.purge(id(1, 30)).await;
+        log.purge(id(1, 30));
         append(&log, entries(1, 61..=61)).await.unwrap();
         // Segments are removed after the callbacks run, so wait for the threads to exit.
         log.close().await;
@@ -170,7 +170,7 @@ fn recycled_segment_exposes_no_stale_entries() {
     let file_of = |path: &PathBuf| fs::metadata(path).unwrap().ino();
     run(append(&log, entries(1, 1..=20))).unwrap();
     let first = file_of(&segments(dir.path())[0]);
-    run(log.purge(id(1, 15)));
+    log.purge(id(1, 15));
 
     let mut last = 20;
     run(async {
@@ -196,10 +196,10 @@ fn segment_with_an_active_reader_is_not_recycled() {
     let slow_reader = Plan::new(&log.shared.inner.lock(), 1..16, usize::MAX);
 
     run(async {
-        log.purge(id(1, 15)).await;
+        log.purge(id(1, 15));
         for last in 21..=200 {
             append(&log, entries(1, last..=last)).await.unwrap();
-            log.purge(id(1, last - 5)).await;
+            log.purge(id(1, last - 5));
         }
     });
 
@@ -212,7 +212,7 @@ fn purge_beyond_the_last_entry_leaves_one_segment_and_advances_the_log() {
     let log = open(dir.path(), small()).unwrap();
     run(async {
         append(&log, entries(1, 1..=60)).await.unwrap();
-        log.purge(id(4, 1000)).await;
+        log.purge(id(4, 1000));
         save_vote(&log, "for two").await.unwrap();
         log.close().await;
     });
@@ -233,7 +233,7 @@ fn appends_succeed_after_truncating_all_entries() {
     let log = open(dir.path(), small()).unwrap();
     run(async {
         append(&log, entries(1, 0..=30)).await.unwrap();
-        log.truncate_after(None).await.unwrap();
+        log.truncate_after(None).unwrap();
         append(&log, entries(2, 0..=1)).await.unwrap();
         log.close().await;
     });
@@ -328,7 +328,7 @@ fn callbacks_run_in_request_order() {
             let completed = completed.clone();
             let done = move |_| completed.lock().push(at);
             match at % 3 {
-                0 => log.save_vote("vote".into(), done).await,
+                0 => log.save_vote("vote".into(), done),
                 _ => log.append(vec![entry(1, log.state().last.map_or(1, |last| last.index + 1))], done).await.unwrap(),
             }
         }
@@ -618,13 +618,13 @@ mod model {
                         Step::Vote(vote) => {
                             let vote = Bytes::from(vec![vote; 3]);
                             // Ignore the result, because the test may drop the log before the vote is written.
-                            log.save_vote(vote.clone(), |_| {}).await;
+                            log.save_vote(vote.clone(), |_| {});
                             model.vote = Some(vote);
                         }
                         Step::TruncateBack(count) => {
                             let kept = model.entries.len().saturating_sub(count as usize);
                             model.entries.truncate(kept);
-                            log.truncate_after(model.last().map(|last| last.index)).await.unwrap();
+                            log.truncate_after(model.last().map(|last| last.index)).unwrap();
                         }
                         Step::PurgeForward(count) => {
                             let index = model.purged.map_or(0, |purged| purged.index + 1) + count;
@@ -632,7 +632,7 @@ mod model {
                             let upto = known.map_or(id(term, index), |entry| entry.id);
                             model.entries.retain(|entry| entry.id.index > index);
                             model.purged = Some(upto);
-                            log.purge(upto).await;
+                            log.purge(upto);
                         }
                         Step::Reopen => {
                             log.close().await;

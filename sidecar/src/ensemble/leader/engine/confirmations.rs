@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     fn barrier(stream: u64) -> Waiter {
-        Waiter::Read(Read { stream: StreamId(stream), number: 1, behind: 0 })
+        Waiter::Read(Read { stream: StreamId(stream), number: 1, proposed: 0, announced: 0 })
     }
 
     fn touch(stream: u64) -> Waiter {
@@ -161,7 +161,7 @@ mod tests {
         confirmations.ask(touch(2));
         assert!(confirmations.has_reads());
 
-        assert_eq!(confirmations.take_reads(), [Read { stream: StreamId(2), number: 1, behind: 0 }]);
+        assert_eq!(confirmations.take_reads(), [Read { stream: StreamId(2), number: 1, proposed: 0, announced: 0 }]);
 
         assert_eq!(confirmations.succeeded(), [barrier(1)]);
         confirmations.begin();

@@ -69,6 +69,8 @@ pub(crate) struct LeaderEngine {
     /// served or renewed, so none must expire.
     sessions: Option<Sessions>,
     reaper: Reaper,
+    /// The last entry that a follower may commit before this leader does.
+    last_announced: u64,
     /// Proposals are held until this time, during a leadership transfer.
     held_until: Option<Moment>,
 }
@@ -123,6 +125,7 @@ impl LeaderEngine {
             reads: Reads::default(),
             sessions: None,
             reaper: Reaper::new(settings.reap_period),
+            last_announced: 0,
             held_until: None,
         }
     }
@@ -174,8 +177,8 @@ impl LeaderEngine {
             self.confirmations.ask(Waiter::Touch { stream, number, sessions: touched });
         }
         if let Some(peer::Barrier { number }) = frame.barrier {
-            let behind = self.proposals.last_entry();
-            self.confirmations.ask(Waiter::Read(Read { stream, number, behind }));
+            let read = Read { stream, number, proposed: self.proposals.last_entry(), announced: self.last_announced };
+            self.confirmations.ask(Waiter::Read(read));
         }
         Ok(())
     }
@@ -207,8 +210,9 @@ impl LeaderEngine {
         !self.confirmations.is_unconfirmed() && self.proposals.may_propose(is_far)
     }
 
-    /// The streams that have proposals in entries which are not applied yet.
-    pub(crate) fn streams_in_flight(&self) -> BTreeSet<StreamId> {
+    /// Records that followers may commit the entries in flight early. Returns the streams with proposals in them.
+    pub(crate) fn allow_early_commits(&mut self) -> BTreeSet<StreamId> {
+        self.last_announced = self.proposals.last_entry();
         self.proposals.streams_in_flight()
     }
 
@@ -256,7 +260,7 @@ impl LeaderEngine {
 
     /// Releases the waiting reads from their confirmation. The caller must hold a valid read lease.
     pub(crate) fn trust_lease(&mut self) {
-        self.confirmations.take_reads().into_iter().for_each(|read| self.reads.add(read));
+        self.confirmations.take_reads().into_iter().for_each(|read| self.reads.add_leased(read));
     }
 
     /// Returns the responses for the reads that are ready. `log_index` is this replica's applied index, which the
@@ -289,7 +293,7 @@ impl LeaderEngine {
                 ))
             }
             Waiter::Read(read) => {
-                self.reads.add(read);
+                self.reads.add_confirmed(read, read_index);
                 None
             }
         };

@@ -301,6 +301,34 @@ fn read_waits_for_entries_proposed_before_it() {
 }
 
 #[test]
+fn confirmed_read_gets_the_commit_index_without_waiting_for_entries() {
+    let mut world = World::confirmed();
+    world.propose(ME, set()).unwrap();
+    world.next_entry().unwrap();
+    world.take(ME, barrier()).unwrap();
+    world.engine.next_confirmation();
+
+    world.engine.confirmed(12, false, world.now, &world.copy);
+
+    let indexes: Vec<_> = world.read().iter().map(|(_, frame)| frame.barrier.unwrap().log_index).collect();
+    assert_eq!(indexes, [12], "followers may have applied more than this replica");
+}
+
+#[test]
+fn confirmed_read_waits_for_entries_that_a_follower_may_commit_early() {
+    let mut world = World::confirmed();
+    world.propose(OTHER, set()).unwrap();
+    let announced = world.next_entry().unwrap().in_flight;
+    world.engine.allow_early_commits();
+    world.take(ME, barrier()).unwrap();
+    assert_eq!(world.confirm(), []);
+
+    world.engine.entry_applied(&announced);
+
+    assert_eq!(world.read().len(), 1);
+}
+
+#[test]
 fn failed_confirmation_is_retried_after_a_delay() {
     let mut world = World::new();
     world.take(ME, barrier()).unwrap();

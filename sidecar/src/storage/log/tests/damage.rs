@@ -25,24 +25,24 @@ fn scenarios() -> Vec<(&'static str, tempfile::TempDir, Acknowledged)> {
             save_vote(log, "for one").await.unwrap();
             append(log, entries(1, 1..=4)).await.unwrap();
             save_vote(log, "for two").await.unwrap();
-            log.truncate_after(Some(2)).await.unwrap();
+            log.truncate_after(Some(2)).unwrap();
             append(log, entries(2, 3..=7)).await.unwrap();
-            log.purge(id(1, 1)).await;
+            log.purge(id(1, 1));
             append(log, entries(2, 8..=8)).await.unwrap();
         }),
         scenario("ends with a truncation", async |log| {
             append(log, entries(1, 1..=4)).await.unwrap();
-            log.truncate_after(Some(2)).await.unwrap();
+            log.truncate_after(Some(2)).unwrap();
             save_vote(log, "for two").await.unwrap();
         }),
         scenario("first segments purged", async |log| {
             append(log, entries(1, 1..=30)).await.unwrap();
-            log.purge(id(1, 25)).await;
+            log.purge(id(1, 25));
             append(log, entries(2, 31..=32)).await.unwrap();
         }),
         scenario("purged beyond the end", async |log| {
             append(log, entries(1, 1..=3)).await.unwrap();
-            log.purge(id(2, 9)).await;
+            log.purge(id(2, 9));
             append(log, entries(2, 10..=10)).await.unwrap();
         }),
         {

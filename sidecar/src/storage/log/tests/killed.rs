@@ -64,7 +64,7 @@ fn child_appends_until_killed() {
             .await
             .unwrap();
             if index % 50 == 0 {
-                log.purge(id(1, index - 40)).await;
+                log.purge(id(1, index - 40));
             }
         }
     });
