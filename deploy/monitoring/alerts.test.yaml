@@ -5,7 +5,7 @@ rule_files: [alerts.yaml]
 evaluation_interval: 30s
 
 tests:
-  - name: an ensemble without quorum, one that is down, and a healthy one
+  - name: an ensemble without quorum, one that is down, one with stalled disks, and a healthy one
     interval: 15s
     input_series:
       - series: quorate_has_leader{job="split", instance="a"}
@@ -14,6 +14,12 @@ tests:
         values: 1x8 0x900
       - series: quorate_has_leader{job="ended", instance="a"}
         values: 1x8 stale
+      - series: quorate_has_leader{job="stalled", instance="member"}
+        values: 1x8 0x900
+      - series: quorate_voters{job="stalled", instance="member"}
+        values: 3x900
+      - series: quorate_has_leader{job="stalled", instance="observer"}
+        values: 1x900
       - series: quorate_has_leader{job="well", instance="a"}
         values: 0x900
       - series: quorate_has_leader{job="well", instance="b"}
@@ -28,13 +34,18 @@ tests:
           - exp_labels: { severity: critical, job: split }
             exp_annotations:
               summary: >-
-                Ensemble split has no leader and cannot accept writes. Start the members that are down, until a majority
-                is running and connected.
+                Ensemble split cannot accept writes. Start the members that are down and repair stalled disks, until a
+                majority is running and connected.
           - exp_labels: { severity: critical, job: ended }
             exp_annotations:
               summary: >-
-                Ensemble ended has no leader and cannot accept writes. Start the members that are down, until a majority
-                is running and connected.
+                Ensemble ended cannot accept writes. Start the members that are down and repair stalled disks, until a
+                majority is running and connected.
+          - exp_labels: { severity: critical, job: stalled }
+            exp_annotations:
+              summary: >-
+                Ensemble stalled cannot accept writes. Start the members that are down and repair stalled disks, until a
+                majority is running and connected.
       - { alertname: QuorateUnavailable, eval_time: 2h30m, exp_alerts: *Unavailable }
 
   - name: a member that no peer reaches, and one that only a single peer cannot reach
@@ -97,7 +108,7 @@ tests:
           - exp_labels: { severity: warning, job: q }
             exp_annotations:
               summary: >-
-                Ensemble q changes its leader frequently, and writes stall each time. Check for slow disks and for
+                Ensemble q changes its leader frequently, and writes stall each time. Check for CPU starvation and for
                 network latency between members, or raise election_timeout_ms on all of them.
       - { alertname: QuorateLeaderChangesOften, eval_time: 2h30m, exp_alerts: *LeaderChangesOften }
 
@@ -124,6 +135,23 @@ tests:
                 The 99th percentile fsync latency of slow is 199ms. Move the data directory to a faster disk, or move
                 other workloads off that disk.
       - { alertname: QuorateDiskSlow, eval_time: 2h30m, exp_alerts: *DiskSlow }
+
+  - name: a stalled disk, and a slow one
+    interval: 1m
+    input_series:
+      - series: quorate_wal_pending_write_seconds{job="q", instance="a", dir="/data"}
+        values: 0+60x240
+      - series: quorate_wal_pending_write_seconds{job="q", instance="b", dir="/data"}
+        values: 1x240
+    alert_rule_test:
+      - alertname: QuorateDiskStalled
+        eval_time: 1m
+        exp_alerts: &DiskStalled
+          - exp_labels: { severity: warning, job: q, instance: a, dir: /data }
+            exp_annotations:
+              summary: >-
+                The disk of a does not complete a write to /data. Check the volume, and stop no other member meanwhile.
+      - { alertname: QuorateDiskStalled, eval_time: 2h30m, exp_alerts: *DiskStalled }
 
   - name: 0.5 GiB of free disk space, and 2 GiB
     interval: 1m

@@ -8,18 +8,20 @@ groups:
         expr: max by (job) (quorate_has_leader)
 
       - alert: QuorateUnavailable
-        # The second clause covers an ensemble in which no member can be scraped, even if its targets have disappeared.
+        # The second clause ignores observers, which do not know that stalled disks keep the leader from committing.
+        # The third clause covers an ensemble in which no member can be scraped, even if its targets have disappeared.
         # After you decommission an ensemble, silence this alert for a week.
         expr: >-
           max by (job) (quorate_has_leader) == 0
+          or max by (job) (quorate_has_leader and on (job, instance) quorate_voters) == 0
           or max by (job) (last_over_time(job:quorate_has_leader:max[7d])) unless max by (job) (quorate_has_leader)
         for: 30s
         labels:
           severity: critical
         annotations:
           summary: >-
-            Ensemble {{ $labels.job }} has no leader and cannot accept writes. Start the members that are down, until a
-            majority is running and connected.
+            Ensemble {{ $labels.job }} cannot accept writes. Start the members that are down and repair stalled disks,
+            until a majority is running and connected.
 
       - alert: QuorateMemberDown
         # Uses the view of the other members, because a member that is down exports no metrics.
@@ -98,7 +100,7 @@ groups:
           severity: warning
         annotations:
           summary: >-
-            Ensemble {{ $labels.job }} changes its leader frequently, and writes stall each time. Check for slow disks
+            Ensemble {{ $labels.job }} changes its leader frequently, and writes stall each time. Check for CPU starvation
             and for network latency between members, or raise election_timeout_ms on all of them.
 
       - alert: QuorateDiskSlow
@@ -110,6 +112,15 @@ groups:
           summary: >-
             The 99th percentile fsync latency of {{ $labels.instance }} is {{ $value | humanizeDuration }}. Move the
             data directory to a faster disk, or move other workloads off that disk.
+
+      - alert: QuorateDiskStalled
+        expr: quorate_wal_pending_write_seconds > 5
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            The disk of {{ $labels.instance }} does not complete a write to {{ $labels.dir }}. Check the volume, and
+            stop no other member meanwhile.
 
       - alert: QuorateDiskFull
         # A member avoids leadership below 64 MiB.

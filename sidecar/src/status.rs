@@ -125,7 +125,7 @@ pub struct MemberStatus {
     pub matched_index: Option<u64>,
     /// Whether the member is reachable from the reporting member; `None` if that is not known yet.
     pub up: Option<bool>,
-    /// The reason why the member is unreachable.
+    /// Why the member is unreachable or, if it is up, that its disk is stalled.
     pub trouble: Option<String>,
     /// The role that the member last reported, if any. An unreachable member has no role and is not ready.
     pub role: Option<Role>,

@@ -379,6 +379,9 @@ pub struct MemberReport {
     /// Its memory limit. Versions before 0.4.0 send 0.
     #[prost(uint64, tag = "7")]
     pub memory_limit_bytes: u64,
+    /// Its data directory, while a write to it is stalled. Otherwise, and before version 0.5.0, it is empty.
+    #[prost(string, tag = "8")]
+    pub stalled_disk: ::prost::alloc::string::String,
     /// The listen address of its client port, as host:port. Empty if it has none.
     #[prost(string, tag = "20")]
     pub client_address: ::prost::alloc::string::String,
@@ -644,6 +647,7 @@ pub struct VoteRequest {
     pub vote: ::core::option::Option<Vote>,
     #[prost(message, optional, tag = "2")]
     pub last_log_id: ::core::option::Option<LogId>,
+    /// The leader of the term before `vote` has asked the candidate to take over.
     #[prost(bool, tag = "3")]
     pub leadership_transfer: bool,
     /// A pre-vote, which does not change the receiver's vote.
@@ -789,7 +793,8 @@ pub enum StreamKind {
     /// proposals to the next leader.
     Forward = 2,
     /// Confirms leadership: `AppendRequest`s without entries, one at a time, on a separate connection so that replication
-    /// cannot delay them. The follower sends each `AppendReply` after it has persisted all entries that it has accepted.
+    /// cannot delay them. An `AppendReply` does not say which entries are stored.
+    /// Before version 0.5.0, it waits for all of them.
     Heartbeat = 3,
     /// From an observer to its upstream: `UpFrame`s, and `DownFrame`s back (feed.proto).
     Uplink = 4,

@@ -1770,7 +1770,7 @@ pub struct Member {
     /// Whether the responding member can reach this one. Absent while unknown.
     #[prost(bool, optional, tag = "5")]
     pub up: ::core::option::Option<bool>,
-    /// Why the member is unreachable.
+    /// Why the member is unreachable or, if it is up, that its disk is stalled.
     #[prost(string, tag = "6")]
     pub trouble: ::prost::alloc::string::String,
     /// The role that the member reported about a second ago. Unspecified if it is down. This and the following fields are

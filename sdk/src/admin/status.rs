@@ -130,7 +130,7 @@ pub struct MemberInfo {
     /// Whether the responding member can reach this one. `None` if that is not known yet, or if the responding member's
     /// version does not report it.
     pub up: Option<bool>,
-    /// Why the member is unreachable.
+    /// Why the member is unreachable or, if it is up, that its disk is stalled.
     pub trouble: Option<String>,
     /// The role that the member last reported, or `Unknown` if it is down.
     pub role: Role,

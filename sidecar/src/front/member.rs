@@ -98,9 +98,9 @@ impl Member {
             Some(0) => "; one more failure will lose quorum",
             Some(_) | None => "",
         };
-        let down = ensemble.members.iter().filter(|member| member.up == Some(false));
         // The `trouble` text already names the member.
-        let down = down.map(|down| format!("{}{left}", down.trouble.as_deref().unwrap_or_default()));
+        let troubles = ensemble.members.iter().filter_map(|member| member.trouble.as_ref());
+        let failed = troubles.map(|trouble| format!("{trouble}{left}"));
         let full = ensemble.members.iter().filter(|member| ensemble.disks_low.contains(&member.id)).map(|member| {
             let free_mib = member.disk_free_bytes.unwrap_or_default() >> 20;
             format!("the disk of member {} is nearly full: {free_mib} MiB are free; free up space", member.id)
@@ -143,7 +143,8 @@ impl Member {
              run out; no action is needed"
                 .into()
         });
-        down.chain(alone)
+        failed
+            .chain(alone)
             .chain(scarce)
             .chain(full)
             .chain(self.ensemble.memory().warning().map(|warning| warning.to_string()))
@@ -283,7 +284,7 @@ impl StatusSource for Member {
                 change_pending: self.ensemble.unfinished_change(&ensemble).is_some(),
             }),
             ready: self.ensemble.readiness().borrow().is_ready() && !self.leaving.is_cancelled(),
-            has_leader: ensemble.leader.is_some(),
+            has_leader: ensemble.can_commit(),
             is_leader: ensemble.leader == Some(self.id),
             term: ensemble.term,
             zxid,
@@ -294,6 +295,8 @@ impl StatusSource for Member {
             upstream_hops: ensemble.hops as u64,
             fed: ensemble.fed as u64,
             disk_free_bytes: ensemble.disk_free_bytes,
+            pending_write_age: ensemble.pending_write_age,
+            data_dir: self.ensemble.disk_space().dir().display().to_string(),
             sessions,
             sessions_here: self.replica.attached_sessions().len() as u64,
             znodes,

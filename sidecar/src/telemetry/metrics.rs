@@ -59,7 +59,7 @@ pub(crate) struct Metrics {
 }
 
 /// The values of a member's gauges at one point in time.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Levels {
     pub(crate) ready: bool,
     pub(crate) has_leader: bool,
@@ -87,6 +87,8 @@ pub(crate) struct Levels {
     pub(crate) fed: u64,
     /// `None` if it cannot be measured.
     pub(crate) disk_free_bytes: Option<u64>,
+    pub(crate) pending_write_age: Duration,
+    pub(crate) data_dir: String,
     /// `None` on an observer.
     pub(crate) quorum: Option<QuorumLevels>,
 }
@@ -468,7 +470,7 @@ impl Levels {
         let set = |name, description, value| gauge(meter, name, description).record(value, &[]);
         let apply_lag = self.commit_index.saturating_sub(self.applied_index);
         set("quorate_ready", "1 if this member is ready to serve clients, otherwise 0.", self.ready.into());
-        let has_leader = "1 if this member knows a leader that has a quorum, otherwise 0.";
+        let has_leader = "1 if this member knows a leader that can commit writes, otherwise 0.";
         set("quorate_has_leader", has_leader, self.has_leader.into());
         set("quorate_is_leader", "1 if this member is the leader, otherwise 0.", self.is_leader.into());
         set("quorate_term", "Current Raft term of this member.", self.term);
@@ -509,6 +511,10 @@ impl Levels {
         if let Some(free) = self.disk_free_bytes {
             set("quorate_disk_free_bytes", "Disk space available to this member, in bytes.", free);
         }
+        let pending_write = meter.f64_gauge("quorate_wal_pending_write_seconds");
+        let pending_write =
+            pending_write.with_description("Age of the oldest log write that the disk has not completed.").build();
+        pending_write.record(self.pending_write_age.as_secs_f64(), &[KeyValue::new("dir", self.data_dir.clone())]);
     }
 }
 

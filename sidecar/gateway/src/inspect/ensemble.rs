@@ -58,13 +58,13 @@ pub fn problems(answers: &[(String, Result<MemberStatus, Error>)]) -> Vec<Proble
     match best.may_fail {
         None if voters > 0 => report(
             Severity::Fault,
-            "quorum is lost: fewer than a majority of the voters are reachable".into(),
-            "start the members that are down; if their disks are lost, see `quorate recover --help`",
+            "quorum is lost: fewer than a majority of the voters are reachable and can write".into(),
+            "start the members that are down, and repair stalled disks; if their disks are lost, see `quorate recover --help`",
         ),
         Some(0) if voters > 2 => report(
             Severity::Warning,
             "the ensemble cannot tolerate another member failure".into(),
-            "start the members that are down before doing any other maintenance",
+            "start the members that are down, and repair stalled disks, before doing any other maintenance",
         ),
         _ => {}
     }
@@ -154,6 +154,11 @@ fn of_member(member: &MemberStatus, report: &mut impl FnMut(Severity, String, &s
             format!("member {id} is not serving clients: {reasons}"),
             "check its log; meanwhile, clients fail over if another member is ready",
         );
+    }
+    // Every member words a stall in the same way, so it is reported once.
+    for stall in member.members.iter().filter(|other| other.up == Some(true)).filter_map(|other| other.trouble.clone())
+    {
+        report(Severity::Fault, stall, "check the volume; the member counts as failed, so stop no other member");
     }
     // Unreachable members are reported once, from the leader's view.
     let troubles = || member.members.iter().filter_map(|other| other.trouble.as_deref());

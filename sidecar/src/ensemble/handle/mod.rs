@@ -249,7 +249,8 @@ impl Ensemble {
             Kind::Voter(voter) => voter.view.status(),
             Kind::Observer(view) => observer_status(view, &self.parts),
         };
-        Status { fed: self.parts.slots.taken(), ..status }
+        let pending_write_age = self.parts.source.log().pending_write_age();
+        Status { fed: self.parts.slots.taken(), pending_write_age, ..status }
     }
 
     /// The directory into which this server has quarantined unusable data, if any.

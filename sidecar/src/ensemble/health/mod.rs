@@ -7,4 +7,5 @@ pub(super) mod memory;
 pub(super) mod peers;
 pub(super) mod readiness;
 pub(super) mod stall;
+pub(super) mod stalled_disk;
 pub(super) mod status;

@@ -72,7 +72,14 @@ impl PeerHealth {
 
     fn answered(&self, peer: MemberId, greeting: Greeting) {
         let report = greeting.report.and_then(PeerReport::from_proto);
-        self.peers.lock().insert(peer, Health { up: true, trouble: None, report });
+        let stalled_disk = report.as_ref().and_then(|report| report.stalled_disk.clone());
+        let before = self.peers.lock().insert(peer, Health { up: true, trouble: None, report });
+        // The peer's own log may be on that disk.
+        if let Some(dir) = stalled_disk
+            && before.and_then(|before| before.report?.stalled_disk).is_none()
+        {
+            warn!(%peer, dir, "disk of a peer is stalled; it counts as failed, so stop no other member");
+        }
         self.metrics.peer_is_up(peer, true);
     }
 

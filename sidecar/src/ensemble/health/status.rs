@@ -1,6 +1,6 @@
 //! The status and readiness of a server, for operators and for the frontends.
 
-use std::{collections::BTreeSet, fmt, sync::Arc};
+use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
 use openraft::{RaftMetrics, ServerState, async_runtime::watch::WatchReceiver};
 use quorate_proto::{peer::MemberReport, v1};
@@ -19,11 +19,15 @@ use crate::{
         raft::state_machine::Raft,
         store::free_space::FreeSpace,
     },
+    injection::is_injected,
     replica::Replica,
     status::{MemberStatus, Role},
     storage::Log,
     telemetry,
 };
+
+/// A disk is stalled while a write has been pending for this long. Peers learn of it within another two seconds.
+pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(5);
 
 /// The status of this server at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -49,7 +53,10 @@ pub(crate) struct Status {
     pub(crate) members: Vec<MemberStatus>,
     /// The reachable members whose disks are below their reserve.
     pub(crate) disks_low: Vec<MemberId>,
-    /// How many more voters can fail without losing the quorum; `None` if it is already lost.
+    /// The age of the oldest write that this server's disk has not completed.
+    pub(crate) pending_write_age: Duration,
+    /// How many more voters can fail without losing the quorum; `None` if it is already lost. A voter whose disk is
+    /// stalled has failed.
     pub(crate) may_fail: Option<usize>,
     /// The number of voters in the log, applied or not. During a change, that of the smaller configuration.
     pub(crate) voters: usize,
@@ -75,6 +82,8 @@ pub(crate) struct PeerReport {
     pub(crate) disk_free_bytes: Option<u64>,
     /// Whether the free space is below the member's reserve.
     pub(crate) disk_low: bool,
+    /// The member's data directory, while a write to it is stalled.
+    pub(crate) stalled_disk: Option<String>,
     pub(crate) budget: Option<MemoryBudget>,
     pub(crate) client_address: Option<String>,
 }
@@ -136,6 +145,14 @@ impl From<&NotReady> for Diagnostic {
     }
 }
 
+impl Status {
+    /// Whether there is a leader, and stalled disks do not keep it from committing. It still renews sessions if they do.
+    pub(crate) fn can_commit(&self) -> bool {
+        let is_stalled = |member: &MemberStatus| member.up == Some(true) && member.trouble.is_some();
+        self.leader.is_some() && (self.may_fail.is_some() || !self.members.iter().any(is_stalled))
+    }
+}
+
 impl Readiness {
     /// Whether clients can be served.
     pub(crate) fn is_ready(&self) -> bool {
@@ -145,6 +162,8 @@ impl Readiness {
 
 /// A peer's version string is truncated to this length.
 const VERSION_CHARS_MAX: usize = 64;
+/// The path of a peer's data directory is truncated to this length.
+const PATH_CHARS_MAX: usize = 256;
 /// The longest DNS name with a port.
 const ADDRESS_BYTES_MAX: usize = 260;
 
@@ -153,10 +172,22 @@ impl PeerReport {
     pub(crate) fn from_proto(report: MemberReport) -> Option<Self> {
         let role = Role::from_proto(v1::Role::try_from(i32::try_from(report.role).ok()?).ok()?)?;
         let version = report.version.chars().take(VERSION_CHARS_MAX).collect();
+        let stalled_disk =
+            (!report.stalled_disk.is_empty()).then(|| report.stalled_disk.chars().take(PATH_CHARS_MAX).collect());
         let MemberReport { zxid, ready, disk_free_bytes, disk_low, .. } = report;
         let client_address = Some(report.client_address).filter(|text| (1..=ADDRESS_BYTES_MAX).contains(&text.len()));
         let budget = MemoryBudget::reported(report.memory_limit_bytes);
-        Some(Self { role, zxid: Zxid(zxid), ready, budget, version, disk_free_bytes, disk_low, client_address })
+        Some(Self {
+            role,
+            zxid: Zxid(zxid),
+            ready,
+            budget,
+            version,
+            disk_free_bytes,
+            disk_low,
+            stalled_disk,
+            client_address,
+        })
     }
 
     fn to_proto(&self) -> MemberReport {
@@ -167,6 +198,7 @@ impl PeerReport {
             version: self.version.clone(),
             disk_free_bytes: self.disk_free_bytes,
             disk_low: self.disk_low,
+            stalled_disk: self.stalled_disk.clone().unwrap_or_default(),
             memory_limit_bytes: self.budget.map_or(0, MemoryBudget::limit),
             client_address: self.client_address.clone().unwrap_or_default(),
         }
@@ -220,6 +252,11 @@ impl StatusView {
         self.own_report(self.metrics().state).to_proto()
     }
 
+    /// Whether a write to this member's disk has been pending for [`STALLED_AFTER`].
+    pub(crate) fn is_disk_stalled(&self) -> bool {
+        self.log.pending_write_age() >= STALLED_AFTER && !is_injected("hide-a-stalled-disk")
+    }
+
     /// Clones openraft's metrics, because holding the borrow would block its core task.
     fn metrics(&self) -> RaftMetrics<Types> {
         self.raft.metrics().borrow_watched().clone()
@@ -230,6 +267,7 @@ impl StatusView {
         PeerReport {
             disk_free_bytes: space.map(|space| space.free_bytes),
             disk_low: space.is_some_and(|space| space.low),
+            stalled_disk: self.is_disk_stalled().then(|| self.free_space.dir().display().to_string()),
             budget: Some(self.replica.budget()),
             role: self.role(state),
             // Use the published zxid, so that a status request never waits for the tree's lock.
@@ -281,13 +319,16 @@ impl StatusView {
             if present.is_some_and(|report| report.disk_low) {
                 disks_low.push(member);
             }
+            let stall = present.and_then(|report| report.stalled_disk.as_ref()).map(|dir| {
+                format!("the disk of member {member} is stalled: a write to {dir} has been pending for over {STALLED_AFTER:?}")
+            });
             Some(MemberStatus {
                 id: member,
                 peer_address,
                 voter,
                 matched_index,
                 up,
-                trouble,
+                trouble: trouble.or(stall),
                 role: present.map(|report| report.role),
                 ready: if up == Some(false) { Some(false) } else { present.map(|report| report.ready) },
                 zxid: report.as_ref().map(|report| report.zxid),
@@ -311,11 +352,11 @@ fn display_address<'a>(logged: &'a str, listed: Option<&'a String>) -> &'a str {
     listed.filter(|_| list::is_unroutable(logged)).map_or(logged, String::as_str)
 }
 
-/// How many of the voters that are up can fail without losing the quorum.
+/// How many of the healthy voters can fail without losing the quorum.
 fn may_fail(members: &[MemberStatus]) -> Option<usize> {
     let voters = members.iter().filter(|member| member.voter);
-    let (all, up) = (voters.clone().count(), voters.filter(|voter| voter.up == Some(true)).count());
-    up.checked_sub(all / 2 + 1)
+    let healthy = voters.clone().filter(|voter| voter.up == Some(true) && voter.trouble.is_none());
+    healthy.count().checked_sub(voters.count() / 2 + 1)
 }
 
 #[cfg(test)]
@@ -363,5 +404,28 @@ mod tests {
         check(&[up, up, up, up, up], Some(2));
         check(&[up, down, (false, Some(true))], None);
         check(&[], None);
+    }
+
+    #[test]
+    fn stalled_disks_count_as_failures_and_can_prevent_commits() {
+        let status = |stalled: u8| {
+            let member = |id| MemberStatus {
+                id: MemberId(id),
+                voter: true,
+                up: Some(true),
+                trouble: (id <= stalled).then(|| "stalled".into()),
+                ..MemberStatus::default()
+            };
+            let members = [1, 2, 3].map(member);
+            Status {
+                leader: Some(MemberId(3)),
+                may_fail: may_fail(&members),
+                members: members.into(),
+                ..Status::default()
+            }
+        };
+
+        assert_eq!([0, 1, 2].map(|stalled| status(stalled).may_fail), [Some(1), Some(0), None]);
+        assert_eq!([0, 1, 2].map(|stalled| status(stalled).can_commit()), [true, true, false]);
     }
 }

@@ -23,6 +23,7 @@ use super::{
         liveness::LivenessCheck,
         peers::{PeerHealth, monitor_peers},
         readiness::ReadinessWatcher,
+        stalled_disk::StalledDiskMonitor,
         status::{NotReady, Readiness, StatusView},
     },
     identity::stale_disk::{self, StaleDiskCheck},
@@ -414,7 +415,7 @@ impl Member {
         self.spawn("compactor", |stop| compactor.run(stop));
     }
 
-    /// Starts the tasks that detect a failed, full or stale disk.
+    /// Starts the tasks that detect a failed, full, stalled or stale disk.
     fn check_disk(&self) {
         let (log, stop, failure) = (self.disk.log.clone(), self.parts.stop.clone(), self.parts.failure.clone());
         let watch_over_log = async move {
@@ -435,6 +436,8 @@ impl Member {
             timing: self.timing,
         };
         self.spawn("free space", |stop| monitor.run(stop));
+        let monitor = StalledDiskMonitor { view: self.view.clone(), hand_over: self.hand_over.clone() };
+        self.spawn("stalled disk", |stop| monitor.run(stop));
         let check = Arc::new(StaleDiskCheck {
             proposals: self.parts.proposals.clone(),
             log: self.disk.log.clone(),

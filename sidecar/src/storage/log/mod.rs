@@ -327,6 +327,12 @@ impl Log {
         }
     }
 
+    /// The age of the oldest write that the disk has not completed; zero if there is none. Time in the queue does not
+    /// count, so a disk that works through a backlog does not look stalled.
+    pub(crate) fn pending_write_age(&self) -> Duration {
+        self.shared.inner.lock().writing_since.map(|since| since.elapsed()).unwrap_or_default()
+    }
+
     /// Reads the existing entries in `range`, in order, up to `bytes_max` of payload but always at least one entry.
     ///
     /// # Cancel safety

@@ -41,6 +41,8 @@ pub(super) struct Inner {
     /// Bounded, because producers wait while the [`Backlog`] has no capacity.
     pub(super) queue: VecDeque<Queued>,
     pub(super) next_ticket: u32,
+    /// When the writer began its current disk operation; `None` while it is idle.
+    pub(super) writing_since: Option<Instant>,
     /// Set when the log fails or closes. Later requests complete with this error.
     closed_with: Option<LogFailure>,
     stop: Stop,
@@ -120,6 +122,7 @@ impl Shared {
             files,
             queue: VecDeque::new(),
             next_ticket: 0,
+            writing_since: None,
             closed_with: None,
             stop: Stop::Running,
         };
@@ -168,6 +171,7 @@ impl Shared {
     pub(super) fn next(&self, idle_timeout: Option<Duration>) -> Next {
         let deadline = idle_timeout.map(|idle_timeout| Instant::now() + idle_timeout);
         let mut inner = self.inner.lock();
+        inner.writing_since = None;
         loop {
             match (inner.stop, deadline) {
                 (Stop::Now, _) => return Next::End,
@@ -182,6 +186,11 @@ impl Shared {
                 }
             }
         }
+    }
+
+    /// Records that the writer is about to wait for the disk.
+    pub(super) fn begin_write(&self) {
+        self.inner.lock().writing_since = Some(Instant::now());
     }
 
     /// Rejects further requests, and makes the writer exit.

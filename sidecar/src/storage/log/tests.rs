@@ -366,6 +366,26 @@ fn full_queue_makes_senders_wait_and_loses_nothing() {
 }
 
 #[test]
+fn pending_write_has_an_age_until_the_disk_completes_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = open(dir.path(), options()).unwrap();
+    let before_write = point("log-before-write", dir.path());
+    assert_eq!(log.pending_write_age(), Duration::ZERO);
+    fail::cfg(&before_write, "pause").unwrap();
+
+    log.append_now(entries(1, 1..=1), drop).unwrap();
+    let deadline = std::time::Instant::now() + Duration::from_secs(60);
+    while log.pending_write_age() < Duration::from_millis(5) {
+        assert!(std::time::Instant::now() < deadline, "the write has no age");
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    fail::remove(&before_write);
+    run(log.close());
+
+    assert_eq!(log.pending_write_age(), Duration::ZERO);
+}
+
+#[test]
 fn append_larger_than_the_queue_is_accepted() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), LogOptions { queue_bytes: 100, ..options() }).unwrap();

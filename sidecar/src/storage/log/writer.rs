@@ -95,6 +95,7 @@ impl Writer {
 
     /// Writes the last flush mark when no batch has followed it.
     fn write_buffered(&mut self) -> Result<(), LogFailure> {
+        self.shared.begin_write();
         self.tail.write_buffered().map_err(|error| LogFailure::io("writing", &self.current().path, error))
     }
 
@@ -175,6 +176,7 @@ impl Writer {
             first_batch: self.next_batch,
             segment_bytes: self.options.segment_bytes.max(SEGMENT_BYTES_MIN).max(needed),
         };
+        self.shared.begin_write();
         let segment = Segment::create(&self.dir, head, self.spares.take(&head), self.options.sync)
             .map_err(|error| LogFailure::io("creating a segment in", &self.dir, error))?;
         self.spares.prepare();
@@ -183,9 +185,11 @@ impl Writer {
         let full = self.current();
         let position = BlockPosition { salt: full.head.salt, offset: self.offset };
         let seal = Mark::Sealed(self.next_batch - 1).encode(position);
+        self.shared.begin_write();
         self.tail.write(self.offset, &seal).map_err(|error| LogFailure::io("sealing", &self.current().path, error))?;
         // Record how much of the file was written, because its last blocks may never have been.
         self.segments.back_mut().expect("a log has a segment").initialized = self.tail.initialized();
+        self.shared.begin_write();
         self.tail = Tail::of(&segment, SEGMENT_HEADER_BYTES, self.options.sync)
             .map_err(|error| LogFailure::io("opening", &segment.path, error))?;
 
@@ -223,6 +227,7 @@ impl Writer {
         let head = BatchHeader::of(self.next_batch, &self.batch[BATCH_HEADER_BYTES..]);
         self.batch[..BATCH_HEADER_BYTES].copy_from_slice(&head.encode(position));
 
+        self.shared.begin_write();
         let started = Instant::now();
         fail_point!(&self.fail_point("log-before-write"), |_| Err(io::Error::other("fail point")));
         self.tail.write(self.offset, &self.batch)?;

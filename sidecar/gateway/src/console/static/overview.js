@@ -96,6 +96,7 @@ function summary({ ready, member: local, members, leader, may_fail: mayFail }) {
 /** @param {Member} member */
 function memberState({ up, ready, role, trouble }) {
   if (up === false) return [badge('error', 'Unreachable'), trouble && h('small', name(trouble))];
+  if (trouble) return [badge('error', 'Disk stalled'), h('small', name(trouble))];
   if (ready === false) return badge('warning', 'Not ready');
   return role ? badge('ok', role === 'leader' ? h('strong', 'Leader') : capitalize(role)) : badge('off', 'Unknown');
 }
