@@ -61,6 +61,8 @@ pub(crate) enum Kind {
     FullDisk,
     /// A sync takes up to this many milliseconds.
     SlowDisk(u64),
+    /// No sync completes.
+    HungDisk,
     /// The host loses power and restarts with an empty disk.
     EmptyDisk,
     /// After all other faults, the host loses power and restarts with a copy of its disk from the start of this fault.

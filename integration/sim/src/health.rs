@@ -40,10 +40,9 @@ impl Health {
     }
 
     fn publish(&self) {
-        // A leader with a full or slow disk keeps its role, and rejects or delays the writes of all members.
-        let affects_all = |fault: &Fault| {
-            matches!(fault.kind, Kind::Blackout | Kind::FullDisk | Kind::SlowDisk(_) | Kind::ChangeMembers(_))
-        };
+        // A leader with a full disk keeps its role, and rejects the writes of all members.
+        let affects_all =
+            |fault: &Fault| matches!(fault.kind, Kind::Blackout | Kind::FullDisk | Kind::ChangeMembers(_));
         let on_members = || self.active.iter().filter(|fault| fault.host <= self.members);
         let affected: BTreeSet<u8> = on_members().map(|fault| fault.host).collect();
         let is_healthy = 2 * affected.len() < usize::from(self.members) && !on_members().any(affects_all);

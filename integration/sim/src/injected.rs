@@ -1,7 +1,7 @@
 //! The bugs that `--inject` can enable, to verify that the simulation finds them.
 
 /// Bugs in the product code, each at a call of `is_injected`. Each one violates a guarantee.
-pub const IN_THE_PRODUCT: [&str; 29] = [
+pub const IN_THE_PRODUCT: [&str; 31] = [
     "acknowledge-before-sync",
     "answer-before-events",
     "apply-twice",
@@ -17,6 +17,8 @@ pub const IN_THE_PRODUCT: [&str; 29] = [
     "grant-a-reader-behind-a-writer",
     "grant-an-extra-permit",
     "heartbeat-from-stalled-replica",
+    "heartbeat-waits-for-the-disk",
+    "hide-a-stalled-disk",
     "ignore-the-session-lease",
     "keep-unreachable-leader",
     "let-an-empty-disk-vote",

@@ -32,6 +32,7 @@ mod plan;
 mod poll;
 mod recovery;
 mod run;
+mod slow_disks;
 mod successor;
 mod trouble;
 mod verdict;

@@ -36,6 +36,8 @@ pub(crate) enum Scenario {
     Memory,
     /// Outages while contenders on Unix sockets are killed and disconnected
     Crash,
+    /// Slow or hung disks with the default timeouts, under which no lock may be lost
+    Disks,
 }
 
 /// The recipes that grant a hold.
@@ -115,7 +117,7 @@ pub(crate) struct Burst {
 }
 
 /// The kinds that the mixed scenario chooses from. The numbers are placeholders.
-const KINDS: [Kind; 16] = [
+const KINDS: [Kind; 17] = [
     Kind::Kill,
     Kind::PowerLoss,
     Kind::PowerLossAtWrite(0),
@@ -127,6 +129,7 @@ const KINDS: [Kind; 16] = [
     Kind::Deaf,
     Kind::FullDisk,
     Kind::SlowDisk(0),
+    Kind::HungDisk,
     Kind::EmptyDisk,
     Kind::OldDisk,
     Kind::OtherDisk,
@@ -174,11 +177,11 @@ pub(crate) const WATCHER_SESSION_TICKS: u32 = 5;
 const DRIFT_PPM_MAX: i64 = 5_000;
 
 impl Scenario {
-    /// The first ten seeds, which the tests run by default, include every scenario except `Memory`, `Crash` and
-    /// `HttpRestart`.
+    /// The first ten seeds, which the tests run by default, include every scenario except `Memory`, `Crash`,
+    /// `Disks` and `HttpRestart`.
     pub(crate) fn of(seed: u64) -> Self {
         match seed % 25 {
-            0 | 5 | 10 | 15 | 20 => Self::Operations,
+            0 | 5 | 10 | 15 => Self::Operations,
             4 | 8 | 12 | 16 | 24 => Self::Recovery,
             2 | 18 | 22 => Self::OneWay,
             6 | 14 => Self::Membership,
@@ -186,6 +189,7 @@ impl Scenario {
             9 => Self::HttpLock,
             13 => Self::Memory,
             17 => Self::Crash,
+            20 => Self::Disks,
             23 => Self::HttpRestart,
             _ => Self::Mixed,
         }
@@ -234,6 +238,7 @@ impl Plan {
             Scenario::Operations => plan.operations(random),
             Scenario::Memory => plan.memory(random),
             Scenario::Crash => plan.crash(random),
+            Scenario::Disks => plan.disks(random),
         }
         let drifts = random.bool();
         plan.clocks = (0..plan.clients_host()).map(|_| drift(drifts, random)).collect();
@@ -398,6 +403,31 @@ impl Plan {
         (self.observers, self.trouble) = (random.u8(..3), TROUBLE * 4);
         for _ in 0..random.u8(..4) {
             self.add_short(random.u8(1..self.clients_host()), pick(&OUTAGES, random), random);
+        }
+    }
+
+    /// The faults outlast a session. Member 1 is usually the leader.
+    fn disks(&mut self, random: &mut Rng) {
+        self.members = if random.u8(..5) == 0 { 5 } else { 3 };
+        self.tick = Duration::from_secs(2);
+        self.election_timeout = Duration::from_millis(600);
+        let mut hosts: Vec<u8> = (1..=self.members).collect();
+        random.shuffle(&mut hosts);
+        let slow = Kind::SlowDisk(pick(&[400, 1_000, 1_000], random));
+        let (kind, count) = match random.u8(..8) {
+            0 | 1 => (Kind::HungDisk, 1),
+            2 => (Kind::HungDisk, random.usize(2..=hosts.len())),
+            3 | 4 => (slow, random.usize(1..hosts.len())),
+            _ => (slow, hosts.len()),
+        };
+        for host in &hosts[..count] {
+            self.add(random.u64(..300), *host, kind, 14_000);
+        }
+        if kind == slow && random.u8(..3) == 0 {
+            match random.bool() {
+                true => self.add(random.u64(500..1_500), 1, Kind::Kill, 13_000),
+                false => self.add(random.u64(500..1_500), 2, Kind::Transfer, 1),
+            }
         }
     }
 

@@ -17,7 +17,7 @@ use crate::{
     members::Members,
     memory, operations,
     plan::{Plan, Scenario},
-    recovery,
+    recovery, slow_disks,
     trouble::Trouble,
     verdict::Report,
 };
@@ -43,6 +43,7 @@ pub(crate) async fn run(plan: &Plan) -> Result<Report> {
         None if plan.scenario == Scenario::Operations => operations::run(plan, members).await,
         None if plan.scenario == Scenario::Memory => memory::run(plan, members).await,
         None if plan.scenario == Scenario::Crash => crashes::run(plan, members).await,
+        None if plan.scenario == Scenario::Disks => slow_disks::run(plan, members).await,
         None => with_all_workloads(plan, members).await,
     }
 }

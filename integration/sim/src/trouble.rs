@@ -193,7 +193,8 @@ impl Trouble {
                 info!(port, "stalled one connection");
             }
             Kind::FullDisk => host.damage(|disk| disk.is_full = true),
-            Kind::SlowDisk(millis) => host.damage(|disk| disk.sync_max = Duration::from_millis(millis)),
+            Kind::SlowDisk(millis) => host.damage(|disk| disk.delay = Duration::from_millis(millis)),
+            Kind::HungDisk => host.damage(|disk| disk.is_hung = true),
             Kind::EmptyDisk if uses_disk => {
                 members.end(id, End::PowerLost);
                 members.wipe(id).await?;
@@ -237,7 +238,8 @@ impl Trouble {
             Kind::Port(..) | Kind::Firewalled => self.port_rules(fault).into_iter().for_each(PortRule::remove),
             Kind::StallOne(_) => host.resume_connections(),
             Kind::FullDisk => host.damage(|disk| disk.is_full = false),
-            Kind::SlowDisk(_) => host.damage(|disk| disk.sync_max = Duration::ZERO),
+            Kind::SlowDisk(_) => host.damage(|disk| disk.delay = Duration::ZERO),
+            Kind::HungDisk => host.damage(|disk| disk.is_hung = false),
             Kind::PowerLossAtWrite(_) => host.damage(|disk| disk.power_for = None),
             Kind::OtherDisk if old(id).exists() => {
                 members.end(id, End::PowerLost);

@@ -100,6 +100,13 @@ fn http_locks_survive_restarts() {
 }
 
 #[test]
+fn slow_and_hung_disks_lose_no_lock() {
+    let output = simulate(&["--seeds", "4", "--scenario", "disks"]);
+
+    assert!(output.status.success(), "{}", text(&output));
+}
+
+#[test]
 fn a_member_that_exits_without_a_fault_fails_the_seed() {
     let output = simulate(&["--seed", "1", "--no-faults", "--plant", "end-without-a-fault"]);
 

@@ -34,8 +34,10 @@ const FREE_BYTES: u64 = 100 << 30;
 pub struct Damage {
     /// Writes fail with `ENOSPC`.
     pub is_full: bool,
-    /// The longest duration of a sync.
-    pub sync_max: Duration,
+    /// Each sync takes at most this much longer, and at least three quarters of it.
+    pub delay: Duration,
+    /// No sync completes.
+    pub is_hung: bool,
     /// The host loses power in the middle of an operation after this many more writes, syncs and renames.
     pub power_for: Option<u32>,
 }
@@ -270,9 +272,12 @@ fn begin(host: Host, needs_space: bool) -> Result<(), c_int> {
 /// Sleeps for the random duration of a sync.
 fn sync_time(host: Host) {
     let disks = &mut super::state().disks;
-    let max = disks.hosts.entry(host).or_default().damage.sync_max.max(disks.sync_max);
-    let time = Duration::from_nanos(disks.random.u64(50_000..max.as_nanos() as u64));
-    sleep(time);
+    let delay = disks.damage(host).delay.as_nanos() as u64;
+    let healthy = disks.random.u64(50_000..disks.sync_max.as_nanos() as u64);
+    sleep(Duration::from_nanos(healthy + disks.random.u64(delay * 3 / 4..=delay)));
+    while super::state().disks.damage(host).is_hung {
+        sleep(Duration::from_millis(50));
+    }
 }
 
 /// # Safety
