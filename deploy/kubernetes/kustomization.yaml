@@ -8,7 +8,7 @@ resources:
 images:
   - name: quorate
     newName: quorate
-    newTag: 0.4.0
+    newTag: 0.5.0
 # Uncomment to use the OrderedReady pod management policy:
 #patches:
 #  - path: ordered.patch.yaml

@@ -5,7 +5,8 @@
 //!
 //! Each later sample is that of 0.1.0 after an upgrade, so its list has only the nodes that were added. Member 4 has
 //! replaced member 1, and it also has an observer, a token and an access policy (`COMMIT.access.json`). Since 0.3.0, the
-//! observer has stored registrations, and `cache` has an application's cache files.
+//! observer has stored registrations, and `cache` has an application's cache files. Since 0.4.0, the observer has the
+//! session of an HTTP lock, and the tree has a counter, a job and a history of settings.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,7 +32,7 @@ use quorate_integration::{
     raw::RawSession,
 };
 use quorate_proto::v1::{AttachRequest, CloseRequest, SessionKey, request::Op};
-use quorate_recipes::{Config, Discovery, discovery::ServiceView};
+use quorate_recipes::{Config, Counter, Discovery, config::History, discovery::ServiceView};
 use quorate_tree::LEVEL_MAX;
 use serde::Deserialize;
 use serde_json::Value;
@@ -46,7 +47,9 @@ const V0_2: Sample =
     Sample { commit: "01deaf8", backup: "snapshots/0000000000000003-00000000000001b0.snap", backup_zxid: 430 };
 const V0_3: Sample =
     Sample { commit: "ec4c2d4", backup: "snapshots/0000000000000002-00000000000001cd.snap", backup_zxid: 463 };
-const SAMPLES: [Sample; 2] = [V0_2, V0_3];
+const V0_4: Sample =
+    Sample { commit: "6f03a1b", backup: "snapshots/0000000000000002-00000000000001df.snap", backup_zxid: 481 };
+const SAMPLES: [Sample; 3] = [V0_2, V0_3, V0_4];
 
 /// The sample of a version after 0.1.0.
 #[derive(Clone, Copy)]
@@ -294,34 +297,76 @@ fn voters_and_observer_open_their_data_whole() {
 
 #[test]
 fn cache_files_and_stored_registrations_open_whole() {
-    /// The session in which the observer had registered the instances.
-    const OLD_SESSION: u64 = 0xfe00_0000_0000_01af;
-    let ports = |view: &ServiceView| BTreeSet::from_iter(view.instances().iter().map(|instance| instance.port()));
     on_sample_ports(Options { http: true, ..sample_options(4) }, async |cluster| {
-        cluster.kill_all().await?;
-        let cache = cluster.data(1).with_file_name("cache");
-        unpack(V0_3.commit, "cache", &cache)?;
-
-        let offline = Client::builder(cluster.endpoints()).build()?;
-        let config = Config::spring(&offline).application("kept").report(false).cache_in(&cache).await?;
-        let view = Discovery::spring(&offline).service("kept").cache_in(&cache).watch().await?;
-        ensure!(config.get::<u32>("pool.size")? == 7);
-        let cached = ports(&view);
-        ensure!(cached == [Some(24701), Some(24702)].into(), "{cached:?}");
+        cache_files_open(cluster, V0_3).await?;
 
         start_sample(cluster, V0_3, process::binary()?.as_os_str()).await?;
         let client = Client::builder(cluster.endpoints()).connect().await?;
-        for id in ["http", "consul@127.0.0.1"] {
-            let registered = eventually("the observer registers the instance again", SOON, || async {
-                let owner = client.get(&format!("/services/kept/{id}")).await?.stat.ephemeral_owner;
-                ensure!(owner.is_some_and(|owner| owner.0 != OLD_SESSION), "the owner of {id} is {owner:?}");
-                anyhow::Ok(())
-            });
-            registered.await?;
-        }
-        ensure!(ports(&Discovery::spring(&client).service("kept").watch().await?) == cached);
+        instances_are_registered_again(&client).await?;
         close(client).await
     });
+}
+
+#[test]
+fn stored_sessions_and_the_data_of_recipes_open_whole() {
+    /// The observer's session for the HTTP lock.
+    const STORED_SESSION: &str = "0xfe000000000001b4";
+    on_sample_ports(Options { http: true, ..sample_options(4) }, async |cluster| {
+        cache_files_open(cluster, V0_4).await?;
+
+        start_sample(cluster, V0_4, process::binary()?.as_os_str()).await?;
+
+        let resumed = eventually("the observer resumes its stored session", SOON, || async {
+            let listed = done(&["session", "list", "--endpoint", &cluster.endpoint(OBSERVER), "--auth", ROOT]).await?;
+            let sessions = listed.as_array().context("no list of sessions")?;
+            let stored = sessions.iter().find(|session| session["id"] == STORED_SESSION);
+            ensure!(stored.is_some_and(|session| session["connected_here"] == true), "{listed}");
+            anyhow::Ok(())
+        });
+        resumed.await?;
+        let client = Client::builder(cluster.endpoints()).connect().await?;
+        ensure!(!client.children("/locks/kept/a").await?.names.is_empty(), "the HTTP lock was lost");
+        instances_are_registered_again(&client).await?;
+        ensure!(Counter::new(&client, "/second/counter")?.get().await? == 41);
+        let edits = History::new(&client, "/config", "kept").entries().await?;
+        let values: Vec<_> = edits.iter().map(|edit| (edit.direct, edit.changes[0].after.as_deref())).collect();
+        ensure!(values == [(false, Some("7")), (false, Some("6"))], "{values:?}");
+        let job = done(&["job", "show", "/jobs/kept", "--endpoint", &cluster.endpoint(2)]).await?;
+        ensure!(job["runs"].as_array().is_some_and(|runs| runs.len() == 3), "{job}");
+        close(client).await
+    });
+}
+
+async fn instances_are_registered_again(client: &Client) -> Result<()> {
+    /// The session in which the observer had registered the instances.
+    const OLD_SESSION: u64 = 0xfe00_0000_0000_01af;
+    for id in ["http", "consul@127.0.0.1"] {
+        let registered = eventually("the observer registers the instance again", SOON, || async {
+            let owner = client.get(&format!("/services/kept/{id}")).await?.stat.ephemeral_owner;
+            ensure!(owner.is_some_and(|owner| owner.0 != OLD_SESSION), "the owner of {id} is {owner:?}");
+            anyhow::Ok(())
+        });
+        registered.await?;
+    }
+    has_both_instances(&Discovery::spring(client).service("kept").watch().await?)
+}
+
+/// Kills the cluster's members, and starts an application from the cache files of a sample.
+async fn cache_files_open(cluster: &mut Cluster, sample: Sample) -> Result<()> {
+    cluster.kill_all().await?;
+    let cache = cluster.data(1).with_file_name("cache");
+    unpack(sample.commit, "cache", &cache)?;
+
+    let offline = Client::builder(cluster.endpoints()).build()?;
+    let config = Config::spring(&offline).application("kept").report(false).cache_in(&cache).await?;
+    ensure!(config.get::<u32>("pool.size")? == 7);
+    has_both_instances(&Discovery::spring(&offline).service("kept").cache_in(&cache).watch().await?)
+}
+
+fn has_both_instances(view: &ServiceView) -> Result<()> {
+    let ports = BTreeSet::from_iter(view.instances().iter().map(|instance| instance.port()));
+    ensure!(ports == [Some(24701), Some(24702)].into(), "{ports:?}");
+    Ok(())
 }
 
 #[test]
@@ -345,8 +390,12 @@ fn backups_verify_and_restore_whole() {
             // A restore gives every node the first zxid of the new ensemble.
             let first = restored["zxid"].as_u64().context("the restore reports no zxid")?;
             let mut expected = stored_nodes(&[V0_1, sample.commit])?;
-            for node in expected.values_mut() {
-                (node.czxid, node.mzxid) = (first, first);
+            for (path, node) in &mut expected {
+                node.mzxid = first;
+                // The records of a configuration history are ordered by their czxid, so they keep it.
+                if !path.starts_with("/config.quorate-history/kept/") {
+                    node.czxid = first;
+                }
             }
             has_every_node(cluster, &expected).await?;
             has_policy_and_token(cluster, sample).await
@@ -379,6 +428,42 @@ fn rolling_upgrade_and_rollback_lose_nothing_under_load() {
             has_policy_and_token(cluster, sample).await
         });
     }
+}
+
+/// 0.4.0 has a prerelease of the Raft library, which marks the votes of a leadership transfer differently.
+#[test]
+#[ignore = "scripts/released runs it"]
+fn mixed_versions_elect_and_transfer_to_each_other_under_load() {
+    let released = released_binary(V0_4.commit);
+    on_sample_ports(sample_options(4), async |cluster| {
+        let current = process::binary()?.into_os_string();
+        start_sample(cluster, V0_4, &released).await?;
+        let admin = Admin::new(VOTERS.map(|id| cluster.endpoint(id)))?.user(ROOT);
+        let creators = Creators::start(cluster, "/second/mixed", 2).await?;
+
+        // Two steps of an upgrade, and one of a rollback.
+        let mut binaries = BTreeMap::from(VOTERS.map(|id| (id, &released)));
+        for (replaced, binary) in [(2, &current), (3, &current), (2, &released)] {
+            cluster.stop(replaced).await?;
+            binaries.insert(replaced, binary);
+            start_in_sample(cluster, replaced, binary)?;
+            cluster.all_ready().await?;
+            for id in VOTERS {
+                let transferred = eventually("the transfer succeeds", SOON, || async {
+                    admin.transfer(id.into()).await?;
+                    ensure!(cluster.leader_of(&VOTERS).await? == id, "another member leads");
+                    anyhow::Ok(())
+                });
+                transferred.await?;
+                creators.more(20).await?;
+                cluster.kill(id).await?;
+                creators.more(20).await?;
+                start_in_sample(cluster, id, binaries[&id])?;
+                cluster.all_ready().await?;
+            }
+        }
+        creators.finish().await?.check(cluster).await
+    });
 }
 
 /// Upgrades the members from version 0.1.0 one at a time, and then rolls the last one back.

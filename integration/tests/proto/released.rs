@@ -14,6 +14,7 @@ const RELEASED: &str = concat!(
     include_str!("released/80cc9e1.txt"),
     include_str!("released/01deaf8.txt"),
     include_str!("released/ec4c2d4.txt"),
+    include_str!("released/6f03a1b.txt"),
 );
 const FILES: [&str; 6] = [
     "quorate/v1/tree.proto",
