@@ -26,9 +26,10 @@ fn check(CommittedEntry { term, index, voters, payload }: CommittedEntry<'_>) {
         return;
     }
     // One set is enough. A leader that has appended the end of a membership change commits earlier entries with that set alone.
+    // So is half of a set, which overlaps each of its majorities. openraft adds or removes one voter without a joint configuration.
     let is_majority = |hosts: &BTreeSet<Host>| {
         let has_entry = |voter: &&u64| hosts.contains(&Host(**voter as usize));
-        voters.iter().any(|set| set.iter().filter(has_entry).count() > set.len() / 2)
+        voters.iter().any(|set| set.iter().filter(has_entry).count() >= set.len().div_ceil(2))
     };
     let hosts = machine::durable_copies(payload, is_majority);
     if !is_majority(&hosts) {
