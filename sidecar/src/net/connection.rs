@@ -20,7 +20,6 @@ use tokio::{
     net::TcpStream,
     time::Sleep,
 };
-use tonic::transport::server::Connected;
 
 use super::{
     address_limit::AddressSlot,
@@ -279,14 +278,6 @@ impl Abort {
     fn is_triggered(&self, cx: &Context<'_>) -> bool {
         self.waker.register(cx.waker());
         self.is_set.load(Ordering::Acquire)
-    }
-}
-
-impl Connected for Connection {
-    type ConnectInfo = Caller;
-
-    fn connect_info(&self) -> Self::ConnectInfo {
-        self.caller()
     }
 }
 

@@ -5,8 +5,10 @@
 
 use std::{io, net::SocketAddr, pin::Pin, sync::Arc, time::Duration};
 
-use futures_core::Stream as Incoming;
-use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use futures_util::{
+    StreamExt as _,
+    stream::{BoxStream, FuturesUnordered},
+};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -14,6 +16,7 @@ use super::{
     address_limit::{AddressSlot, PerAddress},
     bind::{BindError, listen},
     connection::{Accepted, Connection, Counted},
+    grpc::GrpcConnection,
     listener_tls::ListenerTls,
     slots::{ConnectionSlots, Occupancy, REJECTION_PAUSE},
 };
@@ -137,11 +140,13 @@ impl Listener {
 
     /// The connections as an endless stream for tonic. A client must send the HTTP/2 preface in time, because the
     /// server's keepalive pings only start after it.
-    pub(crate) fn into_incoming(self) -> impl Incoming<Item = io::Result<Connection>> + Send {
+    pub(crate) fn into_incoming(self) -> BoxStream<'static, GrpcConnection> {
         futures_util::stream::unfold(self, |mut listener| async move {
             let connection = listener.accept().await;
-            Some((Ok(connection.opening_http2()), listener))
+            let caller = connection.caller();
+            Some((GrpcConnection::new(caller, connection.opening_http2()), listener))
         })
+        .boxed()
     }
 }
 

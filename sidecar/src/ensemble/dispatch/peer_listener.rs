@@ -3,11 +3,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::StreamExt;
+use futures_util::{FutureExt as _, StreamExt};
 use quorate_proto::peer::peer_server::PeerServer;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Server;
+use tonic::{service::Routes, transport::Server};
 use tracing::{debug, warn};
 
 use super::peer_service::PeerService;
@@ -21,7 +21,7 @@ use crate::{
             stream::{MAGIC, MESSAGE_BYTES_MAX},
         },
     },
-    net::{Connection, Listener},
+    net::{Connection, GrpcConnection, Listener, serve_grpc},
     storage::CHUNK_BYTES_MAX,
 };
 
@@ -40,19 +40,21 @@ pub(crate) async fn serve(listener: Listener, sockets: PeerSockets, service: Pee
     let service = Arc::new(service);
     let (callers, incoming) = mpsc::channel(CALLERS_MAX);
     let accepting = accept_connections(listener, sockets.clone(), service.clone(), callers);
-    let calls = ReceiverStream::new(incoming).map(|connection| Ok::<_, std::io::Error>(sockets.accepted(connection)));
+    let calls = ReceiverStream::new(incoming).map(move |connection| {
+        let socket = sockets.accepted(connection);
+        GrpcConnection::new(socket.peer(), socket)
+    });
     let peer_server = PeerServer::from_arc(service.clone())
         .max_decoding_message_size(CALL_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let serving = Server::builder()
+    let server = Server::builder()
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .http2_keepalive_interval(Some(service.timing.ping()))
         .http2_keepalive_timeout(Some(service.timing.ping_timeout()))
         // A member that was paused finds many cancelled requests, which must not look like a rapid reset attack.
-        .http2_max_pending_accept_reset_streams(Some(RESETS_PENDING_MAX))
-        .add_service(peer_server)
-        .serve_with_incoming_shutdown(calls, service.stop.clone().cancelled_owned());
+        .http2_max_pending_accept_reset_streams(Some(RESETS_PENDING_MAX));
+    let serving = serve_grpc(server, Routes::new(peer_server), calls.boxed(), service.stop.clone());
     let (served, ()) = tokio::join!(serving, accepting);
     if let Err(error) = served {
         warn!(%error, "peer listener failed; restart this member so that its peers can connect again");
@@ -71,7 +73,7 @@ async fn accept_connections(
             biased;
             () = service.stop.cancelled() => return,
             connection = listener.accept() => {
-                service.tasks.spawn(route_connection(connection, sockets.clone(), service.clone(), callers.clone()));
+                service.tasks.spawn(route_connection(connection, sockets.clone(), service.clone(), callers.clone()).boxed());
             }
         }
     }

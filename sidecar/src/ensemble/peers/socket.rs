@@ -32,10 +32,7 @@ use tokio::{
 };
 use tokio_stream::wrappers::WatchStream;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
-use tonic::{
-    codegen::{Service, http::Uri},
-    transport::server::Connected,
-};
+use tonic::codegen::{Service, http::Uri};
 
 use super::faults::{FaultState, Faults};
 use crate::{
@@ -335,14 +332,6 @@ impl<S: PeerSocket> AsyncWrite for PeerIo<S> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.socket).poll_shutdown(cx)
-    }
-}
-
-impl Connected for PeerIo<Connection> {
-    type ConnectInfo = PeerAtSocket;
-
-    fn connect_info(&self) -> PeerAtSocket {
-        self.peer()
     }
 }
 

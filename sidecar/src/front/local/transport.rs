@@ -1,20 +1,15 @@
 //! Serves the gRPC services over in-memory streams.
 
-use std::{
-    io,
-    pin::Pin,
-    task::{Context, Poll},
-};
+use std::io;
 
 use futures_util::StreamExt as _;
-use tokio::{
-    io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf},
-    sync::mpsc,
-};
+use tokio::{io::DuplexStream, sync::mpsc};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::server::Connected;
 
-use crate::front::{self, access::InProcessCaller, grpc};
+use crate::{
+    front::{self, access::InProcessCaller, grpc},
+    net::GrpcConnection,
+};
 
 /// The buffer of each direction of a stream. It is allocated as needed.
 const BUFFER_BYTES: usize = 64 * 1024;
@@ -22,54 +17,19 @@ const BUFFER_BYTES: usize = 64 * 1024;
 const BACKLOG: usize = 64;
 
 #[derive(Debug)]
-pub(super) struct Transport(mpsc::Sender<Connection>);
+pub(super) struct Transport(mpsc::Sender<GrpcConnection>);
 
 impl Transport {
     /// Returns the transport and its server.
     pub(super) fn new(context: &front::Context) -> (Self, impl Future<Output = ()> + use<>) {
         let (connections, incoming) = mpsc::channel(BACKLOG);
-        (Self(connections), grpc::serve_in_process(ReceiverStream::new(incoming).map(Ok), context))
+        (Self(connections), grpc::serve_in_process(ReceiverStream::new(incoming).boxed(), context))
     }
 
     pub(super) async fn connect(&self, caller: InProcessCaller) -> io::Result<DuplexStream> {
         let (client, stream) = tokio::io::duplex(BUFFER_BYTES);
-        let sent = self.0.send(Connection { stream, caller }).await;
+        let sent = self.0.send(GrpcConnection::new(caller, stream)).await;
         sent.map_err(|_| io::Error::new(io::ErrorKind::ConnectionRefused, "the sidecar has shut down"))?;
         Ok(client)
-    }
-}
-
-/// The server's half of a stream.
-#[derive(Debug)]
-struct Connection {
-    stream: DuplexStream,
-    caller: InProcessCaller,
-}
-
-impl Connected for Connection {
-    type ConnectInfo = InProcessCaller;
-
-    fn connect_info(&self) -> InProcessCaller {
-        self.caller.clone()
-    }
-}
-
-impl AsyncRead for Connection {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, buf)
-    }
-}
-
-impl AsyncWrite for Connection {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, buf)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }

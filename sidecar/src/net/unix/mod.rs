@@ -1,18 +1,16 @@
 //! The Unix socket for gRPC clients on this host. They count as plaintext clients from the loopback address.
 
 use std::{
-    io,
     net::{Ipv4Addr, SocketAddr, SocketAddrV4},
     path::Path,
     sync::Arc,
 };
 
-use futures_core::Stream as Incoming;
+use futures_util::{StreamExt as _, stream::BoxStream};
 use tokio::{net::UnixListener, sync::Semaphore};
-use tonic::transport::server::Connected;
 
 use super::{
-    Caller, Connection,
+    Caller, Connection, GrpcConnection,
     connection::Counted,
     listener::Backoff,
     slots::{ConnectionSlots, Occupancy, REJECTION_PAUSE},
@@ -65,11 +63,13 @@ impl SocketListener {
     }
 
     /// The connections as an endless stream for tonic.
-    pub(crate) fn into_incoming(self) -> impl Incoming<Item = io::Result<Connection<ClientStream>>> + Send {
+    pub(crate) fn into_incoming(self) -> BoxStream<'static, GrpcConnection> {
         futures_util::stream::unfold(self, |mut listener| async move {
             let connection = listener.accept().await;
-            Some((Ok(connection.opening_http2()), listener))
+            let caller = Caller { process: Some(connection.stream().process()), ..connection.plaintext_caller() };
+            Some((GrpcConnection::new(caller, connection.opening_http2()), listener))
         })
+        .boxed()
     }
 
     async fn accept(&mut self) -> Connection<ClientStream> {
@@ -89,13 +89,5 @@ impl SocketListener {
             drop(socket);
             tokio::time::sleep(REJECTION_PAUSE).await;
         }
-    }
-}
-
-impl Connected for Connection<ClientStream> {
-    type ConnectInfo = Caller;
-
-    fn connect_info(&self) -> Caller {
-        Caller { process: Some(self.stream().process()), ..self.plaintext_caller() }
     }
 }
