@@ -1,8 +1,8 @@
 //! The administration client. It opens a connection for each request, and tries the endpoints in turn.
 
-use std::{io, net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{any::Any, io, net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 
-use futures_util::{StreamExt, stream::FuturesUnordered};
+use futures_util::{FutureExt as _, StreamExt, TryFutureExt as _, future::BoxFuture, stream::FuturesUnordered};
 use quorate_proto::v1;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -304,8 +304,9 @@ impl Admin {
     /// [`Admin::call_on`] for the admin service.
     fn call<T, F, Fut>(&self, op: &'static str, send: F) -> impl Future<Output = Result<T>>
     where
-        F: Fn(grpc::AdminClient) -> Fut,
-        Fut: Future<Output = Result<grpc::Response<T>, grpc::Status>>,
+        T: Send + 'static,
+        F: Fn(grpc::AdminClient) -> Fut + Sync,
+        Fut: Future<Output = Result<grpc::Response<T>, grpc::Status>> + Send,
     {
         self.call_on(op, move |connection: grpc::Connection| send(connection.admin()))
     }
@@ -314,9 +315,21 @@ impl Admin {
     /// names the request in errors.
     async fn call_on<T, F, Fut>(&self, op: &'static str, send: F) -> Result<T>
     where
-        F: Fn(grpc::Connection) -> Fut,
-        Fut: Future<Output = Result<grpc::Response<T>, grpc::Status>>,
+        T: Send + 'static,
+        F: Fn(grpc::Connection) -> Fut + Sync,
+        Fut: Future<Output = Result<grpc::Response<T>, grpc::Status>> + Send,
     {
+        let send = |connection| send(connection).map_ok(|response| Box::new(response.into_inner()) as AnyReply).boxed();
+        let reply = self.try_endpoints(op, &send).await?;
+        Ok(*reply.downcast().expect("`send` returns a `T`"))
+    }
+
+    /// Not generic, so that connecting is compiled once and not for each kind of request.
+    async fn try_endpoints<'a>(
+        &self,
+        op: &'static str,
+        send: &(dyn Fn(grpc::Connection) -> BoxFuture<'a, Result<AnyReply, grpc::Status>> + Sync),
+    ) -> Result<AnyReply> {
         let mut last_error = Error::Closed;
         let unreachable = |message| Error::Unreachable { message };
         let tls = self.endpoints.tls_connector(&self.tls)?;
@@ -325,7 +338,7 @@ impl Admin {
         for seed in seeds {
             let pending = async {
                 let connection = grpc::admin(&seed, tls.as_ref(), &self.authorization, within).await?;
-                let result = send(connection.clone()).await.map(grpc::Response::into_inner);
+                let result = send(connection.clone()).await;
                 result.map_err(|status| connection.failure(status))
             };
             let attempt = async { tokio::time::timeout(within, pending).await };
@@ -359,6 +372,9 @@ impl Admin {
         Err(last_error)
     }
 }
+
+/// The reply to any request.
+type AnyReply = Box<dyn Any + Send>;
 
 impl From<v1::SessionInfo> for SessionInfo {
     fn from(session: v1::SessionInfo) -> Self {
