@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::FutureExt as _;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -247,7 +248,7 @@ impl Client {
         &self,
         task: impl Future<Output = T> + Send + 'static,
     ) -> tokio::task::JoinHandle<T> {
-        self.core.runtime.spawn_foreign(&self.core.tasks, task)
+        self.core.runtime.spawn_foreign(&self.core.tasks, task.boxed())
     }
 
     /// Spawns a background task that maintains a resource, such as a lock or a registration, on the runtime that sends
@@ -260,7 +261,8 @@ impl Client {
         &self,
         task: impl Future<Output = T> + Send + 'static,
     ) -> tokio::task::JoinHandle<T> {
-        self.core.tasks.spawn_on(task, self.core.runtime.own())
+        // Boxed, so that Tokio's task code is compiled once for each `T`, and not for each caller.
+        self.core.tasks.spawn_on(task.boxed(), self.core.runtime.own())
     }
 
     /// Returns a handle that does not keep the client open, for use in background tasks.

@@ -8,6 +8,7 @@
 #![warn(unnameable_types)]
 
 mod advice;
+mod blocking;
 mod clock;
 mod config;
 mod ensemble;
@@ -37,6 +38,7 @@ pub use sidecar::{Addresses, Running, ServerError, Sidecar, SidecarError};
 /// Items shared with the command-line tool. They are not part of the public API and may change in any version.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::blocking::{BlockingTask, spawn_blocking};
     pub use crate::config::{IncompleteJwt, MemoryBudget, limits, server_line};
     pub use crate::injection::{CommittedEntry, ON_COMMIT, is_injected};
     pub use crate::telemetry::error_chain;

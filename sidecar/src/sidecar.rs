@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
+use futures_util::FutureExt as _;
 use tokio::task::JoinHandle;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::Instrument;
 
 use crate::{
+    blocking::spawn_blocking,
     config::{BuildOptions, Config, Settings},
     ensemble::{EnsembleError, Faults},
     front::{Access, Context, Member, admin, grpc, local::Plugin, zookeeper},
@@ -99,7 +101,7 @@ impl Sidecar {
             }
             Ok::<_, EnsembleError>(())
         };
-        Ok(tokio::task::spawn_blocking(inspect).await.map_err(EnsembleError::from)??)
+        Ok(spawn_blocking(inspect).await.map_err(EnsembleError::from)??)
     }
 
     /// Quarantines the data of a stopped member after [`ServerError::Damaged`]. Pass
@@ -201,10 +203,13 @@ async fn build_subsystems(
         stop_admin,
     };
 
-    context.tracker.spawn(context.stop_clients.clone().run_until_cancelled_owned(async move { replica.sweep().await }));
+    let sweep = async move { replica.sweep().await };
+    context.tracker.spawn(context.stop_clients.clone().run_until_cancelled_owned(sweep).map(drop).boxed());
     let (sessions, ensemble) = (context.sessions.clone(), context.member.ensemble().clone());
     let background = async move { tokio::join!(sessions.writes().run(), ensemble.monitor_memory()) };
-    context.tracker.spawn(context.stop_clients.clone().run_until_cancelled_owned(background).in_current_span());
+    context
+        .tracker
+        .spawn(context.stop_clients.clone().run_until_cancelled_owned(background).map(drop).in_current_span().boxed());
     if let Some(jwt) = jwt {
         spawn(context.stop_admin.clone().run_until_cancelled_owned(jwt.reload_on_change()));
     }
@@ -239,5 +244,5 @@ fn audit_error(settings: &Settings, source: std::io::Error) -> ServerError {
 }
 
 fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
-    tokio::spawn(task.in_current_span())
+    tokio::spawn(task.in_current_span().boxed())
 }

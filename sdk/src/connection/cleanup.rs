@@ -9,7 +9,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
+use futures_util::{FutureExt as _, StreamExt, future::join_all, stream::FuturesUnordered};
 use quorate_proto::v1::{self, request::Op};
 use tokio::sync::{mpsc, watch};
 
@@ -207,7 +207,7 @@ pub(crate) fn start(core: &Arc<Core>, slots_max: usize) -> Janitor {
     // When the channel is full, reservations wait.
     let (releases, jobs) = mpsc::channel(slots_max);
     let pending = watch::Sender::new(0);
-    core.own_tasks.spawn_on(run(core.clone(), jobs, pending.clone()), core.runtime.own());
+    core.own_tasks.spawn_on(run(core.clone(), jobs, pending.clone()).boxed(), core.runtime.own());
     Janitor { releases, pending, outbox: core.outbox.clone(), ns: Namespace::default() }
 }
 

@@ -17,6 +17,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::{FutureExt as _, future::BoxFuture};
 use parking_lot::Mutex;
 use tokio::{
     runtime::{Builder, Handle, Runtime},
@@ -147,13 +148,12 @@ impl ClientRuntime {
     pub(crate) fn spawn_foreign<T: Send + 'static>(
         &self,
         tasks: &TaskTracker,
-        task: impl Future<Output = T> + Send + 'static,
+        mut task: BoxFuture<'static, T>,
     ) -> JoinHandle<T> {
         if let Some(runtime) = self.foreign() {
             return tasks.spawn_on(task, &runtime);
         }
-        let mut task = Box::pin(task);
-        tasks.spawn_on(poll_fn(move |cx| block_in_place(|| task.as_mut().poll(cx))), &self.shared)
+        tasks.spawn_on(poll_fn(move |cx| block_in_place(|| task.as_mut().poll(cx))).boxed(), &self.shared)
     }
 
     pub(crate) fn sleep(&self, time: Duration) -> Sleep {

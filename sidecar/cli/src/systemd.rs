@@ -1,12 +1,13 @@
 //! Sends readiness, watchdog and shutdown notifications to the service manager at `NOTIFY_SOCKET`, if that is set.
 
+use quorate_sidecar::internal::spawn_blocking;
 use sd_notify::NotifyState;
 use tokio::time::{MissedTickBehavior, interval};
 
 /// Sends a notification, if a service manager is listening.
 pub(super) async fn notify(states: &'static [NotifyState<'static>]) {
     // A busy service manager must not block the member's runtime.
-    let sent = tokio::task::spawn_blocking(move || sd_notify::notify(states)).await;
+    let sent = spawn_blocking(move || sd_notify::notify(states)).await;
     if let Ok(Err(error)) = sent {
         tracing::warn!(
             target: crate::telemetry::TARGET, %error,

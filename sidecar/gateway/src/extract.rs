@@ -7,6 +7,7 @@ use axum::{
     http::{HeaderValue, StatusCode, header, request::Parts},
 };
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use hyper::body::Body as _;
 use quorate_recipes::json_size::{VALUES_MAX, has_too_many_values};
@@ -120,7 +121,8 @@ pub async fn body(request: Request, bytes_max: usize) -> Result<Bytes, ApiError>
     }
     // Many clients read the response only after they have sent everything, and would see a reset connection instead.
     let mut rest = Limited::new(body, DISCARDED_BYTES_MAX);
-    tokio::spawn(timeout(BODY_TIMEOUT, async move { while let Some(Ok(_)) = rest.frame().await {} }));
+    let discard = async move { while let Some(Ok(_)) = rest.frame().await {} };
+    tokio::spawn(timeout(BODY_TIMEOUT, discard).map(drop).boxed());
     let size = declared_bytes.map_or_else(String::new, |bytes| format!(" of {bytes} bytes"));
     Err(ApiError::too_large(format!(
         "cannot read the request body{size}: it exceeds the limit of {bytes_max} bytes; send less in one request"

@@ -9,6 +9,7 @@ use axum::{
 };
 use bytes::Bytes;
 use futures_util::{
+    FutureExt as _,
     future::{BoxFuture, join_all},
     stream,
 };
@@ -180,7 +181,8 @@ impl Gateway {
 
     /// Runs a task until the gateway has [stopped](Gateway::stopped).
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.0.tasks.spawn(self.0.stopped.child_token().run_until_cancelled_owned(task));
+        // Boxed, so that Tokio's task code is compiled once.
+        self.0.tasks.spawn(self.0.stopped.child_token().run_until_cancelled_owned(task.boxed()));
     }
 
     /// Adds work to a graceful shutdown. The sidecar keeps serving until all such work has finished or

@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use quorate::{
     AccessMode, Admin, Client, RetryPolicy, SessionId, SessionState,
@@ -227,7 +228,7 @@ impl Pool {
             return client.abandon();
         }
         // If closing fails, the session expires.
-        self.tasks.spawn_on(async move { _ = client.close(CLOSE_WITHIN).await }, &self.runtime);
+        self.tasks.spawn_on(async move { _ = client.close(CLOSE_WITHIN).await }.boxed(), &self.runtime);
     }
 
     /// Closes the clients that have been idle for too long, and the idle ones whose token or permissions are outdated.

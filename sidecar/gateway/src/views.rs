@@ -18,6 +18,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use quorate::Client;
 use quorate_sidecar::internal::gateway::{Host, Principal};
@@ -385,7 +386,7 @@ impl Views {
         let (host, client, name) = (self.host.clone(), Client::clone(reader), name.to_owned());
         let (refreshes, requests) = mpsc::channel(REFRESHES_MAX);
         let mut output = Output { state, sequence: self.sequence.clone(), requests, refreshing: Vec::new() };
-        let task = AbortOnDropHandle::new(tokio::spawn(async move {
+        let task = async move {
             tokio::select! {
                 biased;
                 _ = changes.changed() => {}
@@ -394,7 +395,8 @@ impl Views {
                     output.state.send_replace(Some(Err(error.during(format!("read {}", S::describe(&name))))));
                 },
             }
-        }));
+        };
+        let task = AbortOnDropHandle::new(tokio::spawn(task.boxed()));
         slots.insert(key, Slot { view: view.clone(), permissions, bytes, used_at: Instant::now(), refreshes, task });
         Ok(view)
     }

@@ -19,6 +19,7 @@ use super::{
     listener_tls::{ListenerTls, PlaintextFrom},
 };
 use crate::{
+    blocking::spawn_blocking,
     config::{Address, ClientAuth, Settings},
     telemetry::{LogThrottle, audit::Audit, metrics::TlsMetrics},
 };
@@ -258,7 +259,7 @@ impl Security {
         loop {
             for (name, certificates) in &sets {
                 let polled = certificates.clone();
-                let Ok(change) = tokio::task::spawn_blocking(move || polled.refresh()).await else { return };
+                let Ok(change) = spawn_blocking(move || polled.refresh()).await else { return };
                 match change {
                     Change::Nothing => {}
                     Change::Replaced => {

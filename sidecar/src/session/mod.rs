@@ -17,6 +17,7 @@ use tokio::sync::Semaphore;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::{
+    blocking::spawn_blocking,
     config::SessionSettings,
     ensemble::{Ensemble, NotReady},
     replica::Replica,
@@ -129,7 +130,7 @@ impl Sessions {
         let threads = self.offloaded.clone();
         AbortOnDropHandle::new(tokio::spawn(async move {
             let _thread = threads.acquire().await;
-            tokio::task::spawn_blocking(work).await.ok()
+            spawn_blocking(work).await.ok()
         }))
     }
 

@@ -2,7 +2,7 @@
 
 use std::{fmt, net::SocketAddr, time::Duration};
 
-use futures_util::future::BoxFuture;
+use futures_util::{FutureExt as _, future::BoxFuture};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tracing::{Instrument as _, info};
@@ -43,7 +43,7 @@ pub(super) async fn start(
     let http = listener.map(|listener| http::serve(listener, host, routes, context.stop_clients.clone()));
     let serving = async { _ = tokio::join!(in_process, futures_util::future::OptionFuture::from(http)) };
     let shutdown = GatewayShutdown { leave: Mutex::new(Some(leave)), stop: Mutex::new(Some(stop)) };
-    Ok((shutdown, tokio::spawn(serving.in_current_span())))
+    Ok((shutdown, tokio::spawn(serving.in_current_span().boxed())))
 }
 
 impl GatewayShutdown {

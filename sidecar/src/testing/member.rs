@@ -13,6 +13,7 @@ use tokio::{
 
 use super::TestError;
 use crate::{
+    blocking::spawn_blocking,
     config::{Config, Settings},
     ensemble::Faults,
     front::{Member, local::Plugin},
@@ -73,7 +74,7 @@ impl RunningMember {
         self.paused = None;
         let _ = self.commands.send(control).await;
         let thread = self.thread.take();
-        let _ = tokio::task::spawn_blocking(move || thread.map(JoinHandle::join)).await;
+        let _ = spawn_blocking(move || thread.map(JoinHandle::join)).await;
     }
 }
 

@@ -12,6 +12,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::FutureExt as _;
 use quorate_proto::v1;
 use quorate_tls::Connector;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
@@ -85,9 +86,9 @@ pub(crate) fn start(core: &Arc<Core>, options: LinkOptions) {
         denied_by: None,
         replies: Vec::new(),
     };
-    core.own_tasks.spawn_on(link.run(), core.runtime.own());
+    core.own_tasks.spawn_on(link.run().boxed(), core.runtime.own());
     if core.runtime.has_separate_timers() {
-        core.own_tasks.spawn_on(enforce_timeouts(core.clone(), session_timeout), core.runtime.shared());
+        core.own_tasks.spawn_on(enforce_timeouts(core.clone(), session_timeout).boxed(), core.runtime.shared());
     }
 }
 

@@ -4,7 +4,8 @@ use std::{ffi::OsString, path::PathBuf, process::ExitCode, time::Duration};
 
 use clap::Args;
 use quorate_sidecar::{
-    Addresses, BindError, Running, ServerError, Settings, Sidecar, internal::error_chain, raise_open_files,
+    Addresses, BindError, Running, ServerError, Settings, Sidecar, internal::error_chain, internal::spawn_blocking,
+    raise_open_files,
 };
 use sd_notify::NotifyState;
 use tokio::select;
@@ -276,7 +277,7 @@ fn listener_lines(running: &Running, Settings { tls, listeners, .. }: &Settings)
 /// Prints from a blocking thread, so that a stalled reader cannot block the member's runtime.
 async fn print_off_runtime(out: StartupOutput, text: String) {
     // This fails only when the runtime is shutting down.
-    _ = tokio::task::spawn_blocking(move || out.print(&text)).await;
+    _ = spawn_blocking(move || out.print(&text)).await;
 }
 
 fn print_settings(settings: &[Effective], format: Format) -> std::io::Result<()> {

@@ -10,6 +10,7 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
+use quorate_sidecar::internal::spawn_blocking;
 use quorate_tls::{Certificates, Change, Connector, HTTP2, Stream, TlsError};
 use tokio::net::TcpStream;
 use tonic::{
@@ -41,7 +42,7 @@ impl Service<Uri> for Secured {
     fn call(&mut self, uri: Uri) -> Self::Future {
         let (connector, certificates) = (self.0.clone(), self.0.certificates().clone());
         Box::pin(async move {
-            if let Change::Refused(error) = tokio::task::spawn_blocking(move || certificates.refresh()).await? {
+            if let Change::Refused(error) = spawn_blocking(move || certificates.refresh()).await? {
                 warn!(%error, "failed to reload the trace exporter's certificates; keeping the previous ones");
             }
             let (host, port) = (uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(443));

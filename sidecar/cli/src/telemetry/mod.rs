@@ -12,6 +12,7 @@ mod logging;
 mod standard;
 mod traces;
 
+use quorate_sidecar::internal::spawn_blocking;
 use standard::{Off, Standard};
 
 pub(crate) use logging::{LogFormat, json_line, log_level_of_env};
@@ -123,13 +124,13 @@ impl Telemetry {
             tracing::warn!(target: TARGET, lines, "dropped log lines because standard error was not read fast enough; use a less verbose --log-level");
         }
         if let Some(traces) = self.traces.filter(|_| orderly) {
-            let flushed = tokio::task::spawn_blocking(move || traces.flush(FLUSH_MAX)).await;
+            let flushed = spawn_blocking(move || traces.flush(FLUSH_MAX)).await;
             if let Ok(Err(error)) = flushed {
                 tracing::warn!(target: TARGET, %error, "failed to export the remaining traces; check the collector at --otlp-endpoint");
             }
         }
         // The guard has its own timeout, but then prints to standard output, whose reader may also be stalled.
-        let written = tokio::task::spawn_blocking(|| drop(self.logs));
+        let written = spawn_blocking(|| drop(self.logs));
         _ = tokio::time::timeout(FLUSH_MAX, written).await;
     }
 }

@@ -11,6 +11,7 @@ use axum::http::StatusCode;
 use ipnet::IpNet;
 use opentelemetry::{KeyValue, metrics::Counter};
 use parking_lot::Mutex;
+use quorate_sidecar::internal::spawn_blocking;
 use tokio::{
     net::{TcpSocket, TcpStream},
     sync::{Semaphore, mpsc},
@@ -202,7 +203,7 @@ impl Prober {
             let _permit = permit;
             Ok(std::net::ToSocketAddrs::to_socket_addrs(&name)?.collect())
         };
-        tokio::task::spawn_blocking(lookup).await?
+        spawn_blocking(lookup).await?
     }
 
     fn judge(&self, trust: Trust, target: SocketAddr) -> Result<(), Forbidden> {

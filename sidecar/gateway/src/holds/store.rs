@@ -20,8 +20,8 @@ use quorate::{
     clock::Clock,
     internal::{SavedSession, saved_session},
 };
+use quorate_sidecar::internal::spawn_blocking;
 use serde::{Deserialize, Serialize};
-use tokio::task::spawn_blocking;
 use tracing::warn;
 
 use crate::{Gateway, Principal, StoredPrincipal};

@@ -12,7 +12,8 @@ use std::{
     time::Duration,
 };
 
-use tokio::{task::spawn_blocking, time::sleep};
+use quorate_sidecar::internal::spawn_blocking;
+use tokio::time::sleep;
 
 use super::{
     Registrar,

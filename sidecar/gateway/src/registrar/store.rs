@@ -14,9 +14,10 @@ use std::{
 
 use quorate::{SessionId, internal::SavedSession};
 use quorate_recipes::discovery::{HealthStatus, Status};
+use quorate_sidecar::internal::spawn_blocking;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-use tokio::{task::spawn_blocking, time::Instant};
+use tokio::time::Instant;
 
 use super::{
     definition::{Definition, Key},

@@ -13,6 +13,7 @@ use quorate_tree::{Beginning, Limits, Tree, Zxid};
 
 use super::{BackupError, Begun, FirstMember};
 use crate::{
+    blocking::spawn_blocking,
     clock::Clock,
     ensemble::{
         codec::{
@@ -86,7 +87,7 @@ fn seconds(now_ms: i64) -> u64 {
 async fn next_second() -> i64 {
     let now_ms = Clock::wall_ms();
     let left_ms = 1000 - now_ms.rem_euclid(1000);
-    _ = tokio::task::spawn_blocking(move || std::thread::sleep(Duration::from_millis(left_ms.cast_unsigned()))).await;
+    _ = spawn_blocking(move || std::thread::sleep(Duration::from_millis(left_ms.cast_unsigned()))).await;
     now_ms + left_ms
 }
 

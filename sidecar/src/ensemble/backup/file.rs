@@ -6,10 +6,10 @@ use std::{
 };
 
 use quorate_tree::{Limits, Tree, TreeLoader};
-use tokio::task::spawn_blocking;
 
 use super::BackupError;
 use crate::{
+    blocking::spawn_blocking,
     ensemble::{
         error::{EnsembleError, SnapshotStoreError},
         store::snapshots::SnapshotPoint,

@@ -5,9 +5,12 @@ use quorate_tree::MemberId;
 use tonic::{Extensions, Status, metadata::MetadataMap};
 
 use super::peer_service::{PeerService, ended};
-use crate::ensemble::{
-    identity::{handshake, list},
-    peers::socket::{self, PeerAtSocket},
+use crate::{
+    blocking::spawn_blocking,
+    ensemble::{
+        identity::{handshake, list},
+        peers::socket::{self, PeerAtSocket},
+    },
 };
 
 impl PeerService {
@@ -84,7 +87,7 @@ impl PeerService {
             |cause: &str| format!("member {} cannot join ensemble {theirs:016x}: {cause}", self.identity.member());
         let dir =
             self.dir.upgrade().ok_or_else(|| Status::unavailable(failed("it is shutting down; start it again")))?;
-        let bound = tokio::task::spawn_blocking(move || dir.bind(theirs)).await.map_err(ended)?;
+        let bound = spawn_blocking(move || dir.bind(theirs)).await.map_err(ended)?;
         self.identity.belongs_to(bound.map_err(|error| Status::internal(failed(&error.to_string())))?);
         // Check again, because a leader of another ensemble may have bound the disk first.
         self.identity.admit_greeted(greeting).map(drop)

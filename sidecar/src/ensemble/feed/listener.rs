@@ -77,7 +77,9 @@ impl FeedListener {
                     debug!(%from, %error, "observer stream closed");
                 }
             };
-            parts.tasks.spawn(parts.stop.child_token().run_until_cancelled_owned(serving).in_current_span());
+            parts
+                .tasks
+                .spawn(parts.stop.child_token().run_until_cancelled_owned(serving).map(drop).in_current_span().boxed());
         }
     }
 }

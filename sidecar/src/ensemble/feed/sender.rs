@@ -8,13 +8,13 @@ use futures_util::{Sink, SinkExt, Stream, StreamExt};
 use quorate_proto::peer::{self, follow_frame::Content};
 use tokio::{
     sync::{Semaphore, oneshot},
-    task::spawn_blocking,
     time::{Instant, sleep_until, timeout},
 };
 use tracing::{info, warn};
 
 use super::pace::Pace;
 use crate::{
+    blocking::spawn_blocking,
     ensemble::{
         error::SnapshotStoreError,
         handle::Ensemble,

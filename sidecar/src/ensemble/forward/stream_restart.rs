@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use crate::{
+    blocking::spawn_blocking,
     ensemble::{
         error::Failure,
         identity::{MemberIdentity, registered_disks::RegisteredDisks},
@@ -72,7 +73,7 @@ impl StreamRestarter {
             StreamState::Forgotten => {
                 let dir = self.dir.clone();
                 // Persist the new incarnation before using it, so that no later start can reuse it.
-                let start = tokio::task::spawn_blocking(move || dir.next_incarnation()).await;
+                let start = spawn_blocking(move || dir.next_incarnation()).await;
                 let incarnation = incarnation(self.identity.disk_id(), start.expect("the task does not panic")?);
                 info!(
                     member = %self.identity.member(),

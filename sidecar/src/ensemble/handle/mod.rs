@@ -6,6 +6,7 @@ pub(super) mod upgrade;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use quorate_proto::peer;
 use quorate_tree::{Author, MemberId, Op, SessionId};
@@ -39,6 +40,7 @@ use super::{
     topology::{member_feeds::FeedDirectory, slots::Slots, upstream::UpstreamView},
 };
 use crate::{
+    blocking::spawn_blocking,
     config::MemoryBudget,
     injection::is_injected,
     replica::{Completion, Replica, Settled},
@@ -109,7 +111,8 @@ impl Voter {
 
 impl Parts {
     pub(super) fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn(self.failure.guard(name, task));
+        // Boxed, so that Tokio's task code is compiled once.
+        self.tasks.spawn(self.failure.guard(name, task.boxed()));
     }
 }
 
@@ -296,7 +299,7 @@ impl Ensemble {
     /// Cancel safe: the snapshot is still written.
     pub(crate) async fn back_up(&self) -> Result<SnapshotCopy, SnapshotWriteError> {
         let (snapshot, snapshots) = (self.write_snapshot().await?, self.parts.source.snapshots());
-        let opening = tokio::task::spawn_blocking(move || snapshots.copy(&snapshot));
+        let opening = spawn_blocking(move || snapshots.copy(&snapshot));
         Ok(opening.await.map_err(|panicked| SnapshotWriteError::Aborted(panicked.to_string()))??)
     }
 

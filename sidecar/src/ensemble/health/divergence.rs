@@ -25,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
 use crate::{
+    blocking::spawn_blocking,
     ensemble::{
         config::Timing,
         error::{EnsembleError, Failure},
@@ -266,7 +267,7 @@ impl DigestExchange {
         let zxid = self.marks.wrong.lock().unwrap_or_default();
         let dir = self.dir.clone();
         let reason = format!("its state digest at zxid {zxid} differs from that of the majority");
-        let marked = tokio::task::spawn_blocking(move || dir.mark_diverged(&reason)).await;
+        let marked = spawn_blocking(move || dir.mark_diverged(&reason)).await;
         if let Ok(Err(error)) = marked {
             warn!(%error, "failed to mark the data directory as diverged; move it away before restarting");
         }

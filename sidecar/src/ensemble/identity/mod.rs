@@ -34,7 +34,7 @@ use self::{
     stale_disk::StaleDiskCheck,
 };
 use super::{config::EnsembleConfig, store::disk::Credentials};
-use crate::{injection::is_injected, storage::DataDir};
+use crate::{blocking::spawn_blocking, injection::is_injected, storage::DataDir};
 
 /// This member's identity and state, as its handshakes present them to peers.
 #[derive(Debug)]
@@ -199,7 +199,7 @@ impl MemberIdentity {
         self.known.bind(ensemble_id);
         // Persist before allowing votes: after a crash, a disk that has voted must not look new.
         let list = self.known.now().text.clone();
-        let recorded = tokio::task::spawn_blocking(move || dir.set_joined(ensemble_id, &list)).await;
+        let recorded = spawn_blocking(move || dir.set_joined(ensemble_id, &list)).await;
         recorded.map_err(io::Error::other)?.map_err(io::Error::other)?;
         self.belongs_to(ensemble_id);
         self.joined.store(true, Ordering::Relaxed);

@@ -31,6 +31,7 @@ use tracing::warn;
 
 use super::registered_disks::RegisteredDisks;
 use crate::{
+    blocking::spawn_blocking,
     ensemble::{
         codec::types::Types, error::Failure, pending::proposal_stream::ProposalStream, store::disk::is_start_of,
     },
@@ -235,7 +236,7 @@ pub(crate) async fn stop_if_stale(
     let Some(gap) = stop.run_until_cancelled(check.old()).await else { return };
     let reason = gap.to_string();
     let refusal = DataDirError::OldCopy { dir: dir.path().to_owned(), reason: reason.clone() };
-    let marked = tokio::task::spawn_blocking(move || dir.mark_stale_copy(&reason)).await;
+    let marked = spawn_blocking(move || dir.mark_stale_copy(&reason)).await;
     if let Ok(Err(error)) = marked {
         warn!(%error, "failed to mark the data directory as stale; move it away before restarting");
     }

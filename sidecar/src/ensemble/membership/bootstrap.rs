@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use crate::{
+    blocking::spawn_blocking,
     ensemble::{
         config::Timing,
         identity::MemberIdentity,
@@ -221,7 +222,7 @@ impl Bootstrap {
 
     async fn record_meeting(&self) {
         let dir = self.dir.clone();
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || dir.mark_met_ensemble()).await {
+        if let Ok(Err(error)) = spawn_blocking(move || dir.mark_met_ensemble()).await {
             warn!(
                 %error,
                 "failed to record in the data directory that an ensemble already exists; restart only with --join"

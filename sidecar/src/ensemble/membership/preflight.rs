@@ -16,6 +16,7 @@ use tracing::warn;
 
 use super::{finder::ask_at, tracker::saved_membership};
 use crate::{
+    blocking::spawn_blocking,
     ensemble::{
         config::EnsembleConfig,
         error::EnsembleError,
@@ -76,8 +77,7 @@ pub(crate) async fn refuse_foreign(
 /// Cancel safe: the next start completes an interrupted quarantine.
 pub(crate) async fn replace_disk(config: &EnsembleConfig, dir: &Path, reason: &str) -> Result<bool, EnsembleError> {
     let (settings, path) = (config.clone(), dir.to_owned());
-    let Some((identity, was_removed)) = tokio::task::spawn_blocking(move || new_identity(&settings, &path)).await?
-    else {
+    let Some((identity, was_removed)) = spawn_blocking(move || new_identity(&settings, &path)).await? else {
         return Ok(false);
     };
     let member = config.member;
@@ -107,7 +107,7 @@ pub(crate) async fn replace_disk(config: &EnsembleConfig, dir: &Path, reason: &s
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     let (dir, reason) = (dir.to_owned(), reason.to_owned());
-    let kept = tokio::task::spawn_blocking(move || quarantine(&dir, &reason, true)).await??;
+    let kept = spawn_blocking(move || quarantine(&dir, &reason, true)).await??;
     warn!(%member, kept = %kept.display(), "quarantined the data directory; rejoining with an empty one");
     Ok(true)
 }

@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::{
+    blocking::spawn_blocking,
     ensemble::{
         config::Timing,
         error::{EnsembleError, Failure},
@@ -40,7 +41,7 @@ impl Removal {
             () = self.poll_while_leaving() => return,
         };
         let (dir, member) = (self.dir, self.identity.member());
-        let marked = tokio::task::spawn_blocking(move || match dismissal {
+        let marked = spawn_blocking(move || match dismissal {
             Dismissal::Removed => (dir.mark_removed(), EnsembleError::Removed { member }),
             Dismissal::Superseded { successor } => {
                 let successor = format!("{successor:016x}");

@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::{
+    blocking::spawn_blocking,
     ensemble::{
         identity::{MemberIdentity, list},
         raft::state_machine::Raft,
@@ -41,7 +42,7 @@ pub(crate) async fn track(raft: Raft, identity: Arc<MemberIdentity>, dir: Arc<Da
                 list: known.text.clone(),
             };
             let dir = dir.clone();
-            match tokio::task::spawn_blocking(move || dir.save_membership(&desired)).await {
+            match spawn_blocking(move || dir.save_membership(&desired)).await {
                 Ok(Ok(())) => saved = known.version,
                 Ok(Err(error)) => {
                     warn!(

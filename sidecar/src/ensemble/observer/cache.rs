@@ -8,9 +8,9 @@ use std::{
 };
 
 use quorate_tree::{Limits, MemberId};
-use tokio::task::spawn_blocking;
 
 use crate::{
+    blocking::spawn_blocking,
     ensemble::{
         error::EnsembleError,
         store::{

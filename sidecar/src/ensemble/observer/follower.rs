@@ -8,7 +8,6 @@ use quorate_proto::peer::{self, follow_frame::Content};
 use quorate_tree::Tree;
 use tokio::{
     sync::{mpsc, oneshot, watch},
-    task::{JoinHandle, spawn_blocking},
     time::{Instant, sleep},
 };
 use tokio_util::sync::CancellationToken;
@@ -17,6 +16,7 @@ use tracing::{debug, error, info, warn};
 
 use super::replica::ObserverReplica;
 use crate::{
+    blocking::{BlockingTask, spawn_blocking},
     ensemble::{
         codec,
         error::EnsembleError,
@@ -77,7 +77,7 @@ pub(super) struct Follower {
 
 /// A snapshot that is being written.
 struct Writing {
-    written: JoinHandle<Result<StoredSnapshot, SnapshotWriteError>>,
+    written: BlockingTask<Result<StoredSnapshot, SnapshotWriteError>>,
     stop: CancellationToken,
     request: Option<SnapshotRequest>,
 }

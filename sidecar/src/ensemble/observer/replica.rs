@@ -5,13 +5,13 @@ use std::{path::Path, sync::Arc};
 use bytes::Bytes;
 use openraft::EntryPayload;
 use quorate_tree::{Limits, MemberId, Tree};
-use tokio::task::{JoinHandle, spawn_blocking};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::cache::Cache;
 use crate::{
     advice::Diagnostic,
+    blocking::{BlockingTask, spawn_blocking},
     ensemble::{
         codec::{
             self,
@@ -188,7 +188,7 @@ impl ObserverReplica {
     pub(super) fn write_snapshot(
         &self,
         stop: CancellationToken,
-    ) -> JoinHandle<Result<StoredSnapshot, SnapshotWriteError>> {
+    ) -> BlockingTask<Result<StoredSnapshot, SnapshotWriteError>> {
         let point = self.last.map(|last| {
             let (zxid, digest) = self.replica.with_tree_mut(|tree| {
                 tree.freeze();

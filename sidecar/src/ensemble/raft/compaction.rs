@@ -25,6 +25,7 @@ use tracing::{info, warn};
 
 use super::state_machine::Raft;
 use crate::{
+    blocking::spawn_blocking,
     clock::{Clock, sleep_with_others},
     ensemble::store::{
         rate_limiter::DiskRateLimiter,
@@ -194,13 +195,13 @@ impl Compactor {
             }
             written
         };
-        tokio::task::spawn_blocking(walk).await.map_err(|panicked| SnapshotWriteError::Aborted(panicked.to_string()))?
+        spawn_blocking(walk).await.map_err(|panicked| SnapshotWriteError::Aborted(panicked.to_string()))?
     }
 
     /// Purges the log after a snapshot at `index`. Keeps one allowance, or up to two to reach the previous snapshot.
     async fn purge(&self, index: u64) {
         let snapshot_store = self.snapshot_store.clone();
-        let before = tokio::task::spawn_blocking(move || snapshot_store.index_before(index)).await.ok().flatten();
+        let before = spawn_blocking(move || snapshot_store.index_before(index)).await.ok().flatten();
         let (allowance, after) = (self.allowance(), self.log.bytes_after(Some(index)));
         let kept_behind = |from: u64| self.log.bytes_after(Some(from)).saturating_sub(after);
         // Binary search for the smallest purge index that retains at most one allowance.
@@ -220,7 +221,7 @@ impl Compactor {
         let Some(known) = self.snapshot_store.current().map(|snapshot| snapshot.index()) else { return };
         // The current snapshot may have been quarantined, in which case the log after the previous one is needed.
         let snapshot_store = self.snapshot_store.clone();
-        let whole = tokio::task::spawn_blocking(move || snapshot_store.index_before(known + 1)).await.ok().flatten();
+        let whole = spawn_blocking(move || snapshot_store.index_before(known + 1)).await.ok().flatten();
         let purged = self.log.state().purged.map_or(0, |purged| purged.index);
         if let Some(index) = whole.filter(|index| *index > purged) {
             self.purge_to(index).await;

@@ -12,6 +12,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tracing::{info, warn};
 
 use crate::{
+    blocking::spawn_blocking,
     ensemble::{
         codec::{self, types::Vote},
         error::SnapshotStoreError,
@@ -80,7 +81,7 @@ impl SnapshotSender {
         let (parts, queue) = mpsc::channel(PARTS_MAX);
         let head = peer::SnapshotHead { vote: Some(codec::vote_to_proto(vote)), meta: Some(snapshot.to_proto()) };
         let snapshot_store = self.snapshot_store.clone();
-        let reading = tokio::task::spawn_blocking(move || {
+        let reading = spawn_blocking(move || {
             let read = read(&snapshot_store, &snapshot, head, &parts);
             if matches!(read, Err(SnapshotStoreError::File(SnapshotError::Damaged { .. }))) {
                 // Quarantine the damaged file, so that compaction keeps an older, intact snapshot.

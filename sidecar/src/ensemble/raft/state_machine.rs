@@ -19,6 +19,7 @@ use quorate_tree::{Command, Lane, Tree, Zxid};
 use tracing::Span;
 
 use crate::{
+    blocking::spawn_blocking,
     ensemble::{
         codec::{
             command::{Batch, decode_batch},
@@ -204,7 +205,7 @@ impl RaftStateMachine<Types> for StateMachine {
             replica.install(tree, index);
             Ok(stored)
         };
-        let stored = tokio::task::spawn_blocking(install).await.map_err(io::Error::other)??;
+        let stored = spawn_blocking(install).await.map_err(io::Error::other)??;
         self.snapshots.install(stored.clone());
         (self.applied, self.membership) = (meta.last_log_id, meta.last_membership.clone());
         self.notify_position().await?;

@@ -7,6 +7,7 @@ use quorate_tree::{Lane, MemberId, Roster, Tree};
 use tracing::info;
 
 use crate::{
+    blocking::spawn_blocking,
     ensemble::{
         config::EnsembleConfig,
         error::EnsembleError,
@@ -101,7 +102,7 @@ async fn load(
             Ok(())
         }
     };
-    tokio::task::spawn_blocking(loading).await??;
+    spawn_blocking(loading).await??;
     identity.set_level(replica.read(Tree::level));
     identity.set_first_zxid(replica.read(Tree::first_zxid));
     if let Some(desired) = saved.filter(|desired| identity.is_own_version(desired.zxid)) {

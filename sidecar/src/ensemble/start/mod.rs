@@ -237,7 +237,7 @@ impl Member {
         name: &'static str,
         task: impl FnOnce(CancellationToken) -> F,
     ) {
-        self.parts.spawn(name, task(self.parts.stop.clone()).boxed());
+        self.parts.spawn(name, task(self.parts.stop.clone()));
     }
 
     fn watch_leader(&self, leadership: watch::Sender<Leadership>) {
@@ -250,7 +250,7 @@ impl Member {
                 failure.fail(log.failed().now_or_never().map_or(error, |cause| EnsembleError::Log(cause.into())));
             }
         };
-        self.parts.tasks.spawn(follow.in_current_span());
+        self.parts.tasks.spawn(follow.in_current_span().boxed());
     }
 
     fn schedule_heartbeats(&self, contact: watch::Sender<Contact>) {
@@ -426,7 +426,7 @@ impl Member {
                 error = log.failed() => failure.fail(EnsembleError::Log(error.into())),
             }
         };
-        self.parts.tasks.spawn(watch_over_log.in_current_span());
+        self.parts.tasks.spawn(watch_over_log.in_current_span().boxed());
         let monitor = FreeSpaceMonitor {
             member: self.config.member,
             free_space: self.view.free_space.clone(),

@@ -9,6 +9,7 @@ use tracing::{info, warn};
 
 use super::log::LogStore;
 use crate::{
+    blocking::spawn_blocking,
     config::MemoryBudget,
     ensemble::{
         codec::types::Vote,
@@ -66,8 +67,7 @@ impl EnsembleDisk {
         let deadline = Instant::now() + DIR_LOCK_TIMEOUT;
         loop {
             let (path, backup) = (path.to_owned(), from_backup.clone());
-            let opening =
-                tokio::task::spawn_blocking(move || DataDir::open(&path, member, !unsynced, backup.as_deref()));
+            let opening = spawn_blocking(move || DataDir::open(&path, member, !unsynced, backup.as_deref()));
             let dir = match opening.await? {
                 // The previous process may be about to release the directory's lock.
                 Err(DataDirError::InUse { .. }) if Instant::now() < deadline => {
@@ -76,8 +76,7 @@ impl EnsembleDisk {
                 }
                 opened => opened?,
             };
-            let disk =
-                tokio::task::spawn_blocking(move || Self::open_parts(dir, on_flush, segment_bytes, budget)).await??;
+            let disk = spawn_blocking(move || Self::open_parts(dir, on_flush, segment_bytes, budget)).await??;
             return match from_backup {
                 Some(backup) => disk.resume_from_backup(backup, member).await,
                 None => Ok(disk),
@@ -92,7 +91,7 @@ impl EnsembleDisk {
             return Ok(self);
         }
         self.skip_terms(member).await.map_err(EnsembleError::Log)?;
-        let going_on = tokio::task::spawn_blocking(move || {
+        let going_on = spawn_blocking(move || {
             self.dir.resume_from_backup(&backup)?;
             warn!(
                 backup,

@@ -12,7 +12,9 @@ use super::{
     rate_limiter::{DiskRateLimiter, Stopped},
     snapshots::{SnapshotPoint, SnapshotStore, SnapshotWriteError, StoredSnapshot},
 };
-use crate::{clock::Clock, ensemble::error::SnapshotStoreError, replica::Replica, storage::DiskSpace};
+use crate::{
+    blocking::spawn_blocking, clock::Clock, ensemble::error::SnapshotStoreError, replica::Replica, storage::DiskSpace,
+};
 
 /// The number of nodes, sessions and outcomes that are serialized per acquisition of the replica's lock.
 pub(crate) const NODES_PER_PART: usize = 500;
@@ -63,7 +65,7 @@ pub(crate) async fn receive(
 ) -> io::Result<(StoredSnapshot, Tree)> {
     // A full channel stops reads from the socket, which applies backpressure to the sender.
     let (sender, mut queue) = mpsc::channel::<Bytes>(PARTS_MAX);
-    let writing = tokio::task::spawn_blocking(move || {
+    let writing = spawn_blocking(move || {
         store.make_room(bytes, &space)?;
         let (mut draft, mut received) = (store.begin(point)?, 0);
         while received <= bytes

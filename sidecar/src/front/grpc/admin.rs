@@ -9,6 +9,7 @@ use tonic::{Code, Request, Response, Status};
 use super::{access_rules, backup, cannot, ephemerals, identify, members, observers, server_name};
 use crate::{
     advice::Diagnostic,
+    blocking::spawn_blocking,
     front::{Access, Context, Member},
     net::{Caller, SocketListener},
     session::Right,
@@ -194,7 +195,7 @@ impl Admin for AdminService {
             })?
             .clone();
         let proto::EnrollRequest { claims, public_key } = request.into_inner();
-        let enrolling = tokio::task::spawn_blocking(move || security.enroll(&claims, &public_key));
+        let enrolling = spawn_blocking(move || security.enroll(&claims, &public_key));
         let enrolled = enrolling.await.map_err(|error| {
             let server = server_name(self.member.id());
             Diagnostic::new(format!("cannot enroll with {server}: {error}"))

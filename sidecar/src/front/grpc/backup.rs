@@ -9,7 +9,7 @@ use quorate_proto::v1::{BackupHead, BackupPart};
 use tonic::{Code, Status};
 
 use super::{cannot, server_name};
-use crate::{advice::Diagnostic, ensemble::SnapshotCopy, front::Member};
+use crate::{advice::Diagnostic, blocking::spawn_blocking, ensemble::SnapshotCopy, front::Member};
 
 /// The size of each chunk of the stream.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -64,7 +64,7 @@ async fn next(state: State) -> Result<Option<(BackupPart, State)>, Status> {
 
 async fn read(mut copy: SnapshotCopy) -> Result<Option<(BackupPart, State)>, Status> {
     let zxid = copy.zxid;
-    let reading = tokio::task::spawn_blocking(move || {
+    let reading = spawn_blocking(move || {
         let mut chunk = Vec::with_capacity(CHUNK_BYTES);
         (&mut copy.file).take(CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
         std::io::Result::Ok((chunk, copy))

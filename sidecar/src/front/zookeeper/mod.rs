@@ -7,7 +7,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::future::join_all;
+use futures_util::{FutureExt as _, future::join_all};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::Member;
@@ -120,7 +120,7 @@ async fn accept_loop(
             biased;
             () = stop.cancelled() => return,
             connection = listener.accept() => {
-                tracker.spawn(connection::serve(connection, service.clone(), stop.clone()));
+                tracker.spawn(connection::serve(connection, service.clone(), stop.clone()).boxed());
             }
         }
     }

@@ -13,7 +13,10 @@ use ring::signature::{self, RsaPublicKeyComponents, UnparsedPublicKey};
 use serde::Deserialize;
 use tracing::{info, warn};
 
-use crate::config::{IncompleteJwt, Jwt, Settings};
+use crate::{
+    blocking::spawn_blocking,
+    config::{IncompleteJwt, Jwt, Settings},
+};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -173,7 +176,7 @@ impl JwtKeys {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let polled = self.clone();
-            let Ok(read) = tokio::task::spawn_blocking(move || polled.read()).await else { return };
+            let Ok(read) = spawn_blocking(move || polled.read()).await else { return };
             match read {
                 Ok(keys) if keys == **self.keys.load() => refused.clear(),
                 Ok(keys) => {

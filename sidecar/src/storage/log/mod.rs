@@ -53,6 +53,7 @@ use self::{
     writer::Writer,
 };
 use super::{data_dir::DirLock, durable};
+use crate::blocking::spawn_blocking;
 
 /// The maximum size of an entry's payload.
 const PAYLOAD_BYTES_MAX: usize = 64 << 20;
@@ -343,7 +344,7 @@ impl Log {
         if !plan.needs_disk() {
             return plan.read();
         }
-        tokio::task::spawn_blocking(|| plan.read()).await.map_err(io::Error::other)?
+        spawn_blocking(|| plan.read()).await.map_err(io::Error::other)?
     }
 
     pub(crate) fn state(&self) -> LogState {

@@ -10,6 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use quorate_sidecar::internal::spawn_blocking;
 use tempfile::TempPath;
 use tokio::io::AsyncWriteExt as _;
 
@@ -50,9 +51,7 @@ impl Destination {
             stdout.map(|file| (file, Kind::StandardOutput))
         } else if existing.as_ref().is_some_and(is_stream) {
             let path = path.to_owned();
-            tokio::task::spawn_blocking(|| File::options().write(true).open(path))
-                .await?
-                .map(|file| (file, Kind::Stream))
+            spawn_blocking(|| File::options().write(true).open(path)).await?.map(|file| (file, Kind::Stream))
         } else if existing.is_some_and(|file| !file.is_file()) {
             return Err(
                 refused(path, "it is not a regular file, a pipe or a character device").next("pass the name of a file")

@@ -7,7 +7,7 @@ use std::{
     path::Path,
 };
 
-use quorate_sidecar::internal::backup::Source;
+use quorate_sidecar::{internal::backup::Source, internal::spawn_blocking};
 
 use crate::{
     exit::{Exit, Failure},
@@ -23,7 +23,7 @@ pub(super) async fn open(path: &Path, progress: &Progress) -> Result<Source, Fai
         (Path::new("standard input"), io::stdin().as_fd().try_clone_to_owned().map(File::from))
     } else {
         let owned = path.to_owned();
-        (path, tokio::task::spawn_blocking(|| File::open(owned)).await?)
+        (path, spawn_blocking(|| File::open(owned)).await?)
     };
     let file = opened.map_err(|error| {
         Failure::new(Exit::Refused, format_args!("cannot open the backup {}: {error}", name.display()))

@@ -8,7 +8,10 @@ use std::{
 use bytes::{Buf as _, Bytes};
 use clap::Args;
 use quorate::Error;
-use quorate_sidecar::internal::backup::{self, Source};
+use quorate_sidecar::{
+    internal::backup::{self, Source},
+    internal::spawn_blocking,
+};
 use serde::Serialize;
 use tokio::sync::mpsc;
 
@@ -83,7 +86,7 @@ impl Save {
         let (to_check, receiver) = mpsc::channel(1);
         let chunks =
             Source::Stream("the downloaded backup".into(), Box::new(Chunks { receiver, current: Bytes::new() }));
-        let checked = tokio::task::spawn_blocking(|| backup::check(chunks));
+        let checked = spawn_blocking(|| backup::check(chunks));
         let mut written = 0;
         while let Some(chunk) = backup.next().await? {
             if to_check.send(chunk.clone()).await.is_err() {

@@ -12,6 +12,7 @@ use quorate_recipes::{
     Election, Mutex,
     discovery::{Discovery, Instance, PayloadProfile, Registry},
 };
+use quorate_sidecar::internal::spawn_blocking;
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader},
     process::{Child, Command},
@@ -47,7 +48,7 @@ impl Victim {
         let _registration = registry.register(instance).await.map_err(broken)?;
         output::line(&guard.token().to_string())?;
         // The input closes if the parent process exits.
-        Ok(tokio::task::spawn_blocking(|| std::io::stdin().read_line(&mut String::new()).map(drop)).await??)
+        Ok(spawn_blocking(|| std::io::stdin().read_line(&mut String::new()).map(drop)).await??)
     }
 }
 

@@ -9,7 +9,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::{runtime, sync::oneshot, task::JoinHandle};
+use quorate_sidecar::internal::{BlockingTask, spawn_blocking};
+use tokio::{runtime, sync::oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::commands::bench::{
@@ -73,7 +74,7 @@ struct Stall<'a> {
 struct Others {
     part: &'static str,
     since: Instant,
-    task: JoinHandle<Result<[Measured; 2], Failure>>,
+    task: BlockingTask<Result<[Measured; 2], Failure>>,
     end: DropGuard,
 }
 
@@ -188,7 +189,7 @@ impl Stall<'_> {
         let end = CancellationToken::new();
         let (ready, begun) = oneshot::channel();
         let (target, probed, ended) = (self.target.clone(), self.probed.clone(), end.clone());
-        let task = tokio::task::spawn_blocking(move || {
+        let task = spawn_blocking(move || {
             let runtime = runtime::Builder::new_current_thread().enable_all().build();
             let runtime = runtime.map_err(|error| {
                 Failure::new(Exit::Refused, format_args!("cannot start the sessions that probe {probed}: {error}"))
