@@ -17,6 +17,7 @@ mod front;
 mod guarded_bytes;
 mod injection;
 mod net;
+mod opaque_arc;
 mod registration;
 mod replica;
 mod session;

@@ -43,6 +43,7 @@ use crate::{
     blocking::spawn_blocking,
     config::MemoryBudget,
     injection::is_injected,
+    opaque_arc::OpaqueArc,
     replica::{Completion, Replica, Settled},
     status::Role,
     storage::{DataDir, DiskSpace},
@@ -54,7 +55,7 @@ const SHUTDOWN_GRACE: Duration = Duration::from_millis(200);
 /// A handle to the consensus layer of a running member or observer. Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct Ensemble {
-    pub(super) parts: Arc<Parts>,
+    pub(super) parts: OpaqueArc<Parts>,
 }
 
 /// The components that both members and observers have.

@@ -28,6 +28,7 @@ use crate::{
         },
         topology::upstream::UpstreamView,
     },
+    opaque_arc::OpaqueArc,
     storage::SavedAddresses,
     telemetry::metrics::EnsembleMetrics,
 };
@@ -62,7 +63,7 @@ pub(super) struct Inbox {
 
 /// The task that replicates from the upstream.
 pub(super) struct Follower {
-    parts: Arc<Parts>,
+    parts: OpaqueArc<Parts>,
     view: Arc<UpstreamView>,
     metrics: EnsembleMetrics,
     local: ObserverReplica,
@@ -92,7 +93,7 @@ enum End {
 
 impl Follower {
     pub(super) fn new(
-        parts: Arc<Parts>,
+        parts: OpaqueArc<Parts>,
         view: Arc<UpstreamView>,
         metrics: EnsembleMetrics,
         local: ObserverReplica,

@@ -8,19 +8,22 @@ use tokio::{
 };
 use tracing::info;
 
-use crate::ensemble::{
-    handle::Parts,
-    health::{
-        disk_space::monitor_observer_disk,
-        liveness::{CHECK_EVERY, Part},
-        status::{NotReady, Readiness},
+use crate::{
+    ensemble::{
+        handle::Parts,
+        health::{
+            disk_space::monitor_observer_disk,
+            liveness::{CHECK_EVERY, Part},
+            status::{NotReady, Readiness},
+        },
+        topology::upstream::UpstreamView,
     },
-    topology::upstream::UpstreamView,
+    opaque_arc::OpaqueArc,
 };
 
 /// Runs until the observer stops.
 pub(super) async fn check_health(
-    parts: Arc<Parts>,
+    parts: OpaqueArc<Parts>,
     view: Arc<UpstreamView>,
     readiness: watch::Sender<Readiness>,
     follower: mpsc::Sender<oneshot::Sender<()>>,

@@ -25,6 +25,7 @@ use crate::{
         peers::stream,
         topology::{slots::RELAYS_NAMED, upstream::UpstreamView},
     },
+    opaque_arc::OpaqueArc,
 };
 
 /// The maximum number of addresses that are tried per host name.
@@ -39,7 +40,7 @@ const FRAMES_MAX: usize = 4;
 /// The parameters of a search for an upstream.
 #[derive(Clone)]
 pub(super) struct Search {
-    pub(super) parts: Arc<Parts>,
+    pub(super) parts: OpaqueArc<Parts>,
     pub(super) view: Arc<UpstreamView>,
     pub(super) join: Vec<String>,
     pub(super) me: peer::Observer,

@@ -27,6 +27,7 @@ use crate::{
         topology::upstream::UpstreamView,
     },
     net::host_name,
+    opaque_arc::OpaqueArc,
     replica::Replica,
     storage::SavedAddresses,
     telemetry,
@@ -52,7 +53,7 @@ impl Ensemble {
         // When one of these channels is full, its sender waits for the follower task.
         let (streams, snapshots, probes) = (mpsc::channel(1), mpsc::channel(1), mpsc::channel(1));
         let hangup = CancellationToken::new();
-        let parts = Arc::new(Parts {
+        let parts = OpaqueArc::new(Parts {
             kind: Kind::Observer(view.clone()),
             process: rand::random(),
             timing,

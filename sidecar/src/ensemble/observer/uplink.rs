@@ -27,6 +27,7 @@ use crate::{
         },
         topology::upstream::{Link, UpstreamView},
     },
+    opaque_arc::OpaqueArc,
     telemetry::{LogThrottle, metrics::EnsembleMetrics},
 };
 
@@ -42,7 +43,7 @@ const LISTINGS_MAX: usize = 16;
 
 /// The task that selects an upstream and exchanges requests with it.
 pub(super) struct Uplink {
-    pub(super) parts: Arc<Parts>,
+    pub(super) parts: OpaqueArc<Parts>,
     pub(super) view: Arc<UpstreamView>,
     pub(super) search: Search,
     pub(super) follower: mpsc::Sender<LogStream>,

@@ -17,20 +17,23 @@ use super::{
     link::{self, PeerLink},
     socket::PeerSockets,
 };
-use crate::ensemble::{
-    config::Timing,
-    identity::{
-        MemberIdentity, handshake,
-        list::{self, Addresses},
-        registered_disks::RegisteredDisks,
+use crate::{
+    ensemble::{
+        config::Timing,
+        identity::{
+            MemberIdentity, handshake,
+            list::{self, Addresses},
+            registered_disks::RegisteredDisks,
+        },
     },
+    opaque_arc::OpaqueArc,
 };
 
 type All = Arc<BTreeMap<MemberId, Arc<PeerLink>>>;
 
 /// The links to all peers. Clones share the same links.
 #[derive(Clone, Debug)]
-pub(crate) struct Links(Arc<Shared>);
+pub(crate) struct Links(OpaqueArc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
@@ -55,7 +58,7 @@ impl Links {
         timing: Timing,
         listed: Addresses,
     ) -> Self {
-        let links = Self(Arc::new(Shared {
+        let links = Self(OpaqueArc::new(Shared {
             identity,
             disks,
             sockets,

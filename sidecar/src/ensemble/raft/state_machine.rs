@@ -30,12 +30,13 @@ use crate::{
         store::snapshots::{SnapshotPoint, SnapshotStore, StoredSnapshot},
     },
     injection::{CommittedEntry, is_injected, report_commit},
+    opaque_arc::OpaqueArc,
     replica::{ApplyReport, Completion, Replica},
     storage::EntryId,
     telemetry::traces,
 };
 
-pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
+pub(crate) type Raft = OpaqueArc<openraft::Raft<Types, StateMachine>>;
 pub(crate) type TypedSnapshot = openraft::Snapshot<<LeaderId as RaftLeaderId>::Committed, Membership, SnapshotFile>;
 
 /// openraft's handle for a snapshot: a file to send, or a received snapshot that is already loaded.

@@ -55,7 +55,7 @@ use super::{
         log::LogStore, snapshots::SnapshotRequest,
     },
 };
-use crate::{net::Listener, replica::Replica, storage::EntryId};
+use crate::{net::Listener, opaque_arc::OpaqueArc, replica::Replica, storage::EntryId};
 
 impl Ensemble {
     /// Loads the replica from disk and starts a member, which serves its peers on `listener`. Returns before the member
@@ -81,7 +81,7 @@ struct Member {
     config: EnsembleConfig,
     timing: Timing,
     disk: LoadedDisk,
-    parts: Arc<Parts>,
+    parts: OpaqueArc<Parts>,
     links: Links,
     raft: Raft,
     promise: Arc<VotePromise>,
@@ -142,7 +142,8 @@ impl Member {
         };
         let machine = StateMachine::new(replica.clone(), disk.snapshots.clone(), Box::new(dispatcher));
         let (machine, raft_config) = (machine.await.map_err(EnsembleError::Log)?, Arc::new(config.raft().validate()?));
-        let raft = Raft::new(config.member.0.into(), raft_config, network, store, machine).await?;
+        let raft = openraft::Raft::new(config.member.0.into(), raft_config, network, store, machine).await?;
+        let raft = Raft::new(raft);
         // Use the voters in the log, applied or not, so that the first writes after a start wait for nothing else.
         let disks = disk.disks.clone();
         raft.with_raft_state(move |state| disks.set_voters(state.membership_state.effective().membership())).await?;
@@ -179,7 +180,7 @@ impl Member {
             hand_over: hand_over.clone(),
             links: links.clone(),
         };
-        let parts = Arc::new(Parts {
+        let parts = OpaqueArc::new(Parts {
             kind: Kind::Voter(voter),
             process: rand::random(),
             timing,

@@ -26,6 +26,7 @@ use super::{
 use crate::{
     config::MemoryBudget,
     net::{Caller, ListenerLimits},
+    opaque_arc::OpaqueArc,
     session::Right,
     status::{StatusReport, StatusSource},
 };
@@ -83,7 +84,7 @@ pub enum Rejection {
 
 /// The sidecar, as the gateway sees it.
 #[derive(Clone, Debug)]
-pub struct Host(Arc<Inner>);
+pub struct Host(OpaqueArc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
@@ -117,7 +118,7 @@ impl Host {
             transport,
             permission_changes,
         };
-        (Self(Arc::new(inner)), async { _ = tokio::join!(serving, following) })
+        (Self(OpaqueArc::new(inner)), async { _ = tokio::join!(serving, following) })
     }
 
     /// Opens a connection to the gRPC services, on which every call is made as `principal`.
