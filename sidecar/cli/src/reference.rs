@@ -1,6 +1,6 @@
 //! Checks that the generated parts of `docs/reference` match the command-line definitions.
 //!
-//! After changing a command or a flag, run `QUORATE_GENERATE=1 cargo test --workspace --bin quorate reference`.
+//! After changing a command or a flag, run `QUORATE_GENERATE=1 cargo test --workspace --lib reference::`.
 
 use std::{env, fmt::Write as _, fs, path::Path};
 
@@ -60,7 +60,7 @@ fn check(page: &str, part: &str, expected: &str) {
     if env::var_os("QUORATE_GENERATE").is_some() {
         return fs::write(path, current).unwrap();
     }
-    assert!(text == current, "{page} is stale: run QUORATE_GENERATE=1 cargo test --workspace --bin quorate reference");
+    assert!(text == current, "{page} is stale: run QUORATE_GENERATE=1 cargo test --workspace --lib reference::");
 }
 
 fn cli() -> Command {
