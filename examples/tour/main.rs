@@ -1,7 +1,7 @@
 //! A tour of the main features: service discovery, a lock, leader election, a member failure and live configuration.
 //! Exits with code 0 only if every step succeeds.
 //!
-//! `cargo run --release --example tour`
+//! `cargo run --example tour`
 
 use std::{
     collections::BTreeMap,
