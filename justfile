@@ -12,7 +12,7 @@ verify-slow:
 quick:
     cargo fmt --all --check
     .ci/lints
-    cargo test --workspace
+    cargo test --workspace --tests
 
 # The second tier of tests, with third-party programs.
 integration:
