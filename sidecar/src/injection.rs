@@ -1,4 +1,4 @@
-//! Test hooks: injected bugs, pause points, and a callback for applied log entries.
+//! Test hooks: injected bugs, pause points, and callbacks for log entries.
 //!
 //! They are active only with the `failpoints` feature, which release builds do not enable.
 
@@ -31,6 +31,21 @@ pub(crate) fn report_commit(entry: CommittedEntry<'_>) {
         && let Some(callback) = ON_COMMIT.get()
     {
         callback(entry);
+    }
+}
+
+/// Receives the index and the voters of a membership entry.
+type MembershipCallback = fn(u64, &[BTreeSet<u64>]);
+
+/// Called for every membership entry that a member in this process appends to its log.
+pub static ON_MEMBERSHIP: OnceLock<MembershipCallback> = OnceLock::new();
+
+/// Passes a membership entry to [`ON_MEMBERSHIP`], if a test has set it.
+pub(crate) fn report_membership(index: u64, voters: &[BTreeSet<u64>]) {
+    if fail::has_failpoints()
+        && let Some(callback) = ON_MEMBERSHIP.get()
+    {
+        callback(index, voters);
     }
 }
 

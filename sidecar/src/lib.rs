@@ -41,7 +41,7 @@ pub use sidecar::{Addresses, Running, ServerError, Sidecar, SidecarError};
 pub mod internal {
     pub use crate::blocking::{BlockingTask, spawn_blocking};
     pub use crate::config::{IncompleteJwt, MemoryBudget, limits, server_line};
-    pub use crate::injection::{CommittedEntry, ON_COMMIT, is_injected};
+    pub use crate::injection::{CommittedEntry, ON_COMMIT, ON_MEMBERSHIP, is_injected};
     pub use crate::telemetry::error_chain;
 
     /// Backup, restore and recovery.

@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, sync::Mutex};
 
 use anyhow::anyhow;
-use quorate_sidecar::internal::{CommittedEntry, ON_COMMIT};
+use quorate_sidecar::internal::{CommittedEntry, ON_COMMIT, ON_MEMBERSHIP};
 
 use crate::{
     machine::{self, Host},
@@ -16,20 +16,30 @@ use crate::{
 /// The terms and indexes of the entries that have passed the check.
 static CHECKED: Mutex<BTreeSet<(u64, u64)>> = Mutex::new(BTreeSet::new());
 
+/// Each set of voters that a member has appended to its log, with the index of that entry.
+static APPENDED_VOTERS: Mutex<BTreeSet<(u64, BTreeSet<u64>)>> = Mutex::new(BTreeSet::new());
+
 /// Enables the check for all members.
 pub(crate) fn install() {
     ON_COMMIT.get_or_init(|| check);
+    ON_MEMBERSHIP.get_or_init(|| record_voters);
+}
+
+fn record_voters(index: u64, voters: &[BTreeSet<u64>]) {
+    APPENDED_VOTERS.lock().expect("a panic ends the run").extend(voters.iter().map(|set| (index, set.clone())));
 }
 
 fn check(CommittedEntry { term, index, voters, payload }: CommittedEntry<'_>) {
     if !CHECKED.lock().expect("a panic ends the run").insert((term, index)) {
         return;
     }
-    // One set is enough. A leader that has appended the end of a membership change commits earlier entries with that set alone.
-    // So is half of a set, which overlaps each of its majorities. openraft adds or removes one voter without a joint configuration.
+    // One set is enough. A leader that has appended a change of the voters commits earlier entries with the new set alone.
+    let mut sets = voters.to_vec();
+    let appended = APPENDED_VOTERS.lock().expect("a panic ends the run").clone();
+    sets.extend(appended.into_iter().filter(|(appended_at, _)| *appended_at > index).map(|(_, set)| set));
     let is_majority = |hosts: &BTreeSet<Host>| {
         let has_entry = |voter: &&u64| hosts.contains(&Host(**voter as usize));
-        voters.iter().any(|set| set.iter().filter(has_entry).count() >= set.len().div_ceil(2))
+        sets.iter().any(|set| set.iter().filter(has_entry).count() > set.len() / 2)
     };
     let hosts = machine::durable_copies(payload, is_majority);
     if !is_majority(&hosts) {

@@ -18,7 +18,7 @@ use std::{
 use futures_core::Stream;
 use futures_util::stream;
 use openraft::{
-    LogState, OptionalSend, RaftLogReader,
+    EntryPayload, LogState, OptionalSend, RaftLogReader,
     storage::{IOFlushed, RaftLogStorage},
 };
 use tokio::{
@@ -32,7 +32,7 @@ use crate::{
         self,
         types::{Entry, LogId, Types, Vote},
     },
-    injection::is_injected,
+    injection::{is_injected, report_membership},
     replica::AppliedTo,
     storage::{EntryId, Log, LogEntry},
 };
@@ -185,6 +185,9 @@ impl RaftLogStorage<Types> for LogStore {
 }
 
 fn encode(entry: Entry) -> LogEntry {
+    if let EntryPayload::Membership(membership) = &entry.payload {
+        report_membership(entry.log_id.index, membership.get_joint_config());
+    }
     let id = EntryId { index: entry.log_id.index, term: entry.log_id.leader_id.term };
     LogEntry { id, payload: codec::encode_entry(&entry) }
 }
