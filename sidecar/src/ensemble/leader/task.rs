@@ -74,8 +74,6 @@ struct Leading {
     applied: watch::Receiver<AppliedTo>,
     /// When an extra heartbeat was last triggered to renew the read lease.
     renewed_at: Option<Moment>,
-    /// Whether the last entry was slow to commit. Reads then avoid the shortcuts that make them wait for entries.
-    is_slow: bool,
     /// Whether the wait for the leases of a previous ensemble is running or over.
     lease_wait_started: bool,
     expiry_log: ExpiryLog,
@@ -87,8 +85,8 @@ enum Completed {
     Confirmation(Result<u64, Unconfirmed>),
 }
 
-/// The outcome of an entry: applied after some time, or rejected with a reason.
-type EntryEnd = (EntryInFlight, Result<Duration, String>);
+/// The outcome of an entry: applied, or rejected with a reason.
+type EntryEnd = (EntryInFlight, Result<(), String>);
 
 /// The reason why a quorum did not confirm this leader.
 struct Unconfirmed(String);
@@ -119,7 +117,7 @@ impl LeaderTask {
                 self.answer_reads(leading).await;
                 self.confirm(leading);
             }
-            let announces_durable = leading.as_ref().is_some_and(|leading| !leading.is_slow) && self.followers.is_far();
+            let announces_durable = leading.is_some() && self.followers.is_far();
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
@@ -139,10 +137,7 @@ impl LeaderTask {
                     }
                 }
                 Some((leading, completed)) = next_completed(&mut leading) => match completed {
-                    Completed::Entry((entry, Ok(took))) => {
-                        leading.is_slow = took > self.timing.slow_commit();
-                        leading.engine.entry_applied(&entry);
-                    }
+                    Completed::Entry((entry, Ok(()))) => leading.engine.entry_applied(&entry, Clock::now()),
                     Completed::Entry((entry, Err(reason))) => {
                         if leading.engine.entry_refused(&entry) {
                             debug!(
@@ -194,8 +189,13 @@ impl LeaderTask {
     fn begin(&self, term: u64) -> Leading {
         info!(term, "became leader");
         self.leader.session_changes().begin(term);
-        let settings =
-            LeaderSettings { member: self.member, term, lease: self.timing.lease(), reap_period: self.reap_period };
+        let settings = LeaderSettings {
+            member: self.member,
+            term,
+            lease: self.timing.lease(),
+            slow_commit: self.timing.slow_commit(),
+            reap_period: self.reap_period,
+        };
         Leading {
             engine: LeaderEngine::new(settings),
             streams: Streams::default(),
@@ -203,7 +203,6 @@ impl LeaderTask {
             confirmation: None,
             applied: self.replica.applied(),
             renewed_at: None,
-            is_slow: false,
             lease_wait_started: false,
             expiry_log: ExpiryLog::default(),
         }
@@ -270,11 +269,10 @@ impl LeaderTask {
                 );
                 return engine.cannot_propose();
             }
-            let proposed_at = Clock::now();
             let end = async move {
                 let _open = spans;
                 let end = match end.await {
-                    Ok(Ok(_applied)) => Ok(Clock::now().since(proposed_at)),
+                    Ok(Ok(_applied)) => Ok(()),
                     Ok(Err(refused)) => Err(refused.to_string()),
                     Err(_dropped) => Err("Raft has stopped".into()),
                 };
@@ -288,9 +286,7 @@ impl LeaderTask {
     async fn answer_reads(&self, leading: &mut Leading) {
         // Read the applied index before checking the lease. Afterwards, a new leader could have committed more.
         let applied = leading.applied.borrow().log_index;
-        // Under the lease, a read waits for the entries in flight. A confirmation takes only a round trip.
-        let would_wait_for_disks = leading.is_slow && !leading.in_flight.is_empty();
-        if leading.engine.could_use_lease() && !would_wait_for_disks {
+        if leading.engine.could_use_lease(Clock::now()) {
             let until = self.lease_until(leading.engine.term());
             let now = Clock::now();
             if let Some(until) = until.filter(|until| *until > now || is_injected("trust-an-expired-lease")) {
@@ -318,7 +314,7 @@ impl LeaderTask {
             writes_refused: self.followers.refuses_writes(),
             ..Default::default()
         };
-        for stream in engine.allow_early_commits() {
+        for stream in engine.allow_early_commits(self.voters(), Clock::now()) {
             streams.tell(stream, self.member, frame.clone());
         }
     }

@@ -71,6 +71,8 @@ pub(crate) struct LeaderEngine {
     reaper: Reaper,
     /// The last entry that a follower may commit before this leader does.
     last_announced: u64,
+    /// Whether commits were slow when the last entry was applied, so that the next one is probably slow too.
+    was_slow: bool,
     /// Proposals are held until this time, during a leadership transfer.
     held_until: Option<Moment>,
 }
@@ -82,6 +84,8 @@ pub(crate) struct LeaderSettings {
     pub(crate) term: u64,
     /// The duration of the leader lease after a quorum has responded.
     pub(crate) lease: Duration,
+    /// An entry that is in flight for longer than this shows that disks are slow.
+    pub(crate) slow_commit: Duration,
     pub(crate) reap_period: Duration,
 }
 
@@ -126,6 +130,7 @@ impl LeaderEngine {
             sessions: None,
             reaper: Reaper::new(settings.reap_period),
             last_announced: 0,
+            was_slow: false,
             held_until: None,
         }
     }
@@ -210,8 +215,12 @@ impl LeaderEngine {
         !self.confirmations.is_unconfirmed() && self.proposals.may_propose(is_far)
     }
 
-    /// Records that followers may commit the entries in flight early. Returns the streams with proposals in them.
-    pub(crate) fn allow_early_commits(&mut self) -> BTreeSet<StreamId> {
+    /// Returns the streams whose members may commit the entries in flight early. Every later read must wait for those
+    /// entries, so there are none while disks are slow, or if two members are not a majority of the `voters`.
+    pub(crate) fn allow_early_commits(&mut self, voters: usize, now: Moment) -> BTreeSet<StreamId> {
+        if voters > 3 || self.waits_for_slow_disks(now) {
+            return BTreeSet::new();
+        }
         self.last_announced = self.proposals.last_entry();
         self.proposals.streams_in_flight()
     }
@@ -221,12 +230,24 @@ impl LeaderEngine {
         if self.held_until.is_some_and(|until| now < until) {
             return None;
         }
-        self.proposals.next_entry(wall_ms, writes_open)
+        self.proposals.next_entry(now, wall_ms, writes_open)
     }
 
     /// Records that an entry was applied.
-    pub(crate) fn entry_applied(&mut self, entry: &EntryInFlight) {
+    pub(crate) fn entry_applied(&mut self, entry: &EntryInFlight, now: Moment) {
+        self.was_slow = self.has_overdue_entry(now);
         self.proposals.ended(entry);
+    }
+
+    /// Whether entries are in flight that will probably not be committed soon. The first slow entry counts before it
+    /// is applied, because that can take several writes, during which more entries queue up.
+    fn waits_for_slow_disks(&self, now: Moment) -> bool {
+        let is_in_flight = self.proposals.in_flight_since().is_some();
+        is_in_flight && (self.was_slow || self.has_overdue_entry(now))
+    }
+
+    fn has_overdue_entry(&self, now: Moment) -> bool {
+        self.proposals.in_flight_since().is_some_and(|since| now.since(since) > self.settings.slow_commit)
     }
 
     /// Records that openraft rejected an entry. It may still be committed, and the members resend its proposals either
@@ -253,9 +274,11 @@ impl LeaderEngine {
         Some(Confirmation { later, once_applied: self.sessions.is_none() })
     }
 
-    /// Whether reads are waiting that a read lease could serve without a confirmation.
-    pub(crate) fn could_use_lease(&self) -> bool {
-        self.sessions.is_some() && !self.confirmations.is_unconfirmed() && self.confirmations.has_reads()
+    /// Whether reads are waiting that a read lease could serve without a confirmation. Under the lease, a read waits
+    /// for the entries in flight, so on slow disks a confirmation is faster.
+    pub(crate) fn could_use_lease(&self, now: Moment) -> bool {
+        let is_confirmed = self.sessions.is_some() && !self.confirmations.is_unconfirmed();
+        is_confirmed && self.confirmations.has_reads() && !self.waits_for_slow_disks(now)
     }
 
     /// Releases the waiting reads from their confirmation. The caller must hold a valid read lease.

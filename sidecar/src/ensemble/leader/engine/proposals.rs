@@ -12,6 +12,7 @@ use tracing::Span;
 
 use super::own_proposals::OwnProposals;
 use crate::{
+    clock::Moment,
     ensemble::{codec::command::BatchWriter, leader::queue::StreamId},
     fair_queue::{BYTES_PER_COST, FairQueue},
 };
@@ -53,6 +54,7 @@ pub(super) struct Proposals {
 struct EntryContents {
     proposals: Vec<Bytes>,
     streams: Vec<StreamId>,
+    proposed_at: Moment,
 }
 
 #[derive(Debug)]
@@ -127,7 +129,7 @@ impl Proposals {
 
     /// Builds the next entry from the leader's own commands, then the members' proposals if `writes_open`. A command
     /// that needs a timestamp ahead of the wall clock gets a separate entry, so other writes keep correct times.
-    pub(super) fn next_entry(&mut self, wall_ms: i64, writes_open: bool) -> Option<Entry> {
+    pub(super) fn next_entry(&mut self, now: Moment, wall_ms: i64, writes_open: bool) -> Option<Entry> {
         let mut batch: Option<(BatchWriter, i64)> = None;
         let (mut spans, mut streams, mut contents) = (Vec::new(), Vec::new(), Vec::new());
         let mut proposals = 0;
@@ -161,7 +163,8 @@ impl Proposals {
         }
         let (batch, _) = batch?;
         self.last_entry += 1;
-        self.entries_in_flight.insert(self.last_entry, EntryContents { proposals: contents, streams });
+        self.entries_in_flight
+            .insert(self.last_entry, EntryContents { proposals: contents, streams, proposed_at: now });
         self.proposals_in_flight += proposals;
         let in_flight = EntryInFlight { number: self.last_entry, proposals, restarts: self.restarts };
         Some(Entry { batch, in_flight, spans })
@@ -171,6 +174,11 @@ impl Proposals {
     pub(super) fn ended(&mut self, entry: &EntryInFlight) {
         self.entries_in_flight.remove(&entry.number);
         self.proposals_in_flight -= entry.proposals;
+    }
+
+    /// When the oldest entry in flight was built.
+    pub(super) fn in_flight_since(&self) -> Option<Moment> {
+        self.entries_in_flight.first_key_value().map(|(_, entry)| entry.proposed_at)
     }
 
     /// The number of the most recently built entry.
@@ -217,9 +225,12 @@ mod tests {
     use quorate_tree::{Author, Command, Lane, MemberId, Reap, SetData, Zxid};
 
     use super::*;
-    use crate::ensemble::{
-        codec::command::{decode_batch, encode_proposal},
-        pending::proposal_stream::LEADER_STREAM,
+    use crate::{
+        clock::Clock,
+        ensemble::{
+            codec::command::{decode_batch, encode_proposal},
+            pending::proposal_stream::LEADER_STREAM,
+        },
     };
 
     const NOW_MS: i64 = 1_000_000;
@@ -247,7 +258,7 @@ mod tests {
 
     /// Builds entries for as long as another one may be proposed, and returns them.
     fn propose(proposals: &mut Proposals) -> Vec<EntryInFlight> {
-        let next = || proposals.may_propose(false).then(|| proposals.next_entry(NOW_MS, true)).flatten();
+        let next = || proposals.may_propose(false).then(|| proposals.next_entry(Clock::now(), NOW_MS, true)).flatten();
         std::iter::from_fn(next).map(|entry| entry.in_flight).collect()
     }
 
@@ -271,7 +282,7 @@ mod tests {
             proposals.add(proposal(1, bytes));
         }
 
-        let entries = std::iter::from_fn(|| proposals.next_entry(NOW_MS, true));
+        let entries = std::iter::from_fn(|| proposals.next_entry(Clock::now(), NOW_MS, true));
 
         assert!(entries.map(|entry| entry.in_flight.proposals).eq([2, 1, 1, 1]));
     }
@@ -296,7 +307,7 @@ mod tests {
         assert!(proposals.may_propose(true));
 
         for _ in 1..DISTANT_ENTRIES_IN_FLIGHT_MAX {
-            proposals.next_entry(NOW_MS, true).unwrap();
+            proposals.next_entry(Clock::now(), NOW_MS, true).unwrap();
             add(&mut proposals, 1);
         }
         assert!(!proposals.may_propose(true), "the pipeline depth is limited");
@@ -330,7 +341,7 @@ mod tests {
         let position = Lane { member: MemberId::OBSERVER, incarnation: 7, seq: 1 };
         proposals.add(MemberProposal { position, ..proposal(2, 1) });
 
-        assert_eq!(proposals.next_entry(NOW_MS, true).unwrap().in_flight.proposals, ENTRY_PROPOSALS_MAX);
+        assert_eq!(proposals.next_entry(Clock::now(), NOW_MS, true).unwrap().in_flight.proposals, ENTRY_PROPOSALS_MAX);
         assert!(proposals.streams_in_flight().contains(&StreamId(2)));
     }
 
@@ -355,12 +366,12 @@ mod tests {
     fn leader_commands_go_first_even_while_client_writes_are_disabled() {
         let mut proposals = with(1);
         proposals.add_own(reap("/a"), i64::MIN);
-        let closed = commands(proposals.next_entry(NOW_MS, false).unwrap());
+        let closed = commands(proposals.next_entry(Clock::now(), NOW_MS, false).unwrap());
         assert!(closed.iter().map(|command| command.lane.member).eq([LEADER_STREAM]));
-        assert!(proposals.next_entry(NOW_MS, false).is_none());
+        assert!(proposals.next_entry(Clock::now(), NOW_MS, false).is_none());
 
         proposals.add_own(reap("/b"), i64::MIN);
-        let open = commands(proposals.next_entry(NOW_MS, true).unwrap());
+        let open = commands(proposals.next_entry(Clock::now(), NOW_MS, true).unwrap());
 
         assert!(open.iter().map(|command| command.lane.member).eq([LEADER_STREAM, MemberId(1)]));
     }
@@ -375,7 +386,7 @@ mod tests {
         }
         add(&mut proposals, 1);
 
-        let entries = std::iter::from_fn(|| proposals.next_entry(NOW_MS, true));
+        let entries = std::iter::from_fn(|| proposals.next_entry(Clock::now(), NOW_MS, true));
         let stamps = entries.map(|entry| commands(entry).iter().map(|command| command.stamp_ms).collect::<Vec<_>>());
 
         assert!(stamps.eq([vec![NOW_MS], vec![later_ms; 2], vec![NOW_MS; 2]]));
@@ -393,7 +404,7 @@ mod tests {
         proposals.restart();
 
         assert!(!proposals.is_current(&refused[0]), "the entry would cause a second restart");
-        let again = commands(proposals.next_entry(NOW_MS, true).unwrap());
+        let again = commands(proposals.next_entry(Clock::now(), NOW_MS, true).unwrap());
         assert!(again.iter().map(|command| &command.op).eq([&expire]));
     }
 

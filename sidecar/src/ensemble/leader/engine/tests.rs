@@ -13,6 +13,7 @@ use crate::{
 const WALL_MS: i64 = 1_000_000;
 const TIMEOUT_MS: u32 = 800;
 const LEASE: Duration = Duration::from_millis(500);
+const SLOW_COMMIT: Duration = Duration::from_millis(120);
 const REAP_PERIOD: Duration = Duration::from_secs(60);
 
 const ME: Sender = Sender { member: MemberId(1), incarnation: 1 };
@@ -77,7 +78,13 @@ struct World {
 impl World {
     /// Creates a leader that no quorum has confirmed yet.
     fn new() -> Self {
-        let settings = LeaderSettings { member: ME.member, term: 7, lease: LEASE, reap_period: REAP_PERIOD };
+        let settings = LeaderSettings {
+            member: ME.member,
+            term: 7,
+            lease: LEASE,
+            slow_commit: SLOW_COMMIT,
+            reap_period: REAP_PERIOD,
+        };
         Self { engine: LeaderEngine::new(settings), copy: TreeCopy::new(), now: Clock::now() }
     }
 
@@ -116,7 +123,7 @@ impl World {
     /// Builds the next entry, marks it as applied, and returns its operations.
     fn next_ops(&mut self) -> Vec<Op> {
         let Some(Entry { batch, in_flight, .. }) = self.next_entry() else { return Vec::new() };
-        self.engine.entry_applied(&in_flight);
+        self.engine.entry_applied(&in_flight, self.now);
         decode_batch(batch.finish()).unwrap().commands.into_iter().map(|command| command.op).collect()
     }
 
@@ -266,11 +273,11 @@ fn keepalives_and_read_barriers_share_a_confirmation() {
 fn reads_need_no_confirmation_while_the_leader_has_a_lease() {
     let mut world = World::new();
     world.take(ME, barrier()).unwrap();
-    assert!(!world.engine.could_use_lease(), "the replica may lack entries of earlier terms");
+    assert!(!world.engine.could_use_lease(world.now), "the replica may lack entries of earlier terms");
     assert_eq!(world.confirm().len(), 1);
-    assert!(!world.engine.could_use_lease(), "no read is waiting");
+    assert!(!world.engine.could_use_lease(world.now), "no read is waiting");
     world.take(ME, barrier()).unwrap();
-    assert!(world.engine.could_use_lease());
+    assert!(world.engine.could_use_lease(world.now));
     assert_eq!(world.read(), []);
 
     world.engine.trust_lease();
@@ -292,10 +299,10 @@ fn read_waits_for_entries_proposed_before_it() {
     let after = propose(&mut world);
     world.engine.trust_lease();
     assert_eq!(world.read(), []);
-    world.engine.entry_applied(&after);
+    world.engine.entry_applied(&after, world.now);
     assert_eq!(world.read(), []);
 
-    world.engine.entry_applied(&before);
+    world.engine.entry_applied(&before, world.now);
 
     assert_eq!(world.read().len(), 1);
 }
@@ -319,13 +326,63 @@ fn confirmed_read_waits_for_entries_that_a_follower_may_commit_early() {
     let mut world = World::confirmed();
     world.propose(OTHER, set()).unwrap();
     let announced = world.next_entry().unwrap().in_flight;
-    world.engine.allow_early_commits();
+    assert_eq!(world.engine.allow_early_commits(3, world.now), [STREAM].into());
     world.take(ME, barrier()).unwrap();
     assert_eq!(world.confirm(), []);
 
-    world.engine.entry_applied(&announced);
+    world.engine.entry_applied(&announced, world.now);
 
     assert_eq!(world.read().len(), 1);
+}
+
+#[test]
+fn first_slow_entry_stops_early_commits_before_it_is_applied() {
+    let mut world = World::confirmed();
+    world.propose(OTHER, set()).unwrap();
+    world.next_entry().unwrap();
+    world.now = world.now + SLOW_COMMIT * 2;
+    world.propose(OTHER, set()).unwrap();
+    world.next_entry().unwrap();
+
+    assert_eq!(world.engine.allow_early_commits(3, world.now), [].into());
+
+    world.take(ME, barrier()).unwrap();
+    assert_eq!(world.confirm().len(), 1, "the read waits for the disks");
+}
+
+#[test]
+fn reads_avoid_the_lease_from_the_first_slow_entry_until_a_fast_one() {
+    let mut world = World::confirmed();
+    let propose = |world: &mut World| {
+        world.propose(ME, set()).unwrap();
+        world.next_entry().unwrap().in_flight
+    };
+    let slow = propose(&mut world);
+    world.now = world.now + SLOW_COMMIT * 2;
+    world.take(ME, barrier()).unwrap();
+    assert!(!world.engine.could_use_lease(world.now), "the first slow entry is in flight");
+
+    world.engine.entry_applied(&slow, world.now);
+    assert!(world.engine.could_use_lease(world.now), "no entry is in flight");
+
+    let fast = propose(&mut world);
+    assert!(!world.engine.could_use_lease(world.now), "the previous entry was slow");
+
+    world.engine.entry_applied(&fast, world.now);
+    propose(&mut world);
+    assert!(world.engine.could_use_lease(world.now), "the previous entry was fast");
+}
+
+#[test]
+fn confirmed_read_waits_for_no_entry_with_more_than_three_voters() {
+    let mut world = World::confirmed();
+    world.propose(OTHER, set()).unwrap();
+    world.next_entry().unwrap();
+    world.engine.allow_early_commits(4, world.now);
+
+    world.take(ME, barrier()).unwrap();
+
+    assert_eq!(world.confirm().len(), 1);
 }
 
 #[test]
