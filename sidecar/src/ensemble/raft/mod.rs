@@ -5,7 +5,7 @@ pub(super) mod batched_commits;
 pub(super) mod batched_replies;
 pub(super) mod compaction;
 pub(super) mod early_commits;
-mod heartbeats;
+pub(super) mod heartbeats;
 pub(super) mod leader_watch;
 pub(super) mod network;
 mod replication_stream;

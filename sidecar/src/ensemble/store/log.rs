@@ -218,7 +218,9 @@ fn indexes(range: &impl RangeBounds<u64>) -> Range<u64> {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::TryStreamExt;
+    use std::time::Duration;
+
+    use futures_util::{FutureExt, TryStreamExt};
     use openraft::{EntryPayload, type_config::TypeConfigExt};
     use quorate_tree::MemberId;
 
@@ -261,6 +263,74 @@ mod tests {
 
         assert_eq!(store.read_vote().await.unwrap(), Some(vote));
         assert_eq!(store.try_get_log_entries(..).await.unwrap(), entries);
+    }
+
+    /// Pauses the writes of a log until it is dropped.
+    struct HungDisk(String);
+
+    impl HungDisk {
+        fn at(dir: &std::path::Path) -> Self {
+            let point = format!("log-before-write@{}", dir.join("log").display());
+            fail::cfg(&point, "pause").unwrap();
+            Self(point)
+        }
+    }
+
+    impl Drop for HungDisk {
+        fn drop(&mut self) {
+            fail::remove(&self.0);
+        }
+    }
+
+    #[tokio::test]
+    async fn append_does_not_wait_for_a_full_queue() {
+        let dir = tempfile::tempdir().unwrap();
+        let (_data, mut store) = open(dir.path());
+        let _hung = HungDisk::at(dir.path());
+        let queue_bytes = LogOptions::default().queue_bytes as usize;
+        store.append([entry(1, 0, queue_bytes)], IOFlushed::noop()).await.unwrap();
+        assert!(!store.log.has_capacity());
+
+        let appended = store.append([entry(1, 1, 10)], IOFlushed::noop()).now_or_never();
+
+        appended.expect("Raft would handle no heartbeat meanwhile").unwrap();
+    }
+
+    #[tokio::test]
+    async fn only_a_vote_for_a_new_candidate_waits_for_the_disk() {
+        let dir = tempfile::tempdir().unwrap();
+        let (_data, mut store) = open(dir.path());
+        store.save_vote(&Vote::new(3, 2)).await.unwrap();
+        let _hung = HungDisk::at(dir.path());
+
+        let won = store.save_vote(&Vote::new_committed(3, 2)).now_or_never();
+        let new = store.save_vote(&Vote::new_committed(4, 2)).now_or_never();
+
+        won.expect("the vote for this candidate is already durable").unwrap();
+        assert!(new.is_none());
+    }
+
+    #[tokio::test]
+    async fn slow_vote_pauses_elections_for_as_long_as_it_took() {
+        const WRITE_TIME: Duration = Duration::from_secs(100);
+        let dir = tempfile::tempdir().unwrap();
+        let (_data, mut store) = open(dir.path());
+        let pause = store.election_pause();
+        let hung = HungDisk::at(dir.path());
+        tokio::time::pause();
+        let vote = Vote::new(3, 2);
+        let mut saved = std::pin::pin!(store.save_vote(&vote));
+        assert!(saved.as_mut().now_or_never().is_none());
+        tokio::time::advance(WRITE_TIME).await;
+        drop(hung);
+        saved.await.unwrap();
+
+        tokio::time::advance(WRITE_TIME / 2).await;
+        assert!(pause.is_active(Duration::MAX));
+        assert!(!pause.is_active(WRITE_TIME / 4), "the pause exceeds its limit");
+
+        tokio::time::advance(WRITE_TIME).await;
+        assert!(!pause.is_active(Duration::MAX));
     }
 
     #[tokio::test]

@@ -1,6 +1,12 @@
 //! Only writes wait for disks. The simulation's `disks` scenario has the same faults, but less load.
 
+use quorate_proto::peer;
+
 use super::{held_disk::log_write, *};
+use crate::ensemble::{
+    codec::{self, types::Vote},
+    raft::heartbeats::HeartbeatStream,
+};
 
 const MIB: usize = 1 << 20;
 
@@ -39,7 +45,31 @@ async fn follower_applies_entries_while_its_disk_lags() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sessions_are_renewed_while_the_queues_of_all_logs_are_full() {
+async fn heartbeat_is_answered_while_the_response_of_raft_waits_for_the_disk() {
+    let cluster = Cluster::started(3).await;
+    let leader = cluster.leader().await;
+    let lagging = cluster.followers(leader)[0];
+    let session = cluster.member(lagging).open_session(40_000).await;
+    let hung = HungDisks::of(&cluster, &[lagging]);
+    cluster.member(lagging).write(session, create("/a")).await;
+    let raft = &cluster.member(lagging).ensemble.voter().unwrap().raft;
+    let vote: Vote = raft.with_raft_state(|state| *state.vote_ref()).await.unwrap();
+    let last = cluster.member(lagging).ensemble.parts.source.log().state().last.unwrap();
+    // Raft responds only when this entry is durable.
+    let prev = codec::log_id_to_proto(&codec::log_id_of(last.term, last.index));
+    let request =
+        peer::AppendRequest { vote: Some(codec::vote_to_proto(&vote)), prev: Some(prev), ..Default::default() };
+
+    let link = cluster.member(leader).link(lagging);
+    let reply = HeartbeatStream::new(PATIENCE).ask(&link, request).await.unwrap();
+
+    assert_eq!(reply.result, Some(peer::append_reply::Result::Matched(peer::Matched { log_id: None })));
+    drop(hung);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_with_a_full_queue_renews_sessions_and_proposes_nothing() {
     let mut cluster = Cluster::new(3);
     // No member could be elected in this test.
     cluster.election_timeout_ms = 3_000;
@@ -51,20 +81,18 @@ async fn sessions_are_renewed_while_the_queues_of_all_logs_are_full() {
 
     // The followers commit, so the leader keeps proposing until its own queue is full.
     let hung_leader = HungDisks::of(&cluster, &[leader.status().leader.unwrap().0]);
-    while log.bytes_after(None) < 6 * MIB as u64 {
+    while log.has_capacity() {
         leader.write(session, set("/big", MIB)).await;
     }
     let hung_followers = HungDisks::of(&cluster, &cluster.followers(cluster.leader().await));
-    let writes: Vec<_> = (0..20).map(|_| leader.propose(session, set("/big", MIB))).collect();
-    cluster.eventually("a full queue", || (!log.has_capacity()).then_some(())).await;
+    let last = log.state().last;
+    let write = leader.propose(session, create("/held"));
 
     for (_, running) in cluster.running() {
         timeout(PATIENCE, running.ensemble.touch(session)).await.unwrap().unwrap();
     }
-    assert!(log.bytes_after(None) < 20 * MIB as u64, "the leader proposes without waiting for its log");
+    assert_eq!(log.state().last, last, "the leader proposes without waiting for its log");
     drop((hung_leader, hung_followers));
-    for write in writes {
-        settled(write).await;
-    }
+    settled(write).await;
     cluster.stop().await;
 }
