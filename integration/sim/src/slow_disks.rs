@@ -2,8 +2,8 @@
 //!
 //! - With slow disks, no lock is lost, no write fails, reads stay fast, and the leader stays. Each client has only one
 //!   endpoint.
-//! - With hung disks, no lock is lost, and every member reports them in time. If the other voters are a quorum, one of
-//!   them leads. Otherwise, no member claims to have a leader that can commit.
+//! - With hung disks, no lock is lost, and every member reports them in time, up to a majority. If the other voters are
+//!   a quorum, one of them leads. Otherwise, no member claims to have a leader that can commit.
 //! - If the leader is killed or replaced while disks are slow, an election succeeds before the disks recover.
 
 use std::{
@@ -126,16 +126,16 @@ async fn check_election() -> Result<()> {
 async fn check_stalls(members: u8, hung: &BTreeSet<u8>) -> Result<()> {
     sleep(REPORTED_WITHIN).await;
     let may_fail = usize::from(members / 2).checked_sub(hung.len());
+    // Writes stop once a majority has hung. A disk that hangs later may have no pending write, so it is not stalled.
+    let reported_min = hung.len().min(usize::from(members / 2 + 1));
     for id in 1..=members {
         let (_, status) = admin::call(Listener::Admin.socket(id), "/api/v1/status", None, None).await?;
         let warnings = status["warnings"].to_string();
-        for stalled in hung {
-            let warning = format!("the disk of member {stalled} is stalled: a write to member-{stalled} ");
-            ensure!(
-                warnings.contains(&warning),
-                "member {id} does not report the disk of member {stalled}: {warnings}"
-            );
-        }
+        let is_reported = |stalled: &&u8| {
+            warnings.contains(&format!("the disk of member {stalled} is stalled: a write to member-{stalled} "))
+        };
+        let reported = hung.iter().filter(is_reported).count();
+        ensure!(reported >= reported_min, "member {id} reports only {reported} of the disks {hung:?}: {warnings}");
         if may_fail.is_none() {
             let (_, metrics) = admin::get(Listener::Admin.socket(id), "/metrics").await?;
             ensure!(metrics.contains("\nquorate_has_leader 0\n"), "member {id} does not report that nothing commits");
