@@ -22,19 +22,21 @@ use crate::{cargo, wait::PATIENCE};
 
 static BINARY: OnceLock<Result<PathBuf>> = OnceLock::new();
 
-/// A process that a script starts in the background ignores SIGINT, and its children inherit that. Installing a
-/// handler here restores the default disposition in child processes.
-static HEEDS_INTERRUPTS: LazyLock<()> = LazyLock::new(|| {
+/// A process ignores SIGINT if a script starts it in the background, and SIGHUP under `nohup`. Its children inherit that.
+/// Installing a handler here restores the default disposition in child processes.
+static HEEDS_SIGNALS: LazyLock<()> = LazyLock::new(|| {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-    if ignored.is_some_and(|ignored| ignored & 1 << (Signal::INT.as_raw() - 1) != 0) {
-        // Use a separate thread, because the test may be inside a runtime. The handler outlives thread and runtime.
-        let listen = || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-            let listening = async { signal(SignalKind::interrupt()) };
-            drop(runtime.block_on(listening).unwrap());
-        };
-        std::thread::spawn(listen).join().unwrap();
+    for kind in [SignalKind::interrupt(), SignalKind::hangup()] {
+        if ignored.is_some_and(|ignored| ignored & 1 << (kind.as_raw_value() - 1) != 0) {
+            // Use a separate thread, because the test may be inside a runtime. The handler outlives thread and runtime.
+            let listen = move || {
+                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+                let listening = async { signal(kind) };
+                drop(runtime.block_on(listening).unwrap());
+            };
+            std::thread::spawn(listen).join().unwrap();
+        }
     }
 });
 
@@ -64,7 +66,7 @@ pub fn ignoring_sigxfsz(arguments: Vec<String>) -> Result<Command> {
 }
 
 fn unconfigured(program: impl AsRef<OsStr>) -> Command {
-    LazyLock::force(&HEEDS_INTERRUPTS);
+    LazyLock::force(&HEEDS_SIGNALS);
     let mut command = Command::new(program);
     for (name, _) in env::vars_os() {
         let text = name.to_string_lossy();
@@ -124,14 +126,14 @@ impl Process {
         Ok(Self { child, out, err })
     }
 
-    /// Waits for a line on stdout with this prefix, and returns the rest of the line.
+    /// Waits for a line on stdout with this prefix, and returns the text after it.
     #[track_caller]
     pub fn out(&mut self, beginning: &str) -> String {
         let found = self.out.until(|line| line.strip_prefix(beginning));
         found.unwrap_or_else(|| panic!("no `{beginning}` on stdout: {:#?}, {:#?}", self.out.seen, self.err.now()))
     }
 
-    /// Waits for a line on stderr with this prefix, and returns the rest of the line.
+    /// Waits for a line on stderr with this prefix, and returns the text after it.
     #[track_caller]
     pub fn err(&mut self, beginning: &str) -> String {
         let found = self.err.until(|line| line.strip_prefix(beginning));

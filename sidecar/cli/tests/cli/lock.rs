@@ -33,11 +33,10 @@ impl Setup {
         command
     }
 
-    /// Like `lock`, but wrapped in a program that changes signal dispositions, such as `nohup`.
-    fn lock_by(&self, program: &str, options: &[&str], script: &str) -> Command {
+    fn lock_under_nohup(&self, script: &str) -> Command {
         let lock = self.lock(&[], script);
-        let mut command = Command::new(program);
-        command.args(options).arg(lock.get_program()).args(lock.get_args()).current_dir(self.dir.path());
+        let mut command = Command::new("nohup");
+        command.arg(lock.get_program()).args(lock.get_args()).current_dir(self.dir.path());
         command.envs(lock.get_envs().filter_map(|(name, value)| Some((name, value?))));
         command
     }
@@ -136,8 +135,7 @@ fn interrupted_waiter_leaves_the_queue() {
 fn signals_are_forwarded_and_the_lock_is_released_on_exit() {
     let setup = Setup::start(1);
     let script = "trap 'echo hup > got' HUP; trap 'exit 3' TERM; echo $$ > pid; while :; do sleep 0.05; done";
-    // Reset SIGHUP, because the tests themselves may run under `nohup`.
-    let holder = start(&mut setup.lock_by("env", &["--default-signal=HUP"], script));
+    let holder = start(&mut setup.lock(&[], script));
     setup.written("pid");
 
     holder.signal(Signal::HUP);
@@ -152,7 +150,7 @@ fn signals_are_forwarded_and_the_lock_is_released_on_exit() {
 fn sighup_is_ignored_under_nohup() {
     let setup = Setup::start(1);
     let script = "trap 'echo usr1 > got' USR1; echo > ready; while [ ! -e go ]; do sleep 0.05; done; exit 4";
-    let holder = start(&mut setup.lock_by("nohup", &[], script));
+    let holder = start(&mut setup.lock_under_nohup(script));
     setup.written("ready");
 
     holder.signal(Signal::HUP);
