@@ -11,6 +11,16 @@ use serde_json::Value;
 /// How the reason of an ignored test may start. CONTRIBUTING.md says what runs each kind.
 const REASONS: [&str; 5] = ["second tier: ", "slow", "scripts/released", "measures", "run as a child process"];
 
+/// The directories and files whose slow tests `.ci/slow` runs.
+const SLOW_SOURCES: [&str; 6] = [
+    "integration/sim/tests/",
+    "integration/tests/ensemble/",
+    "recipes/tests/config/history/limits.rs",
+    "recipes/tests/locks/long_queues.rs",
+    "sidecar/cli/tests/",
+    "sidecar/gateway/tests/",
+];
+
 #[test]
 fn libraries_without_a_unit_target_contain_no_tests() {
     for target in targets().iter().filter(|target| target["kind"][0] == "lib") {
@@ -28,6 +38,8 @@ fn every_ignored_test_says_what_runs_it() {
             let Some(rest) = line.strip_prefix("#[ignore") else { continue };
             let reason = rest.trim_start_matches([' ', '=', '"']);
             assert!(REASONS.iter().any(|known| reason.starts_with(known)), "{file:?}: use one of {REASONS:?}: {line}");
+            let is_slow_source = SLOW_SOURCES.iter().any(|source| file.to_string_lossy().contains(source));
+            assert!(is_slow_source || !reason.starts_with("slow"), "{file:?}: add the test to .ci/slow: {line}");
         }
     }
 }
