@@ -252,6 +252,13 @@ async fn json_files_are_combined_and_an_error_affects_only_its_service() {
     for problem in [r#"service "old" from"#, r#"service "older" from"#, "checks of a whole node"] {
         warning(&h, problem).await;
     }
+    // The instance of a file is listed before it is stored.
+    let store = h.ensemble.config(1).data_dir.join("registrations");
+    let stored = || {
+        let files = fs::read_dir(&store).into_iter().flatten().flatten();
+        files.filter(|file| file.path().extension().is_some_and(|extension| extension == "json")).count()
+    };
+    eventually("both stored registrations", async || stored() == 2).await;
 
     // The last good definitions stay after a restart. `new` shows that the files have been applied.
     h.ensemble.kill(1);
