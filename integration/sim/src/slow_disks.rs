@@ -53,7 +53,7 @@ pub(crate) async fn run(plan: &Plan, mut members: Members) -> Result<Report> {
         let fallback = if is_only_slow { Vec::new() } else { members.endpoints() };
         let client = connect_with_fallback(members.endpoint(id), fallback, SESSION_TIMEOUT).await?;
         client.create(&format!("/{id}")).await?;
-        guards.push(Mutex::new(&client, &format!("/locks/{id}"))?.lock().await?);
+        guards.push(Mutex::new(&client, format!("/locks/{id}"))?.lock().await?);
         clients.push((id, client, connect(vec![members.endpoint(id)], SESSION_TIMEOUT).await?));
     }
     let first_term = members.status(1).await?.term;
@@ -103,14 +103,16 @@ impl Load {
             }
         };
         let reads = async {
+            if !self.is_only_slow {
+                return Ok(());
+            }
             sleep(READS_FAST_AFTER.saturating_sub(self.started.elapsed())).await;
-            while self.is_only_slow {
+            loop {
                 let began = Instant::now();
                 reader.get(&path).linearizable().await.with_context(|| format!("a read through member {id} failed"))?;
                 ensure!(began.elapsed() <= READ_TIME_MAX, "a read through member {id} took {:?}", began.elapsed());
                 sleep(self.rest * 3).await;
             }
-            Ok(())
         };
         tokio::try_join!(biased; writes, reads).map(|((), ())| ())
     }
