@@ -377,7 +377,7 @@ fn pending_write_has_an_age_until_the_disk_completes_it() {
     let deadline = std::time::Instant::now() + Duration::from_secs(60);
     while log.pending_write_age() < Duration::from_millis(5) {
         assert!(std::time::Instant::now() < deadline, "the write has no age");
-        std::thread::sleep(Duration::from_millis(1));
+        std::thread::park_timeout(Duration::from_millis(1));
     }
     fail::remove(&before_write);
     run(log.close());
