@@ -86,6 +86,21 @@ async fn registering_again_after_the_loss_of_the_directory_leaves_no_gap() {
 }
 
 #[tokio::test]
+async fn a_reported_status_is_stored_before_the_response() {
+    let (h, _client) = start().await;
+    let http = h.http(OBSERVER);
+    let web = json!({ "Name": "web", "Address": "127.0.0.1", "Check": { "TTL": "10m" } });
+    put(&http, "service/register", web).await.ok();
+
+    for action in ["pass", "fail"].repeat(20) {
+        put(&http, &format!("check/{action}/service:web"), Value::Null).await.ok();
+
+        let (_, record) = stored(&h, OBSERVER);
+        assert_eq!(record["health"] == "passing", action == "pass", "after {action}: {record}");
+    }
+}
+
+#[tokio::test]
 async fn registering_again_after_the_loss_of_the_directory_keeps_a_warning() {
     let (mut h, _) = start().await;
     let web = json!({ "Name": "web", "Address": "127.0.0.1", "Check": { "TTL": "10m" } });

@@ -130,6 +130,8 @@ impl Worker {
             }
             Command::Report { caller, check_id, status, note, reply } => {
                 let reported = self.report(&caller, &check_id, status, &note);
+                // Store the status first. Otherwise, a crash after the reply would bring back the previous one.
+                self.refresh().await;
                 self.reply(reply, reported);
             }
             Command::Drain { caller, reply } => {
