@@ -2,8 +2,8 @@
 //!
 //! - With slow disks, no lock is lost, no write fails, reads stay fast, and the leader stays. Each client has only one
 //!   endpoint.
-//! - With hung disks, no lock is lost, and every member reports them in time, up to a majority. If the other voters are
-//!   a quorum, one of them leads. Otherwise, no member claims to have a leader that can commit.
+//! - With hung disks, no lock is lost, and every member reports them in time, up to a majority. With one, each client has
+//!   only one endpoint. If the other voters are a quorum, one of them leads. Otherwise, no member claims to have a leader that can commit.
 //! - If the leader is killed or replaced while disks are slow, an election succeeds before the disks recover.
 
 use std::{
@@ -50,7 +50,7 @@ pub(crate) async fn run(plan: &Plan, mut members: Members) -> Result<Report> {
     let mut clients = Vec::new();
     let mut guards = Vec::new();
     for id in members.ids() {
-        let fallback = if is_only_slow { Vec::new() } else { members.endpoints() };
+        let fallback = if hung.len() <= 1 && !has_election { Vec::new() } else { members.endpoints() };
         let client = connect_with_fallback(members.endpoint(id), fallback, SESSION_TIMEOUT).await?;
         client.create(&format!("/{id}")).await?;
         guards.push(Mutex::new(&client, format!("/locks/{id}"))?.lock().await?);

@@ -557,6 +557,9 @@ pub struct AppendRequest {
     /// Only in a heartbeat. Earlier versions do not set it.
     #[prost(message, optional, tag = "5")]
     pub leader: ::core::option::Option<LeaderState>,
+    /// Only in a heartbeat: an index up to which the leader's log is committed. Versions before 0.5.0 do not set it.
+    #[prost(uint64, tag = "6")]
+    pub committed_index: u64,
 }
 /// The state of the leader, for members that have no requests to forward to it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -39,7 +39,7 @@ pub(crate) use handle::{
 };
 pub(crate) use health::{
     liveness::Part,
-    status::{NotReady, Readiness, Status},
+    status::{NotReady, Readiness, STALLED_AFTER, Status},
 };
 pub(crate) use leader::expiry_log::{ExpiryLog, Owned};
 pub(crate) use membership::preflight::replace_disk;

@@ -10,6 +10,7 @@ use openraft::{
     errors::RaftError,
     raft::{AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest},
 };
+use parking_lot::Mutex;
 use quorate_proto::peer::{self, StreamKind, peer_server::Peer};
 use quorate_tree::{MemberId, Zxid};
 use tokio::{sync::watch, task::unconstrained, time::timeout};
@@ -66,6 +67,8 @@ pub(crate) struct PeerService {
     pub(crate) view: Arc<StatusView>,
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) contact: watch::Sender<Contact>,
+    /// The term of the latest heartbeat, and the index up to which that leader's log is committed.
+    pub(crate) committed: Mutex<(u64, u64)>,
     pub(crate) promise: Arc<VotePromise>,
     pub(crate) election_pause: Arc<ElectionPause>,
     pub(crate) log: Log,
@@ -150,12 +153,13 @@ impl PeerService {
         let (mut replies, mut requests) = caller.accept::<peer::AppendReply, peer::AppendRequest>().await?;
         let answering = async {
             while let Some(request) = requests.next().await.transpose()? {
-                let leader = request.leader;
+                let peer::AppendRequest { leader, committed_index, .. } = request;
                 let request = append_from_proto(request).map_err(malformed_frame)?;
                 // A leader of an older term gets no vote promise, and Raft rejects its heartbeat.
                 let term = request.vote.leader_id.term;
                 if term >= self.leadership.borrow().term {
                     self.promise.renew();
+                    *self.committed.lock() = (term, committed_index);
                 }
                 let answer = self.heartbeat(request).await?;
                 let mut reply = append_reply(&answer);
@@ -224,8 +228,36 @@ impl PeerService {
             std::future::ready(request.ok())
         });
         // The first poll submits a request. Tokio's budget must not defer that, or a later one could overtake it.
-        let results = requests.map(|request| unconstrained(self.raft.append_entries(request)));
+        let results = requests.map(|request| {
+            let is_first = request.prev_log_id.is_none_or(|prev| prev.leader_id.term < request.vote.leader_id.term);
+            // After its search, the leader also waits for the response to a request without entries.
+            if is_first || (request.entries.is_empty() && self.view.is_disk_stalled()) {
+                unconstrained(self.probe(request).boxed().left_future())
+            } else {
+                unconstrained(self.raft.append_entries(request).right_future())
+            }
+        });
         results.buffered(APPENDS_IN_FLIGHT_MAX).boxed()
+    }
+
+    /// Passes a request to Raft with which a new leader searches for the end of this member's log. The leader sends no
+    /// further entries before the response, so a member with a stalled disk responds once the others have committed the
+    /// entries. That response cannot commit anything.
+    async fn probe(&self, request: AppendEntriesRequest<Types>) -> Result<AppendResult<Types>, RaftError<Types>> {
+        let term = request.vote.leader_id.term;
+        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+        let mut answer = std::pin::pin!(self.raft.append_entries(request));
+        loop {
+            if let Ok(answer) = timeout(self.timing.retry(), &mut answer).await {
+                return answer;
+            }
+            let (committed_in, committed) = *self.committed.lock();
+            if self.view.is_disk_stalled() && committed_in == term && last.is_some_and(|last| last.index <= committed) {
+                // Raft handles requests in order, and only a success waits for the disk.
+                self.raft.with_raft_state(|_| ()).await?;
+                return answer.now_or_never().unwrap_or(Ok(Ok(last)));
+            }
+        }
     }
 
     /// Waits until the log and the memory budget have capacity for a request, and decodes it.
@@ -312,7 +344,12 @@ impl Peer for PeerService {
         let asked = VoteRequest::<Types> { vote, last_log_id, leadership_transfer_from: is_offered.then_some(current) };
         let answer = if request.pre { self.raft.pre_vote(asked).await } else { self.raft.vote(asked).await };
         let answer = answer.map_err(ended)?;
-        let is_paused = request.pre && self.election_pause.is_active(self.timing.contact_lost());
+        let is_paused = request.pre && self.election_pause.is_active();
+        if answer.vote_granted && !request.pre {
+            // Raft does not wait for this write, so that a member with a hung disk still follows the winner.
+            let stored = self.stop.run_until_cancelled(self.log.wait_for_writer()).await;
+            stored.ok_or_else(|| ended("the member is shutting down"))?;
+        }
         if answer.vote_granted && !request.pre && !is_offered {
             // The candidate can win as soon as it has this vote, so withhold it until the vote promise has expired.
             self.promise.over().await;

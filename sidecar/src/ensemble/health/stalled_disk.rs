@@ -57,10 +57,7 @@ impl StalledDiskMonitor {
         if status.role != Role::Leader || !others_commit || !self.view.is_disk_stalled() {
             return;
         }
-        // A successful transfer also times out here, because this member cannot store its vote for the successor.
-        if let Err(error) = self.hand_over.run(None).await
-            && self.view.status().role == Role::Leader
-        {
+        if let Err(error) = self.hand_over.run(None).await {
             warn!(%error, "failed to transfer leadership away from this member, whose disk is stalled; retrying");
             // Back off, because every attempt holds up proposals.
             tokio::time::sleep(self.view.timing.lag_checked_every()).await;

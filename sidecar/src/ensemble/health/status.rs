@@ -139,7 +139,7 @@ impl From<&NotReady> for Diagnostic {
                 .with_hint("keep its data directory and report this as a bug"),
             NotReady::NotHeard => {
                 Self::new("the leader is reachable, but this member's proposals are not being applied")
-                    .with_hint("check the network path to the leader")
+                    .with_hint("check the disks of the members, and the network path to the leader")
             }
         }
     }

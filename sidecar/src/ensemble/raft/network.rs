@@ -18,7 +18,7 @@ use openraft::{
 };
 use quorate_proto::peer;
 use quorate_tree::MemberId;
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, sync::watch};
 use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status};
 
@@ -49,6 +49,7 @@ use crate::{
         },
     },
     injection::is_injected,
+    replica::AppliedTo,
     telemetry::metrics::EnsembleMetrics,
 };
 
@@ -61,6 +62,7 @@ pub(crate) struct Network {
     pub(crate) followers: Arc<HeartbeatQuorum>,
     pub(crate) promise: Arc<VotePromise>,
     pub(crate) election_pause: Arc<ElectionPause>,
+    pub(crate) applied: watch::Receiver<AppliedTo>,
     pub(crate) timing: Timing,
     pub(crate) metrics: EnsembleMetrics,
 }
@@ -117,7 +119,9 @@ impl PeerNetwork {
         if followers.heartbeats_suspended(term) {
             return Err(network_error("this leader is stepping down"));
         }
-        let request = peer::AppendRequest { leader: followers.leader_state(), ..append_to_proto(request) };
+        let committed_index = self.shared.applied.borrow().log_index;
+        let request =
+            peer::AppendRequest { leader: followers.leader_state(), committed_index, ..append_to_proto(request) };
         let heartbeats =
             self.heartbeats.as_mut().ok_or_else(|| network_error("this Raft client has no heartbeat stream"))?;
         let asked_at = Clock::now();
@@ -221,7 +225,7 @@ impl RaftNetworkV2<Types> for PeerNetwork {
     }
 
     async fn pre_vote(&mut self, rpc: VoteRequest<Types>, _option: RPCOption) -> RpcResult<VoteResponse<Types>> {
-        if self.shared.election_pause.is_active(self.shared.timing.contact_lost()) {
+        if self.shared.election_pause.is_active() {
             return Err(network_error("the previous election may still be running"));
         }
         self.ask_for_vote(rpc, true).await
@@ -290,6 +294,7 @@ pub(crate) fn append_to_proto(request: AppendEntriesRequest<Types>) -> peer::App
         leader_commit: request.leader_commit.as_ref().map(codec::log_id_to_proto),
         entries: request.entries.iter().map(codec::entry_to_proto).collect(),
         leader: None,
+        committed_index: 0,
     }
 }
 

@@ -127,7 +127,7 @@ impl Member {
             dir: Arc::downgrade(&disk.dir),
             digests: digests.clone(),
         };
-        let store = LogStore::new(disk.log.clone()).with_purge_limit(replica.applied());
+        let store = LogStore::new(disk.log.clone()).of_member(config.member).with_purge_limit(replica.applied());
         let stored = store.stored();
         let election_pause = store.election_pause();
         let network = Network {
@@ -137,6 +137,7 @@ impl Member {
             followers: followers.clone(),
             promise: promise.clone(),
             election_pause: election_pause.clone(),
+            applied: replica.applied(),
             timing,
             metrics: config.metrics.clone(),
         };
@@ -338,6 +339,7 @@ impl Member {
             view: self.view.clone(),
             leadership: self.view.leadership.clone(),
             contact,
+            committed: Mutex::default(),
             promise: self.promise.clone(),
             election_pause: self.election_pause.clone(),
             log: self.disk.log.clone(),

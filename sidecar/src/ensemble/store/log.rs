@@ -4,7 +4,8 @@
 //! saved: a restarted member applies its log again once a leader has confirmed that index. It must therefore not resume
 //! leadership without an election, so `enable_leader_restore` stays off.
 //!
-//! openraft handles no heartbeat while it waits for a method of this store, so only a new vote waits for the disk.
+//! openraft handles no heartbeat while it waits for a method of this store, so only this member's vote for itself waits
+//! for the disk. The peer service withholds a vote for another member until it is durable.
 //!
 //! This store refuses to purge entries that the replica has not applied, because the next start would need them.
 
@@ -21,6 +22,7 @@ use openraft::{
     EntryPayload, LogState, OptionalSend, RaftLogReader,
     storage::{IOFlushed, RaftLogStorage},
 };
+use quorate_tree::MemberId;
 use tokio::{
     sync::{oneshot, watch},
     time::Instant,
@@ -44,6 +46,8 @@ const READ_BYTES_MAX: usize = 1 << 20;
 #[derive(Clone, Debug)]
 pub(crate) struct LogStore {
     log: Log,
+    /// The member whose Raft uses this store. Without one, every vote waits for the disk.
+    member: Option<MemberId>,
     /// The replica's applied index, which limits purging. If it is `None`, nothing can be purged.
     applied: Option<watch::Receiver<AppliedTo>>,
     /// The last entry that was written to disk.
@@ -53,10 +57,11 @@ pub(crate) struct LogStore {
 
 impl LogStore {
     pub(crate) fn new(log: Log) -> Self {
-        Self { log, applied: None, stored: watch::Sender::new(None), election_pause: Arc::default() }
+        let election_pause = Arc::new(ElectionPause::new(log.clone()));
+        Self { log, member: None, applied: None, stored: watch::Sender::new(None), election_pause }
     }
 
-    /// The pause that follows each vote that this store has waited for.
+    /// The pause around each vote that this store writes.
     pub(crate) fn election_pause(&self) -> Arc<ElectionPause> {
         self.election_pause.clone()
     }
@@ -64,6 +69,11 @@ impl LogStore {
     /// Subscribes to the last durable entry among those appended since the log was opened.
     pub(crate) fn stored(&self) -> watch::Receiver<Option<EntryId>> {
         self.stored.subscribe()
+    }
+
+    /// Makes only the votes of this member for itself wait for the disk.
+    pub(crate) fn of_member(self, member: MemberId) -> Self {
+        Self { member: Some(member), ..self }
     }
 
     /// Allows purging entries up to the replica's applied index.
@@ -129,19 +139,24 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        let is_same_candidate = self.read_vote().await?.is_some_and(|stored| stored.leader_id == vote.leader_id);
-        if vote.committed && is_same_candidate {
-            // The vote is already durable, and this only adds that its candidate has won. If the write fails, the log
-            // fails all later ones and the member stops.
+        // If a write fails, the log fails all later ones and the member stops.
+        if vote.committed && self.member.is_some() {
+            // A majority has durable votes for this leader, and its entries follow this write.
             self.log.save_vote(codec::encode_vote(vote), drop);
             return Ok(());
         }
         let began = Instant::now();
+        let pause = self.election_pause.clone();
         let (done, durable) = oneshot::channel();
-        // The send fails only if the caller was cancelled.
-        self.log.save_vote(codec::encode_vote(vote), |result| _ = done.send(result));
-        durable.await.expect("the log reports the result of every write")?;
-        self.election_pause.vote_stored(began.elapsed());
+        pause.vote_queued();
+        self.log.save_vote(codec::encode_vote(vote), move |result| {
+            pause.vote_stored(began.elapsed());
+            // The send fails if nothing waits for the result.
+            _ = done.send(result);
+        });
+        if self.member.is_none_or(|member| vote.leader_id.voted_for == u64::from(member.0)) {
+            durable.await.expect("the log reports the result of every write")?;
+        }
         Ok(())
     }
 
@@ -222,7 +237,6 @@ mod tests {
 
     use futures_util::{FutureExt, TryStreamExt};
     use openraft::{EntryPayload, type_config::TypeConfigExt};
-    use quorate_tree::MemberId;
 
     use super::*;
     use crate::{
@@ -234,7 +248,7 @@ mod tests {
         let data = DataDir::open(dir, MemberId(1), false, None).unwrap();
         let options = LogOptions { segment_bytes: 4096, cache_bytes: 500, ..LogOptions::default() };
         let log = data.open_log(options).unwrap();
-        (data, LogStore::new(log))
+        (data, LogStore::new(log).of_member(MemberId(1)))
     }
 
     fn entry(term: u64, index: u64, payload_bytes: usize) -> Entry {
@@ -297,40 +311,37 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_vote_for_a_new_candidate_waits_for_the_disk() {
+    async fn only_the_vote_for_this_member_waits_for_the_disk() {
         let dir = tempfile::tempdir().unwrap();
         let (_data, mut store) = open(dir.path());
-        store.save_vote(&Vote::new(3, 2)).await.unwrap();
         let _hung = HungDisk::at(dir.path());
 
-        let won = store.save_vote(&Vote::new_committed(3, 2)).now_or_never();
-        let new = store.save_vote(&Vote::new_committed(4, 2)).now_or_never();
-
-        won.expect("the vote for this candidate is already durable").unwrap();
-        assert!(new.is_none());
+        for vote in [Vote::new(3, 2), Vote::new_committed(3, 2), Vote::new_committed(4, 3)] {
+            store.save_vote(&vote).now_or_never().expect("Raft would handle no heartbeat meanwhile").unwrap();
+        }
+        assert!(store.save_vote(&Vote::new(5, 1)).now_or_never().is_none());
     }
 
     #[tokio::test]
-    async fn slow_vote_pauses_elections_for_as_long_as_it_took() {
-        const WRITE_TIME: Duration = Duration::from_secs(100);
+    async fn elections_pause_while_a_vote_is_stored_and_for_a_limited_time_afterwards() {
         let dir = tempfile::tempdir().unwrap();
         let (_data, mut store) = open(dir.path());
         let pause = store.election_pause();
         let hung = HungDisk::at(dir.path());
-        tokio::time::pause();
-        let vote = Vote::new(3, 2);
-        let mut saved = std::pin::pin!(store.save_vote(&vote));
-        assert!(saved.as_mut().now_or_never().is_none());
-        tokio::time::advance(WRITE_TIME).await;
+        assert!(!pause.is_active());
+
+        store.save_vote(&Vote::new(3, 2)).await.unwrap();
+        assert!(pause.is_active());
         drop(hung);
-        saved.await.unwrap();
+        store.log.wait_for_writer().await;
 
-        tokio::time::advance(WRITE_TIME / 2).await;
-        assert!(pause.is_active(Duration::MAX));
-        assert!(!pause.is_active(WRITE_TIME / 4), "the pause exceeds its limit");
-
-        tokio::time::advance(WRITE_TIME).await;
-        assert!(!pause.is_active(Duration::MAX));
+        tokio::time::pause();
+        pause.vote_queued();
+        pause.vote_stored(Duration::from_secs(100));
+        tokio::time::advance(Duration::from_secs(1)).await;
+        assert!(pause.is_active());
+        tokio::time::advance(Duration::from_secs(2)).await;
+        assert!(!pause.is_active());
     }
 
     #[tokio::test]

@@ -96,3 +96,21 @@ async fn leader_with_a_full_queue_renews_sessions_and_proposes_nothing() {
     settled(write).await;
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_with_a_hung_disk_hands_over_and_serves_its_sessions_as_a_follower() {
+    let cluster = Cluster::started(3).await;
+    let first = cluster.leader().await;
+    let member = cluster.member(first);
+    let session = member.open_session(40_000).await;
+    let hung = HungDisks::of(&cluster, &[first]);
+    member.write(session, create("/before")).await;
+
+    let has_successor = async || member.status().leader.is_some_and(|leader| leader.0 != first);
+    quorate_testkit::wait::eventually("the member to follow its successor", has_successor).await;
+
+    member.write(session, create("/after")).await;
+    timeout(PATIENCE, member.ensemble.touch(session)).await.unwrap().unwrap();
+    drop(hung);
+    cluster.stop().await;
+}
