@@ -90,7 +90,7 @@ fn foreign_contenders_that_ignore_our_entries_are_detected() {
 fn granted(labels: &[&str], permits_taken: u64) -> Vec<usize> {
     let name = |(at, label)| format!("_c_{:08}-0000-8000-8000-000000000000-{label}{at:010}", 99 - at);
     let names: Vec<_> = labels.iter().enumerate().map(name).collect();
-    let (queue, request) = (Queue::new(&names), TurnRequest { nodes: 1, limit: 3, notify: false });
+    let (queue, request) = (Queue::new(&names), TurnRequest { nodes: 1, limit: 3, ..TurnRequest::default() });
     let state = |at: usize| queue.turn(prefix_of(&names[at]), &request, permits_taken).state();
     (0..names.len()).filter(|at| state(*at) == State::Granted).collect()
 }

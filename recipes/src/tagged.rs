@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use quorate::Client;
 
-pub use crate::queue::{Found, Standing, Tag, find};
+pub use crate::queue::{Found, Tag};
 use crate::{
     LockGuard, Result,
     lock::Lock,
@@ -31,14 +31,13 @@ pub fn keep_id(guard: &LockGuard, id: Bytes) {
 }
 
 impl Found {
-    /// Returns the guard of an entry that [holds](Standing::Holds), without a request. Dropping the future leaves the
-    /// nodes in place.
-    pub async fn hold(self) -> Result<LockGuard> {
-        self.into_hold().await.map(LockGuard::new)
+    /// Returns the guard of an entry that is not [waiting](Found::is_waiting).
+    pub fn hold(self) -> LockGuard {
+        LockGuard::new(self.into_hold())
     }
 
     /// Waits until the entry is granted. Fails with [`Error::Lost`](crate::Error::Lost) instead of joining the queue
-    /// again. Dropping the future after its first poll deletes the nodes.
+    /// again. Dropping the future deletes the nodes.
     pub async fn wait(self, on_event: impl FnMut(WaitEvent) + Send + 'static) -> Result<LockGuard> {
         self.until_granted(on_event).await.map(LockGuard::new)
     }

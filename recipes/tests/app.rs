@@ -14,9 +14,10 @@ use std::{
 
 use quorate::{Acl, Client, Permissions};
 use quorate_recipes::{
-    App, CancellationToken, Election, Locks, Registry,
+    App, CancellationToken, Election, Job, Locks, Registry,
     app::{AppError, Check, NotReady, Running},
     discovery::{Discovery, Instance, InstanceBuilder, PayloadProfile, RoundRobin, ServiceView, Status},
+    job::{Outcome, Run},
 };
 use quorate_sidecar::testing::TestEnsemble;
 use quorate_testkit::wait::{PATIENCE, eventually, soon};
@@ -596,4 +597,36 @@ async fn sigterm_terminates_a_service_that_does_not_handle_signals() {
     kill_process(getpid(), Signal::TERM).unwrap();
 
     soon("the signal", service.app.leaving().cancelled()).await;
+}
+
+#[tokio::test]
+async fn readiness_decides_who_starts_a_run_but_does_not_stop_one() {
+    let ensemble = ensemble(1).await;
+    let (operator, owner) = (client(&ensemble).await, client(&ensemble).await);
+    let job = Job::builder(&owner, "/job").every(Duration::from_millis(50)).build().unwrap();
+    let service = Service::start(owner, orders("10.0.0.1")).await;
+    let (report, mut runs) = tokio::sync::mpsc::channel(1);
+    let work = move |run: Run| {
+        let (finish, finished) = oneshot::channel::<()>();
+        _ = report.try_send((run, finish));
+        finished
+    };
+    let gated = job.clone().while_ready(service.app.health());
+    service.app.spawn(async move |leaving| gated.run(leaving, work).await);
+    let (run, finish) = soon("a run", runs.recv()).await.unwrap();
+
+    set_status(&operator, Status::OutOfService).await;
+    soon("the new status", service.app.health().not_ready()).await;
+    // These writes take longer than it would take to stop the run.
+    for _ in 0..20 {
+        operator.set("/", "").await.unwrap();
+        assert!(!run.cancellation().is_cancelled());
+    }
+    finish.send(()).unwrap();
+
+    eventually("the success", async || job.history().await.unwrap()[0].outcome == Outcome::Succeeded).await;
+    assert!(tokio::time::timeout(Duration::from_millis(300), runs.recv()).await.is_err(), "it is not ready");
+    set_status(&operator, Status::Up).await;
+    drop(soon("the next run", runs.recv()).await);
+    service.end().await;
 }

@@ -95,3 +95,12 @@ async fn a_rejected_change_of_health_is_written_later() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn a_mutex_is_released_on_a_full_disk() {
+    let (ensemble, client) = start().await;
+    let guard = quorate_recipes::Mutex::new(&client, "/lock").unwrap().lock().await.unwrap();
+    fill_disk(&ensemble, &client).await;
+
+    guard.release().await.unwrap();
+}

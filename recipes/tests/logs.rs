@@ -25,7 +25,8 @@ pub(crate) fn capture() {
     START.call_once(|| {
         tracing_subscriber::fmt()
             .with_env_filter(
-                "quorate::builder=warn,quorate::connection::probe=warn,quorate_recipes=warn,quorate_recipes::task=info",
+                "quorate::builder=warn,quorate::connection::closing=warn,quorate::connection::probe=warn,\
+                 quorate_recipes=warn,quorate_recipes::task=info",
             )
             .with_ansi(false)
             .with_writer(|| Writer)

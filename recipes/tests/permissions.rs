@@ -212,7 +212,7 @@ async fn a_denied_waiter_fails_and_leaves_the_queue() {
 }
 
 #[tokio::test]
-async fn a_holder_that_may_not_read_its_node_notices_an_eviction_in_the_listing() {
+async fn a_holder_that_may_not_read_its_node_notices_an_eviction() {
     let setup = Setup::start(0).await;
     let guard = Mutex::new(&setup.web, "/lock").unwrap().lock().await.unwrap();
 

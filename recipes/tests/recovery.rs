@@ -7,6 +7,7 @@ use quorate::Client;
 use quorate_recipes::{
     Cache, Config, Counter, Discovery, Election, Error, Instance, Mutex, Registration, Registry, RwLock, Semaphore,
     discovery::{RegistrationState, ServiceView},
+    job::{ControlError, JobControl},
 };
 use quorate_sidecar::testing::TestEnsemble;
 use quorate_testkit::wait::{PATIENCE, eventually, soon};
@@ -260,4 +261,16 @@ async fn new_ensemble_replaces_a_cache_file_only_with_data_and_keeps_the_previou
     assert_eq!((offline.get::<String>("greeting").unwrap(), offline.revision()), ("new".into(), zxid));
     eventually("the new file", async || cached(directory, "cache").contains("\"new\"")).await;
     assert!(cached(directory, "previous").contains("precious"));
+}
+
+#[tokio::test]
+async fn requesting_a_job_run_fails_during_the_lease_wait_instead_of_blocking_the_session() {
+    let mut ensemble = start(1).await;
+    put(&connect(&ensemble).await, "/job", r#"{"v":1}"#).await;
+    ensemble.recover(1).await.unwrap();
+    let client = connect(&ensemble).await;
+
+    let started = JobControl::new(&client, "/job").unwrap().start(sleep(PATIENCE)).await;
+
+    assert!(matches!(started, Err(ControlError::Request(Error::LeaseWait { .. }))), "{started:?}");
 }

@@ -480,6 +480,7 @@ impl ClientBuilder {
             tasks: TaskTracker::new(),
             own_tasks: TaskTracker::new(),
             locked_work: TaskTracker::new(),
+            holders: TaskTracker::new(),
             extensions: Default::default(),
             runtime,
         });

@@ -52,7 +52,7 @@ pub struct Client {
     pub(crate) core: Arc<Core>,
     pub(crate) ns: Namespace,
     pub(crate) acl: Option<Arc<[Acl]>>,
-    janitor: Janitor,
+    pub(crate) janitor: Janitor,
     /// Closes the client when the last handle is dropped. `None` in the handles of background tasks.
     _owner: Option<Arc<Owner>>,
 }
@@ -293,6 +293,9 @@ impl Client {
     /// It then cancels [`Client::shutdown_token`], waits for the tasks started with [`Client::spawn`], lets the
     /// [`Janitor`] finish, and closes the session. One second or a quarter of `within`, whichever is less, is reserved
     /// for the last step. All clones are closed too, and their calls fail with [`Error::Closed`].
+    ///
+    /// Work under a lock that is still running by then is dropped. If it cannot be, because it blocks a thread, the
+    /// client keeps its session and that lock, and closes in the background when the work has finished.
     ///
     /// # Errors
     ///

@@ -429,9 +429,11 @@ pub enum LostReason {
     ClientClosed,
     /// The client and the ensemble disagree about the state of the session.
     Protocol,
-    /// The holder may no longer read its node, so it would not notice an eviction. The node is deleted when the guard is
+    /// The holder may no longer read its queue, so it would not notice an eviction. The node is deleted when the guard is
     /// dropped.
     PermissionDenied,
+    /// Like [`LostReason::PermissionDenied`], but the server kept rejecting the read for another reason.
+    Unobservable,
 }
 
 impl LostReason {
@@ -448,6 +450,7 @@ impl LostReason {
             Self::ClientClosed => "client_closed",
             Self::Protocol => "protocol",
             Self::PermissionDenied => "permission_denied",
+            Self::Unobservable => "unobservable",
         }
     }
 }
@@ -465,6 +468,7 @@ impl std::fmt::Display for LostReason {
             Self::ClientClosed => "the client was closed",
             Self::Protocol => "the client and the ensemble disagree about the session state",
             Self::PermissionDenied => "the holder lost the permission to read its node",
+            Self::Unobservable => "the holder could not check whether its node exists",
         })
     }
 }

@@ -5,7 +5,11 @@ use std::{any::Any, sync::Arc};
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 
-use crate::{Acl, ClientBuilder, EphemeralNode, Result, client::Client, connection::saved::SavedSession};
+use crate::{
+    Acl, ClientBuilder,
+    client::Client,
+    connection::{cleanup::Deletions, saved::SavedSession},
+};
 
 /// Returns the value of type `T` that all handles of the client share. It must not contain a handle, or neither is freed.
 pub fn shared_state<T: Any + Default + Send + Sync>(client: &Client) -> Arc<T> {
@@ -20,6 +24,18 @@ pub fn shared_state<T: Any + Default + Send + Sync>(client: &Client) -> Arc<T> {
 /// The work that [`Client::close`] lets finish before it releases anything. No such work may start once this is closed.
 pub fn locked_work(client: &Client) -> &TaskTracker {
     &client.core.locked_work
+}
+
+/// The other code that runs under a lock or leadership. [`Client::close`] keeps the session open until it has stopped.
+pub fn holders(client: &Client) -> &TaskTracker {
+    &client.core.holders
+}
+
+/// Returns a handle whose reservations with the janitor are counted in `deletions`.
+pub fn track_deletions(client: &Client, deletions: &Deletions) -> Client {
+    let mut client = client.clone();
+    client.janitor.deletions = Some(deletions.clone());
+    client
 }
 
 /// The runtime of the client's timers, which the application cannot block.
@@ -47,15 +63,6 @@ pub fn saved_session(client: &Client) -> Option<SavedSession> {
 pub fn resume(mut builder: ClientBuilder, session: SavedSession) -> ClientBuilder {
     builder.resume = Some(session);
     builder.single_session(true)
-}
-
-/// Lists the ephemeral nodes of the client's latest session that it may read. Cancel safe.
-pub async fn own_ephemerals(client: &Client) -> Result<Vec<EphemeralNode>> {
-    let Some(session) = client.session() else { return Ok(Vec::new()) };
-    let mut admin = client.admin();
-    // The gateway's clients start no thread.
-    admin.runtime = Some(timer_runtime(client).clone());
-    admin.ephemerals_of(session.id()).await
 }
 
 /// Returns the ACL of the nodes that the client creates, if it has configured one.

@@ -127,12 +127,12 @@ pub mod internal {
 
     pub use crate::{
         action::audited,
-        connection::saved::SavedSession,
+        connection::{cleanup::Deletions, saved::SavedSession},
         duration::parse as parse_duration,
         environment::set_up as from_variables,
         extension::{
-            application_runtime, default_acl, has_unix_socket, locked_work, own_ephemerals, resume, saved_session,
-            shared_state, timer_runtime,
+            application_runtime, default_acl, has_unix_socket, holders, locked_work, resume, saved_session,
+            shared_state, timer_runtime, track_deletions,
         },
         model::path::check as check_path,
         operations::identity::audit_failure,

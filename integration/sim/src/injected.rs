@@ -1,7 +1,7 @@
 //! The bugs that `--inject` can enable, to verify that the simulation finds them.
 
 /// Bugs in the product code, each at a call of `is_injected`. Each one violates a guarantee.
-pub const IN_THE_PRODUCT: [&str; 31] = [
+pub const IN_THE_PRODUCT: [&str; 33] = [
     "acknowledge-before-sync",
     "answer-before-events",
     "apply-twice",
@@ -19,6 +19,7 @@ pub const IN_THE_PRODUCT: [&str; 31] = [
     "heartbeat-from-stalled-replica",
     "heartbeat-waits-for-the-disk",
     "hide-a-stalled-disk",
+    "hide-an-eviction",
     "ignore-the-session-lease",
     "keep-unreachable-leader",
     "let-an-empty-disk-vote",
@@ -29,6 +30,7 @@ pub const IN_THE_PRODUCT: [&str; 31] = [
     "release-http-locks-on-shutdown",
     "return-to-predecessor",
     "skip-an-entry-in-an-observer",
+    "skip-recovered-locks",
     "trust-an-expired-lease",
     "trust-foreign-members",
     "vote-during-a-read-lease",

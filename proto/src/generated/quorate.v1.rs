@@ -525,6 +525,10 @@ pub struct TurnRequest {
     /// longer read the queue. Repeat the request on each new stream.
     #[prost(bool, tag = "3")]
     pub notify: bool,
+    /// With `notify`, the subscription continues after the grant. An event is then also sent when the data of one of the
+    /// nodes is set, and when an incompatible contender arrives. Servers before version 0.5.0 ignore this.
+    #[prost(bool, tag = "4")]
+    pub follow: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Turn {
@@ -539,6 +543,18 @@ pub struct Turn {
     /// If `nodes` was 0, the name of the first contender, if there is one.
     #[prost(string, tag = "4")]
     pub first: ::prost::alloc::string::String,
+    /// Whether the contender is granted and its subscription continues.
+    #[prost(bool, tag = "5")]
+    pub followed: bool,
+    /// Whether it is followed, and the data of its nodes has never been set.
+    #[prost(bool, tag = "6")]
+    pub unchanged: bool,
+    /// If it is followed, how many holders of this queue have lost their sessions in quick succession.
+    #[prost(uint32, tag = "7")]
+    pub crashes: u32,
+    /// The time since the last of those, by the clock of the leader.
+    #[prost(uint32, tag = "8")]
+    pub since_crash_ms: u32,
 }
 /// Nested message and enum types in `Turn`.
 pub mod turn {

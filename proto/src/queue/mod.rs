@@ -72,6 +72,11 @@ impl Queue {
         self.classes.iter().all(VecDeque::is_empty)
     }
 
+    /// The number of names, including those that are not contenders.
+    pub fn name_count(&self) -> usize {
+        self.names.len()
+    }
+
     pub fn insert(&mut self, name: &str) {
         for contender in self.add_name(name) {
             let class = &mut self.classes[contender.class as usize];
@@ -116,6 +121,7 @@ impl Queue {
             ahead: ahead as u32,
             incompatible: incompatible.unwrap_or_default().to_owned(),
             first: first.map_or("", Contender::name).to_owned(),
+            ..Turn::default()
         }
     }
 

@@ -322,9 +322,8 @@ impl<'a> App<Check<'a>> {
             () = deadline => {}
         }
         drop(abort_work);
-        if !Tasks::abort_all(&client).await {
-            tracing::error!("the session stays open, because blocked code still holds a lock; kill the process");
-        } else if let Err(error) = client.close(CLOSE_TIMEOUT).await {
+        Tasks::abort_all(&client).await;
+        if let Err(error) = client.close(CLOSE_TIMEOUT).await {
             tracing::warn!(%error, "failed to close the session; it expires after its timeout");
         }
         result.unwrap_or(Ok(())).map_err(|error| AppError::Server(error.into()))

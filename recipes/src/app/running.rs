@@ -118,7 +118,16 @@ impl Running {
         W: Future<Output = Result<(), E>> + Send + 'static,
         E: Display + Send,
     {
-        let supervisor = Supervisor::new(&self.client, TaskKind::Background, &Location::caller().to_string());
+        self.spawn_named(&Location::caller().to_string(), work);
+    }
+
+    /// Like [`Running::spawn`], but logs and reports use `name` instead of the caller's source location.
+    pub fn spawn_named<W, E>(&self, name: &str, work: impl FnOnce(CancellationToken) -> W)
+    where
+        W: Future<Output = Result<(), E>> + Send + 'static,
+        E: Display + Send,
+    {
+        let supervisor = Supervisor::new(&self.client, TaskKind::Background, name);
         let run = supervisor.run(self.attempt("is not restarted"), (), || code(work(self.leaving())));
         self.work.spawn(async move {
             if run.await.failure().is_some() {
@@ -156,7 +165,8 @@ impl Running {
     }
 
     /// Runs background work only while the service is ready. A replica that is out of service or unhealthy thereby gives
-    /// up its leaderships and jobs, and competes for them again when it is back.
+    /// up its leaderships and partitions, and competes for them again when it is back. For a job, use `Job::while_ready`
+    /// instead, which lets a run finish.
     ///
     /// Each time the service becomes ready, a clone of `work` is called with a token that is cancelled when the service
     /// stops being ready. The work then has [`Running::stop_within`] to return before it is dropped. Two runs never

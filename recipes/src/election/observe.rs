@@ -109,6 +109,8 @@ enum Head {
     Taken(WatchStream<DataEvent>),
     /// The queue is empty, and this watches for a candidate.
     Empty(WatchStream<ChildrenEvent>),
+    /// The queue was empty, and this watch has reported a possible candidate.
+    Changed(WatchStream<ChildrenEvent>),
 }
 
 impl Observer {
@@ -156,11 +158,14 @@ async fn next_event(queue: &WaitQueue, head: &mut Head) -> Result<LeaderEvent> {
     let client = queue.client();
     loop {
         match head {
-            Head::Unknown => {
+            Head::Unknown | Head::Changed(_) => {
                 let first =
                     retry_through_outages(client, || async { Ok(queue.peek(TurnMode::Local).await?) }).await?.first;
                 if first.is_empty() {
-                    *head = Head::Empty(client.watch(queue.path()).children());
+                    *head = match std::mem::replace(head, Head::Unknown) {
+                        Head::Changed(watch) => Head::Empty(watch),
+                        _ => Head::Empty(client.watch(queue.path()).children()),
+                    };
                     return Ok(LeaderEvent::NoLeader);
                 }
                 *head = Head::Taken(client.watch(&queue.child(&first)).data());
@@ -176,8 +181,9 @@ async fn next_event(queue: &WaitQueue, head: &mut Head) -> Result<LeaderEvent> {
             },
             Head::Empty(watch) => match watch.next().await {
                 Some(Ok(ChildrenEvent::Set(list))) => {
+                    // A child with the name of a candidate need not be one, so only the server can tell.
                     if !queue.in_order(list.names).is_empty() {
-                        *head = Head::Unknown;
+                        *head = Head::Changed(std::mem::replace(watch, client.watch(queue.path()).children()));
                     }
                 }
                 Some(Ok(_)) => {}

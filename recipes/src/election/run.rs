@@ -38,7 +38,7 @@ impl Election {
     ///
     /// After each term, the candidate pauses and rejoins the queue at the back. A new term never starts while the
     /// previous task is still running. A task that blocks its thread cannot be aborted; see
-    /// [`OnOverrun`](super::OnOverrun).
+    /// [`OnOverrun`](super::OnOverrun). If leaders keep crashing, the task starts after a [delay](crate::task#crashes).
     ///
     /// # Errors
     ///
@@ -134,6 +134,10 @@ impl Election {
     ) {
         let (path, token) = (self.path(), leadership.token());
         tracing::info!(path, %token, "elected leader");
+        let delay = supervisor.wait_after_crashes(&leadership, partition.map_or("", |partition| partition.name));
+        if shutdown.run_until_cancelled(delay).await.is_none() || !leadership.is_held() {
+            return;
+        }
         let attempt = Attempt {
             hold: Some(leadership.handle()),
             stop: shutdown.clone(),

@@ -17,7 +17,7 @@ use super::{
 use crate::{
     Error, FencingToken, Result, paths,
     queue::{Label, WaitQueue},
-    retry::retry_through_outages,
+    retry::{check_lease_wait, retry_through_outages},
 };
 
 /// How often a run's replica is checked. If the only replica crashes, nothing changes the record.
@@ -127,6 +127,7 @@ impl JobControl {
         }
         let request = paths::join(&self.queue.child(REQUESTS), &Uuid::new_v4().to_string());
         let _cleanup = client.janitor().reserve().await?.on_drop(Release::node(&request));
+        check_lease_wait(client, path).await?;
         // Not retried in a new session, because the first request may have run.
         audited(Action::RunJob, path, client.create(&request).ephemeral().parents()).await?;
         tokio::select! {

@@ -57,6 +57,13 @@ impl Settings {
         let (client, path) = (self.queue.client(), self.queue.path());
         retry_through_outages(client, || async {
             if let Some(node) = client.get(path).opt().await? {
+                if !Record::is_in(&node) {
+                    // Curator's lock creates a container, which would be reaped with the record unless it has a child.
+                    match client.create(&self.queue.child(markers::REQUESTS)).await {
+                        Ok(_) | Err(quorate::Error::NodeExists { .. } | quorate::Error::NoNode { .. }) => {}
+                        Err(error) => return Err(error.into()),
+                    }
+                }
                 return Ok(Record::parse(&node));
             }
             match client.create(path).data(Record::new(&self.schedule).to_json()).parents().await {

@@ -80,7 +80,9 @@ use schedule::Schedule;
 use shedlock::ShedLock;
 
 use crate::{
-    Error, Live, Result, paths,
+    Error, Live, Result,
+    app::Health,
+    paths,
     queue::{Label, WaitQueue},
     task::{OnOverrun, StopPolicy},
 };
@@ -104,6 +106,8 @@ pub struct Job {
     live: Option<Arc<LiveTiming>>,
     /// Whether an earlier call of `run` had the permission, so that a denial is probably temporary.
     was_permitted: Arc<AtomicBool>,
+    /// The readiness that a run needs in order to start.
+    health: Option<Health>,
 }
 
 #[derive(Clone, Debug)]
@@ -153,6 +157,21 @@ impl Job {
             stop_policy: StopPolicy { grace: Duration::from_secs(10), ..StopPolicy::default() },
             clock: Clock(Arc::new(SystemTime::now)),
         }
+    }
+
+    /// Makes this replica start runs only while it is ready. A run that has started continues if that changes.
+    ///
+    /// ```no_run
+    /// # async fn report(_: quorate_recipes::job::Run) -> std::io::Result<()> { Ok(()) }
+    /// # fn example(app: quorate_recipes::app::Running, job: quorate_recipes::Job) {
+    /// let job = job.while_ready(app.health());
+    /// app.spawn(async move |leaving| job.run(leaving, report).await);
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn while_ready(mut self, health: Health) -> Self {
+        self.health = Some(health);
+        self
     }
 
     /// The path of the job.
@@ -267,7 +286,7 @@ impl JobBuilder {
         self
     }
 
-    /// Retries a failed or lost run, once on each of the other replicas, until one succeeds or the next due time
+    /// Retries a failed, stopped or lost run, once on each of the other replicas, until one succeeds or the next due time
     /// arrives.
     ///
     /// The code may then run several times for one due time, but never concurrently. A replica does not retry its own
@@ -322,6 +341,7 @@ impl JobBuilder {
         })??;
         Ok(Job {
             was_permitted: Arc::default(),
+            health: None,
             settings: Arc::new(Settings {
                 name: self.name.unwrap_or_else(|| queue.path().to_owned()),
                 queue,

@@ -31,7 +31,7 @@ pub struct RunRecord {
     pub duration: Option<Duration>,
     /// The result of the run.
     pub outcome: Outcome,
-    /// The error or panic message of a failed run, truncated to 1 KiB.
+    /// The error or panic message of a failed run, truncated to 1 KiB, or why a run was stopped or cancelled.
     pub error: Option<String>,
     /// Whether the run was [requested](super::JobControl::start) rather than scheduled.
     pub is_requested: bool,
@@ -44,7 +44,7 @@ pub struct RunRecord {
 pub enum Outcome {
     /// The run is in progress.
     Running,
-    /// The code returned `Ok`.
+    /// The code returned `Ok` before it was asked to stop, or after it called [`Run::complete`](super::Run::complete).
     Succeeded,
     /// The code returned an error, panicked, or exceeded its [time limit](super::JobBuilder::run_within).
     Failed,
@@ -53,6 +53,8 @@ pub enum Outcome {
     /// The replica crashed or lost the lock before it recorded a result. The code may have done all, part or none of
     /// its work.
     Lost,
+    /// The code returned `Ok` after it was asked to stop, so it may have done only part of its work.
+    Stopped,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,6 +110,10 @@ struct StoredRun {
     error: Option<String>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     requested: bool,
+    /// Versions before 0.5.0 would discard the history because of an unknown outcome, so that of a stopped run is
+    /// `cancelled`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    stopped: bool,
 }
 
 /// How a run finished.
@@ -153,6 +159,7 @@ impl Record {
                 outcome,
                 error: None,
                 requested: false,
+                stopped: false,
             });
         }
         // Version 0.3.0 drops this field.
@@ -209,6 +216,7 @@ impl Record {
             outcome: Outcome::Running,
             error: None,
             requested,
+            stopped: false,
         };
         self.runs.insert(0, run);
         self.runs.truncate(RUNS_MAX);
@@ -220,7 +228,8 @@ impl Record {
             self.succeeded_ms = now.as_millisecond().try_into().ok();
         }
         let Some(run) = self.runs.first_mut() else { return };
-        run.outcome = outcome;
+        run.stopped = outcome == Outcome::Stopped;
+        run.outcome = if run.stopped { Outcome::Cancelled } else { outcome };
         run.duration_ms = duration.and_then(|duration| duration.as_millis().try_into().ok());
         run.error = error.map(|error| {
             let fits = |(at, c): &(usize, char)| at + c.len_utf8() <= ERROR_BYTES_MAX;
@@ -250,7 +259,7 @@ impl StoredRun {
             token: FencingToken(self.token),
             started: self.started_ms.and_then(|ms| SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(ms))),
             duration: self.duration_ms.map(Duration::from_millis),
-            outcome: self.outcome,
+            outcome: if self.stopped { Outcome::Stopped } else { self.outcome },
             error: self.error.clone(),
             is_requested: self.requested,
         })

@@ -5,27 +5,30 @@ use std::{
     fmt::Display,
     future::pending,
     ops::Deref,
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, SystemTime},
 };
 
-use futures_util::{FutureExt, StreamExt};
+use futures_util::FutureExt;
 use jiff::Timestamp;
-use quorate::DataEvent;
 use tokio_util::sync::CancellationToken;
 
 use super::{
     Job, Settings,
     decision::{Decision, Plan, Start},
-    history, listing, markers,
+    listing, markers,
     record::{Finished, Outcome, Record, system_time},
     schedule::Spec,
 };
 use crate::{
     Error, Hold, HolderInfo, Result,
+    app::Health,
     queue::{Listeners, OwnedHold, WaitMode, acquire},
     retry::{is_denied, is_over_limit, is_transient},
-    task::{Attempt, Code, Ended, Supervisor, TaskKind},
+    task::{Attempt, Code, Ended, Supervisor, TaskKind, if_some},
 };
 
 /// How often the wall clock is checked. Timers stop while the machine is suspended, and the clock can be adjusted.
@@ -33,8 +36,6 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const REJECTED_DELAY: Duration = Duration::from_secs(5);
 const SHORTEST_DELAY: Duration = Duration::from_millis(1);
-/// A replica that starts after a lost run may crash in every run. Until it has run the job, the others get this head start.
-const HEAD_START: Duration = Duration::from_millis(500);
 /// How long a run waits for the latest live settings, before it uses the last known ones.
 const REFRESH_MAX: Duration = Duration::from_secs(5);
 
@@ -45,6 +46,7 @@ pub struct Run {
     hold: Hold,
     due: SystemTime,
     is_requested: bool,
+    is_complete: Arc<AtomicBool>,
 }
 
 impl Run {
@@ -57,6 +59,26 @@ impl Run {
     /// Whether the run was [requested](super::JobControl::start) rather than scheduled.
     pub fn is_requested(&self) -> bool {
         self.is_requested
+    }
+
+    /// Declares that the run has done all of its work. A run that returns `Ok` after it was asked to stop is otherwise
+    /// recorded as [stopped](Outcome::Stopped), and [`until_done`](super::JobBuilder::until_done) retries it.
+    ///
+    /// ```
+    /// # async fn send(_: u32) -> std::io::Result<()> { Ok(()) }
+    /// async fn send_invoices(run: quorate_recipes::job::Run) -> std::io::Result<()> {
+    ///     for invoice in 0..30 {
+    ///         if run.cancellation().is_cancelled() {
+    ///             return Ok(());
+    ///         }
+    ///         send(invoice).await?;
+    ///     }
+    ///     run.complete();
+    ///     Ok(())
+    /// }
+    /// ```
+    pub fn complete(&self) {
+        self.is_complete.store(true, Ordering::Release);
     }
 }
 
@@ -73,7 +95,7 @@ impl Job {
     ///
     /// The future that `work` returns runs as a separate task, and is dropped immediately if the lock is lost. When
     /// `shutdown` is cancelled, [`Hold::cancellation`] is cancelled too, and the future has the
-    /// [grace period](super::JobBuilder::grace) to finish. Errors, panics and exceeded time limits are
+    /// [grace period](super::JobBuilder::grace) to return, which counts as a success only after [`Run::complete`]. Errors, panics and exceeded time limits are
     /// [reported](crate::task) and recorded in the [history](Job::history).
     ///
     /// # Errors
@@ -116,11 +138,13 @@ impl Job {
         shutdown.run_until_cancelled(listing::add_to_index(client, path)).await;
         let mut requests = client.watch(&settings.queue.child(markers::REQUESTS)).children();
         let (mut known, mut early_by) = (record.taken(), None);
-        let (mut is_starting, mut may_have_crashed) = (true, false);
         let mut is_new_schedule = record.has_other_schedule(&settings.schedule);
         // A request or a run that may be lost does not wait for the next due time.
         let mut is_urgent = record.unfinished_run().is_some();
         loop {
+            if shutdown.run_until_cancelled(self.until_ready()).await.is_none() {
+                return Ok(());
+            }
             let decision = async {
                 if !is_new_schedule && !is_urgent {
                     tokio::select! {
@@ -130,15 +154,8 @@ impl Job {
                         () = settings.until_due_after(known, early_by.take()) => {}
                     }
                 }
-                if std::mem::take(&mut is_starting) {
-                    settings.until_holder_leaves().await;
-                    let runs = history::read(&settings.queue).await.unwrap_or_default();
-                    may_have_crashed = runs.iter().any(|run| run.outcome == Outcome::Lost);
-                }
-                if may_have_crashed {
-                    client.sleep(HEAD_START).await;
-                }
                 let held = settings.lock().await?;
+                supervisor.wait_after_crashes(&held, "").await;
                 is_new_schedule |= self.reload(&mut settings);
                 let decision = settings.decide(&held, known, is_new_schedule).await?;
                 is_urgent = matches!(&decision, Decision::Run(plan) if plan.request.is_some());
@@ -149,25 +166,28 @@ impl Job {
                 is_new_schedule = self.reload(&mut settings);
                 Ok((held, if is_new_schedule { Decision::Taken(known) } else { decision }))
             };
-            let decision = shutdown.run_until_cancelled(decision).await;
+            let decision = tokio::select! {
+                biased;
+                () = shutdown.cancelled() => return Ok(()),
+                () = if_some(self.health.as_ref().map(Health::not_ready)) => continue,
+                decision = decision => decision,
+            };
             let delay = match decision {
-                None => return Ok(()),
-                Some(Ok((held, Decision::Taken(until)))) => {
+                Ok((held, Decision::Taken(until))) => {
                     settings.unlock(&held).await;
                     known = until;
                     continue;
                 }
-                Some(Ok((held, Decision::Early(wait)))) => {
+                Ok((held, Decision::Early(wait))) => {
                     settings.unlock(&held).await;
                     early_by = Some(wait);
                     continue;
                 }
-                Some(Ok((held, Decision::Run(mut plan)))) => {
+                Ok((held, Decision::Run(mut plan))) => {
                     let (due, is_scheduled) = (plan.due, plan.request.is_none());
                     let start = settings.start(&held, &mut plan, shutdown).await;
                     match start {
                         Ok(Start::Now) => {
-                            may_have_crashed = false;
                             let handled = settings.perform(self, supervisor, held, *plan, shutdown, &mut work).await;
                             if is_scheduled {
                                 (known, is_urgent) = (handled.unwrap_or(due), handled.is_none());
@@ -190,27 +210,33 @@ impl Job {
                         }
                     }
                 }
-                Some(Err(error @ (Error::Lost { .. } | Error::Released { .. }))) => {
+                Err(error @ (Error::Lost { .. } | Error::Released { .. })) => {
                     tracing::debug!(path, %error, "lost the job lock before starting a run; retrying");
                     RETRY_DELAY
                 }
-                Some(Err(error)) if is_transient(&error) => {
+                Err(error) if is_transient(&error) => {
                     tracing::warn!(path, %error, "failed to check whether the job is due; retrying");
                     RETRY_DELAY
                 }
-                Some(Err(error)) if is_denied(&error) => {
+                Err(error) if is_denied(&error) => {
                     tracing::warn!(path, %error, "not permitted to run the job; retrying until the permission is granted");
                     REJECTED_DELAY
                 }
-                Some(Err(error)) if is_over_limit(&error) => {
+                Err(error) if is_over_limit(&error) => {
                     tracing::warn!(path, %error, "failed to update the job's node; retrying");
                     REJECTED_DELAY
                 }
-                Some(Err(error)) => return Err(error),
+                Err(error) => return Err(error),
             };
             if shutdown.run_until_cancelled(client.sleep(delay)).await.is_none() {
                 return Ok(());
             }
+        }
+    }
+
+    async fn until_ready(&self) {
+        if let Some(health) = &self.health {
+            health.ready().await;
         }
     }
 
@@ -257,15 +283,6 @@ impl Settings {
         }
     }
 
-    /// Keeps a starting replica out of the queue while its holder may be dead. In a crash loop, each start would otherwise
-    /// leave another entry that blocks the job until its session expires. Errors are left for `lock` to report.
-    async fn until_holder_leaves(&self) {
-        if let Ok(Some(holder)) = self.queue.first().await {
-            let mut events = self.queue.client().watch(&holder.path).data();
-            while let Some(Ok(DataEvent::Value(_))) = events.next().await {}
-        }
-    }
-
     async fn lock(&self) -> Result<OwnedHold> {
         // Restores the persistent node if an operator has deleted it.
         self.read().await?;
@@ -295,7 +312,9 @@ impl Settings {
         let (held, due, is_requested) = (Arc::new(held), plan.due, plan.request.is_some());
         tracing::info!(path, %due, %token, requested = is_requested, "running job");
         let (started, timer) = (self.now(), clock.now());
+        let is_complete = Arc::<AtomicBool>::default();
         let attempt = Attempt {
+            is_complete: Some(is_complete.clone()),
             hold: Some(held.handle()),
             stop: shutdown.clone(),
             policy: self.stop_policy,
@@ -306,22 +325,38 @@ impl Settings {
         let mut reporter = None;
         let run = supervisor.run(attempt, held.clone(), || {
             reporter = Some(job.report_overdue(supervisor, &plan));
-            work(Run { hold: held.handle(), due: system_time(due), is_requested })
+            work(Run { hold: held.handle(), due: system_time(due), is_requested, is_complete })
         });
         let ended = run.await;
         drop(reporter);
         let outcome = match ended {
             Ended::Succeeded => Outcome::Succeeded,
+            Ended::Stopped => Outcome::Stopped,
             Ended::Failed(_) | Ended::Panicked(_) | Ended::TimedOut(_) => Outcome::Failed,
             Ended::Aborted if held.is_held() => Outcome::Cancelled,
             Ended::Aborted | Ended::Lost(_) => return None,
         };
         let duration = Some(clock.now().saturating_duration_since(timer));
-        let handled = self.finish(&held, plan, started, Finished { outcome, duration, error: ended.failure() }).await;
+        let error = match outcome {
+            Outcome::Stopped | Outcome::Cancelled => Some(stop_reason(&held, shutdown).to_owned()),
+            _ => ended.failure(),
+        };
+        let handled = self.finish(&held, plan, started, Finished { outcome, duration, error }).await;
         self.unlock(&held).await;
         if let Err(error) = &handled {
             tracing::warn!(path, %due, error = error as &dyn StdError, "failed to record the result of a job run");
         }
         handled.ok()
+    }
+}
+
+/// Why a run was asked to stop.
+fn stop_reason(held: &Hold, shutdown: &CancellationToken) -> &'static str {
+    if shutdown.is_cancelled() {
+        "the replica was shutting down"
+    } else if held.revocation_requested().now_or_never().is_some() {
+        "another client asked for the job's lock"
+    } else {
+        "the run exceeded its time limit"
     }
 }

@@ -2,6 +2,8 @@
 
 use std::{ops::Deref, sync::Arc};
 
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
 use crate::{Hold, Result, queue::OwnedHold};
 
 /// A guard for an acquired [`Mutex`](crate::Mutex), read lock or set of permits. It dereferences to [`Hold`], which
@@ -19,6 +21,12 @@ pub struct LockGuard {
 impl LockGuard {
     pub(crate) fn new(held: OwnedHold) -> Self {
         Self { held }
+    }
+
+    /// Keeps `work` for as long as the guard exists.
+    pub(super) fn counted(mut self, work: TaskTrackerToken) -> Self {
+        self.held.work = Some(work);
+        self
     }
 
     /// Releases the lock and waits for the ensemble to confirm it.

@@ -12,13 +12,13 @@ use std::{
 use futures_util::{FutureExt, future::BoxFuture};
 use quorate::{Client, internal::locked_work};
 use tokio::sync::oneshot;
-use tokio_util::{sync::CancellationToken, task::task_tracker::TaskTrackerToken};
+use tokio_util::sync::CancellationToken;
 
 use super::{Interruption, LockError, LockGuard, Mutex, SharedGuard, WaitEvent, key};
 use crate::{
     Error, Live, Result, paths,
     retry::is_over_limit,
-    task::{Attempt, Code, Ended, OnOverrun, StopPolicy, Supervisor, TaskKind, Tasks},
+    task::{Attempt, Code, Ended, OnOverrun, StopPolicy, Supervisor, TaskKind},
 };
 
 const WAIT_DEFAULT: Duration = Duration::from_secs(3);
@@ -194,7 +194,7 @@ impl Locks {
         let mut enclosing = ENCLOSING.try_with(Vec::clone).unwrap_or_default();
         let admitted = self.admit(mutex, &enclosing).await;
         self.record_acquisition(admitted.as_ref().err());
-        let (guard, in_flight) = admitted?;
+        let guard = admitted?;
         let abort = enclosing.last().map_or_else(CancellationToken::new, |outer| outer.abort.child_token());
         enclosing.push(Enclosing { guard: guard.clone(), abort: abort.clone() });
         let (hold, policy) = (Some(guard.handle()), self.policy);
@@ -202,7 +202,7 @@ impl Locks {
         let kept = enclosing.clone();
         let task = self.supervisor.spawn(attempt, kept, || ENCLOSING.scope(enclosing, work(guard.clone())).boxed());
         // In a task, because the release must not depend on the caller.
-        let (supervisor, holder) = (self.supervisor.clone(), Tasks::of(&self.client).holders.token());
+        let supervisor = self.supervisor.clone();
         let limit = self.client.sleep(policy.run_within.unwrap_or_default());
         let (sender, ended) = oneshot::channel();
         self.client.spawn_keeper(async move {
@@ -217,14 +217,14 @@ impl Locks {
             };
             tokio::select! {
                 biased;
-                () = hold.over() => drop((in_flight, holder)),
+                () = hold.over() => {}
                 never = overrun => match never {},
             }
         });
         let ended = ended.await.ok().and_then(Result::ok).unwrap_or(Ended::Aborted);
         let path = mutex.path().to_owned();
         let cause = match ended {
-            Ended::Succeeded | Ended::Failed(_) => return Ok(()),
+            Ended::Succeeded | Ended::Stopped | Ended::Failed(_) => return Ok(()),
             Ended::Panicked(_) => return Err(LockError::Panicked { path }),
             Ended::TimedOut(limit) => Interruption::TimedOut(limit),
             Ended::Lost(reason) => Interruption::Lost(reason),
@@ -234,11 +234,7 @@ impl Locks {
     }
 
     /// Acquires the lock, and registers the work so that a shutdown waits for it.
-    async fn admit(
-        &self,
-        mutex: &Mutex,
-        enclosing: &[Enclosing],
-    ) -> Result<(SharedGuard, TaskTrackerToken), LockError> {
+    async fn admit(&self, mutex: &Mutex, enclosing: &[Enclosing]) -> Result<SharedGuard, LockError> {
         let path = mutex.path().to_owned();
         let is_same =
             |guard: &SharedGuard| paths::parent(guard.path()) == path && guard.client().same_scope(&self.client);
@@ -251,7 +247,7 @@ impl Locks {
         let in_flight = locked_work(&self.client).token();
         let error = match acquired {
             _ if is_closing() => quorate::Error::Closed.into(),
-            Ok(Some(guard)) => return Ok((guard.share(), in_flight)),
+            Ok(Some(guard)) => return Ok(guard.counted(in_flight).share()),
             Ok(None) => return Err(LockError::Busy { path, waited: self.wait }),
             Err(error) => error,
         };

@@ -14,7 +14,6 @@ use tokio::sync::{Notify, watch};
 use super::{
     assignment::{ByReplica, rebalance},
     cooldown::Cooldown,
-    crashes::{self, Crashes},
     nodes::{Nodes, create, list, retry},
     probe,
     share::{Declined, Member, Share},
@@ -109,32 +108,17 @@ impl<'a> Group<'a> {
         let declined = client.watch(&self.declined).children().then(|_| client.sleep(DECLINE_INTERVAL)).map(|()| false);
         let mut changes = pin!(stream::select(stream::select(members, assignment), declined).ready_chunks(16));
         let (mut members, mut declined) = (Nodes::<Member>::new(), Nodes::<Declined>::new());
-        let (mut assignment, mut crashes) = (ByReplica::new(), Crashes::default());
+        let mut assignment = ByReplica::new();
         // A watch retries its own errors. If one is permanent, the reads below report it.
         while let Some(outdated) = changes.next().await {
-            let mut start_delay = None;
             if outdated.contains(&true) || members.is_empty() {
                 let known = std::mem::take(&mut members);
                 (members, assignment) = retry(client, &self.assignment, || self.reconcile(&known)).await?;
-                let gone = known.keys().filter(|name| !members.contains_key(*name)).count();
-                if gone > 0
-                    && crashes::are_detected(client)
-                    && crashes::is_latest_change(client, &self.members, &self.probes).await?
-                {
-                    start_delay = crashes.record(gone, client.clock().now().reading(), probe::session_timeout(client));
-                }
             }
             declined = retry(client, &self.declined, || list(client, &self.declined, &declined)).await?;
             *delays = Some(RetryPolicy::background().delays());
             let Some(share) = Share::of(member, &assignment, &members, &declined) else { return Ok(()) };
-            if let Some(delay) = start_delay {
-                tracing::warn!(
-                    path = self.members,
-                    ?delay,
-                    "replicas keep crashing; delaying the start of their partitions"
-                );
-            }
-            self.share.send_replace(Share { start_delay, ..share });
+            self.share.send_replace(share);
         }
         Err(Closed.into())
     }

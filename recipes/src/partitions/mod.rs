@@ -27,13 +27,11 @@
 //!
 //! When a replica joins, it receives a fair share and no other partition moves. When it leaves, only its partitions move.
 //! The work on all other partitions continues without interruption. A partition that keeps failing
-//! [moves to another replica](Partitions::try_run). If replicas on Unix sockets crash in quick succession, the partitions
-//! of all but the first wait for one session timeout, so that a task that kills its process does not stop all replicas
-//! together.
+//! [moves to another replica](Partitions::try_run). One whose replicas keep crashing
+//! [starts after a delay](crate::task#crashes).
 
 mod assignment;
 mod cooldown;
-mod crashes;
 mod group;
 mod nodes;
 mod probe;
@@ -247,12 +245,7 @@ impl Partitions {
     ) -> Result<()> {
         let work = &parking_lot::Mutex::new(work);
         let group = &Group::new(&self.client, &self.path, &self.names);
-        let own = |name: String, stop: CancellationToken, delay| async move {
-            if let Some(delay) = delay
-                && stop.run_until_cancelled(self.client.sleep(delay)).await.is_none()
-            {
-                return Ok(());
-            }
+        let own = |name: String, stop: CancellationToken| async move {
             let lead = |leadership| work.lock()(Partition { name: name.clone(), leadership });
             let on_failure = |failures: u32| {
                 if failures >= FAILURES_MAX {
@@ -281,7 +274,7 @@ impl Partitions {
                     for name in &share.active {
                         stops.entry(name.clone()).or_insert_with(|| {
                             let stop = CancellationToken::new();
-                            elections.push(own(name.clone(), stop.clone(), share.start_delay));
+                            elections.push(own(name.clone(), stop.clone()));
                             stop.drop_guard()
                         });
                     }

@@ -18,7 +18,7 @@ use crate::Result;
 /// Replaces the session timeout between two sessions.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 
-pub(super) fn session_timeout(client: &Client) -> Duration {
+fn session_timeout(client: &Client) -> Duration {
     client.session().map_or(TIMEOUT_DEFAULT, |session| session.negotiated_timeout())
 }
 

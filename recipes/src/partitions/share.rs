@@ -3,10 +3,7 @@
 //! A partition that its replica declines runs on a substitute, and the stored assignment does not change. Replicas of
 //! version 0.3.0 therefore have nothing to undo, and the declining replica receives no other partition in exchange.
 
-use std::{
-    collections::{BTreeSet, HashMap},
-    time::Duration,
-};
+use std::collections::{BTreeSet, HashMap};
 
 use serde::{Deserialize, Serialize};
 
@@ -51,8 +48,6 @@ pub(super) struct Share {
     pub(super) active: BTreeSet<String>,
     /// Those that it would run if it declined none.
     pub(super) eligible: BTreeSet<String>,
-    /// How long it waits before it starts those that were not active in its previous share.
-    pub(super) start_delay: Option<Duration>,
 }
 
 impl Share {

@@ -4,12 +4,14 @@
 //! for kazoo's locks to wait for. All nodes of an entry are created in one transaction, so that no contender gets
 //! between them, and are deleted together.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures_util::future::join_all;
 use quorate::{
     Client, CreateMode, Release, ReleaseOnDrop, SessionView, StateStream, TxnOp,
     internal::{
-        TurnMode, TurnQuery, TurnWatch,
+        Turn, TurnMode, TurnQuery, TurnState, TurnWatch,
         queue::{ONE_PERMIT, prefix_of},
     },
 };
@@ -18,11 +20,16 @@ use super::{
     FencingToken, Label, WaitQueue,
     name::{EntryId, TRY_MARKER},
 };
-use crate::{Error, Result, paths, retry::check_lease_wait};
+use crate::{
+    Error, Result, paths,
+    retry::{check_lease_wait, retry_through_outages},
+};
 
 /// Near `i32::MAX`, the counter wraps and clients disagree about the order. See [`Error::SequenceNearOverflow`].
 const SEQUENCE_MAX: i64 = 2_000_000_000;
 const SEQUENCE_WARN: i64 = 1_500_000_000;
+/// How often a holder reads its turn from a server that does not notify it, such as one before version 0.5.0.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Describes the entry to create.
 #[derive(Debug, Clone)]
@@ -105,6 +112,24 @@ impl Nodes {
         TurnQuery { path, prefix, nodes: self.essential, limit }
     }
 
+    /// Waits for the next turn of these nodes, and stores it in `known`. Without a known turn, it reads one. Cancel safe.
+    pub(super) async fn next_turn(&self, client: &Client, limit: usize, known: &mut Option<TurnWatch>) -> Result<Turn> {
+        if let Some(watch) = known {
+            let is_updated = if watch.turn.state() == TurnState::Granted && !watch.turn.followed {
+                client.sleep(POLL_INTERVAL).await;
+                false
+            } else {
+                watch.changed().await
+            };
+            if is_updated {
+                return Ok(watch.turn.clone());
+            }
+        }
+        *known = None;
+        let read = || async { Ok(self.query(limit).read(client, TurnMode::WatchTurn).await?) };
+        Ok(known.insert(Box::pin(retry_through_outages(client, read)).await?).turn.clone())
+    }
+
     /// See [`delete_nodes`].
     pub(super) async fn delete(&self, client: &Client) -> quorate::Result<()> {
         delete_nodes(client, &self.paths).await
@@ -135,10 +160,10 @@ impl WaitQueue {
     /// Joins the back of the queue. Returns `None` if the entry's session has already been lost.
     ///
     /// Cancel safe: dropping the future leaves no node behind.
-    pub(super) async fn enter(&self, request: &Request, mode: TurnMode) -> Result<Option<Entry>> {
+    pub(super) async fn enter(&self, request: &Request) -> Result<Option<Entry>> {
         let mut delays = None;
         loop {
-            let error = match self.try_enter(request, mode).await {
+            let error = match self.try_enter(request).await {
                 Err(Error::Client(error)) => error,
                 settled => return settled,
             };
@@ -148,7 +173,7 @@ impl WaitQueue {
             }
             // A client that has stopped permanently gets no new session, so retrying is pointless.
             if let Err(over @ (quorate::Error::Closed | quorate::Error::SessionLost { .. })) =
-                self.client.ready(std::time::Duration::ZERO).await
+                self.client.ready(Duration::ZERO).await
             {
                 return Err(over.into());
             }
@@ -158,7 +183,7 @@ impl WaitQueue {
         }
     }
 
-    async fn try_enter(&self, request: &Request, mode: TurnMode) -> Result<Option<Entry>> {
+    async fn try_enter(&self, request: &Request) -> Result<Option<Entry>> {
         let slot = self.client.janitor().reserve().await?;
         check_lease_wait(&self.client, self.path()).await?;
         let states = self.client.states();
@@ -176,7 +201,7 @@ impl WaitQueue {
         }
         // Unless disarmed or replaced below, the guard finds and deletes whatever this attempt created.
         let release = slot.on_drop(cleanup);
-        let (created, turn) = match self.create(|| self.plan(request, &first, second.as_deref()), query, mode).await {
+        let (created, turn) = match self.create(|| self.plan(request, &first, second.as_deref()), query).await {
             Ok(created) => created,
             Err(error) => {
                 if error.definitely_not_applied() {

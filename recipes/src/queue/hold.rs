@@ -23,7 +23,7 @@ use quorate::{
 };
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::task_tracker::TaskTrackerToken};
 
 use super::{
     FencedClient, FencingToken, WaitQueue,
@@ -67,7 +67,7 @@ impl HoldState {
 /// dereference to this type.
 ///
 /// A hold lasts until it is released, its node is deleted, its session is lost, or its client loses the permission to read
-/// the node. A lost connection or a failed member does not affect it: the client reconnects, and the fencing token stays
+/// the queue. A lost connection or a failed member does not affect it: the client reconnects, and the fencing token stays
 /// the same.
 ///
 /// # Detecting loss
@@ -103,6 +103,8 @@ pub(super) struct Inner {
     /// Whether the next process continues the hold when the client has stopped. See [`tagged`](crate::tagged).
     is_resumable: bool,
     since: BootInstant,
+    /// See [`Hold::crashes`].
+    crashes: (u32, Duration),
     /// The entry in the client's holdings, until the hold is over.
     declared: Mutex<Option<Declared>>,
     /// Cancelled when the hold is over, when the holder is asked to stop, and when the client starts closing.
@@ -126,6 +128,8 @@ pub(super) struct Inner {
 #[derive(Debug)]
 pub(crate) struct OwnedHold {
     hold: Hold,
+    /// Makes closing the client wait until the hold is no longer owned.
+    pub(crate) work: Option<TaskTrackerToken>,
     /// Keeps the client open while the hold is owned. The task and other handles do not.
     _client: Client,
 }
@@ -148,11 +152,13 @@ impl Hold {
     /// Turns an entry that is granted into a hold.
     pub(super) fn grant(queue: &WaitQueue, entry: Entry) -> OwnedHold {
         let is_resumable = queue.tag.is_some();
-        let (client, queue) = (queue.client().clone(), queue.unowned());
+        let client = queue.client().clone();
         let recipe = queue.recipe();
+        let turn = entry.turn.as_ref().map(|watch| &watch.turn);
+        let crashes = turn.map(|turn| (turn.crashes, Duration::from_millis(turn.since_crash_ms.into())));
         let declared = client.declare(recipe, entry.nodes.first(), format!("token {}", entry.token));
         let inner = Arc::new(Inner {
-            client: queue.client().clone(),
+            client: client.unowned(),
             nodes: entry.nodes,
             token: entry.token,
             session: entry.session,
@@ -160,6 +166,7 @@ impl Hold {
             recipe,
             is_resumable,
             since: client.clock().now(),
+            crashes: crashes.unwrap_or_default(),
             declared: Mutex::new(Some(declared)),
             cancellation: client.shutdown_token(),
             over: CancellationToken::new(),
@@ -172,8 +179,8 @@ impl Hold {
         });
         tracing::debug!(path = inner.nodes.first(), token = %inner.token, "granted");
         let hold = Self { inner };
-        client.spawn_keeper(monitor(hold.handle(), queue, entry.states));
-        OwnedHold { hold, _client: client }
+        client.spawn_keeper(monitor(hold.handle(), entry.limit, entry.turn, entry.states));
+        OwnedHold { hold, work: None, _client: client }
     }
 
     /// Makes this hold stand for `others` of the same session too. It is then lost when one of them is, reports their
@@ -393,6 +400,11 @@ impl Hold {
         }
     }
 
+    /// How many earlier holders had lost their sessions in quick succession, and how long before the grant the last did.
+    pub(crate) fn crashes(&self) -> (u32, Duration) {
+        self.inner.crashes
+    }
+
     pub(crate) fn mark_supervised(&self) {
         self.inner.is_supervised.store(true, Ordering::Release);
     }
@@ -405,6 +417,11 @@ impl Hold {
     /// Asks the holder to stop. The hold lasts until it is released.
     pub(crate) fn stop(&self) {
         self.inner.cancellation.cancel();
+    }
+
+    /// Whether the holder has been asked to stop, or the hold is over.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.inner.cancellation.is_cancelled() || self.inner.revocation.is_cancelled()
     }
 
     /// Restores `data` whenever a revocation request overwrites the node, including one that already has.

@@ -4,7 +4,8 @@
 //! when they are within its limit. Contenders of other recipes and client libraries share the queue.
 //!
 //! A contender requests its turn together with the creation of its nodes, and the server notifies it when that changes,
-//! so its cost does not depend on the length of the queue. The holder knows that it still holds from the session's lease.
+//! so its cost does not depend on the length of the queue. A holder keeps that subscription, and knows that it still holds
+//! from the session's lease.
 //!
 //! Each hold has one task, [`monitor`], owned by the client. Waiting needs no task: dropping its future deletes the
 //! nodes through the janitor.
@@ -12,14 +13,12 @@
 mod downgrade;
 mod entry;
 mod fenced;
-mod foreign;
 mod found;
 mod hold;
 mod holder;
 mod monitor;
 mod name;
 mod options;
-mod own_node;
 mod parent;
 mod permits;
 mod wait;
@@ -29,7 +28,7 @@ use std::sync::{Arc, atomic::AtomicBool};
 use bytes::Bytes;
 use entry::Entry;
 pub use fenced::{FencedClient, FencingToken};
-pub use found::{Found, Standing, find};
+pub use found::Found;
 use futures_util::{StreamExt, TryStreamExt, stream};
 pub(crate) use hold::OwnedHold;
 pub use hold::{Hold, HoldState};
@@ -132,11 +131,6 @@ impl WaitQueue {
         &self.client
     }
 
-    /// A handle for a background task, which does not keep the client open.
-    pub(crate) fn unowned(&self) -> Self {
-        Self { client: self.client.unowned(), ..self.clone() }
-    }
-
     pub(crate) fn path(&self) -> &str {
         &self.shared.path
     }
@@ -199,10 +193,11 @@ impl WaitQueue {
         Ok(None)
     }
 
+    /// Returns `None` unless the child exists and is ephemeral.
     async fn read(&self, name: String) -> quorate::Result<Option<Participant>> {
         let path = self.child(&name);
         let node = self.client.get(&path).opt().await?;
-        Ok(node.map(|Node { stat, data, .. }| {
+        Ok(node.filter(|node| node.stat.ephemeral_owner.is_some()).map(|Node { stat, data, .. }| {
             Participant::new(path, stat.czxid, stat.ephemeral_owner, stat.ctime_ms, &data)
         }))
     }

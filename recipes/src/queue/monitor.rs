@@ -2,28 +2,24 @@
 //!
 //! It exits when the hold is over. It is spawned on the client, so closing the client waits for it.
 
-use std::{pin::pin, sync::atomic::Ordering, time::Duration};
+use std::{pin::pin, sync::atomic::Ordering};
 
-use quorate::{LostReason, SessionState, StateStream};
-
-use super::{
-    Hold, HoldState, WaitQueue,
-    own_node::{NodeState, OwnNode},
+use futures_util::future::join_all;
+use quorate::{
+    LostReason, SessionState, StateStream,
+    internal::{TurnState, TurnWatch},
 };
-use crate::session::next_change;
 
-/// The delay before a holder watches its own node and its queue. Shorter holds cost no extra request.
-const WATCH_DELAY: Duration = Duration::from_millis(20);
+use super::{Hold, HoldState, REVOKE};
+use crate::{Error, retry::is_denied, session::next_change};
 
-/// Updates the hold's state until it is over.
-pub(super) async fn monitor(hold: Hold, queue: WaitQueue, mut states: StateStream) {
+/// Updates the hold's state until it is over. `watch` has the turn that granted it, for a semaphore's `limit`.
+pub(super) async fn monitor(hold: Hold, limit: usize, watch: Option<TurnWatch>, mut states: StateStream) {
     let (client, session) = (hold.client(), hold.session());
     let mut over = pin!(hold.inner.over.cancelled());
     let mut closing = pin!(async { client.shutdown_token().cancelled_owned().await });
     let mut lost = pin!(async { session.lost().await });
-    let mut disregarded = pin!(async { Box::pin(queue.disregarded()).await });
-    let mut watch_delay = pin!(async { client.sleep(WATCH_DELAY).await });
-    let (mut own, mut is_watching) = (OwnNode::default(), false);
+    let mut ended = pin!(follow(&hold, limit, watch));
     loop {
         tokio::select! {
             biased;
@@ -37,29 +33,53 @@ pub(super) async fn monitor(hold: Hold, queue: WaitQueue, mut states: StateStrea
                 }
                 return;
             }
-            () = &mut watch_delay, if !is_watching => is_watching = true,
-            state = own.next(client, &hold.inner.nodes), if is_watching => match state {
-                NodeState::Present => {}
-                NodeState::Deleted => return hold.finish(HoldState::Lost(LostReason::NodeDeleted)),
-                NodeState::Denied => return hold.finish(HoldState::Lost(LostReason::PermissionDenied)),
-                NodeState::Revoked => hold.on_revocation(),
-            },
-            other = &mut disregarded, if is_watching => {
-                tracing::error!(path = hold.path(), other, "giving up the lock or leadership because an incompatible \
-                    contender ignores it; give each kind of lock or election its own path");
-                return hold.finish(HoldState::Lost(LostReason::Disregarded));
-            }
+            reason = &mut ended => return hold.finish(HoldState::Lost(session.lost_reason().unwrap_or(reason))),
             change = next_change(&mut states) => match change.to {
-                SessionState::Suspended { .. } => {
-                    hold.step(HoldState::Suspended { until: session.lease_until() });
-                }
-                SessionState::Connected { .. } => {
-                    hold.step(HoldState::Held);
-                    // Read the node again rather than rely on the restored watch alone.
-                    own = OwnNode::default();
-                }
+                SessionState::Suspended { .. } => _ = hold.step(HoldState::Suspended { until: session.lease_until() }),
+                SessionState::Connected { .. } => _ = hold.step(HoldState::Held),
                 _ => {}
             },
         }
+    }
+}
+
+/// Follows the holder's turn until the hold must end. A holder that cannot read its turn would not notice an eviction.
+async fn follow(hold: &Hold, limit: usize, mut watch: Option<TurnWatch>) -> LostReason {
+    let mut known = watch.as_ref().map(|watch| watch.turn.clone());
+    loop {
+        let turn = match known.take() {
+            Some(turn) => Ok(turn),
+            None => hold.inner.nodes.next_turn(hold.client(), limit, &mut watch).await,
+        };
+        match turn {
+            Ok(turn) if turn.state() == TurnState::Missing => return LostReason::NodeDeleted,
+            // That contender considers itself the holder, which cannot be prevented.
+            Ok(turn) if !turn.incompatible.is_empty() => {
+                tracing::error!(
+                    path = hold.path(),
+                    other = turn.incompatible,
+                    "giving up the lock or leadership because an incompatible contender ignores it; give each kind of \
+                     lock or election its own path"
+                );
+                return LostReason::Disregarded;
+            }
+            Ok(turn) if turn.unchanged => {}
+            Ok(_) => Box::pin(check_revocation(hold)).await,
+            Err(error) if is_denied(&error) => return LostReason::PermissionDenied,
+            Err(Error::Client(quorate::Error::Closed)) => return LostReason::ClientClosed,
+            Err(error) => {
+                tracing::warn!(path = hold.path(), %error, "failed to check whether the lock is still held");
+                return LostReason::Unobservable;
+            }
+        }
+    }
+}
+
+/// A read that fails because of a lost connection is repeated with the next turn. A holder that may not read its own
+/// nodes receives no requests.
+async fn check_revocation(hold: &Hold) {
+    let nodes = hold.inner.nodes.essential().iter().map(|path| hold.client().get(path).into_future());
+    if join_all(nodes).await.into_iter().flatten().any(|node| node.data == REVOKE) {
+        hold.on_revocation();
     }
 }

@@ -58,7 +58,6 @@ impl WaitQueue {
         &self,
         txn: impl Fn() -> Txn,
         query: TurnQuery<'_>,
-        mode: TurnMode,
     ) -> quorate::Result<(Vec<Created>, Option<TurnWatch>)> {
         let (client, hint, now) = (&self.client, &self.shared.parent, self.client.clock().now());
         let create_parent = || client.create(self.path()).mode(CreateMode::Parent);
@@ -68,7 +67,7 @@ impl WaitQueue {
                 let creates_parent = round == 0 && hint.should_create(now);
                 // Pinned in place, because each combinator would otherwise copy these large futures.
                 let parent = pin!(async { if creates_parent { Some(create_parent().await) } else { None } });
-                let (commit, turn) = (pin!(txn().commit()), pin!(query.read(client, mode)));
+                let (commit, turn) = (pin!(txn().commit()), pin!(query.read(client, TurnMode::WatchTurn)));
                 // Requests are sent in the order in which they are first polled.
                 client.pipeline(pin!(join3(parent, commit, turn))).await
             };

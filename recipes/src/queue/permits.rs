@@ -16,12 +16,8 @@ use quorate::{
     internal::{TurnMode, TurnQuery, TurnState, TurnWatch, queue},
 };
 
-use super::{
-    Entry, Label, Listeners, OwnedHold, WaitEvent, WaitMode, WaitQueue,
-    entry::Request,
-    own_node::{NodeState, OwnNode},
-};
-use crate::{Result, paths, retry::retry_through_outages};
+use super::{Entry, Label, Listeners, OwnedHold, WaitEvent, WaitMode, WaitQueue, entry::Request};
+use crate::{Error, Result, paths, retry::retry_through_outages};
 
 /// The two queues of a semaphore.
 #[derive(Debug, Clone)]
@@ -108,26 +104,29 @@ impl Permits {
         listeners: &mut Listeners,
     ) -> Result<Result<Entry, LostReason>> {
         let client = self.leases.client();
-        if waiter.turn.take().is_some_and(|watch| watch.turn.ahead > 0) {
+        if waiter.turn.as_ref().is_some_and(|watch| watch.turn.ahead > 0) {
             if let Some(entry) = retry_through_outages(client, || self.leases.enter_if_free(request)).await? {
                 return Ok(Ok(entry));
             }
             // Another client has taken the permit, so wait to be first.
             waiter.limit = 0;
+            waiter.turn = None;
             if let Err(reason) = self.waiters.wait_with(waiter, listeners).await? {
                 return Ok(Err(reason));
             }
         }
-        let enter = || self.leases.enter(request, TurnMode::WatchTurn);
+        let enter = || self.leases.enter(request);
         let Some(mut entry) = retry_through_outages(client, enter).await? else {
             return Ok(Err(waiter.session.lost_reason().unwrap_or(LostReason::LocalDeadline)));
         };
-        let (mut own, nodes) = (OwnNode::default(), &waiter.nodes);
-        let evicted = async { while own.next(client, nodes).await != NodeState::Deleted {} };
+        let evicted = async {
+            while waiter.nodes.next_turn(client, waiter.limit, &mut waiter.turn).await?.state() != TurnState::Missing {}
+            Ok::<_, Error>(LostReason::NodeDeleted)
+        };
         let outcome = tokio::select! {
             biased;
             outcome = self.leases.wait_with(&mut entry, listeners) => outcome?,
-            () = evicted => Err(LostReason::NodeDeleted),
+            reason = evicted => Err(reason?),
         };
         Ok(outcome.map(|()| entry))
     }

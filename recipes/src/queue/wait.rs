@@ -73,10 +73,10 @@ impl WaitQueue {
 
     /// Joins the queue, and leaves it again unless the entry is granted immediately.
     pub(super) async fn enter_if_free(&self, request: &Request) -> Result<Option<Entry>> {
-        let Some(mut entry) = self.enter(request, TurnMode::Local).await? else { return Ok(None) };
-        let watch = match entry.turn.take() {
+        let Some(mut entry) = self.enter(request).await? else { return Ok(None) };
+        let watch = match &entry.turn {
             Some(watch) => watch,
-            None => entry.nodes.query(entry.limit).read(self.client(), TurnMode::Local).await?,
+            None => entry.turn.insert(entry.nodes.query(entry.limit).read(self.client(), TurnMode::WatchTurn).await?),
         };
         if watch.turn.state() == TurnState::Granted && entry.session.is_live() {
             return Ok(Some(entry));
@@ -88,7 +88,7 @@ impl WaitQueue {
     /// Waits until an entry is granted, and rejoins the queue with a new one whenever it is lost.
     pub(super) async fn wait_until_granted(&self, request: &Request, listeners: &mut Listeners) -> Result<Entry> {
         loop {
-            let enter = || self.enter(request, TurnMode::WatchTurn);
+            let enter = || self.enter(request);
             let Some(mut entry) = retry_through_outages(self.client(), enter).await? else { continue };
             match self.wait_with(&mut entry, listeners).await? {
                 Ok(()) => return Ok(entry),
@@ -115,38 +115,34 @@ impl WaitQueue {
 
     /// Reports each turn of the entry until it is granted or deleted. The caller watches the session.
     async fn follow_turn(&self, entry: &mut Entry, listeners: &mut Listeners) -> Result<Outcome> {
-        let (client, query) = (self.client(), entry.nodes.query(entry.limit));
+        let mut known = entry.turn.as_ref().map(|watch| watch.turn.clone());
         let mut has_warned = false;
         loop {
-            // A denial fails the wait, because a waiter that cannot see its turn would block the queue.
-            let read = || async { Ok(query.read(client, TurnMode::WatchTurn).await?) };
-            let watch = match &mut entry.turn {
-                Some(watch) => watch,
-                none => none.insert(
-                    report_outages(&mut entry.states, &entry.session, listeners, retry_through_outages(client, read))
-                        .await?,
-                ),
+            let turn = match known.take() {
+                Some(turn) => turn,
+                None => {
+                    // A denial fails the wait, because a waiter that cannot see its turn would block the queue.
+                    let next = entry.nodes.next_turn(self.client(), entry.limit, &mut entry.turn);
+                    report_outages(&mut entry.states, &entry.session, listeners, next).await?
+                }
             };
-            match watch.turn.state() {
+            match turn.state() {
                 _ if !entry.session.is_live() => return Ok(Err(LostReason::LocalDeadline)),
                 TurnState::Missing => return Ok(Err(LostReason::NodeDeleted)),
                 TurnState::Granted => return Ok(Ok(())),
                 TurnState::Waiting => {}
             }
-            let ahead = if self.label == Label::LEASE { 0 } else { watch.turn.ahead as usize };
+            let ahead = if self.label == Label::LEASE { 0 } else { turn.ahead as usize };
             // The holders of a semaphore are not in the queue of its waiters.
             let position = if self.recipe == Permits::RECIPE { ahead + 1 } else { ahead.max(1) };
             listeners.notify(WaitEvent::Queued { position });
-            if !watch.turn.incompatible.is_empty() && ahead <= 1 && !std::mem::replace(&mut has_warned, true) {
+            if !turn.incompatible.is_empty() && ahead <= 1 && !std::mem::replace(&mut has_warned, true) {
                 tracing::warn!(
                     path = self.path(),
-                    other = watch.turn.incompatible,
+                    other = turn.incompatible,
                     "waiting for an incompatible contender at the same path; \
                     give each kind of lock or election its own path"
                 );
-            }
-            if !report_outages(&mut entry.states, &entry.session, listeners, watch.changed()).await {
-                entry.turn = None;
             }
         }
     }

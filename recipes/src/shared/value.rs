@@ -145,7 +145,7 @@ impl<T> SharedValue<T> {
     where
         T: Default,
     {
-        let first = async { (self.inner.turn.acquire().await, self.read().await) };
+        let first = async { (self.inner.turn.acquire().await, self.read_for_update().await) };
         let (_turn, mut read) = self.while_responsive(first).await.ok_or_else(|| self.timeout(false))?;
         for attempt in 0..ATTEMPTS_MAX {
             let node = read?;
@@ -161,7 +161,7 @@ impl<T> SharedValue<T> {
                 Err(error) => return Err(error.into()),
             }
             self.back_off(attempt).await;
-            read = self.read().await;
+            read = self.read_for_update().await;
         }
         Err(Error::Contended { path: self.path().to_owned(), attempts: ATTEMPTS_MAX })
     }
@@ -191,7 +191,24 @@ impl<T> SharedValue<T> {
         self.inner.client.sleep(pause.mul_f64(fastrand::f64())).await;
     }
 
-    pub(super) async fn read(&self) -> quorate::Result<Option<Node>> {
+    /// Like [`SharedValue::read`], but returns a node that cannot be reaped. A node that is created again has version 0
+    /// too, so a write would not notice that.
+    pub(super) async fn read_for_update(&self) -> quorate::Result<Option<Node>> {
+        let node = self.read().await?;
+        if !node.as_ref().is_some_and(|node| node.stat.version == 0 && node.data.is_empty()) {
+            return Ok(node);
+        }
+        // This may be the implicit parent of a lock. The server keeps one that a client has tried to create.
+        match self.inner.client.create(self.path()).await {
+            Ok(_) | Err(quorate::Error::NodeExists { .. } | quorate::Error::NoNode { .. }) => {}
+            // The update needs only the permission to write.
+            Err(quorate::Error::NoAuth { .. }) => {}
+            Err(error) => return Err(error),
+        }
+        self.read().await
+    }
+
+    async fn read(&self) -> quorate::Result<Option<Node>> {
         let node = self.inner.client.get(self.path()).linearizable().opt().await?;
         *self.inner.responded.lock() = Instant::now();
         Ok(node)

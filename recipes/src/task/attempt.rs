@@ -14,7 +14,7 @@ use std::{
 use futures_util::{FutureExt, future::BoxFuture};
 use quorate::{
     LostReason,
-    internal::{application_runtime, timer_runtime},
+    internal::{application_runtime, holders, timer_runtime},
 };
 use tokio::{runtime::Handle, task::JoinHandle};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
@@ -41,12 +41,16 @@ pub(crate) struct Attempt {
     pub(crate) partition: Option<String>,
     /// The due time of a job.
     pub(crate) due: Option<String>,
+    /// Whether a job's code has declared its work complete. Otherwise, it has not succeeded if it was asked to stop.
+    pub(crate) is_complete: Option<Arc<AtomicBool>>,
 }
 
 /// The outcome of one run.
 #[derive(Debug)]
 pub(crate) enum Ended {
     Succeeded,
+    /// A job's code returned `Ok` after it was asked to stop.
+    Stopped,
     Failed(String),
     Panicked(String),
     TimedOut(Duration),
@@ -62,13 +66,14 @@ impl Ended {
             Self::Failed(error) => Some(error.clone()),
             Self::Panicked(message) => Some(format!("panicked: {message}")),
             Self::TimedOut(limit) => Some(format!("timed out after {limit:?}")),
-            Self::Succeeded | Self::Lost(_) | Self::Aborted => None,
+            Self::Succeeded | Self::Stopped | Self::Lost(_) | Self::Aborted => None,
         }
     }
 
     fn name(&self) -> &'static str {
         match self {
             Self::Succeeded => "succeeded",
+            Self::Stopped => "stopped",
             Self::Failed(_) => "failed",
             Self::Panicked(_) => "panicked",
             Self::TimedOut(_) => "timed_out",
@@ -97,8 +102,9 @@ impl Supervisor {
         kept: impl Send + 'static,
         start: impl FnOnce() -> Code,
     ) -> JoinHandle<Ended> {
-        let holder = attempt.hold.as_ref().map(|_| self.tasks.holders.token());
-        let is_holder = holder.is_some();
+        let is_holder = attempt.hold.is_some();
+        // The work of `Locks::run` is counted by its guard, which threads can share.
+        let holder = (is_holder && self.kind != TaskKind::Lock).then(|| holders(&self.client).token());
         attempt.hold.iter().for_each(Hold::mark_supervised);
         let runtime = match self.kind {
             TaskKind::Lock => application_runtime(&self.client),
@@ -169,11 +175,18 @@ impl Active {
             result = code => match (result, hold.as_ref().map(Hold::now)) {
                 // Code that blocks its thread can outlast the lock within one poll, and its caller must not see a success.
                 (Ok(()), Some(HoldState::Lost(reason))) if self.supervisor.kind == TaskKind::Lock => Ended::Lost(reason),
+                (Ok(()), _) if self.is_cut_short() => return Ended::Stopped,
                 (result, _) => return result.map_or_else(Ended::Failed, |()| Ended::Succeeded),
             },
         };
         self.abort();
         ended
+    }
+
+    fn is_cut_short(&self) -> bool {
+        let Attempt { hold, stop, is_complete, .. } = &self.attempt;
+        is_complete.as_ref().is_some_and(|is_complete| !is_complete.load(Ordering::Acquire))
+            && (stop.is_cancelled() || hold.as_ref().is_some_and(Hold::is_stopping))
     }
 
     fn record(&self, ended: &Ended) {
@@ -205,6 +218,9 @@ impl Active {
         }
         match ended {
             Ended::Succeeded => {}
+            Ended::Stopped => {
+                log!(warn, "{noun} stopped when it was asked to, and {consequence}; check for incomplete work")
+            }
             Ended::Failed(error) => log!(error, error, "{noun} failed and {consequence}; fix the cause of the error"),
             Ended::Panicked(panic) => log!(error, panic, "{noun} panicked and {consequence}; fix the task's code"),
             Ended::TimedOut(run_within) => log!(

@@ -1,6 +1,9 @@
 //! Derives the state of a task from the outcomes of its runs.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -58,7 +61,7 @@ impl TaskKind {
     }
 }
 
-/// The state of a task on one replica. If several apply, the last one is reported.
+/// The state of a task on one replica. If several apply, the most severe one is reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
@@ -77,6 +80,8 @@ pub enum TaskState {
     Blocked,
     /// The task has failed and is not restarted.
     Stopped,
+    /// This replica delays the task, because several others have crashed while they ran it.
+    Crashing,
 }
 
 impl TaskState {
@@ -89,6 +94,7 @@ impl TaskState {
             Self::Failing => "failing",
             Self::Blocked => "blocked",
             Self::Stopped => "stopped",
+            Self::Crashing => "crashing",
         }
     }
 
@@ -132,6 +138,8 @@ pub(super) struct Health {
     /// The number of watchdogs that report blocked code.
     pub(super) blocked: usize,
     pub(super) is_overdue: bool,
+    /// The partitions that are delayed after crashes. Other tasks use the empty name.
+    pub(super) crashing: BTreeSet<String>,
     pub(super) is_stopped: bool,
     /// Whether the task that publishes the report is running.
     pub(super) is_reporting: bool,
@@ -191,6 +199,7 @@ impl Health {
         match self {
             Self { is_stopped: true, .. } => TaskState::Stopped,
             Self { blocked: 1.., .. } => TaskState::Blocked,
+            _ if !self.crashing.is_empty() => TaskState::Crashing,
             _ if self.failing(now).next().is_some() => TaskState::Failing,
             Self { running: 0, .. } => TaskState::Idle,
             Self { is_overdue: true, .. } => TaskState::Overdue,
@@ -199,7 +208,8 @@ impl Health {
     }
 
     pub(super) fn status(&self, kind: TaskKind, name: &str, now: Duration) -> TaskStatus {
-        let partitions = self.failing(now).filter(|name| !name.is_empty()).take(PARTITIONS_LISTED_MAX);
+        let partitions =
+            self.crashing.iter().chain(self.failing(now)).filter(|name| !name.is_empty()).take(PARTITIONS_LISTED_MAX);
         TaskStatus {
             kind,
             name: name.to_owned(),

@@ -3,7 +3,7 @@
 //!
 //! Errors, panics and exceeded time limits are logged and counted in the same way for all of them. A watchdog on the
 //! client's own thread enforces the limits, so it also detects a blocked runtime. A lock is not released until the code
-//! that runs under it has been dropped, unless the session expires or [`quorate::Client::close`] runs out of time.
+//! that runs under it has been dropped, unless the session expires.
 //!
 //! [`statuses`] returns the state of each task. While a task is not healthy, its replica also publishes a
 //! [report](TaskReport), which `quorate check` and the console show.
@@ -15,9 +15,16 @@
 //! }
 //! # }
 //! ```
+//!
+//! # Crashes
+//!
+//! If a replica crashes, its leader task, partition or job moves on immediately. If the next replica crashes within a
+//! minute too, the one after it waits for a session timeout, which doubles with each further crash up to a minute.
+//! A task that kills its process therefore cannot stop all replicas together.
 
 mod attempt;
 mod backoff;
+mod crashes;
 mod health;
 mod report;
 mod supervisor;
@@ -33,7 +40,7 @@ pub use report::{TaskReport, reports};
 pub use supervisor::statuses;
 pub(crate) use supervisor::{Supervisor, Tasks};
 pub use watchdog::OnOverrun;
-pub(crate) use watchdog::StopPolicy;
+pub(crate) use watchdog::{StopPolicy, if_some};
 
 /// The error of a task. Every error type converts into it, and so do `anyhow::Error` and strings.
 pub type TaskError = Box<dyn Error + Send + Sync>;

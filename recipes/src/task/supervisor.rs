@@ -9,13 +9,10 @@ use std::{
 use parking_lot::Mutex;
 use quorate::{
     Client,
-    internal::{application_runtime, shared_state, timer_runtime},
+    internal::{application_runtime, holders, shared_state, timer_runtime},
 };
 use tokio::sync::watch;
-use tokio_util::{
-    sync::CancellationToken,
-    task::{AbortOnDropHandle, TaskTracker},
-};
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use super::{OnOverrun, TaskKind, TaskStatus, health::Health, report, watchdog::OVERRUN};
 use crate::{Result, process};
@@ -36,8 +33,6 @@ pub(crate) struct Tasks {
     supervisors: Mutex<BTreeMap<(TaskKind, String), Weak<Supervisor>>>,
     /// The name under which reports are published, if not the program's.
     pub(crate) service: OnceLock<String>,
-    /// The runs that have a lock or leadership.
-    pub(crate) holders: TaskTracker,
     pub(super) abort: CancellationToken,
 }
 
@@ -46,12 +41,11 @@ impl Tasks {
         shared_state(client)
     }
 
-    /// Aborts all current and future runs. Returns `false` if code keeps running under a lock. Cancel safe.
-    pub(crate) async fn abort_all(client: &Client) -> bool {
-        let tasks = Self::of(client);
-        tasks.abort.cancel();
-        tasks.holders.close();
-        client.within(OVERRUN, tasks.holders.wait()).await.is_some()
+    /// Aborts all current and future runs, and gives them a moment to release their locks. Cancel safe.
+    pub(crate) async fn abort_all(client: &Client) {
+        Self::of(client).abort.cancel();
+        holders(client).close();
+        client.within(OVERRUN, holders(client).wait()).await;
     }
 }
 

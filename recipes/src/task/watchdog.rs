@@ -144,7 +144,7 @@ impl Drop for Blocked<'_> {
 }
 
 /// Never completes without a future.
-pub(super) async fn if_some<T>(future: Option<impl Future<Output = T>>) -> T {
+pub(crate) async fn if_some<T>(future: Option<impl Future<Output = T>>) -> T {
     match future {
         Some(future) => future.await,
         None => pending().await,

@@ -183,7 +183,10 @@ impl<S: Clone + Send + Sync + 'static> Service<S> {
                 let result = task(state.clone(), run);
                 async move { result.await.map_err(describe) }
             };
-            parts.while_ready(prefix, move |stop| async move { job.run(stop, work).await });
+            parts.tasks.push(Task(Box::new(move |app: &Running| {
+                let job = job.while_ready(app.health());
+                app.spawn_named(&prefix, async move |leaving| job.run(leaving, work).await);
+            })));
             Ok(())
         })
     }

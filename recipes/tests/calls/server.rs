@@ -59,9 +59,9 @@ pub(crate) enum Behavior {
     Holds,
 }
 
-/// A server with `Behavior::Holds` answers `ANSWERED` calls, and prints "holding" once `HELD` more are pending.
-const ANSWERED: usize = 50;
-const HELD: usize = 5;
+/// A server with `Behavior::Holds` answers this many calls, and prints "holding" at the next. Callers prefer servers with
+/// few pending calls, so it cannot count on more.
+const ANSWERED: usize = 5;
 
 /// A server process, which is sent SIGKILL on drop.
 pub(crate) struct Server {
@@ -156,7 +156,7 @@ impl Handler {
         (&self.processed).write_all(format!("{call}\n").as_bytes()).unwrap();
         let before = self.calls.fetch_add(1, Ordering::Relaxed);
         if self.manner == Behavior::Holds && before >= ANSWERED {
-            if before == ANSWERED + HELD - 1 {
+            if before == ANSWERED {
                 say("holding");
             }
             pending::<()>().await;

@@ -220,6 +220,8 @@ enum Code {
     Fails,
     Panics,
     Hangs,
+    /// Returns `Ok` when it is asked to stop.
+    Stops,
 }
 
 impl Replica {
@@ -229,7 +231,14 @@ impl Replica {
             _ = report.try_send(run.due());
             async move {
                 match code {
-                    Code::Succeeds => Ok(()),
+                    Code::Succeeds => {
+                        run.complete();
+                        Ok(())
+                    }
+                    Code::Stops => {
+                        run.cancellation().cancelled().await;
+                        Ok(())
+                    }
                     Code::Fails => Err(anyhow::anyhow!("disk full").context("writing the report")),
                     Code::Panics => panic!("out of range"),
                     Code::Hangs => std::future::pending().await,
@@ -338,9 +347,31 @@ async fn the_history_has_the_replica_duration_outcome_and_error_of_each_run() {
     let history = job.history().await.unwrap();
     assert_eq!(outcomes(&history), [Outcome::Cancelled, Outcome::Failed, Outcome::Failed, Outcome::Succeeded]);
     let errors: Vec<_> = history.iter().map(|run| run.error.as_deref()).collect();
-    assert_eq!(errors, [None, Some("panicked: out of range"), Some("writing the report: disk full"), None]);
+    let shutdown = Some("the replica was shutting down");
+    assert_eq!(errors, [shutdown, Some("panicked: out of range"), Some("writing the report: disk full"), None]);
     assert!(history[0].duration >= Some(grace) && history[0].started.is_some(), "{history:?}");
     assert!(history[3].due == at_hour(3) && history[3].replica.ends_with(&format!("[{}]", std::process::id())));
+}
+
+#[tokio::test]
+async fn a_run_that_stops_when_asked_is_recorded_as_stopped_and_retried_until_done() {
+    let ensemble = patient_ensemble().await;
+    let client = client(&ensemble).await;
+    client.create("/job").data(OLD_RECORD).await.unwrap();
+    let mut first = Replica::start(daily(&client, "/job", 3, 3).until_done(), Code::Stops);
+    first.next_run().await;
+    let mut second = Replica::start(daily(&client, "/job", 3, 3).until_done(), Code::Succeeds);
+    let job = second.job.clone();
+
+    first.stop().await;
+
+    assert_eq!(second.next_run().await, at_hour(3));
+    second.stop().await;
+    let history = job.history().await.unwrap();
+    assert_eq!(outcomes(&history), [Outcome::Succeeded, Outcome::Stopped]);
+    assert_eq!(history[1].error.as_deref(), Some("the replica was shutting down"));
+    // Version 0.4.0 must know the stored outcome.
+    until_record(&client, "/job", |record| record["runs"][1]["outcome"] == "cancelled").await;
 }
 
 #[tokio::test]

@@ -108,16 +108,15 @@ async fn a_new_request_does_not_pass_a_waiter_that_may_need_all_permits() {
     let _granted = small.granted().await;
 }
 
-/// The server does not index such a path, so this also covers waiting with an older server.
 #[tokio::test]
-async fn contenders_list_a_path_that_has_mostly_other_children() {
+async fn contenders_do_not_list_the_other_children_of_their_path() {
     let ensemble = patient_ensemble(1).await;
     let (client, received) = metered(&ensemble.endpoint(1)).await;
     (0..500).fold(client.txn().create("/a", ""), |txn, nth| txn.create(format!("/a/{nth:050}"), "")).await.unwrap();
     received.store(0, Relaxed);
     let holder = Mutex::new(&client, "/a").unwrap().lock().await.unwrap();
     let (second, mut third) = (Waiter::queued(&client, "/a").await, Waiter::queued(&client, "/a").await);
-    assert!(received.load(Relaxed) > 500 * 50);
+    assert!(received.load(Relaxed) < 500 * 50);
 
     second.task.abort();
     assert_eq!(in_time(third.events.recv()).await, Some(WaitEvent::Queued { position: 1 }));

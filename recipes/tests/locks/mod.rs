@@ -2,6 +2,7 @@
 
 mod cancel;
 mod cost;
+mod crashes;
 mod election;
 mod exclusion;
 mod fallback;
@@ -20,3 +21,4 @@ mod run;
 mod rw;
 mod semaphore;
 mod support;
+mod watch_limit;

@@ -1,10 +1,6 @@
 //! Partitions end up on replicas that can process them.
 
-use std::{
-    collections::BTreeMap,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 use quorate::{Client, ClientBuilder};
@@ -165,7 +161,7 @@ async fn restarted_replica_takes_no_share_until_its_crashed_process_has_left() {
 }
 
 #[tokio::test]
-async fn second_crash_delays_its_partitions_but_no_graceful_handover() {
+async fn repeated_crashes_delay_only_the_partitions_that_were_affected_twice() {
     let ensemble = patient_ensemble(1).await;
     let mut replicas = Vec::new();
     for _ in NAMES {
@@ -173,71 +169,10 @@ async fn second_crash_delays_its_partitions_but_no_graceful_handover() {
     }
     eventually("each replica has a share", async || replicas.iter().all(|replica| replica.working() == 1)).await;
 
-    for _ in 0..2 {
-        replicas.pop().unwrap().shutdown.cancel();
-        settles_at(&replicas, 6).await;
-    }
     replicas.pop().unwrap().crash(&ensemble).await;
     settles_at(&replicas, 6).await;
-    replicas.pop().unwrap().crash(&ensemble).await;
-    settles_at(&replicas, 4).await;
+    let successor = replicas.iter().position(|replica| replica.working() == 2).unwrap();
+    replicas.remove(successor).crash(&ensemble).await;
 
-    // The last replica starts all three partitions of the one that leaves, and still delays one of its own.
-    replicas.pop().unwrap().shutdown.cancel();
     settles_at(&replicas, 5).await;
-}
-
-#[tokio::test]
-async fn healthy_replica_takes_over_only_once_from_a_crash_loop() {
-    let ensemble = patient_ensemble(1).await;
-    let healthy = [Replica::start(&ensemble, "").await];
-    settles_at(&healthy, 6).await;
-
-    for working in [6, 3, 3] {
-        let looping = Replica::start(&ensemble, "").await;
-        eventually("the restarted replica has a share", async || looping.working() == 3).await;
-        looping.crash(&ensemble).await;
-        settles_at(&healthy, working).await;
-    }
-
-    assert_eq!(healthy[0].started.lock().len(), 6 + 3);
-}
-
-#[tokio::test]
-async fn repeated_crashes_delay_no_failover_over_tcp() {
-    let ensemble = patient_ensemble(1).await;
-    let healthy = [Replica::new(client(&ensemble).await)];
-    tokio::spawn(healthy[0].clone().run(String::new()));
-
-    for _ in 0..2 {
-        settles_at(&healthy, 6).await;
-        let looping = Replica::start(&ensemble, "").await;
-        eventually("the restarted replica has a share", async || looping.working() == 3).await;
-        looping.crash(&ensemble).await;
-    }
-
-    let crashed = Instant::now();
-    settles_at(&healthy, 6).await;
-    assert!(crashed.elapsed() < healthy[0].client.session().unwrap().negotiated_timeout());
-}
-
-#[tokio::test]
-async fn delayed_partitions_start_after_a_session_timeout() {
-    let timeout = Duration::from_secs(4);
-    let ensemble = TestEnsemble::builder().members(1).tick(timeout / 2).start().await.unwrap();
-    let healthy = Replica::new(on_socket(&ensemble).session_timeout(timeout).connect().await.unwrap());
-    tokio::spawn(healthy.clone().run(String::new()));
-    // Two members with one session crash together.
-    let pair = Replica::start(&ensemble, "").await;
-    tokio::spawn(pair.clone().run(String::new()));
-    eventually("each member has a share", async || {
-        children(&pair.client, "/group/probes").await.len() == 3 && (healthy.working(), pair.working()) == (2, 4)
-    })
-    .await;
-
-    let crashed = Instant::now();
-    pair.crash(&ensemble).await;
-
-    eventually("the healthy replica runs everything", async || healthy.working() == 6).await;
-    assert!(crashed.elapsed() >= timeout);
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate::{Client, CreateMode, Error};
-use quorate_recipes::{Counter, Mutex, SharedValue};
+use quorate_recipes::{CancellationToken, Counter, Job, Mutex, SharedValue};
 use quorate_sidecar::testing::TestEnsemble;
 use quorate_testkit::wait::eventually;
 
@@ -79,4 +79,43 @@ async fn write_that_races_with_the_reaper_is_rejected_or_survives() {
     for path in [first, second].concat() {
         assert!(client.exists(&path).await.unwrap().is_some(), "{path} was reaped with its data");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn update_of_an_implicit_parent_is_not_lost_to_reaping_and_another_update() {
+    let ensemble = fast_reaping(1).await;
+    let client = client(&ensemble).await;
+    let mut guard = Some(Mutex::new(&client, "/count").unwrap().lock().await.unwrap());
+    let value = SharedValue::json::<i64>(&client, "/count").unwrap();
+
+    let updated = value.update(|count| {
+        *count += 1;
+        let Some(guard) = guard.take() else { return };
+        let between_read_and_write = async {
+            guard.release().await.unwrap();
+            wait_for_sweep(&client).await;
+            SharedValue::json::<i64>(&client, "/count").unwrap().update(|count| *count += 1).await.unwrap();
+        };
+        tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(between_read_and_write));
+    });
+
+    assert_eq!(updated.await.unwrap(), 2);
+}
+
+#[tokio::test]
+async fn job_keeps_its_record_in_a_container_of_curator() {
+    let ensemble = fast_reaping(1).await;
+    let client = client(&ensemble).await;
+    client.create("/job").mode(CreateMode::Container).await.unwrap();
+    let (job, done) = (Job::builder(&client, "/job").every(Duration::from_millis(50)), CancellationToken::new());
+    let job = job.build().unwrap();
+
+    let work = |_| {
+        done.cancel();
+        async { anyhow::Ok(()) }
+    };
+    job.run(done.clone(), work).await.unwrap();
+    wait_for_sweep(&client).await;
+
+    assert_eq!(job.history().await.unwrap().len(), 1);
 }

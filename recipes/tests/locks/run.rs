@@ -11,9 +11,12 @@ use std::{
 };
 
 use axum::{Router, extract::State, routing::post};
+use futures_util::StreamExt;
 use http::StatusCode;
 use quorate::Client;
-use quorate_recipes::{App, CancellationToken, Instance, LockError, Locks, lock::Interruption};
+use quorate_recipes::{
+    App, CancellationToken, Election, Instance, LockError, Locks, Mutex, election::LeaderEvent, lock::Interruption,
+};
 use tokio::{
     io::AsyncWriteExt,
     net::{TcpListener, TcpStream},
@@ -379,4 +382,47 @@ async fn app_shutdown_waits_for_started_work() {
     let run = async { app.run(|_| async { io::Result::Ok(()) }).await.unwrap() };
 
     assert_waits_for_started_work(&client, &observer, Box::pin(run)).await;
+}
+
+#[tokio::test]
+async fn closing_the_client_keeps_the_lock_of_a_blocked_thread_and_reports_it() {
+    let ensemble = patient_ensemble(1).await;
+    let (client, observer) = (client(&ensemble).await, client(&ensemble).await);
+    let (finish, finished) = oneshot::channel::<()>();
+    let started = patient_locks(&client).run("7", |lock| async {
+        tokio::task::spawn_blocking(move || drop((finished.blocking_recv(), lock)));
+        Ok::<_, LockError>(())
+    });
+    in_time(started).await.unwrap();
+
+    let drained = client.clone().close(SHORT).await.unwrap();
+
+    assert!(!drained.is_complete() && !drained.session_closed, "{drained:?}");
+    assert!(patient_locks(&observer).mutex("7").try_lock().await.unwrap().is_none());
+    drop(finish);
+    attempt(&patient_locks(&observer), "7").await.unwrap();
+    eventually("the client closes", async || client.state() == quorate::SessionState::Closed).await;
+}
+
+#[tokio::test]
+async fn no_key_affects_the_lock_or_election_at_its_root() {
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let (locks, mutex) = (patient_locks(&client), Mutex::new(&client, ROOT).unwrap());
+    let election = Election::builder(&client, ROOT).build().unwrap();
+    let guard = mutex.lock().await.unwrap();
+
+    let own = "_c_00000000-0000-8000-8000-000000000000-lock-0000000000";
+    for key in ["block-0000000000", "latch-1700000000", "__lock__0000000000", "_c_try__lock__9999999999", own] {
+        attempt(&locks, key).await.unwrap();
+    }
+
+    assert_eq!(mutex.queue().await.unwrap().len(), 1);
+    guard.release().await.unwrap();
+    mutex.try_lock().await.unwrap().unwrap().release().await.unwrap();
+    let mut leaders = election.observe();
+    assert_eq!(in_time(leaders.next()).await.unwrap().unwrap(), LeaderEvent::NoLeader);
+    let leadership = in_time(election.campaign()).await.unwrap();
+    let event = in_time(leaders.next()).await;
+    assert!(matches!(event, Some(Ok(LeaderEvent::Leader { token, .. })) if token == leadership.token()));
 }

@@ -34,6 +34,9 @@ fn expected(failure: Failure, kind: TaskKind) -> (&'static str, &'static [&'stat
         (Hang, Job | Lock) => ("timed_out", &["ERROR", "timed out and"]),
         (Hang, Background) => ("aborted", &["WARN", "did not stop in time"]),
         (Hang, _) => ("aborted", &["task aborted"]),
+        // The code returns after the request to stop.
+        (BlockedRuntime, Job) => ("stopped", &["ERROR", "all threads of its runtime are blocked"]),
+        (Shutdown, Job) => ("stopped", &[]),
         (BlockedRuntime, _) => ("succeeded", &["ERROR", "all threads of its runtime are blocked"]),
         (LostSession, Background) | (Shutdown, _) => ("succeeded", &[]),
         (LostSession, Job | Lock) => ("lost", &["ERROR", "its lock was lost"]),

@@ -64,24 +64,7 @@ impl Admin {
     /// [`Error::Unreachable`](crate::Error::Unreachable) if none is ready.
     pub async fn ephemerals(&self, filter: EphemeralFilter) -> Result<Vec<EphemeralNode>> {
         let EphemeralFilter { sequential, data_bytes_max } = filter;
-        let request = v1::ListEphemeralsRequest { sequential, data_bytes_max, ..Default::default() };
-        self.ephemerals_through(request, SessionId(u64::MAX)).await
-    }
-
-    pub(crate) async fn ephemerals_of(&self, session: SessionId) -> Result<Vec<EphemeralNode>> {
-        let after = Some(v1::EphemeralsCursor { session_id: session.0, czxid: 0 });
-        let request = v1::ListEphemeralsRequest { after, ..Default::default() };
-        let mut nodes = self.ephemerals_through(request, session).await?;
-        nodes.retain(|node| node.owner == Some(session));
-        Ok(nodes)
-    }
-
-    /// Reads pages, which are ordered by session, until they have passed `last`.
-    async fn ephemerals_through(
-        &self,
-        mut request: v1::ListEphemeralsRequest,
-        last: SessionId,
-    ) -> Result<Vec<EphemeralNode>> {
+        let mut request = v1::ListEphemeralsRequest { sequential, data_bytes_max, ..Default::default() };
         let mut nodes = Vec::new();
         loop {
             let page = self.list_ephemerals(request).await?;
@@ -93,7 +76,7 @@ impl Admin {
                 data: node.data,
             }));
             request.after = page.next;
-            if request.after.is_none_or(|after| after.session_id > last.0) {
+            if request.after.is_none() {
                 return Ok(nodes);
             }
         }

@@ -4,11 +4,7 @@ use std::{any::Any, io, net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt as _, StreamExt, TryFutureExt as _, future::BoxFuture, stream::FuturesUnordered};
 use quorate_proto::v1;
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    runtime::Handle,
-};
-use tokio_util::context::TokioContext;
+use tokio::io::{AsyncRead, AsyncWrite};
 
 use self::{backup::Backup, status::MemberStatus};
 use crate::{
@@ -71,8 +67,6 @@ pub struct Admin {
     timeout: Duration,
     tls: Tls,
     authorization: Authorization,
-    /// Replaces the shared runtime in [`Admin::call_on`].
-    pub(crate) runtime: Option<Handle>,
 }
 
 /// The result of [`Admin::finish_upgrade`].
@@ -179,7 +173,7 @@ impl Admin {
     }
 
     pub(crate) fn over(endpoints: Endpoints, tls: Tls, authorization: Authorization) -> Self {
-        Self { endpoints, timeout: TIMEOUT, tls, authorization, runtime: None }
+        Self { endpoints, timeout: TIMEOUT, tls, authorization }
     }
 
     /// Returns the configured endpoints.
@@ -342,11 +336,7 @@ impl Admin {
                 result.map_err(|status| connection.failure(status))
             };
             let attempt = async { tokio::time::timeout(within, pending).await };
-            let result = match self.runtime.clone() {
-                Some(runtime) => TokioContext::new(attempt, runtime).await,
-                None => within_shared(attempt).await,
-            };
-            match result {
+            match within_shared(attempt).await {
                 Ok(Ok(result)) => return Ok(result),
                 Ok(Err(Failure::Refused(tonic::Code::Unimplemented, message))) => {
                     return Err(Error::Config {

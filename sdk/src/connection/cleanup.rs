@@ -12,6 +12,10 @@ use std::{sync::Arc, time::Duration};
 use futures_util::{FutureExt as _, StreamExt, future::join_all, stream::FuturesUnordered};
 use quorate_proto::v1::{self, request::Op};
 use tokio::sync::{mpsc, watch};
+use tokio_util::{
+    sync::CancellationToken,
+    task::{TaskTracker, task_tracker::TaskTrackerToken},
+};
 
 use super::{
     children::{ListOptions, list_prefixed},
@@ -103,6 +107,29 @@ pub struct Janitor {
     /// Provides the error to return once the client has stopped.
     outbox: Arc<Outbox>,
     ns: Namespace,
+    pub(crate) deletions: Option<Deletions>,
+}
+
+/// The nodes that one handle of a client has created and not yet deleted. This is not a stable API.
+#[derive(Debug, Clone, Default)]
+pub struct Deletions {
+    slots: TaskTracker,
+    denied: CancellationToken,
+}
+
+/// Counts a slot, and then its release, in [`Deletions`].
+#[derive(Debug)]
+struct Tracked {
+    _slot: TaskTrackerToken,
+    denied: CancellationToken,
+}
+
+impl Deletions {
+    /// Waits until the nodes are deleted or the client has stopped. Returns `false` if a deletion is denied. Cancel safe.
+    pub async fn wait(&self) -> bool {
+        self.slots.close();
+        self.denied.run_until_cancelled(self.slots.wait()).await.is_some()
+    }
 }
 
 /// A slot in the [`Janitor`]'s queue, reserved for one [`Release`].
@@ -112,12 +139,14 @@ pub struct ReleaseSlot {
     permit: mpsc::OwnedPermit<Job>,
     pending: watch::Sender<usize>,
     ns: Namespace,
+    tracked: Option<Tracked>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Job {
     release: Release,
     ns: Namespace,
+    tracked: Option<Tracked>,
 }
 
 impl Janitor {
@@ -131,8 +160,10 @@ impl Janitor {
     ///
     /// This method is cancel safe. If the future is dropped, no slot is reserved.
     pub async fn reserve(&self) -> Result<ReleaseSlot> {
+        let tracked =
+            self.deletions.as_ref().map(|all| Tracked { _slot: all.slots.token(), denied: all.denied.clone() });
         match self.releases.clone().reserve_owned().await {
-            Ok(permit) => Ok(ReleaseSlot { permit, pending: self.pending.clone(), ns: self.ns.clone() }),
+            Ok(permit) => Ok(ReleaseSlot { permit, pending: self.pending.clone(), ns: self.ns.clone(), tracked }),
             Err(_) => Err(self.outbox.shut().unwrap_or(Shut::Closed).error(false)),
         }
     }
@@ -163,7 +194,7 @@ impl ReleaseSlot {
     /// If the client's runtime has shut down, nothing is deleted, and ephemeral nodes remain until the session expires.
     pub fn send(self, release: Release) {
         self.pending.send_modify(|pending| *pending += 1);
-        self.permit.send(Job { release, ns: self.ns });
+        self.permit.send(Job { release, ns: self.ns, tracked: self.tracked });
     }
 
     /// Returns a guard that sends `release` when it is dropped, unless it is disarmed first.
@@ -208,7 +239,7 @@ pub(crate) fn start(core: &Arc<Core>, slots_max: usize) -> Janitor {
     let (releases, jobs) = mpsc::channel(slots_max);
     let pending = watch::Sender::new(0);
     core.own_tasks.spawn_on(run(core.clone(), jobs, pending.clone()).boxed(), core.runtime.own());
-    Janitor { releases, pending, outbox: core.outbox.clone(), ns: Namespace::default() }
+    Janitor { releases, pending, outbox: core.outbox.clone(), ns: Namespace::default(), deletions: None }
 }
 
 async fn run(core: Arc<Core>, mut jobs: mpsc::Receiver<Job>, pending: watch::Sender<usize>) {
@@ -234,6 +265,9 @@ async fn run(core: Arc<Core>, mut jobs: mpsc::Receiver<Job>, pending: watch::Sen
 /// Retries a denied release. Closing the client does not wait for it, because that deletes the ephemeral nodes anyway.
 async fn release_when_permitted(core: &Arc<Core>, job: Job) {
     tracing::warn!(release = ?job.release, "background deletion was denied; retrying until the permission is granted");
+    if let Some(tracked) = &job.tracked {
+        tracked.denied.cancel();
+    }
     let (mut denied, mut delays) = (Some(job), RetryPolicy::background().delays());
     while let Some(job) = denied {
         let delay = delays.next_delay().expect("the policy has no limit");

@@ -12,6 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures_util::future::join;
 use tokio::runtime::Handle;
 
 use super::{cleanup::Janitor, core::Core, state::SessionState};
@@ -30,17 +31,25 @@ const FOR_THE_SESSION: Duration = Duration::from_secs(1);
 pub struct Drained {
     /// The number of background tasks that were still running.
     pub tasks_left: usize,
+    /// The number of tasks and threads that were still working under a lock, because they could not be stopped. The
+    /// session and its locks are then kept until they finish.
+    pub locked_work_left: usize,
     /// The number of deletions that the [`Janitor`] had not finished.
     pub releases_left: usize,
-    /// Whether the ensemble confirmed that the session is closed, or there was no session. If `false`, the session
-    /// expires after its timeout.
+    /// Whether the ensemble confirmed that the session is closed, or there was no session. If `false`, and no work
+    /// under a lock is left, the session expires after its timeout.
     pub session_closed: bool,
 }
 
 impl Drained {
+    fn new(core: &Core, janitor: &Janitor, session_closed: bool) -> Self {
+        let locked_work_left = core.locked_work.len() + core.holders.len();
+        Self { tasks_left: core.tasks.len(), locked_work_left, releases_left: janitor.pending(), session_closed }
+    }
+
     /// Returns `true` if nothing was left unfinished.
     pub fn is_complete(&self) -> bool {
-        self.tasks_left == 0 && self.releases_left == 0 && self.session_closed
+        self.tasks_left == 0 && self.locked_work_left == 0 && self.releases_left == 0 && self.session_closed
     }
 }
 
@@ -48,6 +57,7 @@ impl Drained {
 pub(crate) async fn close(core: &Arc<Core>, janitor: &Janitor, within: Duration) -> Drained {
     let release = core.shutdown.clone().drop_guard();
     core.locked_work.close();
+    core.holders.close();
     core.tasks.close();
     let until = Instant::now() + within.min(Duration::from_secs(u32::MAX.into()));
     let given_up = core.stop.run_until_cancelled(async {
@@ -58,12 +68,32 @@ pub(crate) async fn close(core: &Arc<Core>, janitor: &Janitor, within: Duration)
     });
     // Unfinished work is reported in `Drained`.
     let _ = core.runtime.timeout(within - FOR_THE_SESSION.min(within / 4), given_up).await;
-    let closed = core.runtime.timeout(until.saturating_duration_since(Instant::now()), core.close_session()).await;
-    let drained = Drained {
-        tasks_left: core.tasks.len(),
-        releases_left: janitor.pending(),
-        session_closed: matches!(closed, Ok(Ok(()))),
-    };
+    let left = || until.saturating_duration_since(Instant::now());
+    if core.runtime.timeout(left() / 2, until_work_stops(core)).await.is_ok() {
+        return finish(core, janitor, left()).await;
+    }
+    tracing::error!(
+        "the session stays open, because blocked code still holds a lock; wait for it, or kill the process"
+    );
+    let drained = Drained::new(core, janitor, false);
+    let (core, janitor) = (core.clone(), janitor.clone());
+    core.clone().runtime.shared().spawn(async move {
+        until_work_stops(&core).await;
+        // The session expires if this fails.
+        _ = finish(&core, &janitor, AT_MOST).await;
+    });
+    drained
+}
+
+/// Waits until no code runs under a lock, or the client was abandoned. Closing the session earlier would free the lock.
+async fn until_work_stops(core: &Core) {
+    core.stop.run_until_cancelled(join(core.locked_work.wait(), core.holders.wait())).await;
+}
+
+/// Closes the session, and stops the client.
+async fn finish(core: &Core, janitor: &Janitor, within: Duration) -> Drained {
+    let closed = core.runtime.timeout(within, core.close_session()).await;
+    let drained = Drained::new(core, janitor, matches!(closed, Ok(Ok(()))));
     core.stop.cancel();
     core.own_tasks.close();
     // These tasks stop immediately, unless the user-supplied runtime is not being driven.
@@ -90,7 +120,7 @@ impl Drop for Owner {
         let (ends, ended) = mpsc::sync_channel(0);
         self.core.runtime.shared().spawn(async move {
             let drained = close(&core, &janitor, within).await;
-            if !drained.session_closed {
+            if !drained.session_closed && drained.locked_work_left == 0 {
                 tracing::warn!(?within, "timed out closing the session; it will expire after the session timeout");
             }
             drop(ends);

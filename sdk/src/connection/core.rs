@@ -53,6 +53,8 @@ pub(crate) struct Core {
     pub(crate) own_tasks: TaskTracker,
     /// The work that must finish before `shutdown` is cancelled.
     pub(crate) locked_work: TaskTracker,
+    /// The other application code that runs under a lock. It stops when `shutdown` is cancelled.
+    pub(crate) holders: TaskTracker,
     /// The state of the recipes, with one value per type.
     pub(crate) extensions: Mutex<Vec<Arc<dyn Any + Send + Sync>>>,
     pub(crate) runtime: ClientRuntime,

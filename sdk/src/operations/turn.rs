@@ -46,10 +46,8 @@ pub enum TurnMode {
     Local,
     /// Including every acknowledged write.
     Linearizable,
-    /// Also subscribes to the turn, if the contender has to wait.
+    /// Also subscribes to the turn. After the grant, that continues only if the turn is `followed`.
     WatchTurn,
-    /// Also watches for any contender that joins or leaves.
-    WatchQueue,
 }
 
 /// A turn, and the watch that was set with it.
@@ -65,16 +63,12 @@ impl TurnQuery<'_> {
     /// Reads the turn. The first poll queues the request. A missing parent counts as an empty queue. Cancel safe.
     pub async fn read(self, client: &Client, mode: TurnMode) -> Result<TurnWatch> {
         let path = client.ns.full(self.path)?;
-        let watcher = match mode {
-            TurnMode::WatchTurn => Some(client.core.watches.join(Kind::Turn, &path::join(&path, self.prefix))),
-            TurnMode::WatchQueue => Some(client.core.watches.join(Kind::Children, &path)),
-            TurnMode::Local | TurnMode::Linearizable => None,
-        };
-        let turn =
-            v1::TurnRequest { nodes: self.nodes as u32, limit: self.limit as u64, notify: mode == TurnMode::WatchTurn };
+        let notify = mode == TurnMode::WatchTurn;
+        let watcher = notify.then(|| client.core.watches.join(Kind::Turn, &path::join(&path, self.prefix)));
+        let turn = v1::TurnRequest { nodes: self.nodes as u32, limit: self.limit as u64, notify, follow: notify };
         let request = v1::ChildrenRequest {
             path,
-            watch: mode == TurnMode::WatchQueue,
+            watch: false,
             linearizable: mode == TurnMode::Linearizable,
             from: Some(0),
             prefix: self.prefix.to_owned(),
@@ -95,7 +89,7 @@ impl TurnQuery<'_> {
         };
         let queue = list.as_ref().map(|list| Queue::new(&list.names)).unwrap_or_default();
         let turn = queue.turn(self.prefix, &turn, u64::MAX);
-        let waits = mode == TurnMode::WatchTurn && turn.state() == State::Waiting;
+        let waits = notify && turn.state() == State::Waiting;
         let fallback = list.filter(|_| waits).and_then(|list| self.fallback(client, &queue, list.stat));
         Ok(TurnWatch { turn, watcher, fallback })
     }

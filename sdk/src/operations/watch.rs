@@ -2,7 +2,8 @@
 //!
 //! A stream reads the node and sets a server-side watch in one request, yields the result, and reads again when the
 //! watch fires. It does so only when polled, so it needs no task or buffer, and a slow consumer gets the latest state
-//! rather than a backlog. Watches survive reconnects and lost sessions. Streams on the same path share one server-side
+//! rather than a backlog. While the server refuses the watch, the stream yields that error and then reads without a watch,
+//! so it keeps following the node with a backoff. Watches survive reconnects and lost sessions. Streams on the same path share one server-side
 //! watch, which is removed when the last of them is dropped.
 
 use std::{
@@ -188,7 +189,7 @@ impl<'a> WatchBuilder<'a> {
             let mut born = None;
             loop {
                 let deletions = watcher.fired.borrow_and_update().deletions;
-                match DataEvent::read(&client.core, path.clone()).await {
+                match DataEvent::read(&client.core, path.clone(), true).await {
                     Ok(state) => {
                         let now = state.mark().map(|mark| mark.born);
                         // The node was deleted and recreated while the client was disconnected.
@@ -224,6 +225,7 @@ impl<'a> WatchBuilder<'a> {
                 last: None,
                 ensembles: 0,
                 stale: true,
+                was_refused: false,
                 rest: Rest::new(),
                 _state: PhantomData,
             };
@@ -311,8 +313,8 @@ struct Mark {
 trait State: Sized + Send + 'static {
     const KIND: Kind;
 
-    /// Reads the state and sets the watch.
-    fn read(core: &Arc<Core>, path: String) -> impl Future<Output = Result<Self>> + Send;
+    /// Reads the state, and sets the watch if `watch` is true.
+    fn read(core: &Arc<Core>, path: String, watch: bool) -> impl Future<Output = Result<Self>> + Send;
 
     fn absent() -> Self;
 
@@ -323,8 +325,8 @@ trait State: Sized + Send + 'static {
 impl State for DataEvent {
     const KIND: Kind = Kind::Data;
 
-    async fn read(core: &Arc<Core>, path: String) -> Result<Self> {
-        let reply = core.request(Op::Get(v1::GetRequest { path, watch: true, linearizable: false })).await?;
+    async fn read(core: &Arc<Core>, path: String, watch: bool) -> Result<Self> {
+        let reply = core.request(Op::Get(v1::GetRequest { path, watch, linearizable: false })).await?;
         match reply.result {
             Some(reply::Result::Get(get)) => {
                 // Copy, because the value may be kept for long and the receive buffer is larger.
@@ -352,8 +354,8 @@ impl State for DataEvent {
 impl State for ChildrenEvent {
     const KIND: Kind = Kind::Children;
 
-    async fn read(core: &Arc<Core>, path: String) -> Result<Self> {
-        list_children(core, path, ListOptions { watch: true, linearizable: false }).await.map(Self::Set)
+    async fn read(core: &Arc<Core>, path: String, watch: bool) -> Result<Self> {
+        list_children(core, path, ListOptions { watch, linearizable: false }).await.map(Self::Set)
     }
 
     fn absent() -> Self {
@@ -382,6 +384,8 @@ struct States<T> {
     ensembles: u64,
     /// Whether something may have changed since the last read.
     stale: bool,
+    /// Whether the last read failed because the server had no capacity, as for its watch.
+    was_refused: bool,
     rest: Rest,
     _state: PhantomData<fn() -> T>,
 }
@@ -389,15 +393,19 @@ struct States<T> {
 impl<T: State> States<T> {
     async fn next(&mut self) -> Result<T> {
         loop {
-            self.rest.take(&self.client.core).await;
+            let watch = !std::mem::take(&mut self.was_refused);
+            if watch {
+                self.rest.take(&self.client.core).await;
+            }
             if !self.stale {
                 fired(&self.client.core, &mut self.watcher, self.appearance.as_mut()).await?;
             }
             self.stale = true;
             let ensembles = self.client.core.watches.ensembles();
-            let state = match self.read().await {
+            let state = match self.read(watch).await {
                 Ok(state) => state,
                 Err(error) => {
+                    self.was_refused = watch && matches!(error, Error::Busy { .. });
                     if matches!(error, Error::NoAuth { .. }) {
                         // The consumer must learn when it may read again, even if nothing has changed.
                         self.last = None;
@@ -406,7 +414,9 @@ impl<T: State> States<T> {
                     return Err(self.rest.after(error));
                 }
             };
-            self.rest.over();
+            if watch {
+                self.rest.over();
+            }
             if self.client.core.watches.ensembles() != ensembles {
                 // The ensemble changed during the read, so the result could come from either one.
                 continue;
@@ -414,7 +424,7 @@ impl<T: State> States<T> {
             if std::mem::replace(&mut self.ensembles, ensembles) != ensembles {
                 self.last = None;
             }
-            self.stale = false;
+            self.stale = !watch;
             let (mark, last) = (state.mark(), self.last);
             // Skip only the state that was already yielded, and older ones.
             let is_news = match (last, mark) {
@@ -431,17 +441,18 @@ impl<T: State> States<T> {
         }
     }
 
-    async fn read(&mut self) -> Result<T> {
+    async fn read(&mut self, watch: bool) -> Result<T> {
         let core = self.client.core.clone();
         loop {
             // Earlier events are covered by the read below.
             self.watcher.fired.borrow_and_update();
-            match T::read(&core, self.path.clone()).await {
+            match T::read(&core, self.path.clone(), watch).await {
                 Ok(state) => {
                     self.appearance = None;
                     return Ok(state);
                 }
-                Err(Error::NoNode { .. }) => {}
+                Err(Error::NoNode { .. }) if watch => {}
+                Err(Error::NoNode { .. }) => return Ok(T::absent()),
                 Err(error) => return Err(error),
             }
             let appearance = self.appearance.get_or_insert_with(|| core.watches.join(Kind::Data, &self.path));

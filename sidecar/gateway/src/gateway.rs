@@ -14,6 +14,7 @@ use futures_util::{
     stream,
 };
 use parking_lot::Mutex;
+use quorate_recipes::discovery::Freshness;
 use quorate_sidecar::internal::gateway::{Host, Principal, StartError};
 use serde::Serialize;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -152,6 +153,17 @@ impl Gateway {
         variant: impl Hash,
         body: impl FnOnce() -> B,
     ) -> Response {
+        self.respond_with_freshness(snapshot, Freshness::Fresh, variant, body)
+    }
+
+    /// Like [`Gateway::respond`], for a view that can be stale although the sidecar is ready.
+    pub(crate) fn respond_with_freshness<T, B: Serialize>(
+        &self,
+        snapshot: &Snapshot<T>,
+        freshness: Freshness,
+        variant: impl Hash,
+        body: impl FnOnce() -> B,
+    ) -> Response {
         #[derive(Serialize)]
         struct Indexed<B> {
             stale_ms: u64,
@@ -164,7 +176,9 @@ impl Gateway {
             Ok(json) => json,
             Err(error) => return error.into_response(),
         };
-        let mut response = match self.host().stale_for().as_millis() {
+        let view_stale_ms =
+            if let Freshness::Stale { since } = freshness { since.elapsed().as_millis().max(1) } else { 0 };
+        let mut response = match self.host().stale_for().as_millis().max(view_stale_ms) {
             0 => Response::new(Body::from(json)),
             stale_ms => {
                 // Two chunks, so that all readers still share the second.

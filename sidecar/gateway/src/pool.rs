@@ -72,15 +72,11 @@ struct Key {
     principal: Principal,
     /// `None` for a reader.
     purpose: Option<Purpose>,
-    /// For locks, the count of permission changes. A caller that has lost its permission cannot delete its queue entries, so
-    /// after a change new holds get a new session, and the old one is closed when its holds have finished.
-    permissions: Option<u64>,
 }
 
 impl PartialEq for Key {
     fn eq(&self, other: &Self) -> bool {
         self.purpose == other.purpose
-            && self.permissions == other.permissions
             && self.principal == other.principal
             && self.principal.has_same_token(&other.principal)
     }
@@ -119,7 +115,7 @@ impl Pool {
         if !self.host.can_read() {
             return Err(self.host.not_ready().into());
         }
-        self.get(Key { principal: principal.clone(), purpose: None, permissions: None }, None)
+        self.get(Key { principal: principal.clone(), purpose: None }, None)
     }
 
     /// Returns a client with a session of the ensemble. A new client connects in the background; see
@@ -128,18 +124,13 @@ impl Pool {
     /// # Errors
     /// Fails if the sidecar has stopped or the pool is full.
     pub fn writer(&self, principal: &Principal, purpose: Purpose) -> Result<Pooled, ApiError> {
-        let permissions = matches!(purpose, Purpose::Locks { .. }).then(|| self.permission_changes());
-        self.get(Key { principal: principal.clone(), purpose: Some(purpose), permissions }, None)
+        self.get(Key { principal: principal.clone(), purpose: Some(purpose) }, None)
     }
 
     /// Returns a client that resumes a session of locks. The session is closed soon after its last handle is dropped.
     pub(crate) fn resume(&self, principal: &Principal, session: SavedSession) -> Result<Pooled, ApiError> {
         let purpose = Some(Purpose::ResumedLocks(session.id));
-        self.get(Key { principal: principal.clone(), purpose, permissions: None }, Some(session))
-    }
-
-    fn permission_changes(&self) -> u64 {
-        *self.host.permission_changes().borrow()
+        self.get(Key { principal: principal.clone(), purpose }, Some(session))
     }
 
     /// Returns a client of the administration API.
@@ -231,13 +222,12 @@ impl Pool {
         self.tasks.spawn_on(async move { _ = client.close(CLOSE_WITHIN).await }.boxed(), &self.runtime);
     }
 
-    /// Closes the clients that have been idle for too long, and the idle ones whose token or permissions are outdated.
+    /// Closes the clients that have been idle for too long, and the idle ones whose token is outdated.
     pub(crate) fn sweep(&self) {
         self.state.lock().clients.retain(|key, entry| {
             let is_obsolete = || {
                 entry.used_at.lock().elapsed() >= IDLE_MAX
                     || matches!(key.purpose, Some(Purpose::ResumedLocks(_)))
-                    || key.permissions.is_some_and(|count| count != self.permission_changes())
                     || !self.host.is_valid(&key.principal.persistent())
             };
             let is_dropped = is_idle(entry) && is_obsolete();

@@ -30,12 +30,20 @@ pub struct Instances {
 }
 
 /// The instances of a service, sorted by id.
-#[derive(Debug, PartialEq)]
+#[derive(Debug)]
 pub struct ServiceInstances {
     /// All instances.
     pub all: Vec<Arc<Instance>>,
     /// The instances that are up and have a valid address.
     pub up: Vec<Arc<Instance>>,
+    /// The live view, which knows whether it retains instances that are no longer listed.
+    pub view: ServiceView,
+}
+
+impl PartialEq for ServiceInstances {
+    fn eq(&self, other: &Self) -> bool {
+        self.all == other.all && self.up == other.up
+    }
 }
 
 impl Source for Instances {
@@ -57,7 +65,7 @@ impl Source for Instances {
         let snapshot = self.view.snapshot();
         self.revision = snapshot.revision();
         let (all, up) = (snapshot.all().cloned().collect(), snapshot.instances().cloned().collect());
-        (self.revision, ServiceInstances { all, up })
+        (self.revision, ServiceInstances { all, up, view: self.view.clone() })
     }
 
     async fn changed(&mut self, _: &Inputs) -> Result<(), ApiError> {

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     advice::Diagnostic,
     clock::Clock,
-    ensemble::{self, Ensemble, NotReady, Part},
+    ensemble::{self, Ensemble, NotReady, Part, STALLED_AFTER},
     net::{Occupancy, Security},
     replica::Replica,
     status::{Check, ListenerStatus, SessionStatus, Status, StatusSource},
@@ -235,13 +235,14 @@ impl StatusSource for Member {
             .iter()
             .filter(|(part, ..)| self.id != MemberId::OBSERVER || *part == Part::Applier)
             .map(|(part, name, passing, failing)| {
-                let ok = self.ensemble.beats(*part);
-                let detail = if ok {
-                    Diagnostic::new(passing)
-                } else {
-                    Diagnostic::new(failing).with_hint("check the disk, then restart")
-                };
-                Check { name, ok, detail }
+                if self.ensemble.beats(*part) {
+                    return Check { name, ok: true, detail: Diagnostic::new(passing) };
+                }
+                // Restarting a quorum with stalled disks would not repair them, and would lose every session.
+                let status = self.ensemble.status();
+                let ok = status.may_fail.is_none() && status.pending_write_age >= STALLED_AFTER;
+                let hint = if ok { "check the disks, and restart no member" } else { "check the disk, then restart" };
+                Check { name, ok, detail: Diagnostic::new(failing).with_hint(hint) }
             })
             .collect()
     }

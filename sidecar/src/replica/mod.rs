@@ -22,6 +22,7 @@ use tokio::sync::{Notify, Semaphore, oneshot, watch};
 
 mod attached;
 mod conn_id;
+mod crashes;
 #[cfg(test)]
 mod micro;
 mod names;
@@ -278,6 +279,7 @@ impl Replica {
                             audit.acted(&command.author, action, &command.op, refused, zxid);
                         }
                     }
+                    attached.watches.turns.crashes.apply(command, &changes, &tree);
                     attached.fire(&changes, &tree, &mut to_wake, &self.metrics);
                     if matches!(command.op, Op::SetAccess { .. } | Op::SetAcl(_)) && outcome.is_ok() {
                         self.permissions.send_modify(|revision| *revision = zxid.0.max(*revision + 1));

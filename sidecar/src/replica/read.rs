@@ -3,10 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_proto::{
-    queue::ENTRY_NODES_MAX,
-    v1::{Turn, TurnRequest},
-};
+use quorate_proto::v1::{Turn, TurnRequest};
 use quorate_tree::{Acl, ChildPiece, Identity, Readable, Refusal, Refused, Reply, SessionId, Stat, Tree, Wish, Zxid};
 
 use super::{
@@ -492,7 +489,8 @@ impl ReadContext<'_> {
         let result = match *turn {
             Some(request) => turns.request(tree, (path, prefix, request), &caller, &mut work)?.map(RequestResult::Turn),
             None => {
-                let (stat, names) = (tree.stat(path, identities)?, turns.names(path, prefix, ENTRY_NODES_MAX));
+                let stat = tree.stat(path, identities)?;
+                let names = turns.names(path, stat.num_children as usize, prefix);
                 work = names.as_ref().map_or(0, Vec::len);
                 names.map(|names| RequestResult::Children { names: NameList::Sorted(names), stat, part: None })
             }

@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use quorate_tree::{Author, Identity, Op, SessionId, Zxid};
+use quorate_tree::{Author, Identity, MultiOp, Op, SessionId, Zxid};
 use tokio::{sync::OwnedSemaphorePermit, time::Sleep};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::debug;
@@ -427,11 +427,17 @@ impl Attachment {
         refused.then_some(Declined::DiskFull)
     }
 
-    /// Whether a write is allowed despite a nearly full disk. Deleting an existing node is, because it may release a
+    /// Whether a write is allowed despite a nearly full disk. Deleting existing nodes is, because it may release a
     /// lock. The number of such writes is finite, because no nodes are being created.
     fn frees_space(&self, op: &Op) -> bool {
-        let Op::Delete(delete) = op else { return false };
-        self.sessions.replica.read(|tree| tree.contains(&delete.path))
+        self.sessions.replica.read(|tree| match op {
+            Op::Delete(delete) => tree.contains(&delete.path),
+            Op::Multi(ops) => {
+                let exists = |op: &MultiOp| matches!(op, MultiOp::Delete(delete) if tree.contains(&delete.path));
+                !ops.is_empty() && ops.iter().all(exists)
+            }
+            _ => false,
+        })
     }
 
     fn authenticate(&mut self, scheme: &str, credential: &[u8]) -> RequestResult {

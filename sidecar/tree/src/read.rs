@@ -7,6 +7,7 @@ use bytes::Bytes;
 use crate::{
     Acl, Identity, Lane, MemberId, Names, Reap, Refusal, Refused, Roster, SessionId, Stat, Tree, Wish, Zxid,
     acl::{self, Permissions},
+    state::node::Kind,
     state::node::NodeId,
 };
 
@@ -103,6 +104,14 @@ impl Tree {
             }
         }
         Ok((names, self.nodes.stat(id)))
+    }
+
+    /// Returns the names of a node's ephemeral children, unsorted and without an access check.
+    pub fn ephemeral_children(&self, path: &str) -> impl Iterator<Item = &str> {
+        let directory = self.nodes.find(path).and_then(|id| self.nodes.get(id).directory.as_ref());
+        let children = directory.into_iter().flat_map(|directory| directory.children.iter());
+        let children = children.map(|child| self.nodes.get(child));
+        children.filter(|child| matches!(child.life.kind(), Kind::Ephemeral(_))).map(|child| child.name.as_str())
     }
 
     /// Returns the number of a node's children and the total size of their names, without listing them.

@@ -81,13 +81,21 @@ pub(super) async fn instances(
     let page = Page::new(after, limit)?;
     let snapshot = gateway.views().read::<Instances>(&principal, &at, Blocking::new(index, wait_ms)).await?;
     gateway.check_instances(!snapshot.value.all.is_empty())?;
-    Ok(gateway.respond(&snapshot, ("instances", &tag, &zone, all, &page), || {
-        let listed = if all { &snapshot.value.all } else { &snapshot.value.up };
-        let matching = listed.iter().filter(|instance| {
-            tag.as_ref().is_none_or(|tag| instance.has_tag(tag))
-                && (zone.is_none() || instance.zone() == zone.as_deref())
-        });
-        let (instances, next) = page.of(matching, |instance| instance.id());
-        InstancePage { instances: instances.into_iter().map(|instance| InstanceJson::new(instance)).collect(), next }
-    }))
+    Ok(gateway.respond_with_freshness(
+        &snapshot,
+        snapshot.value.view.freshness(),
+        ("instances", &tag, &zone, all, &page),
+        || {
+            let listed = if all { &snapshot.value.all } else { &snapshot.value.up };
+            let matching = listed.iter().filter(|instance| {
+                tag.as_ref().is_none_or(|tag| instance.has_tag(tag))
+                    && (zone.is_none() || instance.zone() == zone.as_deref())
+            });
+            let (instances, next) = page.of(matching, |instance| instance.id());
+            InstancePage {
+                instances: instances.into_iter().map(|instance| InstanceJson::new(instance)).collect(),
+                next,
+            }
+        },
+    ))
 }

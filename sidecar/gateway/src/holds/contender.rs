@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use axum::body::Bytes;
 use quorate::Client;
 use quorate_recipes::{
     HolderInfo, LockGuard, Result,
@@ -18,9 +19,9 @@ pub(super) enum Contender {
         wait: Duration,
     },
     /// A recovered entry that has never been granted.
-    Waiter(Found),
-    /// A recovered entry for which the previous process may have promised a deadline.
-    Holder(Found),
+    Waiter(Box<Found>),
+    /// A recovered entry for which the previous process may have promised a deadline, and its data.
+    Holder(LockGuard, Bytes),
 }
 
 /// What a caller says about itself.
@@ -31,7 +32,15 @@ pub(super) struct Description {
 }
 
 impl Contender {
-    /// Waits until the entry is granted. Dropping the future after its first poll leaves the queue.
+    pub(super) fn recovered(entry: Found) -> Self {
+        if entry.is_waiting() {
+            return Self::Waiter(Box::new(entry));
+        }
+        let data = entry.data.clone();
+        Self::Holder(entry.hold(), data)
+    }
+
+    /// Waits until the entry is granted. Dropping the future leaves the queue.
     pub(super) async fn acquire(
         self,
         client: &Client,
@@ -50,7 +59,7 @@ impl Contender {
                 (id.into(), request.timeout(timeout).on_event(on_event).await?)
             }
             Self::Waiter(entry) => (entry.data.clone(), entry.wait(on_event).await?),
-            Self::Holder(entry) => (entry.data.clone(), entry.hold().await?),
+            Self::Holder(guard, data) => (data, guard),
         };
         if target.kind == Kind::Election {
             tagged::keep_id(&guard, id);

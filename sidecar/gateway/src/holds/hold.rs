@@ -3,16 +3,19 @@
 //! Unless the holder releases the lock or an operator intervenes, the node outlives every deadline that a response has
 //! promised. A deadline is therefore never later than the session's lease, nor than the hold's expiry less a margin.
 //!
-//! A restart recovers every hold whose node and session file exist. A release, an expiry or a lost session is therefore
-//! reported only once the node or the file is gone.
+//! A restart recovers every hold whose node and session file exist. A hold therefore finishes only once the node
+//! or the file is gone.
 
 use std::{fmt, future::pending, pin::pin, sync::Arc, time::Duration};
 
 use axum::http::StatusCode;
-use futures_util::future::OptionFuture;
 use parking_lot::Mutex;
-use quorate::{SessionView, clock::BootInstant};
-use quorate_recipes::{Error, FencingToken, LockGuard, lock::WaitEvent, tagged::Found};
+use quorate::{
+    LostReason, SessionView,
+    clock::BootInstant,
+    internal::{Deletions, track_deletions},
+};
+use quorate_recipes::{Error, FencingToken, LockGuard, lock::WaitEvent};
 use quorate_sidecar::internal::is_injected;
 use serde::Deserialize;
 use tokio::sync::watch;
@@ -26,7 +29,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 /// Why no lock is granted directly after a restore or recovery.
 const LEASE_WAIT: &str =
     "the ensemble was just restored or recovered, and grants no locks until the leases from before have run out";
-/// How often a hold checks for the end of that wait, or for a deletion whose outcome is unknown.
+/// How often a hold checks for the end of that wait.
 const POLL: Duration = Duration::from_millis(100);
 
 /// What a caller acquires. A repeated request must name the same target.
@@ -76,6 +79,8 @@ pub(super) struct Hold {
     context: Arc<Context>,
     principal: Principal,
     client: Pooled,
+    /// The nodes of this hold.
+    deletions: Deletions,
     target: Target,
     state: watch::Sender<State>,
     release: CancellationToken,
@@ -103,11 +108,32 @@ enum State {
     Held {
         token: FencingToken,
         session: SessionView,
+        /// Cancelled when the lock is lost.
+        lost: CancellationToken,
         expires: BootInstant,
     },
-    /// The lock is about to be released, so nothing more is promised.
-    Releasing(LossReason),
-    Finished(Result<LossReason, ApiError>),
+    /// The nodes are about to be deleted, so nothing more is promised.
+    Releasing(Ending),
+    Finished(Ending),
+}
+
+/// Why a hold is over, or the error of a wait that was not granted.
+type Ending = Result<LossReason, ApiError>;
+
+impl State {
+    fn held(guard: &LockGuard, expires: BootInstant) -> Self {
+        Self::Held { token: guard.token(), session: guard.session().clone(), lost: guard.cancellation(), expires }
+    }
+
+    /// Whether a request that does not get the lock can fail now. Otherwise, it waits until the nodes are deleted.
+    fn is_reportable(&self) -> bool {
+        match self {
+            Self::Waiting { .. } | Self::Finished(_) | Self::Releasing(Ok(LossReason::PermissionDenied)) => true,
+            Self::Held { .. } | Self::Releasing(Ok(_)) => false,
+            // The ensemble would not confirm a deletion either.
+            Self::Releasing(Err(error)) => error.status().is_server_error(),
+        }
+    }
 }
 
 impl Hold {
@@ -115,6 +141,7 @@ impl Hold {
         context: Arc<Context>,
         principal: Principal,
         client: Pooled,
+        deletions: Deletions,
         target: Target,
         contender: &Contender,
     ) -> Self {
@@ -123,14 +150,16 @@ impl Hold {
         let state = watch::Sender::new(match contender {
             Contender::New { wait, .. } => waiting(*wait),
             Contender::Waiter(_) => waiting(target.ttl),
-            Contender::Holder(entry) => {
-                State::Held { token: entry.token(), session: entry.session().clone(), expires: now + target.ttl }
+            Contender::Holder(guard, _) if is_injected("expire-recovered-locks-early") => {
+                State::held(guard, now + POLL)
             }
+            Contender::Holder(guard, _) => State::held(guard, now + target.ttl),
         });
         Self {
             context,
             principal,
             client,
+            deletions,
             target,
             state,
             release: CancellationToken::new(),
@@ -152,14 +181,12 @@ impl Hold {
         if let Some(_open) = OpenRequest::new(self, arrival + wait) {
             _ = self.state.subscribe().wait_for(|state| !matches!(state, State::Waiting { .. })).await;
         }
-        self.restart_ttl();
-        self.respond("acquire", arrival).await
+        self.respond("acquire", arrival, self.now()).await
     }
 
-    /// Restarts the TTL, and responds after `wait`, or as soon as the lock is lost or a shutdown begins.
+    /// Responds after `wait`, or as soon as the lock is lost or a shutdown begins. Only a success restarts the TTL.
     pub(super) async fn renew(&self, wait: Duration) -> Result<Lease, ApiError> {
         let (arrival, reported) = (self.now(), *self.reported.lock());
-        self.restart_ttl();
         // The caller needs the other half for the response, and for a retry.
         let left =
             reported.earlier_deadline.map_or(Duration::ZERO, |deadline| deadline.saturating_duration_since(arrival));
@@ -173,7 +200,7 @@ impl Hold {
                 () = self.client.sleep(wait) => {}
             }
         }
-        self.respond("renew", arrival).await
+        self.respond("renew", arrival, arrival).await
     }
 
     /// Releases the lock or leaves the queue. Returns whether the lock was held until then.
@@ -201,8 +228,7 @@ impl Hold {
 
     /// Waits for the lock, holds it until it is released, expired or lost, and calls `finish` before reporting that.
     pub(super) async fn run(&self, contender: Contender, finish: impl FnOnce(Option<LossReason>)) {
-        let recovered = if let Contender::Waiter(entry) = &contender { Some(entry.clone()) } else { None };
-        let granted = if matches!(contender, Contender::Holder(_)) {
+        let granted = if matches!(contender, Contender::Holder(..)) {
             // The caller may be working, so nothing may interrupt this.
             contender.acquire(&self.client, &self.target, drop).await.map_err(|_| Ok(LossReason::SessionLost))
         } else {
@@ -218,23 +244,30 @@ impl Hold {
                 error = self.wait_runs_out() => Err(Err(error)),
             }
         };
-        let result = match granted {
-            Ok(guard) => {
-                let session = guard.session().clone();
-                let reason = self.hold(guard).await;
-                if session.lost_reason().is_some() || reason == LossReason::SessionLost {
-                    self.context.store.remove(session.id()).await;
-                }
-                Ok(reason)
-            }
-            Err(result) => {
-                // Its wait may not have started. This fails only if the client has stopped.
-                _ = OptionFuture::from(recovered.map(Found::delete)).await;
-                result
-            }
+        let session = granted.as_ref().map(|guard| guard.session().clone()).ok().or_else(|| self.client.session());
+        let ending = match granted {
+            Ok(guard) => Ok(self.hold(guard).await),
+            Err(ending) => ending,
+        };
+        self.state.send_replace(State::Releasing(ending.clone()));
+        let result = match (ending, self.until_deleted(session).await) {
+            (Ok(LossReason::Released { .. }), false) => Ok(LossReason::ReleaseDenied),
+            (Ok(LossReason::PermissionDenied), false) => Ok(LossReason::Stranded),
+            (ending, _) => ending,
         };
         finish(result.as_ref().ok().copied());
         self.state.send_replace(State::Finished(result));
+    }
+
+    /// Waits until a restart would not find the nodes. Returns `false` if the caller may not delete them.
+    async fn until_deleted(&self, session: Option<SessionView>) -> bool {
+        let Some(session) = session else { return true };
+        tokio::select! {
+            biased;
+            _ = session.lost() => self.context.store.remove(session.id()).await,
+            is_deleted = self.deletions.wait() => return is_deleted,
+        }
+        true
     }
 
     async fn contend(&self, contender: Contender) -> Result<LockGuard, ApiError> {
@@ -250,7 +283,8 @@ impl Hold {
                 std::mem::replace(is_queued, now_queued) != now_queued
             });
         };
-        let guard = contender.acquire(&self.client, &self.target, on_event).await.map_err(|error| match error {
+        let client = track_deletions(&self.client, &self.deletions);
+        let guard = contender.acquire(&client, &self.target, on_event).await.map_err(|error| match error {
             Error::Timeout { .. } if self.is_in_lease_wait() => self.unavailable(LEASE_WAIT),
             Error::Timeout { after, .. } => self.busy(after),
             Error::Lost { .. } => self.unavailable("its queue entry was lost"),
@@ -287,109 +321,85 @@ impl Hold {
     }
 
     async fn hold(&self, guard: LockGuard) -> LossReason {
-        let (token, session) = (guard.token(), guard.session().clone());
         self.state.send_modify(|state| {
             if let State::Waiting { requests: (open, changed_at), .. } = *state {
                 // A waiter without a request may be dead, so its TTL keeps running from the disconnection.
                 let expires = if open == 0 { changed_at } else { self.now() } + self.target.ttl;
-                *state = State::Held { token, session: session.clone(), expires };
+                *state = State::held(&guard, expires);
             }
         });
         let mut lost = pin!(guard.lost());
         let reason = loop {
             let State::Held { expires, .. } = *self.state.borrow() else { unreachable!("only this task changes it") };
-            // From `expires` on, `restart_ttl` has no effect, so a renewal cannot race with this check.
+            // From `expires` on, a renewal fails, so it cannot race with this check.
             let left = expires.saturating_duration_since(self.now());
             if left.is_zero() && matches!(*self.state.borrow(), State::Held { expires: now, .. } if now == expires) {
                 break LossReason::Expired;
             }
             tokio::select! {
                 biased;
-                reason = &mut lost => match reason.into() {
-                    LossReason::PermissionDenied => break LossReason::PermissionDenied,
-                    reason => return reason,
+                reason = &mut lost => match reason {
+                    LostReason::PermissionDenied | LostReason::Unobservable => break reason.into(),
+                    reason => return reason.into(),
                 },
                 () = self.release.cancelled() => break LossReason::Released { held: !left.is_zero() },
-                () = self.context.leaving.cancelled(), if is_injected("release-http-locks-on-shutdown") => break LossReason::SessionLost,
+                () = self.context.leaving.cancelled(), if is_injected("release-http-locks-on-shutdown") => return LossReason::SessionLost,
                 () = self.client.sleep(left) => {}
             }
         };
-        let promised = self.state.send_replace(State::Releasing(reason));
-        if let (LossReason::PermissionDenied, State::Held { expires, .. }) = (reason, promised) {
+        let promised = self.state.send_replace(State::Releasing(Ok(reason)));
+        if let (LossReason::PermissionDenied | LossReason::SessionLost, State::Held { expires, .. }) =
+            (reason, promised)
+        {
             // The caller may work until its last deadline, so the node stays until then.
             let left = expires.saturating_duration_since(self.now());
             self.release.run_until_cancelled(self.client.sleep(left)).await;
-            // A lost guard deletes its node in the background, which would hide a denial.
-            if let Err(quorate::Error::NoAuth { .. }) = self.client.delete(guard.path()).await {
-                return LossReason::Stranded;
-            }
         }
-        let node = guard.path().to_owned();
-        // Unless the node is gone, the client keeps retrying. After a change of permissions, the pool also closes the
-        // session once its other holds have finished.
-        match guard.release().await {
-            Err(Error::Lost { reason, .. }) => reason.into(),
-            Err(Error::Client(quorate::Error::NoAuth { .. })) if matches!(reason, LossReason::Released { .. }) => {
-                LossReason::ReleaseDenied
-            }
-            Ok(()) | Err(Error::Client(quorate::Error::NoAuth { .. })) => reason,
-            Err(_) => {
-                let is_gone =
-                    async || matches!(self.client.exists(&node).await, Ok(None) | Err(quorate::Error::NoAuth { .. }));
-                while session.lost_reason().is_none() && !is_gone().await {
-                    self.client.sleep(POLL).await;
-                }
-                reason
-            }
-        }
+        // After any other error, the client keeps deleting the nodes in the background.
+        if let Err(Error::Lost { reason, .. }) = guard.release().await { reason.into() } else { reason }
     }
 
-    /// The task notices the new expiry when it wakes at the old one.
-    fn restart_ttl(&self) {
-        self.state.send_if_modified(|state| {
-            let now = self.now();
-            if let State::Held { expires, .. } = state
-                && now < *expires
-            {
-                *expires = now + self.target.ttl;
-            }
-            false
-        });
-    }
-
-    async fn respond(&self, operation: &str, arrival: BootInstant) -> Result<Lease, ApiError> {
-        if let Some(response) = self.response(operation, arrival) {
-            return response;
+    /// A successful response restarts the TTL at `since`.
+    async fn respond(&self, operation: &str, arrival: BootInstant, since: BootInstant) -> Result<Lease, ApiError> {
+        if let Some(lease) = self.extend(arrival, since) {
+            return Ok(lease);
         }
-        self.finished().await;
-        self.response(operation, arrival).unwrap_or_else(|| {
-            Err(ApiError::unavailable(format!(
-                "cannot {operation} {}: it has expired or is being released, which the ensemble has not confirmed yet; \
-                 stop the work that it protects",
-                self.target
-            )))
-        })
-    }
-
-    /// Returns `None` while the hold is about to finish.
-    fn response(&self, operation: &str, arrival: BootInstant) -> Option<Result<Lease, ApiError>> {
-        Some(match &*self.state.borrow() {
-            State::Held { token, session, expires } => {
-                if self.release.is_cancelled() || *expires <= self.now() || !session.is_live() {
-                    return None;
-                }
-                Ok(self.promise(*token, session, *expires, arrival))
-            }
-            State::Releasing(reason @ LossReason::PermissionDenied) | State::Finished(Ok(reason)) => {
+        if !self.state.borrow().is_reportable() {
+            self.finished().await;
+        }
+        match &*self.state.borrow() {
+            State::Releasing(Ok(reason @ LossReason::PermissionDenied)) | State::Finished(Ok(reason)) => {
                 Err(reason.error(&format!("{operation} {}", self.target)))
             }
-            State::Releasing(_) => return None,
-            State::Finished(Err(error)) => Err(error.clone()),
+            State::Releasing(Err(error)) | State::Finished(Err(error)) => Err(error.clone()),
             State::Waiting { .. } => Err(lock_busy(format!(
                 "cannot {operation} {}: it has not been granted yet; repeat the acquire request until it succeeds",
                 self.target
             ))),
-        })
+            State::Held { .. } | State::Releasing(Ok(_)) => Err(ApiError::unavailable(format!(
+                "cannot {operation} {}: it has expired or is being released, which the ensemble has not confirmed yet; \
+                 stop the work that it protects",
+                self.target
+            ))),
+        }
+    }
+
+    /// Returns `None` unless the lock is held. The task notices the new expiry when it wakes at the old one.
+    fn extend(&self, arrival: BootInstant, since: BootInstant) -> Option<Lease> {
+        let mut lease = None;
+        self.state.send_if_modified(|state| {
+            if let State::Held { token, session, lost, expires } = state
+                && self.now() < *expires
+                && session.is_live()
+                && !lost.is_cancelled()
+                && !self.release.is_cancelled()
+            {
+                *expires = (since + self.target.ttl).max(*expires);
+                lease = Some(self.promise(*token, session, *expires, arrival));
+            }
+            false
+        });
+        lease
     }
 
     fn promise(&self, token: FencingToken, session: &SessionView, expires: BootInstant, arrival: BootInstant) -> Lease {

@@ -21,11 +21,12 @@ use std::{
 
 use axum::http::StatusCode;
 use contender::{Contender, Description};
-use hold::{Context, Hold, Kind, Target};
+use hold::{Context, Hold, Target};
 use loss::LossReason;
 use parking_lot::{Mutex, MutexGuard};
-use quorate_recipes::tagged::{Standing, Tag};
-use recovery::Recovery;
+use quorate::internal::Deletions;
+use quorate_recipes::tagged::Tag;
+use recovery::Recovering;
 pub(crate) use routes::routes;
 use store::Store;
 use tokio::time::Instant;
@@ -46,7 +47,7 @@ type Key = (Principal, Tag);
 pub(crate) struct Holds {
     gateway: Gateway,
     context: Arc<Context>,
-    recovery: Recovery,
+    recovering: Recovering,
     table: Arc<Mutex<Table>>,
     tasks: TaskTracker,
     max: usize,
@@ -66,14 +67,15 @@ impl Holds {
         let limit = Limits::of(gateway.host()).holds;
         let table = Arc::new(Mutex::new(Table { finished_max: limit * REMEMBERED_PER_HOLD, ..Table::default() }));
         let (store, stops_for_good) = (Store::new(gateway), settings.registrar.deregister_on_stop);
-        let holds = Self {
+        let mut holds = Self {
             gateway: gateway.clone(),
-            recovery: Recovery::start(gateway, &store),
+            recovering: Recovering::default(),
             context: Arc::new(Context { store, leaving: gateway.leaving().clone(), stops_for_good }),
             table,
             tasks: TaskTracker::new(),
             max: settings.holds_max.unwrap_or(limit),
         };
+        holds.recovering = holds.start_recovery();
         let tasks = holds.tasks.clone();
         gateway.on_leave(async move {
             tasks.close();
@@ -88,27 +90,6 @@ impl Holds {
             })
             .build();
         holds
-    }
-
-    /// Adds the hold that had this key before a restart, if any, to the table. Cancel safe.
-    async fn recover(&self, key: &Key) -> Result<(), ApiError> {
-        let is_known = |table: &mut Table| !matches!(table.find(key), Err(LossReason::Unknown));
-        if is_known(&mut self.table.lock()) {
-            return Ok(());
-        }
-        let Some(claim) = self.recovery.prepare_claim(key).await? else { return Ok(()) };
-        let mut table = self.table.lock();
-        if claim.standing != Standing::Deleted
-            && !is_known(&mut table)
-            && let Some((client, entry)) = claim.take()
-        {
-            let kind = if entry.is_candidate() { Kind::Election } else { Kind::Lock };
-            let target = Target { path: entry.path().into(), kind, ttl: entry.session().negotiated_timeout() };
-            let contender =
-                if claim.standing == Standing::Holds { Contender::Holder(entry) } else { Contender::Waiter(entry) };
-            self.insert(table, key.clone(), client, target, contender);
-        }
-        Ok(())
     }
 
     /// Finds the hold with this key, or joins the wait queue with a new one.
@@ -140,7 +121,7 @@ impl Holds {
         let client = self.gateway.pool().writer(&key.0, Purpose::Locks { ttl: target.ttl });
         let client = client.map_err(|error| error.during(format!("acquire {:?}", target.path)))?;
         let contender = Contender::New { tag: key.1, holder, wait };
-        Ok(self.insert(table, key, client, target, contender))
+        Ok(self.insert(table, key, client, Deletions::default(), target, contender))
     }
 
     fn insert(
@@ -148,10 +129,11 @@ impl Holds {
         mut table: MutexGuard<'_, Table>,
         key: Key,
         client: Pooled,
+        deletions: Deletions,
         target: Target,
         contender: Contender,
     ) -> Arc<Hold> {
-        let hold = Arc::new(Hold::new(self.context.clone(), key.0.clone(), client, target, &contender));
+        let hold = Arc::new(Hold::new(self.context.clone(), key.0.clone(), client, deletions, target, &contender));
         table.active.insert(key.clone(), hold.clone());
         drop(table);
 

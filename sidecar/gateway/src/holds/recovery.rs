@@ -1,234 +1,120 @@
-//! Resumes the sessions of the previous process, and keeps their queue entries until a request claims them.
+//! Resumes the sessions of the previous process, and turns each of their queue entries into an ordinary hold.
 //!
 //! The previous process promised nothing beyond its session's lease, and cannot renew that once the session is attached
-//! here. An unclaimed entry is therefore kept for one TTL from the attachment. The store records when that began, so that
-//! further restarts do not keep a dead holder alive. A claim changes the node's version before anything is promised,
-//! which invalidates that record in every copy of the data directory.
+//! here. One TTL from then on therefore covers all of its promises.
 //!
-//! Tasks: one per session, until its entries are claimed or have expired, and one per claim, until its write completes.
+//! Tasks: one per caller, until its holds are in the table.
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    sync::Arc,
-    time::Duration,
-};
+use std::{cmp::Reverse, collections::HashMap, sync::Arc, time::Duration};
 
-use futures_util::future::{BoxFuture, FutureExt as _, Shared};
-use parking_lot::Mutex;
-use quorate::{SessionView, clock::BootInstant};
-use quorate_recipes::tagged::{self, Found, Standing, Tag};
+use futures_util::future::join_all;
+use quorate::internal::{Deletions, track_deletions};
+use quorate_recipes::tagged::Found;
 use quorate_sidecar::internal::is_injected;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::{
-    Key,
-    routes::recipe_error,
-    store::{Record, Store, Timestamp},
+    Holds,
+    contender::Contender,
+    hold::{Kind, Target},
+    store::Record,
 };
-use crate::{ApiError, Gateway, Pooled, Principal};
+use crate::{ApiError, Pooled, Principal};
 
-/// How long a request waits for the recovery of its caller's sessions, and for its claim.
-const CLAIM_WITHIN: Duration = Duration::from_secs(1);
+/// How long a request waits for the recovery of its caller's sessions.
+const RECOVERED_WITHIN: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(50);
 
-/// The sessions that are being recovered, by caller.
-#[derive(Clone)]
-pub(super) struct Recovery {
-    gateway: Gateway,
-    store: Store,
-    sessions: Arc<Mutex<HashMap<Principal, Vec<Arc<Session>>>>>,
-}
+/// For each caller that had a session, a token that is cancelled once its holds are recovered.
+pub(super) type Recovering = Arc<HashMap<Principal, CancellationToken>>;
 
-#[derive(Default)]
-struct Session {
-    /// Cancelled once `unclaimed` is filled.
-    loaded: CancellationToken,
-    /// By tag and fencing token. An id that was used again can have several.
-    unclaimed: Mutex<BTreeMap<(Tag, u64), Unclaimed>>,
-}
-
-#[derive(Clone)]
-struct Unclaimed {
+/// An entry of a resumed session.
+struct Recovered {
     client: Pooled,
+    deletions: Deletions,
     entry: Found,
-    expires: BootInstant,
-    /// The write of the claim. It outlives a request that times out, so that retries do not queue further writes.
-    bump: Option<Bump>,
 }
 
-type Bump = Shared<BoxFuture<'static, Result<(), ApiError>>>;
-
-/// An entry that a request may take.
-pub(super) struct Claim {
-    pub(super) standing: Standing,
-    session: Arc<Session>,
-    key: (Tag, u64),
-}
-
-impl Recovery {
-    pub(super) fn start(gateway: &Gateway, store: &Store) -> Self {
-        let recovery = Self { gateway: gateway.clone(), store: store.clone(), sessions: Arc::default() };
-        for record in store.load() {
-            let (principal, session) = (gateway.host().restore(record.caller.clone()), Arc::<Session>::default());
-            recovery.sessions.lock().entry(principal.clone()).or_default().push(session.clone());
-            gateway.spawn(recovery.clone().run(principal, record, session));
+impl Holds {
+    pub(super) fn start_recovery(&self) -> Recovering {
+        let mut sessions = HashMap::<Principal, Vec<Record>>::new();
+        for record in self.context.store.load() {
+            sessions.entry(self.gateway.host().restore(record.caller.clone())).or_default().push(record);
         }
-        recovery
+        let mut recovering = HashMap::new();
+        for (principal, records) in sessions {
+            let done = CancellationToken::new();
+            recovering.insert(principal.clone(), done.clone());
+            self.gateway.spawn(self.clone().recover(principal, records, done));
+        }
+        Arc::new(recovering)
     }
 
-    /// Finds the newest unclaimed entry with this key. Cancel safe.
-    pub(super) async fn prepare_claim(&self, (principal, tag): &Key) -> Result<Option<Claim>, ApiError> {
-        let Some(sessions) = self.sessions.lock().get(principal).cloned() else { return Ok(None) };
-        let find = async {
-            for session in &sessions {
-                session.loaded.cancelled().await;
-            }
-            let newest = |session: &Arc<Session>| {
-                let unclaimed = session.unclaimed.lock();
-                Some((*unclaimed.range((*tag, 0)..=(*tag, u64::MAX)).next_back()?.0, session.clone()))
-            };
-            let Some((key, session)) = sessions.iter().filter_map(newest).max_by_key(|(key, _)| *key) else {
-                return Ok(None);
-            };
-            let Some((entry, bump)) = session.unclaimed.lock().get_mut(&key).map(|it| it.request(&self.gateway)) else {
-                return Ok(None);
-            };
-            bump.await?;
-            let standing = entry.standing().await.map_err(recipe_error)?;
-            Ok(Some(Claim { standing, session, key }))
-        };
-        tokio::time::timeout(CLAIM_WITHIN, find).await.map_err(|_| {
+    /// Waits until the table has the holds that a caller had before a restart. Cancel safe.
+    pub(super) async fn recovered(&self, principal: &Principal) -> Result<(), ApiError> {
+        let Some(done) = self.recovering.get(principal) else { return Ok(()) };
+        tokio::time::timeout(RECOVERED_WITHIN, done.cancelled()).await.map_err(|_| {
             ApiError::unavailable("this sidecar is still recovering its locks after a restart; retry later")
                 .without_operation()
-        })?
+        })
     }
 
-    async fn run(self, principal: Principal, record: Record, session: Arc<Session>) {
-        match self.resume(&principal, &record).await {
-            Some((client, view, entries)) => {
-                info!(session = %view.id(), caller = %principal, entries = entries.len(), "recovered HTTP locks");
-                self.store.remove_when_lost(&view);
-                self.load(&client, &view, entries, record, &session).await;
-                session.expire_unclaimed(&client, &view).await;
-            }
-            None => self.store.remove(record.id()).await,
+    async fn recover(self, principal: Principal, records: Vec<Record>, done: CancellationToken) {
+        self.gateway.host().ready().await;
+        let sessions = join_all(records.iter().map(|record| self.recover_session(&principal, record))).await;
+        let mut all: Vec<_> = sessions.into_iter().flatten().collect();
+        all.sort_by_key(|recovered| Reverse(recovered.entry.token()));
+        for Recovered { client, deletions, entry } in all {
+            let (key, table) = ((principal.clone(), entry.tag), self.table.lock());
+            // An id is used again only after its wait has run out, so the older entry was about to be deleted.
+            let Some(session) = client.session().filter(|_| !table.active.contains_key(&key)) else { continue };
+            let kind = if entry.is_candidate() { Kind::Election } else { Kind::Lock };
+            let target = Target { path: entry.path().into(), kind, ttl: session.negotiated_timeout() };
+            self.insert(table, key, client, deletions, target, Contender::recovered(entry));
         }
-        session.unclaimed.lock().clear();
-        session.loaded.cancel();
-        let mut sessions = self.sessions.lock();
-        sessions.entry(principal).and_modify(|own| own.retain(|other| !Arc::ptr_eq(other, &session)));
-        sessions.retain(|_, own| !own.is_empty());
+        done.cancel();
     }
 
-    /// Returns `None` if there is nothing to recover. A session that still exists is then left to expire.
-    async fn resume(&self, principal: &Principal, record: &Record) -> Option<(Pooled, SessionView, Vec<Found>)> {
-        let host = self.gateway.host();
-        host.ready().await;
+    async fn recover_session(&self, principal: &Principal, record: &Record) -> Vec<Recovered> {
+        let Some(client) = self.resume(principal, record).await else {
+            self.context.store.remove(record.id()).await;
+            return Vec::new();
+        };
+        self.context.store.resumed(&client).await;
+        let take_over = async |(czxid, nodes)| {
+            let deletions = Deletions::default();
+            // This fails only if the session is lost, and with it the entry.
+            let entry = Found::new(&track_deletions(&client, &deletions), czxid, nodes).await.ok()??;
+            Some(Recovered { client: client.clone(), deletions, entry })
+        };
+        let mut entries = self.gateway.host().ephemerals(record.id().0);
+        if is_injected("skip-recovered-locks") {
+            entries.pop_last();
+        }
+        info!(session = %record.id(), caller = %principal, entries = entries.len(), "recovered HTTP locks");
+        join_all(entries.into_iter().map(take_over)).await.into_iter().flatten().collect()
+    }
+
+    /// Returns `None` if the session cannot be resumed or has no nodes. It is then left to expire.
+    async fn resume(&self, principal: &Principal, record: &Record) -> Option<Pooled> {
+        let (host, session) = (self.gateway.host(), record.id());
         let client = self.gateway.pool().resume(principal, record.session()).ok()?;
-        let entries = loop {
-            let listed = match client.ready(CLAIM_WITHIN).await {
-                Ok(()) => tagged::find(&client).await,
-                Err(quorate::Error::SessionLost { .. } | quorate::Error::Closed) => break Vec::new(),
-                Err(error) => Err(error.into()),
-            };
-            match listed {
-                Ok(entries) => break entries,
-                Err(quorate_recipes::Error::Client(error))
-                    if error.is_retryable() && host.with_valid_token(principal).is_some() =>
-                {
+        loop {
+            match client.ready(RECOVERED_WITHIN).await {
+                Ok(()) if !host.ephemerals(session.0).is_empty() => return Some(client),
+                Ok(()) | Err(quorate::Error::SessionLost { .. } | quorate::Error::Closed) => break,
+                Err(error) if error.is_retryable() && host.with_valid_token(principal).is_some() => {
                     client.sleep(POLL).await;
                 }
                 Err(error) => {
-                    warn!(session = %record.id(), %error, "failed to restore a session; its HTTP locks will expire");
-                    break Vec::new();
+                    warn!(%session, %error, "failed to restore a session; its HTTP locks will expire");
+                    break;
                 }
             }
-        };
-        if entries.is_empty() {
-            // Closing it would also delete the nodes that the caller may no longer read, before their deadlines.
-            quorate::Client::clone(&client).abandon();
-            return None;
         }
-        let view = client.session()?;
-        Some((client, view, entries))
-    }
-
-    async fn load(&self, client: &Pooled, view: &SessionView, entries: Vec<Found>, record: Record, session: &Session) {
-        let (timestamp, now, mut since) = (Timestamp::now(), client.clock().now(), BTreeMap::new());
-        let ttl = if is_injected("expire-recovered-locks-early") { POLL } else { view.negotiated_timeout() };
-        for entry in entries {
-            let token = entry.token().0;
-            let earlier = record.unclaimed.get(&token).filter(|(version, _)| *version == entry.version);
-            let earlier = earlier.and_then(|(_, at)| Some((*at, timestamp.since(*at)?)));
-            let (at, elapsed) = earlier.unwrap_or((timestamp, Duration::ZERO));
-            since.insert(token, (entry.version, at));
-            let expires = now + ttl.saturating_sub(elapsed);
-            session
-                .unclaimed
-                .lock()
-                .insert((entry.tag, token), Unclaimed { client: client.clone(), entry, expires, bump: None });
-        }
-        session.delete_expired(now).await;
-        session.loaded.cancel();
-        self.store.replace(record.with_unclaimed(since)).await;
-    }
-}
-
-impl Unclaimed {
-    /// Records that the caller is alive, and starts the write of its claim unless that is in flight or has succeeded.
-    fn request(&mut self, gateway: &Gateway) -> (Found, Bump) {
-        self.expires = self.client.clock().now() + self.entry.session().negotiated_timeout();
-        self.bump.take_if(|bump| matches!(bump.peek(), Some(Err(_))));
-        let bump = self.bump.get_or_insert_with(|| {
-            let entry = self.entry.clone();
-            let bump = async move { entry.bump_version().await.map_err(recipe_error) }.boxed().shared();
-            gateway.spawn(bump.clone().map(drop));
-            bump
-        });
-        (self.entry.clone(), bump.clone())
-    }
-}
-
-impl Session {
-    /// Runs for at least one TTL, because the session may have nodes that the caller can no longer read.
-    async fn expire_unclaimed(&self, client: &Pooled, view: &SessionView) {
-        let ttl = view.negotiated_timeout();
-        let (mut epoch, mut until) = (view.epoch(), client.clock().now() + ttl);
-        while view.lost_reason().is_none() {
-            let now = client.clock().now();
-            // While the session is not attached here, a copy of this data directory can resume it and make promises.
-            if !client.state().is_connected() || std::mem::replace(&mut epoch, client.epoch()) != epoch {
-                until = now + ttl;
-                self.unclaimed.lock().values_mut().for_each(|unclaimed| unclaimed.expires = until);
-            }
-            self.delete_expired(now).await;
-            if now >= until && self.unclaimed.lock().is_empty() {
-                return;
-            }
-            client.sleep(POLL).await;
-        }
-    }
-
-    async fn delete_expired(&self, now: BootInstant) {
-        let mut expired = Vec::new();
-        self.unclaimed.lock().retain(|_, unclaimed| {
-            expired.extend((unclaimed.expires <= now).then(|| unclaimed.entry.clone()));
-            unclaimed.expires > now
-        });
-        if !expired.is_empty() {
-            info!(entries = expired.len(), "releasing recovered HTTP locks that no caller has claimed");
-        }
-        for entry in expired {
-            // This fails only if the client has stopped, and then the session expires.
-            _ = entry.delete().await;
-        }
-    }
-}
-
-impl Claim {
-    /// Returns `None` if the entry has expired meanwhile, or another request has taken it.
-    pub(super) fn take(&self) -> Option<(Pooled, Found)> {
-        self.session.unclaimed.lock().remove(&self.key).map(|unclaimed| (unclaimed.client, unclaimed.entry))
+        // Closing it would delete its nodes before their deadlines.
+        quorate::Client::clone(&client).abandon();
+        None
     }
 }

@@ -86,7 +86,7 @@ async fn acquire(State(holds): State<Holds>, Caller(principal): Caller, Json(req
     let target = Target { path: request.path, kind: request.kind.unwrap_or(Kind::Lock), ttl };
     let wait = Duration::from_millis(request.wait_ms.unwrap_or(0).min(WAIT_MS_MAX));
     let key = key(principal.clone(), &request.id)?;
-    holds.recover(&key).await?;
+    holds.recovered(&key.0).await?;
     let may_wait = !wait.is_zero() && holds.may_wait(&key);
     let _permit = may_wait.then(|| holds.gateway.waiters().admit(&principal, Wait::Lock)).transpose()?;
     let hold = holds.enter(key, &request.id, target, holder, wait)?;
@@ -114,7 +114,7 @@ async fn renew(State(holds): State<Holds>, Caller(principal): Caller, Json(reque
     let permit = holds.gateway.waiters().admit(&principal, Wait::Lock);
     let wait_ms = request.wait_ms.unwrap_or(0).min(if permit.is_ok() { WAIT_MS_MAX } else { SHORT_WAIT_MS });
     let key = key(principal, &request.id)?;
-    holds.recover(&key).await?;
+    holds.recovered(&key.0).await?;
     let hold = holds.find_to_renew(&key, &request.id)?;
     Ok(render(&hold.renew(Duration::from_millis(wait_ms)).await?))
 }
@@ -127,7 +127,7 @@ struct Release {
 
 async fn release(State(holds): State<Holds>, Caller(principal): Caller, Json(request): Json<Release>) -> Reply {
     let key = key(principal, &request.id)?;
-    holds.recover(&key).await?;
+    holds.recovered(&key.0).await?;
     Ok(json!({ "held": holds.release(key).await? }).into())
 }
 

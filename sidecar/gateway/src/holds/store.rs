@@ -1,23 +1,21 @@
 //! Stores the sessions of holds in `lock-sessions/` in the data directory, so that the next process can resume them.
 //!
-//! Each is one JSON file that is replaced atomically. It is written when a session gets its first hold and when it is
-//! resumed, and never for a single lock. It holds the session's password, so only its owner may read it.
+//! Each is one JSON file that is replaced atomically. It is written when a session gets its first hold, and never
+//! for a single lock. It holds the session's password, so only its owner may read it.
 //!
 //! Tasks: one per file, which removes it when the session is lost.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::HashMap,
     fs::{self, File},
     io::{self, Write as _},
     path::{Path, PathBuf},
     sync::Arc,
-    time::{Duration, SystemTime},
 };
 
 use parking_lot::Mutex;
 use quorate::{
     Client, SessionId, SessionView,
-    clock::Clock,
     internal::{SavedSession, saved_session},
 };
 use quorate_sidecar::internal::spawn_blocking;
@@ -27,8 +25,6 @@ use tracing::warn;
 use crate::{Gateway, Principal, StoredPrincipal};
 
 const FORMAT: u32 = 1;
-/// Clocks that disagree by more than this have not both been running since a [`Timestamp`].
-const CLOCKS_DIFFER_MAX_MS: u64 = 100;
 
 #[derive(Clone)]
 pub(super) struct Store {
@@ -45,16 +41,9 @@ pub(super) struct Record {
     ensemble_id: u64,
     session: u64,
     password: Vec<u8>,
-    /// For the fencing token of a recovered entry, a version of its node and a time. If the node still has that version,
-    /// nothing has been promised for it since that time.
-    pub(super) unclaimed: BTreeMap<u64, (i32, Timestamp)>,
-}
-
-/// A time that another process can compare with its own.
-#[derive(Clone, Copy, Serialize, Deserialize)]
-pub(super) struct Timestamp {
-    boot_ms: u64,
-    unix_ms: u64,
+    /// Versions before 0.5.0 require this field, and expire the entries that it lists. It must be empty before this
+    /// version renews one of them, or a rollback would release that lock early.
+    unclaimed: serde_json::Map<String, serde_json::Value>,
 }
 
 struct SessionFile {
@@ -83,8 +72,9 @@ impl Store {
                 is_in_place.then_some(record).ok_or_else(|| io::Error::other("the name is not that of its session"))
             });
             match record {
-                Ok(record) => {
-                    self.files.lock().insert(record.id(), SessionFile::new(path, 0, record.clone()));
+                Ok(mut record) => {
+                    let changes = u64::from(!std::mem::take(&mut record.unclaimed).is_empty());
+                    self.files.lock().insert(record.id(), SessionFile::new(path, changes, record.clone()));
                     records.push(record);
                 }
                 Err(error) => {
@@ -116,7 +106,15 @@ impl Store {
         file.flush().await;
     }
 
-    pub(super) fn remove_when_lost(&self, session: &SessionView) {
+    /// Keeps the file of a resumed session for as long as that lasts. Cancel safe.
+    pub(super) async fn resumed(&self, client: &Client) {
+        let Some(session) = client.session() else { return };
+        self.remove_when_lost(&session);
+        let Some(file) = self.files.lock().get(&session.id()).cloned() else { return };
+        file.flush().await;
+    }
+
+    fn remove_when_lost(&self, session: &SessionView) {
         let (store, id, lost) = (self.clone(), session.id(), session.lost());
         self.gateway.spawn(async move {
             lost.await;
@@ -124,28 +122,16 @@ impl Store {
         });
     }
 
-    /// Replaces the record of a stored session. Cancel safe.
-    pub(super) async fn replace(&self, record: Record) {
-        self.change(record.id(), Some(record)).await;
-    }
-
     /// Forgets a session, unless it only appears lost because the gateway has stopped.
     pub(super) async fn remove(&self, session: SessionId) {
-        if !self.gateway.pool().is_stopped() {
-            self.change(session, None).await;
-            self.files.lock().remove(&session);
-        }
-    }
-
-    async fn change(&self, session: SessionId, record: Option<Record>) {
-        let Some(file) = self.files.lock().get(&session).cloned() else { return };
+        let file = self.files.lock().get(&session).cloned();
+        let Some(file) = file.filter(|_| !self.gateway.pool().is_stopped()) else { return };
         {
             let mut wanted = file.wanted.lock();
-            if wanted.1.is_some() {
-                *wanted = (wanted.0 + 1, record);
-            }
+            wanted.0 += u64::from(wanted.1.take().is_some());
         }
         file.flush().await;
+        self.files.lock().remove(&session);
     }
 
     fn path(&self, session: SessionId) -> PathBuf {
@@ -186,12 +172,8 @@ impl Record {
             ensemble_id,
             session: id.0,
             password,
-            unclaimed: BTreeMap::new(),
+            unclaimed: serde_json::Map::new(),
         }
-    }
-
-    pub(super) fn with_unclaimed(self, unclaimed: BTreeMap<u64, (i32, Timestamp)>) -> Self {
-        Self { unclaimed, ..self }
     }
 
     pub(super) fn id(&self) -> SessionId {
@@ -200,19 +182,6 @@ impl Record {
 
     pub(super) fn session(&self) -> SavedSession {
         SavedSession { id: self.id(), password: self.password.clone(), ensemble_id: self.ensemble_id }
-    }
-}
-
-impl Timestamp {
-    pub(super) fn now() -> Self {
-        let unix = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        Self { boot_ms: Clock::system().now().reading().as_millis() as u64, unix_ms: unix.as_millis() as u64 }
-    }
-
-    /// Returns the time since `earlier`, or `None` after a reboot, a step of the wall clock or a move to another host.
-    pub(super) fn since(self, earlier: Self) -> Option<Duration> {
-        let (boot, unix) = (self.boot_ms.checked_sub(earlier.boot_ms)?, self.unix_ms.checked_sub(earlier.unix_ms)?);
-        (boot.abs_diff(unix) <= CLOCKS_DIFFER_MAX_MS).then(|| Duration::from_millis(boot.min(unix)))
     }
 }
 
@@ -249,20 +218,4 @@ fn remove(path: &Path) -> io::Result<()> {
 fn sync_parent(path: &Path) -> io::Result<()> {
     // Windows cannot open a directory as a file.
     path.parent().filter(|_| cfg!(unix)).map_or(Ok(()), |parent| File::open(parent)?.sync_all())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn time_counts_only_if_both_clocks_agree() {
-        let at = |boot_ms, unix_ms| Timestamp { boot_ms, unix_ms };
-        let earlier = at(5_000, 1_000_000);
-
-        assert_eq!(at(8_001, 1_003_000).since(earlier), Some(Duration::from_secs(3)));
-        for other in [at(2_000, 1_030_000), at(8_000, 1_030_000), at(8_000, 900_000), at(900_000, 1_003_000)] {
-            assert_eq!(other.since(earlier), None);
-        }
-    }
 }

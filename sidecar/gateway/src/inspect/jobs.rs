@@ -132,16 +132,24 @@ impl From<&RunRecord> for Run {
 
 type Judgment = Option<(&'static str, Problem)>;
 
+/// Describes why a finished run did not succeed.
+#[must_use]
+pub fn failure_reason(outcome: Outcome, error: Option<&str>) -> String {
+    match (outcome, error) {
+        (Outcome::Lost, _) => "the replica crashed or lost the lock".into(),
+        (Outcome::Cancelled, None) => "the run was cancelled at shutdown".into(),
+        (Outcome::Cancelled, Some(reason)) => format!("the run was cancelled, because {reason}"),
+        (Outcome::Stopped, Some(reason)) => format!("the run was stopped, because {reason}"),
+        _ => error.unwrap_or("no error was recorded").into(),
+    }
+}
+
 /// The last finished run did not succeed.
 fn failing(info: &JobInfo) -> Judgment {
     let finished = info.runs.iter().filter(|run| run.outcome != Outcome::Running);
     let failures: Vec<_> = finished.take_while(|run| run.outcome != Outcome::Succeeded).collect();
     let (last, first) = (failures.first()?, failures.last()?);
-    let reason = match last.outcome {
-        Outcome::Lost => "the replica crashed or lost the lock",
-        Outcome::Cancelled => "the run was cancelled at shutdown",
-        _ => last.error.as_deref().unwrap_or("no error was recorded"),
-    };
+    let reason = failure_reason(last.outcome, last.error.as_deref());
     let runs = if failures.len() == 1 { "run".into() } else { count(failures.len(), "run") };
     let what = format!("the last {runs} of job {} failed: {reason}", info.path);
     let next =

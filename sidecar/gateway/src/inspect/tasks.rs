@@ -66,6 +66,10 @@ fn advice(state: TaskState) -> (&'static str, &'static str) {
         TaskState::Failing => {
             ("keeps failing", "find the error in the replica's log and fix its cause; the replica needs no restart")
         }
+        TaskState::Crashing => (
+            "keeps crashing its replicas, and is delayed",
+            "find the cause in the logs of the replicas that exited; the task may be killing its process",
+        ),
         _ => ("is not healthy", "check the replica's log"),
     }
 }

@@ -300,3 +300,19 @@ async fn unknown_token_is_rejected_only_by_a_replica_that_is_current() {
     eventually("status 503", async || (caller.get(ORDERS).await.status == 503).then_some(())).await;
     h.http(2).get(ORDERS).await.ok();
 }
+
+#[tokio::test]
+async fn locks_share_one_session_whatever_acls_change() {
+    let h = Harness::start(1).await;
+    let (http, client) = (h.http(1), h.client().await);
+    client.create("/unrelated").await.unwrap();
+
+    let mut sessions = std::collections::HashSet::new();
+    for path in ["/locks/a", "/locks/b", "/locks/c"] {
+        client.set_acl("/unrelated", [Acl::world(Permissions::ALL)]).await.unwrap();
+        http.post("/api/v1/locks/acquire", json!({"id": path, "path": path})).await.ok();
+        sessions.insert(quorate_recipes::Mutex::new(&client, path).unwrap().holder().await.unwrap().unwrap().session);
+    }
+
+    assert_eq!(sessions.len(), 1);
+}

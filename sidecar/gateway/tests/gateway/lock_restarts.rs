@@ -7,7 +7,7 @@ use std::{
 };
 
 use axum::http::Method;
-use quorate::Client;
+use quorate::{Acl, Client, Permissions};
 use quorate_recipes::{FencingToken, Mutex, inspect};
 use quorate_sidecar::testing::TestEnsemble;
 use serde_json::{Value, json};
@@ -161,7 +161,7 @@ async fn a_lost_session_is_not_resumed_although_the_ensemble_still_has_it() {
 }
 
 #[tokio::test]
-async fn a_dead_holder_keeps_its_deadline_but_does_not_outlive_repeated_restarts() {
+async fn a_dead_holder_keeps_its_deadline_and_expires_one_ttl_after_a_restart() {
     let (mut harness, client) = start_with_observers().await;
     let (http, mutex) = (harness.http(2), Mutex::new(&client, PATH).unwrap());
     // Both are in one session, which the live holder keeps alive.
@@ -170,17 +170,58 @@ async fn a_dead_holder_keeps_its_deadline_but_does_not_outlive_repeated_restarts
     let dead = post(&http, "acquire", json!({"id": "dead", "path": PATH, "ttl_ms": 5000})).await.ok();
     let next = tokio::spawn(async move { (mutex.lock().await.unwrap(), Instant::now()) });
 
+    crash(&mut harness, 2).await;
     while !next.is_finished() {
         assert!(sent.elapsed() < Duration::from_secs(30), "the dead holder still has the lock");
-        crash(&mut harness, 2).await;
-        assert_eq!(renew(&http, "live").await.ok()["token"], live["token"]);
-        tokio::time::sleep(Duration::from_millis(500)).await;
+        assert_eq!(retry(&http, "renew", json!({"id": "live", "wait_ms": 200})).await.ok()["token"], live["token"]);
     }
 
     assert!(next.await.unwrap().1 > deadline(sent, &dead));
     assert_eq!(renew(&http, "dead").await.code(), "lock_lost");
-    crash(&mut harness, 2).await;
-    assert_eq!(renew(&http, "live").await.ok()["token"], live["token"], "its claims have restarted its TTL");
+}
+
+#[tokio::test]
+async fn a_lock_that_its_caller_may_not_read_at_a_restart_passes_on_after_its_deadline() {
+    let (mut harness, client) = start_with_observers().await;
+    client.admin().finish_upgrade().await.unwrap();
+    let http = harness.http(2);
+    retry(&http, "acquire", json!({"id": "live", "path": "/live", "ttl_ms": 4000})).await.ok();
+    let sent = Instant::now();
+    let lease = post(&http, "acquire", json!({"id": "a", "path": PATH, "ttl_ms": 4000})).await.ok();
+    let node = Mutex::new(&client, PATH).unwrap().holder().await.unwrap().unwrap().path;
+
+    harness.ensemble.kill(2);
+    client.set_acl(PATH, [Acl::world(Permissions::CREATE)]).await.unwrap();
+    harness.ensemble.restart(2).await.unwrap();
+
+    assert_eq!(renew(&http, "a").await.json["reason"], "permission_denied");
+    eventually("the deletion", async || {
+        retry(&http, "renew", json!({"id": "live", "wait_ms": 200})).await.ok();
+        client.exists(&node).await.unwrap().is_none().then_some(())
+    })
+    .await;
+    assert!(Instant::now() > deadline(sent, &lease));
+}
+
+#[tokio::test]
+async fn the_release_of_a_waiter_succeeds_only_once_its_node_is_deleted() {
+    let (mut harness, client) = start_with_observers().await;
+    let http = harness.http(2);
+    let _guard = Mutex::new(&client, PATH).unwrap().lock().await.unwrap();
+    let waiter = tokio::spawn({
+        let http = http.clone();
+        async move { acquire(&http, "a", 60_000).await }
+    });
+    queue_has(&client, 2).await;
+    harness.ensemble.kill(1);
+
+    let mut release = std::pin::pin!(retry(&http, "release", json!({"id": "a"})));
+
+    assert!(tokio::time::timeout(Duration::from_millis(500), &mut release).await.is_err());
+    harness.ensemble.restart(1).await.unwrap();
+    assert_eq!(release.await.ok(), json!({"held": false}));
+    assert_eq!(Mutex::new(&client, PATH).unwrap().queue().await.unwrap().len(), 1);
+    assert_eq!(waiter.await.unwrap().code(), "lock_lost");
 }
 
 #[tokio::test]
@@ -234,24 +275,21 @@ async fn a_copy_of_the_directory_does_not_take_the_locks_of_a_running_sidecar() 
 }
 
 #[tokio::test]
-async fn an_old_directory_does_not_expire_a_lock_that_was_renewed_since() {
+async fn the_expiry_record_of_version_0_4_is_cleared_before_a_renewal() {
     let (mut harness, _client) = start_with_observers().await;
     let http = harness.http(2);
-    let token = retry(&http, "acquire", json!({"id": "a", "path": PATH, "ttl_ms": 4000})).await.ok()["token"].clone();
+    let token = retry(&http, "acquire", json!({"id": "a", "path": PATH})).await.ok()["token"].clone();
     let [file] = files(&harness, 2).try_into().unwrap();
-    let before = fs::read(&file).unwrap();
-    crash(&mut harness, 2).await;
-    let recovered = async || Some(fs::read(&file).unwrap()).filter(|contents| *contents != before);
-    let (old, copied) = (eventually("the record of the unclaimed lock", recovered).await, Instant::now());
-    while copied.elapsed() < Duration::from_secs(4) {
-        retry(&http, "renew", json!({"id": "a", "wait_ms": 500})).await.ok();
-    }
-
+    let stored = || serde_json::from_slice::<Value>(&fs::read(&file).unwrap()).unwrap();
     harness.ensemble.kill(2);
-    fs::write(&file, old).unwrap();
+    let mut old = stored();
+    old["unclaimed"] = json!({token.to_string(): [0, {"boot_ms": 1, "unix_ms": 1}]});
+    fs::write(&file, old.to_string()).unwrap();
+
     harness.ensemble.restart(2).await.unwrap();
 
     assert_eq!(renew(&http, "a").await.ok()["token"], token);
+    assert_eq!(stored()["unclaimed"], json!({}), "after a rollback, the lock would expire immediately");
 }
 
 #[cfg(unix)]

@@ -180,6 +180,7 @@ async fn a_service_that_empties_directly_after_an_outage_stays_listed() {
     .await;
     let after = http.get(&format!("{ORDERS}&index={}&wait_ms=200", before["index"])).await.ok();
     assert_eq!(ids(&after), ["a"]);
+    assert_ne!(after["stale_ms"], 0);
 }
 
 #[tokio::test]

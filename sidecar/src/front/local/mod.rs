@@ -4,6 +4,7 @@
 //! [`Principal`] of one caller, so ACLs, the access policy and the audit log apply as on the client port.
 
 use std::{
+    collections::BTreeMap,
     error::Error,
     fmt,
     net::{Ipv4Addr, SocketAddr},
@@ -13,8 +14,10 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use opentelemetry::metrics::Meter;
+use quorate_tree::{Identity, SessionId, Zxid};
 use tokio::{io::DuplexStream, sync::watch};
 
 use self::{availability::Availability, transport::Transport};
@@ -233,6 +236,20 @@ impl Host {
     #[must_use]
     pub fn subtree_totals(&self, path: &str) -> (u64, u64) {
         self.0.context.member.replica().read(|tree| tree.subtree_totals(path))
+    }
+
+    /// Returns the paths and data of a session's ephemeral nodes by the zxid of their creation, without an access check.
+    #[must_use]
+    pub fn ephemerals(&self, session: u64) -> BTreeMap<u64, Vec<(String, Bytes)>> {
+        let mut nodes = BTreeMap::<_, Vec<_>>::new();
+        self.0.context.member.replica().read(|tree| {
+            let all = tree.ephemerals_after((SessionId(session), Zxid(0)));
+            for ((_, czxid), path) in all.take_while(|((owner, _), _)| owner.0 == session) {
+                let data = tree.get(&path, &[Identity::superuser()]).ok().and_then(|(data, _)| data);
+                nodes.entry(czxid.0).or_default().push((path, data.unwrap_or_default()));
+            }
+        });
+        nodes
     }
 
     /// Returns the estimated memory of all sessions and ephemeral nodes.

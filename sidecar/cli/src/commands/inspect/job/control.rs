@@ -140,13 +140,13 @@ fn report(path: &str, run: &jobs::Run, format: Format) -> Result<(), Failure> {
     } else if run.outcome == Outcome::Succeeded {
         output::line(&format!("job {path} succeeded on {replica} in {}", or_dash(run.duration_ms.map(span))))?;
     }
-    let (exit, reason) = match run.outcome {
+    let exit = match run.outcome {
         Outcome::Succeeded => return Ok(()),
-        Outcome::Lost => (Exit::Lost, "the replica crashed or lost the lock"),
-        Outcome::Cancelled => (Exit::Refused, "the run was cancelled at shutdown"),
-        _ => (Exit::Refused, run.error.as_deref().unwrap_or("no error was recorded")),
+        Outcome::Lost => Exit::Lost,
+        _ => Exit::Refused,
     };
-    let message = format!("job {path} failed on {replica}: {}", output::plain(reason.to_owned()));
+    let reason = quorate_gateway::inspect::jobs::failure_reason(run.outcome, run.error.as_deref());
+    let message = format!("job {path} failed on {replica}: {}", output::plain(reason));
     Err(Failure::new(exit, message).next("check the log of that replica; the run is not retried"))
 }
 

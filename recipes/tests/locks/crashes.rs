@@ -1,0 +1,122 @@
+//! Work that kills its process is handed on immediately once, and then after a delay.
+
+use std::time::{Duration, Instant};
+
+use quorate::{Client, EphemeralFilter};
+use quorate_recipes::{CancellationToken, Election, Hold, Job, Partitions, task};
+use quorate_sidecar::testing::TestEnsemble;
+use tokio::sync::mpsc;
+
+use super::support::{client, eventually, in_time};
+
+const SESSION_TIMEOUT: Duration = Duration::from_secs(4);
+
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    Leader,
+    Partition,
+    Job,
+}
+
+/// Replicas of one task, which report each start of its code.
+struct Replicas {
+    ensemble: TestEnsemble,
+    starts: mpsc::Receiver<Start>,
+}
+
+struct Start {
+    client: Client,
+    shutdown: CancellationToken,
+}
+
+impl Replicas {
+    async fn start(kind: Kind, count: usize) -> Self {
+        let ensemble = TestEnsemble::builder().members(1).tick(SESSION_TIMEOUT / 2).start().await.unwrap();
+        let (report, starts) = mpsc::channel(64);
+        for _ in 0..count {
+            // This is configured for crash detection. The test ensemble has no socket, so it uses its fallback.
+            let builder = Client::builder("unix:absent.sock").fallback(ensemble.endpoints());
+            tokio::spawn(run(kind, builder.session_timeout(SESSION_TIMEOUT).await.unwrap(), report.clone()));
+        }
+        Self { ensemble, starts }
+    }
+
+    async fn next_start(&mut self) -> Start {
+        in_time(self.starts.recv()).await.unwrap()
+    }
+
+    /// Ends the session without any cleanup, as crash detection does.
+    async fn crash(&self, start: Start) {
+        let session = start.client.session().unwrap().id();
+        start.client.abandon();
+        self.ensemble.expire_session(session.0).await.unwrap();
+    }
+}
+
+async fn run(kind: Kind, client: Client, report: mpsc::Sender<Start>) {
+    let shutdown = CancellationToken::new();
+    let work = |hold: &Hold| {
+        _ = report.try_send(Start { client: client.clone(), shutdown: shutdown.clone() });
+        let stop = hold.cancellation();
+        async move {
+            stop.cancelled().await;
+            anyhow::Ok(())
+        }
+    };
+    // This fails when the replica crashes.
+    _ = match kind {
+        Kind::Leader => {
+            let election = Election::builder(&client, "/poison").build().unwrap();
+            election.try_run(shutdown.clone(), |leadership| work(&leadership)).await
+        }
+        Kind::Partition => {
+            let partitions = Partitions::new(&client, "/poison", ["a"]).unwrap();
+            partitions.try_run(shutdown.clone(), |partition| work(&partition)).await
+        }
+        Kind::Job => {
+            let job = Job::builder(&client, "/poison").every(Duration::from_millis(50)).build().unwrap();
+            job.run(shutdown.clone(), |run| work(&run)).await
+        }
+    };
+}
+
+async fn second_crash_is_delayed_and_reported(kind: Kind) {
+    let mut replicas = Replicas::start(kind, 5).await;
+    let operator = client(&replicas.ensemble).await;
+    let started = Instant::now();
+    // Graceful handovers do not count.
+    for _ in 0..2 {
+        replicas.next_start().await.shutdown.cancel();
+    }
+    let first = replicas.next_start().await;
+    replicas.crash(first).await;
+    let second = replicas.next_start().await;
+    assert!(started.elapsed() < SESSION_TIMEOUT, "the first failover was delayed");
+
+    let crashed = Instant::now();
+    replicas.crash(second).await;
+
+    eventually("the report", async || {
+        let nodes = operator.admin().ephemerals(EphemeralFilter::default().data(4096)).await.unwrap();
+        task::reports(&nodes).iter().any(|report| report.name == "/poison" && report.state.name() == "crashing")
+    })
+    .await;
+    replicas.next_start().await;
+    // The server measures in whole milliseconds.
+    assert!(crashed.elapsed() >= SESSION_TIMEOUT - Duration::from_millis(2), "{:?}", crashed.elapsed());
+}
+
+#[tokio::test]
+async fn leader_task_waits_after_its_second_crash() {
+    second_crash_is_delayed_and_reported(Kind::Leader).await;
+}
+
+#[tokio::test]
+async fn partition_waits_after_its_second_crash() {
+    second_crash_is_delayed_and_reported(Kind::Partition).await;
+}
+
+#[tokio::test]
+async fn job_waits_after_its_second_crash() {
+    second_crash_is_delayed_and_reported(Kind::Job).await;
+}

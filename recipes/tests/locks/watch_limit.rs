@@ -1,0 +1,66 @@
+//! Holders and observers whose server refuses further watches.
+
+use std::time::Duration;
+
+use futures_util::{StreamExt, future::join_all};
+use quorate::{Client, CreateMode, DataEvent, Error, LostReason, WatchStream};
+use quorate_recipes::{Election, Mutex, election::LeaderEvent};
+use quorate_sidecar::testing::TestEnsemble;
+
+use super::support::{client, in_time};
+
+async fn small_ensemble() -> TestEnsemble {
+    TestEnsemble::builder().members(1).tick(Duration::from_secs(3)).memory_limit(32 << 20).start().await.unwrap()
+}
+
+/// Sets watches on ever shorter paths, until the server refuses each length.
+async fn exhaust_watches(client: &Client) -> Vec<WatchStream<DataEvent>> {
+    let mut watches = Vec::new();
+    for length in [3000, 300, 5] {
+        loop {
+            let first = watches.len();
+            let mut batch: Vec<_> =
+                (first..first + 16).map(|n| client.watch(&format!("/{n:0length$}")).data()).collect();
+            let results = join_all(batch.iter_mut().map(StreamExt::next)).await;
+            watches.extend(batch);
+            if let Some(error) = results.into_iter().flatten().find_map(Result::err) {
+                assert!(matches!(error, Error::Busy { .. }), "{error}");
+                break;
+            }
+        }
+    }
+    watches
+}
+
+#[tokio::test]
+async fn holder_notices_evictions_revocations_and_incompatible_contenders() {
+    let ensemble = small_ensemble().await;
+    let (holder, other) = (client(&ensemble).await, client(&ensemble).await);
+    let _watches = exhaust_watches(&holder).await;
+    let lock = async |path| Mutex::new(&holder, path).unwrap().lock().await.unwrap();
+    let (evicted, revoked, ignored) = (lock("/evicted").await, lock("/revoked").await, lock("/ignored").await);
+
+    other.delete(evicted.path()).await.unwrap();
+    other.set(revoked.path(), "__REVOKE__").await.unwrap();
+    other.create("/ignored/latch-").mode(CreateMode::EphemeralSequential).await.unwrap();
+
+    assert_eq!(in_time(evicted.lost()).await, LostReason::NodeDeleted);
+    in_time(revoked.revocation_requested()).await;
+    assert_eq!(in_time(ignored.lost()).await, LostReason::Disregarded);
+}
+
+#[tokio::test]
+async fn observer_follows_the_leader() {
+    let ensemble = small_ensemble().await;
+    let (observer, other) = (client(&ensemble).await, client(&ensemble).await);
+    let _watches = exhaust_watches(&observer).await;
+    let mut events = Election::builder(&observer, "/leader").build().unwrap().observe();
+    let mut next = async || in_time(events.next()).await.unwrap().unwrap();
+    assert_eq!(next().await, LeaderEvent::NoLeader);
+
+    let leadership = Election::builder(&other, "/leader").id("a").build().unwrap().campaign().await.unwrap();
+    assert_eq!(next().await, LeaderEvent::Leader { id: "a".into(), token: leadership.token() });
+
+    leadership.resign().await.unwrap();
+    assert_eq!(next().await, LeaderEvent::NoLeader);
+}
