@@ -106,6 +106,15 @@ fn slow_and_hung_disks_lose_no_lock() {
     assert!(output.status.success(), "{}", text(&output));
 }
 
+/// The member has acknowledged its successor's first entry without storing it.
+#[test]
+#[ignore = "second tier: long"]
+fn a_leader_with_a_hung_disk_rejoins_after_it_is_killed() {
+    let output = simulate(&["--seed", "60", "--scenario", "disks"]);
+
+    assert!(output.status.success(), "{}", text(&output));
+}
+
 #[test]
 fn a_member_that_exits_without_a_fault_fails_the_seed() {
     let output = simulate(&["--seed", "1", "--no-faults", "--plant", "end-without-a-fault"]);

@@ -580,6 +580,10 @@ pub struct AppendReply {
     /// Only for a heartbeat: this member has been unable to open a forwarding stream to the leader for some time.
     #[prost(bool, tag = "5")]
     pub cannot_forward: bool,
+    /// Only for replication: the highest committed index that this process has acknowledged although its disk was stalled.
+    /// A restart may lose the entries up to it.
+    #[prost(uint64, tag = "6")]
+    pub unstored_index: u64,
     #[prost(oneof = "append_reply::Result", tags = "1, 2, 3")]
     pub result: ::core::option::Option<append_reply::Result>,
 }

@@ -2,7 +2,10 @@
 
 use std::{
     io,
-    sync::{Arc, Weak},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use futures_util::{FutureExt, SinkExt, StreamExt, stream::BoxStream};
@@ -71,6 +74,10 @@ pub(crate) struct PeerService {
     pub(crate) committed: Mutex<(u64, u64)>,
     pub(crate) promise: Arc<VotePromise>,
     pub(crate) election_pause: Arc<ElectionPause>,
+    /// The votes that Raft already takes as durable.
+    pub(crate) pending_votes: TaskTracker,
+    /// The highest index that was acknowledged without the disk.
+    pub(crate) unstored_index: AtomicU64,
     pub(crate) log: Log,
     pub(crate) leader: LeaderHandle,
     pub(crate) snapshot_store: Arc<SnapshotStore>,
@@ -206,7 +213,11 @@ impl PeerService {
     async fn append(&self, caller: Caller<PeerIo<Connection>>) -> io::Result<()> {
         let (replies, requests) = caller.accept::<peer::AppendReply, peer::AppendRequest>().await?;
         let results = BatchedReplies::new(self.submit_appends(requests.boxed()));
-        let sending = results.map(|result| Ok(append_reply(&result.map_err(io::Error::other)?))).forward(replies);
+        let reply = |result| peer::AppendReply {
+            unstored_index: self.unstored_index.load(Ordering::Acquire),
+            ..append_reply(&result)
+        };
+        let sending = results.map(|result| result.map(reply).map_err(io::Error::other)).forward(replies);
         tokio::select! {
             biased;
             // Stop before Raft does: a request that is still waiting would make openraft log an error.
@@ -234,28 +245,52 @@ impl PeerService {
             if is_first || (request.entries.is_empty() && self.view.is_disk_stalled()) {
                 unconstrained(self.probe(request).boxed().left_future())
             } else {
-                unconstrained(self.raft.append_entries(request).right_future())
+                unconstrained(self.append_durably(request).right_future())
             }
         });
         results.buffered(APPENDS_IN_FLIGHT_MAX).boxed()
+    }
+
+    async fn append_durably(
+        &self,
+        request: AppendEntriesRequest<Types>,
+    ) -> Result<AppendResult<Types>, RaftError<Types>> {
+        let result = self.raft.append_entries(request).await?;
+        if result.is_ok() && !self.pending_votes.is_empty() {
+            self.pending_votes.wait().await;
+        }
+        Ok(result)
+    }
+
+    /// Waits until every vote that Raft has saved is durable, and with it all earlier entries.
+    async fn votes_stored(&self) -> Result<(), Status> {
+        self.stop
+            .run_until_cancelled(self.pending_votes.wait())
+            .await
+            .ok_or_else(|| ended("the member is shutting down"))
     }
 
     /// Passes a request to Raft with which a new leader searches for the end of this member's log. The leader sends no
     /// further entries before the response, so a member with a stalled disk responds once the others have committed the
     /// entries. That response cannot commit anything.
     async fn probe(&self, request: AppendEntriesRequest<Types>) -> Result<AppendResult<Types>, RaftError<Types>> {
-        let term = request.vote.leader_id.term;
-        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-        let mut answer = std::pin::pin!(self.raft.append_entries(request));
+        let (vote, last) = (request.vote, request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id));
+        let mut answer = std::pin::pin!(self.append_durably(request));
         loop {
             if let Ok(answer) = timeout(self.timing.retry(), &mut answer).await {
                 return answer;
             }
-            let (committed_in, committed) = *self.committed.lock();
-            if self.view.is_disk_stalled() && committed_in == term && last.is_some_and(|last| last.index <= committed) {
-                // Raft handles requests in order, and only a success waits for the disk.
-                self.raft.with_raft_state(|_| ()).await?;
-                return answer.now_or_never().unwrap_or(Ok(Ok(last)));
+            let (term, committed) = *self.committed.lock();
+            let Some(last) = last.filter(|last| term == vote.leader_id.term && last.index <= committed) else {
+                continue;
+            };
+            // Raft handles requests in order, so this sees whether it has accepted the entries.
+            let is_accepted = self
+                .raft
+                .with_raft_state(move |state| *state.vote_ref() == vote && state.log_ids.get(last.index) == Some(last));
+            if self.view.is_disk_stalled() && is_accepted.await? {
+                self.unstored_index.fetch_max(last.index, Ordering::Release);
+                return Ok(Ok(Some(last)));
             }
         }
     }
@@ -347,8 +382,7 @@ impl Peer for PeerService {
         let is_paused = request.pre && self.election_pause.is_active();
         if answer.vote_granted && !request.pre {
             // Raft does not wait for this write, so that a member with a hung disk still follows the winner.
-            let stored = self.stop.run_until_cancelled(self.log.wait_for_writer()).await;
-            stored.ok_or_else(|| ended("the member is shutting down"))?;
+            self.votes_stored().await?;
         }
         if answer.vote_granted && !request.pre && !is_offered {
             // The candidate can win as soon as it has this vote, so withhold it until the vote promise has expired.
@@ -384,6 +418,7 @@ impl Peer for PeerService {
         self.identity.received_snapshot(stored.index());
         let (meta, snapshot) = (stored.meta.clone(), SnapshotFile { stored, tree: Some(Box::new(tree)) });
         let answer = self.raft.install_full_snapshot(vote, TypedSnapshot { meta, snapshot }).await.map_err(ended)?;
+        self.votes_stored().await?;
         Ok(Response::new(peer::SnapshotReply { vote: Some(codec::vote_to_proto(&answer.vote)) }))
     }
 

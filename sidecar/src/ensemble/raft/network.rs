@@ -157,7 +157,12 @@ impl PeerNetwork {
         let requests = BatchedCommits::new(requests).map(append_to_proto);
         let replies = self.log.exchange(&link, disk_id, requests).await.map_err(rpc_error)?;
         let replies = replies.map(move |reply| match reply {
-            Ok(reply) => append_result(reply),
+            Ok(reply) => {
+                if reply.unstored_index != 0 {
+                    link.record_unstored(reply.unstored_index);
+                }
+                append_result(reply)
+            }
             Err(status) => Err(rpc_error(link.failed("replication", status))),
         });
         Ok(until_snapshot_is_needed(replies, needs_snapshot).boxed())

@@ -86,6 +86,7 @@ struct Member {
     raft: Raft,
     promise: Arc<VotePromise>,
     election_pause: Arc<ElectionPause>,
+    pending_votes: TaskTracker,
     /// The last entry that is durable on this disk.
     stored: watch::Receiver<Option<EntryId>>,
     digests: Arc<DigestMarks>,
@@ -129,7 +130,7 @@ impl Member {
         };
         let store = LogStore::new(disk.log.clone()).of_member(config.member).with_purge_limit(replica.applied());
         let stored = store.stored();
-        let election_pause = store.election_pause();
+        let (election_pause, pending_votes) = (store.election_pause(), store.pending_votes());
         let network = Network {
             links: links.clone(),
             snapshot_store: disk.snapshots.clone(),
@@ -213,6 +214,7 @@ impl Member {
             raft,
             promise,
             election_pause,
+            pending_votes,
             stored,
             digests,
             view,
@@ -342,6 +344,8 @@ impl Member {
             committed: Mutex::default(),
             promise: self.promise.clone(),
             election_pause: self.election_pause.clone(),
+            pending_votes: self.pending_votes.clone(),
+            unstored_index: AtomicU64::new(0),
             log: self.disk.log.clone(),
             leader: self.hand_over.leader.clone(),
             snapshot_store: self.disk.snapshots.clone(),

@@ -5,7 +5,8 @@
 //! leadership without an election, so `enable_leader_restore` stays off.
 //!
 //! openraft handles no heartbeat while it waits for a method of this store, so only this member's vote for itself waits
-//! for the disk. The peer service withholds a vote for another member until it is durable.
+//! for the disk. openraft takes any saved vote as durable, together with all entries of earlier terms, so the peer service
+//! withholds votes and acknowledgements while a vote is being written.
 //!
 //! This store refuses to purge entries that the replica has not applied, because the next start would need them.
 
@@ -27,6 +28,7 @@ use tokio::{
     sync::{oneshot, watch},
     time::Instant,
 };
+use tokio_util::task::TaskTracker;
 
 use super::election_pause::ElectionPause;
 use crate::{
@@ -53,12 +55,20 @@ pub(crate) struct LogStore {
     /// The last entry that was written to disk.
     stored: watch::Sender<Option<EntryId>>,
     election_pause: Arc<ElectionPause>,
+    pending_votes: TaskTracker,
 }
 
 impl LogStore {
     pub(crate) fn new(log: Log) -> Self {
         let election_pause = Arc::new(ElectionPause::new(log.clone()));
-        Self { log, member: None, applied: None, stored: watch::Sender::new(None), election_pause }
+        let pending_votes = TaskTracker::new();
+        pending_votes.close();
+        Self { log, member: None, applied: None, stored: watch::Sender::new(None), election_pause, pending_votes }
+    }
+
+    /// Tracks the votes that are not durable yet. A vote whose write fails stays pending.
+    pub(crate) fn pending_votes(&self) -> TaskTracker {
+        self.pending_votes.clone()
     }
 
     /// The pause around each vote that this store writes.
@@ -139,22 +149,20 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        // If a write fails, the log fails all later ones and the member stops.
-        if vote.committed && self.member.is_some() {
-            // A majority has durable votes for this leader, and its entries follow this write.
-            self.log.save_vote(codec::encode_vote(vote), drop);
-            return Ok(());
-        }
-        let began = Instant::now();
-        let pause = self.election_pause.clone();
+        let (began, pending) = (Instant::now(), self.pending_votes.token());
+        // A committed vote only records who has won, for whom a majority has durable votes.
+        let pause = (!vote.committed).then(|| self.election_pause.clone()).inspect(|pause| pause.vote_queued());
         let (done, durable) = oneshot::channel();
-        pause.vote_queued();
         self.log.save_vote(codec::encode_vote(vote), move |result| {
-            pause.vote_stored(began.elapsed());
+            pause.inspect(|pause| pause.vote_stored(began.elapsed()));
+            if result.is_err() {
+                // The log fails all later writes too, and the member stops.
+                std::mem::forget(pending);
+            }
             // The send fails if nothing waits for the result.
             _ = done.send(result);
         });
-        if self.member.is_none_or(|member| vote.leader_id.voted_for == u64::from(member.0)) {
+        if self.member.is_none_or(|member| !vote.committed && vote.leader_id.voted_for == u64::from(member.0)) {
             durable.await.expect("the log reports the result of every write")?;
         }
         Ok(())

@@ -68,6 +68,33 @@ async fn heartbeat_is_answered_while_the_response_of_raft_waits_for_the_disk() {
     cluster.stop().await;
 }
 
+/// openraft takes a saved vote as proof that all entries of earlier terms are durable.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_term_acknowledges_no_entry_that_waits_for_the_disk() {
+    let cluster = Cluster::started(3).await;
+    let first = cluster.leader().await;
+    let (leader, followers) = (cluster.member(first), cluster.followers(first));
+    let session = leader.open_session(40_000).await;
+    let hung = HungDisks::of(&cluster, &followers);
+    let last = |member| cluster.member(member).ensemble.parts.source.log().state().last.unwrap();
+    let before = last(first).index;
+    let _write = leader.propose(session, create("/held"));
+    quorate_testkit::wait::eventually("the entry to arrive", async || last(followers[0]).index > before).await;
+
+    let term = last(first).term + 1;
+    let vote = codec::vote_to_proto(&Vote::new_committed(term, followers[1].into()));
+    let link = cluster.member(followers[1]).link(followers[0]);
+    let request = peer::AppendRequest { vote: Some(vote), ..Default::default() };
+    HeartbeatStream::new(PATIENCE).ask(&link, request).await.unwrap();
+    quorate_testkit::wait::eventually("the leader to step down", async || leader.status().term >= term).await;
+
+    let raft = &leader.ensemble.voter().unwrap().raft;
+    let committed = raft.with_raft_state(|state| state.local_committed().unwrap().index).await.unwrap();
+    assert!(committed <= before, "an entry that only one disk has was committed");
+    drop(hung);
+    cluster.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_with_a_full_queue_renews_sessions_and_proposes_nothing() {
     let mut cluster = Cluster::new(3);
