@@ -81,6 +81,21 @@ pub(crate) enum Kind {
     Transfer,
     /// An operator acts on the clients of the operations scenario, and rolls the action back at the end of the fault.
     Operator(Action),
+    /// The clients of the operations scenario come under pressure.
+    Pressure(Pressure),
+}
+
+/// A budget that is exhausted, or another condition that builds up and passes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pressure {
+    /// The servers refuse further watches of both teams.
+    Watches,
+    /// The servers refuse new sessions.
+    Sessions,
+    /// The tree is full.
+    Tree,
+    /// The health check of the web team fails.
+    FailedCheck,
 }
 
 /// What an operator does to the web team of the operations scenario.

@@ -92,7 +92,7 @@ impl Members {
             serving,
             has_http: plan.has_http_locks,
             has_sockets: plan.scenario == Scenario::Crash,
-            memory_limit: (plan.scenario == Scenario::Memory).then_some(MemoryBudget::LIMIT_MIN),
+            memory_limit: plan.has_little_memory().then_some(MemoryBudget::LIMIT_MIN),
             rest: plan.rest,
         }
     }

@@ -9,7 +9,7 @@ use quorate_integration::work::Owners;
 
 use crate::{
     disaster::{Disaster, Method, Remains},
-    fault::{Action, Fault, Kind, Listener},
+    fault::{Action, Fault, Kind, Listener, Pressure},
     machine::{Block, Direction},
 };
 
@@ -30,7 +30,7 @@ pub(crate) enum Scenario {
     HttpLock,
     /// Only callers of an HTTP lock, who must keep it while all sidecars restart in turn
     HttpRestart,
-    /// Permission and token changes, evictions, fast reaping and a recovery under every recipe
+    /// Pairs of permission changes, evictions, exhausted budgets, failed health checks and restarts under every recipe
     Operations,
     /// Outages while a client fills the tree of members that have the smallest memory limit
     Memory,
@@ -139,6 +139,19 @@ const KINDS: [Kind; 17] = [
 
 /// Faults that lose no data.
 const OUTAGES: [Kind; 6] = [Kind::Kill, Kind::PowerLoss, Kind::Stop, Kind::Pause, Kind::CutOff, Kind::Reset];
+
+/// The events that the operations scenario combines.
+const PAIRED: [Kind; 9] = [
+    Kind::Pressure(Pressure::Watches),
+    Kind::Pressure(Pressure::Sessions),
+    Kind::Pressure(Pressure::Tree),
+    Kind::Pressure(Pressure::FailedCheck),
+    Kind::Operator(Action::Policy(WRONG_GRANTS[0])),
+    Kind::Operator(Action::Acl(Permissions::READ)),
+    Kind::Operator(Action::Evict),
+    Kind::Kill,
+    Kind::Stop,
+];
 
 const DIRECTIONS: [Direction; 3] = [Direction::Inbound, Direction::Outbound, Direction::Both];
 
@@ -381,6 +394,25 @@ impl Plan {
         for _ in 0..random.u8(..4).saturating_sub(1) {
             self.add_short(random.u8(1..self.clients_host()), pick(&OUTAGES, random), random);
         }
+        self.add_pair(random);
+    }
+
+    /// Adds two events of the operations scenario. The second one starts while the first one lasts.
+    fn add_pair(&mut self, random: &mut Rng) {
+        let (start, lasts) = (random.u64(..TROUBLE_MS), random.u64(1_000..3_000));
+        for (at, lasts) in [(start, lasts), (start + random.u64(..lasts), random.u64(1..3_000))] {
+            let kind = pick(&PAIRED, random);
+            let is_outage = matches!(kind, Kind::Kill | Kind::Stop);
+            self.add(at, if is_outage { random.u8(1..self.clients_host()) } else { 0 }, kind, lasts);
+            if kind == Kind::Pressure(Pressure::Tree) {
+                (self.snapshot_log_bytes, self.segment_bytes) = (4 << 20, 2 << 20);
+            }
+        }
+    }
+
+    /// Whether the sidecars have the smallest memory limit.
+    pub(crate) fn has_little_memory(&self) -> bool {
+        self.scenario == Scenario::Memory || self.faults.iter().any(|fault| matches!(fault.kind, Kind::Pressure(_)))
     }
 
     /// The tree has megabytes of data, so frequent snapshots would be expensive.

@@ -48,9 +48,14 @@ enum Step {
 
 impl Trouble {
     pub(crate) fn new(plan: &Plan) -> Self {
-        let steps = plan.faults.iter().filter(|fault| !matches!(fault.kind, Kind::Operator(_))).enumerate().flat_map(
-            |(nth, fault)| [((fault.at, nth), Step::Begin(*fault)), ((fault.at + fault.lasts, nth), Step::End(*fault))],
-        );
+        let steps = plan
+            .faults
+            .iter()
+            .filter(|fault| !matches!(fault.kind, Kind::Operator(_) | Kind::Pressure(_)))
+            .enumerate()
+            .flat_map(|(nth, fault)| {
+                [((fault.at, nth), Step::Begin(*fault)), ((fault.at + fault.lasts, nth), Step::End(*fault))]
+            });
         Self {
             steps: steps.collect(),
             causes: Causes::default(),
@@ -210,7 +215,7 @@ impl Trouble {
                 flip_a_bit(members.disk(id))?;
             }
             Kind::EmptyDisk | Kind::OldDisk | Kind::OtherDisk | Kind::FlippedBit => {}
-            Kind::Operator(_) => unreachable!("the operations scenario performs these actions"),
+            Kind::Operator(_) | Kind::Pressure(_) => unreachable!("the operations scenario performs these actions"),
             Kind::ClockSet(seconds) => host.set_clock(|clock| clock.ahead_ns = seconds * 1_000_000_000),
             Kind::Removed => {
                 let result = members.request_voters(Some(id)).await;

@@ -3,13 +3,15 @@
 //! - holds do not overlap, unless the operator has evicted one;
 //! - an evicted holder is never confirmed, and notices its loss within a bound;
 //! - a release that succeeds has deleted the node;
+//! - a job's run is not stopped by a failed health check;
 //! - a wait with a time limit keeps it;
 //! - every contender that has access is granted again.
 
 use std::{
     collections::BTreeMap,
     convert::Infallible,
-    sync::{Arc, Mutex as StdMutex},
+    future::pending,
+    sync::{Arc, Mutex as StdMutex, atomic::Ordering},
     time::Duration,
 };
 
@@ -17,7 +19,9 @@ use anyhow::{Context, Result, anyhow, ensure};
 use quorate::Client;
 use quorate_integration::{checkers::holds::Holds, eventually::SOON};
 use quorate_recipes::{
-    CancellationToken, Election, Hold, Job, Leadership, Mutex, Partitions, RwLock, Semaphore, inspect,
+    App, CancellationToken, Election, Hold, Instance, Job, Leadership, Mutex, Partitions, RwLock, Semaphore,
+    app::{Check, Health, Running},
+    inspect, job,
 };
 use tokio::{
     task::JoinSet,
@@ -25,7 +29,7 @@ use tokio::{
 };
 use tracing::info;
 
-use super::teams::{OTHER, Teams};
+use super::teams::{OTHER, Teams, WEB};
 use crate::{machine, plan::Recipe, poll::poll, verdict};
 
 /// The capacity of the read-write lock and of the semaphore. A writer takes all units.
@@ -50,18 +54,22 @@ struct Contender {
     teams: Teams,
     holds: Holds,
     grants: Arc<StdMutex<Grants>>,
+    health: Option<Health>,
 }
 
 impl Contenders {
     pub(super) fn start(teams: &Teams, recipes: &[Recipe], holds: &Holds) -> Self {
         let (grants, mut tasks) = (Arc::<StdMutex<Grants>>::default(), JoinSet::new());
+        let contender = |recipe, team, client: &Client| {
+            grants.lock().expect("a panic ends the run").insert((recipe, team), 0);
+            let (client, teams, holds, grants) = (client.clone(), teams.clone(), holds.clone(), grants.clone());
+            Contender { recipe, team, client, teams, holds, grants, health: None }
+        };
         for &recipe in recipes {
-            for (team, client) in teams.both() {
-                grants.lock().expect("a panic ends the run").insert((recipe, team), 0);
-                let (client, teams, holds, grants) = (client.clone(), teams.clone(), holds.clone(), grants.clone());
-                tasks.spawn(Contender { recipe, team, client, teams, holds, grants }.run());
-            }
+            tasks.spawn(contender(recipe, OTHER, &teams.other).run(CancellationToken::new()));
         }
+        let web = recipes.iter().map(|recipe| contender(*recipe, WEB, &teams.web)).collect();
+        tasks.spawn(run_in_app(teams.clone(), web));
         Self { grants, _tasks: tasks }
     }
 
@@ -82,15 +90,41 @@ impl Contenders {
     }
 }
 
+/// Runs the contenders of the web team as a service with a health check would.
+async fn run_in_app(teams: Teams, contenders: Vec<Contender>) {
+    let check = Check::new("disk", || async {
+        ensure!(teams.failed_checks.load(Ordering::Relaxed) == 0, "injected failure");
+        Ok(())
+    });
+    let app = App::new(&teams.web, Instance::builder(WEB).id(WEB).address("127.0.0.1").port(9999));
+    let app = app.check_with(check.interval(teams.rest).failure_threshold(1)).handle_signals(false);
+    let serve = async |app: Running| {
+        for contender in contenders {
+            let (recipe, contender) = (contender.recipe, Contender { health: Some(app.health()), ..contender });
+            let work = async move |stop| {
+                contender.run(stop).await;
+                anyhow::Ok(())
+            };
+            match recipe {
+                Recipe::Election | Recipe::Partitions => app.spawn_while_ready(work),
+                _ => app.spawn(work),
+            }
+        }
+        pending::<Result<()>>().await
+    };
+    verdict::require(app.run(serve).await.context("the web team's service failed"));
+}
+
 impl Contender {
-    async fn run(self) {
+    async fn run(self, stop: CancellationToken) {
         let (recipe, team) = (self.recipe, self.team);
-        loop {
-            if let Err(error) = self.contend().await {
+        let grants = || self.grants.lock().expect("a panic ends the run")[&(recipe, team)];
+        let earlier_grants = grants();
+        while !stop.is_cancelled() {
+            if let Err(error) = self.contend(stop.clone()).await {
                 info!(?recipe, team, %error, "a contender failed");
                 // These recipes retry everything except a permission that is denied from the start.
-                let had_access =
-                    team == OTHER || self.grants.lock().expect("a panic ends the run")[&(recipe, team)] > 0;
+                let had_access = team == OTHER || grants() > earlier_grants;
                 if had_access && matches!(recipe, Recipe::Election | Recipe::Job | Recipe::Partitions) {
                     verdict::fail(&anyhow!("the {recipe:?} of team {team} stopped: {error}"));
                 }
@@ -100,8 +134,8 @@ impl Contender {
     }
 
     /// The paths are nested, so that one recipe creates the parents of another.
-    async fn contend(&self) -> quorate_recipes::Result<()> {
-        let (client, rest, never) = (&self.client, self.teams.rest, CancellationToken::new());
+    async fn contend(&self, stop: CancellationToken) -> quorate_recipes::Result<()> {
+        let (client, rest) = (&self.client, self.teams.rest);
         match self.recipe {
             Recipe::Mutex => {
                 let (mutex, limit) = (Mutex::new(client, "/shop/orders")?, rest * machine::random().u32(2..12));
@@ -136,20 +170,33 @@ impl Contender {
                         anyhow::Ok(())
                     }
                 };
-                election.try_run(never, lead).await
+                election.try_run(stop, lead).await
             }
             Recipe::Job => {
-                let job = Job::builder(client, "/shop/jobs/report").every(rest * 8).build()?;
-                job.run(never, |run| self.work(run)).await
+                let mut job = Job::builder(client, "/shop/jobs/report").every(rest * 8).build()?;
+                if let Some(health) = &self.health {
+                    job = job.while_ready(health.clone());
+                }
+                let work = |run: job::Run| {
+                    let contender = self.clone();
+                    async move {
+                        contender.hold(&run, 1, 1).await;
+                        if run.cancellation().is_cancelled() && run.is_held() {
+                            verdict::fail(&anyhow!("a run of team {} was stopped under its lock", contender.team));
+                        }
+                        anyhow::Ok(())
+                    }
+                };
+                job.run(stop, work).await
             }
             Recipe::Partitions => {
                 let partitions = Partitions::new(client, "/shop/partitions", ["a", "b"])?;
-                partitions.try_run(never, |partition| self.work(partition)).await
+                partitions.try_run(stop, |partition| self.work(partition)).await
             }
         }
     }
 
-    /// The task of a leader, a job or the owner of a partition.
+    /// The task of a leader or the owner of a partition.
     fn work<H>(&self, hold: H) -> impl Future<Output = Result<(), Infallible>> + use<H>
     where
         H: std::ops::Deref<Target = Hold> + Send,

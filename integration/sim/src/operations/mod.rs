@@ -1,11 +1,12 @@
 //! The operations scenario: two teams use every recipe, while an operator changes the permissions and tokens of one team, evicts
-//! contenders and recovers the ensemble. The reaper runs often, and members may fail.
+//! contenders and recovers the ensemble. The reaper runs often, and budgets, health checks and members may fail.
 //!
 //! When the disturbances stop, each fresh view must equal the tree, and no lock may be blocked. That is checked first with the changes
 //! that the operator has not rolled back, and then with full access, when every view must also be fresh. No client is restarted.
 
 mod contenders;
 mod operator;
+mod pressure;
 mod records;
 mod teams;
 mod views;
@@ -57,11 +58,13 @@ pub(crate) async fn run(plan: &Plan, mut members: Members) -> Result<Report> {
     };
     info!("all workloads are running");
 
+    let sidecars = members.ids();
     // Most rollbacks come after the last write, which would otherwise hide a missed event.
-    let (_, lasting, ()) = tokio::try_join!(
+    let (_, lasting, (), ()) = tokio::try_join!(
         biased;
         Trouble::new(plan).run(&mut members, None),
         operator.run(&plan.faults),
+        pressure::run(&plan.faults, &teams, &sidecars),
         workloads.write_for(plan.trouble, Some(&records)),
     )?;
     if !lasting.is_empty() {

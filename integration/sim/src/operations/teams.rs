@@ -1,6 +1,10 @@
 //! The clients of the scenario, and their credentials.
 
-use std::{fs, time::Duration};
+use std::{
+    fs,
+    sync::{Arc, atomic::AtomicUsize},
+    time::Duration,
+};
 
 use anyhow::{Context, Result};
 use quorate::Client;
@@ -23,6 +27,8 @@ pub(super) struct Teams {
     pub(super) session_timeout: Duration,
     /// How long a client pauses between requests.
     pub(super) rest: Duration,
+    /// The number of reasons for which the web team's health check fails.
+    pub(super) failed_checks: Arc<AtomicUsize>,
 }
 
 impl Teams {
@@ -41,7 +47,7 @@ impl Teams {
             builder().token_file(OTHER).connect(),
             builder().auth("digest", OPERATOR).connect(),
         )?;
-        Ok(Self { web, other, operator, session_timeout, rest: members.rest() })
+        Ok(Self { web, other, operator, session_timeout, rest: members.rest(), failed_checks: Arc::default() })
     }
 
     pub(super) fn both(&self) -> [(&'static str, &Client); 2] {
