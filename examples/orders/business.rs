@@ -51,7 +51,9 @@ impl Orders {
 
     pub(crate) async fn expire(self, run: Run) -> Result<()> {
         let due = run.due().duration_since(UNIX_EPOCH)?.as_secs();
-        Ok(self.db.write("expire", &due.to_string(), &run).await?)
+        self.db.write("expire", &due.to_string(), &run).await?;
+        run.complete();
+        Ok(())
     }
 
     pub(crate) async fn ship(self, shard: Partition) -> Result<()> {

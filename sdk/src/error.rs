@@ -467,7 +467,7 @@ impl std::fmt::Display for LostReason {
             Self::OtherEnsemble => "the endpoints now lead to another ensemble",
             Self::ClientClosed => "the client was closed",
             Self::Protocol => "the client and the ensemble disagree about the session state",
-            Self::PermissionDenied => "the holder lost the permission to read its node",
+            Self::PermissionDenied => "the holder lost the permission to read its queue",
             Self::Unobservable => "the holder could not check whether its node exists",
         })
     }

@@ -48,11 +48,6 @@ pub fn application_runtime(client: &Client) -> Option<Handle> {
     client.core.runtime.foreign()
 }
 
-/// Returns whether one of the client's endpoints is a Unix socket.
-pub fn has_unix_socket(client: &Client) -> bool {
-    client.core.endpoints.has_unix_socket()
-}
-
 /// Returns what another process needs to [`resume`] the client's latest session.
 pub fn saved_session(client: &Client) -> Option<SavedSession> {
     client.core.saved_session.read().clone()

@@ -131,8 +131,8 @@ pub mod internal {
         duration::parse as parse_duration,
         environment::set_up as from_variables,
         extension::{
-            application_runtime, default_acl, has_unix_socket, holders, locked_work, resume, saved_session,
-            shared_state, timer_runtime, track_deletions,
+            application_runtime, default_acl, holders, locked_work, resume, saved_session, shared_state, timer_runtime,
+            track_deletions,
         },
         model::path::check as check_path,
         operations::identity::audit_failure,

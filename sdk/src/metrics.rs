@@ -18,7 +18,7 @@
 //! | `quorate.task.duration` | histogram | `kind`, `name` | Duration of the completed runs of a task |
 //! | `quorate.task.restarts` | counter | `kind`, `name` | Restarts of a leader, partition or background task after a failure |
 //! | `quorate.task.blocked` | counter | `kind`, `name` | Times that the thread or the runtime of a task was found blocked |
-//! | `quorate.task.unhealthy` | gauge | `kind`, `name` | 1 while a task is overdue, failing, blocked or stopped |
+//! | `quorate.task.unhealthy` | gauge | `kind`, `name` | 1 while a task is overdue, failing, crashing, blocked or stopped |
 //! | `quorate.job.skipped` | counter | `name` | Due times that passed during a run, or while no replica could start one |
 //! | `quorate.job.last_success` | gauge | `name` | Time of the last successful run on any replica, in Unix seconds |
 //! | `quorate.calls.repeated` | counter | `service` | Service calls that were retried on another instance |
@@ -31,7 +31,7 @@
 //! | `kind` of a holding | `service`, `config`, or a value of `recipe` |
 //! | `kind` of a task | `leader`, `partition`, `job`, `background`, or `lock` for the work of `Locks::run` |
 //! | `outcome` of a request | `granted`, `busy`, `unavailable`, `nested` or `rejected` |
-//! | `outcome` of a run | `succeeded`, `failed`, `panicked`, `timed_out`, `lost` (its lock was lost) or `aborted` (it did not stop in time) |
+//! | `outcome` of a run | `succeeded`, `failed`, `panicked`, `timed_out`, `stopped` (a job returned when asked to stop), `lost` (its lock was lost) or `aborted` (it did not stop in time) |
 //! | `recipe` | `lock`, `rwlock`, `semaphore` or `leader`. Jobs count as locks, and partitions as leaders. Timeouts use only `lock` and `leader` |
 //! | `reason` | The name of a `LostReason`, such as `session_expired` or `local_deadline` |
 //!

@@ -552,9 +552,9 @@ pub struct Turn {
     /// If it is followed, how many holders of this queue have lost their sessions in quick succession.
     #[prost(uint32, tag = "7")]
     pub crashes: u32,
-    /// The time since the last of those, by the clock of the leader.
+    /// For how long a supervised task waits because of them.
     #[prost(uint32, tag = "8")]
-    pub since_crash_ms: u32,
+    pub start_delay_ms: u32,
 }
 /// Nested message and enum types in `Turn`.
 pub mod turn {

@@ -66,8 +66,8 @@
 //! With the defaults, this takes at most 29 seconds, and Kubernetes allows 30. A second signal exits the process
 //! immediately.
 //!
-//! Run elections, jobs and other background work with [`Running::spawn`] or [`Running::spawn_while_ready`]. The work is
-//! asked to stop in the first step, and is awaited like a request in flight. So is the work of
+//! Run jobs and other background work with [`Running::spawn`], and elections with [`Running::spawn_while_ready`]. The work
+//! is asked to stop in the first step, and is awaited like a request in flight. So is the work of
 //! [`Locks::run`](crate::Locks::run) whose caller has disconnected.
 
 mod check;

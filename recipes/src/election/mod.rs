@@ -49,7 +49,7 @@
 //!
 //! Do not share a path with other recipes or layouts. A candidate waits for any contender that arrived earlier, but
 //! contenders of other libraries with a different layout ignore the leader and take over immediately. The leader
-//! detects this within a second or two and loses its leadership with
+//! detects this and loses its leadership with
 //! [`LostReason::Disregarded`](crate::LostReason::Disregarded).
 
 mod enter;

@@ -78,8 +78,16 @@ impl LeaderStream {
         let states = queue.client().states();
         // Opening the first session is not a gap.
         let session_epoch = queue.client().session().map(|session| session.epoch());
-        let observer =
-            Observer { queue, states, session_epoch, head: Head::Unknown, last: None, delays: None, pause: None };
+        let observer = Observer {
+            queue,
+            states,
+            session_epoch,
+            head: Head::Unknown,
+            children: None,
+            last: None,
+            delays: None,
+            pause: None,
+        };
         let events = stream::unfold(Some(observer), |observer| async {
             let mut observer = observer?;
             let event = observer.next().await;
@@ -96,6 +104,8 @@ struct Observer {
     /// The epoch of the session in which the current state was observed.
     session_epoch: Option<u64>,
     head: Head,
+    /// Watches for a candidate, from when the queue is found empty until there is a leader.
+    children: Option<WatchStream<ChildrenEvent>>,
     last: Option<LeaderEvent>,
     /// The backoff for denied reads. `None` until a read has succeeded.
     delays: Option<Delays>,
@@ -107,10 +117,7 @@ enum Head {
     Unknown,
     /// There is a leader, and this watches its node.
     Taken(WatchStream<DataEvent>),
-    /// The queue is empty, and this watches for a candidate.
-    Empty(WatchStream<ChildrenEvent>),
-    /// The queue was empty, and this watch has reported a possible candidate.
-    Changed(WatchStream<ChildrenEvent>),
+    Empty,
 }
 
 impl Observer {
@@ -119,7 +126,7 @@ impl Observer {
         match (item, &mut self.delays) {
             (Ok(_), delays) => *delays = Some(RetryPolicy::background().delays()),
             (Err(error), Some(delays)) if is_denied(error) => {
-                (self.head, self.last, self.pause) = (Head::Unknown, None, delays.next_delay());
+                (self.head, self.children, self.last, self.pause) = (Head::Unknown, None, None, delays.next_delay());
             }
             (Err(_), _) => return false,
         }
@@ -143,7 +150,7 @@ impl Observer {
                     self.head = Head::Unknown;
                     LeaderEvent::Resync
                 }
-                event = next_event(&self.queue, &mut self.head) => event?,
+                event = next_event(&self.queue, &mut self.head, &mut self.children) => event?,
             };
             if self.last.as_ref() != Some(&event) {
                 self.last = Some(event.clone());
@@ -154,21 +161,22 @@ impl Observer {
 }
 
 /// Waits for the next event at the head of the queue. Cancel safe, because its progress is kept in `head`.
-async fn next_event(queue: &WaitQueue, head: &mut Head) -> Result<LeaderEvent> {
+async fn next_event(
+    queue: &WaitQueue,
+    head: &mut Head,
+    children: &mut Option<WatchStream<ChildrenEvent>>,
+) -> Result<LeaderEvent> {
     let client = queue.client();
     loop {
         match head {
-            Head::Unknown | Head::Changed(_) => {
+            Head::Unknown => {
                 let first =
                     retry_through_outages(client, || async { Ok(queue.peek(TurnMode::Local).await?) }).await?.first;
                 if first.is_empty() {
-                    *head = match std::mem::replace(head, Head::Unknown) {
-                        Head::Changed(watch) => Head::Empty(watch),
-                        _ => Head::Empty(client.watch(queue.path()).children()),
-                    };
+                    *head = Head::Empty;
                     return Ok(LeaderEvent::NoLeader);
                 }
-                *head = Head::Taken(client.watch(&queue.child(&first)).data());
+                (*head, *children) = (Head::Taken(client.watch(&queue.child(&first)).data()), None);
             }
             Head::Taken(watch) => match watch.next().await {
                 Some(Ok(DataEvent::Value(node))) => {
@@ -179,13 +187,9 @@ async fn next_event(queue: &WaitQueue, head: &mut Head) -> Result<LeaderEvent> {
                 Some(Err(error)) => ignore_transient(error)?,
                 None => return Err(quorate::Error::Closed.into()),
             },
-            Head::Empty(watch) => match watch.next().await {
-                Some(Ok(ChildrenEvent::Set(list))) => {
-                    // A child with the name of a candidate need not be one, so only the server can tell.
-                    if !queue.in_order(list.names).is_empty() {
-                        *head = Head::Changed(std::mem::replace(watch, client.watch(queue.path()).children()));
-                    }
-                }
+            Head::Empty => match children.get_or_insert_with(|| client.watch(queue.path()).children()).next().await {
+                // A child with the name of a candidate need not be one, so only the server can tell.
+                Some(Ok(ChildrenEvent::Set(list))) if !list.names.is_empty() => *head = Head::Unknown,
                 Some(Ok(_)) => {}
                 Some(Err(error)) => ignore_transient(error)?,
                 None => return Err(quorate::Error::Closed.into()),

@@ -30,7 +30,7 @@
 //!
 //! **Each due time runs at most once**, across all replicas and restarts. The due time is recorded as taken before the
 //! code starts, so a run that fails or crashes is not retried. With [`JobBuilder::until_done`], the due time is
-//! recorded after a successful run instead, and other replicas retry a failed one.
+//! recorded after a successful run instead, and other replicas retry one that did not succeed.
 //!
 //! **Replica clocks may differ.** A job is due when both the replica's clock and the clock of the ensemble's leader
 //! have reached the due time.
@@ -309,7 +309,7 @@ impl JobBuilder {
         self
     }
 
-    /// Sets how long a run may continue after shutdown begins. Default: 10 s. A run that loses its lock is dropped
+    /// Sets how long a run may continue after it is asked to stop. Default: 10 s. A run that loses its lock is dropped
     /// immediately.
     pub fn grace(mut self, grace: Duration) -> Self {
         self.stop_policy.grace = grace;

@@ -246,6 +246,11 @@ impl Record {
         self.last_run().filter(|run| run.outcome == Outcome::Running)
     }
 
+    /// Whether the last two runs are lost. The caller holds the lock, so none is running.
+    pub(super) fn has_lost_twice(&self) -> bool {
+        self.runs.iter().take(2).all(|run| matches!(run.outcome, Outcome::Running | Outcome::Lost))
+    }
+
     pub(super) fn history(&self) -> Vec<RunRecord> {
         self.runs.iter().filter_map(StoredRun::to_public).collect()
     }

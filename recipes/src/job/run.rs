@@ -95,8 +95,8 @@ impl Job {
     ///
     /// The future that `work` returns runs as a separate task, and is dropped immediately if the lock is lost. When
     /// `shutdown` is cancelled, [`Hold::cancellation`] is cancelled too, and the future has the
-    /// [grace period](super::JobBuilder::grace) to return, which counts as a success only after [`Run::complete`]. Errors, panics and exceeded time limits are
-    /// [reported](crate::task) and recorded in the [history](Job::history).
+    /// [grace period](super::JobBuilder::grace) to return, which counts as a success only after [`Run::complete`].
+    /// Errors, panics and exceeded time limits are [reported](crate::task) and recorded in the [history](Job::history).
     ///
     /// # Errors
     /// Returns only permanent errors, such as a closed client or a job that it may not read at the start. Other errors,
@@ -155,7 +155,10 @@ impl Job {
                     }
                 }
                 let held = settings.lock().await?;
-                supervisor.wait_after_crashes(&held, "").await;
+                // A replica in a crash loop of its own must not delay the others, whose runs succeed.
+                if !held.crashes().1.is_zero() && settings.read().await?.has_lost_twice() {
+                    supervisor.wait_after_crashes(&held, "").await;
+                }
                 is_new_schedule |= self.reload(&mut settings);
                 let decision = settings.decide(&held, known, is_new_schedule).await?;
                 is_urgent = matches!(&decision, Decision::Run(plan) if plan.request.is_some());
@@ -353,7 +356,7 @@ impl Settings {
 /// Why a run was asked to stop.
 fn stop_reason(held: &Hold, shutdown: &CancellationToken) -> &'static str {
     if shutdown.is_cancelled() {
-        "the replica was shutting down"
+        "the replica was shutting down or not ready"
     } else if held.revocation_requested().now_or_never().is_some() {
         "another client asked for the job's lock"
     } else {

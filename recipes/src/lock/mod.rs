@@ -55,7 +55,7 @@
 //! which is created and deleted with the first.
 //!
 //! Do not share a path with other recipes. The lock waits for any contender that arrived earlier, but some, such as
-//! Curator's `LeaderLatch`, ignore the lock when they arrive later. The holder detects this within a second or two and
+//! Curator's `LeaderLatch`, ignore the lock when they arrive later. The holder detects this and
 //! loses the lock with [`LostReason::Disregarded`](crate::LostReason::Disregarded).
 
 mod acquire;

@@ -28,7 +28,7 @@ impl OwnedHold {
             Err(quorate::Error::Txn { source, .. }) => return Err(Error::Client(*source)),
             Err(error) => return Err(error.into()),
         };
-        let nodes = Nodes::single(read, czxid);
+        let nodes = Nodes::with_auxiliary(vec![read], czxid);
         let (release, session) = (release.instead(nodes.release()), self.session().clone());
         let entry = Entry { nodes, token: self.token(), limit: 0, session, states, release, turn: None };
         let reader = Hold::grant(readers, entry);

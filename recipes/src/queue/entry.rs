@@ -87,10 +87,6 @@ impl Entry {
 }
 
 impl Nodes {
-    pub(super) fn single(path: String, czxid: u64) -> Self {
-        Self::with_auxiliary(vec![path], czxid)
-    }
-
     /// Only the first of `paths` is essential.
     pub(super) fn with_auxiliary(paths: Vec<String>, czxid: u64) -> Self {
         Self { paths, essential: 1, czxid }

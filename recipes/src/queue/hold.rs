@@ -153,9 +153,9 @@ impl Hold {
     pub(super) fn grant(queue: &WaitQueue, entry: Entry) -> OwnedHold {
         let is_resumable = queue.tag.is_some();
         let client = queue.client().clone();
-        let recipe = queue.recipe();
+        let recipe = queue.recipe;
         let turn = entry.turn.as_ref().map(|watch| &watch.turn);
-        let crashes = turn.map(|turn| (turn.crashes, Duration::from_millis(turn.since_crash_ms.into())));
+        let crashes = turn.map(|turn| (turn.crashes, Duration::from_millis(turn.start_delay_ms.into())));
         let declared = client.declare(recipe, entry.nodes.first(), format!("token {}", entry.token));
         let inner = Arc::new(Inner {
             client: client.unowned(),
@@ -400,7 +400,7 @@ impl Hold {
         }
     }
 
-    /// How many earlier holders had lost their sessions in quick succession, and how long before the grant the last did.
+    /// How many earlier holders had lost their sessions in quick succession, and for how long work is therefore delayed.
     pub(crate) fn crashes(&self) -> (u32, Duration) {
         self.inner.crashes
     }

@@ -135,10 +135,6 @@ impl WaitQueue {
         &self.shared.path
     }
 
-    fn recipe(&self) -> &'static str {
-        self.recipe
-    }
-
     pub(crate) fn child(&self, name: &str) -> String {
         paths::join(self.path(), name)
     }
@@ -155,7 +151,7 @@ impl WaitQueue {
     }
 
     /// Filters the names to contenders and sorts them into queue order.
-    pub(crate) fn in_order(&self, names: Vec<String>) -> Vec<String> {
+    fn in_order(&self, names: Vec<String>) -> Vec<String> {
         self.label.in_order(names)
     }
 

@@ -2,7 +2,7 @@
 //!
 //! It exits when the hold is over. It is spawned on the client, so closing the client waits for it.
 
-use std::{pin::pin, sync::atomic::Ordering};
+use std::{convert::Infallible, future::pending, pin::pin, sync::atomic::Ordering};
 
 use futures_util::future::join_all;
 use quorate::{
@@ -11,7 +11,11 @@ use quorate::{
 };
 
 use super::{Hold, HoldState, REVOKE};
-use crate::{Error, retry::is_denied, session::next_change};
+use crate::{
+    Error,
+    retry::{is_denied, retry_through_outages},
+    session::next_change,
+};
 
 /// Updates the hold's state until it is over. `watch` has the turn that granted it, for a semaphore's `limit`.
 pub(super) async fn monitor(hold: Hold, limit: usize, watch: Option<TurnWatch>, mut states: StateStream) {
@@ -46,10 +50,15 @@ pub(super) async fn monitor(hold: Hold, limit: usize, watch: Option<TurnWatch>, 
 /// Follows the holder's turn until the hold must end. A holder that cannot read its turn would not notice an eviction.
 async fn follow(hold: &Hold, limit: usize, mut watch: Option<TurnWatch>) -> LostReason {
     let mut known = watch.as_ref().map(|watch| watch.turn.clone());
+    let mut is_written = false;
     loop {
         let turn = match known.take() {
             Some(turn) => Ok(turn),
-            None => hold.inner.nodes.next_turn(hold.client(), limit, &mut watch).await,
+            None => tokio::select! {
+                biased;
+                turn = hold.inner.nodes.next_turn(hold.client(), limit, &mut watch) => turn,
+                never = async { Box::pin(check_revocation(hold)).await }, if is_written => match never {},
+            },
         };
         match turn {
             Ok(turn) if turn.state() == TurnState::Missing => return LostReason::NodeDeleted,
@@ -63,8 +72,7 @@ async fn follow(hold: &Hold, limit: usize, mut watch: Option<TurnWatch>) -> Lost
                 );
                 return LostReason::Disregarded;
             }
-            Ok(turn) if turn.unchanged => {}
-            Ok(_) => Box::pin(check_revocation(hold)).await,
+            Ok(turn) => is_written = !turn.unchanged,
             Err(error) if is_denied(&error) => return LostReason::PermissionDenied,
             Err(Error::Client(quorate::Error::Closed)) => return LostReason::ClientClosed,
             Err(error) => {
@@ -75,11 +83,12 @@ async fn follow(hold: &Hold, limit: usize, mut watch: Option<TurnWatch>) -> Lost
     }
 }
 
-/// A read that fails because of a lost connection is repeated with the next turn. A holder that may not read its own
-/// nodes receives no requests.
-async fn check_revocation(hold: &Hold) {
-    let nodes = hold.inner.nodes.essential().iter().map(|path| hold.client().get(path).into_future());
-    if join_all(nodes).await.into_iter().flatten().any(|node| node.data == REVOKE) {
+/// A holder that may not read its own nodes receives no requests.
+async fn check_revocation(hold: &Hold) -> Infallible {
+    let read = |path| retry_through_outages(hold.client(), move || async move { Ok(hold.client().get(path).await?) });
+    let nodes = join_all(hold.inner.nodes.essential().iter().map(|path| read(path.as_str()))).await;
+    if nodes.into_iter().flatten().any(|node| node.data == REVOKE) {
         hold.on_revocation();
     }
+    pending().await
 }

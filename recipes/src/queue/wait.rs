@@ -48,7 +48,7 @@ impl WaitQueue {
         let Some(entry) = entry else { return Ok(None) };
         let hold = Hold::grant(self, entry);
         let waited = client.clock().now().saturating_duration_since(began);
-        client.metrics().observe("quorate.lock.wait.duration", waited, &[("recipe", self.recipe())]);
+        client.metrics().observe("quorate.lock.wait.duration", waited, &[("recipe", self.recipe)]);
         Ok(Some(hold))
     }
 

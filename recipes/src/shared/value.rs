@@ -200,9 +200,9 @@ impl<T> SharedValue<T> {
         }
         // This may be the implicit parent of a lock. The server keeps one that a client has tried to create.
         match self.inner.client.create(self.path()).await {
-            Ok(_) | Err(quorate::Error::NodeExists { .. } | quorate::Error::NoNode { .. }) => {}
             // The update needs only the permission to write.
-            Err(quorate::Error::NoAuth { .. }) => {}
+            Ok(_) | Err(quorate::Error::NodeExists { .. } | quorate::Error::NoAuth { .. }) => {}
+            Err(quorate::Error::NoNode { .. }) => return Ok(None),
             Err(error) => return Err(error),
         }
         self.read().await

@@ -123,7 +123,7 @@ pub struct TaskStatus {
     pub running: usize,
     /// The number of failures so far.
     pub failures: u64,
-    /// The first five partitions that are failing.
+    /// The first five partitions that are crashing or failing.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub partitions: Vec<String>,
     /// The start of the latest error. It can contain secrets, so it is not serialized.

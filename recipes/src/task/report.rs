@@ -35,7 +35,7 @@ pub struct TaskReport {
     pub name: String,
     /// The state of the task.
     pub state: TaskState,
-    /// The first five partitions that are failing.
+    /// The first five partitions that are crashing or failing.
     #[serde(default)]
     pub partitions: Vec<String>,
     /// When the report was written, in milliseconds since the Unix epoch.

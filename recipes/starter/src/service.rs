@@ -50,7 +50,7 @@ const PARTITION_GRACE_DEFAULT: Duration = Duration::from_secs(5);
 /// }
 /// ```
 ///
-/// Leaders, jobs and partitions run only while the service is ready. A name consists of ASCII letters, digits, `-` and
+/// Leaders and partitions run, and job runs start, only while the service is ready. A name consists of ASCII letters, digits, `-` and
 /// `_`. If a name is invalid or repeated, or its settings are invalid, the service fails to start.
 #[must_use = "return the service from the wiring function"]
 pub struct Service<S = ()> {

@@ -347,7 +347,7 @@ async fn the_history_has_the_replica_duration_outcome_and_error_of_each_run() {
     let history = job.history().await.unwrap();
     assert_eq!(outcomes(&history), [Outcome::Cancelled, Outcome::Failed, Outcome::Failed, Outcome::Succeeded]);
     let errors: Vec<_> = history.iter().map(|run| run.error.as_deref()).collect();
-    let shutdown = Some("the replica was shutting down");
+    let shutdown = Some("the replica was shutting down or not ready");
     assert_eq!(errors, [shutdown, Some("panicked: out of range"), Some("writing the report: disk full"), None]);
     assert!(history[0].duration >= Some(grace) && history[0].started.is_some(), "{history:?}");
     assert!(history[3].due == at_hour(3) && history[3].replica.ends_with(&format!("[{}]", std::process::id())));
@@ -369,7 +369,7 @@ async fn a_run_that_stops_when_asked_is_recorded_as_stopped_and_retried_until_do
     second.stop().await;
     let history = job.history().await.unwrap();
     assert_eq!(outcomes(&history), [Outcome::Succeeded, Outcome::Stopped]);
-    assert_eq!(history[1].error.as_deref(), Some("the replica was shutting down"));
+    assert_eq!(history[1].error.as_deref(), Some("the replica was shutting down or not ready"));
     // Version 0.4.0 must know the stored outcome.
     until_record(&client, "/job", |record| record["runs"][1]["outcome"] == "cancelled").await;
 }

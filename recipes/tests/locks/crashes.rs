@@ -34,8 +34,7 @@ impl Replicas {
         let ensemble = TestEnsemble::builder().members(1).tick(SESSION_TIMEOUT / 2).start().await.unwrap();
         let (report, starts) = mpsc::channel(64);
         for _ in 0..count {
-            // This is configured for crash detection. The test ensemble has no socket, so it uses its fallback.
-            let builder = Client::builder("unix:absent.sock").fallback(ensemble.endpoints());
+            let builder = Client::builder(ensemble.endpoints());
             tokio::spawn(run(kind, builder.session_timeout(SESSION_TIMEOUT).await.unwrap(), report.clone()));
         }
         Self { ensemble, starts }
@@ -119,4 +118,18 @@ async fn partition_waits_after_its_second_crash() {
 #[tokio::test]
 async fn job_waits_after_its_second_crash() {
     second_crash_is_delayed_and_reported(Kind::Job).await;
+}
+
+#[tokio::test]
+async fn job_whose_other_runs_succeed_is_not_delayed() {
+    let mut replicas = Replicas::start(Kind::Job, 5).await;
+    let started = Instant::now();
+    for _ in 0..2 {
+        let crashing = replicas.next_start().await;
+        replicas.crash(crashing).await;
+        replicas.next_start().await.shutdown.cancel();
+    }
+    replicas.next_start().await;
+
+    assert!(started.elapsed() < SESSION_TIMEOUT, "a run was delayed");
 }

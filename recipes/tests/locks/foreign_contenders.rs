@@ -142,7 +142,8 @@ async fn waiter_is_not_granted_a_lock_that_a_later_foreign_contender_holds() {
     let waiter = Waiter::queued(&client, PATH).await;
     let javas = enqueue(&client, &format!("{JAVA}latch-")).await;
 
-    guard.release().await.unwrap();
+    // The holder may already have given up the lock, because that contender ignores it.
+    drop(guard);
 
     let mut waiter = waiter;
     let looked = in_time(waiter.events.recv()).await;

@@ -3,8 +3,8 @@
 //! A stream reads the node and sets a server-side watch in one request, yields the result, and reads again when the
 //! watch fires. It does so only when polled, so it needs no task or buffer, and a slow consumer gets the latest state
 //! rather than a backlog. While the server refuses the watch, the stream yields that error and then reads without a watch,
-//! so it keeps following the node with a backoff. Watches survive reconnects and lost sessions. Streams on the same path share one server-side
-//! watch, which is removed when the last of them is dropped.
+//! so it keeps following the node with a backoff. Watches survive reconnects and lost sessions. Streams on the same path
+//! share one server-side watch, which is removed when the last of them is dropped.
 
 use std::{
     future::Future,
@@ -406,7 +406,7 @@ impl<T: State> States<T> {
                 Ok(state) => state,
                 Err(error) => {
                     self.was_refused = watch && matches!(error, Error::Busy { .. });
-                    if matches!(error, Error::NoAuth { .. }) {
+                    if matches!(error, Error::NoAuth { .. } | Error::Busy { .. }) {
                         // The consumer must learn when it may read again, even if nothing has changed.
                         self.last = None;
                     }

@@ -176,8 +176,7 @@ impl Gateway {
             Ok(json) => json,
             Err(error) => return error.into_response(),
         };
-        let view_stale_ms =
-            if let Freshness::Stale { since } = freshness { since.elapsed().as_millis().max(1) } else { 0 };
+        let view_stale_ms = freshness.age().as_millis().max((!freshness.is_fresh()).into());
         let mut response = match self.host().stale_for().as_millis().max(view_stale_ms) {
             0 => Response::new(Body::from(json)),
             stale_ms => {

@@ -7,7 +7,10 @@ use std::{
     collections::HashMap,
     hash::{Hash, Hasher},
     ops::Deref,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -46,7 +49,7 @@ pub enum Purpose {
         /// The session timeout.
         ttl: Duration,
     },
-    /// The locks and elections in a session of the previous process.
+    /// The locks and elections in a session that gets no new ones, such as that of the previous process.
     ResumedLocks(SessionId),
 }
 
@@ -95,6 +98,7 @@ struct Entry {
     host: Host,
     /// When a handle was last dropped.
     used_at: Mutex<Instant>,
+    is_retired: AtomicBool,
 }
 
 /// A client of the pool. Its session stays open while this handle, or a clone of it, exists.
@@ -159,6 +163,12 @@ impl Pool {
             Some(entry) if key.purpose == Some(Purpose::Registrations) && entry.is_lost() => {
                 state.clients.remove(&key);
             }
+            Some(entry) if entry.is_retired.load(Ordering::Relaxed) => {
+                let (purpose, entry) =
+                    (entry.client.session().map(|session| Purpose::ResumedLocks(session.id())), entry.clone());
+                state.clients.remove(&key);
+                state.clients.insert(Key { purpose: purpose.or(key.purpose), ..key.clone() }, entry);
+            }
             Some(entry) => return Ok(Pooled(entry.clone())),
             None => {}
         }
@@ -177,8 +187,10 @@ impl Pool {
             state.clients.remove(&oldest).inspect(|entry| self.close(&oldest, entry));
         }
         state.opened += 1;
+        let is_resumed = resume.is_some();
         let (id, client, host) = (state.opened, self.open(&key, resume)?, self.host.clone());
-        let entry = Arc::new(Entry { id, client, host, used_at: Mutex::new(Instant::now()) });
+        let entry =
+            Arc::new(Entry { id, client, host, used_at: Mutex::new(Instant::now()), is_retired: is_resumed.into() });
         state.clients.insert(key, entry.clone());
         Ok(Pooled(entry))
     }
@@ -227,7 +239,7 @@ impl Pool {
         self.state.lock().clients.retain(|key, entry| {
             let is_obsolete = || {
                 entry.used_at.lock().elapsed() >= IDLE_MAX
-                    || matches!(key.purpose, Some(Purpose::ResumedLocks(_)))
+                    || entry.is_retired.load(Ordering::Relaxed)
                     || !self.host.is_valid(&key.principal.persistent())
             };
             let is_dropped = is_idle(entry) && is_obsolete();
@@ -290,6 +302,11 @@ impl Pooled {
             return Err(ApiError::unavailable(message).without_operation());
         }
         Ok(client.ready(CONNECT_WITHIN).await?)
+    }
+
+    /// Closes the session as soon as it is idle, and gives it no new locks. That deletes nodes which its caller may not.
+    pub(crate) fn retire(&self) {
+        self.0.is_retired.store(true, Ordering::Relaxed);
     }
 
     /// Whether the session is lost. For [`Purpose::Registrations`], this is final.

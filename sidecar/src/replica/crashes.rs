@@ -1,88 +1,146 @@
-//! Counts, for each wait queue, the holders whose sessions have expired in quick succession.
+//! Decides how long the next holder of a wait queue delays its work, if earlier holders have crashed in quick succession.
 //!
 //! Work that kills its process is handed to the next replica within milliseconds. Every server applies the expiries, so
-//! the next holder can learn of them with its turn, even if it was not waiting yet. The counts are not replicated.
+//! the next holder learns the delay with its turn, even if it was not waiting yet. Nothing here is replicated.
 
-use std::collections::{BTreeMap, HashMap};
+use std::{
+    collections::{BTreeMap, HashMap},
+    hash::{BuildHasher, RandomState},
+};
 
 use quorate_proto::queue::Label;
 use quorate_tree::{Change, Command, Op, Tree};
 
-/// A second crash counts as a repetition within this time. Later ones have twice as long, because holders then wait.
-const REPEATED_WITHIN_MS: i64 = 60_000;
-/// The limit on the size of the remembered paths. Further queues are not counted.
-const BYTES_MAX: usize = 2 << 20;
-/// The memory of an entry in addition to its path.
-const ENTRY_BYTES: usize = 64;
+use super::LEADER_STREAM;
 
-/// The recent crashes, by the path of their queue.
+/// The longest delay. A series of crashes is forgotten when the work has been able to run for this long.
+const DELAY_MAX_MS: i64 = 60_000;
+const DOUBLINGS_MAX: u32 = 3;
+/// The crashes of further queues are not counted.
+const QUEUES_MAX: usize = 65_536;
+
+/// The recent crashes.
 #[derive(Debug, Default)]
 pub(super) struct Crashes {
-    queues: HashMap<String, Streak>,
+    /// By the hash of the queue's path.
+    queues: HashMap<u64, Series>,
+    hasher: RandomState,
     /// The timestamp of the latest command.
     now_ms: i64,
-    bytes: usize,
     pruned_ms: i64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Streak {
+struct Series {
     count: u32,
-    last_ms: i64,
+    /// When the next holder may start its work.
+    start_ms: i64,
+}
+
+/// The expiry of a session.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Expiry {
+    timeout_ms: i64,
+    /// The timeout if the session has run out, or 0 if its end was detected or requested.
+    silent_ms: i64,
+}
+
+impl Expiry {
+    /// Call this before the command is applied.
+    pub(super) fn of(command: &Command, tree: &Tree) -> Option<Self> {
+        let Op::ExpireSession { session, .. } = command.op else { return None };
+        let timeout_ms = tree.session(session)?.timeout_ms.into();
+        Some(Self { timeout_ms, silent_ms: if command.lane.member == LEADER_STREAM { timeout_ms } else { 0 } })
+    }
 }
 
 impl Crashes {
     /// Records the holders that a command has removed by expiring their session.
-    pub(super) fn apply(&mut self, command: &Command, changes: &[Change], tree: &Tree) {
-        self.now_ms = command.stamp_ms;
-        if !matches!(command.op, Op::ExpireSession { .. }) {
-            return;
+    pub(super) fn apply(&mut self, now_ms: i64, expiry: Option<Expiry>, changes: &[Change], tree: &Tree) {
+        self.now_ms = now_ms;
+        let Some(expiry) = expiry else { return };
+        if (now_ms - self.pruned_ms).abs() > DELAY_MAX_MS {
+            self.queues.retain(|_, series| series.is_recent(now_ms));
+            self.pruned_ms = now_ms;
         }
-        self.prune();
-        // A session's nodes are deleted oldest first.
-        let mut oldest = BTreeMap::new();
+        let mut first = BTreeMap::new();
         for change in changes {
             if let Change::Deleted { path, .. } = change
                 && let Some((queue, name)) = path.rsplit_once('/')
-                && let Some(position) = position(name)
+                && let Some(own) = position(name)
             {
-                oldest.entry(queue).or_insert(position);
+                first.entry(queue).and_modify(|first| *first = own.min(*first)).or_insert(own);
             }
         }
-        for (queue, own) in oldest {
-            let was_first = tree.ephemeral_children(queue).filter_map(position).all(|other| other > own);
-            if was_first && (self.bytes < BYTES_MAX || self.queues.contains_key(queue)) {
-                let streak = Streak { count: self.of(queue).0 + 1, last_ms: self.now_ms };
-                if self.queues.insert(queue.to_owned(), streak).is_none() {
-                    self.bytes += queue.len() + ENTRY_BYTES;
-                }
+        for (queue, own) in first {
+            let was_holder = tree.ephemeral_children(queue).filter_map(position).all(|other| other > own);
+            if was_holder && self.queues.len() < QUEUES_MAX {
+                self.queues.entry(self.hasher.hash_one(queue)).or_default().record(expiry, now_ms);
             }
         }
     }
 
-    /// The number of recent crashes in a queue, and the milliseconds since the last one.
+    /// The number of recent crashes in a queue, and the milliseconds until its holder may start.
     pub(super) fn of(&self, queue: &str) -> (u32, u32) {
-        let streak = self.queues.get(queue).filter(|streak| streak.is_recent(self.now_ms));
-        streak.map_or((0, 0), |streak| (streak.count, (self.now_ms - streak.last_ms).max(0) as u32))
-    }
-
-    fn prune(&mut self) {
-        if self.now_ms.abs_diff(self.pruned_ms) > REPEATED_WITHIN_MS as u64 {
-            self.queues.retain(|_, streak| streak.is_recent(self.now_ms));
-            self.bytes = self.queues.keys().map(|queue| queue.len() + ENTRY_BYTES).sum();
-            self.pruned_ms = self.now_ms;
-        }
+        let series = self.queues.get(&self.hasher.hash_one(queue)).filter(|series| series.is_recent(self.now_ms));
+        series.map_or((0, 0), |series| (series.count, (series.start_ms - self.now_ms).max(0) as u32))
     }
 }
 
-impl Streak {
+impl Series {
+    fn record(&mut self, Expiry { timeout_ms, silent_ms }: Expiry, now_ms: i64) {
+        if !self.is_recent(now_ms) {
+            self.count = 0;
+        } else if now_ms - silent_ms / 2 < self.start_ms {
+            // The process was dead before it could start the work, for example because several failed together.
+            return;
+        }
+        let delay = self.count.checked_sub(1).map_or(0, |doublings| timeout_ms << doublings.min(DOUBLINGS_MAX));
+        *self = Self { count: self.count + 1, start_ms: now_ms + (delay - silent_ms).clamp(0, DELAY_MAX_MS) };
+    }
+
     /// The leader's clock can also be set back.
     fn is_recent(self, now_ms: i64) -> bool {
-        (now_ms - self.last_ms).abs() < REPEATED_WITHIN_MS * i64::from(self.count.min(2))
+        self.count > 0 && (now_ms - self.start_ms).abs() <= DELAY_MAX_MS
     }
 }
 
 /// The sort key of a contender of a lock or election.
 fn position(name: &str) -> Option<&str> {
     Label::LOCK.contender(name).map(|(_, key)| key)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DETECTED: Expiry = Expiry { timeout_ms: 10_000, silent_ms: 0 };
+    const TIMED_OUT: Expiry = Expiry { timeout_ms: 10_000, silent_ms: 10_000 };
+
+    /// The delays in seconds if each expiry comes `after_ms` after the time that `since` selects.
+    fn delays(expiry: Expiry, after_ms: i64, since: fn(Series, i64) -> i64) -> [i64; 6] {
+        let (mut series, mut now_ms) = (Series::default(), 0);
+        std::array::from_fn(|_| {
+            now_ms = since(series, now_ms) + after_ms;
+            series.record(expiry, now_ms);
+            (series.start_ms - now_ms + 500).max(0) / 1000
+        })
+    }
+
+    #[test]
+    fn work_that_kills_each_holder_spreads_no_faster_with_crash_detection() {
+        assert_eq!(delays(DETECTED, 5, |series, _| series.start_ms), [0, 10, 20, 40, 60, 60]);
+        assert_eq!(delays(TIMED_OUT, 7_000, |series, _| series.start_ms), [0, 0, 10, 30, 60, 60]);
+    }
+
+    #[test]
+    fn replicas_that_fail_together_cost_at_most_one_timeout() {
+        assert_eq!(delays(DETECTED, 5, |_, previous| previous), [0, 10, 10, 10, 10, 10]);
+        assert_eq!(delays(TIMED_OUT, 600, |_, previous| previous), [0; 6]);
+    }
+
+    #[test]
+    fn crashes_after_a_minute_of_work_are_not_delayed() {
+        assert_eq!(delays(DETECTED, 61_000, |series, _| series.start_ms), [0; 6]);
+    }
 }

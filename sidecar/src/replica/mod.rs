@@ -47,6 +47,9 @@ use attached::Attached;
 use permissions::Previous;
 use queue::Run;
 
+/// The member id of the stream that carries the leader's own commands. No real member has this id.
+pub(crate) const LEADER_STREAM: MemberId = MemberId(0);
+
 /// Members compare their digests at every zxid that is a multiple of this.
 pub(crate) const DIGEST_MARK_EVERY: u64 = 4096;
 
@@ -264,7 +267,7 @@ impl Replica {
             {
                 queue.before_write(*slot, &mut Run { tree: &tree, watches: Some(&mut attached.watches) });
             }
-            let previous = Previous::of(&command.op, &tree);
+            let (previous, expiry) = (Previous::of(&command.op, &tree), crashes::Expiry::of(command, &tree));
             match tree.apply(command) {
                 Applied::Fresh { zxid, outcome, changes, told_after } => {
                     changed += changes.len();
@@ -279,7 +282,7 @@ impl Replica {
                             audit.acted(&command.author, action, &command.op, refused, zxid);
                         }
                     }
-                    attached.watches.turns.crashes.apply(command, &changes, &tree);
+                    attached.watches.turns.crashes.apply(command.stamp_ms, expiry, &changes, &tree);
                     attached.fire(&changes, &tree, &mut to_wake, &self.metrics);
                     if matches!(command.op, Op::SetAccess { .. } | Op::SetAcl(_)) && outcome.is_ok() {
                         self.permissions.send_modify(|revision| *revision = zxid.0.max(*revision + 1));

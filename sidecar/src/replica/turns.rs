@@ -95,11 +95,17 @@ impl Turns {
         let indexed = match self.indexes.get_mut(path) {
             _ if is_injected("list-for-some-contenders") && caller.conn.0.is_multiple_of(2) => return Ok(None),
             Some(indexed) => indexed,
-            None if count > NEW_INDEX_MAX => return Ok(None),
             None => {
                 *work += count;
-                let queue = Queue::new(tree.ephemeral_children(path).filter(|name| has_label(name)));
-                unindexed.insert(Indexed { queue, waiters: Default::default(), holders: HashMap::new() })
+                let names = || tree.ephemeral_children(path).filter(|name| has_label(name));
+                if count > NEW_INDEX_MAX && names().nth(NEW_INDEX_MAX).is_some() {
+                    return Ok(None);
+                }
+                unindexed.insert(Indexed {
+                    queue: Queue::new(names()),
+                    waiters: Default::default(),
+                    holders: HashMap::new(),
+                })
             }
         };
         *work += count.min(request.nodes as usize);
@@ -115,6 +121,7 @@ impl Turns {
             if stat(tree, &join(path, first.name())).is_none_or(|stat| stat.ephemeral_owner != caller.session) {
                 turn = Turn::default();
             } else if turn.followed {
+                indexed.waiters[usize::from(first.is_permit())].remove(&first);
                 indexed.holders.insert(prefix.to_owned(), subscription);
             } else {
                 indexed.holders.remove(prefix);
@@ -302,7 +309,7 @@ fn evaluate(queue: &Queue, around: Surroundings<'_>, prefix: &str, mut request: 
     if request.notify && request.follow && turn.state() == State::Granted {
         turn.followed = true;
         turn.unchanged = queue.entry(prefix).all(is_unchanged);
-        (turn.crashes, turn.since_crash_ms) = around.crashes.of(around.path);
+        (turn.crashes, turn.start_delay_ms) = around.crashes.of(around.path);
     }
     turn
 }

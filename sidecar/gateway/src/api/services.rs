@@ -43,7 +43,7 @@ pub(super) async fn list(
     let page = Page::new(query.after, query.limit)?;
     let snapshot = gateway.views().read::<Services>(&principal, "", Blocking::new(query.index, query.wait_ms)).await?;
     gateway.check_instances(snapshot.value.has_instances())?;
-    Ok(gateway.respond(&snapshot, ("services", &page), || {
+    Ok(gateway.respond_with_freshness(&snapshot, snapshot.value.list.freshness(), ("services", &page), || {
         let services = snapshot.value.services.iter();
         let services = services.map(|one| ServiceJson { name: &one.name, up: one.up, instances: one.instances });
         let (services, next) = page.of(services, |service| service.name);

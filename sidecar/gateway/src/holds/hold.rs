@@ -250,12 +250,16 @@ impl Hold {
             Err(ending) => ending,
         };
         self.state.send_replace(State::Releasing(ending.clone()));
-        let result = match (ending, self.until_deleted(session).await) {
-            (Ok(LossReason::Released { .. }), false) => Ok(LossReason::ReleaseDenied),
-            (Ok(LossReason::PermissionDenied), false) => Ok(LossReason::Stranded),
-            (ending, _) => ending,
+        let result = if self.until_deleted(session).await {
+            ending
+        } else {
+            self.client.retire();
+            let is_released = matches!(ending, Ok(LossReason::Released { .. }));
+            Ok(if is_released { LossReason::ReleaseDenied } else { LossReason::Stranded })
         };
-        finish(result.as_ref().ok().copied());
+        // A delayed duplicate of the request must not join the queue after a release.
+        let released = self.release.is_cancelled().then_some(LossReason::Released { held: false });
+        finish(result.as_ref().ok().copied().or(released));
         self.state.send_replace(State::Finished(result));
     }
 

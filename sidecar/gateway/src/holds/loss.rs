@@ -17,7 +17,7 @@ pub(super) enum LossReason {
     },
     /// The caller has released the lock, but may not delete its node.
     ReleaseDenied,
-    /// The caller may neither read nor delete its node.
+    /// The hold has ended for another reason, and the caller may not delete its node.
     Stranded,
     Unknown,
 }
@@ -51,7 +51,7 @@ impl LossReason {
             Self::Evicted => ("evicted", "another client has evicted its holder"),
             Self::SessionLost => ("session_lost", "this sidecar has lost its session with the ensemble"),
             Self::PermissionDenied | Self::Stranded => {
-                ("permission_denied", "the caller has lost the permission to read it")
+                ("permission_denied", "the caller has lost its permission for it")
             }
             Self::Released { .. } | Self::ReleaseDenied => ("released", "it was released"),
             Self::Unknown => (

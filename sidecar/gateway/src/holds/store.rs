@@ -48,10 +48,9 @@ pub(super) struct Record {
 
 struct SessionFile {
     path: PathBuf,
-    /// The number of changes, and the contents after the last one. `None` removes the file.
-    wanted: Mutex<(u64, Option<Record>)>,
-    /// The number of changes that are on disk. Concurrent changes share one write.
-    written: Arc<tokio::sync::Mutex<u64>>,
+    /// The contents that have not been written yet. `Some(None)` removes the file.
+    pending: Mutex<Option<Option<Record>>>,
+    writing: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Store {
@@ -73,8 +72,8 @@ impl Store {
             });
             match record {
                 Ok(mut record) => {
-                    let changes = u64::from(!std::mem::take(&mut record.unclaimed).is_empty());
-                    self.files.lock().insert(record.id(), SessionFile::new(path, changes, record.clone()));
+                    let is_changed = !std::mem::take(&mut record.unclaimed).is_empty();
+                    self.files.lock().insert(record.id(), SessionFile::new(path, is_changed.then(|| record.clone())));
                     records.push(record);
                 }
                 Err(error) => {
@@ -97,7 +96,7 @@ impl Store {
                 file.clone()
             } else {
                 let Some(saved) = saved_session(client).filter(|saved| saved.id == session.id()) else { return };
-                let file = SessionFile::new(self.path(saved.id), 1, Record::new(principal, saved));
+                let file = SessionFile::new(self.path(saved.id), Some(Record::new(principal, saved)));
                 files.insert(session.id(), file.clone());
                 self.remove_when_lost(&session);
                 file
@@ -126,10 +125,7 @@ impl Store {
     pub(super) async fn remove(&self, session: SessionId) {
         let file = self.files.lock().get(&session).cloned();
         let Some(file) = file.filter(|_| !self.gateway.pool().is_stopped()) else { return };
-        {
-            let mut wanted = file.wanted.lock();
-            wanted.0 += u64::from(wanted.1.take().is_some());
-        }
+        *file.pending.lock() = Some(None);
         file.flush().await;
         self.files.lock().remove(&session);
     }
@@ -140,24 +136,20 @@ impl Store {
 }
 
 impl SessionFile {
-    fn new(path: PathBuf, changes: u64, record: Record) -> Arc<Self> {
-        Arc::new(Self { path, wanted: Mutex::new((changes, Some(record))), written: Arc::default() })
+    fn new(path: PathBuf, pending: Option<Record>) -> Arc<Self> {
+        Arc::new(Self { path, pending: Mutex::new(pending.map(Some)), writing: Arc::default() })
     }
 
     /// Writes all changes so far. A failure is only logged, because a lock that would not survive a restart is better
     /// than none. Cancel safe.
     async fn flush(&self) {
-        let needed = self.wanted.lock().0;
-        let mut written = self.written.clone().lock_owned().await;
-        if *written >= needed {
-            return;
-        }
-        let ((changes, record), path) = (self.wanted.lock().clone(), self.path.clone());
+        let (writing, path) = (self.writing.clone().lock_owned().await, self.path.clone());
+        let Some(record) = self.pending.lock().take() else { return };
         let flush = move || {
             if let Err(error) = record.map_or_else(|| remove(&path), |record| write(&path, &record)) {
                 warn!(path = %path.display(), %error, "failed to save a session; its HTTP locks may not survive a restart");
             }
-            *written = changes;
+            drop(writing);
         };
         _ = spawn_blocking(flush).await;
     }

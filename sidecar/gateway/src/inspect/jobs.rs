@@ -55,7 +55,7 @@ pub struct Run {
     pub token: u64,
     /// The result.
     pub outcome: Outcome,
-    /// The error of a failed run.
+    /// The error of a failed run, or why a run was stopped or cancelled.
     pub error: Option<String>,
     /// Whether the run was requested rather than scheduled.
     pub requested: bool,

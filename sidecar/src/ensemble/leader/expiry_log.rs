@@ -109,14 +109,12 @@ impl Owned {
 
     /// Returns `None` if the queue is too long to read.
     fn is_waiting(&mut self, tree: &Tree, parent: &str, name: &str) -> Option<bool> {
-        let identities = [Identity::superuser()];
-        let (children, name_bytes) = tree.children_extent(parent, &identities).ok()?;
+        let (children, name_bytes) = tree.children_extent(parent, &[Identity::superuser()]).ok()?;
         // Indexing a short name costs about as much as indexing that of a contender.
         if !self.charge(name_bytes.max(children * 64)) {
             return None;
         }
-        let (names, _) = tree.child_names(parent, &identities).ok()?;
-        let queue = Queue::new(names.unsorted());
+        let queue = Queue::new(tree.ephemeral_children(parent));
         let own = queue.entry(prefix_of(name)).find(|contender| contender.name() == name)?;
         Some(queue.blocker(&own).is_some())
     }

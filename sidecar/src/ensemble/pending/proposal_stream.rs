@@ -28,8 +28,7 @@ use crate::{
     telemetry::metrics::{EnsembleMetrics, ProposalEnd},
 };
 
-/// The member id of the stream that carries the leader's own commands. No real member has this id.
-pub(crate) const LEADER_STREAM: MemberId = MemberId(0);
+pub(crate) use crate::replica::LEADER_STREAM;
 
 /// The stream number of an observer that has not been assigned one yet.
 pub(crate) const NOT_ENROLLED: u64 = 0;
