@@ -188,7 +188,7 @@ async fn next_event(
                 None => return Err(quorate::Error::Closed.into()),
             },
             Head::Empty => match children.get_or_insert_with(|| client.watch(queue.path()).children()).next().await {
-                // A child with the name of a candidate need not be one, so only the server can tell.
+                // A child with the name of a candidate need not be one, so the server decides.
                 Some(Ok(ChildrenEvent::Set(list))) if !list.names.is_empty() => *head = Head::Unknown,
                 Some(Ok(_)) => {}
                 Some(Err(error)) => ignore_transient(error)?,
