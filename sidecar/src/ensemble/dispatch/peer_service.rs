@@ -256,18 +256,18 @@ impl PeerService {
         request: AppendEntriesRequest<Types>,
     ) -> Result<AppendResult<Types>, RaftError<Types>> {
         let result = self.raft.append_entries(request).await?;
-        if result.is_ok() && !self.pending_votes.is_empty() {
-            self.pending_votes.wait().await;
+        if result.is_ok() {
+            self.votes_stored().await;
         }
         Ok(result)
     }
 
     /// Waits until every vote that Raft has saved is durable, and with it all earlier entries.
-    async fn votes_stored(&self) -> Result<(), Status> {
-        self.stop
-            .run_until_cancelled(self.pending_votes.wait())
-            .await
-            .ok_or_else(|| ended("the member is shutting down"))
+    async fn votes_stored(&self) {
+        // A wait can be woken by the completion of an earlier vote.
+        while !self.pending_votes.is_empty() {
+            self.pending_votes.wait().await;
+        }
     }
 
     /// Passes a request to Raft with which a new leader searches for the end of this member's log. The leader sends no
@@ -316,6 +316,10 @@ impl PeerService {
 
 pub(super) fn ended<E: std::fmt::Display>(fatal: E) -> Status {
     Status::unavailable(format!("cannot handle the peer request: {fatal}"))
+}
+
+fn shutting_down() -> Status {
+    ended("the member is shutting down")
 }
 
 fn malformed(error: codec::CodecError) -> Status {
@@ -382,7 +386,7 @@ impl Peer for PeerService {
         let is_paused = request.pre && self.election_pause.is_active();
         if answer.vote_granted && !request.pre {
             // Raft does not wait for this write, so that a member with a hung disk still follows the winner.
-            self.votes_stored().await?;
+            self.stop.run_until_cancelled(self.votes_stored()).await.ok_or_else(shutting_down)?;
         }
         if answer.vote_granted && !request.pre && !is_offered {
             // The candidate can win as soon as it has this vote, so withhold it until the vote promise has expired.
@@ -418,7 +422,7 @@ impl Peer for PeerService {
         self.identity.received_snapshot(stored.index());
         let (meta, snapshot) = (stored.meta.clone(), SnapshotFile { stored, tree: Some(Box::new(tree)) });
         let answer = self.raft.install_full_snapshot(vote, TypedSnapshot { meta, snapshot }).await.map_err(ended)?;
-        self.votes_stored().await?;
+        self.stop.run_until_cancelled(self.votes_stored()).await.ok_or_else(shutting_down)?;
         Ok(Response::new(peer::SnapshotReply { vote: Some(codec::vote_to_proto(&answer.vote)) }))
     }
 
@@ -451,7 +455,7 @@ impl Peer for PeerService {
     ) -> Result<Response<peer::ObserverReports>, Status> {
         self.admit(request.metadata(), request.extensions()).await?;
         let reports = self.stop.run_until_cancelled(self.slots.report(&self.view.replica, request.into_inner())).await;
-        reports.map(Response::new).ok_or_else(|| ended("the member is shutting down"))
+        reports.map(Response::new).ok_or_else(shutting_down)
     }
 
     async fn compare_digest(&self, request: Request<peer::DigestMark>) -> Result<Response<peer::DigestMark>, Status> {
