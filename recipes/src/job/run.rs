@@ -12,14 +12,15 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use futures_util::FutureExt;
+use futures_util::{FutureExt, StreamExt};
 use jiff::Timestamp;
+use quorate::DataEvent;
 use tokio_util::sync::CancellationToken;
 
 use super::{
     Job, Settings,
     decision::{Decision, Plan, Start},
-    listing, markers,
+    history, listing, markers,
     record::{Finished, Outcome, Record, system_time},
     schedule::Spec,
 };
@@ -36,6 +37,8 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const REJECTED_DELAY: Duration = Duration::from_secs(5);
 const SHORTEST_DELAY: Duration = Duration::from_millis(1);
+/// A replica that starts after a lost run may crash in every run. Until it has run the job, the others get this head start.
+const HEAD_START: Duration = Duration::from_millis(500);
 /// How long a run waits for the latest live settings, before it uses the last known ones.
 const REFRESH_MAX: Duration = Duration::from_secs(5);
 
@@ -138,6 +141,7 @@ impl Job {
         shutdown.run_until_cancelled(listing::add_to_index(client, path)).await;
         let mut requests = client.watch(&settings.queue.child(markers::REQUESTS)).children();
         let (mut known, mut early_by) = (record.taken(), None);
+        let (mut is_starting, mut may_have_crashed) = (true, false);
         let mut is_new_schedule = record.has_other_schedule(&settings.schedule);
         // A request or a run that may be lost does not wait for the next due time.
         let mut is_urgent = record.unfinished_run().is_some();
@@ -153,6 +157,14 @@ impl Job {
                         () = self.until_schedule(|spec| spec != settings.schedule.spec()) => {}
                         () = settings.until_due_after(known, early_by.take()) => {}
                     }
+                }
+                if is_starting {
+                    settings.until_holder_leaves().await;
+                    let runs = history::read(&settings.queue).await.unwrap_or_default();
+                    (is_starting, may_have_crashed) = (false, runs.iter().any(|run| run.outcome == Outcome::Lost));
+                }
+                if may_have_crashed {
+                    client.sleep(HEAD_START).await;
                 }
                 let held = settings.lock().await?;
                 // A replica in a crash loop of its own must not delay the others, whose runs succeed.
@@ -191,6 +203,7 @@ impl Job {
                     let start = settings.start(&held, &mut plan, shutdown).await;
                     match start {
                         Ok(Start::Now) => {
+                            may_have_crashed = false;
                             let handled = settings.perform(self, supervisor, held, *plan, shutdown, &mut work).await;
                             if is_scheduled {
                                 (known, is_urgent) = (handled.unwrap_or(due), handled.is_none());
@@ -234,6 +247,20 @@ impl Job {
             if shutdown.run_until_cancelled(client.sleep(delay)).await.is_none() {
                 return Ok(());
             }
+        }
+    }
+
+    /// Why a run was asked to stop.
+    fn stop_reason(&self, held: &Hold, shutdown: &CancellationToken) -> &'static str {
+        if shutdown.is_cancelled() && self.health.is_some() {
+            "the replica was shutting down"
+        } else if shutdown.is_cancelled() {
+            // The token may come from `Running::spawn_while_ready`.
+            "the replica was shutting down or not ready"
+        } else if held.revocation_requested().now_or_never().is_some() {
+            "another client asked for the job's lock"
+        } else {
+            "the run exceeded its time limit"
         }
     }
 
@@ -283,6 +310,15 @@ impl Settings {
                 Ok(left) if !left.is_zero() => self.queue.client().sleep(left.min(CLOCK_CHECK_INTERVAL)).await,
                 _ => return,
             }
+        }
+    }
+
+    /// Keeps a starting replica out of the queue while its holder may be dead. In a crash loop, each start would otherwise
+    /// leave another entry that blocks the job until its session expires. Errors are left for `lock` to report.
+    async fn until_holder_leaves(&self) {
+        if let Ok(Some(holder)) = self.queue.first().await {
+            let mut events = self.queue.client().watch(&holder.path).data();
+            while let Some(Ok(DataEvent::Value(_))) = events.next().await {}
         }
     }
 
@@ -341,7 +377,7 @@ impl Settings {
         };
         let duration = Some(clock.now().saturating_duration_since(timer));
         let error = match outcome {
-            Outcome::Stopped | Outcome::Cancelled => Some(stop_reason(&held, shutdown).to_owned()),
+            Outcome::Stopped | Outcome::Cancelled => Some(job.stop_reason(&held, shutdown).to_owned()),
             _ => ended.failure(),
         };
         let handled = self.finish(&held, plan, started, Finished { outcome, duration, error }).await;
@@ -350,16 +386,5 @@ impl Settings {
             tracing::warn!(path, %due, error = error as &dyn StdError, "failed to record the result of a job run");
         }
         handled.ok()
-    }
-}
-
-/// Why a run was asked to stop.
-fn stop_reason(held: &Hold, shutdown: &CancellationToken) -> &'static str {
-    if shutdown.is_cancelled() {
-        "the replica was shutting down or not ready"
-    } else if held.revocation_requested().now_or_never().is_some() {
-        "another client asked for the job's lock"
-    } else {
-        "the run exceeded its time limit"
     }
 }

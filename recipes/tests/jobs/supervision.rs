@@ -1,5 +1,6 @@
 //! Time limits, overdue runs and the metrics of jobs.
 
+use quorate::ChildrenEvent;
 use quorate_recipes::{
     Config, Mutex,
     job::{JobControl, JobSettings},
@@ -98,16 +99,22 @@ async fn a_hung_run_becomes_overdue_after_a_resume_and_a_change_of_the_schedule(
 }
 
 #[tokio::test]
-async fn due_times_behind_a_dead_holder_are_reported_as_missed() {
+async fn a_starting_replica_does_not_queue_behind_a_dead_holder_and_reports_the_missed_due_times() {
     let ensemble = patient_ensemble().await;
     let crashed = Client::builder(ensemble.endpoints()).session_timeout(Duration::from_secs(4)).await.unwrap();
     let (client, metrics) = measured(&ensemble).await;
     client.create("/job").data(OLD_RECORD).await.unwrap();
-    let _guard = Mutex::new(&crashed, "/job").unwrap().lock().await.unwrap();
+    let guard = Mutex::new(&crashed, "/job").unwrap().lock().await.unwrap();
+    let mut children = client.watch("/job").children();
     crashed.abandon();
 
     let _replica = Replica::start(Job::builder(&client, "/job").every(Duration::from_millis(50)), Code::Succeeds);
 
+    while let Some(Ok(ChildrenEvent::Set(list))) = soon("the expiry", children.next()).await
+        && list.names.iter().any(|name| guard.path().ends_with(name))
+    {
+        assert_eq!(list.names.len(), 2, "the holder has two nodes: {:?}", list.names);
+    }
     eventually("the missed due times", async || metrics.get("quorate.job.skipped /job") >= 100).await;
 }
 
@@ -122,4 +129,18 @@ async fn due_times_that_are_too_late_to_run_count_as_skipped() {
 
     eventually("two skipped due times", async || metrics.get("quorate.job.skipped /job") == 2).await;
     assert_eq!(replica.stop().await, 0);
+}
+
+#[tokio::test]
+async fn a_replica_that_starts_after_a_lost_run_lets_the_others_go_first() {
+    let ensemble = TestEnsemble::builder().members(1).tick(Duration::from_secs(2)).start().await.unwrap();
+    let client = client(&ensemble).await;
+    let job = || Job::builder(&client, "/job").every(Duration::from_secs(2));
+    let mut crashed = Replica::start(job(), Code::Hangs);
+    crashed.next_run().await;
+    crashed.task.abort();
+
+    let due = Replica::start(job(), Code::Succeeds).next_run().await;
+
+    assert!(due.elapsed().unwrap() >= Duration::from_millis(500));
 }
