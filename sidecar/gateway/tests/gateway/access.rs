@@ -215,6 +215,23 @@ async fn a_release_that_may_not_delete_the_node_fails() {
 }
 
 #[tokio::test]
+async fn a_node_that_its_caller_may_not_delete_goes_with_its_session() {
+    let h = Harness::start(1).await;
+    let (http, client) = (h.http(1), h.client().await);
+    http.post("/api/v1/locks/acquire", json!({"id": "a", "path": "/locks/a", "ttl_ms": 30_000})).await.ok();
+    client.set_acl("/locks/a", [Acl::world(Permissions::READ)]).await.unwrap();
+    assert_eq!(http.post("/api/v1/locks/release", json!({"id": "a"})).await.code(), "forbidden");
+
+    http.post("/api/v1/locks/acquire", json!({"id": "b", "path": "/locks/b", "ttl_ms": 30_000})).await.ok();
+
+    eventually("the deletion", async || {
+        http.post("/api/v1/locks/renew", json!({"id": "b"})).await.ok();
+        client.children("/locks/a").await.unwrap().names.is_empty().then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn release_after_a_loss_of_permission_fails_while_the_node_remains() {
     let h = Harness::start(1).await;
     let (http, client) = (h.http(1), h.client().await);
