@@ -292,8 +292,8 @@ async fn each_session_expiry_elects_a_leader_with_a_higher_token() {
     }
 
     let mut last = FencingToken(0);
-    // Further expiries would count as a crash loop, and delay the next term.
-    for _ in 0..3 {
+    // The term after two expiries would be delayed, as after a crash loop.
+    for _ in 0..2 {
         let (number, token) = in_time(terms.recv()).await.unwrap();
         assert!(token > last);
         last = token;
