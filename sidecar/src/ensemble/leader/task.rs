@@ -104,6 +104,8 @@ impl LeaderTask {
         let mut expiry = interval(EXPIRY_PERIOD_MAX);
         expiry.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut reaping = interval(self.reap_period);
+        // Otherwise, the first sweep would depend on how quickly a starting member is elected.
+        reaping.reset();
         reaping.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut backlog = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
         self.leadership.mark_changed();
