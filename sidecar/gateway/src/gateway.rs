@@ -1,6 +1,6 @@
 //! The state that all features of the gateway share, and its shutdown sequence.
 
-use std::{convert::Infallible, fmt, hash::Hash, net::SocketAddr, sync::Arc, time::Duration};
+use std::{convert::Infallible, fmt, hash::Hash, sync::Arc, time::Duration};
 
 use axum::{
     body::Body,
@@ -14,7 +14,6 @@ use futures_util::{
     stream,
 };
 use parking_lot::Mutex;
-use quorate_recipes::discovery::Freshness;
 use quorate_sidecar::internal::gateway::{Host, Principal, StartError};
 use serde::Serialize;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -69,21 +68,34 @@ impl Gateway {
             leaving: CancellationToken::new(),
             stopped: CancellationToken::new(),
         }));
-        gateway.observe("quorate_gateway_clients", "Sessions that the gateway keeps for its callers.", |inner| {
-            inner.pool.len()
-        });
-        gateway.observe("quorate_gateway_view_bytes", "Estimated memory of the gateway's cached views.", |inner| {
-            inner.views.bytes()
-        });
+        gateway.observe(
+            "quorate_gateway_clients",
+            "Sessions that the gateway keeps for its callers.",
+            &gateway.0,
+            |inner| inner.pool.len(),
+        );
+        gateway.observe(
+            "quorate_gateway_view_bytes",
+            "Estimated memory of the gateway's cached views.",
+            &gateway.0,
+            |inner| inner.views.bytes(),
+        );
         gateway.spawn(gateway.clone().sweep());
         Ok(gateway)
     }
 
-    fn observe(&self, name: &'static str, description: &'static str, read: fn(&Inner) -> usize) {
-        let inner = Arc::downgrade(&self.0);
+    /// Registers a gauge that reads `state` for as long as that exists.
+    pub(crate) fn observe<T: Send + Sync + 'static>(
+        &self,
+        name: &'static str,
+        description: &'static str,
+        state: &Arc<T>,
+        read: fn(&T) -> usize,
+    ) {
+        let state = Arc::downgrade(state);
         let gauge = self.host().meter().u64_observable_gauge(name).with_description(description);
         let gauge = gauge.with_callback(move |gauge| {
-            inner.upgrade().inspect(|inner| gauge.observe(read(inner) as u64, &[]));
+            state.upgrade().inspect(|state| gauge.observe(read(state) as u64, &[]));
         });
         gauge.build();
     }
@@ -153,17 +165,6 @@ impl Gateway {
         variant: impl Hash,
         body: impl FnOnce() -> B,
     ) -> Response {
-        self.respond_with_freshness(snapshot, Freshness::Fresh, variant, body)
-    }
-
-    /// Like [`Gateway::respond`], for a view that can be stale although the sidecar is ready.
-    pub(crate) fn respond_with_freshness<T, B: Serialize>(
-        &self,
-        snapshot: &Snapshot<T>,
-        freshness: Freshness,
-        variant: impl Hash,
-        body: impl FnOnce() -> B,
-    ) -> Response {
         #[derive(Serialize)]
         struct Indexed<B> {
             stale_ms: u64,
@@ -176,6 +177,7 @@ impl Gateway {
             Ok(json) => json,
             Err(error) => return error.into_response(),
         };
+        let freshness = (snapshot.freshness)(&snapshot.value);
         let view_stale_ms = freshness.age().as_millis().max((!freshness.is_fresh()).into());
         let mut response = match self.host().stale_for().as_millis().max(view_stale_ms) {
             0 => Response::new(Body::from(json)),
@@ -215,11 +217,6 @@ impl Gateway {
     #[must_use]
     pub fn stopped(&self) -> &CancellationToken {
         &self.0.stopped
-    }
-
-    /// Reports a further listener, so that its address is printed at startup.
-    pub fn announce(&self, name: &'static str, address: SocketAddr) {
-        self.host().announce(name, address);
     }
 
     pub(crate) async fn leave(self) {

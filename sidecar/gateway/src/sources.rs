@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use quorate::Client;
 use quorate_recipes::{
     config::{Config, ConfigBuilder, ConfigSnapshot},
-    discovery::{Discovery, Instance, ServiceList, ServiceSummary, ServiceView},
+    discovery::{Discovery, Freshness, Instance, ServiceList, ServiceSummary, ServiceView},
 };
 
 use crate::{
@@ -24,10 +24,7 @@ const KEY_COPIES: usize = 10;
 
 /// The view of one service's instances. Its key is the name of the service.
 #[derive(Debug)]
-pub struct Instances {
-    view: ServiceView,
-    revision: u64,
-}
+pub struct Instances(ServiceView);
 
 /// The instances of a service, sorted by id.
 #[derive(Debug)]
@@ -37,7 +34,7 @@ pub struct ServiceInstances {
     /// The instances that are up and have a valid address.
     pub up: Vec<Arc<Instance>>,
     /// The live view, which knows whether it retains instances that are no longer listed.
-    pub view: ServiceView,
+    view: ServiceView,
 }
 
 impl PartialEq for ServiceInstances {
@@ -58,22 +55,25 @@ impl Source for Instances {
     }
 
     async fn open(client: &Client, key: &str) -> Result<Self, ApiError> {
-        Ok(Self { view: Discovery::spring(client).service(key).watch().await?, revision: 0 })
+        Ok(Self(Discovery::spring(client).service(key).watch().await?))
     }
 
-    fn read(&mut self) -> (u64, ServiceInstances) {
-        let snapshot = self.view.snapshot();
-        self.revision = snapshot.revision();
+    fn read(&self) -> (u64, ServiceInstances) {
+        let snapshot = self.0.snapshot();
         let (all, up) = (snapshot.all().cloned().collect(), snapshot.instances().cloned().collect());
-        (self.revision, ServiceInstances { all, up, view: self.view.clone() })
+        (snapshot.revision(), ServiceInstances { all, up, view: self.0.clone() })
     }
 
-    async fn changed(&mut self, _: &Inputs) -> Result<(), ApiError> {
-        Ok(self.view.changed_since(self.revision).await.map(drop)?)
+    async fn changed(&mut self, revision: u64, _: &Inputs) -> Result<(), ApiError> {
+        Ok(self.0.changed_since(revision).await.map(drop)?)
     }
 
     async fn refresh(&mut self) -> Result<(), ApiError> {
-        Ok(self.view.refresh().await?)
+        Ok(self.0.refresh().await?)
+    }
+
+    fn freshness(value: &ServiceInstances) -> Freshness {
+        value.view.freshness()
     }
 
     fn bytes(value: &ServiceInstances) -> usize {
@@ -84,10 +84,7 @@ impl Source for Instances {
 
 /// The view of the services that the caller may read. Its key is empty.
 #[derive(Debug)]
-pub struct Services {
-    list: ServiceList,
-    revision: u64,
-}
+pub struct Services(ServiceList);
 
 /// The list of services.
 #[derive(Debug)]
@@ -122,21 +119,24 @@ impl Source for Services {
     }
 
     async fn open(client: &Client, _key: &str) -> Result<Self, ApiError> {
-        Ok(Self { list: Discovery::spring(client).watch_readable_services().await?, revision: 0 })
+        Ok(Self(Discovery::spring(client).watch_readable_services().await?))
     }
 
-    fn read(&mut self) -> (u64, Catalog) {
-        let (revision, services) = self.list.services();
-        self.revision = revision;
-        (revision, Catalog { services, list: self.list.clone() })
+    fn read(&self) -> (u64, Catalog) {
+        let (revision, services) = self.0.services();
+        (revision, Catalog { services, list: self.0.clone() })
     }
 
-    async fn changed(&mut self, _: &Inputs) -> Result<(), ApiError> {
-        Ok(self.list.changed_since(self.revision).await.map(drop)?)
+    async fn changed(&mut self, revision: u64, _: &Inputs) -> Result<(), ApiError> {
+        Ok(self.0.changed_since(revision).await.map(drop)?)
     }
 
     async fn refresh(&mut self) -> Result<(), ApiError> {
-        Ok(self.list.refresh().await?)
+        Ok(self.0.refresh().await?)
+    }
+
+    fn freshness(value: &Catalog) -> Freshness {
+        value.list.freshness()
     }
 
     fn bytes(value: &Catalog) -> usize {
@@ -148,16 +148,21 @@ impl Source for Services {
 #[derive(Debug)]
 pub struct Configuration {
     config: Config,
-    revision: u64,
+    client: Client,
 }
 
-/// The effective settings of an application. Two values are equal if they have the same revision.
+/// The effective settings of an application.
 #[derive(Debug)]
-pub struct ConfigValue(pub Arc<ConfigSnapshot>);
+pub struct ConfigValue {
+    /// The settings. They are compared by their revision.
+    pub config: Arc<ConfigSnapshot>,
+    /// Whether ACLs hide some of them from the caller.
+    pub is_partial: bool,
+}
 
 impl PartialEq for ConfigValue {
     fn eq(&self, other: &Self) -> bool {
-        self.0.revision() == other.0.revision()
+        self.config.revision() == other.config.revision() && self.is_partial == other.is_partial
     }
 }
 
@@ -168,14 +173,21 @@ impl Configuration {
         serde_json::to_string(&names).expect("strings can be serialized")
     }
 
+    /// Returns the application and the profiles in a key.
+    fn parse(key: &str) -> (String, Vec<String>) {
+        let mut names: Vec<String> = serde_json::from_str(key).expect("the key comes from `Configuration::key`");
+        (names.remove(0), names)
+    }
+
     /// Reads the settings without reporting as a replica, and without resolving the sidecar's environment variables.
-    fn viewer(client: &Client, application: &str, profiles: &[String]) -> ConfigBuilder {
+    fn viewer(client: &Client, key: &str) -> ConfigBuilder {
+        let (application, profiles) = Self::parse(key);
         Config::spring(client).application(application).profiles(profiles).viewer().debounce(Duration::ZERO)
     }
 
     /// Reads the settings without resolving their placeholders.
-    pub(crate) async fn stored(client: &Client, application: &str, profiles: &[String]) -> Result<Config, ApiError> {
-        Ok(Self::viewer(client, application, profiles).resolve_placeholders(false).await?)
+    pub(crate) async fn stored(client: &Client, key: &str) -> Result<Config, ApiError> {
+        Ok(Self::viewer(client, key).resolve_placeholders(false).await?)
     }
 }
 
@@ -183,82 +195,44 @@ impl Source for Configuration {
     type Value = ConfigValue;
 
     fn roots(key: &str) -> Vec<String> {
-        let names: Vec<String> = serde_json::from_str(key).expect("the key comes from `Configuration::key`");
+        let (own, profiles) = Self::parse(key);
         let mut roots = Vec::new();
-        for application in BTreeSet::from([names[0].as_str(), "application"]) {
+        for application in BTreeSet::from([own.as_str(), "application"]) {
             roots.push(format!("/config/{application}"));
-            roots.extend(names[1..].iter().map(|profile| format!("/config/{application},{profile}")));
+            roots.extend(profiles.iter().map(|profile| format!("/config/{application},{profile}")));
         }
         roots
     }
 
     fn describe(key: &str) -> String {
-        let names: Vec<String> = serde_json::from_str(key).unwrap_or_default();
-        format!("the settings of {:?}", names.first().map_or(key, String::as_str))
+        format!("the settings of {:?}", Self::parse(key).0)
     }
 
     async fn open(client: &Client, key: &str) -> Result<Self, ApiError> {
-        let names: Vec<String> = serde_json::from_str(key).expect("the key comes from `Configuration::key`");
-        Ok(Self { config: Self::viewer(client, &names[0], &names[1..]).await?, revision: 0 })
+        Ok(Self { config: Self::viewer(client, key).await?, client: client.clone() })
     }
 
-    fn read(&mut self) -> (u64, ConfigValue) {
-        let snapshot = self.config.snapshot();
-        self.revision = snapshot.revision();
-        (self.revision, ConfigValue(snapshot))
+    fn read(&self) -> (u64, ConfigValue) {
+        let config = self.config.snapshot();
+        (config.revision(), ConfigValue { config, is_partial: false })
     }
 
-    async fn changed(&mut self, _: &Inputs) -> Result<(), ApiError> {
-        Ok(self.config.changed_since(self.revision).await.map(drop)?)
+    async fn complete(&mut self, value: &mut ConfigValue) {
+        let contexts = self.config.contexts();
+        let contexts: Vec<_> = contexts.iter().map(String::as_str).collect();
+        value.is_partial = omission(&self.client, Area::Settings, &contexts).await.is_some();
+    }
+
+    async fn changed(&mut self, revision: u64, _: &Inputs) -> Result<(), ApiError> {
+        Ok(self.config.changed_since(revision).await.map(drop)?)
     }
 
     fn bytes(value: &ConfigValue) -> usize {
         let length = |text: Option<&str>| text.map_or(0, str::len);
         value
-            .0
+            .config
             .settings()
             .map(|setting| SETTING_BYTES + KEY_COPIES * setting.key.len() + length(setting.raw) + length(setting.value))
             .sum()
-    }
-}
-
-/// A [`Configuration`], and whether ACLs hide some of its settings from the caller.
-pub(crate) struct CheckedConfiguration {
-    inner: Configuration,
-    client: Client,
-}
-
-impl Source for CheckedConfiguration {
-    type Value = (ConfigValue, bool);
-
-    fn roots(key: &str) -> Vec<String> {
-        Configuration::roots(key)
-    }
-
-    fn describe(key: &str) -> String {
-        Configuration::describe(key)
-    }
-
-    async fn open(client: &Client, key: &str) -> Result<Self, ApiError> {
-        Ok(Self { inner: Configuration::open(client, key).await?, client: client.clone() })
-    }
-
-    fn read(&mut self) -> (u64, Self::Value) {
-        let (revision, value) = self.inner.read();
-        (revision, (value, false))
-    }
-
-    async fn complete(&mut self, value: &mut Self::Value) {
-        let contexts = self.inner.config.contexts();
-        let contexts: Vec<_> = contexts.iter().map(String::as_str).collect();
-        value.1 = omission(&self.client, Area::Settings, &contexts).await.is_some();
-    }
-
-    async fn changed(&mut self, inputs: &Inputs) -> Result<(), ApiError> {
-        self.inner.changed(inputs).await
-    }
-
-    fn bytes((value, _): &Self::Value) -> usize {
-        Configuration::bytes(value)
     }
 }

@@ -21,6 +21,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use quorate::Client;
+use quorate_recipes::discovery::Freshness;
 use quorate_sidecar::internal::gateway::{Host, Principal};
 use serde::Serialize;
 use tokio::{
@@ -69,21 +70,26 @@ pub trait Source: Sized + Send + 'static {
     fn open(client: &Client, key: &str) -> impl Future<Output = Result<Self, ApiError>> + Send;
 
     /// Returns the zxid-based revision, or 0 if there is none, and the current value.
-    fn read(&mut self) -> (u64, Self::Value);
+    fn read(&self) -> (u64, Self::Value);
 
     /// Adds what takes further requests to a value. Its memory is charged first, because requests can be slow.
     fn complete(&mut self, _value: &mut Self::Value) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
 
-    /// Resolves when the value may have changed since the last [`Source::read`]. An error discards the view.
+    /// Resolves when the value may have changed since [`Source::read`] returned `revision`. An error discards the view.
     /// A source that loads everything again checks `inputs` first.
-    fn changed(&mut self, inputs: &Inputs) -> impl Future<Output = Result<(), ApiError>> + Send;
+    fn changed(&mut self, revision: u64, inputs: &Inputs) -> impl Future<Output = Result<(), ApiError>> + Send;
 
     /// Catches up with the local replica for `Views::refresh`, which cancels [`Source::changed`]. Only the sources that
     /// are refreshed implement it.
     fn refresh(&mut self) -> impl Future<Output = Result<(), ApiError>> + Send {
         std::future::ready(Ok(()))
+    }
+
+    /// Whether the view that published `value` is stale now, although the sidecar may be ready.
+    fn freshness(_value: &Self::Value) -> Freshness {
+        Freshness::Fresh
     }
 
     /// Estimates the memory of a view that holds `value`.
@@ -144,6 +150,8 @@ pub struct Snapshot<T> {
     pub sequence: u64,
     /// The data.
     pub value: T,
+    /// See [`Source::freshness`].
+    pub(crate) freshness: fn(&T) -> Freshness,
     hasher: RandomState,
     rendered: Mutex<Vec<Rendered>>,
     account: Account,
@@ -237,6 +245,12 @@ struct Key {
     name: String,
 }
 
+impl Key {
+    fn new<S: Source>(reader: &Pooled, name: &str) -> Self {
+        Self { client: reader.id(), source: TypeId::of::<S>(), name: name.into() }
+    }
+}
+
 #[derive(Debug)]
 struct Slot {
     /// A receiver of the view's `State`. Each read in progress holds a reference.
@@ -298,8 +312,7 @@ impl Views {
                     openings += 1;
                     None
                 }
-                Some(snapshot) if !blocking.waits_at(&snapshot) => Some(snapshot),
-                Some(snapshot) if blocking.wait.is_zero() => Some(snapshot),
+                Some(snapshot) if !blocking.waits_at(&snapshot) || blocking.wait.is_zero() => Some(snapshot),
                 Some(snapshot) => {
                     let _permit =
                         (!blocking.has_permit).then(|| self.waiters.admit(principal, Wait::Views(1))).transpose()?;
@@ -330,7 +343,7 @@ impl Views {
 
     /// Waits until reads of a view include every change in the local replica. Cancel safe.
     pub(crate) async fn refresh<S: Source>(&self, principal: &Principal, key: &str) -> Result<(), ApiError> {
-        let key = Key { client: self.pool.reader(principal)?.id(), source: TypeId::of::<S>(), name: key.into() };
+        let key = Key::new::<S>(&self.pool.reader(principal)?, key);
         let refreshes = self.slots.lock().get(&key).map(|slot| slot.refreshes.clone());
         // The next read opens a view that is missing or has stopped.
         if let Some(refreshes) = refreshes {
@@ -348,7 +361,7 @@ impl Views {
 
     /// Returns the current snapshot of a view if that is open.
     pub fn peek<S: Source>(&self, principal: &Principal, key: &str) -> Option<Arc<Snapshot<S::Value>>> {
-        let key = Key { client: self.pool.reader(principal).ok()?.id(), source: TypeId::of::<S>(), name: key.into() };
+        let key = Key::new::<S>(&self.pool.reader(principal).ok()?, key);
         let view = self.get(&mut self.slots.lock(), &key)?;
         current(&view)
     }
@@ -369,7 +382,7 @@ impl Views {
         reader: &Pooled,
         name: &str,
     ) -> Result<Arc<watch::Receiver<State<S::Value>>>, ApiError> {
-        let key = Key { client: reader.id(), source: TypeId::of::<S>(), name: name.into() };
+        let key = Key::new::<S>(reader, name);
         let mut slots = self.slots.lock();
         if let Some(view) = self.get(&mut slots, &key) {
             return Ok(view);
@@ -492,10 +505,17 @@ async fn follow<S: Source>(
         if last.as_ref().is_none_or(|last| last.value != value) {
             account.resize(|_| bytes)?;
             let index = revision.max(last.map_or(permissions.max(1), |last| last.index + 1));
-            let (hasher, rendered, account) = (RandomState::new(), Mutex::default(), account.clone());
             let mut sequence = output.sequence.lock();
             *sequence = revision.max(opened_at).saturating_mul(SEQUENCES_PER_ZXID).max(*sequence + 1);
-            let snapshot = Arc::new(Snapshot { index, sequence: *sequence, value, hasher, rendered, account });
+            let snapshot = Arc::new(Snapshot {
+                index,
+                sequence: *sequence,
+                value,
+                freshness: S::freshness,
+                hasher: RandomState::new(),
+                rendered: Mutex::default(),
+                account: account.clone(),
+            });
             output.state.send_replace(Some(Ok(snapshot.clone())));
             // Frees the previous snapshot without the lock.
             drop(sequence);
@@ -504,7 +524,7 @@ async fn follow<S: Source>(
         output.refreshing.clear();
         let changed = async {
             tokio::select! {
-                changed = source.changed(&inputs) => changed,
+                changed = source.changed(revision, &inputs) => changed,
                 1.. = output.requests.recv_many(&mut output.refreshing, REFRESHES_MAX) => source.refresh().await,
             }
         };

@@ -6,14 +6,14 @@ use axum::{extract::State, response::Response};
 use quorate_recipes::config::{ConfigError, mask};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::check_name;
+use super::{check_name, parameters};
 use crate::{
     error::ApiError,
     extract::{Caller, Json, Page, Query},
     gateway::Gateway,
     inputs::Inputs,
     pool::Purpose,
-    sources::{CheckedConfiguration, ConfigValue, Configuration},
+    sources::{ConfigValue, Configuration},
     views::Blocking,
 };
 
@@ -22,17 +22,13 @@ const PROFILES_MAX: usize = 16;
 pub(crate) const EDIT_BYTES_MAX: usize = 1 << 20;
 const CHANGES_MAX: usize = 1_000;
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct ReadQuery {
+parameters!(ReadQuery {
     at: String,
     profile: Option<String>,
     after: Option<String>,
     limit: Option<usize>,
-    reveal: Option<bool>,
-    index: Option<u64>,
-    wait_ms: Option<u64>,
-}
+    reveal: Option<bool>
+});
 
 #[derive(Serialize)]
 struct SettingPage<'a> {
@@ -60,11 +56,12 @@ pub(super) async fn read(
     Query(query): Query<ReadQuery>,
 ) -> Result<Response, ApiError> {
     let key = view_key(&query.at, query.profile.as_deref())?;
-    let (page, blocking) = (Page::new(query.after, query.limit)?, Blocking::new(query.index, query.wait_ms));
-    let snapshot = gateway.views().read::<CheckedConfiguration>(&principal, &key, blocking).await?;
+    let blocking = query.blocking();
+    let page = Page::new(query.after, query.limit)?;
+    let snapshot = gateway.views().read::<Configuration>(&principal, &key, blocking).await?;
     let reveal = query.reveal.unwrap_or(true);
     Ok(gateway.respond(&snapshot, ("config", &page, reveal), || {
-        let (ConfigValue(config), partial) = &snapshot.value;
+        let ConfigValue { config, is_partial } = &snapshot.value;
         // The recipe's order ignores case and punctuation.
         let mut settings: Vec<_> = config.settings().collect();
         settings.sort_by_key(|setting| setting.key);
@@ -85,7 +82,7 @@ pub(super) async fn read(
                 error: if one.value.is_none() { config.value_error(one.key) } else { None },
             }
         });
-        SettingPage { revision: config.revision(), settings: settings.collect(), next, partial: *partial }
+        SettingPage { revision: config.revision(), settings: settings.collect(), next, partial: *is_partial }
     }))
 }
 
@@ -149,7 +146,7 @@ pub(super) async fn edit(
     let key = Configuration::key(&request.application, request.profile.as_slice());
     let inputs = Inputs::of::<Configuration>(gateway.host(), &writer, &key).await.map_err(failed)?;
     let _charge = inputs.check().and_then(|bytes| gateway.buffers().charge(bytes)).map_err(failed)?;
-    let config = Configuration::stored(&writer, &request.application, request.profile.as_slice()).await?;
+    let config = Configuration::stored(&writer, &key).await?;
     let mut edit = config.edit();
     if let Some(profile) = &request.profile {
         edit = edit.profile(profile);

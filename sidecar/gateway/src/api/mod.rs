@@ -16,6 +16,26 @@ mod status;
 
 pub(crate) const NAME_BYTES_MAX: usize = 1_024;
 
+/// Declares the parameters of a blocking read. Serde cannot reject unknown fields of flattened structs.
+macro_rules! parameters {
+    ($name:ident { $($field:ident: $type:ty),* }) => {
+        #[derive(Deserialize)]
+        #[serde(deny_unknown_fields)]
+        pub(super) struct $name {
+            $($field: $type,)*
+            index: Option<u64>,
+            wait_ms: Option<u64>,
+        }
+
+        impl $name {
+            fn blocking(&self) -> Blocking {
+                Blocking::new(self.index, self.wait_ms)
+            }
+        }
+    };
+}
+use parameters;
+
 pub(crate) fn routes(gateway: &Gateway) -> Router {
     Router::new()
         .route("/api/v1/services", get(services::list))

@@ -3,7 +3,7 @@
 use axum::{extract::State, response::Response};
 use serde::{Deserialize, Serialize};
 
-use super::check_name;
+use super::{check_name, parameters};
 use crate::{
     error::ApiError,
     extract::{Caller, Page, Query},
@@ -13,14 +13,7 @@ use crate::{
     views::Blocking,
 };
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct ListQuery {
-    after: Option<String>,
-    limit: Option<usize>,
-    index: Option<u64>,
-    wait_ms: Option<u64>,
-}
+parameters!(ListQuery { after: Option<String>, limit: Option<usize> });
 
 #[derive(Serialize)]
 struct ServicePage<'a> {
@@ -40,10 +33,11 @@ pub(super) async fn list(
     Caller(principal): Caller,
     Query(query): Query<ListQuery>,
 ) -> Result<Response, ApiError> {
+    let blocking = query.blocking();
     let page = Page::new(query.after, query.limit)?;
-    let snapshot = gateway.views().read::<Services>(&principal, "", Blocking::new(query.index, query.wait_ms)).await?;
+    let snapshot = gateway.views().read::<Services>(&principal, "", blocking).await?;
     gateway.check_instances(snapshot.value.has_instances())?;
-    Ok(gateway.respond_with_freshness(&snapshot, snapshot.value.list.freshness(), ("services", &page), || {
+    Ok(gateway.respond(&snapshot, ("services", &page), || {
         let services = snapshot.value.services.iter();
         let services = services.map(|one| ServiceJson { name: &one.name, up: one.up, instances: one.instances });
         let (services, next) = page.of(services, |service| service.name);
@@ -51,19 +45,14 @@ pub(super) async fn list(
     }))
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct InstancesQuery {
+parameters!(InstancesQuery {
     at: String,
     tag: Option<String>,
     zone: Option<String>,
-    #[serde(default)]
-    all: bool,
+    all: Option<bool>,
     after: Option<String>,
-    limit: Option<usize>,
-    index: Option<u64>,
-    wait_ms: Option<u64>,
-}
+    limit: Option<usize>
+});
 
 #[derive(Serialize)]
 struct InstancePage<'a> {
@@ -76,26 +65,20 @@ pub(super) async fn instances(
     Caller(principal): Caller,
     Query(query): Query<InstancesQuery>,
 ) -> Result<Response, ApiError> {
-    let InstancesQuery { at, tag, zone, all, after, limit, index, wait_ms } = query;
+    let blocking = query.blocking();
+    let InstancesQuery { at, tag, zone, all, after, limit, .. } = query;
+    let all = all.unwrap_or(false);
     check_name("at", &at)?;
     let page = Page::new(after, limit)?;
-    let snapshot = gateway.views().read::<Instances>(&principal, &at, Blocking::new(index, wait_ms)).await?;
+    let snapshot = gateway.views().read::<Instances>(&principal, &at, blocking).await?;
     gateway.check_instances(!snapshot.value.all.is_empty())?;
-    Ok(gateway.respond_with_freshness(
-        &snapshot,
-        snapshot.value.view.freshness(),
-        ("instances", &tag, &zone, all, &page),
-        || {
-            let listed = if all { &snapshot.value.all } else { &snapshot.value.up };
-            let matching = listed.iter().filter(|instance| {
-                tag.as_ref().is_none_or(|tag| instance.has_tag(tag))
-                    && (zone.is_none() || instance.zone() == zone.as_deref())
-            });
-            let (instances, next) = page.of(matching, |instance| instance.id());
-            InstancePage {
-                instances: instances.into_iter().map(|instance| InstanceJson::new(instance)).collect(),
-                next,
-            }
-        },
-    ))
+    Ok(gateway.respond(&snapshot, ("instances", &tag, &zone, all, &page), || {
+        let listed = if all { &snapshot.value.all } else { &snapshot.value.up };
+        let matching = listed.iter().filter(|instance| {
+            tag.as_ref().is_none_or(|tag| instance.has_tag(tag))
+                && (zone.is_none() || instance.zone() == zone.as_deref())
+        });
+        let (instances, next) = page.of(matching, |instance| instance.id());
+        InstancePage { instances: instances.into_iter().map(|instance| InstanceJson::new(instance)).collect(), next }
+    }))
 }

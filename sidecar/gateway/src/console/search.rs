@@ -1,19 +1,17 @@
 //! `GET search`: finds services, locks, jobs, applications, sessions and nodes by name.
 
-use std::sync::Arc;
-
 use axum::extract::State;
 use quorate::Error;
 use serde::{Deserialize, Serialize};
 
 use super::nodes;
 use crate::{
-    api::reports::views::{Applications, JobList, LockList, Reading, SessionList},
+    api::reports::views::{Applications, JobList, LockList, SessionList, report},
     error::ApiError,
     extract::{Caller, Query},
     gateway::Gateway,
     sources::Services,
-    views::{Blocking, Snapshot},
+    views::Blocking,
 };
 
 const QUERY_BYTES_MAX: usize = 1_024;
@@ -72,13 +70,13 @@ pub(super) async fn search(
     let mut found = Results::default();
     let services = services.as_ref().ok().map(|view| view.value.services.iter().map(|service| &*service.name));
     found.add("service", services.map(|names| names.filter(contains_text).map(|name| (name, name))));
-    let jobs = report(&jobs).map(|found| found.jobs.iter().filter(|job| job.matches(&text)));
+    let jobs = report(&jobs).ok().map(|found| found.jobs.iter().filter(|job| job.matches(&text)));
     found.add("job", jobs.map(|jobs| jobs.map(|job| (&*job.path, &*job.path))));
-    let locks = report(&locks).map(|listing| listing.locks.iter().filter(|lock| lock.matches(&text)));
+    let locks = report(&locks).ok().map(|listing| listing.locks.iter().filter(|lock| lock.matches(&text)));
     found.add("lock", locks.map(|locks| locks.map(|lock| (&*lock.path, &*lock.path))));
-    let applications = report(&settings).map(|settings| settings.applications.iter().map(|one| &*one.name));
+    let applications = report(&settings).ok().map(|settings| settings.applications.iter().map(|one| &*one.name));
     found.add("application", applications.map(|names| names.filter(contains_text).map(|name| (name, name))));
-    let sessions = report(&sessions).map(|sessions| sessions.iter().filter(|session| session.matches(&text)));
+    let sessions = report(&sessions).ok().map(|sessions| sessions.iter().filter(|session| session.matches(&text)));
     found.add(
         "session",
         sessions.map(|all| {
@@ -97,8 +95,4 @@ pub(super) async fn search(
     }
     found.results.sort_by_key(|found| found.name.to_lowercase() != text);
     Ok(axum::Json(found))
-}
-
-fn report<T>(view: &Result<Arc<Snapshot<Reading<T>>>, ApiError>) -> Option<&T> {
-    view.as_ref().ok()?.value.get().ok()
 }

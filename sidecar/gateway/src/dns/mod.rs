@@ -116,7 +116,7 @@ pub(crate) async fn start(gateway: &Gateway, settings: &DnsSettings) -> Result<(
         settings.allow.clone(),
         gateway.host().meter(),
     ));
-    gateway.announce("dns", local);
+    gateway.host().announce("dns", local);
     gateway.spawn(serve_udp(gateway.clone(), server.clone(), Arc::new(udp)));
     gateway.spawn(serve_tcp(gateway.clone(), server, tcp));
     Ok(())

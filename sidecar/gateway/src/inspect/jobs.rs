@@ -79,10 +79,6 @@ pub async fn read(client: &Client, path: &str, stuck_after: Duration) -> Result<
     Ok(JobInfo::read(client, path).await?.map(|info| Job::new(&info, stuck_after)))
 }
 
-pub(crate) fn problems(jobs: &[Job]) -> Vec<Problem> {
-    jobs.iter().filter_map(|job| job.problem.clone()).collect()
-}
-
 impl Job {
     fn new(info: &JobInfo, stuck_after: Duration) -> Self {
         let now = SystemTime::now();

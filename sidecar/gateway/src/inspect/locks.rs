@@ -2,11 +2,12 @@
 
 use std::time::{Duration, SystemTime};
 
-use quorate::{Admin, Client, EphemeralFilter, EphemeralNode};
+use quorate::{Admin, Client, EphemeralFilter};
 use quorate_recipes::{
     Result,
     inspect::{self, Access, Kind, Queue},
     job,
+    task::{self, TaskReport},
 };
 use serde::Serialize;
 
@@ -66,23 +67,24 @@ pub struct Entry {
     pub since_ms: i64,
 }
 
-/// Lists all locks and elections that the caller may read: stuck ones first, then by path.
+/// What the ephemeral sequential nodes show, as far as the caller may read them.
+#[derive(Debug, PartialEq)]
+pub struct Listing {
+    /// All locks and elections: stuck ones first, then by path.
+    pub locks: Vec<Lock>,
+    pub(crate) tasks: Vec<TaskReport>,
+}
+
+/// Lists the locks and the reports on tasks together, because both take a listing of the same nodes.
 ///
 /// # Errors
 /// See [`Admin::ephemerals`].
-pub async fn list(admin: &Admin, stuck_after: Duration) -> Result<Vec<Lock>> {
-    Ok(among(&nodes(admin).await?, stuck_after))
-}
-
-pub(super) async fn nodes(admin: &Admin) -> quorate::Result<Vec<EphemeralNode>> {
-    admin.ephemerals(EphemeralFilter::default().sequential().data(DATA_BYTES_MAX)).await
-}
-
-pub(super) fn among(nodes: &[EphemeralNode], stuck_after: Duration) -> Vec<Lock> {
+pub async fn list(admin: &Admin, stuck_after: Duration) -> Result<Listing> {
+    let nodes = admin.ephemerals(EphemeralFilter::default().sequential().data(DATA_BYTES_MAX)).await?;
     let now_ms = unix_ms(SystemTime::now());
-    let mut locks: Vec<_> = inspect::queues(nodes).iter().map(|queue| Lock::new(queue, now_ms, stuck_after)).collect();
+    let mut locks: Vec<_> = inspect::queues(&nodes).iter().map(|queue| Lock::new(queue, now_ms, stuck_after)).collect();
     locks.sort_by_key(|lock| lock.problem.is_none());
-    locks
+    Ok(Listing { locks, tasks: task::reports(&nodes) })
 }
 
 /// Reads the lock or election at `path`. Returns `None` if it has no contenders.
@@ -92,10 +94,6 @@ pub(super) fn among(nodes: &[EphemeralNode], stuck_after: Duration) -> Vec<Lock>
 pub async fn read(client: &Client, path: &str, stuck_after: Duration) -> Result<Option<Lock>> {
     let queue = inspect::read(client, path).await?;
     Ok(queue.map(|queue| Lock::new(&queue, unix_ms(SystemTime::now()), stuck_after)))
-}
-
-pub(crate) fn problems(locks: &[Lock]) -> Vec<Problem> {
-    locks.iter().filter_map(|lock| lock.problem.clone()).collect()
 }
 
 pub(super) fn kind_of(queue: &Queue) -> &'static str {

@@ -7,22 +7,21 @@
 
 pub mod ensemble;
 pub mod jobs;
-mod listing;
 pub mod locks;
 mod omissions;
 mod problem;
 pub mod services;
 pub mod sessions;
 pub mod settings;
-pub(crate) mod tasks;
+mod tasks;
 pub mod usage;
 
 use std::time::Duration;
 
 use quorate::{Admin, Client};
-use quorate_recipes::Result;
+use quorate_recipes::{Result, discovery::ServiceSummary};
 
-pub(crate) use self::{listing::Listing, problem::unix_ms};
+pub(crate) use self::problem::unix_ms;
 pub use self::{
     omissions::omission,
     problem::{Area, Findings, Problem, Severity, Unchecked, client_error},
@@ -39,19 +38,35 @@ pub async fn check_applications(client: &Client, admin: &Admin, stuck_after: Dur
         settings::report(client),
         jobs::list(client, &mut finder, stuck_after),
         services::list(client),
-        Listing::read(admin, stuck_after),
+        locks::list(admin, stuck_after),
     );
-    fn reason<T>(result: &Result<T>) -> Result<&T, String> {
+    fn reason<T>(result: &Result<T>) -> Read<'_, T> {
         result.as_ref().map_err(ToString::to_string)
     }
     let mut findings = Findings::default();
-    findings.add(Area::Settings, reason(&settings).map(settings::problems));
-    findings.add(Area::Jobs, reason(&jobs).map(|jobs| jobs::problems(jobs)));
-    findings.add(Area::Services, reason(&services).map(|services| services::problems(services)));
-    findings.add(Area::Locks, reason(&listing).map(|listing| locks::problems(&listing.locks)));
-    if let Ok(listing) = &listing {
-        findings.problems.extend(tasks::problems(&listing.tasks, jobs.as_deref().unwrap_or_default()));
-    }
+    findings.add_applications(reason(&settings), reason(&jobs), reason(&services), reason(&listing));
     findings.add_omissions(client, finder.is_partial()).await;
     findings
+}
+
+/// A report, or why it could not be read.
+type Read<'a, T> = Result<&'a T, String>;
+
+impl Findings {
+    pub(crate) fn add_applications(
+        &mut self,
+        settings: Read<'_, settings::SettingsReport>,
+        jobs: Read<'_, Vec<jobs::Job>>,
+        services: Read<'_, Vec<ServiceSummary>>,
+        listing: Read<'_, locks::Listing>,
+    ) {
+        self.add(Area::Settings, settings.map(settings::problems));
+        self.add(Area::Jobs, jobs.clone().map(|jobs| jobs.iter().filter_map(|job| job.problem.clone()).collect()));
+        self.add(Area::Services, services.map(|services| services::problems(services)));
+        let of_listing = |listing: &locks::Listing| {
+            let of_locks = listing.locks.iter().filter_map(|lock| lock.problem.clone());
+            of_locks.chain(tasks::problems(&listing.tasks, jobs.map(Vec::as_slice).unwrap_or_default())).collect()
+        };
+        self.add(Area::Locks, listing.map(of_listing));
+    }
 }

@@ -16,11 +16,7 @@ mod store;
 mod table;
 mod worker;
 
-use std::{
-    io,
-    path::PathBuf,
-    sync::{Arc, Weak},
-};
+use std::{io, path::PathBuf, sync::Arc};
 
 use futures_util::future::join_all;
 use ipnet::IpNet;
@@ -103,7 +99,8 @@ impl Registrar {
         let prober = Prober::new(host, settings.check_networks.clone());
         let (entries, departed) = Default::default();
         let shared = Arc::new(Shared { gateway: gateway.clone(), prober, store, entries, departed });
-        observe(gateway, Arc::downgrade(&shared));
+        let description = "Instances that this sidecar maintains.";
+        gateway.observe("quorate_gateway_registrations", description, &shared, |shared| shared.entries.lock().len());
         let registrar = Self { shared, deregister_on_stop: settings.deregister_on_stop };
         for record in &records {
             if let Err(error) = registrar.send(record.spec.key(), Command::Stage(record.clone().into())) {
@@ -323,12 +320,4 @@ impl Registrar {
         }))
         .await;
     }
-}
-
-fn observe(gateway: &Gateway, shared: Weak<Shared>) {
-    let gauge = gateway.host().meter().u64_observable_gauge("quorate_gateway_registrations");
-    let gauge = gauge.with_description("Instances that this sidecar maintains.").with_callback(move |gauge| {
-        shared.upgrade().inspect(|shared| gauge.observe(shared.entries.lock().len() as u64, &[]));
-    });
-    gauge.build();
 }

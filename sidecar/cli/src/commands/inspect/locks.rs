@@ -87,7 +87,7 @@ impl List {
         let admin = self.ensemble.admin()?;
         // The session waits for a ready member, so a lost quorum has the same exit code as for the other commands.
         let list = async |client: &_| {
-            let locks = locks::list(&admin, self.stuck_after.get()).await.map_err(failure)?;
+            let locks = locks::list(&admin, self.stuck_after.get()).await.map_err(failure)?.locks;
             warn_if_partial(omission(client, Area::Locks, &["/"]).await);
             Ok(locks)
         };

@@ -16,7 +16,7 @@ use self::{
     views::{Applications, Contexts, JobList, LockAt, LockList, SessionList},
 };
 use crate::{
-    api::{NAME_BYTES_MAX, check_name, config::view_key},
+    api::{NAME_BYTES_MAX, check_name, config::view_key, parameters},
     error::ApiError,
     extract::{Caller, Json, Page, Query},
     gateway::Gateway,
@@ -49,25 +49,6 @@ pub(super) fn routes(gateway: &Gateway) -> Router {
         .route("/api/v1/usage/load", get(usage::load))
         .route("/api/v1/usage/space", get(usage::space))
         .with_state(gateway.clone())
-}
-
-/// Declares the parameters of a blocking read. Serde cannot reject unknown fields of flattened structs.
-macro_rules! parameters {
-    ($name:ident { $($field:ident: $type:ty),* }) => {
-        #[derive(Deserialize)]
-        #[serde(deny_unknown_fields)]
-        struct $name {
-            $($field: $type,)*
-            index: Option<u64>,
-            wait_ms: Option<u64>,
-        }
-
-        impl $name {
-            fn blocking(&self) -> Blocking {
-                Blocking::new(self.index, self.wait_ms)
-            }
-        }
-    };
 }
 
 parameters!(ListQuery { at: Option<String>, q: Option<String>, after: Option<String>, limit: Option<usize> });

@@ -4,14 +4,14 @@ use axum::extract::State;
 use quorate::{MemberInfo, MemberStatus, Role};
 use serde::{Deserialize, Serialize};
 
-use super::views::{Applications, JobList, LockList, Reading};
+use super::views::{Applications, JobList, LockList, report};
 use crate::{
     error::ApiError,
     extract::{Caller, Query},
     gateway::Gateway,
-    inspect::{Area, Findings, Problem, Unchecked, ensemble, jobs, locks, services, settings, tasks, unix_ms},
+    inspect::{Area, Findings, Problem, Unchecked, ensemble, unix_ms},
     sources::Services,
-    views::{Blocking, Snapshot},
+    views::Blocking,
 };
 
 const PROBLEMS_MAX: usize = 100;
@@ -79,7 +79,7 @@ pub(super) async fn overview(
         views.read::<LockList>(&principal, "", Blocking::NONE),
     );
     let status = status?;
-    let (settings, jobs, locks) = (report(settings.as_deref()), report(jobs.as_deref()), report(locks.as_deref()));
+    let (settings, jobs, locks) = (report(&settings), report(&jobs), report(&locks));
     let is_job_list_partial = jobs.as_ref().is_ok_and(|found| found.is_partial);
     let jobs = jobs.map(|found| &found.jobs);
     let catalog = catalog.as_ref().map(|catalog| &catalog.value.services).map_err(ToString::to_string);
@@ -93,15 +93,9 @@ pub(super) async fn overview(
         applications: settings.as_ref().ok().map(|settings| settings.applications.len()),
     };
 
-    let listed_jobs = jobs.as_ref().map(|jobs| jobs.as_slice()).unwrap_or_default();
-    let of_tasks = locks.as_ref().map(|listing| tasks::problems(&listing.tasks, listed_jobs)).unwrap_or_default();
     let mut findings = Findings::default();
     findings.add(Area::Ensemble, Ok(ensemble::problems(&[("this address".into(), Ok(status.clone()))])));
-    findings.add(Area::Settings, settings.map(settings::problems));
-    findings.add(Area::Jobs, jobs.map(|jobs| jobs::problems(jobs)));
-    findings.add(Area::Services, catalog.map(|services| services::problems(services)));
-    findings.add(Area::Locks, locks.map(|listing| locks::problems(&listing.locks)));
-    findings.problems.extend(of_tasks);
+    findings.add_applications(settings, jobs, catalog, locks);
     if ensemble::is_observer(&status) {
         let reason = "an observer does not know the state of the members; open the console of a member";
         findings.add(Area::Ensemble, Err(reason.into()));
@@ -138,10 +132,6 @@ pub(super) async fn overview(
         problem_count,
         unchecked,
     }))
-}
-
-fn report<'a, T>(view: Result<&'a Snapshot<Reading<T>>, &ApiError>) -> Result<&'a T, String> {
-    view.map_err(ToString::to_string)?.value.get().map_err(|error| error.to_string())
 }
 
 impl Member {

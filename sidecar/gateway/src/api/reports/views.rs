@@ -18,14 +18,14 @@ use crate::{
     error::ApiError,
     inputs::Inputs,
     inspect::{
-        Listing, STUCK_AFTER, client_error,
+        STUCK_AFTER, client_error,
         jobs::{self, Job, JobFinder},
-        locks,
+        locks::{self, Listing},
         sessions::{self, Session},
         settings::{self, Context, SettingsReport},
     },
     sources::Configuration,
-    views::Source,
+    views::{Snapshot, Source},
 };
 
 const POLL_PERIOD: Duration = Duration::from_secs(1);
@@ -49,12 +49,12 @@ pub(crate) type SessionList = Polled<Sessions>;
 pub(crate) type Applications = Polled<Replicas>;
 
 /// How to read a report, and when to read it again.
-pub(crate) trait Reader: Send + 'static {
+pub(crate) trait Reader: Default + Send + 'static {
     type Report: PartialEq + Send + Sync + 'static;
     /// Names the report in an error.
     const NAME: &'static str;
     const PAUSE_MIN: Duration = POLL_PERIOD;
-    /// See [`Source::READS_EPHEMERALS`].
+    /// See [`Source::READS_EPHEMERALS`]. Such a report is read again when their digest changes.
     const READS_EPHEMERALS: bool = false;
 
     /// See [`Source::roots`].
@@ -62,12 +62,12 @@ pub(crate) trait Reader: Send + 'static {
         Vec::new()
     }
 
-    fn new(client: &Client, key: &str) -> Self;
+    /// Yields when the report may have changed. Without this or a digest, the report is read again after each pause.
+    fn changes(_client: &Client, _key: &str) -> Option<BoxStream<'static, ()>> {
+        None
+    }
 
-    fn read(&mut self, client: &Client) -> impl Future<Output = Result<Self::Report>> + Send;
-
-    /// Resolves when the report may have changed since the last reading.
-    fn changed(&mut self, client: &Client) -> impl Future<Output = Result<()>> + Send;
+    fn read(&mut self, client: &Client, key: &str) -> impl Future<Output = Result<Self::Report>> + Send;
 
     fn items(report: &Self::Report) -> usize;
 }
@@ -87,14 +87,17 @@ impl<T> PartialEq for Reading<T> {
     }
 }
 
+/// Returns the report that was read from a view, or why there is none.
+pub(crate) fn report<T>(view: &Result<Arc<Snapshot<Reading<T>>>, ApiError>) -> Result<&T, String> {
+    view.as_ref().map_err(ToString::to_string)?.value.get().map_err(|error| error.to_string())
+}
+
 /// The view of a report.
 pub(crate) struct Polled<R: Reader> {
-    client: Client,
-    /// `None` after a denial. A change of permissions discards the view.
-    reader: Option<R>,
+    poller: Poller<R>,
+    /// A denial is final, because a change of permissions discards the view.
     report: Result<Arc<R::Report>, ApiError>,
     revision: u64,
-    pause: Duration,
 }
 
 impl<R: Reader> Source for Polled<R> {
@@ -110,36 +113,36 @@ impl<R: Reader> Source for Polled<R> {
     }
 
     async fn open(client: &Client, key: &str) -> Result<Self, ApiError> {
-        let (mut reader, started) = (R::new(client, key), Instant::now());
-        let report = match reader.read(client).await.map_err(|error| api_error(&error)) {
+        let mut poller = Poller {
+            reader: R::default(),
+            client: client.clone(),
+            key: key.to_owned(),
+            changes: R::changes(client, key),
+            digest: 0,
+            pause: R::PAUSE_MIN,
+        };
+        let report = match poller.read().await.map_err(api_error) {
             Err(error) if error.code() != "forbidden" => return Err(error),
             report => report.map(Arc::new),
         };
-        let (reader, pause) = (report.is_ok().then_some(reader), pause_after::<R>(started));
-        Ok(Self { client: client.clone(), reader, report, revision: zxid(client).await?, pause })
+        Ok(Self { poller, report, revision: zxid(client).await? })
     }
 
-    fn read(&mut self) -> (u64, Self::Value) {
+    fn read(&self) -> (u64, Self::Value) {
         (self.revision, Reading(self.report.clone()))
     }
 
-    async fn changed(&mut self, inputs: &Inputs) -> Result<(), ApiError> {
-        let (Some(reader), Ok(current)) = (&mut self.reader, &mut self.report) else {
-            return std::future::pending().await;
-        };
+    async fn changed(&mut self, _: u64, inputs: &Inputs) -> Result<(), ApiError> {
+        let Self { poller, report: Ok(current), revision } = self else { return std::future::pending().await };
         loop {
-            sleep(self.pause).await;
-            let refresh = REFRESH_PERIOD.max(self.pause * 10);
-            timeout(refresh, reader.changed(&self.client))
-                .await
-                .unwrap_or(Ok(()))
-                .map_err(|error| api_error(&error))?;
+            sleep(poller.pause).await;
+            let refresh = REFRESH_PERIOD.max(poller.pause * 10);
+            timeout(refresh, poller.changed()).await.unwrap_or(Ok(())).map_err(api_error)?;
             inputs.check()?;
-            let started = Instant::now();
-            let report = reader.read(&self.client).await.map_err(|error| api_error(&error))?;
-            self.pause = pause_after::<R>(started);
+            let report = poller.read().await.map_err(api_error)?;
             if report != **current {
-                (*current, self.revision) = (Arc::new(report), zxid(&self.client).await?);
+                *revision = zxid(&poller.client).await?;
+                *current = Arc::new(report);
                 return Ok(());
             }
         }
@@ -150,8 +153,39 @@ impl<R: Reader> Source for Polled<R> {
     }
 }
 
-fn pause_after<R: Reader>(started: Instant) -> Duration {
-    (started.elapsed() * PAUSE_FACTOR).clamp(R::PAUSE_MIN, PAUSE_MAX)
+/// Reads a report, and detects that it may have changed.
+struct Poller<R> {
+    reader: R,
+    client: Client,
+    key: String,
+    changes: Option<BoxStream<'static, ()>>,
+    /// The digest of the sessions and ephemeral nodes before the last reading.
+    digest: u64,
+    pause: Duration,
+}
+
+impl<R: Reader> Poller<R> {
+    async fn read(&mut self) -> Result<R::Report> {
+        let started = Instant::now();
+        if R::READS_EPHEMERALS {
+            self.digest = self.client.admin().ephemerals_digest().await?;
+        }
+        let report = self.reader.read(&self.client, &self.key).await?;
+        self.pause = (started.elapsed() * PAUSE_FACTOR).clamp(R::PAUSE_MIN, PAUSE_MAX);
+        Ok(report)
+    }
+
+    async fn changed(&mut self) -> Result<()> {
+        while R::READS_EPHEMERALS && self.client.admin().ephemerals_digest().await? == self.digest {
+            sleep(POLL_PERIOD).await;
+        }
+        if let Some(changes) = &mut self.changes {
+            changes.next().await.ok_or(quorate::Error::Closed)?;
+            // The next reading covers the events that are already queued.
+            while let Some(Some(())) = changes.next().now_or_never() {}
+        }
+        Ok(())
+    }
 }
 
 /// The revision of a report, which has to keep growing when its view is opened again.
@@ -159,54 +193,20 @@ async fn zxid(client: &Client) -> Result<u64, ApiError> {
     Ok(client.admin().status().await?.zxid)
 }
 
-fn api_error(error: &Error) -> ApiError {
-    client_error(error).map_or_else(|| ApiError::unavailable(error), ApiError::from)
+fn api_error(error: Error) -> ApiError {
+    client_error(&error).map_or_else(|| ApiError::unavailable(&error), ApiError::from)
 }
 
-/// Detects changes of sessions and ephemeral nodes.
 #[derive(Default)]
-struct Digest(u64);
-
-impl Digest {
-    /// Call this before each reading.
-    async fn update(&mut self, client: &Client) -> Result<()> {
-        self.0 = client.admin().ephemerals_digest().await?;
-        Ok(())
-    }
-
-    async fn changed(&self, client: &Client) -> Result<()> {
-        while client.admin().ephemerals_digest().await? == self.0 {
-            sleep(POLL_PERIOD).await;
-        }
-        Ok(())
-    }
-}
-
-/// Waits for a watch event, and discards those that are already queued.
-async fn next_change(changes: &mut BoxStream<'static, ()>) -> Result<()> {
-    changes.next().await.ok_or(quorate::Error::Closed)?;
-    while let Some(Some(())) = changes.next().now_or_never() {}
-    Ok(())
-}
-
-pub(crate) struct AllLocks(Digest);
+pub(crate) struct AllLocks;
 
 impl Reader for AllLocks {
     type Report = Listing;
     const NAME: &'static str = "the locks";
     const READS_EPHEMERALS: bool = true;
 
-    fn new(_: &Client, _: &str) -> Self {
-        Self(Digest::default())
-    }
-
-    async fn read(&mut self, client: &Client) -> Result<Listing> {
-        self.0.update(client).await?;
-        Listing::read(&client.admin(), STUCK_AFTER).await
-    }
-
-    async fn changed(&mut self, client: &Client) -> Result<()> {
-        self.0.changed(client).await
+    async fn read(&mut self, client: &Client, _: &str) -> Result<Listing> {
+        locks::list(&client.admin(), STUCK_AFTER).await
     }
 
     fn items(listing: &Listing) -> usize {
@@ -215,10 +215,8 @@ impl Reader for AllLocks {
     }
 }
 
-pub(crate) struct OneLock {
-    path: String,
-    changes: BoxStream<'static, ()>,
-}
+#[derive(Default)]
+pub(crate) struct OneLock;
 
 impl Reader for OneLock {
     type Report = Listing;
@@ -230,17 +228,13 @@ impl Reader for OneLock {
         vec![key.to_owned()]
     }
 
-    fn new(client: &Client, key: &str) -> Self {
-        Self { path: key.into(), changes: inspect::changes(client, key).fuse().boxed() }
+    fn changes(client: &Client, key: &str) -> Option<BoxStream<'static, ()>> {
+        Some(inspect::changes(client, key).fuse().boxed())
     }
 
-    async fn read(&mut self, client: &Client) -> Result<Listing> {
-        let locks = locks::read(client, &self.path, STUCK_AFTER).await?.into_iter().collect();
+    async fn read(&mut self, client: &Client, key: &str) -> Result<Listing> {
+        let locks = locks::read(client, key, STUCK_AFTER).await?.into_iter().collect();
         Ok(Listing { locks, tasks: Vec::new() })
-    }
-
-    async fn changed(&mut self, _: &Client) -> Result<()> {
-        next_change(&mut self.changes).await
     }
 
     fn items(listing: &Listing) -> usize {
@@ -248,10 +242,9 @@ impl Reader for OneLock {
     }
 }
 
-pub(crate) struct Jobs {
-    path: String,
-    finder: JobFinder,
-}
+/// It has no notifications, because the next run depends on the time.
+#[derive(Default)]
+pub(crate) struct Jobs(JobFinder);
 
 #[derive(PartialEq)]
 pub(crate) struct FoundJobs {
@@ -268,21 +261,12 @@ impl Reader for Jobs {
         vec![if key.is_empty() { "/jobs".to_owned() } else { key.to_owned() }]
     }
 
-    fn new(_: &Client, key: &str) -> Self {
-        Self { path: key.into(), finder: JobFinder::default() }
-    }
-
-    async fn read(&mut self, client: &Client) -> Result<FoundJobs> {
-        let jobs = match self.path.as_str() {
-            "" => jobs::list(client, &mut self.finder, STUCK_AFTER).await?,
+    async fn read(&mut self, client: &Client, key: &str) -> Result<FoundJobs> {
+        let jobs = match key {
+            "" => jobs::list(client, &mut self.0, STUCK_AFTER).await?,
             path => jobs::read(client, path, STUCK_AFTER).await?.into_iter().collect(),
         };
-        Ok(FoundJobs { jobs, is_partial: self.finder.is_partial() })
-    }
-
-    /// The next run depends on the time.
-    async fn changed(&mut self, _: &Client) -> Result<()> {
-        Ok(())
+        Ok(FoundJobs { jobs, is_partial: self.0.is_partial() })
     }
 
     fn items(found: &FoundJobs) -> usize {
@@ -290,25 +274,17 @@ impl Reader for Jobs {
     }
 }
 
-pub(crate) struct Sessions(Digest);
+#[derive(Default)]
+pub(crate) struct Sessions;
 
 impl Reader for Sessions {
     type Report = Vec<Session>;
     const NAME: &'static str = "the sessions";
     const READS_EPHEMERALS: bool = true;
 
-    fn new(_: &Client, _: &str) -> Self {
-        Self(Digest::default())
-    }
-
-    async fn read(&mut self, client: &Client) -> Result<Vec<Session>> {
-        self.0.update(client).await?;
+    async fn read(&mut self, client: &Client, _: &str) -> Result<Vec<Session>> {
         let admin = client.admin();
         sessions::describe(&admin, admin.sessions().await?).await
-    }
-
-    async fn changed(&mut self, client: &Client) -> Result<()> {
-        self.0.changed(client).await
     }
 
     fn items(sessions: &Vec<Session>) -> usize {
@@ -316,7 +292,8 @@ impl Reader for Sessions {
     }
 }
 
-pub(crate) struct Replicas(BoxStream<'static, ()>);
+#[derive(Default)]
+pub(crate) struct Replicas;
 
 impl Reader for Replicas {
     type Report = SettingsReport;
@@ -327,16 +304,12 @@ impl Reader for Replicas {
         vec![settings::ROOT.to_owned(), format!("{}-status", settings::ROOT)]
     }
 
-    fn new(client: &Client, _: &str) -> Self {
-        Self(config::report_changes(client, settings::ROOT).fuse().boxed())
+    fn changes(client: &Client, _: &str) -> Option<BoxStream<'static, ()>> {
+        Some(config::report_changes(client, settings::ROOT).fuse().boxed())
     }
 
-    async fn read(&mut self, client: &Client) -> Result<SettingsReport> {
+    async fn read(&mut self, client: &Client, _: &str) -> Result<SettingsReport> {
         settings::report(client).await
-    }
-
-    async fn changed(&mut self, _: &Client) -> Result<()> {
-        next_change(&mut self.0).await
     }
 
     fn items(report: &SettingsReport) -> usize {
@@ -345,10 +318,7 @@ impl Reader for Replicas {
 }
 
 /// The view of the stored values in an application's contexts. See [`Configuration::key`].
-pub(super) struct Contexts {
-    config: Config,
-    revision: u64,
-}
+pub(super) struct Contexts(Config);
 
 impl Source for Contexts {
     /// The revision and the contexts.
@@ -363,17 +333,16 @@ impl Source for Contexts {
     }
 
     async fn open(client: &Client, key: &str) -> Result<Self, ApiError> {
-        let names: Vec<String> = serde_json::from_str(key).expect("the key comes from `Configuration::key`");
-        Ok(Self { config: Configuration::stored(client, &names[0], &names[1..]).await?, revision: 0 })
+        Configuration::stored(client, key).await.map(Self)
     }
 
-    fn read(&mut self) -> (u64, Self::Value) {
-        self.revision = self.config.revision();
-        (self.revision, (self.revision, settings::contexts(&self.config)))
+    fn read(&self) -> (u64, Self::Value) {
+        let revision = self.0.revision();
+        (revision, (revision, settings::contexts(&self.0)))
     }
 
-    async fn changed(&mut self, _: &Inputs) -> Result<(), ApiError> {
-        Ok(self.config.changed_since(self.revision).await.map(drop)?)
+    async fn changed(&mut self, revision: u64, _: &Inputs) -> Result<(), ApiError> {
+        Ok(self.0.changed_since(revision).await.map(drop)?)
     }
 
     fn bytes((_, contexts): &Self::Value) -> usize {
