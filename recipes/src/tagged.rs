@@ -3,14 +3,13 @@
 //! The gateway acquires on behalf of many callers in one session. It tags each entry with the caller's ID, so the nodes
 //! alone record who holds and who waits.
 
-use bytes::Bytes;
 use quorate::Client;
 
 pub use crate::queue::{Found, Tag};
 use crate::{
-    LockGuard, Result,
+    Result,
     lock::Lock,
-    queue::{HolderInfo, Label, WaitEvent, WaitQueue},
+    queue::{HolderInfo, Label, WaitQueue},
 };
 
 /// Returns a request for the mutex at `path`.
@@ -21,24 +20,6 @@ pub fn lock(client: &Client, path: &str, tag: Tag, holder: HolderInfo) -> Result
 
 /// Returns a request for the leadership at `path`. The node's data is `id`, so `holder` is stored in its name.
 pub fn lead(client: &Client, path: &str, tag: Tag, id: &str, holder: Option<&HolderInfo>) -> Result<Lock> {
-    let queue = WaitQueue::new(client, path, Label::LATCH, "leader")?.tagged(tag, holder);
+    let queue = WaitQueue::new(client, path, Label::LATCH, "leader")?.tagged(tag, holder).with_id(id.to_owned().into());
     Ok(Lock::in_queue(&queue, "leader").data(id.to_owned()))
-}
-
-/// Restores a leader's `id` whenever a revocation request overwrites it.
-pub fn keep_id(guard: &LockGuard, id: Bytes) {
-    guard.keep_data(id);
-}
-
-impl Found {
-    /// Returns the guard of an entry that is not [waiting](Found::is_waiting).
-    pub fn hold(self) -> LockGuard {
-        LockGuard::new(self.into_hold())
-    }
-
-    /// Waits until the entry is granted. Fails with [`Error::Lost`](crate::Error::Lost) instead of joining the queue
-    /// again. Dropping the future deletes the nodes.
-    pub async fn wait(self, on_event: impl FnMut(WaitEvent) + Send + 'static) -> Result<LockGuard> {
-        self.until_granted(on_event).await.map(LockGuard::new)
-    }
 }

@@ -72,14 +72,12 @@ impl<'a> Enter<'a> {
         };
         // First, so that the application's callbacks see the new state.
         options.listeners.0.insert(0, Box::new(publish_position));
-        let (queue, id) = (&shared.queue, shared.id.clone());
+        let queue = &shared.queue;
+        let id = queue.id.clone().unwrap_or_default();
         let acquire = |mode, mut listeners| async move { acquire(queue, id, mode, &mut listeners).await };
         let held = options.run(queue.client(), queue.path(), "leader", acquire).await;
         match held {
-            Ok(held) => {
-                held.keep_data(shared.id.clone());
-                Ok(Leadership::new(held, election.clone()))
-            }
+            Ok(held) => Ok(Leadership::new(held, election.clone())),
             // A timeout or cancellation leaves the candidate idle rather than failed.
             Err(error @ (Error::Timeout { .. } | Error::Cancelled { .. })) => Err(error),
             Err(error) => {

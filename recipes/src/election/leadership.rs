@@ -3,10 +3,9 @@
 use std::{ops::Deref, sync::Arc};
 
 use bytes::Bytes;
-use tokio::sync::watch;
 
-use super::{CandidateState, Election};
-use crate::{FencingToken, Hold, HoldState, Result, queue::OwnedHold};
+use super::{CandidateState, Election, mark_idle};
+use crate::{Hold, Result, queue::OwnedHold};
 
 /// A guard for one term of leadership, returned by [`Election::campaign`] or passed to the closure of
 /// [`Election::run`]. It dereferences to [`Hold`], which provides the fencing token and the ways to detect loss.
@@ -32,10 +31,11 @@ impl Leadership {
         *election.shared.term.lock() = Some(held.handle());
         election.shared.state.send_replace(CandidateState::Leading { token });
         // The application may keep the guard long after the term is over.
-        let (mut hold, candidate) = (held.watch_state(), election.shared.state.clone());
+        let hold = held.handle();
+        let candidate = election.shared.state.clone();
         held.client().spawn_keeper(async move {
-            let _ = hold.wait_for(|state| matches!(state, HoldState::Lost(_) | HoldState::Released)).await;
-            stop_leading(&candidate, token);
+            hold.over().await;
+            mark_idle(&candidate, |state| *state == CandidateState::Leading { token });
         });
         Self { term: Arc::new(Term { held, election }) }
     }
@@ -79,11 +79,6 @@ impl Leadership {
         held.keep_data(id.clone());
         held.client().set(held.path(), id).await.map(|_| ()).map_err(|error| held.explain(error))
     }
-
-    /// Resigns now, even if other guards for the term exist.
-    pub(super) fn release_in_background(&self) {
-        self.term.held.release_in_background();
-    }
 }
 
 impl Deref for Leadership {
@@ -95,12 +90,9 @@ impl Deref for Leadership {
 }
 
 impl Term {
-    /// Removes this term from the candidate.
+    /// Marks the candidate as idle, unless it has already started another campaign.
     fn mark_idle(&self) {
-        let token = self.held.token();
-        let shared = &self.election.shared;
-        shared.term.lock().take_if(|term| term.token() == token);
-        stop_leading(&shared.state, token);
+        mark_idle(&self.election.shared.state, |state| *state == CandidateState::Leading { token: self.held.token() });
     }
 }
 
@@ -109,15 +101,4 @@ impl Drop for Term {
         self.held.release_in_background();
         self.mark_idle();
     }
-}
-
-/// Marks the candidate as idle, unless it has already started another campaign.
-fn stop_leading(candidate: &watch::Sender<CandidateState>, token: FencingToken) {
-    candidate.send_if_modified(|state| {
-        let was_this = *state == CandidateState::Leading { token };
-        if was_this {
-            *state = CandidateState::Idle;
-        }
-        was_this
-    });
 }

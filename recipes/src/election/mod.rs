@@ -61,7 +61,6 @@ mod run;
 use std::sync::{Arc, atomic::AtomicBool};
 
 pub use crate::task::OnOverrun;
-use bytes::Bytes;
 pub use enter::Enter;
 use futures_core::Stream;
 pub use leadership::Leadership;
@@ -90,7 +89,6 @@ pub struct Election {
 #[derive(Debug)]
 struct Shared {
     queue: WaitQueue,
-    id: Bytes,
     name: String,
     stop_policy: StopPolicy,
     pause: RetryPolicy,
@@ -253,6 +251,17 @@ impl Election {
     }
 }
 
+/// Marks a candidate as idle, if its state is still that of the campaign or term that is over.
+fn mark_idle(candidate: &watch::Sender<CandidateState>, is_over: impl FnOnce(&CandidateState) -> bool) {
+    candidate.send_if_modified(|state| {
+        let is_over = is_over(state);
+        if is_over {
+            *state = CandidateState::Idle;
+        }
+        is_over
+    });
+}
+
 /// A campaign in progress. Dropping it resets a waiting state to idle.
 struct Campaign<'a> {
     state: &'a watch::Sender<CandidateState>,
@@ -260,12 +269,6 @@ struct Campaign<'a> {
 
 impl Drop for Campaign<'_> {
     fn drop(&mut self) {
-        self.state.send_if_modified(|state| {
-            let waits = matches!(state, CandidateState::Waiting { .. });
-            if waits {
-                *state = CandidateState::Idle;
-            }
-            waits
-        });
+        mark_idle(self.state, |state| matches!(state, CandidateState::Waiting { .. }));
     }
 }

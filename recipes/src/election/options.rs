@@ -37,8 +37,7 @@ pub struct ElectionBuilder {
     layout: Layout,
     id: Option<Bytes>,
     name: Option<String>,
-    grace: Duration,
-    on_overrun: OnOverrun,
+    stop_policy: StopPolicy,
     pause: RetryPolicy,
 }
 
@@ -50,8 +49,7 @@ impl ElectionBuilder {
             layout: Layout::default(),
             id: None,
             name: None,
-            grace: Duration::from_secs(1),
-            on_overrun: OnOverrun::default(),
+            stop_policy: StopPolicy { grace: Duration::from_secs(1), ..StopPolicy::default() },
             pause: RetryPolicy::forever(),
         }
     }
@@ -80,14 +78,14 @@ impl ElectionBuilder {
     ///
     /// There is no grace period when leadership is lost. The task is then aborted immediately.
     pub fn grace(mut self, grace: Duration) -> Self {
-        self.grace = grace;
+        self.stop_policy.grace = grace;
         self
     }
 
     /// Sets what [`Election::run`] does if the leader task blocks its thread or its runtime. Defaults to
     /// [`OnOverrun::Warn`].
     pub fn on_overrun(mut self, on_overrun: OnOverrun) -> Self {
-        self.on_overrun = on_overrun;
+        self.stop_policy.on_overrun = on_overrun;
         self
     }
 
@@ -115,9 +113,8 @@ impl ElectionBuilder {
         Ok(Election {
             shared: Arc::new(Shared {
                 name: self.name.unwrap_or_else(|| self.path.clone()),
-                queue: WaitQueue::new(&self.client, self.path, label, "leader")?,
-                id,
-                stop_policy: StopPolicy { grace: self.grace, run_within: None, on_overrun: self.on_overrun },
+                queue: WaitQueue::new(&self.client, self.path, label, "leader")?.with_id(id),
+                stop_policy: self.stop_policy,
                 pause: self.pause,
                 was_permitted: Arc::default(),
                 state: watch::Sender::new(CandidateState::Idle),

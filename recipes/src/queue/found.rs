@@ -3,14 +3,17 @@
 use std::pin::pin;
 
 use bytes::Bytes;
-use quorate::{Client, LostReason, internal::TurnState};
+use quorate::{
+    Client, LostReason,
+    internal::{Deletions, TurnState, track_deletions},
+};
 
 use super::{
-    Entry, FencingToken, Hold, HoldState, HolderInfo, Label, Listeners, OwnedHold, WaitEvent, WaitQueue,
+    Entry, FencingToken, Hold, HoldState, HolderInfo, Label, Listeners, REVOKE, WaitEvent, WaitQueue,
     entry::Nodes,
     name::{self, Tag},
 };
-use crate::{Error, Result, paths, retry::is_denied};
+use crate::{Error, LockGuard, Result, paths, retry::is_denied};
 
 impl WaitQueue {
     /// Tags the entries that are created from now on, and stores `holder` in their names.
@@ -23,8 +26,8 @@ impl WaitQueue {
 pub struct Found {
     /// The tag of the request that created the entry.
     pub tag: Tag,
-    /// The data of the entry's first node.
-    pub data: Bytes,
+    /// Tracks the deletion of the entry's nodes.
+    pub deletions: Deletions,
     queue: WaitQueue,
     entry: Entry,
     /// The entry's turn, or why that cannot be read.
@@ -39,6 +42,8 @@ impl Found {
     ///
     /// Fails if the client has stopped.
     pub async fn new(client: &Client, czxid: u64, mut nodes: Vec<(String, Bytes)>) -> Result<Option<Self>> {
+        let deletions = Deletions::default();
+        let client = &track_deletions(client, &deletions);
         nodes.sort_by_key(|(path, _)| Tag::of(paths::name(path)).is_none());
         let Some((path, data)) = nodes.first().cloned() else { return Ok(None) };
         let session = client.session().ok_or(quorate::Error::Closed)?;
@@ -48,16 +53,25 @@ impl Found {
             return Ok(None);
         };
         let recipe = if label == Label::LATCH { "leader" } else { "lock" };
-        let queue = WaitQueue { tag: Some(tag), ..WaitQueue::new(client, paths::parent(&path), label, recipe)? };
-        let (token, states) = (FencingToken(czxid), client.states());
-        let mut entry = Entry { nodes, token, limit: 0, session, states, release, turn: None };
+        // A revocation request may have overwritten the ID while no process could restore it.
+        let id = Some(data).filter(|data| label == Label::LATCH && data != REVOKE);
+        let queue = WaitQueue { tag: Some(tag), id, ..WaitQueue::new(client, paths::parent(&path), label, recipe)? };
+        let mut entry = Entry {
+            nodes,
+            token: FencingToken(czxid),
+            limit: 0,
+            session,
+            states: client.states(),
+            release,
+            turn: None,
+        };
         let turn = match entry.nodes.next_turn(client, 0, &mut entry.turn).await {
             Ok(turn) if turn.state() == TurnState::Missing => return Ok(None),
             Ok(turn) => Ok(turn.state()),
             Err(error) if is_denied(&error) => Err(LostReason::PermissionDenied),
             Err(_) => Err(LostReason::Unobservable),
         };
-        Ok(Some(Self { tag, data, queue, entry, turn }))
+        Ok(Some(Self { tag, deletions, queue, entry, turn }))
     }
 
     /// Returns the path of the lock or election.
@@ -80,16 +94,19 @@ impl Found {
         self.turn == Ok(TurnState::Waiting)
     }
 
-    /// An entry whose turn cannot be read may hold, so it becomes a lost hold that keeps its nodes.
-    pub(crate) fn into_hold(self) -> OwnedHold {
+    /// Returns the guard of an entry that is not [waiting](Found::is_waiting). An entry whose turn cannot be read may hold,
+    /// so it becomes a lost hold that keeps its nodes.
+    pub fn hold(self) -> LockGuard {
         let held = Hold::grant(&self.queue, self.entry);
         if let Err(reason) = self.turn {
             held.finish(HoldState::Lost(reason));
         }
-        held
+        LockGuard::new(held)
     }
 
-    pub(crate) async fn until_granted(self, on_event: impl FnMut(WaitEvent) + Send + 'static) -> Result<OwnedHold> {
+    /// Waits until the entry is granted. Fails with [`Error::Lost`] instead of joining the queue again. Dropping the future
+    /// deletes the nodes.
+    pub async fn wait(self, on_event: impl FnMut(WaitEvent) + Send + 'static) -> Result<LockGuard> {
         let Self { queue, mut entry, .. } = self;
         let mut listeners = Listeners(vec![Box::new(on_event)]);
         let granted = pin!(async {
@@ -98,6 +115,6 @@ impl Found {
                 Err(reason) => Err(Error::Lost { path: queue.path().to_owned(), reason }),
             }
         });
-        Ok(queue.grant(granted).await?.expect("the future above returns an entry"))
+        Ok(LockGuard::new(queue.grant(granted).await?.expect("the future above returns an entry")))
     }
 }

@@ -173,7 +173,7 @@ impl Hold {
             revocation: CancellationToken::new(),
             release: Mutex::new(Some(entry.release)),
             is_supervised: AtomicBool::new(false),
-            kept_data: Mutex::new(None),
+            kept_data: Mutex::new(queue.id.clone()),
             linked: OnceLock::new(),
             representative: OnceLock::new(),
         });
@@ -388,16 +388,8 @@ impl Hold {
 
     /// Records that the node is gone, and returns the matching error.
     pub(crate) fn mark_node_gone(&self) -> Error {
-        if *self.inner.state.borrow() == HoldState::Released {
-            return Error::Released { path: self.path().to_owned() };
-        }
-        // If the session was lost, that is why the node is gone.
-        let reason = self.inner.session.lost_reason().unwrap_or(LostReason::NodeDeleted);
-        self.finish(HoldState::Lost(reason));
-        match self.check() {
-            Err(error) => error,
-            Ok(()) => unreachable!("a finished hold fails its check"),
-        }
+        self.finish(HoldState::Lost(self.reason_for_missing_node()));
+        self.check().expect_err("a finished hold fails its check")
     }
 
     /// How many earlier holders had lost their sessions in quick succession, and for how long work is therefore delayed.
@@ -424,12 +416,9 @@ impl Hold {
         self.inner.cancellation.is_cancelled() || self.inner.revocation.is_cancelled()
     }
 
-    /// Restores `data` whenever a revocation request overwrites the node, including one that already has.
+    /// Restores `data` whenever a revocation request overwrites the node.
     pub(crate) fn keep_data(&self, data: Bytes) {
-        let first = self.inner.kept_data.lock().replace(data).is_none();
-        if first && self.inner.revocation.is_cancelled() {
-            self.on_revocation();
-        }
+        *self.inner.kept_data.lock() = Some(data);
     }
 
     /// Reports that another client has requested a release.
@@ -465,31 +454,29 @@ impl Hold {
         self.finish_by_release();
         let Some(release) = self.inner.release.lock().take() else { return before };
         before?;
-        match self.inner.nodes.delete(self.client()).await {
-            Ok(()) => {
-                release.disarm();
-                Ok(())
-            }
-            Err(quorate::Error::NoNode { .. }) => {
-                release.disarm();
-                Err(self.lost_with_node())
-            }
+        let result = match self.inner.nodes.delete(self.client()).await {
+            Ok(()) => Ok(()),
+            Err(quorate::Error::NoNode { .. }) => Err(self.lost_with_node()),
             // The delete was never sent, and the node is deleted with the session.
-            Err(quorate::Error::SessionLost { reason, ambiguous: false }) => {
-                release.disarm();
-                Err(self.lost_for(reason))
-            }
-            Err(error) => Err(error.into()),
-        }
+            Err(quorate::Error::SessionLost { reason, ambiguous: false }) => Err(self.lost_for(reason)),
+            Err(error) => return Err(error.into()),
+        };
+        release.disarm();
+        result
     }
 
     pub(super) fn lost_for(&self, reason: LostReason) -> Error {
         Error::Lost { path: self.path().to_owned(), reason }
     }
 
-    /// The error for a missing node. If the session was lost, that is why the node is gone.
+    /// The error for a missing node.
     pub(super) fn lost_with_node(&self) -> Error {
-        self.lost_for(self.inner.session.lost_reason().unwrap_or(LostReason::NodeDeleted))
+        self.lost_for(self.reason_for_missing_node())
+    }
+
+    /// If the session was lost, that is why the node is gone.
+    fn reason_for_missing_node(&self) -> LostReason {
+        self.inner.session.lost_reason().unwrap_or(LostReason::NodeDeleted)
     }
 
     /// Returns the state, or `Lost` if the session lease has expired in the meantime. If the hold is over, this cancels

@@ -62,6 +62,8 @@ pub(crate) struct WaitQueue {
     tag: Option<name::Tag>,
     /// A description of the contender, for the names of its nodes.
     description: Option<Arc<str>>,
+    /// The ID of a candidate, which its hold restores whenever a revocation request overwrites it.
+    pub(crate) id: Option<Bytes>,
     shared: Arc<Shared>,
 }
 
@@ -119,7 +121,12 @@ impl WaitQueue {
         let path = path.into();
         paths::validate(&path)?;
         let shared = Arc::new(Shared { path, parent: ParentHint::default(), was_busy: AtomicBool::new(false) });
-        Ok(Self { client: client.clone(), label, recipe, tag: None, description: None, shared })
+        Ok(Self { client: client.clone(), label, recipe, tag: None, description: None, id: None, shared })
+    }
+
+    /// Makes the contender a candidate with this ID.
+    pub(crate) fn with_id(self, id: Bytes) -> Self {
+        Self { id: Some(id), ..self }
     }
 
     /// A handle to the same queue whose entries have another label.
@@ -150,11 +157,6 @@ impl WaitQueue {
         Ok(query.read(&self.client, mode).await?.turn)
     }
 
-    /// Filters the names to contenders and sorts them into queue order.
-    fn in_order(&self, names: Vec<String>) -> Vec<String> {
-        self.label.in_order(names)
-    }
-
     /// The contenders and their data. Those that leave during the call are omitted.
     pub(crate) async fn participants(&self) -> Result<Vec<Participant>> {
         let list = self.client.children(self.path()).linearizable().opt().await?;
@@ -167,7 +169,7 @@ impl WaitQueue {
     }
 
     async fn read_all(&self, names: Vec<String>) -> Result<Vec<Participant>> {
-        let read = stream::iter(self.in_order(names)).map(|name| self.read(name)).buffered(CONCURRENT_READS_MAX);
+        let read = stream::iter(self.label.in_order(names)).map(|name| self.read(name)).buffered(CONCURRENT_READS_MAX);
         Ok(read.try_filter_map(|participant| async { Ok(participant) }).try_collect().await?)
     }
 
@@ -181,7 +183,7 @@ impl WaitQueue {
             return Ok(Some(first));
         }
         // On a hot lock, the first contender can be gone before every read. A listing also has its successors.
-        for name in self.in_order(self.children().await?) {
+        for name in self.label.in_order(self.children().await?) {
             if let Some(first) = self.read(name).await? {
                 return Ok(Some(first));
             }

@@ -7,10 +7,7 @@ use std::{
     collections::HashMap,
     hash::{Hash, Hasher},
     ops::Deref,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::Arc,
     time::Duration,
 };
 
@@ -98,7 +95,6 @@ struct Entry {
     host: Host,
     /// When a handle was last dropped.
     used_at: Mutex<Instant>,
-    is_retired: AtomicBool,
 }
 
 /// A client of the pool. Its session stays open while this handle, or a clone of it, exists.
@@ -119,7 +115,7 @@ impl Pool {
         if !self.host.can_read() {
             return Err(self.host.not_ready().into());
         }
-        self.get(Key { principal: principal.clone(), purpose: None }, None)
+        self.get(principal, None, None)
     }
 
     /// Returns a client with a session of the ensemble. A new client connects in the background; see
@@ -128,13 +124,20 @@ impl Pool {
     /// # Errors
     /// Fails if the sidecar has stopped or the pool is full.
     pub fn writer(&self, principal: &Principal, purpose: Purpose) -> Result<Pooled, ApiError> {
-        self.get(Key { principal: principal.clone(), purpose: Some(purpose) }, None)
+        self.get(principal, Some(purpose), None)
     }
 
     /// Returns a client that resumes a session of locks. The session is closed soon after its last handle is dropped.
     pub(crate) fn resume(&self, principal: &Principal, session: SavedSession) -> Result<Pooled, ApiError> {
-        let purpose = Some(Purpose::ResumedLocks(session.id));
-        self.get(Key { principal: principal.clone(), purpose }, Some(session))
+        self.get(principal, Some(Purpose::ResumedLocks(session.id)), Some(session))
+    }
+
+    /// Gives a client no new locks, and closes its session once it is idle. That deletes nodes which its caller may not.
+    pub(crate) fn retire(&self, client: &Pooled) {
+        let Some(session) = client.session() else { return };
+        let clients = &mut self.state.lock().clients;
+        let Some((key, entry)) = clients.extract_if(|_, entry| entry.id == client.id()).next() else { return };
+        clients.insert(Key { purpose: Some(Purpose::ResumedLocks(session.id())), ..key }, entry);
     }
 
     /// Returns a client of the administration API.
@@ -157,17 +160,17 @@ impl Pool {
             )
     }
 
-    fn get(&self, key: Key, resume: Option<SavedSession>) -> Result<Pooled, ApiError> {
+    fn get(
+        &self,
+        principal: &Principal,
+        purpose: Option<Purpose>,
+        resume: Option<SavedSession>,
+    ) -> Result<Pooled, ApiError> {
+        let key = Key { principal: principal.clone(), purpose };
         let mut state = self.state.lock();
         match state.clients.get(&key) {
             Some(entry) if key.purpose == Some(Purpose::Registrations) && entry.is_lost() => {
                 state.clients.remove(&key);
-            }
-            Some(entry) if entry.is_retired.load(Ordering::Relaxed) => {
-                let (purpose, entry) =
-                    (entry.client.session().map(|session| Purpose::ResumedLocks(session.id())), entry.clone());
-                state.clients.remove(&key);
-                state.clients.insert(Key { purpose: purpose.or(key.purpose), ..key.clone() }, entry);
             }
             Some(entry) => return Ok(Pooled(entry.clone())),
             None => {}
@@ -187,10 +190,9 @@ impl Pool {
             state.clients.remove(&oldest).inspect(|entry| self.close(&oldest, entry));
         }
         state.opened += 1;
-        let is_resumed = resume.is_some();
-        let (id, client, host) = (state.opened, self.open(&key, resume)?, self.host.clone());
+        let client = self.open(&key, resume)?;
         let entry =
-            Arc::new(Entry { id, client, host, used_at: Mutex::new(Instant::now()), is_retired: is_resumed.into() });
+            Arc::new(Entry { id: state.opened, client, host: self.host.clone(), used_at: Mutex::new(Instant::now()) });
         state.clients.insert(key, entry.clone());
         Ok(Pooled(entry))
     }
@@ -239,7 +241,7 @@ impl Pool {
         self.state.lock().clients.retain(|key, entry| {
             let is_obsolete = || {
                 entry.used_at.lock().elapsed() >= IDLE_MAX
-                    || entry.is_retired.load(Ordering::Relaxed)
+                    || matches!(key.purpose, Some(Purpose::ResumedLocks(_)))
                     || !self.host.is_valid(&key.principal.persistent())
             };
             let is_dropped = is_idle(entry) && is_obsolete();
@@ -302,11 +304,6 @@ impl Pooled {
             return Err(ApiError::unavailable(message).without_operation());
         }
         Ok(client.ready(CONNECT_WITHIN).await?)
-    }
-
-    /// Closes the session as soon as it is idle, and gives it no new locks. That deletes nodes which its caller may not.
-    pub(crate) fn retire(&self) {
-        self.0.is_retired.store(true, Ordering::Relaxed);
     }
 
     /// Whether the session is lost. For [`Purpose::Registrations`], this is final.

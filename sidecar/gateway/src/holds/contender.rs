@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use axum::body::Bytes;
 use quorate::Client;
 use quorate_recipes::{
     HolderInfo, LockGuard, Result,
@@ -20,8 +19,8 @@ pub(super) enum Contender {
     },
     /// A recovered entry that has never been granted.
     Waiter(Box<Found>),
-    /// A recovered entry for which the previous process may have promised a deadline, and its data.
-    Holder(LockGuard, Bytes),
+    /// A recovered entry for which the previous process may have promised a deadline.
+    Holder(LockGuard),
 }
 
 /// What a caller says about itself.
@@ -33,11 +32,7 @@ pub(super) struct Description {
 
 impl Contender {
     pub(super) fn recovered(entry: Found) -> Self {
-        if entry.is_waiting() {
-            return Self::Waiter(Box::new(entry));
-        }
-        let data = entry.data.clone();
-        Self::Holder(entry.hold(), data)
+        if entry.is_waiting() { Self::Waiter(Box::new(entry)) } else { Self::Holder(entry.hold()) }
     }
 
     /// Waits until the entry is granted. Dropping the future leaves the queue.
@@ -47,7 +42,7 @@ impl Contender {
         target: &Target,
         on_event: impl FnMut(WaitEvent) + Send + 'static,
     ) -> Result<LockGuard> {
-        let (id, guard) = match self {
+        match self {
             Self::New { tag, holder: Description { info, has_details }, wait } => {
                 let id = info.service.clone().or_else(|| info.host.clone()).unwrap_or_default();
                 let request = match target.kind {
@@ -56,14 +51,10 @@ impl Contender {
                 };
                 // The hold enforces all other waits, because a repeated request can extend them.
                 let timeout = if wait.is_zero() { Duration::ZERO } else { Duration::MAX };
-                (id.into(), request.timeout(timeout).on_event(on_event).await?)
+                request.timeout(timeout).on_event(on_event).await
             }
-            Self::Waiter(entry) => (entry.data.clone(), entry.wait(on_event).await?),
-            Self::Holder(guard, data) => (data, guard),
-        };
-        if target.kind == Kind::Election {
-            tagged::keep_id(&guard, id);
+            Self::Waiter(entry) => entry.wait(on_event).await,
+            Self::Holder(guard) => Ok(guard),
         }
-        Ok(guard)
     }
 }

@@ -6,7 +6,7 @@
 //! A restart recovers every hold whose node and session file exist. A hold therefore finishes only once the node
 //! or the file is gone.
 
-use std::{fmt, future::pending, pin::pin, sync::Arc, time::Duration};
+use std::{fmt, future::pending, ops::Not, pin::pin, sync::Arc, time::Duration};
 
 use axum::http::StatusCode;
 use parking_lot::Mutex;
@@ -17,12 +17,12 @@ use quorate::{
 };
 use quorate_recipes::{Error, FencingToken, LockGuard, lock::WaitEvent};
 use quorate_sidecar::internal::is_injected;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{contender::Contender, loss::LossReason, store::Store};
-use crate::{ApiError, Pooled, Principal};
+use crate::{ApiError, Gateway, Pooled, Principal};
 
 /// How long a request waits for the ensemble to confirm a queue entry or a release.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
@@ -57,20 +57,21 @@ pub(super) enum Kind {
     Election,
 }
 
-/// The promise that a caller holds the lock for `valid_for` after its request arrived.
+/// The promise that a caller holds the lock for `valid_for_ms` after its request arrived.
+#[derive(Serialize)]
 pub(super) struct Lease {
-    pub(super) token: FencingToken,
-    pub(super) ttl: Duration,
-    pub(super) valid_for: Duration,
+    token: u64,
+    ttl_ms: u128,
+    valid_for_ms: u128,
     /// Whether the sidecar is shutting down.
-    pub(super) leaving: bool,
+    #[serde(skip_serializing_if = "Not::not")]
+    leaving: bool,
 }
 
 /// What all holds of a gateway share.
 pub(super) struct Context {
     pub(super) store: Store,
-    /// Cancelled when a shutdown begins.
-    pub(super) leaving: CancellationToken,
+    pub(super) gateway: Gateway,
     /// Whether no restart is expected after a shutdown, so that waiters should leave their queues.
     pub(super) stops_for_good: bool,
 }
@@ -81,7 +82,7 @@ pub(super) struct Hold {
     client: Pooled,
     /// The nodes of this hold.
     deletions: Deletions,
-    target: Target,
+    pub(super) target: Target,
     state: watch::Sender<State>,
     release: CancellationToken,
     reported: Mutex<Reported>,
@@ -150,10 +151,8 @@ impl Hold {
         let state = watch::Sender::new(match contender {
             Contender::New { wait, .. } => waiting(*wait),
             Contender::Waiter(_) => waiting(target.ttl),
-            Contender::Holder(guard, _) if is_injected("expire-recovered-locks-early") => {
-                State::held(guard, now + POLL)
-            }
-            Contender::Holder(guard, _) => State::held(guard, now + target.ttl),
+            Contender::Holder(guard) if is_injected("expire-recovered-locks-early") => State::held(guard, now + POLL),
+            Contender::Holder(guard) => State::held(guard, now + target.ttl),
         });
         Self {
             context,
@@ -165,10 +164,6 @@ impl Hold {
             release: CancellationToken::new(),
             reported: Mutex::default(),
         }
-    }
-
-    pub(super) fn target(&self) -> &Target {
-        &self.target
     }
 
     pub(super) fn is_waiting(&self) -> bool {
@@ -196,7 +191,7 @@ impl Hold {
             tokio::select! {
                 biased;
                 _ = state.wait_for(|state| !matches!(state, State::Held { .. })) => {}
-                () = self.context.leaving.cancelled(), if !reported.leaving => {}
+                () = self.context.gateway.leaving().cancelled(), if !reported.leaving => {}
                 () = self.client.sleep(wait) => {}
             }
         }
@@ -228,14 +223,14 @@ impl Hold {
 
     /// Waits for the lock, holds it until it is released, expired or lost, and calls `finish` before reporting that.
     pub(super) async fn run(&self, contender: Contender, finish: impl FnOnce(Option<LossReason>)) {
-        let granted = if matches!(contender, Contender::Holder(..)) {
+        let granted = if let Contender::Holder(guard) = contender {
             // The caller may be working, so nothing may interrupt this.
-            contender.acquire(&self.client, &self.target, drop).await.map_err(|_| Ok(LossReason::SessionLost))
+            Ok(guard)
         } else {
             tokio::select! {
                 biased;
                 () = self.release.cancelled() => Err(Ok(LossReason::Released { held: false })),
-                () = self.context.leaving.cancelled(), if self.context.stops_for_good => {
+                () = self.context.gateway.leaving().cancelled(), if self.context.stops_for_good => {
                     Err(Err(self.unavailable("this sidecar is shutting down")))
                 }
                 granted = self.contend(contender) => {
@@ -253,9 +248,8 @@ impl Hold {
         let result = if self.until_deleted(session).await {
             ending
         } else {
-            self.client.retire();
-            let is_released = matches!(ending, Ok(LossReason::Released { .. }));
-            Ok(if is_released { LossReason::ReleaseDenied } else { LossReason::Stranded })
+            self.context.gateway.pool().retire(&self.client);
+            Ok(LossReason::Stranded)
         };
         // A delayed duplicate of the request must not join the queue after a release.
         let released = self.release.is_cancelled().then_some(LossReason::Released { held: false });
@@ -347,7 +341,7 @@ impl Hold {
                     reason => return reason.into(),
                 },
                 () = self.release.cancelled() => break LossReason::Released { held: !left.is_zero() },
-                () = self.context.leaving.cancelled(), if is_injected("release-http-locks-on-shutdown") => return LossReason::SessionLost,
+                () = self.context.gateway.leaving().cancelled(), if is_injected("release-http-locks-on-shutdown") => return LossReason::SessionLost,
                 () = self.client.sleep(left) => {}
             }
         };
@@ -407,7 +401,7 @@ impl Hold {
     }
 
     fn promise(&self, token: FencingToken, session: &SessionView, expires: BootInstant, arrival: BootInstant) -> Lease {
-        let (ttl, leaving) = (self.target.ttl, self.context.leaving.is_cancelled());
+        let (ttl, leaving) = (self.target.ttl, self.context.gateway.leaving().is_cancelled());
         // The margin covers a caller whose clock runs slower.
         let mut valid_for = expires.saturating_duration_since(arrival + ttl / 10);
         if !is_injected("ignore-the-session-lease") {
@@ -415,7 +409,7 @@ impl Hold {
         }
         let (mut reported, deadline) = (self.reported.lock(), Some(arrival + valid_for));
         *reported = Reported { deadline, earlier_deadline: reported.deadline.or(deadline), leaving };
-        Lease { token, ttl, valid_for, leaving }
+        Lease { token: token.0, ttl_ms: ttl.as_millis(), valid_for_ms: valid_for.as_millis(), leaving }
     }
 
     fn now(&self) -> BootInstant {

@@ -15,9 +15,7 @@ pub(super) enum LossReason {
     Released {
         held: bool,
     },
-    /// The caller has released the lock, but may not delete its node.
-    ReleaseDenied,
-    /// The hold has ended for another reason, and the caller may not delete its node.
+    /// The hold has ended, but the caller may not delete its node.
     Stranded,
     Unknown,
 }
@@ -35,10 +33,10 @@ impl From<LostReason> for LossReason {
 impl LossReason {
     /// The response to the release of a hold that has finished for this reason: whether it was held until then.
     pub(super) fn release_result(self) -> Result<bool, ApiError> {
-        if matches!(self, Self::ReleaseDenied | Self::Stranded) {
+        if self == Self::Stranded {
             return Err(ApiError::forbidden(
-                "cannot release the lock: the caller may not delete its node; the sidecar keeps retrying, so restore \
-                 the permission or evict the holder",
+                "cannot release the lock: the caller may not delete its node; the sidecar frees the lock by closing the \
+                 session once that has no other locks; to free it sooner, restore the permission or evict the holder",
             ));
         }
         Ok(self == Self::Released { held: true })
@@ -53,7 +51,7 @@ impl LossReason {
             Self::PermissionDenied | Self::Stranded => {
                 ("permission_denied", "the caller has lost its permission for it")
             }
-            Self::Released { .. } | Self::ReleaseDenied => ("released", "it was released"),
+            Self::Released { .. } => ("released", "it was released"),
             Self::Unknown => (
                 "unknown",
                 "this sidecar does not know that id for this caller, for example because it expired during a restart",

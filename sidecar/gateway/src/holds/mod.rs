@@ -70,7 +70,7 @@ impl Holds {
         let mut holds = Self {
             gateway: gateway.clone(),
             recovering: Recovering::default(),
-            context: Arc::new(Context { store, leaving: gateway.leaving().clone(), stops_for_good }),
+            context: Arc::new(Context { store, gateway: gateway.clone(), stops_for_good }),
             table,
             tasks: TaskTracker::new(),
             max: settings.holds_max.unwrap_or(limit),
@@ -81,14 +81,8 @@ impl Holds {
             tasks.close();
             if stops_for_good { tasks.wait().await } else { _ = tokio::time::timeout(LEAVE_WITHIN, tasks.wait()).await }
         });
-        let table = Arc::downgrade(&holds.table);
-        let gauge = gateway.host().meter().u64_observable_gauge("quorate_http_lock_contenders");
-        gauge
-            .with_description("Holders and waiters of locks and elections over HTTP")
-            .with_callback(move |gauge| {
-                gauge.observe(table.upgrade().map_or(0, |table| table.lock().active.len() as u64), &[])
-            })
-            .build();
+        let description = "Holders and waiters of locks and elections over HTTP";
+        gateway.observe("quorate_http_lock_contenders", description, &holds.table, |table| table.lock().active.len());
         holds
     }
 
@@ -103,10 +97,10 @@ impl Holds {
     ) -> Result<Arc<Hold>, ApiError> {
         let mut table = self.table.lock();
         match table.find(&key) {
-            Ok(hold) if *hold.target() == target => return Ok(hold),
+            Ok(hold) if hold.target == target => return Ok(hold),
             Ok(hold) => {
                 let message =
-                    format!("cannot acquire {target}: the id {id:?} is in use for {}; use a new id", hold.target());
+                    format!("cannot acquire {target}: the id {id:?} is in use for {}; use a new id", hold.target);
                 return Err(ApiError::new(StatusCode::CONFLICT, "id_in_use", message));
             }
             Err(LossReason::Unknown) => {}

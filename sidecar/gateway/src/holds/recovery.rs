@@ -8,7 +8,6 @@
 use std::{cmp::Reverse, collections::HashMap, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use quorate::internal::{Deletions, track_deletions};
 use quorate_recipes::tagged::Found;
 use quorate_sidecar::internal::is_injected;
 use tokio_util::sync::CancellationToken;
@@ -28,13 +27,6 @@ const POLL: Duration = Duration::from_millis(50);
 
 /// For each caller that had a session, a token that is cancelled once its holds are recovered.
 pub(super) type Recovering = Arc<HashMap<Principal, CancellationToken>>;
-
-/// An entry of a resumed session.
-struct Recovered {
-    client: Pooled,
-    deletions: Deletions,
-    entry: Found,
-}
 
 impl Holds {
     pub(super) fn start_recovery(&self) -> Recovering {
@@ -64,41 +56,41 @@ impl Holds {
         self.gateway.host().ready().await;
         let sessions = join_all(records.iter().map(|record| self.recover_session(&principal, record))).await;
         let mut all: Vec<_> = sessions.into_iter().flatten().collect();
-        all.sort_by_key(|recovered| Reverse(recovered.entry.token()));
-        for Recovered { client, deletions, entry } in all {
-            let (key, table) = ((principal.clone(), entry.tag), self.table.lock());
+        all.sort_by_key(|(_, entry)| Reverse(entry.token()));
+        for (client, entry) in all {
+            let key = (principal.clone(), entry.tag);
+            let table = self.table.lock();
             // An id is used again only after its wait has run out, so the older entry was about to be deleted.
             let Some(session) = client.session().filter(|_| !table.active.contains_key(&key)) else { continue };
             let kind = if entry.is_candidate() { Kind::Election } else { Kind::Lock };
             let target = Target { path: entry.path().into(), kind, ttl: session.negotiated_timeout() };
-            self.insert(table, key, client, deletions, target, Contender::recovered(entry));
+            self.insert(table, key, client, entry.deletions.clone(), target, Contender::recovered(entry));
         }
         done.cancel();
     }
 
-    async fn recover_session(&self, principal: &Principal, record: &Record) -> Vec<Recovered> {
+    async fn recover_session(&self, principal: &Principal, record: &Record) -> Vec<(Pooled, Found)> {
         let Some(client) = self.resume(principal, record).await else {
             self.context.store.remove(record.id()).await;
             return Vec::new();
         };
-        self.context.store.resumed(&client).await;
-        let take_over = async |(czxid, nodes)| {
-            let deletions = Deletions::default();
-            // This fails only if the session is lost, and with it the entry.
-            let entry = Found::new(&track_deletions(&client, &deletions), czxid, nodes).await.ok()??;
-            Some(Recovered { client: client.clone(), deletions, entry })
-        };
+        if let Some(session) = client.session() {
+            self.context.store.remove_when_lost(&session);
+        }
         let mut entries = self.gateway.host().ephemerals(record.id().0);
         if is_injected("skip-recovered-locks") {
             entries.pop_last();
         }
         info!(session = %record.id(), caller = %principal, entries = entries.len(), "recovered HTTP locks");
-        join_all(entries.into_iter().map(take_over)).await.into_iter().flatten().collect()
+        let found = join_all(entries.into_iter().map(|(czxid, nodes)| Found::new(&client, czxid, nodes))).await;
+        // A takeover fails only if the session is lost, and with it the entry.
+        found.into_iter().filter_map(|entry| Some((client.clone(), entry.ok()??))).collect()
     }
 
     /// Returns `None` if the session cannot be resumed or has no nodes. It is then left to expire.
     async fn resume(&self, principal: &Principal, record: &Record) -> Option<Pooled> {
-        let (host, session) = (self.gateway.host(), record.id());
+        let host = self.gateway.host();
+        let session = record.id();
         let client = self.gateway.pool().resume(principal, record.session()).ok()?;
         loop {
             match client.ready(RECOVERED_WITHIN).await {

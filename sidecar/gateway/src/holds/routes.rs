@@ -28,7 +28,7 @@ const WAIT_MS_MAX: u64 = 600_000;
 /// The wait of a renewal while too many requests are waiting. Without any, a renewal loop would spin.
 const SHORT_WAIT_MS: u64 = 50;
 
-type Reply = Result<axum::Json<Value>, ApiError>;
+type Reply<T = Value> = Result<axum::Json<T>, ApiError>;
 
 pub(crate) fn routes(holds: Holds) -> Router {
     Router::new()
@@ -71,7 +71,7 @@ struct Holder {
     address: Option<String>,
 }
 
-async fn acquire(State(holds): State<Holds>, Caller(principal): Caller, Json(request): Json<Acquire>) -> Reply {
+async fn acquire(State(holds): State<Holds>, Caller(principal): Caller, Json(request): Json<Acquire>) -> Reply<Lease> {
     let holder = describe(request.holder.unwrap_or_default(), &principal)?;
     check_length("path", &request.path, PATH_BYTES_MAX)?;
     // The SDK checks the other rules, but leaves this one to the tree.
@@ -85,8 +85,7 @@ async fn acquire(State(holds): State<Holds>, Caller(principal): Caller, Json(req
         Duration::from_secs(request.ttl_ms.unwrap_or(10_000).div_ceil(1000)).clamp(*timeouts.start(), *timeouts.end());
     let target = Target { path: request.path, kind: request.kind.unwrap_or(Kind::Lock), ttl };
     let wait = Duration::from_millis(request.wait_ms.unwrap_or(0).min(WAIT_MS_MAX));
-    let key = key(principal.clone(), &request.id)?;
-    holds.recovered(&key.0).await?;
+    let key = key(&holds, principal.clone(), &request.id).await?;
     let may_wait = !wait.is_zero() && holds.may_wait(&key);
     let _permit = may_wait.then(|| holds.gateway.waiters().admit(&principal, Wait::Lock)).transpose()?;
     let hold = holds.enter(key, &request.id, target, holder, wait)?;
@@ -97,9 +96,9 @@ async fn acquire(State(holds): State<Holds>, Caller(principal): Caller, Json(req
         biased;
         () = revoked => Err(ApiError::unauthenticated(format!(
             "cannot acquire {:?}: the credential expired or was revoked while the request waited; retry with a new one",
-            hold.target().path
+            hold.target.path
         ))),
-        lease = hold.acquire(wait) => Ok(render(&lease?)),
+        lease = hold.acquire(wait) => lease.map(axum::Json),
     }
 }
 
@@ -110,13 +109,12 @@ struct Renew {
     wait_ms: Option<u64>,
 }
 
-async fn renew(State(holds): State<Holds>, Caller(principal): Caller, Json(request): Json<Renew>) -> Reply {
+async fn renew(State(holds): State<Holds>, Caller(principal): Caller, Json(request): Json<Renew>) -> Reply<Lease> {
     let permit = holds.gateway.waiters().admit(&principal, Wait::Lock);
     let wait_ms = request.wait_ms.unwrap_or(0).min(if permit.is_ok() { WAIT_MS_MAX } else { SHORT_WAIT_MS });
-    let key = key(principal, &request.id)?;
-    holds.recovered(&key.0).await?;
+    let key = key(&holds, principal, &request.id).await?;
     let hold = holds.find_to_renew(&key, &request.id)?;
-    Ok(render(&hold.renew(Duration::from_millis(wait_ms)).await?))
+    hold.renew(Duration::from_millis(wait_ms)).await.map(axum::Json)
 }
 
 #[derive(Deserialize)]
@@ -126,8 +124,7 @@ struct Release {
 }
 
 async fn release(State(holds): State<Holds>, Caller(principal): Caller, Json(request): Json<Release>) -> Reply {
-    let key = key(principal, &request.id)?;
-    holds.recovered(&key.0).await?;
+    let key = key(&holds, principal, &request.id).await?;
     Ok(json!({ "held": holds.release(key).await? }).into())
 }
 
@@ -153,8 +150,10 @@ async fn evict(State(holds): State<Holds>, Caller(principal): Caller, Json(reque
     })
 }
 
-fn key(principal: Principal, id: &str) -> Result<Key, ApiError> {
+/// Returns the key of an id, once the table has the holds that the caller had before a restart.
+async fn key(holds: &Holds, principal: Principal, id: &str) -> Result<Key, ApiError> {
     check_length("id", id, ID_BYTES_MAX)?;
+    holds.recovered(&principal).await?;
     Ok((principal, Tag::new(id)))
 }
 
@@ -178,16 +177,6 @@ fn check_length(field: &'static str, text: &str, bytes_max: usize) -> Result<(),
         return Ok(());
     }
     Err(ApiError::invalid(field, format!("expected 1 to {bytes_max} bytes, not {}", text.len())))
-}
-
-fn render(lease: &Lease) -> axum::Json<Value> {
-    let millis = |time: Duration| time.as_millis() as u64;
-    let mut body =
-        json!({ "token": lease.token.0, "ttl_ms": millis(lease.ttl), "valid_for_ms": millis(lease.valid_for) });
-    if lease.leaving {
-        body["leaving"] = true.into();
-    }
-    body.into()
 }
 
 /// The caller names the operation and its path with [`ApiError::during`].

@@ -20,6 +20,7 @@ use quorate::{
 };
 use quorate_sidecar::internal::spawn_blocking;
 use serde::{Deserialize, Serialize};
+use tokio::sync::OwnedMutexGuard;
 use tracing::warn;
 
 use crate::{Gateway, Principal, StoredPrincipal};
@@ -33,8 +34,11 @@ pub(super) struct Store {
     files: Arc<Mutex<HashMap<SessionId, Arc<SessionFile>>>>,
 }
 
+/// The record that has not been written yet, if any. It is locked while the file changes.
+type SessionFile = tokio::sync::Mutex<Option<Record>>;
+
 /// The contents of a file.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 pub(super) struct Record {
     format: u32,
     pub(super) caller: StoredPrincipal,
@@ -44,13 +48,6 @@ pub(super) struct Record {
     /// Versions before 0.5.0 require this field, and expire the entries that it lists. It must be empty before this
     /// version renews one of them, or a rollback would release that lock early.
     unclaimed: serde_json::Map<String, serde_json::Value>,
-}
-
-struct SessionFile {
-    path: PathBuf,
-    /// The contents that have not been written yet. `Some(None)` removes the file.
-    pending: Mutex<Option<Option<Record>>>,
-    writing: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Store {
@@ -72,8 +69,10 @@ impl Store {
             });
             match record {
                 Ok(mut record) => {
-                    let is_changed = !std::mem::take(&mut record.unclaimed).is_empty();
-                    self.files.lock().insert(record.id(), SessionFile::new(path, is_changed.then(|| record.clone())));
+                    if !std::mem::take(&mut record.unclaimed).is_empty() {
+                        update(&path, Some(&record));
+                    }
+                    self.files.lock().insert(record.id(), Arc::default());
                     records.push(record);
                 }
                 Err(error) => {
@@ -90,30 +89,20 @@ impl Store {
     /// Saves the client's current session, unless it is already stored. Cancel safe.
     pub(super) async fn add(&self, principal: &Principal, client: &Client) {
         let Some(session) = client.session().filter(SessionView::is_live) else { return };
-        let file = {
-            let mut files = self.files.lock();
-            if let Some(file) = files.get(&session.id()) {
-                file.clone()
-            } else {
-                let Some(saved) = saved_session(client).filter(|saved| saved.id == session.id()) else { return };
-                let file = SessionFile::new(self.path(saved.id), Some(Record::new(principal, saved)));
-                files.insert(session.id(), file.clone());
-                self.remove_when_lost(&session);
-                file
-            }
+        let Some(saved) = saved_session(client).filter(|saved| saved.id == session.id()) else { return };
+        let new_file = || {
+            self.remove_when_lost(&session);
+            Arc::new(SessionFile::new(Some(Record::new(principal, saved))))
         };
-        file.flush().await;
+        let file = self.files.lock().entry(session.id()).or_insert_with(new_file).clone();
+        let pending = file.lock_owned().await;
+        if pending.is_some() {
+            self.flush(session.id(), pending).await;
+        }
     }
 
-    /// Keeps the file of a resumed session for as long as that lasts. Cancel safe.
-    pub(super) async fn resumed(&self, client: &Client) {
-        let Some(session) = client.session() else { return };
-        self.remove_when_lost(&session);
-        let Some(file) = self.files.lock().get(&session.id()).cloned() else { return };
-        file.flush().await;
-    }
-
-    fn remove_when_lost(&self, session: &SessionView) {
+    /// Keeps the file of a session for as long as that lasts.
+    pub(super) fn remove_when_lost(&self, session: &SessionView) {
         let (store, id, lost) = (self.clone(), session.id(), session.lost());
         self.gateway.spawn(async move {
             lost.await;
@@ -125,33 +114,20 @@ impl Store {
     pub(super) async fn remove(&self, session: SessionId) {
         let file = self.files.lock().get(&session).cloned();
         let Some(file) = file.filter(|_| !self.gateway.pool().is_stopped()) else { return };
-        *file.pending.lock() = Some(None);
-        file.flush().await;
+        let mut pending = file.lock_owned().await;
+        *pending = None;
+        self.flush(session, pending).await;
         self.files.lock().remove(&session);
+    }
+
+    /// Writes the pending record, or removes the file if there is none. That continues if the future is dropped.
+    async fn flush(&self, session: SessionId, mut pending: OwnedMutexGuard<Option<Record>>) {
+        let path = self.path(session);
+        _ = spawn_blocking(move || update(&path, pending.take().as_ref())).await;
     }
 
     fn path(&self, session: SessionId) -> PathBuf {
         self.directory.join(format!("{:016x}.json", session.0))
-    }
-}
-
-impl SessionFile {
-    fn new(path: PathBuf, pending: Option<Record>) -> Arc<Self> {
-        Arc::new(Self { path, pending: Mutex::new(pending.map(Some)), writing: Arc::default() })
-    }
-
-    /// Writes all changes so far. A failure is only logged, because a lock that would not survive a restart is better
-    /// than none. Cancel safe.
-    async fn flush(&self) {
-        let (writing, path) = (self.writing.clone().lock_owned().await, self.path.clone());
-        let Some(record) = self.pending.lock().take() else { return };
-        let flush = move || {
-            if let Err(error) = record.map_or_else(|| remove(&path), |record| write(&path, &record)) {
-                warn!(path = %path.display(), %error, "failed to save a session; its HTTP locks may not survive a restart");
-            }
-            drop(writing);
-        };
-        _ = spawn_blocking(flush).await;
     }
 }
 
@@ -185,6 +161,13 @@ fn read(path: &Path) -> io::Result<Record> {
         return Err(io::Error::other(format!("format {} is from a later version of Quorate", record.format)));
     }
     Ok(record)
+}
+
+/// A failure is only logged, because a lock that would not survive a restart is better than none.
+fn update(path: &Path, record: Option<&Record>) {
+    if let Err(error) = record.map_or_else(|| remove(path), |record| write(path, record)) {
+        warn!(path = %path.display(), %error, "failed to save a session; its HTTP locks may not survive a restart");
+    }
 }
 
 fn write(path: &Path, record: &Record) -> io::Result<()> {
