@@ -109,7 +109,7 @@ pub struct Entry {
 /// contender's. This does no I/O.
 pub fn lock_path(node: &str) -> Option<&str> {
     let (parent, name) = (paths::parent(node), paths::name(node));
-    if paths::name(parent) == Permits::LEASES && Label::LEASE.contender(name).is_some() {
+    if paths::name(parent) == queue::LEASES && Label::LEASE.contender(name).is_some() {
         return Some(paths::parent(parent));
     }
     Label::is_in(name).then_some(parent)
@@ -131,7 +131,7 @@ pub fn lock_path(node: &str) -> Option<&str> {
 pub async fn read(client: &Client, path: &str) -> Result<Option<Queue>> {
     let queue = WaitQueue::new(client, path, Label::LOCK, "lock")?;
     client.sync(path).await?;
-    if [Permits::WAITERS, Permits::LEASES].contains(&paths::name(path))
+    if [queue::WAITERS, queue::LEASES].contains(&paths::name(path))
         && let Some(semaphore) = read_semaphore(client, paths::parent(path)).await?
     {
         return Ok(Some(semaphore));
@@ -223,13 +223,13 @@ pub fn queues(nodes: &[EphemeralNode]) -> Vec<Queue> {
             .collect()
     };
     let has_permits = |path: &str| {
-        let leases = by_parent.get(paths::join(path, Permits::LEASES).as_str());
+        let leases = by_parent.get(paths::join(path, queue::LEASES).as_str());
         leases.is_some_and(|leases| leases.keys().any(|name| Label::LEASE.contender(name).is_some()))
     };
     let queue = |parent: &&str| match (paths::parent(parent), paths::name(parent)) {
-        (path, Permits::WAITERS) if has_permits(path) => None,
-        (path, Permits::LEASES) if has_permits(path) => {
-            let waiters = contenders(&paths::join(path, Permits::WAITERS), Label::LOCK)?;
+        (path, queue::WAITERS) if has_permits(path) => None,
+        (path, queue::LEASES) if has_permits(path) => {
+            let waiters = contenders(&paths::join(path, queue::WAITERS), Label::LOCK)?;
             semaphore(path, waiters, &contenders(parent, Label::LEASE)?)
         }
         _ => contenders(parent, Label::LOCK).filter(|all| !all.is_empty()).map(|all| lock(parent, all)),
@@ -242,7 +242,7 @@ pub fn queues(nodes: &[EphemeralNode]) -> Vec<Queue> {
 /// Returns a stream that yields whenever a contender may have joined or left the lock or election at `path`. It also
 /// yields at the start, and finishes when the client is closed.
 pub fn changes(client: &Client, path: &str) -> impl Stream<Item = ()> + Send + use<> {
-    let parents = [path.to_owned(), paths::join(path, Permits::WAITERS), paths::join(path, Permits::LEASES)];
+    let parents = [path.to_owned(), paths::join(path, queue::WAITERS), paths::join(path, queue::LEASES)];
     stream::select_all(parents.map(|parent| client.watch(&parent).children())).map(drop)
 }
 

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use quorate::{Client, retry::RetryPolicy};
+use futures_util::StreamExt;
+use quorate::{Client, WatchStream, retry::RetryPolicy};
 
 use crate::{
     Error, Result,
@@ -43,6 +44,24 @@ where
             Some(delay) => client.sleep(delay).await,
             None => return Err(error),
         }
+    }
+}
+
+/// Waits for the next state of a watch, through the transient errors that it retries. Cancel safe.
+pub(crate) async fn next_state<T>(watch: &mut WatchStream<T>) -> Result<T> {
+    loop {
+        match watch.next().await.ok_or(quorate::Error::Closed)? {
+            Err(error) if error.is_retryable() => {}
+            state => return Ok(state?),
+        }
+    }
+}
+
+/// Makes the creation of a node idempotent: a node that already exists is not an error.
+pub(crate) fn or_exists<T>(created: quorate::Result<T>) -> quorate::Result<()> {
+    match created {
+        Ok(_) | Err(quorate::Error::NodeExists { .. }) => Ok(()),
+        Err(error) => Err(error),
     }
 }
 

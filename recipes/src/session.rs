@@ -7,6 +7,13 @@ use quorate::{Client, StateChange, StateStream};
 
 /// How often to check whether the ensemble's wait for old leases is over.
 pub(crate) const LEASE_WAIT_POLL: Duration = Duration::from_millis(100);
+/// Replaces the session timeout before the first session.
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
+
+/// The negotiated timeout of the client's latest session.
+pub(crate) fn session_timeout(client: &Client) -> Duration {
+    client.session().map_or(TIMEOUT_DEFAULT, |session| session.negotiated_timeout())
+}
 
 /// Whether the ensemble of the client's live session is waiting for old leases.
 pub(crate) fn is_in_lease_wait(client: &Client) -> bool {

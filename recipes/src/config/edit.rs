@@ -17,6 +17,7 @@ use super::{
     spelling::{Acls, Spellings, kept_acls},
     warnings::{EditWarning, Review, warnings},
 };
+use crate::retry::or_exists;
 
 /// Fits into one request with a safety margin.
 const BYTES_MAX: usize = 900 * 1024;
@@ -338,10 +339,7 @@ impl Edit {
         let client = self.config.client().expect("an edit of local settings does not resolve");
         for Resolved { context, .. } in parts {
             if context.nodes.is_empty() && steps.iter().any(|step| context.key_of(&step.path).is_some()) {
-                match client.create(&context.path).parents().await {
-                    Ok(_) | Err(Error::NodeExists { .. }) => {}
-                    Err(error) => return Err(error),
-                }
+                or_exists(client.create(&context.path).parents().await)?;
             }
         }
         let ops: Vec<_> = steps.iter().map(|step| step.op(acls)).collect();

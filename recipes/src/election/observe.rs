@@ -17,7 +17,7 @@ use quorate::{
 use crate::{
     Result,
     queue::{FencingToken, WaitQueue, id_of},
-    retry::{is_denied, retry_through_outages},
+    retry::{is_denied, next_state, retry_through_outages},
     session::next_change,
 };
 
@@ -178,27 +178,20 @@ async fn next_event(
                 }
                 (*head, *children) = (Head::Taken(client.watch(&queue.child(&first)).data()), None);
             }
-            Head::Taken(watch) => match watch.next().await {
-                Some(Ok(DataEvent::Value(node))) => {
+            Head::Taken(watch) => match next_state(watch).await? {
+                DataEvent::Value(node) => {
                     let token = FencingToken(node.stat.czxid);
                     return Ok(LeaderEvent::Leader { id: id_of(&node.data), token });
                 }
-                Some(Ok(_)) => *head = Head::Unknown,
-                Some(Err(error)) => ignore_transient(error)?,
-                None => return Err(quorate::Error::Closed.into()),
+                _ => *head = Head::Unknown,
             },
-            Head::Empty => match children.get_or_insert_with(|| client.watch(queue.path()).children()).next().await {
+            Head::Empty => {
+                let event = next_state(children.get_or_insert_with(|| client.watch(queue.path()).children())).await?;
                 // A child with the name of a candidate need not be one, so the server decides.
-                Some(Ok(ChildrenEvent::Set(list))) if !list.names.is_empty() => *head = Head::Unknown,
-                Some(Ok(_)) => {}
-                Some(Err(error)) => ignore_transient(error)?,
-                None => return Err(quorate::Error::Closed.into()),
-            },
+                if matches!(event, ChildrenEvent::Set(list) if !list.names.is_empty()) {
+                    *head = Head::Unknown;
+                }
+            }
         }
     }
-}
-
-/// Ignores transient errors, which the watch retries.
-fn ignore_transient(error: quorate::Error) -> Result<()> {
-    if error.is_retryable() { Ok(()) } else { Err(error.into()) }
 }

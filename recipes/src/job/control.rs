@@ -17,7 +17,7 @@ use super::{
 use crate::{
     Error, FencingToken, Result, paths,
     queue::{Label, WaitQueue},
-    retry::{check_lease_wait, retry_through_outages},
+    retry::{check_lease_wait, next_state, retry_through_outages},
 };
 
 /// How often a run's replica is checked. If the only replica crashes, nothing changes the record.
@@ -213,7 +213,7 @@ impl JobControl {
     /// Audits an action on a job that does not exist, and returns its error.
     async fn missing(&self, action: Action) -> ControlError {
         audit_failure(self.queue.client(), action, self.queue.path()).await;
-        self.not_found()
+        ControlError::NotFound { path: self.queue.path().to_owned() }
     }
 
     async fn exists(&self) -> Result<bool> {
@@ -226,17 +226,12 @@ impl JobControl {
     async fn until(&self, path: &str, condition: fn(Option<&Node>) -> bool) -> Result<()> {
         let mut events = self.queue.client().watch(path).data();
         loop {
-            match events.next().await.ok_or(quorate::Error::Closed)? {
-                Ok(DataEvent::Value(node)) if condition(Some(&node)) => return Ok(()),
-                Ok(DataEvent::Absent) if condition(None) => return Ok(()),
-                Err(error) if !error.is_retryable() => return Err(error.into()),
+            match next_state(&mut events).await? {
+                DataEvent::Value(node) if condition(Some(&node)) => return Ok(()),
+                DataEvent::Absent if condition(None) => return Ok(()),
                 _ => {}
             }
         }
-    }
-
-    fn not_found(&self) -> ControlError {
-        ControlError::NotFound { path: self.queue.path().to_owned() }
     }
 
     fn unknown_outcome(&self) -> ControlError {

@@ -16,7 +16,10 @@ use super::{
     record::{Finished, Outcome, Record, timestamp},
     schedule::Schedule,
 };
-use crate::{Error, Hold, Result, process, retry::retry_through_outages};
+use crate::{
+    Error, Hold, Result, process,
+    retry::{or_exists, retry_through_outages},
+};
 
 /// A due time that is older than this counts as missed.
 const LATE: SignedDuration = SignedDuration::from_mins(1);
@@ -43,12 +46,10 @@ pub(super) struct Plan {
 /// Whether a run starts.
 pub(super) enum Start {
     Now,
-    /// ShedLock's lock prevents the run.
+    /// ShedLock's lock prevents the run, or the replica is shutting down and leaves the due time to the others.
     Skipped,
     /// The request was withdrawn, or must wait for ShedLock's lock.
     Postponed,
-    /// The replica is shutting down, and leaves the due time to the others.
-    ShuttingDown,
 }
 
 impl Settings {
@@ -66,10 +67,7 @@ impl Settings {
                 }
                 return Ok(Record::parse(&node));
             }
-            match client.create(path).data(Record::new(&self.schedule).to_json()).parents().await {
-                Ok(_) | Err(quorate::Error::NodeExists { .. }) => {}
-                Err(error) => return Err(error.into()),
-            }
+            or_exists(client.create(path).data(Record::new(&self.schedule).to_json()).parents().await)?;
             Ok(Record::parse(&client.get(path).await?))
         })
         .await
@@ -188,7 +186,7 @@ impl Settings {
         };
         if shutdown.is_cancelled() {
             self.write(held, &previous, undo).await?;
-            return Ok(Start::ShuttingDown);
+            return Ok(Start::Skipped);
         }
         Ok(Start::Now)
     }

@@ -23,6 +23,7 @@ use crate::{
     inspect::Queue,
     paths,
     queue::{Label, WaitQueue},
+    retry::or_exists,
 };
 
 const ROOT: &str = "/jobs";
@@ -220,12 +221,8 @@ pub(super) async fn add_to_index(client: &Client, path: &str) {
     if paths::parent(path) == ROOT {
         return;
     }
-    let add = |entry: String| async move {
-        match client.retry(|| client.create(&entry).parents().into_future()).await {
-            Ok(_) | Err(quorate::Error::NodeExists { .. }) => Ok(()),
-            Err(error) => Err(error),
-        }
-    };
+    let add =
+        |entry: String| async move { or_exists(client.retry(|| client.create(&entry).parents().into_future()).await) };
     // Version 0.3.0 reads only the flat entry, but a team can be granted only the nested one.
     let added = match add(paths::join(INDEX, &path.replace('%', "%25").replace('/', "%2F"))).await {
         Err(_) if path.strip_prefix(ROOT).is_some_and(|rest| rest.starts_with('/')) => return,

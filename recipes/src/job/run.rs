@@ -216,10 +216,6 @@ impl Job {
                             known = due;
                             continue;
                         }
-                        Ok(Start::ShuttingDown) => {
-                            settings.unlock(&held).await;
-                            return Ok(());
-                        }
                         Err(error) => {
                             tracing::warn!(path, %due, error = &error as &dyn StdError, "failed to start a job run; retrying");
                             RETRY_DELAY

@@ -10,10 +10,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use quorate::{Client, Error, TxnOp};
+use quorate::{Client, TxnOp};
 
 use super::record::{Record, timestamp};
-use crate::{Result, retry::retry_through_outages};
+use crate::{
+    Result,
+    retry::{or_exists, retry_through_outages},
+};
 
 /// The ShedLock lock of one job.
 #[derive(Clone, Debug)]
@@ -68,10 +71,7 @@ impl ShedLock {
     async fn read(&self, client: &Client) -> Result<(Bytes, i32)> {
         retry_through_outages(client, || async {
             if client.exists(&self.path).await?.is_none() {
-                match client.create(&self.path).data(format(Timestamp::UNIX_EPOCH)).parents().await {
-                    Ok(_) | Err(Error::NodeExists { .. }) => {}
-                    Err(error) => return Err(error.into()),
-                }
+                or_exists(client.create(&self.path).data(format(Timestamp::UNIX_EPOCH)).parents().await)?;
             }
             let node = client.get(&self.path).await?;
             Ok((node.data, node.stat.version))

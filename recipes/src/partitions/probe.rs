@@ -4,8 +4,6 @@
 //! another share with each start. Each member has an empty probe node. A starting replica writes to it, and the member
 //! responds by emptying it again. Members of version 0.3.0 have no such node, and delay no start.
 
-use std::time::Duration;
-
 use futures_util::{StreamExt, future::join_all};
 use quorate::{
     Client,
@@ -13,14 +11,7 @@ use quorate::{
 };
 
 use super::nodes::{create, retry};
-use crate::Result;
-
-/// Replaces the session timeout between two sessions.
-const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
-
-fn session_timeout(client: &Client) -> Duration {
-    client.session().map_or(TIMEOUT_DEFAULT, |session| session.negotiated_timeout())
-}
+use crate::{Result, session::session_timeout};
 
 /// Waits until each member has responded or left, for at most two session timeouts.
 pub(super) async fn wait_for_members(client: &Client, parent: &str) -> Result<()> {

@@ -29,14 +29,12 @@ pub(crate) struct Permits {
 }
 
 impl Permits {
-    pub(crate) const WAITERS: &str = queue::WAITERS;
-    pub(crate) const LEASES: &str = queue::LEASES;
     pub(super) const RECIPE: &str = "semaphore";
 
     pub(crate) fn new(client: &Client, path: &str) -> Result<Self> {
         paths::validate(path)?;
         let queue = |name, label| WaitQueue::new(client, paths::join(path, name), label, Self::RECIPE);
-        Ok(Self { waiters: queue(Self::WAITERS, Label::LOCK)?, leases: queue(Self::LEASES, Label::LEASE)? })
+        Ok(Self { waiters: queue(queue::WAITERS, Label::LOCK)?, leases: queue(queue::LEASES, Label::LEASE)? })
     }
 
     /// Like [`acquire`](super::acquire), for `count` of `limit` permits.

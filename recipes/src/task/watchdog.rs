@@ -10,11 +10,10 @@ use std::{
 use tokio::runtime::Handle;
 
 use super::{Supervisor, TaskKind, attempt::Active};
+use crate::session::session_timeout;
 
 /// An aborted task that is still running after this long has overrun.
 pub(super) const OVERRUN: Duration = Duration::from_secs(1);
-/// Replaces the session timeout before the first session.
-const STALL_DEFAULT: Duration = Duration::from_secs(10);
 /// A wait is divided into this many timers, so that a pause of the whole process does not look like blocked code.
 const STEPS: u32 = 4;
 
@@ -89,7 +88,7 @@ impl Supervisor {
         let Some(runtime) = runtime else { return pending().await };
         let client = &self.client;
         loop {
-            let limit = client.session().map_or(STALL_DEFAULT, |session| session.negotiated_timeout());
+            let limit = session_timeout(client);
             client.sleep(limit / STEPS).await;
             let mut probe = runtime.spawn(async {});
             tokio::select! {

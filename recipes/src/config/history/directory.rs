@@ -10,7 +10,10 @@ use quorate::{
 };
 
 use super::REQUESTS_MAX;
-use crate::paths::{join, name, parent};
+use crate::{
+    paths::{join, name, parent},
+    retry::or_exists,
+};
 
 /// Follows the path of the settings' root. The server's state machine knows it too.
 const SUFFIX: &str = ".quorate-history";
@@ -62,10 +65,7 @@ pub(super) async fn create(client: &Client, context: &str, acl: Vec<Acl>) -> quo
     // All applications share the root, so it must not get this client's default ACL.
     for (path, acl) in [(root(context), vec![Acl::world(Permissions::ALL)]), (path(context), acl)] {
         if client.exists(&path).await?.is_none() {
-            match client.create(&path).acl(acl).await {
-                Ok(_) | Err(Error::NodeExists { .. }) => {}
-                Err(error) => return Err(error),
-            }
+            or_exists(client.create(&path).acl(acl).await)?;
         }
     }
     Ok(())

@@ -17,6 +17,7 @@ use crate::{
     config::{ConfigError, KeyChange, edit::is_conflict, key::Key, nodes::Context},
     mirror::Mirrored,
     paths::parent,
+    retry::or_exists,
 };
 
 /// An edit that reverts earlier changes. Created by [`History::undo`](super::History::undo) and
@@ -337,8 +338,5 @@ async fn create_context(client: &Client, context: &str) -> quorate::Result<()> {
         }
         created => created,
     };
-    match created {
-        Ok(_) | Err(Error::NodeExists { .. }) => Ok(()),
-        Err(error) => Err(error),
-    }
+    or_exists(created)
 }

@@ -27,6 +27,7 @@ use self::{
     wire::{Event, Instruction},
 };
 use crate::{
+    commands::inspect::failure,
     ensemble::{Ensemble, duration},
     exit::{Exit, Failure},
     output,
@@ -195,15 +196,15 @@ impl Lock {
     }
 
     async fn acquire(&self, client: &Client) -> Result<LockGuard, Failure> {
-        let (path, invalid) = (self.path(), Failure::from_recipe);
+        let path = self.path();
         if let Some(limit) = self.permits {
-            self.wait_for(client, Semaphore::new(client, path, limit as usize).map_err(invalid)?.acquire(1)).await
+            self.wait_for(client, Semaphore::new(client, path, limit as usize).map_err(failure)?.acquire(1)).await
         } else if self.read {
-            self.wait_for(client, RwLock::new(client, path).map_err(invalid)?.read()).await
+            self.wait_for(client, RwLock::new(client, path).map_err(failure)?.read()).await
         } else if self.write {
-            self.wait_for(client, RwLock::new(client, path).map_err(invalid)?.write()).await.map(LockGuard::from)
+            self.wait_for(client, RwLock::new(client, path).map_err(failure)?.write()).await.map(LockGuard::from)
         } else {
-            self.wait_for(client, Mutex::new(client, path).map_err(invalid)?.lock()).await
+            self.wait_for(client, Mutex::new(client, path).map_err(failure)?.lock()).await
         }
     }
 
@@ -243,7 +244,7 @@ impl Lock {
                     format_args!("lock {} was not acquired{within}{held}; retry later, or {step}", self.name),
                 ))
             }
-            Err(error) => Err(Failure::from_recipe(error)),
+            Err(error) => Err(failure(error)),
         }
     }
 
@@ -305,13 +306,10 @@ impl Lock {
                     Happening::Ended(code) => return Ok(Outcome { code, ..outcome }),
                     Happening::Event(Event::Started(_)) => {}
                     Happening::Event(Event::NotStarted(message)) => outcome.not_started = Some(message),
-                    Happening::Event(Event::Terminated) => {
+                    Happening::Event(event @ (Event::Terminated | Event::Killed)) => {
                         outcome.stopped = true;
-                        output::message(format_args!("lock {} is no longer guaranteed; sent SIGTERM to the command", self.name));
-                    }
-                    Happening::Event(Event::Killed) => {
-                        outcome.stopped = true;
-                        output::message(format_args!("lock {} is no longer guaranteed; sent SIGKILL to the command", self.name));
+                        let signal = if event == Event::Killed { "SIGKILL" } else { "SIGTERM" };
+                        output::message(format_args!("lock {} is no longer guaranteed; sent {signal} to the command", self.name));
                     }
                 },
                 reason = &mut lost, if outcome.lost.is_none() => {
@@ -396,14 +394,4 @@ fn describe(holder: &quorate_recipes::Participant) -> String {
     let pid = info.pid.map_or_else(String::new, |pid| format!(", pid {pid}"));
     let host = info.host.map_or_else(String::new, |host| format!(" on {host}"));
     format!("{task}{pid}{host} (token {token})")
-}
-
-impl Failure {
-    fn from_recipe(error: Error) -> Self {
-        match error {
-            Error::Client(error) => error.into(),
-            Error::Lost { .. } => Self::new(Exit::Lost, error),
-            error => Self::new(Exit::Refused, error),
-        }
-    }
 }
