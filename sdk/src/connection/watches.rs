@@ -37,9 +37,7 @@ pub(crate) enum Kind {
 /// The notification that watchers of a path receive.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Fired {
-    /// The number of events so far.
-    pub(crate) count: u64,
-    /// How many of those events were deletions.
+    /// For a data watch, the number of deletions so far.
     pub(crate) deletions: u64,
     /// The parent's remaining children, if the last event was a deletion that included them.
     pub(crate) siblings: Option<Vec<String>>,
@@ -83,10 +81,8 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct Tables {
-    data: HashMap<String, Shared>,
-    children: HashMap<String, Shared>,
-    recursive: HashMap<String, Shared>,
-    turns: HashMap<String, Shared>,
+    /// The watches of each [`Kind`], by path.
+    by_kind: [HashMap<String, Shared>; 4],
     /// All events up to this zxid have arrived on a stream that had every watch set.
     complete_to: u64,
     /// The number of unanswered rearm requests. Events may be missing until it is zero.
@@ -97,23 +93,17 @@ struct Tables {
 
 impl Tables {
     fn of(&mut self, kind: Kind) -> &mut HashMap<String, Shared> {
-        match kind {
-            Kind::Data => &mut self.data,
-            Kind::Children => &mut self.children,
-            Kind::Recursive => &mut self.recursive,
-            Kind::Turn => &mut self.turns,
-        }
+        &mut self.by_kind[kind as usize]
     }
 
-    fn fire(&mut self, kind: Kind, path: &str, deletion: bool) {
-        self.notify(kind, path, deletion, None);
+    fn fire(&mut self, kind: Kind, path: &str) {
+        self.notify(kind, path, false, None);
     }
 
     fn notify(&mut self, kind: Kind, path: &str, deletion: bool, siblings: Option<Vec<String>>) {
         if let Some(shared) = self.of(kind).get_mut(path) {
             shared.armed = Armed::No;
             shared.fired.send_modify(|fired| {
-                fired.count += 1;
                 fired.deletions += u64::from(deletion);
                 fired.siblings = siblings;
             });
@@ -206,35 +196,34 @@ impl WatchTable {
     pub(crate) fn event(&self, event: v1::Event) {
         let mut tables = self.tables.lock();
         let kind = event.kind();
-        let deletion = kind == v1::EventKind::Deleted;
         match kind {
-            v1::EventKind::Created | v1::EventKind::DataChanged => tables.fire(Kind::Data, &event.path, false),
-            v1::EventKind::ChildrenChanged => tables.fire(Kind::Children, &event.path, false),
+            v1::EventKind::Created | v1::EventKind::DataChanged => tables.fire(Kind::Data, &event.path),
+            v1::EventKind::ChildrenChanged => tables.fire(Kind::Children, &event.path),
             v1::EventKind::Deleted => {
                 let siblings = event.siblings.map(|siblings| siblings.names);
-                tables.notify(Kind::Data, &event.path, deletion, siblings);
-                tables.fire(Kind::Children, &event.path, deletion);
+                tables.notify(Kind::Data, &event.path, true, siblings);
+                tables.fire(Kind::Children, &event.path);
             }
             // The client may have lost its permission, which the watchers find out by reading. The watches stay set.
             v1::EventKind::Resync => {
-                if let Some(shared) = tables.turns.get(&event.path) {
+                if let Some(shared) = tables.of(Kind::Turn).get(&event.path) {
                     shared.fired.send_modify(|fired| fired.turn = event.turn);
                 }
                 for kind in [Kind::Data, Kind::Children] {
                     if let Some(shared) = tables.of(kind).get(&event.path) {
-                        shared.fired.send_modify(|fired| fired.count += 1);
+                        shared.fired.send_modify(|_| ());
                     }
                 }
             }
             v1::EventKind::Unspecified => {}
         }
-        if tables.recursive.is_empty() || kind == v1::EventKind::ChildrenChanged {
+        if tables.of(Kind::Recursive).is_empty() || kind == v1::EventKind::ChildrenChanged {
             return;
         }
         // A resync applies only to the watch at its own path. A change applies to every watch above it.
         let mut at = Some(event.path.as_str());
         while let Some(above) = at {
-            if let Some(tree) = tables.recursive.get(above).and_then(|shared| shared.tree.as_ref()) {
+            if let Some(tree) = tables.of(Kind::Recursive).get(above).and_then(|shared| shared.tree.as_ref()) {
                 // It is fine if there is no receiver.
                 let _ = tree.send(TreeChange { kind, path: event.path.clone() });
             }
@@ -251,7 +240,7 @@ impl WatchTable {
         for kind in [Kind::Data, Kind::Children, Kind::Recursive] {
             for shared in tables.of(kind).values_mut() {
                 shared.armed = Armed::No;
-                shared.fired.send_modify(|fired| fired.count += 1);
+                shared.fired.send_modify(|_| ());
             }
         }
     }
@@ -265,7 +254,7 @@ impl WatchTable {
     pub(crate) fn rearm(&self) -> Vec<Entry> {
         let mut tables = self.tables.lock();
         // Contenders subscribe again by repeating their request.
-        tables.turns.values().for_each(|shared| shared.fired.send_modify(|fired| fired.turn = None));
+        tables.of(Kind::Turn).values().for_each(|shared| shared.fired.send_modify(|fired| fired.turn = None));
         let since_zxid = tables.complete_to;
         let mut requests = Vec::new();
         let mut request = v1::RearmRequest { since_zxid, ..v1::RearmRequest::default() };
@@ -306,13 +295,13 @@ impl WatchTable {
             return;
         }
         for path in request.data.iter().chain(&request.exists) {
-            tables.fire(Kind::Data, path, false);
+            tables.fire(Kind::Data, path);
         }
         for path in &request.children {
-            tables.fire(Kind::Children, path, false);
+            tables.fire(Kind::Children, path);
         }
         for path in &request.persistent_recursive {
-            tables.fire(Kind::Recursive, path, false);
+            tables.fire(Kind::Recursive, path);
         }
     }
 }
@@ -412,8 +401,8 @@ mod tests {
 
         table.event(event(v1::EventKind::Deleted, "/a"));
 
-        assert_eq!(*data.fired.borrow(), Fired { count: 1, deletions: 1, siblings: None, turn: None });
-        assert_eq!(children.fired.borrow().count, 1);
+        assert_eq!(*data.fired.borrow(), Fired { deletions: 1, siblings: None, turn: None });
+        assert!(children.fired.has_changed().unwrap());
     }
 
     #[test]
@@ -445,7 +434,7 @@ mod tests {
         assert_eq!(rearmed_data(&table), ["/a"]);
 
         drop(second);
-        assert!(table.tables.lock().data.is_empty());
+        assert!(table.tables.lock().of(Kind::Data).is_empty());
     }
 
     #[test]

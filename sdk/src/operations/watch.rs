@@ -8,7 +8,6 @@
 
 use std::{
     future::Future,
-    marker::PhantomData,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -19,7 +18,7 @@ use bytes::Bytes;
 use futures_core::Stream;
 use futures_util::{StreamExt, stream};
 use quorate_proto::v1::{self, reply, request::Op};
-use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::{broadcast::error::RecvError, watch};
 
 use super::nodes::Node;
 use crate::{
@@ -28,7 +27,7 @@ use crate::{
         children::{ChildList, ListOptions, list_children},
         core::Core,
         outbox::Shut,
-        watches::{Kind, Watcher},
+        watches::{Fired, Kind, Watcher},
     },
     error::{Error, Result},
     model::stat::stat_of,
@@ -205,7 +204,7 @@ impl<'a> WatchBuilder<'a> {
                     }
                     Err(error) => return Err(error.map_path(&|path| client.ns.strip(path).to_owned())),
                 }
-                fired(&client.core, &mut watcher, None).await?;
+                fired(&client.core, &mut watcher.fired, None).await?;
                 let fired = watcher.fired.borrow();
                 if fired.deletions != deletions {
                     return Ok(fired.siblings.clone());
@@ -217,7 +216,7 @@ impl<'a> WatchBuilder<'a> {
     fn states<T: State>(self) -> WatchStream<T> {
         self.stream(|client, path| {
             let watcher = client.core.watches.join(T::KIND, &path);
-            let states: States<T> = States {
+            let states = States {
                 client,
                 path,
                 watcher,
@@ -227,11 +226,10 @@ impl<'a> WatchBuilder<'a> {
                 stale: true,
                 was_refused: false,
                 rest: Rest::new(),
-                _state: PhantomData,
             };
             stream::unfold(Some(states), |states| async {
                 let mut states = states?;
-                let item = states.next().await;
+                let item = states.next::<T>().await;
                 let goes_on = item.is_ok() || !states.client.core.is_shut();
                 Some((item, goes_on.then_some(states)))
             })
@@ -253,7 +251,7 @@ impl<'a> WatchBuilder<'a> {
 }
 
 /// Waits until either watcher fires or the client stops.
-async fn fired(core: &Core, watcher: &mut Watcher, other: Option<&mut Watcher>) -> Result<()> {
+async fn fired(core: &Core, watcher: &mut watch::Receiver<Fired>, other: Option<&mut Watcher>) -> Result<()> {
     let appearance = async {
         match other {
             Some(other) => other.fired.changed().await,
@@ -262,7 +260,7 @@ async fn fired(core: &Core, watcher: &mut Watcher, other: Option<&mut Watcher>) 
     };
     tokio::select! {
         biased;
-        fired = watcher.fired.changed() => fired.expect("a watcher keeps its entry"),
+        fired = watcher.changed() => fired.expect("a watcher keeps its entry"),
         fired = appearance => fired.expect("a watcher keeps its entry"),
         () = core.stop.cancelled() => return Err(core.outbox.shut().unwrap_or(Shut::Closed).error(false)),
     }
@@ -373,7 +371,7 @@ impl State for ChildrenEvent {
 }
 
 /// The state of a [`WatchBuilder::data`] or [`WatchBuilder::children`] stream.
-struct States<T> {
+struct States {
     client: Client,
     path: String,
     watcher: Watcher,
@@ -387,22 +385,21 @@ struct States<T> {
     /// Whether the last read failed because the server had no capacity, as for its watch.
     was_refused: bool,
     rest: Rest,
-    _state: PhantomData<fn() -> T>,
 }
 
-impl<T: State> States<T> {
-    async fn next(&mut self) -> Result<T> {
+impl States {
+    async fn next<T: State>(&mut self) -> Result<T> {
         loop {
             let watch = !std::mem::take(&mut self.was_refused);
             if watch {
                 self.rest.take(&self.client.core).await;
             }
             if !self.stale {
-                fired(&self.client.core, &mut self.watcher, self.appearance.as_mut()).await?;
+                fired(&self.client.core, &mut self.watcher.fired, self.appearance.as_mut()).await?;
             }
             self.stale = true;
             let ensembles = self.client.core.watches.ensembles();
-            let state = match self.read(watch).await {
+            let state = match self.read::<T>(watch).await {
                 Ok(state) => state,
                 Err(error) => {
                     self.was_refused = watch && matches!(error, Error::Busy { .. });
@@ -441,7 +438,7 @@ impl<T: State> States<T> {
         }
     }
 
-    async fn read(&mut self, watch: bool) -> Result<T> {
+    async fn read<T: State>(&mut self, watch: bool) -> Result<T> {
         let core = self.client.core.clone();
         loop {
             // Earlier events are covered by the read below.
@@ -485,10 +482,10 @@ impl Tree {
         let strip = |path: &str| self.client.ns.strip(path).to_owned();
         loop {
             self.rest.take(&self.client.core).await;
-            let Watcher { tree, fired, .. } = &mut self.watcher;
+            let Watcher { tree, fired: events, .. } = &mut self.watcher;
             let tree = tree.as_mut().expect("a recursive watcher has one");
             if !self.armed {
-                fired.borrow_and_update();
+                events.borrow_and_update();
                 // The consumer's resync covers all buffered events.
                 *tree = tree.resubscribe();
                 let mode = v1::WatchMode::PersistentRecursive.into();
@@ -502,10 +499,9 @@ impl Tree {
             }
             let change = tokio::select! {
                 biased;
-                () = core.stop.cancelled() => return Err(core.outbox.shut().unwrap_or(Shut::Closed).error(false)),
                 // The watch could not be restored on the new stream.
-                fired = fired.changed() => {
-                    fired.expect("a watcher keeps its entry");
+                result = fired(&core, events, None) => {
+                    result?;
                     self.armed = false;
                     // Report the gap now, since setting the watch again may take a while.
                     return Ok(TreeEvent::Resync);

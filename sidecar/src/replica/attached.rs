@@ -6,7 +6,9 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use quorate_tree::{Acl, Change, Identity, Permissions, Refusal, Refused, SessionEnd, SessionId, Tree, Wish};
+use quorate_tree::{
+    Acl, Change, Identity, Permissions, Refusal, Refused, SessionEnd, SessionId, Tree, Wish, parent_of,
+};
 use tracing::warn;
 
 use super::{
@@ -228,8 +230,7 @@ fn count_watchers(firing: &Firing, metrics: &SessionMetrics) {
 /// The remaining children of a deleted node's parent, if they are few.
 fn siblings(change: &Change, event: &Event, tree: &Tree) -> Option<Arc<[String]>> {
     let (Change::Deleted { path, .. }, EventKind::Deleted) = (change, event.kind) else { return None };
-    let (parent, _) = path.rsplit_once('/')?;
-    let parent = if parent.is_empty() { "/" } else { parent };
+    let parent = parent_of(path);
     let (count, bytes) = tree.children_extent(parent, &[]).ok()?;
     let is_little = count <= SIBLINGS_MAX && bytes <= SIBLING_BYTES_MAX;
     is_little.then(|| tree.children(parent, &[]).ok().map(|(names, _)| names.into())).flatten()

@@ -267,7 +267,8 @@ impl Replica {
             {
                 queue.before_write(*slot, &mut Run { tree: &tree, watches: Some(&mut attached.watches) });
             }
-            let (previous, expiry) = (Previous::of(&command.op, &tree), crashes::Expiry::of(command, &tree));
+            let previous = Previous::of(&command.op, &tree);
+            let expiry = crashes::Expiry::of(command, &tree);
             match tree.apply(command) {
                 Applied::Fresh { zxid, outcome, changes, told_after } => {
                     changed += changes.len();
@@ -487,7 +488,7 @@ impl Replica {
         attached
             .by_conn
             .values()
-            .map(|queue| (queue.conn.0, queue.clone(), attached.watches.path_count(queue.conn)))
+            .map(|queue| (queue.conn.0, queue.clone(), attached.watches.paths_of(queue.conn).len()))
             .collect()
     }
 

@@ -12,7 +12,7 @@ use quorate_proto::{
     queue::{Contender, ENTRY_NODES_MAX, LEASES, Label, Queue, WAITERS, has_entry_id, prefix_of},
     v1::{Turn, TurnRequest, turn::State},
 };
-use quorate_tree::{Change, Identity, Refused, SessionId, Stat, Tree};
+use quorate_tree::{Change, Identity, Refused, SessionId, Stat, Tree, name_of, parent_of};
 
 use super::{conn_id::ConnId, crashes::Crashes};
 use crate::injection::is_injected;
@@ -30,7 +30,7 @@ pub(super) struct Turns {
     pub(super) crashes: Crashes,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Indexed {
     queue: Queue,
     /// The subscriptions by the first node of their entry. The second map has those of permits.
@@ -101,11 +101,7 @@ impl Turns {
                 if count > NEW_INDEX_MAX && names().nth(NEW_INDEX_MAX).is_some() {
                     return Ok(None);
                 }
-                unindexed.insert(Indexed {
-                    queue: Queue::new(names()),
-                    waiters: Default::default(),
-                    holders: HashMap::new(),
-                })
+                unindexed.insert(Indexed { queue: Queue::new(names()), ..Indexed::default() })
             }
         };
         *work += count.min(request.nodes as usize);
@@ -154,8 +150,7 @@ impl Turns {
             else {
                 continue;
             };
-            let Some((parent, name)) = path.rsplit_once('/') else { continue };
-            let parent = if parent.is_empty() { "/" } else { parent };
+            let (parent, name) = (parent_of(path), name_of(path));
             if matches!(change, Change::Deleted { .. })
                 && let Some(waiters) = sibling(parent, LEASES, WAITERS)
             {

@@ -12,7 +12,7 @@ use std::{
 };
 
 use hashbrown::HashTable;
-use quorate_tree::{Change, Zxid};
+use quorate_tree::{Change, Zxid, parent_of};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub(super) use super::conn_id::ConnId;
@@ -43,19 +43,17 @@ pub(crate) enum WatchKind {
 }
 
 impl WatchKind {
-    /// The modes that this kind has in the data table and in the child table.
-    fn modes(self) -> (&'static [Modes], &'static [Modes]) {
-        const ONE_SHOT: &[Modes] = &[Modes::ONE_SHOT];
-        const PERSISTENT: &[Modes] = &[Modes::PERSISTENT];
-        match self {
-            Self::Data => (ONE_SHOT, &[]),
-            Self::Children => (&[], ONE_SHOT),
-            Self::Persistent => (PERSISTENT, PERSISTENT),
-            Self::Recursive => (&[Modes::RECURSIVE], &[]),
-            Self::Any => {
-                (&[Modes::ONE_SHOT, Modes::PERSISTENT, Modes::RECURSIVE], &[Modes::ONE_SHOT, Modes::PERSISTENT])
-            }
-        }
+    /// The modes that this kind has, each with its table.
+    fn modes(self) -> impl Iterator<Item = (Table, Modes)> {
+        let all = [
+            (Self::Data, Table::Data, Modes::ONE_SHOT),
+            (Self::Children, Table::Child, Modes::ONE_SHOT),
+            (Self::Persistent, Table::Data, Modes::PERSISTENT),
+            (Self::Persistent, Table::Child, Modes::PERSISTENT),
+            (Self::Recursive, Table::Data, Modes::RECURSIVE),
+        ];
+        all.into_iter()
+            .filter_map(move |(kind, table, mode)| (self == kind || self == Self::Any).then_some((table, mode)))
     }
 }
 
@@ -166,6 +164,15 @@ struct PathWatches {
     child: Watchers,
 }
 
+impl PathWatches {
+    fn of(&mut self, table: Table) -> &mut Watchers {
+        match table {
+            Table::Data => &mut self.data,
+            Table::Child => &mut self.child,
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Modes(u8);
 
@@ -177,6 +184,7 @@ impl Modes {
     const WITHHELD_CHANGE: Self = Self(16);
     const ARMED: Self = Self(Self::ONE_SHOT.0 | Self::PERSISTENT.0 | Self::RECURSIVE.0);
     const WITHHELD: Self = Self(Self::WITHHELD_CREATION.0 | Self::WITHHELD_CHANGE.0);
+    const ALL: Self = Self(u8::MAX);
 
     fn has(self, mode: Self) -> bool {
         self.0 & mode.0 != 0
@@ -219,30 +227,19 @@ impl Watchers {
         true
     }
 
-    /// Removes a mode of a connection, and returns whether it was set.
-    fn remove(&mut self, conn: ConnId, mode: Modes) -> bool {
-        let Some(modes) = self.modes_mut(conn) else { return false };
-        let had = modes.has(mode);
-        modes.0 &= !mode.0;
+    /// Removes modes of a connection, and returns those that were set.
+    fn remove(&mut self, conn: ConnId, removed: Modes) -> Modes {
+        let Some(modes) = self.modes_mut(conn) else { return Modes::default() };
+        let had = Modes(modes.0 & removed.0);
+        modes.0 &= !removed.0;
         if *modes == Modes::default() {
-            self.forget(conn);
+            match self {
+                Self::Nobody | Self::One(..) => *self = Self::Nobody,
+                Self::Few(list) => list.retain(|(other, _)| *other != conn),
+                Self::Many(map) => drop(map.remove(&conn)),
+            }
         }
         had
-    }
-
-    /// Removes a connection, and returns the modes that it had.
-    fn forget(&mut self, conn: ConnId) -> Modes {
-        let had = match self {
-            Self::One(one, modes) if *one == conn => {
-                let had = *modes;
-                *self = Self::Nobody;
-                Some(had)
-            }
-            Self::Nobody | Self::One(..) => None,
-            Self::Few(list) => list.iter().position(|(c, _)| *c == conn).map(|at| list.swap_remove(at).1),
-            Self::Many(map) => map.remove(&conn),
-        };
-        had.unwrap_or_default()
     }
 
     fn modes(&self, conn: ConnId) -> Modes {
@@ -300,33 +297,25 @@ impl Paths {
         Self { shards: (0..SHARDS).map(|_| HashTable::new()).collect(), count: 0, seed }
     }
 
-    fn len(&self) -> usize {
-        self.count
-    }
-
-    fn hash(&self, path: &str) -> u64 {
-        hash_of(path, self.seed)
-    }
-
     /// Selects the shard from bits of the hash that hashbrown does not use.
     fn shard_of(hash: u64) -> usize {
         (hash >> 40) as usize % SHARDS
     }
 
     fn get(&self, path: &str) -> Option<&PathWatches> {
-        let hash = self.hash(path);
+        let hash = hash_of(path, self.seed);
         self.shards[Self::shard_of(hash)].find(hash, |(key, _)| *key.0 == *path).map(|(_, watches)| watches)
     }
 
     fn get_mut(&mut self, path: &str) -> Option<(&PathKey, &mut PathWatches)> {
-        let hash = self.hash(path);
+        let hash = hash_of(path, self.seed);
         let shard = &mut self.shards[Self::shard_of(hash)];
         shard.find_mut(hash, |(key, _)| *key.0 == *path).map(|(key, watches)| (&*key, watches))
     }
 
     /// Inserts a path. The caller must have checked that it is not present.
     fn insert(&mut self, path: &str) -> (&PathKey, &mut PathWatches) {
-        let (hash, seed) = (self.hash(path), self.seed);
+        let (hash, seed) = (hash_of(path, self.seed), self.seed);
         let new = (PathKey(path.into()), PathWatches::default());
         self.count += 1;
         let entry = self.shards[Self::shard_of(hash)].insert_unique(hash, new, |(key, _)| hash_of(&key.0, seed));
@@ -335,7 +324,7 @@ impl Paths {
     }
 
     fn remove(&mut self, path: &str) {
-        let (hash, seed) = (self.hash(path), self.seed);
+        let (hash, seed) = (hash_of(path, self.seed), self.seed);
         let shard = &mut self.shards[Self::shard_of(hash)];
         let Ok(entry) = shard.find_entry(hash, |(key, _)| *key.0 == *path) else { return };
         entry.remove();
@@ -375,20 +364,13 @@ impl WatchTable {
 
     /// Sets a watch. Setting the same watch again has no effect.
     pub(crate) fn add(&mut self, conn: ConnId, path: &str, kind: WatchKind) -> Result<(), Declined> {
-        let modes: &[_] = match kind {
-            WatchKind::Data => &[(Table::Data, Modes::ONE_SHOT)],
-            WatchKind::Children => &[(Table::Child, Modes::ONE_SHOT)],
-            WatchKind::Persistent => &[(Table::Data, Modes::PERSISTENT), (Table::Child, Modes::PERSISTENT)],
-            WatchKind::Recursive => &[(Table::Data, Modes::RECURSIVE)],
-            WatchKind::Any => &[],
-        };
-        self.insert(conn, path, modes)
+        self.insert(conn, path, kind.modes())
     }
 
     /// Records an event that the connection may not receive yet.
     pub(crate) fn withhold(&mut self, conn: ConnId, path: &str, withheld: Withheld) -> Result<(), Declined> {
         self.has_withheld = true;
-        self.insert(conn, path, &[withheld.mode()])
+        self.insert(conn, path, [withheld.mode()])
     }
 
     /// Removes a withheld event, and returns whether there was one.
@@ -404,7 +386,7 @@ impl WatchTable {
 
     /// The connections that watch a node, each with the watched path: the node's own, or that of a recursive watch.
     pub(crate) fn covering<'a>(&self, path: &'a str) -> Vec<(ConnId, &'a str)> {
-        let own = (path, Modes(Modes::ARMED.0 | Modes::WITHHELD.0));
+        let own = (path, Modes::ALL);
         let watched = std::iter::once(own).chain(ancestors(path).map(|ancestor| (ancestor, Modes::RECURSIVE)));
         watched.flat_map(|(at, modes)| self.conns_with(at, modes).into_iter().map(move |conn| (conn, at))).collect()
     }
@@ -434,11 +416,16 @@ impl WatchTable {
         self.has(conn, path, WatchKind::Persistent) || self.has(conn, path, WatchKind::Recursive)
     }
 
-    fn insert(&mut self, conn: ConnId, path: &str, modes: &[(Table, Modes)]) -> Result<(), Declined> {
+    fn insert(
+        &mut self,
+        conn: ConnId,
+        path: &str,
+        modes: impl IntoIterator<Item = (Table, Modes)>,
+    ) -> Result<(), Declined> {
         if self.count >= self.limits.watches_max {
             return Err(Declined::TooManyWatches);
         }
-        let used = self.path_bytes + self.paths.len() * PATH_BYTES + self.count * WATCH_BYTES;
+        let used = self.path_bytes + self.paths.count * PATH_BYTES + self.count * WATCH_BYTES;
         let of_conn = self.conns.entry(conn).or_default();
         let own = of_conn.bytes + path.len() + of_conn.paths.len() * WATCH_BYTES;
         // A session leaves free as much as it uses, and the last quarter is for sessions with few watches.
@@ -466,29 +453,21 @@ impl WatchTable {
             of_conn.paths.insert(key.clone());
         }
         for (table, mode) in modes {
-            let is_added = match table {
-                Table::Data => watches.data.add(conn, *mode),
-                Table::Child => watches.child.add(conn, *mode),
-            };
+            let is_added = watches.of(table).add(conn, mode);
             self.count += usize::from(is_added);
-            self.recursive += usize::from(is_added && *mode == Modes::RECURSIVE);
+            self.recursive += usize::from(is_added && mode == Modes::RECURSIVE);
         }
         Ok(())
     }
 
     /// Removes the watches of `kind` on a path, and returns whether there were any.
     pub(crate) fn remove(&mut self, conn: ConnId, path: &str, kind: WatchKind) -> bool {
-        let (data, child) = kind.modes();
         let mut found = false;
-        for mode in data {
-            found |= self.take(conn, path, Table::Data, *mode);
-        }
-        for mode in child {
-            found |= self.take(conn, path, Table::Child, *mode);
-        }
-        for (modes, withheld) in [(data, Withheld::Creation), (data, Withheld::Data), (child, Withheld::Children)] {
-            if modes.contains(&Modes::ONE_SHOT) {
-                self.take_withheld(conn, path, withheld);
+        for (table, mode) in kind.modes() {
+            found |= self.take(conn, path, table, mode);
+            if mode == Modes::ONE_SHOT {
+                self.take(conn, path, table, Modes::WITHHELD_CREATION);
+                self.take(conn, path, table, Modes::WITHHELD_CHANGE);
             }
         }
         found
@@ -497,22 +476,13 @@ impl WatchTable {
     /// Whether the connection has a watch of `kind` on the path.
     pub(crate) fn has(&self, conn: ConnId, path: &str, kind: WatchKind) -> bool {
         let Some(watches) = self.paths.get(path) else { return false };
-        let (data, child) = kind.modes();
-        let has = |watchers: &Watchers, wanted: &[Modes]| {
-            let modes = watchers.modes(conn);
-            wanted.iter().any(|mode| modes.has(*mode))
-        };
-        has(&watches.data, data) || has(&watches.child, child)
-    }
-
-    /// The number of paths that a connection watches.
-    pub(super) fn path_count(&self, conn: ConnId) -> usize {
-        self.conns.get(&conn).map_or(0, |watched| watched.paths.len())
+        let watchers = |table| if table == Table::Data { &watches.data } else { &watches.child };
+        kind.modes().any(|(table, mode)| watchers(table).modes(conn).has(mode))
     }
 
     /// The numbers of watching connections and of watched paths.
     pub(crate) fn extent(&self) -> (usize, usize) {
-        (self.conns.values().filter(|watched| !watched.paths.is_empty()).count(), self.paths.len())
+        (self.conns.values().filter(|watched| !watched.paths.is_empty()).count(), self.paths.count)
     }
 
     /// All pairs of a connection and a path that it watches, in no particular order.
@@ -532,7 +502,7 @@ impl WatchTable {
             let Some(PathKey(path)) = watched.paths.pop_first() else { break };
             watched.bytes -= path.len();
             let (_, watches) = self.paths.get_mut(&path).expect("every watched path is in the table");
-            let (data, child) = (watches.data.forget(conn), watches.child.forget(conn));
+            let (data, child) = (watches.data.remove(conn, Modes::ALL), watches.child.remove(conn, Modes::ALL));
             self.count -= data.count() + child.count();
             self.recursive -= usize::from(data.has(Modes::RECURSIVE));
             if watches.data.is_empty() && watches.child.is_empty() {
@@ -574,11 +544,41 @@ impl WatchTable {
     }
 
     fn fire_node(&mut self, path: &str, kind: EventKind, zxid: Zxid, firings: &mut Vec<Firing>) {
+        let awaited = if kind == EventKind::Created { Withheld::Creation } else { Withheld::Data };
+        let (mut to, spent) = self.trigger(path, awaited);
+        if self.recursive > 0 {
+            to.extend(ancestors(path).flat_map(|ancestor| self.conns_with(ancestor, Modes::RECURSIVE)));
+            to.sort_unstable();
+            to.dedup();
+        }
+        push(firings, path, kind, zxid, to, spent);
+    }
+
+    /// Fires the child watches of a deleted node, except for connections that its data watches have already notified.
+    fn fire_deleted_children(&mut self, path: &str, zxid: Zxid, firings: &mut Vec<Firing>) {
+        let (mut to, spent) = self.trigger(path, Withheld::Children);
+        if let Some(first) = firings.last_mut().filter(|_| !to.is_empty()) {
+            let notified: HashSet<ConnId> = first.to.iter().copied().collect();
+            to.retain(|conn| !notified.contains(conn));
+            first.spent.extend(spent.iter().filter(|(conn, _)| notified.contains(conn)));
+        }
+        push(firings, path, EventKind::Deleted, zxid, to, spent);
+    }
+
+    fn fire_parent(&mut self, path: &str, zxid: Zxid, firings: &mut Vec<Firing>) {
+        let Some(parent) = ancestors(path).next() else { return };
+        let (to, spent) = self.trigger(parent, Withheld::Children);
+        push(firings, parent, EventKind::ChildrenChanged, zxid, to, spent);
+    }
+
+    /// Returns the connections whose watches on a path wait for `awaited`, and the one-shot watches among them, which it
+    /// removes.
+    fn trigger(&mut self, path: &str, awaited: Withheld) -> (Vec<ConnId>, Vec<(ConnId, Withheld)>) {
+        let (table, _) = awaited.mode();
         let mut to = Vec::new();
         let mut spent = Vec::new();
-        if let Some(watches) = self.paths.get(path) {
-            let awaited = if kind == EventKind::Created { Withheld::Creation } else { Withheld::Data };
-            watches.data.for_each(|conn, modes| {
+        if let Some((_, watches)) = self.paths.get_mut(path) {
+            watches.of(table).for_each(|conn, modes| {
                 if modes.has(Modes::ARMED) {
                     to.push(conn);
                 }
@@ -587,76 +587,16 @@ impl WatchTable {
                 }
             });
         }
-        if self.recursive > 0 {
-            for ancestor in ancestors(path) {
-                if let Some(watches) = self.paths.get(ancestor) {
-                    watches.data.for_each(|conn, modes| {
-                        if modes.has(Modes::RECURSIVE) {
-                            to.push(conn);
-                        }
-                    });
-                }
-            }
-            to.sort_unstable();
-            to.dedup();
-        }
-        self.spend(path, Table::Data, &spent);
-        push(firings, path, kind, zxid, to, spent);
-    }
-
-    /// Fires the child watches of a deleted node, except for connections that its data watches have already notified.
-    fn fire_deleted_children(&mut self, path: &str, zxid: Zxid, firings: &mut Vec<Firing>) {
-        let Some(watches) = self.paths.get(path) else { return };
-        let notified: HashSet<ConnId> =
-            firings.last().into_iter().flat_map(|firing| firing.to.iter().copied()).collect();
-        let mut to = Vec::new();
-        let mut spent = Vec::new();
-        watches.child.for_each(|conn, modes| {
-            if modes.has(Modes::ARMED) && !notified.contains(&conn) {
-                to.push(conn);
-            }
-            if modes.has(Modes::ONE_SHOT) {
-                spent.push((conn, Withheld::Children));
-            }
-        });
-        self.spend(path, Table::Child, &spent);
-        if let Some(first) = firings.last_mut() {
-            first.spent.extend(spent.iter().filter(|(conn, _)| notified.contains(conn)));
-        }
-        push(firings, path, EventKind::Deleted, zxid, to, spent);
-    }
-
-    fn fire_parent(&mut self, path: &str, zxid: Zxid, firings: &mut Vec<Firing>) {
-        let Some(parent) = parent(path) else { return };
-        let Some(watches) = self.paths.get(parent) else { return };
-        let mut to = Vec::new();
-        let mut spent = Vec::new();
-        watches.child.for_each(|conn, modes| {
-            if modes.has(Modes::ARMED) {
-                to.push(conn);
-            }
-            if modes.has(Modes::ONE_SHOT) {
-                spent.push((conn, Withheld::Children));
-            }
-        });
-        self.spend(parent, Table::Child, &spent);
-        push(firings, parent, EventKind::ChildrenChanged, zxid, to, spent);
-    }
-
-    fn spend(&mut self, path: &str, table: Table, spent: &[(ConnId, Withheld)]) {
-        for (conn, _) in spent {
+        for (conn, _) in &spent {
             self.take(*conn, path, table, Modes::ONE_SHOT);
         }
+        (to, spent)
     }
 
     /// Removes one mode and any entries that become empty, and returns whether the mode was set.
     fn take(&mut self, conn: ConnId, path: &str, table: Table, mode: Modes) -> bool {
         let Some((key, watches)) = self.paths.get_mut(path) else { return false };
-        let had = match table {
-            Table::Data => watches.data.remove(conn, mode),
-            Table::Child => watches.child.remove(conn, mode),
-        };
-        if !had {
+        if !watches.of(table).remove(conn, mode).has(mode) {
             return false;
         }
         self.count -= 1;
@@ -678,7 +618,7 @@ impl WatchTable {
     }
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Table {
     Data,
     Child,
@@ -698,16 +638,8 @@ fn push(
     }
 }
 
-fn parent(path: &str) -> Option<&str> {
-    match path.rfind('/')? {
-        0 if path.len() == 1 => None,
-        0 => Some("/"),
-        at => Some(&path[..at]),
-    }
-}
-
 fn ancestors(path: &str) -> impl Iterator<Item = &str> {
-    std::iter::successors(parent(path), |path| parent(path))
+    std::iter::successors(Some(path), |path| (*path != "/").then(|| parent_of(path))).skip(1)
 }
 
 #[cfg(test)]

@@ -60,6 +60,7 @@ pub use crate::{
         snapshot::{LoadError, TreeLoader},
     },
     tree::Tree,
+    writes::{name_of, parent_of},
 };
 
 /// The version of the command semantics. Members with different versions would reach different states from the same

@@ -425,7 +425,8 @@ pub(crate) const CONFIG: &str = "/zookeeper/config";
 pub(crate) const RESERVED: [&str; 4] = ["/", "/zookeeper", "/zookeeper/quota", CONFIG];
 
 /// The path before the last slash, without validation. The root is its own parent.
-pub(crate) fn parent_of(path: &str) -> &str {
+#[must_use]
+pub fn parent_of(path: &str) -> &str {
     match path.rfind('/') {
         None | Some(0) => "/",
         Some(slash) => &path[..slash],
@@ -433,7 +434,8 @@ pub(crate) fn parent_of(path: &str) -> &str {
 }
 
 /// The last component of a path.
-pub(crate) fn name_of(path: &str) -> &str {
+#[must_use]
+pub fn name_of(path: &str) -> &str {
     &path[path.rfind('/').map_or(0, |slash| slash + 1)..]
 }
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use quorate_proto::queue::{Label, Queue, prefix_of};
-use quorate_tree::{Identity, SessionId, Tree, Zxid};
+use quorate_tree::{Identity, SessionId, Tree, Zxid, name_of, parent_of};
 use tracing::info;
 
 use super::engine::Overdue;
@@ -88,8 +88,7 @@ impl Owned {
             if !owned.charge(path.len()) {
                 break;
             }
-            let (parent, name) = path.rsplit_once('/').expect("paths are absolute");
-            let parent = if parent.is_empty() { "/" } else { parent };
+            let (parent, name) = (parent_of(&path), name_of(&path));
             if Label::LOCK.contender(name).or(Label::LEASE.contender(name)).is_some() {
                 let state = match owned.is_waiting(tree, parent, name) {
                     Some(false) => "held",
