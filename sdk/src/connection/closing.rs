@@ -76,7 +76,8 @@ pub(crate) async fn close(core: &Arc<Core>, janitor: &Janitor, within: Duration)
         "the session stays open, because blocked code still holds a lock; wait for it, or kill the process"
     );
     let drained = Drained::new(core, janitor, false);
-    let (core, janitor) = (core.clone(), janitor.clone());
+    let core = core.clone();
+    let janitor = janitor.clone();
     core.clone().runtime.shared().spawn(async move {
         until_work_stops(&core).await;
         // The session expires if this fails.

@@ -274,7 +274,8 @@ impl PeerService {
     /// further entries before the response, so a member with a stalled disk responds once the others have committed the
     /// entries. That response cannot commit anything.
     async fn probe(&self, request: AppendEntriesRequest<Types>) -> Result<AppendResult<Types>, RaftError<Types>> {
-        let (vote, last) = (request.vote, request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id));
+        let vote = request.vote;
+        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
         let mut answer = std::pin::pin!(self.append_durably(request));
         loop {
             if let Ok(answer) = timeout(self.timing.retry(), &mut answer).await {

@@ -130,7 +130,8 @@ impl Member {
         };
         let store = LogStore::new(disk.log.clone()).of_member(config.member).with_purge_limit(replica.applied());
         let stored = store.stored();
-        let (election_pause, pending_votes) = (store.election_pause(), store.pending_votes());
+        let election_pause = store.election_pause();
+        let pending_votes = store.pending_votes();
         let network = Network {
             links: links.clone(),
             snapshot_store: disk.snapshots.clone(),

@@ -149,7 +149,8 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        let (began, pending) = (Instant::now(), self.pending_votes.token());
+        let began = Instant::now();
+        let pending = self.pending_votes.token();
         // A committed vote only records who has won, for whom a majority has durable votes.
         let pause = (!vote.committed).then(|| self.election_pause.clone()).inspect(|pause| pause.vote_queued());
         let (done, durable) = oneshot::channel();
