@@ -19,9 +19,8 @@
 //! # Crashes
 //!
 //! If a replica crashes, its leader task, partition or job moves on immediately. If the next replica crashes within a
-//! minute too, the one after it waits for a session timeout, which doubles with each further crash up to a minute.
-//! A task that kills its process therefore cannot stop all replicas together. Without crash detection, the wait is one
-//! timeout shorter. This needs servers of 0.5.0 or later.
+//! minute too, the one after it waits for two session timeouts, and each further crash adds another, up to a minute.
+//! A task that kills its process therefore cannot stop all replicas together. This needs servers of 0.5.0 or later.
 
 mod attempt;
 mod backoff;

@@ -3,13 +3,16 @@
 use std::time::{Duration, Instant};
 
 use quorate::{Client, EphemeralFilter};
-use quorate_recipes::{CancellationToken, Election, Hold, Job, Partitions, task};
+use quorate_recipes::{
+    CancellationToken, Election, Hold, Job, Partitions,
+    task::{self, TaskState},
+};
 use quorate_sidecar::testing::TestEnsemble;
 use tokio::sync::mpsc;
 
 use super::support::{client, eventually, in_time};
 
-const SESSION_TIMEOUT: Duration = Duration::from_secs(4);
+const SESSION_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug)]
 enum Kind {
@@ -21,6 +24,7 @@ enum Kind {
 /// Replicas of one task, which report each start of its code.
 struct Replicas {
     ensemble: TestEnsemble,
+    clients: Vec<Client>,
     starts: mpsc::Receiver<Start>,
 }
 
@@ -33,15 +37,23 @@ impl Replicas {
     async fn start(kind: Kind, count: usize) -> Self {
         let ensemble = TestEnsemble::builder().members(1).tick(SESSION_TIMEOUT / 2).start().await.unwrap();
         let (report, starts) = mpsc::channel(64);
+        let mut clients = Vec::new();
         for _ in 0..count {
-            let builder = Client::builder(ensemble.endpoints());
-            tokio::spawn(run(kind, builder.session_timeout(SESSION_TIMEOUT).await.unwrap(), report.clone()));
+            let client = Client::builder(ensemble.endpoints()).session_timeout(SESSION_TIMEOUT).await.unwrap();
+            tokio::spawn(run(kind, client.clone(), report.clone()));
+            clients.push(client);
         }
-        Self { ensemble, starts }
+        Self { ensemble, clients, starts }
     }
 
+    /// Waits for the next start, and fails if a replica delays it.
     async fn next_start(&mut self) -> Start {
-        in_time(self.starts.recv()).await.unwrap()
+        let is_delayed =
+            async || self.clients.iter().flat_map(task::statuses).any(|task| task.state == TaskState::Crashing);
+        tokio::select! {
+            start = self.starts.recv() => start.unwrap(),
+            _ = eventually("the next start", is_delayed) => panic!("the start was delayed"),
+        }
     }
 
     /// Ends the session without any cleanup, as crash detection does.
@@ -82,7 +94,6 @@ async fn run(kind: Kind, client: Client, report: mpsc::Sender<Start>) {
 async fn second_crash_is_delayed_and_reported(kind: Kind) {
     let mut replicas = Replicas::start(kind, 5).await;
     let operator = client(&replicas.ensemble).await;
-    let started = Instant::now();
     // Graceful handovers do not count.
     for _ in 0..2 {
         replicas.next_start().await.shutdown.cancel();
@@ -90,7 +101,6 @@ async fn second_crash_is_delayed_and_reported(kind: Kind) {
     let first = replicas.next_start().await;
     replicas.crash(first).await;
     let second = replicas.next_start().await;
-    assert!(started.elapsed() < SESSION_TIMEOUT, "the first failover was delayed");
 
     let crashed = Instant::now();
     replicas.crash(second).await;
@@ -100,9 +110,9 @@ async fn second_crash_is_delayed_and_reported(kind: Kind) {
         task::reports(&nodes).iter().any(|report| report.name == "/poison" && report.state.name() == "crashing")
     })
     .await;
-    replicas.next_start().await;
+    in_time(replicas.starts.recv()).await.unwrap();
     // The server measures in whole milliseconds.
-    assert!(crashed.elapsed() >= SESSION_TIMEOUT - Duration::from_millis(2), "{:?}", crashed.elapsed());
+    assert!(crashed.elapsed() >= 2 * SESSION_TIMEOUT - Duration::from_millis(2), "{:?}", crashed.elapsed());
 }
 
 #[tokio::test]
@@ -123,13 +133,10 @@ async fn job_waits_after_its_second_crash() {
 #[tokio::test]
 async fn job_whose_other_runs_succeed_is_not_delayed() {
     let mut replicas = Replicas::start(Kind::Job, 5).await;
-    let started = Instant::now();
     for _ in 0..2 {
         let crashing = replicas.next_start().await;
         replicas.crash(crashing).await;
         replicas.next_start().await.shutdown.cancel();
     }
     replicas.next_start().await;
-
-    assert!(started.elapsed() < SESSION_TIMEOUT, "a run was delayed");
 }

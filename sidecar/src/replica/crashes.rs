@@ -9,13 +9,12 @@ use std::{
 };
 
 use quorate_proto::queue::Label;
-use quorate_tree::{Change, Command, Op, Tree};
+use quorate_tree::{Change, Command, Op, Tree, name_of, parent_of};
 
 use super::LEADER_STREAM;
 
 /// The longest delay. A series of crashes is forgotten when the work has been able to run for this long.
 const DELAY_MAX_MS: i64 = 60_000;
-const DOUBLINGS_MAX: u32 = 3;
 /// The crashes of further queues are not counted.
 const QUEUES_MAX: usize = 65_536;
 
@@ -66,10 +65,9 @@ impl Crashes {
         let mut first = BTreeMap::new();
         for change in changes {
             if let Change::Deleted { path, .. } = change
-                && let Some((queue, name)) = path.rsplit_once('/')
-                && let Some(own) = position(name)
+                && let Some(own) = position(name_of(path))
             {
-                first.entry(queue).and_modify(|first| *first = own.min(*first)).or_insert(own);
+                first.entry(parent_of(path)).and_modify(|first| *first = own.min(*first)).or_insert(own);
             }
         }
         for (queue, own) in first {
@@ -95,8 +93,10 @@ impl Series {
             // The process was dead before it could start the work, for example because several failed together.
             return;
         }
-        let delay = self.count.checked_sub(1).map_or(0, |doublings| timeout_ms << doublings.min(DOUBLINGS_MAX));
-        *self = Self { count: self.count + 1, start_ms: now_ms + (delay - silent_ms).clamp(0, DELAY_MAX_MS) };
+        self.count += 1;
+        // The second delay makes up for the first failover, which is immediate.
+        let delay_ms = if self.count == 1 { 0 } else { timeout_ms * i64::from(self.count) };
+        self.start_ms = now_ms + delay_ms.min(DELAY_MAX_MS);
     }
 
     /// The leader's clock can also be set back.
@@ -118,8 +118,9 @@ mod tests {
     const TIMED_OUT: Expiry = Expiry { timeout_ms: 10_000, silent_ms: 10_000 };
 
     /// The delays in seconds if each expiry comes `after_ms` after the time that `since` selects.
-    fn delays(expiry: Expiry, after_ms: i64, since: fn(Series, i64) -> i64) -> [i64; 6] {
-        let (mut series, mut now_ms) = (Series::default(), 0);
+    fn delays(expiry: Expiry, after_ms: i64, since: fn(Series, i64) -> i64) -> [i64; 7] {
+        let mut series = Series::default();
+        let mut now_ms = 0;
         std::array::from_fn(|_| {
             now_ms = since(series, now_ms) + after_ms;
             series.record(expiry, now_ms);
@@ -128,19 +129,30 @@ mod tests {
     }
 
     #[test]
-    fn work_that_kills_each_holder_spreads_no_faster_with_crash_detection() {
-        assert_eq!(delays(DETECTED, 5, |series, _| series.start_ms), [0, 10, 20, 40, 60, 60]);
-        assert_eq!(delays(TIMED_OUT, 7_000, |series, _| series.start_ms), [0, 0, 10, 30, 60, 60]);
+    fn delay_grows_to_a_minute_with_and_without_crash_detection() {
+        assert_eq!(delays(DETECTED, 5, |series, _| series.start_ms), [0, 20, 30, 40, 50, 60, 60]);
+        assert_eq!(delays(TIMED_OUT, 7_000, |series, _| series.start_ms), [0, 20, 30, 40, 50, 60, 60]);
     }
 
     #[test]
-    fn replicas_that_fail_together_cost_at_most_one_timeout() {
-        assert_eq!(delays(DETECTED, 5, |_, previous| previous), [0, 10, 10, 10, 10, 10]);
-        assert_eq!(delays(TIMED_OUT, 600, |_, previous| previous), [0; 6]);
+    fn work_that_kills_each_holder_averages_at_most_one_crash_per_timeout_from_the_third() {
+        for timeout_ms in [1_000, 10_000, 30_000] {
+            let mut series = Series::default();
+            for crashes in 1..20 {
+                series.record(Expiry { timeout_ms, silent_ms: 0 }, series.start_ms);
+                assert!(crashes == 1 || series.start_ms >= crashes * timeout_ms, "{timeout_ms} {series:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn replicas_that_fail_together_count_as_at_most_two_crashes() {
+        assert_eq!(delays(DETECTED, 5, |_, previous| previous), [0, 20, 20, 20, 20, 20, 20]);
+        assert_eq!(delays(TIMED_OUT, 600, |_, previous| previous), [0; 7]);
     }
 
     #[test]
     fn crashes_after_a_minute_of_work_are_not_delayed() {
-        assert_eq!(delays(DETECTED, 61_000, |series, _| series.start_ms), [0; 6]);
+        assert_eq!(delays(DETECTED, 61_000, |series, _| series.start_ms), [0; 7]);
     }
 }
