@@ -7,9 +7,9 @@ use quorate::Client;
 
 pub use crate::queue::{Found, Tag};
 use crate::{
-    Result,
+    LockGuard, Result,
     lock::Lock,
-    queue::{HolderInfo, Label, WaitQueue},
+    queue::{HolderInfo, Label, Listeners, WaitEvent, WaitQueue},
 };
 
 /// Returns a request for the mutex at `path`.
@@ -22,4 +22,17 @@ pub fn lock(client: &Client, path: &str, tag: Tag, holder: HolderInfo) -> Result
 pub fn lead(client: &Client, path: &str, tag: Tag, id: &str, holder: Option<&HolderInfo>) -> Result<Lock> {
     let queue = WaitQueue::new(client, path, Label::LATCH, "leader")?.tagged(tag, holder).with_id(id.to_owned().into());
     Ok(Lock::in_queue(&queue, "leader").data(id.to_owned()))
+}
+
+impl Found {
+    /// Returns the guard of an entry that is not [waiting](Found::is_waiting).
+    pub fn hold(self) -> LockGuard {
+        LockGuard::new(self.into_hold())
+    }
+
+    /// Waits until the entry is granted. Fails with [`Error::Lost`](crate::Error::Lost) instead of joining the queue
+    /// again. Dropping the future deletes the nodes.
+    pub async fn wait(self, on_event: impl FnMut(WaitEvent) + Send + 'static) -> Result<LockGuard> {
+        self.until_granted(Listeners(vec![Box::new(on_event)])).await.map(LockGuard::new)
+    }
 }

@@ -9,11 +9,11 @@ use quorate::{
 };
 
 use super::{
-    Entry, FencingToken, Hold, HoldState, HolderInfo, Label, Listeners, REVOKE, WaitEvent, WaitQueue,
+    Entry, FencingToken, Hold, HoldState, HolderInfo, Label, Listeners, OwnedHold, REVOKE, WaitQueue,
     entry::Nodes,
     name::{self, Tag},
 };
-use crate::{Error, LockGuard, Result, paths, retry::is_denied};
+use crate::{Error, Result, paths, retry::is_denied};
 
 impl WaitQueue {
     /// Tags the entries that are created from now on, and stores `holder` in their names.
@@ -94,27 +94,23 @@ impl Found {
         self.turn == Ok(TurnState::Waiting)
     }
 
-    /// Returns the guard of an entry that is not [waiting](Found::is_waiting). An entry whose turn cannot be read may hold,
-    /// so it becomes a lost hold that keeps its nodes.
-    pub fn hold(self) -> LockGuard {
+    /// An entry whose turn cannot be read may hold, so it becomes a lost hold that keeps its nodes.
+    pub(crate) fn into_hold(self) -> OwnedHold {
         let held = Hold::grant(&self.queue, self.entry);
         if let Err(reason) = self.turn {
             held.finish(HoldState::Lost(reason));
         }
-        LockGuard::new(held)
+        held
     }
 
-    /// Waits until the entry is granted. Fails with [`Error::Lost`] instead of joining the queue again. Dropping the future
-    /// deletes the nodes.
-    pub async fn wait(self, on_event: impl FnMut(WaitEvent) + Send + 'static) -> Result<LockGuard> {
+    pub(crate) async fn until_granted(self, mut listeners: Listeners) -> Result<OwnedHold> {
         let Self { queue, mut entry, .. } = self;
-        let mut listeners = Listeners(vec![Box::new(on_event)]);
         let granted = pin!(async {
             match queue.wait_with(&mut entry, &mut listeners).await? {
                 Ok(()) => Ok(Some(entry)),
                 Err(reason) => Err(Error::Lost { path: queue.path().to_owned(), reason }),
             }
         });
-        Ok(LockGuard::new(queue.grant(granted).await?.expect("the future above returns an entry")))
+        Ok(queue.grant(granted).await?.expect("the future above returns an entry"))
     }
 }
