@@ -478,6 +478,7 @@ impl ClientBuilder {
             shutdown: CancellationToken::new(),
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
+            deferred: Default::default(),
             own_tasks: TaskTracker::new(),
             locked_work: TaskTracker::new(),
             holders: TaskTracker::new(),

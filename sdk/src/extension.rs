@@ -2,13 +2,13 @@
 
 use std::{any::Any, sync::Arc};
 
-use tokio::runtime::Handle;
-use tokio_util::task::TaskTracker;
+use tokio::{runtime::Handle, task::JoinHandle};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     Acl, ClientBuilder,
     client::Client,
-    connection::{cleanup::Deletions, saved::SavedSession},
+    connection::{cleanup::Deletions, deferred::Deferred, saved::SavedSession},
 };
 
 /// Returns the value of type `T` that all handles of the client share. It must not contain a handle, or neither is freed.
@@ -36,6 +36,16 @@ pub fn track_deletions(client: &Client, deletions: &Deletions) -> Client {
     let mut client = client.clone();
     client.janitor.deletions = Some(deletions.clone());
     client
+}
+
+/// Calls `spawn` within 10 ms, unless the result has been dropped by then. Dropping it later aborts the task.
+pub fn spawn_if_lasting(client: &Client, spawn: impl FnOnce() -> JoinHandle<()> + Send + 'static) -> Deferred {
+    client.core.defer(spawn)
+}
+
+/// Like [`Client::shutdown_token`], but it creates no token. It must not be cancelled.
+pub fn shutdown(client: &Client) -> &CancellationToken {
+    &client.core.shutdown
 }
 
 /// The runtime of the client's timers, which the application cannot block.

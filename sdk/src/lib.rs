@@ -127,16 +127,21 @@ pub mod internal {
 
     pub use crate::{
         action::audited,
-        connection::{cleanup::Deletions, saved::SavedSession},
+        connection::{
+            cleanup::{Deletions, release_of_entry},
+            deferred::Deferred,
+            saved::SavedSession,
+        },
         duration::parse as parse_duration,
         environment::set_up as from_variables,
         extension::{
-            application_runtime, default_acl, holders, locked_work, resume, saved_session, shared_state, timer_runtime,
-            track_deletions,
+            application_runtime, default_acl, holders, locked_work, resume, saved_session, shared_state, shutdown,
+            spawn_if_lasting, timer_runtime, track_deletions,
         },
         model::path::check as check_path,
+        operations::entry::{Join, leave},
         operations::identity::audit_failure,
-        operations::turn::{TurnMode, TurnQuery, TurnWatch},
+        operations::turn::{TurnEvents, TurnMode, TurnQuery, TurnWatch},
         trace::current as traceparent,
         transport::unix::socket_endpoint,
     };

@@ -43,7 +43,7 @@ fn all(path: &str) -> Vec<Op> {
     let path = || path.to_owned();
     let create = || proto::CreateRequest { path: path(), ..Default::default() };
     let set = || proto::SetDataRequest { path: path(), version: -1, ..Default::default() };
-    let delete = || proto::DeleteRequest { path: path(), version: -1 };
+    let delete = || proto::DeleteRequest { path: path(), version: -1, leave: false };
     let part = |op| Op::Transaction(proto::TransactionRequest { ops: vec![proto::TransactionOp { op: Some(op) }] });
     let mut all = vec![
         Op::GetAcl(proto::GetAclRequest { path: path(), ..Default::default() }),
@@ -213,7 +213,7 @@ async fn client_without_grants_can_only_get_status_and_list_readable_ephemerals(
 
 #[tokio::test]
 async fn policy_in_trial_mode_denies_nothing_until_it_is_turned_on() {
-    let ensemble = TestEnsemble::start(1).await.unwrap();
+    let ensemble = TestEnsemble::builder().members(1).feature_level(0).start().await.unwrap();
     let admin = Admin::new(ensemble.endpoints()).unwrap();
     assert!(matches!(admin.issue_token("web").await, Err(Error::Refused { .. })), "tokens need a finished upgrade");
     admin.finish_upgrade().await.unwrap();

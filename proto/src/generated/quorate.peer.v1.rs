@@ -120,6 +120,16 @@ pub struct Create {
     /// before 0.4.0 can ignore it.
     #[prost(bool, tag = "7")]
     pub explicit_container: bool,
+    /// Set if the command joins a wait queue. From feature level 7, and never in a multi.
+    #[prost(message, optional, tag = "8")]
+    pub join: ::core::option::Option<Join>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Join {
+    #[prost(string, tag = "1")]
+    pub second: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub if_empty: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetData {
@@ -147,6 +157,9 @@ pub struct Delete {
     pub path: ::prost::alloc::string::String,
     #[prost(int32, tag = "2")]
     pub version: i32,
+    /// Whether the command leaves a wait queue. From feature level 7, and never in a multi.
+    #[prost(bool, tag = "3")]
+    pub leave: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Check {

@@ -631,6 +631,21 @@ pub struct CreateRequest {
     /// that is created without data is an implicit parent, which is kept once a client writes to it. Since version 0.4.0.
     #[prost(bool, tag = "6")]
     pub explicit_container: bool,
+    /// Makes this the first node of an entry in a wait queue. The mode must be CREATE_MODE_EPHEMERAL_SEQUENTIAL. Allowed
+    /// only after `ServerFrame.queue_commands`, and not in a transaction.
+    #[prost(message, optional, tag = "7")]
+    pub join: ::core::option::Option<Join>,
+}
+/// Joins a wait queue atomically. Up to eight missing ancestors are created as implicit parents, with the node's ACL.
+/// The request fails with NO_NODE if they cannot be.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Join {
+    /// If not empty, the name of a sibling to create with the same mode, data and ACL, and the next sequence number.
+    #[prost(string, tag = "1")]
+    pub second: ::prost::alloc::string::String,
+    /// Fail with NOT_EMPTY if the parent already has a child.
+    #[prost(bool, tag = "2")]
+    pub if_empty: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetDataRequest {
@@ -658,6 +673,11 @@ pub struct DeleteRequest {
     pub path: ::prost::alloc::string::String,
     #[prost(int32, tag = "2")]
     pub version: i32,
+    /// Leaves a wait queue: deletes this ephemeral node and those that the same write created, and ends the subscription to
+    /// their turn without an event. It needs no permission, ignores `version`, and fails with NO_NODE unless the session
+    /// owns the node. Allowed only after `ServerFrame.queue_commands`, and not in a transaction.
+    #[prost(bool, tag = "3")]
+    pub leave: bool,
 }
 /// Requires that the node exists and, unless `version` is -1, has this data version.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -799,6 +819,10 @@ pub struct ServerFrame {
     /// Older servers do not set it.
     #[prost(bool, tag = "2")]
     pub lease_wait: bool,
+    /// True from feature level 7. From then on, the session may send `CreateRequest.join` and `DeleteRequest.leave` to any
+    /// server. Servers before 0.5.0 would ignore those fields.
+    #[prost(bool, tag = "3")]
+    pub queue_commands: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ServerItem {

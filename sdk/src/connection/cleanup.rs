@@ -4,13 +4,16 @@
 //! closes. Callers reserve a queue slot in advance, so that sending from `Drop` cannot fail, block or require a
 //! runtime.
 //!
+//! The first attempt to release an entry of a wait queue bypasses the task. It goes directly into the outbox, so that the
+//! session's next acquisition follows it.
+//!
 //! The queue has [`SLOTS_MAX`] slots by default, and further reservations wait. At most [`RELEASES_IN_FLIGHT_MAX`]
 //! deletions run concurrently, not counting those that wait for a permission.
 
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{FutureExt as _, StreamExt, future::join_all, stream::FuturesUnordered};
-use quorate_proto::v1::{self, request::Op};
+use quorate_proto::v1::{self, request::Op, transaction_op};
 use tokio::sync::{mpsc, watch};
 use tokio_util::{
     sync::CancellationToken,
@@ -20,13 +23,14 @@ use tokio_util::{
 use super::{
     children::{ListOptions, list_prefixed},
     core::Core,
-    outbox::{Outbox, Shut},
+    outbox::{Entry, Outbox, Shut, Waiter},
 };
 use crate::{
     error::{Error, Result},
     model::path::{self, Namespace},
     op::optional,
     retry::RetryPolicy,
+    runtime::wake_batcher::{WakeBatcher, wake_stream_soon},
 };
 
 /// The default number of slots, which limits live guards and waiting contenders. It is generous because exhaustion can
@@ -48,6 +52,7 @@ pub struct Release {
 enum Target {
     Node { path: String, version: i32 },
     Protected { parent: String, prefix: String },
+    Entry(Arc<[String]>),
 }
 
 impl Release {
@@ -77,6 +82,22 @@ impl Release {
     }
 }
 
+/// Returns the release of an entry in a wait queue: ephemeral nodes that one write has created, and no others.
+pub fn release_of_entry(paths: Arc<[String]>) -> Release {
+    Release { targets: vec![Target::Entry(paths)] }
+}
+
+/// Returns the write that deletes all nodes of an entry. It fails with `NoNode` if the first is missing, and may if
+/// another is.
+pub(crate) fn delete_entry(outbox: &Outbox, ns: &Namespace, paths: &[String]) -> Result<Op> {
+    let request = |path: &String, leave| Ok(v1::DeleteRequest { path: ns.full(path)?, version: -1, leave });
+    if let Some(first) = paths.first().filter(|_| outbox.has_queue_commands()) {
+        return request(first, true).map(Op::Delete);
+    }
+    let part = |path| Ok(v1::TransactionOp { op: Some(transaction_op::Op::Delete(request(path, false)?)) });
+    Ok(Op::Transaction(v1::TransactionRequest { ops: paths.iter().map(part).collect::<Result<_>>()? }))
+}
+
 /// A handle to the client's cleanup task, which deletes nodes in the background. Returned by
 /// [`Client::janitor`](crate::Client::janitor).
 ///
@@ -102,12 +123,30 @@ impl Release {
 /// ```
 #[derive(Debug, Clone)]
 pub struct Janitor {
-    releases: mpsc::Sender<Job>,
-    pending: watch::Sender<usize>,
-    /// Provides the error to return once the client has stopped.
-    outbox: Arc<Outbox>,
+    shared: Arc<Shared>,
     ns: Namespace,
     pub(crate) deletions: Option<Deletions>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    releases: mpsc::Sender<Job>,
+    pending: Pending,
+    outbox: Arc<Outbox>,
+    batcher: Option<&'static WakeBatcher>,
+}
+
+/// The number of releases that have been sent but not completed. Receivers are notified only when it reaches zero.
+#[derive(Debug, Clone, Default)]
+struct Pending(watch::Sender<usize>);
+
+impl Pending {
+    fn add(&self, change: isize) {
+        self.0.send_if_modified(|pending| {
+            *pending = pending.saturating_add_signed(change);
+            *pending == 0 && self.0.receiver_count() > 0
+        });
+    }
 }
 
 /// The nodes that one handle of a client has created and not yet deleted. This is not a stable API.
@@ -137,7 +176,7 @@ impl Deletions {
 #[must_use = "dropping the slot cancels the reservation"]
 pub struct ReleaseSlot {
     permit: mpsc::OwnedPermit<Job>,
-    pending: watch::Sender<usize>,
+    shared: Arc<Shared>,
     ns: Namespace,
     tracked: Option<Tracked>,
 }
@@ -162,15 +201,15 @@ impl Janitor {
     pub async fn reserve(&self) -> Result<ReleaseSlot> {
         let tracked =
             self.deletions.as_ref().map(|all| Tracked { _slot: all.slots.token(), denied: all.denied.clone() });
-        match self.releases.clone().reserve_owned().await {
-            Ok(permit) => Ok(ReleaseSlot { permit, pending: self.pending.clone(), ns: self.ns.clone(), tracked }),
-            Err(_) => Err(self.outbox.shut().unwrap_or(Shut::Closed).error(false)),
+        match self.shared.releases.clone().reserve_owned().await {
+            Ok(permit) => Ok(ReleaseSlot { permit, shared: self.shared.clone(), ns: self.ns.clone(), tracked }),
+            Err(_) => Err(self.shared.outbox.shut().unwrap_or(Shut::Closed).error(false)),
         }
     }
 
     /// Returns the number of releases that have been sent but not completed.
     pub fn pending(&self) -> usize {
-        *self.pending.borrow()
+        *self.shared.pending.0.borrow()
     }
 
     /// Waits until no release is pending.
@@ -179,7 +218,7 @@ impl Janitor {
     ///
     /// This method is cancel safe.
     pub async fn idle(&self) {
-        let mut pending = self.pending.subscribe();
+        let mut pending = self.shared.pending.0.subscribe();
         pending.wait_for(|pending| *pending == 0).await.expect("`self` keeps the sender");
     }
 
@@ -193,7 +232,22 @@ impl ReleaseSlot {
     ///
     /// If the client's runtime has shut down, nothing is deleted, and ephemeral nodes remain until the session expires.
     pub fn send(self, release: Release) {
-        self.pending.send_modify(|pending| *pending += 1);
+        self.shared.pending.add(1);
+        let shared = self.shared.clone();
+        if let [Target::Entry(paths)] = &release.targets[..]
+            && let Ok(op) = delete_entry(&shared.outbox, &self.ns, paths)
+        {
+            let attempt = Box::new(FirstAttempt(Some((self, release))));
+            // If the outbox rejects the attempt, dropping it passes the release to the task.
+            if let Ok(Some(stream)) = shared.outbox.enqueue(Entry::new(op, Waiter::Release(attempt))) {
+                wake_stream_soon(shared.batcher, stream);
+            }
+        } else {
+            self.pass_to_task(release);
+        }
+    }
+
+    fn pass_to_task(self, release: Release) {
         self.permit.send(Job { release, ns: self.ns, tracked: self.tracked });
     }
 
@@ -233,16 +287,37 @@ impl Drop for ReleaseOnDrop {
     }
 }
 
+/// A release whose request is in the outbox. Unless that succeeds, the cleanup task takes over.
+#[derive(Debug)]
+pub(crate) struct FirstAttempt(Option<(ReleaseSlot, Release)>);
+
+impl FirstAttempt {
+    pub(crate) fn confirm(mut self) {
+        if let Some((slot, _)) = self.0.take() {
+            slot.shared.pending.add(-1);
+        }
+    }
+}
+
+impl Drop for FirstAttempt {
+    fn drop(&mut self) {
+        if let Some((slot, release)) = self.0.take() {
+            slot.pass_to_task(release);
+        }
+    }
+}
+
 /// Starts the task.
 pub(crate) fn start(core: &Arc<Core>, slots_max: usize) -> Janitor {
     // When the channel is full, reservations wait.
     let (releases, jobs) = mpsc::channel(slots_max);
-    let pending = watch::Sender::new(0);
+    let pending = Pending::default();
     core.own_tasks.spawn_on(run(core.clone(), jobs, pending.clone()).boxed(), core.runtime.own());
-    Janitor { releases, pending, outbox: core.outbox.clone(), ns: Namespace::default(), deletions: None }
+    let shared = Arc::new(Shared { releases, pending, outbox: core.outbox.clone(), batcher: core.runtime.batcher() });
+    Janitor { shared, ns: Namespace::default(), deletions: None }
 }
 
-async fn run(core: Arc<Core>, mut jobs: mpsc::Receiver<Job>, pending: watch::Sender<usize>) {
+async fn run(core: Arc<Core>, mut jobs: mpsc::Receiver<Job>, pending: Pending) {
     let (mut in_flight, mut denied) = (FuturesUnordered::new(), FuturesUnordered::new());
     loop {
         tokio::select! {
@@ -251,9 +326,9 @@ async fn run(core: Arc<Core>, mut jobs: mpsc::Receiver<Job>, pending: watch::Sen
             Some(denied_job) = in_flight.next() => match denied_job {
                 // The permission may never return, so these must not hold up other releases.
                 Some(job) => denied.push(release_when_permitted(&core, job)),
-                None => pending.send_modify(|pending| *pending -= 1),
+                None => pending.add(-1),
             },
-            Some(()) = denied.next() => pending.send_modify(|pending| *pending -= 1),
+            Some(()) = denied.next() => pending.add(-1),
             // The channel stays open while the client is alive, because the client holds a sender.
             Some(job) = jobs.recv(), if in_flight.len() < RELEASES_IN_FLIGHT_MAX => {
                 in_flight.push(release(&core, job));
@@ -313,6 +388,10 @@ async fn try_release(core: &Arc<Core>, job: &Job) -> Result<()> {
 async fn try_part(core: &Arc<Core>, ns: &Namespace, target: &Target) -> Result<()> {
     match target {
         Target::Node { path, version } => delete(core, ns.full(path)?, *version).await,
+        Target::Entry(paths) => {
+            let deletions = paths.iter().map(|path| async move { delete(core, ns.full(path)?, -1).await });
+            join_all(deletions).await.into_iter().collect()
+        }
         Target::Protected { parent, prefix } => {
             let parent = ns.full(parent)?;
             let options = ListOptions { watch: false, linearizable: true };
@@ -328,7 +407,7 @@ async fn try_part(core: &Arc<Core>, ns: &Namespace, target: &Target) -> Result<(
 }
 
 async fn delete(core: &Arc<Core>, path: String, version: i32) -> Result<()> {
-    match core.request(Op::Delete(v1::DeleteRequest { path, version })).await {
+    match core.request(Op::Delete(v1::DeleteRequest { path, version, leave: false })).await {
         Ok(_) | Err(Error::NoNode { .. }) => Ok(()),
         Err(error) => Err(error),
     }

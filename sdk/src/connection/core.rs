@@ -8,6 +8,7 @@ use tokio::sync::oneshot;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
+    deferred::DeferredTasks,
     outbox::{Entry, Outbox, Shut, Waiter},
     saved::SavedSession,
     session::SessionView,
@@ -49,6 +50,7 @@ pub(crate) struct Core {
     pub(crate) stop: CancellationToken,
     /// The tasks that release resources when `shutdown` is cancelled.
     pub(crate) tasks: TaskTracker,
+    pub(crate) deferred: DeferredTasks,
     /// The link task and the cleanup task.
     pub(crate) own_tasks: TaskTracker,
     /// The work that must finish before `shutdown` is cancelled.

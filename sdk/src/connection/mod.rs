@@ -4,6 +4,7 @@ pub(crate) mod children;
 pub(crate) mod cleanup;
 pub(crate) mod closing;
 pub(crate) mod core;
+pub(crate) mod deferred;
 pub(crate) mod link;
 mod membership;
 pub(crate) mod outbox;

@@ -16,7 +16,10 @@
 use std::{
     collections::VecDeque,
     pin::Pin,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     task::{Context, Poll, Waker},
     time::{Duration, Instant},
 };
@@ -28,6 +31,7 @@ use prost::Message;
 use quorate_proto::v1::{self, reply, request::Op};
 use tokio::sync::oneshot;
 
+use super::cleanup::FirstAttempt;
 use crate::{
     clock::{BootInstant, Clock},
     error::{Error, LostReason, Result},
@@ -50,6 +54,8 @@ pub(crate) enum Waiter {
     Caller(oneshot::Sender<Result<v1::Reply>>),
     /// The client itself, for this stream only: credentials, and requests to restore or remove watches.
     Stream,
+    /// The first attempt of a release in the background.
+    Release(Box<FirstAttempt>),
 }
 
 #[derive(Debug)]
@@ -85,9 +91,11 @@ impl Entry {
     }
 
     pub(crate) fn complete(self, result: Result<v1::Reply>) {
-        if let Waiter::Caller(caller) = self.waiter {
+        match self.waiter {
             // The caller may have cancelled.
-            let _ = caller.send(result);
+            Waiter::Caller(caller) => drop(caller.send(result)),
+            Waiter::Release(attempt) if result.is_ok() => attempt.confirm(),
+            Waiter::Release(_) | Waiter::Stream => {}
         }
     }
 }
@@ -114,6 +122,8 @@ impl Shut {
 pub(crate) struct Outbox {
     flight: Mutex<Flight>,
     waiting: Mutex<Waiting>,
+    /// Whether the session may join and leave wait queues with one command. It is cleared under the lock of `waiting`.
+    has_queue_commands: AtomicBool,
     clock: Clock,
 }
 
@@ -172,26 +182,39 @@ pub(crate) enum Settled {
 impl Outbox {
     pub(crate) fn new(in_flight_max: u32, clock: Clock) -> Self {
         let flight = Flight { in_flight_max: in_flight_max.into(), next_seq: 1, next_write: 1, ..Flight::default() };
-        Self { flight: Mutex::new(flight), waiting: Mutex::default(), clock }
+        Self { flight: Mutex::new(flight), waiting: Mutex::default(), has_queue_commands: false.into(), clock }
     }
 
     pub(crate) fn shut(&self) -> Option<Shut> {
         self.waiting.lock().shut
     }
 
+    pub(crate) fn has_queue_commands(&self) -> bool {
+        self.has_queue_commands.load(Relaxed)
+    }
+
+    /// Records what a frame of the current session announces. The feature level of an ensemble never falls.
+    pub(crate) fn announce(&self, frame: &v1::ServerFrame) {
+        self.has_queue_commands.fetch_or(frame.queue_commands, Relaxed);
+    }
+
     /// Appends a request.
     pub(crate) fn push(&self, entry: Entry) -> Result<()> {
-        if let Some(stream) = self.leave(entry)? {
+        if let Some(stream) = self.enqueue(entry)? {
             stream.wake();
         }
         Ok(())
     }
 
     /// Like [`Outbox::push`], but returns the waker of an idle stream for the caller to wake.
-    pub(crate) fn leave(&self, entry: Entry) -> Result<Option<Waker>> {
+    pub(crate) fn enqueue(&self, entry: Entry) -> Result<Option<Waker>> {
         let mut waiting = self.waiting.lock();
         if let Some(shut) = waiting.shut {
             return Err(shut.error(false));
+        }
+        // The session has just been lost, and the next one may belong to an ensemble without these commands.
+        if op::is_queue_command(entry.op()) && !self.has_queue_commands() {
+            return Err(Error::SessionLost { reason: LostReason::SessionExpired, ambiguous: false });
         }
         waiting.entries.push_back(entry);
         Ok(waiting.waker.take())
@@ -293,6 +316,7 @@ impl Outbox {
         {
             let mut flight = self.flight.lock();
             let mut waiting = self.waiting.lock();
+            self.has_queue_commands.store(false, Relaxed);
             notify();
             (flight.next_write, flight.answered) = (1, 0);
             waiting.shut = waiting.shut.or(shut);

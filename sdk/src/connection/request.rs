@@ -46,7 +46,7 @@ impl ReplyFuture {
         if let Some(traceparent) = trace::current() {
             entry.request.traceparent = traceparent;
         }
-        if let Some(stream) = self.core.outbox.leave(entry)? {
+        if let Some(stream) = self.core.outbox.enqueue(entry)? {
             self.waker.wake_stream(stream, cx);
         }
         self.core.budget.deposit();

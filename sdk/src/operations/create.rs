@@ -137,6 +137,7 @@ impl CreateOptions {
             acl: self.acl.iter().flat_map(|acl| acl.iter().map(v1::Acl::from)).collect(),
             ttl_ms,
             explicit_container: mode == CreateMode::Container,
+            join: None,
         })
     }
 }

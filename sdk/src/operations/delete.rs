@@ -68,7 +68,7 @@ impl<'a> Delete<'a> {
     }
 
     fn call(&self, path: &str, version: i32) -> Call<'a, ()> {
-        let op = self.client.ns.full(path).map(|path| Op::Delete(v1::DeleteRequest { path, version }));
+        let op = self.client.ns.full(path).map(|path| Op::Delete(v1::DeleteRequest { path, version, leave: false }));
         Call::single(&self.client.core, &self.client.ns, op, finish_done)
     }
 

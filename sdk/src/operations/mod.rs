@@ -18,6 +18,7 @@ pub(crate) mod call;
 pub(crate) mod children;
 pub(crate) mod create;
 pub(crate) mod delete;
+pub(crate) mod entry;
 pub(crate) mod identity;
 pub(crate) mod nodes;
 pub(crate) mod readable;

@@ -10,13 +10,14 @@ use quorate_proto::{
     queue::Queue,
     v1::{self, reply, request::Op, turn::State},
 };
+use tokio::sync::watch;
 
 use super::watch::ChildrenEvent;
 use crate::{
     client::Client,
     connection::{
         children::{ChildList, ListOptions, list_children},
-        watches::{Kind, Watcher},
+        watches::{Fired, Kind, Watcher},
     },
     error::{Error, Result},
     model::{
@@ -57,6 +58,17 @@ pub struct TurnWatch {
     watcher: Option<Watcher>,
     /// With an older server, completes when the turn may have changed.
     fallback: Option<BoxFuture<'static, ()>>,
+}
+
+/// Reads the events of a [`TurnWatch`] without waiting for them.
+#[derive(Debug)]
+pub struct TurnEvents(watch::Receiver<Fired>);
+
+impl TurnEvents {
+    /// Applies `read` to the turn in the latest event, if there is one.
+    pub fn latest<T>(&self, read: impl FnOnce(&v1::Turn) -> Option<T>) -> Option<T> {
+        self.0.borrow().turn.as_ref().and_then(read)
+    }
 }
 
 impl TurnQuery<'_> {
@@ -117,6 +129,11 @@ impl TurnQuery<'_> {
 }
 
 impl TurnWatch {
+    /// Returns a reader of this watch's events, if it has subscribed.
+    pub fn events(&self) -> Option<TurnEvents> {
+        self.watcher.as_ref().map(|watcher| TurnEvents(watcher.fired.clone()))
+    }
+
     /// Waits for a change. Returns `true` if [`TurnWatch::turn`] was updated. Otherwise, drop this watch and read the turn
     /// again. The caller must detect a lost session itself. Cancel safe.
     pub async fn changed(&mut self) -> bool {

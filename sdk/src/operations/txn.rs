@@ -114,7 +114,7 @@ impl TxnOp {
                 transaction_op::Op::SetData(v1::SetDataRequest { path: ns.full(self.path)?, data, version })
             }
             Action::Delete { version } => {
-                transaction_op::Op::Delete(v1::DeleteRequest { path: ns.full(self.path)?, version })
+                transaction_op::Op::Delete(v1::DeleteRequest { path: ns.full(self.path)?, version, leave: false })
             }
         };
         Ok(v1::TransactionOp { op: Some(op) })

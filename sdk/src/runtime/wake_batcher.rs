@@ -226,17 +226,9 @@ impl CallWaker {
         Self { batcher, last: None, is_holding: false }
     }
 
-    /// Returns the batcher and the current runtime, if called from a task on an application runtime. A runtime that was
-    /// merely entered may not be driven at all.
-    fn route(&self) -> Option<(&'static WakeBatcher, Handle)> {
-        let batcher = self.batcher?;
-        task::try_id()?;
-        Some((batcher, Handle::try_current().ok().filter(|runtime| runtime.id() != batcher.thread)?))
-    }
-
     /// Wakes the stream that sends the request, either now or on the next poll, which this schedules.
     pub(crate) fn wake_stream(&mut self, stream: Waker, cx: &Context<'_>) {
-        let Some((batcher, _)) = self.route() else { return wake_or_defer(stream) };
+        let Some((batcher, _)) = route(self.batcher) else { return wake_or_defer(stream) };
         match batcher.hold(stream) {
             Ok(()) => {
                 self.is_holding = true;
@@ -257,7 +249,7 @@ impl CallWaker {
     pub(crate) fn of(&mut self, cx: &Context<'_>) -> &Waker {
         let waker = cx.waker();
         if self.last.as_ref().is_none_or(|(last, _)| !last.will_wake(waker)) {
-            let relay = match self.route() {
+            let relay = match route(self.batcher) {
                 Some((batcher, runtime)) => Arc::new(Caller { batcher, runtime, waker: waker.clone() }).into(),
                 None => waker.clone(),
             };
@@ -265,6 +257,26 @@ impl CallWaker {
         }
         &self.last.as_ref().expect("it was set").1
     }
+}
+
+/// Returns the batcher and the current runtime, if called from a task on an application runtime. A runtime that was merely
+/// entered may not be driven at all.
+fn route(batcher: Option<&'static WakeBatcher>) -> Option<(&'static WakeBatcher, Handle)> {
+    let batcher = batcher?;
+    task::try_id()?;
+    Some((batcher, Handle::try_current().ok().filter(|runtime| runtime.id() != batcher.thread)?))
+}
+
+/// Like [`CallWaker::wake_stream`], for a request that no future polls. A task yields in its place.
+pub(crate) fn wake_stream_soon(batcher: Option<&'static WakeBatcher>, stream: Waker) {
+    let Some((batcher, runtime)) = route(batcher) else { return wake_or_defer(stream) };
+    if let Err(stream) = batcher.hold(stream) {
+        return wake_or_defer(stream);
+    }
+    runtime.spawn(async move {
+        task::yield_now().await;
+        batcher.release_streams();
+    });
 }
 
 thread_local! {

@@ -145,7 +145,7 @@ impl Reader {
 
 pub(crate) fn frame(items: impl IntoIterator<Item = Item>) -> v1::ServerFrame {
     let items = items.into_iter().map(|item| v1::ServerItem { item: Some(item) }).collect();
-    v1::ServerFrame { items, lease_wait: false }
+    v1::ServerFrame { items, ..Default::default() }
 }
 
 /// The server side of a session stream. Dropping it closes the stream.

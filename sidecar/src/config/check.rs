@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_tree::MemberId;
+use quorate_tree::{LEVEL_MAX, MemberId};
 
 use super::{Feed, MemoryBudget, Settings, address::Address, limits};
 
@@ -202,6 +202,10 @@ impl Settings {
         let (min, max) = (MemoryBudget::LIMIT_MIN, MemoryBudget::UNLIMITED.limit());
         if let Some(given) = self.memory_limit.filter(|limit| !(min..=max).contains(limit)) {
             return Err(CheckError::OutOfRange { flag: "memory-limit", given: given.into(), min, max });
+        }
+        if self.ensemble.initial_feature_level > LEVEL_MAX {
+            let given = self.ensemble.initial_feature_level.into();
+            return Err(CheckError::OutOfRange { flag: "initial-feature-level", given, min: 0, max: LEVEL_MAX.into() });
         }
         let range = |flag, given: std::time::Duration, min, max| match given.as_millis() {
             given if (u128::from(min)..=u128::from(max)).contains(&given) => Ok(()),

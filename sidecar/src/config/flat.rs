@@ -2,7 +2,7 @@
 
 use std::{ops::RangeInclusive, path::PathBuf, time::Duration};
 
-use quorate_tree::MemberId;
+use quorate_tree::{LEVEL_MAX, MemberId};
 
 use super::{
     Address, Audit, AuthSettings, CheckError, CheckWarning, EnsembleSettings, Feed, FourLetterWords, ListenerSettings,
@@ -217,6 +217,7 @@ impl BuildOptions {
                 feed: self.feed,
                 election_timeout: config.election_timeout,
                 reap_period: config.reap_period,
+                initial_feature_level: LEVEL_MAX,
             },
             listeners: ListenerSettings {
                 client_addr: config.client_addr,

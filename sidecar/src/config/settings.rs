@@ -77,6 +77,9 @@ pub struct EnsembleSettings {
     pub election_timeout: Duration,
     /// The interval at which the leader deletes empty container nodes and expired TTL nodes. Default: one minute.
     pub reap_period: Duration,
+    /// The feature level at which a new ensemble starts, if all of its members are running and support that level.
+    /// Otherwise it starts at 0. Default: the highest that this version supports.
+    pub initial_feature_level: u32,
 }
 
 /// The settings of the gRPC and admin listeners, and those that apply to all listeners.

@@ -15,10 +15,11 @@ use std::{collections::HashMap, convert::Infallible, sync::Arc, time::Duration};
 
 use parking_lot::{Mutex, RwLock};
 use quorate_tree::{
-    AccessMode, Applied, Author, Command, Identity, Lane, MemberId, Op, Outcome, Refusal, Refused, SessionId, Tree,
-    Zxid,
+    AccessMode, Applied, Command, Identity, Lane, MemberId, Op, Outcome, Refusal, Refused, SessionId, Tree, Zxid,
 };
-use tokio::sync::{Notify, Semaphore, oneshot, watch};
+use tokio::{
+    sync::{Notify, Semaphore, oneshot, watch},
+};
 
 mod attached;
 mod conn_id;
@@ -273,17 +274,21 @@ impl Replica {
                 Applied::Fresh { zxid, outcome, changes, told_after } => {
                     changed += changes.len();
                     if let Some(audit) = attached.queue_common.audit.get().filter(|_| is_from_here) {
-                        let Author { identities, session, .. } = &command.author;
-                        let ungranted = ungranted(&tree, identities, &command.op, &outcome);
+                        let ungranted = ungranted(&tree, &command.author.identities, &command.op, &outcome);
                         let rejection = completion.as_ref().and_then(|completion| completion.rejection(&outcome));
                         let full = rejection.map(|_| Refused::from(Refusal::LimitExceeded));
                         let refused = full.as_ref().or(outcome.as_ref().err());
-                        audit.wrote(identities, *session, &command.op, refused, ungranted.as_ref(), zxid);
+                        audit.wrote(command, &changes, refused, ungranted.as_ref(), zxid);
                         if let Some(Completion::Write { action: Some(action), .. }) = &completion {
                             audit.acted(&command.author, action, &command.op, refused, zxid);
                         }
                     }
                     attached.watches.turns.crashes.apply(command.stamp_ms, expiry, &changes, &tree);
+                    if let (Op::Leave { path }, [_, ..]) = (&command.op, &changes[..])
+                        && let Some(Completion::Write { queue, .. }) = &completion
+                    {
+                        attached.watches.turns.unsubscribe(path, queue.conn);
+                    }
                     attached.fire(&changes, &tree, &mut to_wake, &self.metrics);
                     if matches!(command.op, Op::SetAccess { .. } | Op::SetAcl(_)) && outcome.is_ok() {
                         self.permissions.send_modify(|revision| *revision = zxid.0.max(*revision + 1));

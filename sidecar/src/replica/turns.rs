@@ -6,7 +6,10 @@
 //! index is derived from the tree and is not replicated. A subscription belongs to a node that the subscriber's session
 //! owns, and is removed with it, so the tree's size limits both. It does not count as a watch, and is never refused.
 
-use std::collections::{BTreeMap, HashMap};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::LazyLock,
+};
 
 use quorate_proto::{
     queue::{Contender, ENTRY_NODES_MAX, LEASES, Label, Queue, WAITERS, has_entry_id, prefix_of},
@@ -136,6 +139,21 @@ impl Turns {
         let queue = Some(&self.indexes.get(path)?.queue).filter(|queue| queue.name_count() == count)?;
         let names: Vec<_> = queue.names(prefix).take(ENTRY_NODES_MAX + 1).map(ToString::to_string).collect();
         (names.len() <= ENTRY_NODES_MAX).then_some(names)
+    }
+
+    /// Ends the subscription of a holder that has left through `conn`, which needs no event. Call this before
+    /// [`Turns::apply`].
+    pub(super) fn unsubscribe(&mut self, first: &str, conn: ConnId) {
+        let parent = parent_of(first);
+        let prefix = prefix_of(name_of(first));
+        let Some(indexed) = self.indexes.get_mut(parent) else { return };
+        if indexed.holders.get(prefix).is_some_and(|holder| holder.conn == conn) {
+            indexed.holders.remove(prefix);
+        }
+        let is_unused = indexed.holders.is_empty() && indexed.waiters.iter().all(BTreeMap::is_empty);
+        if is_unused && indexed.queue.name_count() <= SHORT_QUEUE {
+            self.indexes.remove(parent);
+        }
     }
 
     /// Updates the indexes after a command. Turns are evaluated only after its last change, because it is atomic.
@@ -315,7 +333,8 @@ fn has_label(name: &str) -> bool {
 }
 
 fn stat(tree: &Tree, path: &str) -> Option<Stat> {
-    tree.stat(path, &[Identity::superuser()]).ok()
+    static SUPERUSER: LazyLock<[Identity; 1]> = LazyLock::new(|| [Identity::superuser()]);
+    tree.stat(path, &*SUPERUSER).ok()
 }
 
 /// If the last component of `path` is `name`, returns the path with `other` in its place.

@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use quorate_tree::{Author, Identity, MultiOp, Op, SessionId, Zxid};
+use quorate_tree::{Author, Delete, Identity, MultiOp, Op, SessionId, Zxid, not_a_write};
 use tokio::{sync::OwnedSemaphorePermit, time::Sleep};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::debug;
@@ -431,12 +431,12 @@ impl Attachment {
     /// lock. The number of such writes is finite, because no nodes are being created.
     fn frees_space(&self, op: &Op) -> bool {
         self.sessions.replica.read(|tree| match op {
-            Op::Delete(delete) => tree.contains(&delete.path),
+            Op::Delete(Delete { path, .. }) | Op::Leave { path } => tree.contains(path),
             Op::Multi(ops) => {
                 let exists = |op: &MultiOp| matches!(op, MultiOp::Delete(delete) if tree.contains(&delete.path));
                 !ops.is_empty() && ops.iter().all(exists)
             }
-            _ => false,
+            Op::Create(_) | Op::SetData(_) | Op::SetAcl(_) | Op::Join(_) | not_a_write!() => false,
         })
     }
 

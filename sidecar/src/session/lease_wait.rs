@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use quorate_tree::{Author, Check, Create, CreateMode, Delete, Identity, MultiOp, Op, Tree};
+use quorate_tree::{Author, Check, Create, CreateMode, Delete, Identity, Join, MultiOp, Op, Tree, not_a_write};
 use serde::{Deserialize, de::IgnoredAny};
 
 use super::{
@@ -99,9 +99,10 @@ fn is_waiting(sessions: &Sessions) -> bool {
 /// The ephemeral nodes that a write creates.
 fn ephemerals(op: &Op) -> impl Iterator<Item = &Create> {
     let (single, parts) = match op {
-        Op::Create(create) => (Some(create), &[][..]),
+        Op::Join(_) if is_injected("join-during-the-lease-wait") => (None, &[][..]),
+        Op::Create(create) | Op::Join(Join { first: create, .. }) => (Some(create), &[][..]),
         Op::Multi(parts) => (None, &parts[..]),
-        _ => (None, &[][..]),
+        Op::SetData(_) | Op::SetAcl(_) | Op::Delete(_) | Op::Leave { .. } | not_a_write!() => (None, &[][..]),
     };
     let parts = parts.iter().filter_map(|part| if let MultiOp::Create(create) = part { Some(create) } else { None });
     let creates = single.into_iter().chain(parts);

@@ -1,7 +1,7 @@
 //! Describes requests that exceed a size limit. The tree rejects them without details, so the frontends use this for
 //! their error and log messages.
 
-use quorate_tree::{Limits, MultiOp, Op};
+use quorate_tree::{Join, Limits, MultiOp, Op, not_a_write};
 
 /// The limit that a request exceeds.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -28,7 +28,7 @@ impl TooLarge {
             (bytes > bytes_max).then(|| Self::Value { path: path.to_owned(), bytes, bytes_max })
         };
         match op {
-            Op::Create(create) => check(&create.path, &create.data),
+            Op::Create(create) | Op::Join(Join { first: create, .. }) => check(&create.path, &create.data),
             Op::SetData(set) => check(&set.path, &set.data),
             Op::Multi(ops) if ops.len() > Limits::DEFAULT.multi_ops_max => {
                 Some(Self::Operations { ops_max: Limits::DEFAULT.multi_ops_max })
@@ -38,7 +38,7 @@ impl TooLarge {
                 MultiOp::SetData(set) => check(&set.path, &set.data),
                 MultiOp::Delete(_) | MultiOp::Check(_) => None,
             }),
-            _ => None,
+            Op::SetAcl(_) | Op::Delete(_) | Op::Leave { .. } | not_a_write!() => None,
         }
     }
 }

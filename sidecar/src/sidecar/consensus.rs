@@ -79,6 +79,7 @@ fn config(settings: &Settings, security: Option<&Security>, metrics: &Metrics) -
         election_timeout_ms: u64::try_from(ensemble.election_timeout.as_millis()).unwrap_or(u64::MAX),
         limits: Limits::DEFAULT,
         reap_period: ensemble.reap_period,
+        initial_level: ensemble.initial_feature_level,
         snapshot_log_bytes_min: settings.storage.snapshot_log_bytes.unwrap_or(log_bytes_min),
         metrics: metrics.ensemble.clone(),
         security: security.and_then(Security::for_peers),

@@ -16,7 +16,10 @@ use std::{
 
 use parking_lot::Mutex;
 pub(crate) use quorate_tree::caller_name as name_of;
-use quorate_tree::{Author, Identity, MemberId, MultiOp, Op, Refusal, Refused, SessionId, Zxid};
+use quorate_tree::{
+    Author, Change, Command, Delete, Identity, Join, MemberId, MultiOp, Op, Refusal, Refused, SessionId, Zxid,
+    not_a_write,
+};
 use serde::Serialize;
 
 use super::metrics::AuditMetrics;
@@ -205,9 +208,8 @@ impl Audit {
     /// rejected for that reason, or applied because the policy is in trial mode.
     pub(crate) fn wrote(
         &self,
-        identities: &[Identity],
-        session: SessionId,
-        op: &Op,
+        Command { author, op, .. }: &Command,
+        changes: &[Change],
         refused: Option<&Refused>,
         ungranted: Option<&Refused>,
         zxid: Zxid,
@@ -228,7 +230,7 @@ impl Audit {
             };
             self.write(what, || Entry {
                 zxid: Some(zxid.0),
-                ..Entry::new(identities, Some(session), name, path, result)
+                ..Entry::new(&author.identities, Some(author.session), name, path, result)
             });
         };
         let by_rules = ungranted.is_some();
@@ -236,10 +238,22 @@ impl Audit {
             self.not_granted(is_refused);
         }
         match op {
-            Op::Create(create) => tell("create", Some(create.path.as_str()), by_rules),
+            // These commands do not name all nodes that they write.
+            Op::Join(_) | Op::Leave { .. } if !changes.is_empty() => {
+                for change in changes {
+                    match change {
+                        Change::Created { path } => tell("create", Some(path.as_str()), by_rules),
+                        Change::Deleted { path, .. } => tell("delete", Some(path.as_str()), by_rules),
+                        _ => {}
+                    }
+                }
+            }
+            Op::Create(create) | Op::Join(Join { first: create, .. }) => {
+                tell("create", Some(create.path.as_str()), by_rules)
+            }
             Op::SetData(set) => tell("set", Some(set.path.as_str()), by_rules),
             Op::SetAcl(set) => tell("set_acl", Some(set.path.as_str()), by_rules),
-            Op::Delete(delete) => tell("delete", Some(delete.path.as_str()), by_rules),
+            Op::Delete(Delete { path, .. }) | Op::Leave { path } => tell("delete", Some(path.as_str()), by_rules),
             // Log every operation of a successful multi, but only the failing operation of a rejected one.
             Op::Multi(parts) => {
                 let blamed = ungranted.or(refused).map(|refused| refused.failed_op.unwrap_or(0) as usize);
@@ -248,7 +262,7 @@ impl Audit {
                     tell("transaction", Some(path_of(part)), by_rules && blamed == Some(nth));
                 }
             }
-            _ => {}
+            not_a_write!() => {}
         }
     }
 
@@ -264,11 +278,11 @@ impl Audit {
             Some(_) => "failed",
         };
         let path = match op {
-            Op::Create(create) => Some(create.path.as_str()),
+            Op::Create(create) | Op::Join(Join { first: create, .. }) => Some(create.path.as_str()),
             Op::SetData(set) => Some(set.path.as_str()),
-            Op::Delete(delete) => Some(delete.path.as_str()),
+            Op::Delete(Delete { path, .. }) | Op::Leave { path } => Some(path.as_str()),
             Op::Multi(parts) => parts.iter().find(|part| !matches!(part, MultiOp::Check(_))).map(path_of),
-            _ => None,
+            Op::SetAcl(_) | not_a_write!() => None,
         };
         self.write(Level::Access, || Entry {
             about: Some(action.about.clone()),
@@ -413,6 +427,12 @@ mod tests {
         text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
+    fn command(identities: &[Identity], session: SessionId, op: &Op) -> Command {
+        let lane = quorate_tree::Lane { member: MemberId(1), incarnation: 1, seq: 1 };
+        let author = Author { session, identities: identities.into(), ..Author::default() };
+        Command { lane, stamp_ms: 0, author, op: op.clone() }
+    }
+
     #[test]
     fn entries_are_dropped_and_counted_when_the_queue_is_full() {
         let metrics = Metrics::new(MemberId(3));
@@ -437,9 +457,9 @@ mod tests {
 
         audit.came("open", &who, SessionId(9), true);
         for zxid in 1..=3 {
-            audit.wrote(&who, SessionId(9), &set, Some(&Refusal::NoAuth.into()), None, Zxid(zxid));
+            audit.wrote(&command(&who, SessionId(9), &set), &[], Some(&Refusal::NoAuth.into()), None, Zxid(zxid));
         }
-        audit.wrote(&who, SessionId(9), &set, None, None, Zxid(4));
+        audit.wrote(&command(&who, SessionId(9), &set), &[], None, None, Zxid(4));
         audit.read(&who, SessionId(9), "get", "/a", false, false);
         drop(audit);
         // The writer thread flushes the last line before it exits.
@@ -498,13 +518,25 @@ mod tests {
         let (both, second) =
             (Op::Multi(vec![set("/a"), set("/b")]), Refused { reason: Refusal::NoAuth, failed_op: Some(1) });
         let told = |refused, ungranted| {
-            audit.wrote(&[], SessionId(1), &both, refused, ungranted, Zxid(1));
+            audit.wrote(&command(&[], SessionId(1), &both), &[], refused, ungranted, Zxid(1));
             written.try_iter().map(|(_, entry)| format!("{} {}", entry.path.unwrap(), entry.result)).collect::<Vec<_>>()
         };
 
         assert_eq!(told(None, None), ["/a done", "/b done"]);
         assert_eq!(told(None, Some(&second)), ["/a done", "/b not_granted"]);
         assert_eq!(told(Some(&second), Some(&second)), ["/b no_auth"]);
+    }
+
+    #[test]
+    fn queue_commands_log_every_node_that_they_write() {
+        let (audit, written) = held();
+        let leave = command(&[], SessionId(1), &Op::Leave { path: "/q/first".into() });
+        let deleted = |path: &str| Change::Deleted { path: path.into(), acl: Arc::default() };
+
+        audit.wrote(&leave, &[deleted("/q/first"), deleted("/q/second")], None, None, Zxid(1));
+
+        let paths: Vec<_> = written.try_iter().map(|(_, entry)| entry.path.unwrap()).collect();
+        assert_eq!(paths, ["/q/first", "/q/second"]);
     }
 
     #[test]

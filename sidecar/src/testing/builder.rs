@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_tree::MemberId;
+use quorate_tree::{LEVEL_MAX, MemberId};
 
 use super::{TestEnsemble, TestError, free_port, member::TestMember};
 use crate::{
@@ -34,6 +34,7 @@ pub struct TestEnsembleBuilder {
     election_timeout: Duration,
     port_base: Option<u16>,
     leave_within: Duration,
+    feature_level: u32,
     settings: fn(&mut Config),
     gateways: BTreeMap<u8, Arc<dyn Plugin>>,
 }
@@ -52,6 +53,7 @@ impl TestEnsembleBuilder {
             election_timeout: Duration::from_millis(600),
             port_base: None,
             leave_within: limits::LEAVE_WITHIN,
+            feature_level: LEVEL_MAX,
             settings: |_as_they_are| {},
             gateways: BTreeMap::new(),
         }
@@ -155,6 +157,12 @@ impl TestEnsembleBuilder {
         self
     }
 
+    /// Sets the feature level at which the ensemble starts. The default is the highest.
+    pub fn feature_level(mut self, level: u32) -> Self {
+        self.feature_level = level;
+        self
+    }
+
     /// Sets a function that adjusts the [`Config`] of every member. It must not change ids or addresses, which the test
     /// kit assigns.
     pub fn settings(mut self, change: fn(&mut Config)) -> Self {
@@ -228,6 +236,7 @@ impl TestEnsembleBuilder {
         settings.listeners.http_addr = self.gateways.get(&id).map(|_| Address::loopback(port(500)));
         settings.storage.snapshot_log_bytes = self.snapshot_log_bytes;
         settings.memory_limit = self.memory_limit;
+        settings.ensemble.initial_feature_level = self.feature_level;
         settings.ensemble.feed = (self.observers > 0)
             .then(|| Feed { observers_max: self.feed_max, ..Feed::new(Address::loopback(port(400))) });
         // The audit log would bypass the test harness's capture of standard error.

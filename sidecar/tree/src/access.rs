@@ -8,8 +8,9 @@ use std::{collections::HashMap, sync::Arc};
 use sha2::{Digest as _, Sha256};
 
 use crate::{
-    Acl, Create, CreateMode, Identity, MultiOp, Op, Refusal, Refused, Zxid,
+    Acl, Create, CreateMode, Identity, Join, MultiOp, Op, Refusal, Refused, Zxid,
     history::{HISTORY_LEVEL, HistoryPath},
+    not_a_write,
     writes::parent_of,
 };
 
@@ -181,13 +182,18 @@ impl Access {
         self.mode() == AccessMode::On && self.granted_by(identities, wish).is_none()
     }
 
+    /// Like [`Access::refuses`], but also in trial mode.
+    pub(crate) fn would_refuse(&self, identities: &[Identity], wish: Wish<'_>) -> bool {
+        self.mode() != AccessMode::Off && self.granted_by(identities, wish).is_none()
+    }
+
     /// Returns the rejection for the first part of a write that the policy does not grant, regardless of the mode.
     #[must_use]
     pub fn ungranted_part(&self, identities: &[Identity], op: &Op) -> Option<Refused> {
         let grants = |wish| self.granted_by(identities, wish).is_some();
         let single = |wish| (!grants(wish)).then(|| Refusal::NoAuth.into());
         match op {
-            Op::Create(create) => single(to_create(create)),
+            Op::Create(create) | Op::Join(Join { first: create, .. }) => single(to_create(create)),
             Op::SetData(set) => single(Wish::Write(&set.path)),
             Op::SetAcl(set) => single(Wish::SetAcl(&set.path)),
             Op::Delete(delete) => single(Wish::Write(&delete.path)),
@@ -196,17 +202,7 @@ impl Access {
                 Some(Refused { reason: Refusal::NoAuth, failed_op: Some(failed as u32) })
             }
             // These commands concern the author's own session, or are authorized by the proposing member.
-            Op::OpenSession { .. }
-            | Op::AttachSession { .. }
-            | Op::CloseSession { .. }
-            | Op::ExpireSession { .. }
-            | Op::Reap(_)
-            | Op::PublishConfig { .. }
-            | Op::RegisterMember { .. }
-            | Op::RaiseLevel { .. }
-            | Op::SetAccess { .. }
-            | Op::ChangeMembers { .. }
-            | Op::EnrolObserver => None,
+            Op::Leave { .. } | not_a_write!() => None,
         }
     }
 
@@ -286,7 +282,7 @@ fn of_part(op: &MultiOp) -> Wish<'_> {
     }
 }
 
-fn to_create(create: &Create) -> Wish<'_> {
+pub(crate) fn to_create(create: &Create) -> Wish<'_> {
     let is_empty = create.data.as_ref().is_none_or(bytes::Bytes::is_empty) && create.acl == [Acl::open()];
     match create.mode {
         CreateMode::Persistent | CreateMode::Container | CreateMode::Parent if is_empty => Wish::MakeWay(&create.path),

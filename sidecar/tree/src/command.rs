@@ -72,6 +72,16 @@ pub enum Op {
     Delete(Delete),
     /// Applies several operations atomically under one zxid. Each sees the effects of the earlier ones.
     Multi(Vec<MultiOp>),
+    /// Creates an entry of a wait queue and its missing ancestors atomically, and replies with its first node. Fails
+    /// with `NoNode` if an ancestor cannot be created, and with `BadArguments` below feature level 7.
+    Join(Join),
+    /// Deletes an ephemeral node of the author's session, and those that the same command created. Like closing the
+    /// session, it needs no permission. Fails with `NoNode` unless the session owns the node, and with `BadArguments`
+    /// below feature level 7.
+    Leave {
+        /// The path of the entry's first node.
+        path: String,
+    },
     /// Opens a session that is attached to the proposing member. Fails with `BadArguments` if the password has an
     /// invalid length.
     OpenSession {
@@ -153,6 +163,26 @@ pub enum Op {
     EnrolObserver,
 }
 
+/// A pattern for every [`Op`] that is not a client's write. Unlike `_`, it makes the compiler report a match that misses a
+/// new kind of write.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! not_a_write {
+    () => {
+        $crate::Op::OpenSession { .. }
+            | $crate::Op::AttachSession { .. }
+            | $crate::Op::CloseSession { .. }
+            | $crate::Op::ExpireSession { .. }
+            | $crate::Op::Reap(_)
+            | $crate::Op::PublishConfig { .. }
+            | $crate::Op::RegisterMember { .. }
+            | $crate::Op::RaiseLevel { .. }
+            | $crate::Op::SetAccess { .. }
+            | $crate::Op::ChangeMembers { .. }
+            | $crate::Op::EnrolObserver
+    };
+}
+
 /// The lifetime of a new node, and whether its name gets a sequence number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum CreateMode {
@@ -193,6 +223,17 @@ pub struct Create {
     pub mode: CreateMode,
     /// The node's ACL, which must not be empty. The gRPC frontend defaults it to `world:anyone`.
     pub acl: Vec<Acl>,
+}
+
+/// An entry of a wait queue.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Join {
+    /// The first node, which must be ephemeral and sequential. The other nodes get its ACL.
+    pub first: Create,
+    /// The name of a second node with the same parent, mode and data. Empty if there is none.
+    pub second: String,
+    /// Whether to fail with `NotEmpty` if the parent already has a child.
+    pub if_empty: bool,
 }
 
 /// Replaces the data of a node.

@@ -22,6 +22,7 @@ mod listing;
 mod memory;
 mod multi;
 mod path;
+mod queue;
 mod read;
 mod readable;
 mod reaping;
@@ -38,7 +39,7 @@ pub use crate::{
     beginning::Beginning,
     change::{Change, SessionEnd},
     command::{
-        Author, Check, Command, Create, CreateMode, Delete, EPHEMERALS_AT_ONCE, Lane, MultiOp, Op, Reap, SetAcl,
+        Author, Check, Command, Create, CreateMode, Delete, EPHEMERALS_AT_ONCE, Join, Lane, MultiOp, Op, Reap, SetAcl,
         SetData, WriteNumber,
     },
     history::{is_history_record, record_author},
@@ -47,6 +48,7 @@ pub use crate::{
     listing::ChildPiece,
     memory::{Growth, GrowthKind, MemoryUse},
     path::{Path, PathError},
+    queue::{JOIN_ANCESTORS_MAX, QUEUE_LEVEL},
     read::SessionView,
     readable::Readable,
     roster::{Roster, VOTERS_MAX},
@@ -76,7 +78,8 @@ pub const RULES: u32 = 2;
 /// 4. Proposal streams for observers ([`Op::EnrolObserver`]).
 /// 5. A session may delete its own ephemeral nodes despite the access policy, and by a numbered write despite an ACL.
 /// 6. The history of settings has the grants and quota of the settings, and its records name their true authors.
-pub const LEVEL_MAX: u32 = 6;
+/// 7. One command to join a wait queue ([`Op::Join`]), and one to leave it ([`Op::Leave`]).
+pub const LEVEL_MAX: u32 = 7;
 
 /// The feature level that observers require.
 pub const OBSERVER_LEVEL: u32 = 4;

@@ -3,7 +3,7 @@
 //! The estimates are derived state. They are not part of snapshots or of the digest, and no command depends on them.
 
 use crate::{
-    Acl, Create, CreateMode, MultiOp, Op, SessionId, SetData, Tree,
+    Acl, Create, CreateMode, Join, MultiOp, Op, SessionId, SetData, Tree, not_a_write,
     state::{acl_lists::acl_bytes, node::Kind, nodes::NODE_BYTES, quotas::is_below_quotas},
 };
 
@@ -30,6 +30,8 @@ pub struct MemoryUse {
 pub struct Growth<'a> {
     /// The added memory. Deletions in the same transaction are not subtracted.
     pub bytes: u64,
+    /// For a [`Join`] that creates ancestors, the part of `bytes` that its ephemeral nodes take.
+    pub entry_bytes: u64,
     /// The greatest kind among the operations that add memory.
     pub kind: GrowthKind,
     /// The path of an operation of that kind.
@@ -79,7 +81,7 @@ impl Tree {
             Op::SetData(set) => self.growth_of_set(set, session),
             Op::SetAcl(set) => {
                 let bytes = self.new_acl_bytes(&set.acl);
-                Growth { bytes, kind: kind_of_update(&set.path, bytes), path: &set.path }
+                Growth { bytes, kind: kind_of_update(&set.path, bytes), path: &set.path, entry_bytes: 0 }
             }
             Op::Multi(ops) => {
                 let parts = ops.iter().filter_map(|op| match op {
@@ -92,7 +94,8 @@ impl Tree {
                     ..if part.kind >= sum.kind { part } else { sum }
                 })
             }
-            _ => Growth::default(),
+            Op::Join(join) => self.growth_of_join(join),
+            Op::Delete(_) | Op::Leave { .. } | not_a_write!() => Growth::default(),
         }
     }
 
@@ -114,7 +117,16 @@ impl Tree {
             _ if is_status_override(path) => kind_of_update(path, data),
             _ => GrowthKind::Data,
         };
-        Growth { bytes: bytes + self.new_acl_bytes(acl), kind, path }
+        Growth { bytes: bytes + self.new_acl_bytes(acl), kind, path, entry_bytes: 0 }
+    }
+
+    fn growth_of_join<'a>(&self, Join { first, second, .. }: &'a Join) -> Growth<'a> {
+        let node = self.growth_of_create(first);
+        let entry_bytes = if second.is_empty() { node.bytes } else { 2 * node.bytes + second.len() as u64 };
+        let ancestors = self.missing_ancestors(&first.path);
+        let Some(path) = ancestors.first() else { return Growth { bytes: entry_bytes, ..node } };
+        let ancestor_bytes: u64 = ancestors.iter().map(|path| NODE_BYTES + path.len() as u64).sum();
+        Growth { bytes: ancestor_bytes + entry_bytes, entry_bytes, kind: GrowthKind::Container, path }
     }
 
     fn growth_of_set<'a>(&self, SetData { path, data, .. }: &'a SetData, session: SessionId) -> Growth<'a> {
@@ -122,7 +134,12 @@ impl Tree {
         let node = self.nodes.find(path).map(|id| self.nodes.get(id));
         let is_own = node.is_some_and(|node| node.life.kind() == Kind::Ephemeral(session));
         let kind = if is_own { GrowthKind::Ephemeral } else { kind_of_update(path, data) };
-        Growth { bytes: data.saturating_sub(node.map_or(0, |node| node.data.bytes() as u64)), kind, path }
+        Growth {
+            bytes: data.saturating_sub(node.map_or(0, |node| node.data.bytes() as u64)),
+            kind,
+            path,
+            entry_bytes: 0,
+        }
     }
 
     fn new_acl_bytes(&self, acl: &[Acl]) -> u64 {

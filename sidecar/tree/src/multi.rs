@@ -64,7 +64,7 @@ impl Tree {
         Ok(Reply::Multi(replies))
     }
 
-    fn roll_back(&mut self, work: &mut Work<'_>) {
+    pub(crate) fn roll_back(&mut self, work: &mut Work<'_>) {
         work.changes.clear();
         for undo in work.undo.take().into_iter().flatten().rev() {
             match undo {

@@ -13,7 +13,7 @@ use std::{
 };
 
 use crate::{
-    Create, CreateMode, MultiOp, Op, Reap, Tree, Zxid,
+    Create, CreateMode, MultiOp, Op, Reap, Tree, Zxid, not_a_write,
     state::node::{Kind, NodeId, Retention},
     writes::{name_of, parent_of},
 };
@@ -94,7 +94,8 @@ impl Tree {
                 MultiOp::SetData(set) => Some(&*set.path),
                 MultiOp::Delete(_) | MultiOp::Check(_) => None,
             })),
-            _ => Vec::new(),
+            Op::Join(join) => vec![parent_of(&join.first.path)],
+            Op::Delete(_) | Op::Leave { .. } | not_a_write!() => Vec::new(),
         };
         paths.retain(|path| {
             let kind = self.nodes.find(path).map(|id| self.nodes.get(id).life.kind());

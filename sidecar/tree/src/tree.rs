@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::{
     Access, Applied, Author, Change, Command, Limits, OBSERVER_LEVEL, Op, Outcome, Refusal, Reply, Roster, SessionEnd,
-    SessionId, Zxid,
+    SessionId, Zxid, not_a_write,
     read::is_same,
     reaping::Reaping,
     state::{
@@ -69,10 +69,8 @@ impl Tree {
         }
         let mut work = Work::new(self.zxid, command.stamp_ms, &command.author);
         let (zxid, outcome) = match &command.op {
-            Op::Create(_) | Op::SetData(_) | Op::SetAcl(_) | Op::Delete(_) | Op::Multi(_) => {
-                self.write(&command.op, &mut work)
-            }
-            _ => (self.zxid, self.administer(command, &mut work)),
+            not_a_write!() => (self.zxid, self.administer(command, &mut work)),
+            write => self.write(write, &mut work),
         };
         let told_after = Some(session_of(command)).filter(|session| self.sessions.is_ending(*session));
         Applied::Fresh { zxid, outcome, changes: work.changes, told_after }
@@ -182,7 +180,13 @@ impl Tree {
                 self.set_access(Access::new(rules.clone(), self.zxid));
                 Ok(Reply::Done)
             }
-            Op::Create(_) | Op::SetData(_) | Op::SetAcl(_) | Op::Delete(_) | Op::Multi(_) => {
+            Op::Create(_)
+            | Op::SetData(_)
+            | Op::SetAcl(_)
+            | Op::Delete(_)
+            | Op::Multi(_)
+            | Op::Join(_)
+            | Op::Leave { .. } => {
                 unreachable!("these are writes")
             }
         }

@@ -8,7 +8,7 @@ use crate::{
     SessionEnd, SessionId, SetAcl, SetData, Tree, Zxid,
     acl::{self, Permissions},
     multi::Undo,
-    path,
+    not_a_write, path,
     reaping::{is_lock_note, relies_on_parent},
     state::{
         acl_lists::AclId,
@@ -58,17 +58,9 @@ impl Tree {
             Op::SetAcl(set) => Ok(self.set_acl(set, work)?),
             Op::Delete(delete) => Ok(self.delete(delete, work)?),
             Op::Multi(ops) => self.multi(ops, work),
-            Op::OpenSession { .. }
-            | Op::AttachSession { .. }
-            | Op::CloseSession { .. }
-            | Op::ExpireSession { .. }
-            | Op::Reap(_)
-            | Op::PublishConfig { .. }
-            | Op::RegisterMember { .. }
-            | Op::RaiseLevel { .. }
-            | Op::SetAccess { .. }
-            | Op::ChangeMembers { .. }
-            | Op::EnrolObserver => unreachable!("these are not writes of clients"),
+            Op::Join(join) => Ok(self.join(join, work)?),
+            Op::Leave { path } => Ok(self.leave(path, work)?),
+            not_a_write!() => unreachable!("these are not writes of clients"),
         }
     }
 
@@ -228,7 +220,8 @@ impl Tree {
         match op {
             Op::Delete(delete) => is_own(delete),
             Op::Multi(ops) => ops.iter().all(|op| matches!(op, MultiOp::Delete(delete) if is_own(delete))),
-            _ => false,
+            Op::Leave { .. } => true,
+            Op::Create(_) | Op::SetData(_) | Op::SetAcl(_) | Op::Join(_) | not_a_write!() => false,
         }
     }
 
@@ -299,7 +292,7 @@ impl Tree {
     }
 
     /// Deletes a node that has no children.
-    fn remove(&mut self, id: NodeId, path: String, work: &mut Work<'_>) {
+    pub(crate) fn remove(&mut self, id: NodeId, path: String, work: &mut Work<'_>) {
         let parent = self.nodes.get(id).parent;
         let parent_pzxid = self.nodes.get(parent).pzxid();
         self.detach(id, &path);

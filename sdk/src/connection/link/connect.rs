@@ -301,6 +301,7 @@ impl Link {
                     stream.proven_at,
                 );
                 view.set_lease_wait(rest.lease_wait);
+                self.core.outbox.announce(&rest);
                 if self.inherited.is_some() {
                     self.core.outbox.continue_at(attached.next_write);
                 }

@@ -98,6 +98,7 @@ impl Link {
             return Some(StreamEnd::Lost(LostReason::LocalDeadline));
         }
         self.view().set_lease_wait(frame.lease_wait);
+        self.core.outbox.announce(&frame);
         let core = self.core.clone();
         let mut replies = std::mem::take(&mut self.replies);
         let mut end = None;
@@ -111,7 +112,7 @@ impl Link {
                             self.seen_zxid = self.seen_zxid.max(reply.zxid);
                             complete_to = complete_to.max(reply.zxid);
                             match entry.waiter {
-                                Waiter::Caller(_) => {
+                                Waiter::Caller(_) | Waiter::Release(_) => {
                                     if watches::may_arm(entry.op()) {
                                         core.watches.on_reply(entry.op(), &reply);
                                     }

@@ -90,6 +90,7 @@ impl Resolved {
             session_timeout_max_ms: millis(*sessions.timeouts().end()),
             election_timeout_ms: millis(ensemble.election_timeout),
             reap_period_ms: millis(ensemble.reap_period),
+            initial_feature_level: Some(ensemble.initial_feature_level),
             leave_within_ms: millis(limits::LEAVE_WITHIN),
             log_level: Some(self.telemetry.log_level.clone()),
             log_format: Some(self.telemetry.log_format),

@@ -334,6 +334,11 @@ pub(crate) struct Layer {
     #[arg(long, env = "QUORATE_REAP_PERIOD_MS", millis())]
     pub(crate) reap_period_ms: Option<u64>,
 
+    /// Feature level at which a new ensemble starts, if all members are running and support it; lower it to add members
+    /// or observers of an earlier version later [default: the highest]
+    #[arg(long, env = "QUORATE_INITIAL_FEATURE_LEVEL", value_name = "N")]
+    pub(crate) initial_feature_level: Option<u32>,
+
     /// How long a member that is shutting down keeps serving clients that have no other endpoint, so that they can
     /// delete their nodes and close their sessions, in milliseconds [default: 10000]
     #[arg(long, env = "QUORATE_LEAVE_WITHIN_MS", millis())]
@@ -438,6 +443,7 @@ for_each_field! {
     tick_ms,
     election_timeout_ms,
     reap_period_ms,
+    initial_feature_level,
     session_timeout_min_ms,
     session_timeout_max_ms,
     leave_within_ms,

@@ -178,6 +178,7 @@ fn settle(layer: Layer) -> Result<(Settings, telemetry::Options), ConfigError> {
     set(&mut ensemble.peer_addr, layer.peer_addr);
     set(&mut ensemble.election_timeout, millis(layer.election_timeout_ms));
     set(&mut ensemble.reap_period, millis(layer.reap_period_ms));
+    set(&mut ensemble.initial_feature_level, layer.initial_feature_level);
     if let Some(address) = layer.feed_addr {
         let feed = ensemble.feed.insert(Feed::new(address));
         set(&mut feed.observers_max, layer.feed_max);

@@ -10,7 +10,7 @@ use std::{
 use bytes::BytesMut;
 use futures_util::future::try_join_all;
 use quorate::{Acl, Client, CreateMode, Permissions};
-use quorate_sidecar::testing::TestEnsemble;
+use quorate_sidecar::testing::{TestEnsemble, TestEnsembleBuilder};
 use quorate_wire::{ConnectResponse, PASSWORD_BYTES};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
@@ -27,10 +27,14 @@ struct Move {
 
 impl Move {
     fn start() -> Self {
+        Self::with(TestEnsemble::builder())
+    }
+
+    fn with(builder: TestEnsembleBuilder) -> Self {
         let runtime = Runtime::new().unwrap();
         let (ensembles, from, to) = runtime.block_on(async {
             // No test here waits for a session to expire, so sessions are long enough for a busy machine.
-            let builder = TestEnsemble::builder().members(1).tick(Duration::from_secs(2));
+            let builder = builder.members(1).tick(Duration::from_secs(2));
             let ensembles = vec![builder.clone().start().await.unwrap(), builder.start().await.unwrap()];
             let client = async |at: &TestEnsemble| {
                 Client::builder(at.endpoints()).auth("digest", "op:secret").connect().await.unwrap()
@@ -165,7 +169,7 @@ fn acls_are_imported_only_with_credentials_that_can_read_them() {
 
 #[test]
 fn x509_acls_are_imported_once_the_upgrade_is_finished() {
-    let both = Move::start();
+    let both = Move::with(TestEnsemble::builder().feature_level(0));
     let list = vec![
         Acl { permissions: Permissions::ALL, scheme: "x509".into(), id: "CN=web,O=Acme".into() },
         Acl::world(Permissions::ALL),

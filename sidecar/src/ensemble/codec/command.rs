@@ -13,8 +13,8 @@ use prost::{
 };
 use quorate_proto::peer;
 use quorate_tree::{
-    AccessRules, Acl, Author, Check, Command, Create, CreateMode, Delete, Identity, LEVEL_MAX, Lane, MemberId, MultiOp,
-    Op, Permissions, Reap, SessionId, SetAcl, SetData, WriteNumber, Zxid,
+    AccessRules, Acl, Author, Check, Command, Create, CreateMode, Delete, Identity, Join, LEVEL_MAX, Lane, MemberId,
+    MultiOp, Op, Permissions, Reap, SessionId, SetAcl, SetData, WriteNumber, Zxid,
 };
 
 /// The batch format version. When you raise it, also raise the handshake format (`identity/handshake.rs`), so that
@@ -303,8 +303,12 @@ fn op_to_proto(op: Op) -> peer::command::Op {
         Op::SetAcl(set) => {
             Proto::SetAcl(peer::SetAcl { path: set.path, acl: acl_to_proto(set.acl), version: set.version })
         }
-        Op::Delete(delete) => Proto::Delete(peer::Delete { path: delete.path, version: delete.version }),
+        Op::Delete(delete) => Proto::Delete(delete_to_proto(delete)),
         Op::Multi(ops) => Proto::Multi(peer::Multi { ops: ops.into_iter().map(multi_op_to_proto).collect() }),
+        Op::Join(Join { first, second, if_empty }) => {
+            Proto::Create(peer::Create { join: Some(peer::Join { second, if_empty }), ..create_to_proto(first) })
+        }
+        Op::Leave { path } => Proto::Delete(peer::Delete { path, version: 0, leave: true }),
         Op::OpenSession { timeout_ms, password, client_name } => {
             Proto::OpenSession(peer::OpenSession { timeout_ms, password, client_name })
         }
@@ -337,7 +341,13 @@ fn op_from_proto(op: peer::command::Op) -> Result<Op, CommandError> {
     use peer::command::Op as Proto;
 
     Ok(match op {
-        Proto::Create(create) => Op::Create(create_from_proto(create)?),
+        Proto::Create(mut create) => match create.join.take() {
+            Some(peer::Join { second, if_empty }) => {
+                Op::Join(Join { first: create_from_proto(create)?, second, if_empty })
+            }
+            None => Op::Create(create_from_proto(create)?),
+        },
+        Proto::Delete(peer::Delete { path, leave: true, .. }) => Op::Leave { path },
         Proto::SetData(set) => Op::SetData(set_data_from_proto(set)),
         Proto::SetAcl(set) => Op::SetAcl(SetAcl { path: set.path, acl: acl_from_proto(set.acl), version: set.version }),
         Proto::Delete(delete) => Op::Delete(delete_from_proto(delete)),
@@ -391,7 +401,7 @@ fn multi_op_to_proto(op: MultiOp) -> peer::MultiOp {
     let op = match op {
         MultiOp::Create(create) => Proto::Create(create_to_proto(create)),
         MultiOp::SetData(set) => Proto::SetData(set_data_to_proto(set)),
-        MultiOp::Delete(delete) => Proto::Delete(peer::Delete { path: delete.path, version: delete.version }),
+        MultiOp::Delete(delete) => Proto::Delete(delete_to_proto(delete)),
         MultiOp::Check(check) => Proto::Check(peer::Check { path: check.path, version: check.version }),
     };
     peer::MultiOp { op: Some(op) }
@@ -418,6 +428,7 @@ fn create_to_proto(create: Create) -> peer::Create {
         acl: acl_to_proto(create.acl),
         ttl_ms,
         explicit_container: create.mode == CreateMode::Container,
+        join: None,
     }
 }
 
@@ -466,6 +477,10 @@ fn set_data_to_proto(set: SetData) -> peer::SetData {
 
 fn set_data_from_proto(set: peer::SetData) -> SetData {
     SetData { path: set.path, data: (!set.null_data).then_some(set.data), version: set.version }
+}
+
+fn delete_to_proto(delete: Delete) -> peer::Delete {
+    peer::Delete { path: delete.path, version: delete.version, leave: false }
 }
 
 fn delete_from_proto(delete: peer::Delete) -> Delete {
@@ -537,6 +552,9 @@ mod tests {
                 MultiOp::Check(check),
             ]),
             Op::Multi(Vec::new()),
+            Op::Join(Join { first: create(CreateMode::EphemeralSequential), second: "b".into(), if_empty: true }),
+            Op::Join(Join { first: create(CreateMode::EphemeralSequential), second: String::new(), if_empty: false }),
+            Op::Leave { path: "/a".into() },
             Op::OpenSession {
                 timeout_ms: 4000,
                 password: Bytes::from_static(b"0123456789abcdef"),

@@ -128,7 +128,13 @@ fn session_of(command: &Command, zxid: Zxid) -> Option<SessionId> {
         Op::OpenSession { .. } => Some(SessionId::opened_by(command.lane.member, zxid)),
         Op::AttachSession { session, .. } | Op::ExpireSession { session, .. } => Some(*session),
         Op::CloseSession { .. } => Some(command.author.session),
-        Op::Create(_) | Op::SetData(_) | Op::SetAcl(_) | Op::Delete(_) | Op::Multi(_) => None,
+        Op::Create(_)
+        | Op::SetData(_)
+        | Op::SetAcl(_)
+        | Op::Delete(_)
+        | Op::Multi(_)
+        | Op::Join(_)
+        | Op::Leave { .. } => None,
         Op::Reap(_)
         | Op::PublishConfig { .. }
         | Op::RegisterMember { .. }

@@ -303,6 +303,7 @@ pub(crate) mod tests {
             election_timeout_ms: 600,
             limits: Limits::DEFAULT,
             reap_period: Duration::from_secs(60),
+            initial_level: 0,
             snapshot_log_bytes_min: 1,
             metrics: Metrics::new(MemberId(member)).ensemble,
             join: Vec::new(),

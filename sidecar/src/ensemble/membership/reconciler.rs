@@ -50,6 +50,8 @@ pub(crate) struct MembershipReconciler {
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) hand_over: LeadershipTransfer,
     pub(crate) timing: Timing,
+    /// The feature level of a new ensemble whose members all support it.
+    pub(crate) initial_level: u32,
 }
 
 type Change = ChangeMembers<u64, BasicNode>;
@@ -283,13 +285,37 @@ impl MembershipReconciler {
         let named = self.replica.read(|tree| tree.ensemble_id());
         let ensemble_id = named.unwrap_or_else(|| rand::random_range(1..=u64::MAX));
         let registration = |&(member, disk_id): &(MemberId, u64)| Op::RegisterMember { member, disk_id, ensemble_id };
+        // The level comes first, because clients can write as soon as the disks are registered.
+        let level = named.is_none().then(|| self.raise_to_initial_level()).flatten();
+        let ops = level.into_iter().chain(disks.iter().map(registration)).collect();
         // The leader task may not know of this term yet. If it declines, the next round proposes again.
-        if self.leader.propose_own(term, disks.iter().map(registration).collect()).await {
+        if self.leader.propose_own(term, ops).await {
             for (member, disk_id) in &disks {
                 info!(%member, disk = format_args!("{disk_id:016x}"), "registering member disk");
             }
             proposed.extend(disks);
         }
+    }
+
+    /// The command that sets the level of a new ensemble, unless a member may run a version that does not support it.
+    fn raise_to_initial_level(&self) -> Option<Op> {
+        let level = self.initial_level;
+        let is_supported_by = |member: &MemberId| {
+            let greeting = self.links.get(*member).and_then(|link| link.known());
+            *member == self.identity.member() || greeting.is_some_and(|greeting| greeting.level_max >= level)
+        };
+        if level == 0 {
+            return None;
+        }
+        if let Some(member) = self.identity.known().now().members.keys().find(|member| !is_supported_by(member)) {
+            warn!(
+                %member,
+                "starting at feature level 0, because a member is not running or has an earlier version; run `quorate \
+                 upgrade finish` when all members run this version"
+            );
+            return None;
+        }
+        Some(Op::RaiseLevel { level })
     }
 
     /// Whether a member is ready to become a voter. One that has not applied its own registration refuses to vote, and

@@ -395,6 +395,7 @@ impl Member {
             leadership: self.view.leadership.clone(),
             hand_over: self.hand_over.clone(),
             timing: self.timing,
+            initial_level: self.config.initial_level,
         };
         self.spawn("membership", |stop| reconciler.run(stop));
         self.spawn("links", |stop| self.links.clone().follow(stop));

@@ -3,6 +3,7 @@
 use std::{collections::HashSet, fmt::Write as _, fs};
 
 use openraft::{EntryPayload, RaftLogReader as _};
+use quorate_tree::LEVEL_MAX;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -48,8 +49,22 @@ async fn single_member_ensemble_serves_and_survives_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn majority_bootstraps_and_the_last_member_joins_later() {
-    let mut cluster = Cluster::new(3);
+async fn new_ensemble_starts_at_the_configured_feature_level() {
+    for initial_level in [LEVEL_MAX, 2] {
+        let mut cluster = Cluster { initial_level, ..Cluster::new(3) };
+
+        cluster.start_all().await;
+
+        for (member, running) in cluster.running() {
+            assert_eq!(running.replica.read(Tree::level), initial_level, "member {member}");
+        }
+        cluster.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn majority_bootstraps_at_level_0_and_the_last_member_joins_later() {
+    let mut cluster = Cluster { initial_level: LEVEL_MAX, ..Cluster::new(3) };
     cluster.start(2).await;
     cluster.start(3).await;
     cluster.ready().await;
@@ -60,6 +75,7 @@ async fn majority_bootstraps_and_the_last_member_joins_later() {
     cluster.ready().await;
 
     assert!(cluster.agreed("/").await.contains(&"before".to_owned()));
+    assert_eq!(cluster.member(1).replica.read(Tree::level), 0, "the absent member might have run an older version");
     cluster.stop().await;
 }
 
@@ -169,6 +185,7 @@ async fn disk_registration_is_retried_if_the_leader_task_starts_late() {
         leader,
         leadership: parts.view.leadership.clone(),
         timing: parts.hand_over.timing,
+        initial_level: 0,
     };
     let stop = CancellationToken::new();
     let task = tokio::spawn(task.run(stop.clone()));

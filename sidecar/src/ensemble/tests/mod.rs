@@ -81,6 +81,7 @@ struct Cluster {
     disks_low: bool,
     from_backup: Option<String>,
     election_timeout_ms: u64,
+    initial_level: u32,
     join: Vec<String>,
 }
 
@@ -115,6 +116,7 @@ impl Cluster {
             disks_low: false,
             from_backup: None,
             election_timeout_ms: 600,
+            initial_level: 0,
             join: Vec::new(),
         }
     }
@@ -153,6 +155,7 @@ impl Cluster {
             election_timeout_ms: self.election_timeout_ms,
             limits: Limits::DEFAULT,
             reap_period: Duration::from_millis(100),
+            initial_level: self.initial_level,
             snapshot_log_bytes_min: self.snapshot_log_bytes_min,
             metrics: Metrics::new(id).ensemble,
             join: self.join.clone(),

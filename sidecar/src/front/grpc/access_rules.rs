@@ -199,7 +199,7 @@ fn current(member: &Member) -> Result<(Arc<AccessRules>, Zxid), Status> {
                 tree.level()
             ))
             .with_hint(format!(
-                "once all members run version {}, run `quorate upgrade finish` (a new ensemble needs it too)",
+                "once all members run version {}, run `quorate upgrade finish` (a new ensemble may need it too)",
                 env!("CARGO_PKG_VERSION")
             ))
             .into_status(Code::FailedPrecondition));

@@ -2,8 +2,8 @@
 
 use quorate_proto::v1 as proto;
 use quorate_tree::{
-    Acl, Check, Create, CreateMode, Delete, EPHEMERALS_AT_ONCE, Identity, Limits, MultiOp, Op, Permissions, Refusal,
-    Refused, Reply, SetAcl, SetData, Stat, WriteNumber, Zxid,
+    Acl, Check, Create, CreateMode, Delete, EPHEMERALS_AT_ONCE, Identity, Join, Limits, MultiOp, Op, Permissions,
+    Refusal, Refused, Reply, SetAcl, SetData, Stat, WriteNumber, Zxid,
 };
 
 use crate::{
@@ -28,6 +28,8 @@ pub(super) enum Malformed {
     WatchKind(i32),
     #[error("it has no write number; number the writes of a session from 1")]
     Unnumbered,
+    #[error("`join` and `leave` are not allowed in a transaction, or before the server has set `queue_commands`")]
+    QueueCommand,
 }
 
 /// Converts a request. Every write needs a write number, except the one that closes the session.
@@ -51,7 +53,13 @@ pub(super) fn request(request: proto::Request) -> Result<Request, Malformed> {
         ProtoOp::Watch(r) => read(watch(r)?, false),
         ProtoOp::Unwatch(r) => read(unwatch(r)?, false),
         ProtoOp::Rearm(r) => read(Read::Rearm(Box::new(rearm(r))), false),
-        ProtoOp::Create(r) => RequestKind::Write(Op::Create(create(r)?)),
+        ProtoOp::Create(mut r) => RequestKind::Write(match r.join.take() {
+            Some(proto::Join { second, if_empty }) => Op::Join(Join { first: create(r)?, second, if_empty }),
+            None => Op::Create(create(r)?),
+        }),
+        ProtoOp::Delete(r) if r.leave && !is_injected("leave-only-the-first-node") => {
+            RequestKind::Write(Op::Leave { path: r.path })
+        }
         ProtoOp::SetData(r) => RequestKind::Write(Op::SetData(set_data(r))),
         ProtoOp::SetAcl(r) => {
             RequestKind::Write(Op::SetAcl(SetAcl { path: r.path, acl: acl(r.acl), version: r.version }))
@@ -154,6 +162,8 @@ fn multi_op((index, op): (usize, proto::TransactionOp)) -> Result<MultiOp, Malfo
     use proto::transaction_op::Op as ProtoOp;
 
     Ok(match op.op.ok_or(Malformed::NoTransactionOperation(index))? {
+        ProtoOp::Create(proto::CreateRequest { join: Some(_), .. })
+        | ProtoOp::Delete(proto::DeleteRequest { leave: true, .. }) => return Err(Malformed::QueueCommand),
         ProtoOp::Create(r) => MultiOp::Create(create(r)?),
         ProtoOp::SetData(r) => MultiOp::SetData(set_data(r)),
         ProtoOp::Delete(r) => MultiOp::Delete(delete(r)),

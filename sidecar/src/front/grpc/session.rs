@@ -18,7 +18,7 @@ use futures_util::{FutureExt as _, future::BoxFuture};
 use quorate_proto::v1::{
     self as proto, ClientFrame, Goodbye, ServerFrame, ServerItem, goodbye::Reason, server_item::Item as Sent,
 };
-use quorate_tree::{MemberId, SessionEnd, SessionId, Zxid};
+use quorate_tree::{MemberId, Op, SessionEnd, SessionId, Zxid};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::{Code, Request, Status, body::Body, codegen::Service, server::NamedService};
@@ -164,6 +164,7 @@ impl SessionService {
             abort,
             last_seq: 0,
             lease_wait: true,
+            queue_commands: false,
             spans: HashMap::new(),
             too_large: HashMap::new(),
             sessions: self.sessions.clone(),
@@ -222,6 +223,8 @@ struct SessionStream {
     last_seq: u64,
     /// Whether the wait for old leases may still be running. It never starts during a stream.
     lease_wait: bool,
+    /// Whether the feature level is known to allow joining and leaving a wait queue with one command.
+    queue_commands: bool,
     /// The spans of traced requests by tag, which stay open until the response is sent.
     spans: HashMap<u64, Span>,
     /// By tag, the error details of writes that the tree will reject as too large.
@@ -304,9 +307,8 @@ impl SessionStream {
                     warn!(%session, reason = message, "closing a client stream after a protocol violation");
                 }
                 let goodbye = convert::item(Sent::Goodbye(Goodbye { reason: reason.into(), message }));
-                let last = self
-                    .frames
-                    .send(Ok(framing::encode(&ServerFrame { items: vec![goodbye], lease_wait: self.lease_wait })));
+                let frame = ServerFrame { lease_wait: self.lease_wait, ..frame_of(goodbye) };
+                let last = self.frames.send(Ok(framing::encode(&frame)));
                 // Give up on the `Goodbye` if the client is not reading.
                 let _ = tokio::time::timeout(GOODBYE_WITHIN, last).await;
             }
@@ -373,6 +375,10 @@ impl SessionStream {
             self.last_seq = expected;
             let mut request = convert::request(request)
                 .map_err(|malformed| broken(format!("invalid request {expected}: {malformed}")))?;
+            // A member of an earlier version would apply these commands as an ordinary creation or deletion.
+            if matches!(request.kind, RequestKind::Write(Op::Join(_) | Op::Leave { .. })) && !self.queue_commands {
+                return Err(broken(format!("invalid request {expected}: {}", convert::Malformed::QueueCommand)));
+            }
             // Heartbeats get no span, because their responses bypass the queue and would never close it.
             if !request.traceparent.is_empty() && !matches!(request.kind, RequestKind::Heartbeat) {
                 request.traceparent = self.begin_span(request.tag, &request.traceparent);
@@ -441,6 +447,8 @@ impl SessionStream {
     async fn send(&mut self, mut frame: ServerFrame) -> Result<(), End> {
         self.lease_wait = self.lease_wait && self.sessions.announces_lease_wait();
         frame.lease_wait = self.lease_wait;
+        self.queue_commands = self.queue_commands || self.sessions.has_queue_commands();
+        frame.queue_commands = self.queue_commands;
         let bytes = if frame.items.iter().any(is_long_list) {
             self.sessions.offload(move || framing::encode(&frame)).await.ok().flatten().ok_or(End::Client)?
         } else {

@@ -8,7 +8,9 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use quorate_tree::{Acl, Author, Create, CreateMode, GrowthKind, MemoryUse, MultiOp, NODE_BYTES, Op, SessionId, Tree};
+use quorate_tree::{
+    Acl, Author, Create, CreateMode, GrowthKind, Join, MemoryUse, MultiOp, NODE_BYTES, Op, SessionId, Tree, not_a_write,
+};
 
 use crate::{config::MemoryBudget, injection::is_injected, replica::Declined};
 
@@ -55,7 +57,10 @@ impl Admission<'_> {
             |limit| used <= reserve / 2 && owned <= reserve / 8 || used <= limit && owned <= SMALL_SESSION_BYTES;
         let unowned = match growth.kind {
             GrowthKind::Ephemeral => charges.unowned.load(Relaxed).saturating_sub(4 * growth.bytes),
-            _ => charges.unowned.load(Relaxed) + growth.bytes,
+            _ => {
+                let others = growth.bytes - growth.entry_bytes;
+                (charges.unowned.load(Relaxed) + others).saturating_sub(4 * growth.entry_bytes)
+            }
         };
         let is_admitted = match growth.kind {
             // An instance can still report that it is down, which adds less than a new node.
@@ -96,10 +101,10 @@ fn placeholder(path: &str) -> Op {
 pub(super) fn earlier_rejection(tree: &Tree, author: &Author, op: &Op, budget: MemoryBudget) -> Option<Declined> {
     let is_invalid = |acl: &[Acl]| !tree.accepts_acl(acl, &author.identities);
     let has_invalid_acl = match op {
-        Op::Create(create) => is_invalid(&create.acl),
+        Op::Create(create) | Op::Join(Join { first: create, .. }) => is_invalid(&create.acl),
         Op::SetAcl(set) => is_invalid(&set.acl),
         Op::Multi(ops) => ops.iter().any(|op| matches!(op, MultiOp::Create(create) if is_invalid(&create.acl))),
-        _ => false,
+        Op::SetData(_) | Op::Delete(_) | Op::Leave { .. } | not_a_write!() => false,
     };
     (!has_invalid_acl).then_some(Declined::MemoryFull {
         budget,

@@ -1,6 +1,6 @@
 //! Weighs writes by their size and number of operations.
 
-use quorate_tree::{Acl, Create, MultiOp, Op, SetData};
+use quorate_tree::{Acl, Create, Delete, JOIN_ANCESTORS_MAX, Join, MultiOp, Op, SetData, not_a_write};
 
 use crate::fair_queue::BYTES_PER_COST;
 
@@ -18,7 +18,11 @@ fn bytes(op: &Op) -> usize {
         Op::Create(create) => of_create(create),
         Op::SetData(set) => of_set(set),
         Op::SetAcl(set) => set.path.len() + of_acl(&set.acl),
-        Op::Delete(delete) => delete.path.len(),
+        Op::Delete(Delete { path, .. }) | Op::Leave { path } => path.len(),
+        Op::Join(Join { first, second, .. }) => {
+            let ancestors = first.path.matches('/').take(JOIN_ANCESTORS_MAX).count();
+            2 * of_create(first) + second.len() + ancestors * first.path.len()
+        }
         Op::Multi(ops) => {
             let one = |op: &MultiOp| match op {
                 MultiOp::Create(create) => of_create(create),
@@ -28,7 +32,7 @@ fn bytes(op: &Op) -> usize {
             };
             ops.len() * OPERATION_BYTES + ops.iter().map(one).sum::<usize>()
         }
-        _ => 0,
+        not_a_write!() => 0,
     }
 }
 

@@ -12,6 +12,7 @@ mod model;
 mod multis;
 mod observers;
 mod properties;
+mod queue;
 mod quotas;
 mod roster;
 mod rules;

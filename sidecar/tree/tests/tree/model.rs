@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_tree::{
-    Acl, Applied, Author, Change, Command, Create, CreateMode, Identity, Limits, MemberId, MultiOp, Op, Outcome, Path,
-    Permissions, Reap, Refusal, Refused, Reply, Roster, SessionEnd, SessionId, SessionView, Stat, Tree, Zxid,
+    Acl, Applied, Author, Change, Command, Create, CreateMode, Identity, Join, Limits, MemberId, MultiOp, Op, Outcome,
+    Path, Permissions, Reap, Refusal, Refused, Reply, Roster, SessionEnd, SessionId, SessionView, Stat, Tree, Zxid,
 };
 
 #[derive(Clone, Debug)]
@@ -31,6 +31,8 @@ struct Node {
     mode: CreateMode,
     owner: SessionId,
     created: u64,
+    /// Whether a client has written to the node or relies on it, so that it is not reaped as an implicit parent.
+    is_kept: bool,
     /// `cversion` and `num_children` are computed on demand.
     stat: Stat,
 }
@@ -81,7 +83,7 @@ impl Model {
             }
             let (data, mode, owner) = (Some(Bytes::new()), CreateMode::Persistent, SessionId::NONE);
             let stat = Stat { aversion: if path == "/zookeeper/config" { -1 } else { 0 }, ..Stat::default() };
-            nodes.insert(path.to_owned(), Node { data, acl, mode, owner, created: 0, stat });
+            nodes.insert(path.to_owned(), Node { data, acl, mode, owner, created: 0, is_kept: false, stat });
         }
         Self {
             limits,
@@ -124,8 +126,16 @@ impl Model {
     fn dispatch(&mut self, command: &Command, changes: &mut Vec<Change>) -> (Zxid, Outcome) {
         let now = Zxid(self.zxid);
         let author = &command.author;
-        let is_write =
-            matches!(command.op, Op::Create(_) | Op::SetData(_) | Op::SetAcl(_) | Op::Delete(_) | Op::Multi(_));
+        let is_write = matches!(
+            command.op,
+            Op::Create(_)
+                | Op::SetData(_)
+                | Op::SetAcl(_)
+                | Op::Delete(_)
+                | Op::Multi(_)
+                | Op::Join(_)
+                | Op::Leave { .. }
+        );
         if is_write || matches!(command.op, Op::CloseSession { .. }) {
             match self.sessions.get(&author.session).filter(|session| session.ending.is_none()) {
                 None => return (now, Err(Refusal::SessionExpired.into())),
@@ -172,6 +182,7 @@ impl Model {
                     return Err(Refusal::BadVersion.into());
                 }
                 node.acl = acl;
+                node.is_kept = true;
                 node.stat.aversion += 1;
                 Ok(Reply::Stat(self.stat(&set.path)))
             }
@@ -207,6 +218,25 @@ impl Model {
                     }
                 }
                 Ok(Reply::Multi(replies))
+            }
+            Op::Join(_) | Op::Leave { .. } if self.level < 7 => Err(Refusal::BadArguments.into()),
+            Op::Join(join) => {
+                let before = self.clone();
+                self.join(join, author, stamp_ms, changes).map_err(|reason| {
+                    *self = before;
+                    changes.clear();
+                    reason.into()
+                })
+            }
+            Op::Leave { path } => {
+                let owned = self.ephemerals(author.session);
+                let czxid = owned.contains(path).then(|| self.nodes[path].stat.czxid).ok_or(Refusal::NoNode)?;
+                let mut entry: Vec<_> = owned.into_iter().filter(|path| self.nodes[path].stat.czxid == czxid).collect();
+                entry.sort();
+                for path in entry {
+                    self.remove(&path, changes);
+                }
+                Ok(Reply::Done)
             }
             Op::OpenSession { timeout_ms, password, client_name } => {
                 if password.len() != 16 {
@@ -356,7 +386,8 @@ impl Model {
             return Err(Refusal::LimitExceeded);
         }
         valid(&path)?;
-        if self.nodes.contains_key(&path) {
+        if let Some(existing) = self.nodes.get_mut(&path) {
+            existing.is_kept |= create.mode == CreateMode::Persistent;
             return Err(Refusal::NodeExists);
         }
         if self.nodes[&parent].owner != SessionId::NONE {
@@ -377,10 +408,12 @@ impl Model {
             data_length: length as u32,
             ..Stat::default()
         };
-        let node = Node { data: create.data.clone(), acl, mode: create.mode, owner, created: 0, stat };
+        let node = Node { data: create.data.clone(), acl, mode: create.mode, owner, created: 0, is_kept: false, stat };
         self.nodes.insert(path.clone(), node);
         let parent = self.nodes.get_mut(&parent).unwrap();
         parent.created += 1;
+        parent.is_kept |=
+            matches!(create.mode, CreateMode::PersistentSequential | CreateMode::PersistentSequentialWithTtl { .. });
         parent.stat.pzxid = zxid;
         if let Some(subtree) = path.strip_prefix("/zookeeper/quota").and_then(|path| path.strip_suffix(USAGE))
             && subtree.starts_with("/a")
@@ -414,6 +447,7 @@ impl Model {
             return Err(Refusal::BadVersion);
         }
         node.data = data.clone();
+        node.is_kept = true;
         node.stat.data_length = length as u32;
         node.stat.version += 1;
         node.stat.mzxid = Zxid(self.zxid);
@@ -499,6 +533,39 @@ impl Model {
         Ok(Reply::Done)
     }
 
+    fn join(
+        &mut self,
+        join: &Join,
+        author: &Author,
+        stamp_ms: i64,
+        changes: &mut Vec<Change>,
+    ) -> Result<Reply, Refusal> {
+        let Join { first, second, if_empty } = join;
+        if first.mode != CreateMode::EphemeralSequential || second.contains('/') {
+            return Err(Refusal::BadArguments);
+        }
+        let queue = parent(&first.path);
+        let mut missing = Vec::new();
+        let mut ancestor = queue.clone();
+        while !self.nodes.contains_key(&ancestor) && missing.len() < 8 {
+            missing.push(ancestor.clone());
+            ancestor = parent(&ancestor);
+        }
+        for path in missing.into_iter().rev() {
+            let node = Create { path, data: Some(Bytes::new()), mode: CreateMode::Parent, acl: first.acl.clone() };
+            self.create(&node, author, stamp_ms, changes).map_err(|_| Refusal::NoNode)?;
+        }
+        let reply = self.create(first, author, stamp_ms, changes)?;
+        if *if_empty && self.children(&queue).len() > 1 {
+            return Err(Refusal::NotEmpty);
+        }
+        if !second.is_empty() {
+            let path = format!("{}/{second}", first.path.rsplit_once('/').unwrap().0);
+            self.create(&Create { path, ..first.clone() }, author, stamp_ms, changes)?;
+        }
+        Ok(reply)
+    }
+
     fn remove(&mut self, path: &str, changes: &mut Vec<Change>) {
         let node = self.nodes.remove(path).unwrap();
         self.nodes.get_mut(&parent(path)).unwrap().stat.pzxid = Zxid(self.zxid);
@@ -559,7 +626,7 @@ impl Model {
 
     fn is_due(&self, path: &str, node: &Node, now_ms: i64) -> bool {
         let is_due = match node.mode {
-            CreateMode::Container => node.created > 0,
+            CreateMode::Container | CreateMode::Parent => node.created > 0,
             CreateMode::PersistentWithTtl { ttl_ms } | CreateMode::PersistentSequentialWithTtl { ttl_ms } => {
                 i128::from(now_ms) - i128::from(node.stat.mtime_ms) > i128::from(ttl_ms)
             }
@@ -597,6 +664,7 @@ impl Model {
         };
         let due = |now_ms: i64| {
             let due = self.nodes.iter().filter(|(path, node)| self.is_due(path, node, now_ms));
+            let due = due.filter(|(_, node)| !(node.is_kept && node.mode == CreateMode::Parent));
             (now_ms, due.map(|(path, node)| (path.clone(), node.stat.czxid)).collect())
         };
         let lane = |number: u8| {

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_tree::{
-    AccessRules, Acl, Author, Check, Command, Create, CreateMode, Delete, Identity, LEVEL_MAX, Lane, Limits, MemberId,
-    MemoryUse, MultiOp, Op, Permissions, Reap, SessionId, SetAcl, SetData, Tree, TreeLoader, WriteNumber, Zxid,
+    AccessRules, Acl, Author, Check, Command, Create, CreateMode, Delete, Identity, Join, LEVEL_MAX, Lane, Limits,
+    MemberId, MemoryUse, MultiOp, Op, Permissions, Reap, SessionId, SetAcl, SetData, Tree, TreeLoader, WriteNumber,
+    Zxid,
 };
 
 use crate::model::{Dump, Model, dump};
@@ -53,6 +54,8 @@ struct Who {
 enum What {
     Client(ClientOp),
     Multi(Vec<ClientOp>),
+    Join { base: At, rest: &'static str, data: u8, acl: usize, second: &'static str, if_empty: bool },
+    Leave { path: At },
     Open { password_bytes: usize },
     Attach { session: usize, is_wrong: bool },
     Close { nodes_max: u32 },
@@ -201,10 +204,25 @@ fn client_op() -> BoxedStrategy<ClientOp> {
     .boxed()
 }
 
+fn join() -> impl Strategy<Value = What> {
+    let rest = prop_oneof![
+        4 => Just("/c-"),
+        2 => Just("/a/c-"),
+        2 => Just("/a/b/c-"),
+        1 => Just("/a/a/a/a/a/a/a/a/a/"),
+    ];
+    let second =
+        prop_oneof![2 => Just(""), 6 => Just("d-"), 1 => Just("a/d-"), 1 => Just("a-name-that-is-too-long-anywhere")];
+    (known(), rest, data_length(), 0..21_usize, second, prop::bool::weighted(0.3))
+        .prop_map(|(base, rest, data, acl, second, if_empty)| What::Join { base, rest, data, acl, second, if_empty })
+}
+
 fn what() -> BoxedStrategy<What> {
     prop_oneof![
         20 => client_op().prop_map(What::Client),
         8 => prop::collection::vec(client_op(), 0..6).prop_map(What::Multi),
+        5 => join(),
+        5 => known().prop_map(|path| What::Leave { path }),
         3 => prop_oneof![20 => Just(16), 1 => Just(15)].prop_map(|password_bytes| What::Open { password_bytes }),
         2 => (0..5_usize, prop::bool::weighted(0.2)).prop_map(|(session, is_wrong)| What::Attach { session, is_wrong }),
         1 => nodes_max().prop_map(|nodes_max| What::Close { nodes_max }),
@@ -418,6 +436,12 @@ impl World {
         match what {
             What::Client(op) => self.single(op),
             What::Multi(ops) => Op::Multi(ops.into_iter().map(|op| self.of_multi(op)).collect()),
+            What::Join { base, rest, data: length, acl: which, second, if_empty } => {
+                let path = format!("{}{rest}", self.path(base).trim_end_matches('/'));
+                let first = Create { path, data: data(length), mode: CreateMode::EphemeralSequential, acl: acl(which) };
+                Op::Join(Join { first, second: second.into(), if_empty })
+            }
+            What::Leave { path } => Op::Leave { path: self.path(path) },
             What::Open { password_bytes } => Op::OpenSession {
                 timeout_ms: 4_000,
                 password: Bytes::from(vec![b'p'; password_bytes]),

@@ -1,0 +1,108 @@
+//! Spawns the task that monitors something only if that lasts.
+//!
+//! Most locks are released within milliseconds, and a task would cost more than the lock. One task per client starts all
+//! that are still needed after [`DELAY`], or as soon as the client starts closing.
+
+use std::{
+    fmt,
+    mem::take,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use futures_util::FutureExt as _;
+use parking_lot::Mutex;
+use tokio::task::JoinHandle;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::core::Core;
+
+/// The longest time before a task starts. A loss during this time cancels the work that much later.
+const DELAY: Duration = Duration::from_millis(10);
+
+/// A task that may not have been spawned yet. Dropping this prevents or aborts it.
+#[must_use]
+pub struct Deferred {
+    slot: Arc<dyn Start>,
+}
+
+impl Deferred {
+    /// Spawns the task now, unless it has been spawned.
+    pub fn start(&self) {
+        self.slot.start();
+    }
+}
+
+/// The tasks of one client that have not been spawned yet.
+#[derive(Debug, Default)]
+pub(crate) struct DeferredTasks(Mutex<Vec<Weak<dyn Start>>>);
+
+trait Start: Send + Sync {
+    fn start(&self);
+}
+
+struct Slot<F> {
+    spawn: Option<F>,
+    task: Option<AbortOnDropHandle<()>>,
+}
+
+impl<F: FnOnce() -> JoinHandle<()> + Send> Start for Mutex<Slot<F>> {
+    fn start(&self) {
+        let mut slot = self.lock();
+        if let Some(spawn) = slot.spawn.take() {
+            slot.task = Some(AbortOnDropHandle::new(spawn()));
+        }
+    }
+}
+
+impl Core {
+    pub(crate) fn defer(self: &Arc<Self>, spawn: impl FnOnce() -> JoinHandle<()> + Send + 'static) -> Deferred {
+        let slot: Arc<dyn Start> = Arc::new(Mutex::new(Slot { spawn: Some(spawn), task: None }));
+        self.enqueue(Arc::downgrade(&slot));
+        Deferred { slot }
+    }
+
+    fn enqueue(self: &Arc<Self>, task: Weak<dyn Start>) {
+        let mut waiting = self.deferred.0.lock();
+        waiting.push(task);
+        if waiting.len() > 1 {
+            return;
+        }
+        drop(waiting);
+        let core = self.clone();
+        let start_all = async move {
+            core.shutdown.run_until_cancelled(tokio::time::sleep(DELAY)).await;
+            let tasks = take(&mut *core.deferred.0.lock());
+            for task in tasks.iter().filter_map(Weak::upgrade) {
+                task.start();
+            }
+        };
+        // On the runtime that the application cannot block. Closing the client waits for the tasks that this starts.
+        self.tasks.spawn_on(start_all.boxed(), self.runtime.shared());
+    }
+}
+
+impl fmt::Debug for Deferred {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Deferred").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn task_that_was_started_early_survives_the_timer() {
+        let (sender, has_run) = oneshot::channel();
+        let spawn = || tokio::spawn(async { sender.send(()).unwrap() });
+        let slot = Mutex::new(Slot { spawn: Some(spawn), task: None });
+
+        slot.start();
+        slot.start();
+
+        has_run.await.unwrap();
+    }
+}

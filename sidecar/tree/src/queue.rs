@@ -1,0 +1,74 @@
+//! The commands that join and leave a wait queue. They create and delete the same nodes as a client's transactions would.
+
+use std::iter::successors;
+
+use crate::{
+    Create, CreateMode, Join, Refusal, Reply, Tree,
+    access::to_create,
+    state::node::NodeId,
+    writes::{Work, name_of, parent_of},
+};
+
+/// The feature level of [`Op::Join`](crate::Op::Join) and [`Op::Leave`](crate::Op::Leave).
+pub const QUEUE_LEVEL: u32 = 7;
+
+/// The most ancestors that one [`Join`] creates, so that its work is proportional to its size.
+pub const JOIN_ANCESTORS_MAX: usize = 8;
+
+impl Tree {
+    pub(crate) fn join(&mut self, join: &Join, work: &mut Work<'_>) -> Result<Reply, Refusal> {
+        let is_valid = join.first.mode == CreateMode::EphemeralSequential && !join.second.contains('/');
+        if self.level() < QUEUE_LEVEL || !is_valid {
+            return Err(Refusal::BadArguments);
+        }
+        work.undo = Some(Vec::new());
+        self.create_entry(join, work).inspect_err(|_| self.roll_back(work))
+    }
+
+    fn create_entry(&mut self, join: &Join, work: &mut Work<'_>) -> Result<Reply, Refusal> {
+        let Join { first, second, if_empty } = join;
+        let mut node = Create { data: Some(Default::default()), mode: CreateMode::Parent, ..first.clone() };
+        for ancestor in self.missing_ancestors(&first.path).into_iter().rev() {
+            ancestor.clone_into(&mut node.path);
+            // The client then creates the ancestors itself, and gets an error that names the right one.
+            if self.access.would_refuse(&work.author.identities, to_create(&node)) || self.create(&node, work).is_err()
+            {
+                return Err(Refusal::NoNode);
+            }
+        }
+        let reply = self.create(first, work)?;
+        if *if_empty && self.nodes.find(parent_of(&first.path)).is_some_and(|id| self.nodes.get(id).child_count() > 1) {
+            return Err(Refusal::NotEmpty);
+        }
+        if !second.is_empty() {
+            let directory = &first.path[..first.path.len() - name_of(&first.path).len()];
+            let path = [directory, second].concat();
+            self.create(&Create { path, data: first.data.clone(), mode: first.mode, acl: node.acl }, work)?;
+        }
+        Ok(reply)
+    }
+
+    /// The ancestors of `path` that a [`Join`] would create, the nearest first.
+    pub(crate) fn missing_ancestors<'a>(&self, path: &'a str) -> Vec<&'a str> {
+        let ancestors = successors(Some(parent_of(path)), |path| Some(parent_of(path)));
+        ancestors.take(JOIN_ANCESTORS_MAX).take_while(|path| !self.contains(path)).collect()
+    }
+
+    pub(crate) fn leave(&mut self, path: &str, work: &mut Work<'_>) -> Result<Reply, Refusal> {
+        if self.level() < QUEUE_LEVEL {
+            return Err(Refusal::BadArguments);
+        }
+        let session = work.author.session;
+        let first = self.nodes.find(path).map(|id| self.nodes.get(id));
+        let czxid = first.filter(|node| node.life.owner() == session).ok_or(Refusal::NoNode)?.czxid;
+        let owned = &self.sessions.get(session).expect("the author was checked").ephemerals;
+        let entry = owned.range((czxid, NodeId(0))..=(czxid, NodeId(u32::MAX)));
+        // In path order, because node ids differ between replicas.
+        let mut nodes: Vec<_> = entry.map(|(_, id)| (self.nodes.path(*id), *id)).collect();
+        nodes.sort_unstable();
+        for (path, id) in nodes {
+            self.remove(id, path, work);
+        }
+        Ok(Reply::Done)
+    }
+}

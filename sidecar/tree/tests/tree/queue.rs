@@ -1,0 +1,195 @@
+//! Tests of the commands that join and leave a wait queue.
+
+use quorate_tree::{
+    AccessMode, AccessRules, Author, Create, CreateMode, Grant, GrowthKind, JOIN_ANCESTORS_MAX, Join, Op, Permissions,
+    QUEUE_LEVEL, Refusal, Reply, Zxid,
+};
+
+use crate::driver::{Driver, create, delete, entry, identity, named, set_acl};
+
+fn start() -> (Driver, Author) {
+    let mut driver = Driver::new();
+    driver.own(Op::RaiseLevel { level: QUEUE_LEVEL });
+    let author = driver.open();
+    (driver, author)
+}
+
+/// An entry with two nodes.
+fn join(queue: &str) -> Join {
+    let first = create(&format!("{queue}/first-"), CreateMode::EphemeralSequential);
+    Join { first, second: "second-".into(), if_empty: false }
+}
+
+/// Joins the queue, and returns the path of the first node.
+#[track_caller]
+fn joined(driver: &mut Driver, author: &Author, queue: &str) -> String {
+    match driver.accepted(author, Op::Join(join(queue))) {
+        Reply::Created { path, .. } => path,
+        other => panic!("unexpected reply: {other:?}"),
+    }
+}
+
+fn sorted_children(driver: &Driver, path: &str) -> Vec<String> {
+    let mut names = driver.children(path);
+    names.sort();
+    names
+}
+
+#[test]
+fn join_and_leave_are_rejected_below_their_feature_level() {
+    let mut driver = Driver::new();
+    driver.own(Op::RaiseLevel { level: QUEUE_LEVEL - 1 });
+    let author = driver.open();
+    let path = driver.create(&author, "/own", CreateMode::Ephemeral);
+
+    driver.refused(&author, Op::Join(join("/lock")), Refusal::BadArguments);
+    driver.refused(&author, Op::Leave { path }, Refusal::BadArguments);
+}
+
+#[test]
+fn join_needs_an_ephemeral_sequential_node_and_a_sibling() {
+    let (mut driver, author) = start();
+
+    for mode in [CreateMode::Ephemeral, CreateMode::PersistentSequential] {
+        let first = create("/lock/first-", mode);
+        driver.refused(&author, Op::Join(Join { first, ..join("/lock") }), Refusal::BadArguments);
+    }
+    driver.refused(&author, Op::Join(Join { second: "a/b".into(), ..join("/lock") }), Refusal::BadArguments);
+}
+
+#[test]
+fn join_creates_its_nodes_and_missing_ancestors_under_one_zxid() {
+    let (mut driver, author) = start();
+
+    let first = joined(&mut driver, &author, "/locks/a");
+
+    assert_eq!(first, "/locks/a/first-0000000000");
+    assert_eq!(sorted_children(&driver, "/locks/a"), ["first-0000000000", "second-0000000001"]);
+    for path in ["/locks", "/locks/a", "/locks/a/second-0000000001"] {
+        assert_eq!(driver.stat(path).czxid, driver.stat(&first).czxid, "{path}");
+    }
+}
+
+#[test]
+fn join_creates_a_limited_number_of_ancestors() {
+    let (mut driver, author) = start();
+
+    driver.refused(&author, Op::Join(join(&"/a".repeat(JOIN_ANCESTORS_MAX + 1))), Refusal::NoNode);
+    assert!(!driver.exists("/a"));
+
+    joined(&mut driver, &author, &"/a".repeat(JOIN_ANCESTORS_MAX));
+}
+
+#[test]
+fn join_that_fails_at_its_second_node_leaves_nothing() {
+    let (mut driver, author) = start();
+    let before = (driver.stat("/"), driver.tree.memory());
+
+    driver.refused(&author, Op::Join(Join { second: "\0".into(), ..join("/locks/a") }), Refusal::BadArguments);
+
+    assert_eq!((driver.stat("/"), driver.tree.memory()), before);
+    assert_eq!(driver.tree.ephemeral_bytes(author.session), 0);
+}
+
+#[test]
+fn join_if_empty_does_not_change_a_queue_with_a_child() {
+    let (mut driver, author) = start();
+    let attempt = Op::Join(Join { if_empty: true, ..join("/lock") });
+    driver.accepted(&author, attempt.clone());
+    let before = driver.stat("/lock");
+
+    driver.refused(&author, attempt, Refusal::NotEmpty);
+
+    assert_eq!(driver.stat("/lock"), before);
+}
+
+#[test]
+fn join_creates_no_ancestor_that_the_policy_does_not_grant() {
+    for mode in [AccessMode::On, AccessMode::Trial] {
+        let (mut driver, author) = start();
+        let web = named(&author, &[identity("x509", "CN=web")]);
+        let grant = Grant {
+            name: "web".into(),
+            who: vec!["x509:CN=web".into()],
+            write: vec!["/locks/web".into()],
+            ..Grant::default()
+        };
+        let rules = AccessRules { mode: mode.into(), grants: vec![grant], ..AccessRules::default() };
+        driver.own(Op::SetAccess { rules: rules.into(), replaces: Zxid(0) }).outcome.unwrap();
+        // A client may create the ancestors of its grant only with an open ACL.
+        let open = join("/locks/web/a");
+        let first = Create { acl: vec![entry(Permissions::ALL, "x509", "CN=web")], ..open.first.clone() };
+
+        driver.refused(&web, Op::Join(Join { first, ..open.clone() }), Refusal::NoNode);
+        assert!(!driver.exists("/locks"), "{mode:?}");
+
+        driver.accepted(&web, Op::Join(open));
+    }
+}
+
+#[test]
+fn leave_deletes_only_the_nodes_of_its_entry() {
+    let (mut driver, author) = start();
+    let first = joined(&mut driver, &author, "/lock");
+    joined(&mut driver, &author, "/lock");
+
+    driver.accepted(&author, Op::Leave { path: first.clone() });
+
+    assert_eq!(sorted_children(&driver, "/lock"), ["first-0000000002", "second-0000000003"]);
+    driver.refused(&author, Op::Leave { path: first }, Refusal::NoNode);
+}
+
+#[test]
+fn leave_succeeds_without_the_second_node() {
+    let (mut driver, author) = start();
+    let path = joined(&mut driver, &author, "/lock");
+    driver.accepted(&author, Op::Delete(delete("/lock/second-0000000001", -1)));
+
+    driver.accepted(&author, Op::Leave { path });
+
+    assert!(driver.children("/lock").is_empty());
+}
+
+#[test]
+fn leave_deletes_no_node_that_its_session_does_not_own() {
+    let (mut driver, author) = start();
+    let other = driver.open();
+    let path = joined(&mut driver, &author, "/lock");
+
+    driver.refused(&other, Op::Leave { path }, Refusal::NoNode);
+    driver.refused(&author, Op::Leave { path: "/lock".into() }, Refusal::NoNode);
+}
+
+#[test]
+fn leave_needs_no_permission() {
+    let (mut driver, author) = start();
+    let path = joined(&mut driver, &author, "/lock");
+    driver.accepted(&author, Op::SetAcl(set_acl("/lock", vec![entry(Permissions::READ, "world", "anyone")], -1)));
+    let rules = AccessRules { mode: AccessMode::On.into(), ..AccessRules::default() };
+    driver.own(Op::SetAccess { rules: rules.into(), replaces: Zxid(0) }).outcome.unwrap();
+    driver.refused(&author, Op::Join(join("/lock")), Refusal::NoAuth);
+
+    driver.accepted(&author, Op::Leave { path });
+
+    assert_eq!(driver.tree.ephemeral_bytes(author.session), 0);
+}
+
+#[test]
+fn growth_of_a_join_covers_its_ancestors_and_nodes() {
+    let (mut driver, author) = start();
+    let op = Op::Join(join("/locks/a"));
+
+    for kind in [GrowthKind::Container, GrowthKind::Ephemeral] {
+        let growth = driver.tree.growth(&op, author.session);
+        let before = driver.tree.memory().total;
+        driver.accepted(&author, op.clone());
+        let added = driver.tree.memory().total - before;
+
+        assert_eq!(growth.kind, kind);
+        assert!((added / 2..added * 2).contains(&growth.bytes), "{growth:?} for {added} bytes");
+        assert_eq!(growth.entry_bytes > 0, kind == GrowthKind::Container);
+        assert!(growth.entry_bytes < growth.bytes);
+    }
+    let leave = Op::Leave { path: "/locks/a/first-0000000000".into() };
+    assert_eq!(driver.tree.growth(&leave, author.session).bytes, 0);
+}
