@@ -18,8 +18,8 @@ pub(crate) async fn retry_through_outages<T, Fut>(client: &Client, mut attempt: 
 where
     Fut: Future<Output = Result<T>>,
 {
-    let mut outage_delays = RetryPolicy::forever().delays();
-    let mut refusal_delays = client.retry_policy().delays();
+    let mut outage_delays = None;
+    let mut refusal_delays = None;
     loop {
         let error = match attempt().await {
             Err(Error::LeaseWait { .. }) => {
@@ -33,10 +33,10 @@ where
         };
         let delay = if is_outage(&error) {
             // Fails if the client has stopped permanently.
-            client.ready(Duration::MAX).await?;
-            outage_delays.next_delay()
+            Box::pin(client.ready(Duration::MAX)).await?;
+            outage_delays.get_or_insert_with(|| RetryPolicy::forever().delays()).next_delay()
         } else if is_transient(&error) {
-            refusal_delays.next_delay()
+            refusal_delays.get_or_insert_with(|| client.retry_policy().delays()).next_delay()
         } else {
             None
         };
@@ -76,7 +76,7 @@ fn is_outage(error: &Error) -> bool {
 pub(crate) async fn check_lease_wait(client: &Client, path: &str) -> Result<()> {
     if !client.session().is_some_and(|session| session.is_live()) {
         // Waits for the next session as any request does. It may belong to a new ensemble.
-        client.sync(path).await?;
+        Box::pin(client.sync(path)).await?;
     }
     if is_in_lease_wait(client) { Err(Error::LeaseWait { path: path.to_owned() }) } else { Ok(()) }
 }

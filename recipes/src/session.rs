@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use quorate::{Client, StateChange, StateStream};
+use futures_util::{Stream, StreamExt, stream};
+use quorate::{Client, SessionState, StateChange, StateStream};
 
 /// How often to check whether the ensemble's wait for old leases is over.
 pub(crate) const LEASE_WAIT_POLL: Duration = Duration::from_millis(100);
@@ -18,6 +18,13 @@ pub(crate) fn session_timeout(client: &Client) -> Duration {
 /// Whether the ensemble of the client's live session is waiting for old leases.
 pub(crate) fn is_in_lease_wait(client: &Client) -> bool {
     client.session().is_some_and(|session| session.is_live() && session.is_in_lease_wait())
+}
+
+/// The client's future states, after its current one if that is suspended.
+pub(crate) fn states_from_now(client: &Client) -> impl Stream<Item = SessionState> + Unpin + use<> {
+    let changes = client.states().map(|change| change.to);
+    let current = Some(client.state()).filter(|state| matches!(state, SessionState::Suspended { .. }));
+    stream::iter(current).chain(changes)
 }
 
 /// Waits for the client's next state change. Never completes after the client has closed; callers detect that as

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate::{Client, RetryPolicy};
 use quorate_recipes::{CancellationToken, Instance, Job, Partitions, Registry, Result, discovery::HealthStatus};
-use quorate_sidecar::testing::TestEnsemble;
+use quorate_sidecar::testing::{TestEnsemble, TestEnsembleBuilder};
 use quorate_testkit::wait::{PATIENCE, eventually, soon};
 
 use crate::logs;
@@ -15,8 +15,12 @@ use crate::logs;
 const LARGE: usize = 600_000;
 
 async fn start() -> (TestEnsemble, Client) {
+    start_with(TestEnsemble::builder()).await
+}
+
+async fn start_with(builder: TestEnsembleBuilder) -> (TestEnsemble, Client) {
     logs::capture();
-    let ensemble = TestEnsemble::builder().members(1).tick(Duration::from_secs(3)).start().await.unwrap();
+    let ensemble = builder.members(1).tick(Duration::from_secs(3)).start().await.unwrap();
     let client = Client::builder(ensemble.endpoints()).session_timeout(PATIENCE).retry(RetryPolicy::never());
     (ensemble, client.connect().await.unwrap())
 }
@@ -98,9 +102,11 @@ async fn a_rejected_change_of_health_is_written_later() {
 
 #[tokio::test]
 async fn a_mutex_is_released_on_a_full_disk() {
-    let (ensemble, client) = start().await;
-    let guard = quorate_recipes::Mutex::new(&client, "/lock").unwrap().lock().await.unwrap();
-    fill_disk(&ensemble, &client).await;
+    for level in [6, 7] {
+        let (ensemble, client) = start_with(TestEnsemble::builder().feature_level(level)).await;
+        let guard = quorate_recipes::Mutex::new(&client, "/lock").unwrap().lock().await.unwrap();
+        fill_disk(&ensemble, &client).await;
 
-    guard.release().await.unwrap();
+        guard.release().await.unwrap();
+    }
 }

@@ -226,7 +226,8 @@ async fn a_holder_that_may_not_read_its_node_notices_an_eviction() {
 #[tokio::test]
 async fn denied_cleanup_is_reported_and_finishes_when_the_permission_returns() {
     // Before feature level 5, an ACL can deny the deletion of a session's own nodes.
-    let ensemble = TestEnsemble::builder().members(1).tick(Duration::from_secs(3)).start().await.unwrap();
+    let ensemble =
+        TestEnsemble::builder().members(1).tick(Duration::from_secs(3)).feature_level(4).start().await.unwrap();
     let builder = || Client::builder(ensemble.endpoints()).session_timeout(PATIENCE);
     let (web, other) = (builder().connect().await.unwrap(), builder().auth("digest", "other:secret"));
     let setup = Setup { web, other: other.connect().await.unwrap(), ensemble };

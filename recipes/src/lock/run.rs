@@ -16,7 +16,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Interruption, LockError, LockGuard, Mutex, SharedGuard, WaitEvent, key};
 use crate::{
-    Error, Live, Result, paths,
+    Error, Hold, HolderInfo, Live, Result, paths,
+    queue::{Listeners, WaitOptions, acquire},
     retry::is_over_limit,
     task::{Attempt, Code, Ended, OnOverrun, StopPolicy, Supervisor, TaskKind},
 };
@@ -24,7 +25,7 @@ use crate::{
 const WAIT_DEFAULT: Duration = Duration::from_secs(3);
 /// Below the default of `App::stop_within`, so that a shutdown can wait for the work.
 const RUN_WITHIN_DEFAULT: Duration = Duration::from_secs(10);
-/// How long a result waits for the release, which then continues in the background.
+/// With a wait of zero, how long a result waits for the release, which then continues in the background.
 const RELEASE_WAIT: Duration = Duration::from_secs(1);
 /// The longest node name that a key can have.
 const NAME_BYTES_MAX: usize = 3 * key::KEY_BYTES_MAX;
@@ -104,7 +105,8 @@ impl Locks {
     }
 
     /// Sets how long [`Locks::run`] waits for the lock. The default is 3 s. With zero, it does not wait for another
-    /// holder, but still waits up to 3 s for the ensemble to respond.
+    /// holder, but still waits up to 3 s for the ensemble to respond. It then also waits for its own release, so that an
+    /// immediate request to another replica does not find the lock busy.
     #[must_use]
     pub fn wait(mut self, wait: Duration) -> Self {
         self.wait = wait;
@@ -155,11 +157,15 @@ impl Locks {
     /// `spawn_blocking`. [`App`](crate::App) and [`Client::close`] wait for started work. A crash can still interrupt it,
     /// so use idempotency keys and the [fencing token](crate::fence) for its effects.
     ///
+    /// The result does not wait for the release to commit, unless the [wait](Locks::wait) is zero. The client's later
+    /// requests follow the release, and closing the client waits for it. Other clients can briefly still see the lock as
+    /// held.
+    ///
     /// The work inherits the caller's span, but not its task-local values.
     ///
     /// # Errors
     ///
-    /// Returns the error of the work, or a [`LockError`] converted into that type. A failed release is logged, and does
+    /// Returns the error of the work, or a [`LockError`] converted into that type. A failed release is retried, and does
     /// not replace the result.
     ///
     /// # Cancel safety
@@ -177,13 +183,16 @@ impl Locks {
         let (locks, mutex) = (self.clone().wait(wait), self.mutex(key));
         Box::pin(async move {
             let (sender, mut receiver) = oneshot::channel();
-            let path = mutex.path().to_owned();
-            let deliver = move |result: Result<T, E>| {
-                let outcome = if result.is_ok() { Ok(()) } else { Err(String::new()) };
-                drop(sender.send(Unclaimed { result: Some(result), path }));
-                outcome
+            let start = |guard: SharedGuard| {
+                let hold = guard.handle();
+                let deliver = move |result: Result<T, E>| {
+                    let outcome = if result.is_ok() { Ok(()) } else { Err(String::new()) };
+                    drop(sender.send(Unclaimed { result: Some(result), hold }));
+                    outcome
+                };
+                work(guard).map(deliver).boxed()
             };
-            locks.execute(&mutex, |guard| work(guard).map(deliver).boxed()).await?;
+            locks.execute(&mutex, start).await?;
             let result = receiver.try_recv().ok().and_then(|mut unclaimed| unclaimed.result.take());
             result.expect("finished work has delivered its result")
         })
@@ -197,49 +206,43 @@ impl Locks {
         let guard = admitted?;
         let abort = enclosing.last().map_or_else(CancellationToken::new, |outer| outer.abort.child_token());
         enclosing.push(Enclosing { guard: guard.clone(), abort: abort.clone() });
-        let (hold, policy) = (Some(guard.handle()), self.policy);
-        let attempt = Attempt { hold, abort, policy, consequence: "is not retried", ..Attempt::default() };
-        let kept = enclosing.clone();
-        let task = self.supervisor.spawn(attempt, kept, || ENCLOSING.scope(enclosing, work(guard.clone())).boxed());
-        // In a task, because the release must not depend on the caller.
-        let supervisor = self.supervisor.clone();
-        let limit = self.client.sleep(policy.run_within.unwrap_or_default());
-        let (sender, ended) = oneshot::channel();
-        self.client.spawn_keeper(async move {
-            let (hold, ended) = (guard.handle(), task.await);
-            release(guard).await;
-            drop(sender.send(ended));
-            // A thread with a clone of the guard is still part of the work.
-            let overrun = async {
-                limit.await;
-                hold.stop();
-                supervisor.report_overrun(Some(hold.path()), policy.on_overrun).await
-            };
-            tokio::select! {
-                biased;
-                () = hold.over() => {}
-                never = overrun => match never {},
-            }
-        });
-        let ended = ended.await.ok().and_then(Result::ok).unwrap_or(Ended::Aborted);
-        let path = mutex.path().to_owned();
+        let hold = Some(guard.handle());
+        let attempt = Attempt { hold, abort, policy: self.policy, consequence: "is not retried", ..Attempt::default() };
+        // The task drops the last clone of the guard, which queues the release, before it finishes.
+        let task =
+            self.supervisor.spawn(attempt, enclosing.clone(), || ENCLOSING.scope(enclosing, work(guard)).boxed());
+        let ended = task.await.unwrap_or(Ended::Aborted);
+        if self.wait.is_zero() && !matches!(ended, Ended::Lost(_)) {
+            Box::pin(self.wait_for_release(mutex)).await;
+        }
+        let path = || mutex.path().to_owned();
         let cause = match ended {
             Ended::Succeeded | Ended::Stopped | Ended::Failed(_) => return Ok(()),
-            Ended::Panicked(_) => return Err(LockError::Panicked { path }),
+            Ended::Panicked(_) => return Err(LockError::Panicked { path: path() }),
             Ended::TimedOut(limit) => Interruption::TimedOut(limit),
             Ended::Lost(reason) => Interruption::Lost(reason),
             Ended::Aborted => Interruption::Aborted,
         };
-        Err(LockError::Interrupted { path, cause })
+        Err(LockError::Interrupted { path: path(), cause })
+    }
+
+    /// A session's requests are answered in order, so the response to any read follows the commit of the release.
+    async fn wait_for_release(&self, mutex: &Mutex) {
+        if self.client.within(RELEASE_WAIT, self.client.exists(mutex.path()).into_future()).await.is_none() {
+            tracing::warn!(
+                path = mutex.path(),
+                "timed out releasing the lock of finished work; retrying in the background"
+            );
+        }
     }
 
     /// Acquires the lock, and registers the work so that a shutdown waits for it.
     async fn admit(&self, mutex: &Mutex, enclosing: &[Enclosing]) -> Result<SharedGuard, LockError> {
-        let path = mutex.path().to_owned();
+        let path = mutex.path();
         let is_same =
             |guard: &SharedGuard| paths::parent(guard.path()) == path && guard.client().same_scope(&self.client);
         if enclosing.iter().any(|outer| is_same(&outer.guard)) {
-            return Err(LockError::Nested { path });
+            return Err(LockError::Nested { path: path.to_owned() });
         }
         // A nested call is part of work that has started.
         let is_closing = || locked_work(&self.client).is_closed() && enclosing.is_empty();
@@ -248,12 +251,13 @@ impl Locks {
         let error = match acquired {
             _ if is_closing() => quorate::Error::Closed.into(),
             Ok(Some(guard)) => return Ok(guard.counted(in_flight).share()),
-            Ok(None) => return Err(LockError::Busy { path, waited: self.wait }),
+            Ok(None) => return Err(LockError::Busy { path: path.to_owned(), waited: self.wait }),
             Err(error) => error,
         };
         let is_closed = matches!(error, Error::Client(quorate::Error::Closed | quorate::Error::SessionLost { .. }));
         let is_temporary = is_closed || error.is_retryable() || error.is_unknown_outcome() || is_over_limit(&error);
         let source = Box::new(error);
+        let path = path.to_owned();
         Err(if is_temporary { LockError::Unavailable { path, source } } else { LockError::Rejected { path, source } })
     }
 
@@ -265,12 +269,18 @@ impl Locks {
         }
         let is_queued = Arc::new(AtomicBool::new(false));
         let queued = is_queued.clone();
-        let request = mutex.lock().timeout(self.wait).on_event(move |event| match event {
+        let on_event = move |event| match event {
             WaitEvent::Queued { .. } => queued.store(true, Relaxed),
             WaitEvent::Requeued { .. } => queued.store(false, Relaxed),
             WaitEvent::Suspended | WaitEvent::Resumed => {}
+        };
+        // Not through `Mutex::lock`, whose builder copies the queue and boxes two futures.
+        let options =
+            WaitOptions { timeout: Some(self.wait), cancel: None, listeners: Listeners(vec![Box::new(on_event)]) };
+        let request = options.run(&self.client, mutex.path(), "mutex", |mode, mut listeners| async move {
+            acquire(&mutex.queue, HolderInfo::current().into(), mode, &mut listeners).await
         });
-        match request.await {
+        match request.await.map(LockGuard::new) {
             Err(Error::Timeout { .. }) if is_queued.load(Relaxed) && self.client.state().is_connected() => Ok(None),
             result => result.map(Some),
         }
@@ -289,33 +299,18 @@ impl Locks {
     }
 }
 
-/// Releases the lock, unless the work has left a clone of its guard behind.
-async fn release(guard: SharedGuard) {
-    let Some(guard) = guard.into_inner().filter(|guard| guard.is_held()) else { return };
-    let hold = guard.handle();
-    match hold.client().within(RELEASE_WAIT, guard.release()).await {
-        Some(Ok(())) => {}
-        Some(Err(error)) => tracing::warn!(path = hold.path(), %error, "failed to release the lock of finished work"),
-        None => tracing::warn!(
-            path = hold.path(),
-            "timed out releasing the lock of finished work; retrying in the background"
-        ),
-    }
-}
-
 /// The result of the work. It logs an error that the caller does not take.
 struct Unclaimed<T, E: Debug> {
     result: Option<Result<T, E>>,
-    path: String,
+    hold: Hold,
 }
 
 impl<T, E: Debug> Drop for Unclaimed<T, E> {
     fn drop(&mut self) {
         if let Some(Err(error)) = &self.result {
-            let (path, error) = (&self.path, format!("{error:?}"));
             tracing::error!(
-                path,
-                error,
+                path = paths::parent(self.hold.path()),
+                error = format!("{error:?}"),
                 "work under a lock failed after its caller had left; check for incomplete work"
             );
         }

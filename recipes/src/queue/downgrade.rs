@@ -18,7 +18,6 @@ impl OwnedHold {
         self.finish(HoldState::Released);
         let release = self.inner.release.lock().take().ok_or_else(|| self.lost_with_node())?;
         let release = release.instead(Release::node(write).and(Release::node(&read)));
-        let states = client.states();
         let czxid = match client.txn().delete(write).create(&read, data).mode(CreateMode::Ephemeral).await {
             Ok(results) => results.stat(1)?.czxid,
             Err(quorate::Error::Txn { index: 0, source }) if matches!(*source, quorate::Error::NoNode { .. }) => {
@@ -30,7 +29,7 @@ impl OwnedHold {
         };
         let nodes = Nodes::with_auxiliary(vec![read], czxid);
         let (release, session) = (release.instead(nodes.release()), self.session().clone());
-        let entry = Entry { nodes, token: self.token(), limit: 0, session, states, release, turn: None };
+        let entry = Entry { nodes, token: self.token(), limit: 0, session, release, turn: None };
         let reader = Hold::grant(readers, entry);
         if self.inner.revocation.is_cancelled() {
             reader.on_revocation();

@@ -56,15 +56,7 @@ impl Found {
         // A revocation request may have overwritten the ID while no process could restore it.
         let id = Some(data).filter(|data| label == Label::LATCH && data != REVOKE);
         let queue = WaitQueue { tag: Some(tag), id, ..WaitQueue::new(client, paths::parent(&path), label, recipe)? };
-        let mut entry = Entry {
-            nodes,
-            token: FencingToken(czxid),
-            limit: 0,
-            session,
-            states: client.states(),
-            release,
-            turn: None,
-        };
+        let mut entry = Entry { nodes, token: FencingToken(czxid), limit: 0, session, release, turn: None };
         let turn = match entry.nodes.next_turn(client, 0, &mut entry.turn).await {
             Ok(turn) if turn.state() == TurnState::Missing => return Ok(None),
             Ok(turn) => Ok(turn.state()),

@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use quorate::{
     Client, Declared, LostReason, ReleaseOnDrop, SessionView, TxnOp,
     clock::{BootInstant, Clock},
+    internal::{Deferred, TurnEvents, TurnWatch, spawn_if_lasting},
 };
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
@@ -28,7 +29,7 @@ use tokio_util::{sync::CancellationToken, task::task_tracker::TaskTrackerToken};
 use super::{
     FencedClient, FencingToken, WaitQueue,
     entry::{Entry, Nodes},
-    monitor::monitor,
+    monitor::{loss_in, monitor},
 };
 use crate::{Error, Result, retry::retry_through_outages};
 
@@ -99,6 +100,8 @@ pub(super) struct Inner {
     token: FencingToken,
     session: SessionView,
     state: watch::Sender<HoldState>,
+    /// Shows a loss before the monitor has started.
+    events: Option<TurnEvents>,
     recipe: &'static str,
     /// Whether the next process continues the hold when the client has stopped. See [`tagged`](crate::tagged).
     is_resumable: bool,
@@ -130,6 +133,7 @@ pub(crate) struct OwnedHold {
     hold: Hold,
     /// Makes closing the client wait until the hold is no longer owned.
     pub(crate) work: Option<TaskTrackerToken>,
+    _monitor: Deferred,
     /// Keeps the client open while the hold is owned. The task and other handles do not.
     _client: Client,
 }
@@ -156,6 +160,7 @@ impl Hold {
         let recipe = queue.recipe;
         let turn = entry.turn.as_ref().map(|watch| &watch.turn);
         let crashes = turn.map(|turn| (turn.crashes, Duration::from_millis(turn.start_delay_ms.into())));
+        let may_be_revoked = turn.is_none_or(|turn| !turn.unchanged);
         let declared = client.declare(recipe, entry.nodes.first(), format!("token {}", entry.token));
         let inner = Arc::new(Inner {
             client: client.unowned(),
@@ -163,6 +168,7 @@ impl Hold {
             token: entry.token,
             session: entry.session,
             state: watch::Sender::new(HoldState::Held),
+            events: entry.turn.as_ref().and_then(TurnWatch::events),
             recipe,
             is_resumable,
             since: client.clock().now(),
@@ -179,8 +185,13 @@ impl Hold {
         });
         tracing::debug!(path = inner.nodes.first(), token = %inner.token, "granted");
         let hold = Self { inner };
-        client.spawn_keeper(monitor(hold.handle(), entry.limit, entry.turn, entry.states));
-        OwnedHold { hold, work: None, _client: client }
+        let monitored = hold.handle();
+        let start = move || monitored.client().spawn_keeper(monitor(monitored.handle(), entry.limit, entry.turn));
+        let task = spawn_if_lasting(&client, start);
+        if may_be_revoked {
+            task.start();
+        }
+        OwnedHold { hold, work: None, _monitor: task, _client: client }
     }
 
     /// Makes this hold stand for `others` of the same session too. It is then lost when one of them is, reports their
@@ -479,13 +490,18 @@ impl Hold {
         self.inner.session.lost_reason().unwrap_or(LostReason::NodeDeleted)
     }
 
-    /// Returns the state, or `Lost` if the session lease has expired in the meantime. If the hold is over, this cancels
+    /// Returns the state, or `Lost` if the monitor has yet to notice a loss. If the hold is over, this cancels
     /// the token, which must agree with the result. It never publishes a state, because the caller may be borrowing one.
     pub(crate) fn now(&self) -> HoldState {
-        let Inner { session, state, cancellation, .. } = &*self.inner;
+        let Inner { session, state, events, cancellation, .. } = &*self.inner;
         let mut state = *state.borrow();
         if !state.is_over() && !session.is_live() {
             state = HoldState::Lost(session.lost_reason().unwrap_or(LostReason::LocalDeadline));
+        }
+        if !state.is_over()
+            && let Some(reason) = events.as_ref().and_then(|events| events.latest(loss_in))
+        {
+            state = HoldState::Lost(reason);
         }
         if state.is_over() {
             cancellation.cancel();

@@ -7,8 +7,8 @@
 //! so its cost does not depend on the length of the queue. A holder keeps that subscription, and knows that it still holds
 //! from the session's lease.
 //!
-//! Each hold has one task, [`monitor`], owned by the client. Waiting needs no task: dropping its future deletes the
-//! nodes through the janitor.
+//! Each hold that lasts for more than a few milliseconds has one task, [`monitor`], owned by the client. Waiting needs no
+//! task: dropping its future deletes the nodes through the janitor.
 
 mod downgrade;
 mod entry;
@@ -16,6 +16,7 @@ mod fenced;
 mod found;
 mod hold;
 mod holder;
+mod join;
 mod monitor;
 mod name;
 mod options;
@@ -210,7 +211,14 @@ impl WaitQueue {
                 nodes.push(path);
             }
         }
-        match entry::delete_nodes(&self.client, &nodes).await {
+        let deleted = match nodes.iter().fold(self.client.txn(), quorate::Txn::delete).commit().await {
+            Err(quorate::Error::Txn { source, .. }) if matches!(*source, quorate::Error::NoNode { .. }) => {
+                entry::delete_each(&self.client, &nodes).await
+            }
+            Err(quorate::Error::Txn { source, .. }) => Err(*source),
+            result => result.map(drop),
+        };
+        match deleted {
             Ok(()) | Err(quorate::Error::NoNode { .. }) => Ok(()),
             Err(error) => Err(error.into()),
         }

@@ -1,27 +1,29 @@
 //! The task that keeps the state of a hold up to date.
 //!
-//! It exits when the hold is over. It is spawned on the client, so closing the client waits for it.
+//! It starts within 10 ms unless the hold has been dropped by then, and exits when the hold is over. Events that arrive
+//! before it starts wait for it. It is spawned on the client, so closing the client waits for it.
 
 use std::{convert::Infallible, future::pending, pin::pin, sync::atomic::Ordering};
 
-use futures_util::future::join_all;
+use futures_util::{StreamExt, future::join_all};
 use quorate::{
-    LostReason, SessionState, StateStream,
-    internal::{TurnState, TurnWatch},
+    LostReason, SessionState,
+    internal::{Turn, TurnState, TurnWatch, shutdown},
 };
 
 use super::{Hold, HoldState, REVOKE};
 use crate::{
     Error,
     retry::{is_denied, retry_through_outages},
-    session::next_change,
+    session::states_from_now,
 };
 
 /// Updates the hold's state until it is over. `watch` has the turn that granted it, for a semaphore's `limit`.
-pub(super) async fn monitor(hold: Hold, limit: usize, watch: Option<TurnWatch>, mut states: StateStream) {
+pub(super) async fn monitor(hold: Hold, limit: usize, watch: Option<TurnWatch>) {
     let (client, session) = (hold.client(), hold.session());
+    let mut states = states_from_now(client);
     let mut over = pin!(hold.inner.over.cancelled());
-    let mut closing = pin!(async { client.shutdown_token().cancelled_owned().await });
+    let mut closing = pin!(shutdown(client).cancelled());
     let mut lost = pin!(async { session.lost().await });
     let mut ended = pin!(follow(&hold, limit, watch));
     loop {
@@ -38,7 +40,7 @@ pub(super) async fn monitor(hold: Hold, limit: usize, watch: Option<TurnWatch>, 
                 return;
             }
             reason = &mut ended => return hold.finish(HoldState::Lost(session.lost_reason().unwrap_or(reason))),
-            change = next_change(&mut states) => match change.to {
+            Some(state) = states.next() => match state {
                 SessionState::Suspended { .. } => _ = hold.step(HoldState::Suspended { until: session.lease_until() }),
                 SessionState::Connected { .. } => _ = hold.step(HoldState::Held),
                 _ => {}
@@ -61,18 +63,19 @@ async fn follow(hold: &Hold, limit: usize, mut watch: Option<TurnWatch>) -> Lost
             },
         };
         match turn {
-            Ok(turn) if turn.state() == TurnState::Missing => return LostReason::NodeDeleted,
-            // That contender considers itself the holder, which cannot be prevented.
-            Ok(turn) if !turn.incompatible.is_empty() => {
-                tracing::error!(
-                    path = hold.path(),
-                    other = turn.incompatible,
-                    "giving up the lock or leadership because an incompatible contender ignores it; give each kind of \
-                     lock or election its own path"
-                );
-                return LostReason::Disregarded;
-            }
-            Ok(turn) => is_written = !turn.unchanged,
+            Ok(turn) => match loss_in(&turn) {
+                Some(LostReason::Disregarded) => {
+                    tracing::error!(
+                        path = hold.path(),
+                        other = turn.incompatible,
+                        "giving up the lock or leadership because an incompatible contender ignores it; give each kind \
+                         of lock or election its own path"
+                    );
+                    return LostReason::Disregarded;
+                }
+                Some(reason) => return reason,
+                None => is_written = !turn.unchanged,
+            },
             Err(error) if is_denied(&error) => return LostReason::PermissionDenied,
             Err(Error::Client(quorate::Error::Closed)) => return LostReason::ClientClosed,
             Err(error) => {
@@ -80,6 +83,15 @@ async fn follow(hold: &Hold, limit: usize, mut watch: Option<TurnWatch>) -> Lost
                 return LostReason::Unobservable;
             }
         }
+    }
+}
+
+/// Why a holder that receives this turn has lost its hold, if it has.
+pub(super) fn loss_in(turn: &Turn) -> Option<LostReason> {
+    match turn.state() {
+        TurnState::Missing => Some(LostReason::NodeDeleted),
+        // That contender considers itself the holder, which cannot be prevented.
+        _ => (!turn.incompatible.is_empty()).then_some(LostReason::Disregarded),
     }
 }
 

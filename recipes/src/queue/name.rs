@@ -9,8 +9,8 @@ use super::{FencingToken, HolderInfo};
 /// The length of the start of a name that [`has_entry_id`] accepts, with the dash after the ID.
 const ID_END: usize = PREFIX.len() + 37;
 
-/// The name of a node that an entry of `try_lock` creates in addition. A second such entry then fails atomically instead
-/// of joining the queue, so that clients which poll a lock cannot keep its queue from emptying.
+/// The name of a node that an entry of `try_lock` creates in addition, below feature level 7. A second such entry then
+/// fails atomically instead of joining the queue, so that clients which poll a lock cannot keep its queue from emptying.
 ///
 /// Exclusion does not depend on this node. Every library ignores it or sorts it last.
 pub(super) const TRY_MARKER: &str = "_c_try__lock__9999999999";

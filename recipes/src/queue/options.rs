@@ -82,7 +82,8 @@ impl WaitOptions {
         }
         let mode = if timeout == Some(Duration::ZERO) { WaitMode::Once } else { WaitMode::UntilGranted };
         let timed = pin!(async {
-            let acquired = acquire(mode, listeners);
+            // Pinned in place, because the timeout would otherwise copy this large future.
+            let acquired = pin!(acquire(mode, listeners));
             let granted = match timeout.filter(|_| mode == WaitMode::UntilGranted) {
                 Some(after) => client.within(after, acquired).await.transpose()?.flatten(),
                 None => match acquired.await {

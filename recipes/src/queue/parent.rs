@@ -1,4 +1,5 @@
-//! Creates the nodes of an entry, and the queue's parent node if it is missing, in one round trip.
+//! Creates an entry with a transaction: below feature level 7, for several permits, or if the server cannot create the
+//! ancestors. It also creates the queue's parent node if that is missing, in the same round trip.
 //!
 //! A transaction cannot create a node conditionally. The request to create the parent is therefore pipelined ahead of
 //! the transaction, and may fail. Both travel in one frame, and the leader commits them in one log entry.
@@ -8,15 +9,15 @@
 
 use std::{pin::pin, time::Duration};
 
+use bytes::Bytes;
 use futures_util::future::join3;
 use parking_lot::Mutex;
-use quorate::{
-    CreateMode, Created, Error, Txn, TxnResult,
-    clock::BootInstant,
-    internal::{TurnMode, TurnQuery, TurnWatch},
-};
+use quorate::{CreateMode, Error, Txn, TxnOp, clock::BootInstant, internal::TurnMode};
 
-use super::WaitQueue;
+use super::{
+    join::{Joined, Plan},
+    name::TRY_MARKER,
+};
 
 /// An empty queue's container node can be deleted between two requests, but not plausibly this many times in a row.
 const ROUNDS_MAX: usize = 8;
@@ -52,22 +53,21 @@ impl ParentHint {
     }
 }
 
-impl WaitQueue {
-    /// Creates the nodes atomically. Also returns their turn, if the pipelined request for it succeeded.
-    pub(super) async fn create(
-        &self,
-        txn: impl Fn() -> Txn,
-        query: TurnQuery<'_>,
-    ) -> quorate::Result<(Vec<Created>, Option<TurnWatch>)> {
-        let (client, hint, now) = (&self.client, &self.shared.parent, self.client.clock().now());
-        let create_parent = || client.create(self.path()).mode(CreateMode::Parent);
+impl Plan<'_> {
+    /// Creates the nodes atomically.
+    pub(super) async fn transact(&self) -> quorate::Result<Joined> {
+        let Self { queue, request, .. } = self;
+        let client = queue.client();
+        let hint = &queue.shared.parent;
+        let now = client.clock().now();
+        let create_parent = || client.create(queue.path()).mode(CreateMode::Parent);
         let mut is_parent_new = false;
         for round in 0..ROUNDS_MAX {
             let (parent, results, turn) = {
                 let creates_parent = round == 0 && hint.should_create(now);
                 // Pinned in place, because each combinator would otherwise copy these large futures.
                 let parent = pin!(async { if creates_parent { Some(create_parent().await) } else { None } });
-                let (commit, turn) = (pin!(txn().commit()), pin!(query.read(client, TurnMode::WatchTurn)));
+                let (commit, turn) = (pin!(self.txn().commit()), pin!(self.query().read(client, TurnMode::WatchTurn)));
                 // Requests are sent in the order in which they are first polled.
                 client.pipeline(pin!(join3(parent, commit, turn))).await
             };
@@ -75,18 +75,17 @@ impl WaitQueue {
             match results {
                 Ok(results) => {
                     hint.record_use(now, matches!(parent, Some(Err(Error::NoAuth { .. }))));
-                    let created = results.into_iter().filter_map(|result| match result {
-                        TxnResult::Created(created) => Some(created),
-                        _ => None,
-                    });
-                    return Ok((created.collect(), turn.ok()));
+                    let created = |index| results.created(index).map_err(|error| Error::Protocol(error.to_string()));
+                    let paths = (0..results.len()).map(|index| Ok(created(index)?.path.clone()));
+                    let paths = paths.collect::<quorate::Result<_>>()?;
+                    return Ok(Joined { paths, last: created(request.count - 1)?.clone(), turn: turn.ok() });
                 }
                 Err(Error::Txn { source, .. }) if matches!(*source, Error::NoNode { .. }) => {}
                 Err(error) => {
                     if is_parent_new && error.definitely_not_applied() {
                         // The server does not reap a container that never had a child. The deletion fails if another
                         // contender has arrived, which is as good.
-                        _ = client.delete(self.path()).version(0).await;
+                        _ = client.delete(queue.path()).version(0).await;
                     }
                     return Err(if let Error::Txn { source, .. } = error { *source } else { error });
                 }
@@ -97,6 +96,15 @@ impl WaitQueue {
                 Err(error) => return Err(error),
             }
         }
-        Err(Error::NoNode { path: self.path().to_owned() })
+        Err(Error::NoNode { path: queue.path().to_owned() })
+    }
+
+    fn txn(&self) -> Txn {
+        let Self { queue, request, first, second } = self;
+        let node = |name: &str, data| TxnOp::create(queue.child(name), data).mode(CreateMode::EphemeralSequential);
+        let others = (1..request.count).map(|_| node(first, Bytes::new()));
+        let second = second.iter().map(|name| node(name, request.data.clone()));
+        let marker = request.if_empty.then(|| node(TRY_MARKER, Bytes::new()).mode(CreateMode::Ephemeral));
+        others.chain(second).chain(marker).fold(queue.client().txn().op(node(first, request.data.clone())), Txn::op)
     }
 }

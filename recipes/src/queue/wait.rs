@@ -6,13 +6,14 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::{Stream, StreamExt};
 use quorate::{
-    LostReason, SessionState, SessionView, StateStream,
-    internal::{TurnMode, TurnState},
+    LostReason, SessionState, SessionView,
+    internal::{TurnMode, TurnState, shutdown},
 };
 
 use super::{Entry, Hold, Label, Listeners, OwnedHold, Permits, WaitEvent, WaitMode, WaitQueue, entry::Request};
-use crate::{Error, Result, retry::retry_through_outages, session::next_change};
+use crate::{Error, Result, retry::retry_through_outages, session::states_from_now};
 
 /// Waits in the queue until granted. With [`WaitMode::Once`], returns `None` instead of waiting. Fails with
 /// [`quorate::Error::Closed`] when the client starts closing.
@@ -44,7 +45,7 @@ impl WaitQueue {
         granted: Pin<&mut impl Future<Output = Result<Option<Entry>>>>,
     ) -> Result<Option<OwnedHold>> {
         let (client, began) = (self.client(), self.client().clock().now());
-        let entry = client.shutdown_token().run_until_cancelled(granted).await.ok_or(quorate::Error::Closed)??;
+        let entry = shutdown(client).run_until_cancelled(granted).await.ok_or(quorate::Error::Closed)??;
         let Some(entry) = entry else { return Ok(None) };
         let hold = Hold::grant(self, entry);
         let waited = client.clock().now().saturating_duration_since(began);
@@ -60,8 +61,8 @@ impl WaitQueue {
         let was_busy = &self.shared.was_busy;
         let tried = async {
             if self.label == Label::LOCK && !was_busy.load(Ordering::Relaxed) {
-                match self.enter_if_free(&Request { with_marker: true, ..request.clone() }).await {
-                    Err(Error::Client(quorate::Error::NodeExists { .. })) => {}
+                match self.enter_if_free(&Request { if_empty: true, ..request.clone() }).await {
+                    Err(Error::Client(quorate::Error::NotEmpty { .. } | quorate::Error::NodeExists { .. })) => {}
                     tried => return tried,
                 }
             }
@@ -116,6 +117,7 @@ impl WaitQueue {
     /// Reports each turn of the entry until it is granted or deleted. The caller watches the session.
     async fn follow_turn(&self, entry: &mut Entry, listeners: &mut Listeners) -> Result<Outcome> {
         let mut known = entry.turn.as_ref().map(|watch| watch.turn.clone());
+        let mut states = states_from_now(self.client());
         let mut has_warned = false;
         loop {
             let turn = match known.take() {
@@ -123,7 +125,7 @@ impl WaitQueue {
                 None => {
                     // A denial fails the wait, because a waiter that cannot see its turn would block the queue.
                     let next = entry.nodes.next_turn(self.client(), entry.limit, &mut entry.turn);
-                    report_outages(&mut entry.states, &entry.session, listeners, next).await?
+                    report_outages(&mut states, &entry.session, listeners, next).await?
                 }
             };
             match turn.state() {
@@ -150,7 +152,7 @@ impl WaitQueue {
 
 /// Runs `future`, and meanwhile reports when the connection is lost or restored.
 async fn report_outages<T>(
-    states: &mut StateStream,
+    states: &mut (impl Stream<Item = SessionState> + Unpin),
     session: &SessionView,
     listeners: &mut Listeners,
     future: impl Future<Output = T>,
@@ -159,7 +161,7 @@ async fn report_outages<T>(
     loop {
         tokio::select! {
             biased;
-            change = next_change(states) => match change.to {
+            Some(state) = states.next() => match state {
                 SessionState::Suspended { .. } => listeners.notify(WaitEvent::Suspended),
                 SessionState::Connected { .. } if session.is_live() => listeners.notify(WaitEvent::Resumed),
                 _ => {}

@@ -14,10 +14,10 @@ use std::{
 use futures_util::{FutureExt, future::BoxFuture};
 use quorate::{
     LostReason,
-    internal::{application_runtime, holders, timer_runtime},
+    internal::{application_runtime, holders, spawn_if_lasting, timer_runtime},
 };
 use tokio::{runtime::Handle, task::JoinHandle};
-use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, Span, field};
 
 use super::{StopPolicy, Supervisor, TaskKind, watchdog::if_some};
@@ -113,18 +113,24 @@ impl Supervisor {
             TaskKind::Leader | TaskKind::Partition | TaskKind::Job => None,
         };
         let run = Arc::new(Active::new(self, attempt));
-        let watchdog = AbortOnDropHandle::new(timer_runtime(&self.client).spawn(run.clone().watch(runtime)));
+        let watched = run.clone();
+        let watchdog = spawn_if_lasting(&self.client, move || {
+            let timers = timer_runtime(&watched.supervisor.client).clone();
+            timers.spawn(watched.watch(runtime).map(drop))
+        });
         let counted = Counted::new(self);
         let span =
             if run.span.is_disabled() && self.kind == TaskKind::Lock { Span::current() } else { run.span.clone() };
         let code = span.in_scope(|| catch_unwind(AssertUnwindSafe(start)));
         let code = code.unwrap_or_else(|panic| Box::pin(async { resume_unwind(panic) }));
+        // Dropped in this order, even if the runtime drops the task.
+        let owned = (kept, holder, WatchThreads(run.clone()));
         let task = async move {
             let ended = AssertUnwindSafe(run.execute(code)).catch_unwind().await;
             let ended = ended.unwrap_or_else(|panic| Ended::Panicked(panic_message(&*panic).to_owned()));
             drop((watchdog, counted));
             run.record(&ended);
-            drop((kept, holder));
+            drop(owned);
             ended
         };
         if is_holder { self.client.spawn(task.instrument(span)) } else { tokio::spawn(task.instrument(span)) }
@@ -136,7 +142,7 @@ pub(super) struct Active {
     pub(super) supervisor: Arc<Supervisor>,
     pub(super) attempt: Attempt,
     pub(super) has_timed_out: AtomicBool,
-    began: Duration,
+    pub(super) began: Duration,
     span: Span,
 }
 
@@ -245,6 +251,15 @@ impl Active {
                 );
             }
         }
+    }
+}
+
+/// Calls [`Active::watch_threads`] when it is dropped.
+struct WatchThreads(Arc<Active>);
+
+impl Drop for WatchThreads {
+    fn drop(&mut self) {
+        self.0.watch_threads();
     }
 }
 

@@ -40,7 +40,9 @@ pub use report::{TaskReport, reports};
 pub use supervisor::statuses;
 pub(crate) use supervisor::{Supervisor, Tasks};
 pub use watchdog::OnOverrun;
-pub(crate) use watchdog::{StopPolicy, if_some};
+pub(crate) use watchdog::StopPolicy;
+#[cfg(feature = "schedule")]
+pub(crate) use watchdog::if_some;
 
 /// The error of a task. Every error type converts into it, and so do `anyhow::Error` and strings.
 pub type TaskError = Box<dyn Error + Send + Sync>;

@@ -10,7 +10,7 @@ use std::{
 use tokio::runtime::Handle;
 
 use super::{Supervisor, TaskKind, attempt::Active};
-use crate::session::session_timeout;
+use crate::{Hold, session::session_timeout};
 
 /// An aborted task that is still running after this long has overrun.
 pub(super) const OVERRUN: Duration = Duration::from_secs(1);
@@ -50,6 +50,34 @@ impl Active {
         }
     }
 
+    /// Applies the time limit of [`Locks::run`](crate::Locks::run) to the threads that still have a clone of its guard
+    /// after the code has finished.
+    pub(super) fn watch_threads(self: &Arc<Self>) {
+        let hold = self.attempt.hold.as_ref().filter(|hold| self.supervisor.kind == TaskKind::Lock && hold.is_held());
+        let Some(hold) = hold.map(Hold::handle) else { return };
+        let run = self.clone();
+        self.supervisor.client.spawn_keeper(async move {
+            let Self { supervisor, attempt, .. } = &*run;
+            let overrun = async {
+                run.time_limit().await;
+                hold.stop();
+                supervisor.report_overrun(Some(hold.path()), attempt.policy.on_overrun).await
+            };
+            tokio::select! {
+                biased;
+                () = hold.over() => {}
+                never = overrun => match never {},
+            }
+        });
+    }
+
+    /// Completes when the run has lasted for its time limit, if it has one.
+    async fn time_limit(&self) {
+        let elapsed = self.supervisor.now().saturating_sub(self.began);
+        let left = self.attempt.policy.run_within.map(|limit| limit.saturating_sub(elapsed));
+        if_some(left.map(|left| self.supervisor.client.sleep(left))).await;
+    }
+
     async fn enforce(&self) -> Infallible {
         let (client, attempt, hold) = (&self.supervisor.client, &self.attempt, self.attempt.hold.as_ref());
         let grace = async {
@@ -64,7 +92,7 @@ impl Active {
             () = attempt.abort.cancelled() => {}
             () = self.supervisor.tasks.abort.cancelled() => {}
             _ = if_some(hold.map(|hold| hold.lost())) => {}
-            () = if_some(attempt.policy.run_within.map(|limit| client.sleep(limit))) => {
+            () = self.time_limit() => {
                 self.has_timed_out.store(true, Ordering::Release);
             }
             () = grace => {}

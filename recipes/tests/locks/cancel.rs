@@ -10,7 +10,7 @@ use quorate::Client;
 use quorate_recipes::{Election, Mutex, RwLock, Semaphore, lock::Lock, lock_all};
 use tokio::sync::mpsc;
 
-use super::support::{assert_queue_is_empty, children, client, entries, in_time, patient_ensemble};
+use super::support::{assert_queue_is_empty, children, client, ensemble_at_level, entries, in_time, patient_ensemble};
 
 const PATH: &str = "/locks/dropped";
 
@@ -34,85 +34,93 @@ pub(crate) async fn polled_at_most<T>(times: usize, future: impl Future<Output =
 
 #[tokio::test]
 async fn a_lock_that_is_dropped_at_any_await_point_leaves_no_node() {
-    let ensemble = patient_ensemble(1).await;
-    let client = client(&ensemble).await;
-    let mutex = Mutex::new(&client, PATH).unwrap();
+    for level in [6, 7] {
+        let ensemble = ensemble_at_level(level).await;
+        let client = client(&ensemble).await;
+        let mutex = Mutex::new(&client, PATH).unwrap();
 
-    for times in 0.. {
-        let granted = in_time(polled_at_most(times, mutex.lock().into_future())).await;
-        let is_granted = granted.is_some();
-        drop(granted);
-        assert_queue_is_empty(&client, PATH).await;
-        if is_granted {
-            assert!(times > 3, "expected more than {times} await points");
-            break;
+        for times in 0.. {
+            let granted = in_time(polled_at_most(times, mutex.lock().into_future())).await;
+            let is_granted = granted.is_some();
+            drop(granted);
+            assert_queue_is_empty(&client, PATH).await;
+            if is_granted {
+                assert!(times > 1, "expected more than {times} await points");
+                break;
+            }
         }
     }
 }
 
 #[tokio::test]
 async fn a_waiter_that_is_dropped_at_any_await_point_leaves_no_node() {
-    let ensemble = patient_ensemble(1).await;
-    let (holder, waiter) = (client(&ensemble).await, client(&ensemble).await);
-    let guard = Mutex::new(&holder, PATH).unwrap().lock().await.unwrap();
-    let mutex = Mutex::new(&waiter, PATH).unwrap();
+    for level in [6, 7] {
+        let ensemble = ensemble_at_level(level).await;
+        let (holder, waiter) = (client(&ensemble).await, client(&ensemble).await);
+        let guard = Mutex::new(&holder, PATH).unwrap().lock().await.unwrap();
+        let mutex = Mutex::new(&waiter, PATH).unwrap();
 
-    for times in 0.. {
-        let (tell, mut told) = mpsc::channel(64);
-        let lock = mutex.lock().on_event(move |event| tell.try_send(event).unwrap());
-        let at_rest = async {
-            told.recv().await.unwrap();
-            // The session answers in order, so the waiter's requests have completed when this sync returns.
-            waiter.sync(PATH).await.unwrap();
-        };
-        let is_at_rest = tokio::select! {
-            biased;
-            granted = polled_at_most(times, lock.into_future()) => {
-                assert!(granted.is_none(), "another client holds the lock");
-                false
+        for times in 0.. {
+            let (tell, mut told) = mpsc::channel(64);
+            let lock = mutex.lock().on_event(move |event| tell.try_send(event).unwrap());
+            let at_rest = async {
+                told.recv().await.unwrap();
+                // The session answers in order, so the waiter's requests have completed when this sync returns.
+                waiter.sync(PATH).await.unwrap();
+            };
+            let is_at_rest = tokio::select! {
+                biased;
+                granted = polled_at_most(times, lock.into_future()) => {
+                    assert!(granted.is_none(), "another client holds the lock");
+                    false
+                }
+                () = at_rest => true,
+            };
+            in_time(waiter.janitor().idle()).await;
+            assert_eq!(entries(&holder, PATH).await.len(), 1, "dropped after {times} polls");
+            if is_at_rest {
+                assert!(times > 1, "expected more than {times} await points");
+                break;
             }
-            () = at_rest => true,
-        };
-        in_time(waiter.janitor().idle()).await;
-        assert_eq!(entries(&holder, PATH).await.len(), 1, "dropped after {times} polls");
-        if is_at_rest {
-            assert!(times > 3, "expected more than {times} await points");
-            break;
         }
+        assert!(guard.is_held());
     }
-    assert!(guard.is_held());
 }
 
 #[tokio::test]
 async fn try_lock_dropped_at_any_await_point_leaves_no_node() {
-    let ensemble = patient_ensemble(1).await;
-    let client = client(&ensemble).await;
-    let mutex = Mutex::new(&client, PATH).unwrap();
+    for level in [6, 7] {
+        let ensemble = ensemble_at_level(level).await;
+        let client = client(&ensemble).await;
+        let mutex = Mutex::new(&client, PATH).unwrap();
 
-    for times in 0.. {
-        let tried = in_time(polled_at_most(times, mutex.try_lock())).await;
-        let is_granted = tried.is_some();
-        drop(tried);
-        assert_queue_is_empty(&client, PATH).await;
-        if is_granted {
-            break;
+        for times in 0.. {
+            let tried = in_time(polled_at_most(times, mutex.try_lock())).await;
+            let is_granted = tried.is_some();
+            drop(tried);
+            assert_queue_is_empty(&client, PATH).await;
+            if is_granted {
+                break;
+            }
         }
     }
 }
 
 #[tokio::test]
 async fn release_dropped_at_any_await_point_still_releases() {
-    let ensemble = patient_ensemble(1).await;
-    let client = client(&ensemble).await;
-    let mutex = Mutex::new(&client, PATH).unwrap();
+    for level in [6, 7] {
+        let ensemble = ensemble_at_level(level).await;
+        let client = client(&ensemble).await;
+        let mutex = Mutex::new(&client, PATH).unwrap();
 
-    for times in 0.. {
-        let guard = in_time(mutex.lock().into_future()).await.unwrap();
-        let released = in_time(polled_at_most(times, guard.release())).await;
-        assert_queue_is_empty(&client, PATH).await;
-        if let Some(released) = released {
-            released.unwrap();
-            break;
+        for times in 0.. {
+            let guard = in_time(mutex.lock().into_future()).await.unwrap();
+            let released = in_time(polled_at_most(times, guard.release())).await;
+            assert_queue_is_empty(&client, PATH).await;
+            if let Some(released) = released {
+                released.unwrap();
+                break;
+            }
         }
     }
 }

@@ -13,8 +13,8 @@ use quorate_recipes::{Error, HoldState, Mutex, lock::WaitEvent};
 use quorate_sidecar::testing::TestEnsemble;
 
 use super::support::{
-    PATIENCE, Waiter, builder, client, entries, eventually, expire, in_time, member_of, patient_ensemble, reaches,
-    reconnected,
+    PATIENCE, Waiter, builder, client, ensemble_at_level, entries, eventually, expire, in_time, member_of,
+    patient_ensemble, reaches, reconnected,
 };
 
 const PATH: &str = "/locks/lost";
@@ -55,17 +55,45 @@ async fn session_expiry_notifies_the_holder_and_passes_the_lock_on() {
 
 #[tokio::test]
 async fn node_deletion_notifies_the_holder_and_passes_the_lock_on() {
+    for level in [6, 7] {
+        let ensemble = ensemble_at_level(level).await;
+        let (one, other) = (client(&ensemble).await, client(&ensemble).await);
+        let guard = Mutex::new(&one, PATH).unwrap().lock().await.unwrap();
+        let waiter = Waiter::queued(&other, PATH).await;
+        guard.verify().await.unwrap();
+
+        other.delete(guard.path()).await.unwrap();
+
+        assert_eq!(in_time(guard.lost()).await, LostReason::NodeDeleted);
+        assert!(!guard.is_held());
+        let _granted = waiter.granted().await;
+    }
+}
+
+/// A hold is monitored only after some milliseconds.
+#[tokio::test]
+async fn eviction_immediately_after_the_grant_is_reported() {
     let ensemble = patient_ensemble(1).await;
-    let (one, other) = (client(&ensemble).await, client(&ensemble).await);
-    let guard = Mutex::new(&one, PATH).unwrap().lock().await.unwrap();
-    let waiter = Waiter::queued(&other, PATH).await;
-    guard.verify().await.unwrap();
+    let client = client(&ensemble).await;
 
-    other.delete(guard.path()).await.unwrap();
+    for _ in 0..5 {
+        let guard = Mutex::new(&client, PATH).unwrap().lock().await.unwrap();
+        client.delete(guard.path()).await.unwrap();
 
-    assert_eq!(in_time(guard.lost()).await, LostReason::NodeDeleted);
-    assert!(!guard.is_held());
-    let _granted = waiter.granted().await;
+        assert_eq!(in_time(guard.lost()).await, LostReason::NodeDeleted);
+    }
+}
+
+#[tokio::test]
+async fn closing_the_client_immediately_after_the_grant_is_reported() {
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let guard = Mutex::new(&client, PATH).unwrap().lock().await.unwrap();
+
+    let drained = client.close(PATIENCE).await.unwrap();
+
+    assert!(drained.is_complete(), "{drained:?}");
+    assert_eq!(*guard.watch_state().borrow(), HoldState::Lost(LostReason::ClientClosed));
 }
 
 #[tokio::test]
@@ -84,17 +112,19 @@ async fn verify_detects_a_deleted_node_before_the_watch_event() {
 
 #[tokio::test]
 async fn release_of_a_deleted_node_reports_the_loss() {
-    let ensemble = patient_ensemble(1).await;
-    let client = client(&ensemble).await;
-    let guard = Mutex::new(&client, PATH).unwrap().lock().await.unwrap();
+    for level in [6, 7] {
+        let ensemble = ensemble_at_level(level).await;
+        let client = client(&ensemble).await;
+        let guard = Mutex::new(&client, PATH).unwrap().lock().await.unwrap();
 
-    // Pipeline both requests, so that the release is sent before the event of the deletion arrives.
-    let (path, deleting) = (guard.path().to_owned(), client.clone());
-    let delete = async move { deleting.delete(&path).await };
-    let (deleted, released) = tokio::join!(delete, guard.release());
+        // Pipeline both requests, so that the release is sent before the event of the deletion arrives.
+        let (path, deleting) = (guard.path().to_owned(), client.clone());
+        let delete = async move { deleting.delete(&path).await };
+        let (deleted, released) = tokio::join!(delete, guard.release());
 
-    deleted.unwrap();
-    assert!(matches!(released, Err(Error::Lost { reason: LostReason::NodeDeleted, .. })), "{released:?}");
+        deleted.unwrap();
+        assert!(matches!(released, Err(Error::Lost { reason: LostReason::NodeDeleted, .. })), "{released:?}");
+    }
 }
 
 #[tokio::test]

@@ -15,6 +15,7 @@ mod loss;
 mod multi;
 mod partition_failures;
 mod partitions;
+mod queue_commands;
 mod reaping;
 mod replaced;
 mod run;

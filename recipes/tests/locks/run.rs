@@ -24,7 +24,9 @@ use tokio::{
     task::JoinHandle,
 };
 
-use super::support::{PATIENCE, client, entries, eventually, in_time, patient_ensemble};
+use super::support::{
+    PATIENCE, children, client, ensemble_at_level, entries, eventually, in_time, patient_ensemble, zxid,
+};
 use crate::logs;
 
 const ROOT: &str = "/locks/run";
@@ -206,11 +208,11 @@ async fn queued_waiter_that_loses_its_connection_reports_unavailable() {
 }
 
 #[tokio::test]
-async fn failed_release_keeps_the_result_and_is_retried() {
+async fn failed_release_with_a_wait_of_zero_keeps_the_result_and_is_retried() {
     logs::capture();
     let mut ensemble = patient_ensemble(1).await;
     let locks = patient_locks(&client(&ensemble).await);
-    let work = Work::start(&locks, "unreleased").await;
+    let work = Work::start(&locks.clone().wait(Duration::ZERO), "unreleased").await;
 
     ensemble.kill(1);
     work.finish().await;
@@ -218,6 +220,78 @@ async fn failed_release_keeps_the_result_and_is_retried() {
     assert_eq!(logs::count(&["/locks/run/unreleased", "the lock of finished work"]), 1);
     ensemble.restart(1).await.unwrap();
     attempt(&locks, "unreleased").await.unwrap();
+}
+
+#[tokio::test]
+async fn result_does_not_wait_for_a_release_that_cannot_commit() {
+    logs::capture();
+    let mut ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let work = Work::start(&patient_locks(&client), "uncommitted").await;
+
+    ensemble.kill(1);
+    work.finish().await;
+
+    assert_eq!(client.janitor().pending(), 1);
+    assert_eq!(logs::count(&["/locks/run/uncommitted", "timed out releasing"]), 0);
+    ensemble.restart(1).await.unwrap();
+    in_time(client.janitor().idle()).await;
+    wait_for_contenders(&client, "uncommitted", 0).await;
+}
+
+#[tokio::test]
+async fn result_with_a_wait_of_zero_follows_the_release() {
+    let ensemble = patient_ensemble(1).await;
+    let clients = [client(&ensemble).await, client(&ensemble).await];
+
+    for client in clients.iter().cycle().take(20) {
+        attempt(&patient_locks(client).wait(Duration::ZERO), "7").await.unwrap();
+
+        assert_eq!(client.janitor().pending(), 0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn next_try_lock_of_the_session_follows_the_release() {
+    for level in [6, 7] {
+        let ensemble = ensemble_at_level(level).await;
+        let locks = patient_locks(&client(&ensemble).await);
+
+        for round in 0..50 {
+            attempt(&locks, "7").await.unwrap();
+
+            assert!(locks.mutex("7").try_lock().await.unwrap().is_some(), "level {level}, round {round}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn closing_the_client_waits_for_the_release_of_finished_work() {
+    let ensemble = patient_ensemble(1).await;
+    let (client, observer) = (client(&ensemble).await, client(&ensemble).await);
+    let before = zxid(&ensemble);
+    attempt(&patient_locks(&client), "7").await.unwrap();
+
+    let drained = client.close(PATIENCE).await.unwrap();
+
+    assert!(drained.is_complete(), "{drained:?}");
+    assert_eq!(ensemble.status(1).unwrap().zxid - before, 3, "the join, the release and the close");
+    assert!(children(&observer, &format!("{ROOT}/7")).await.is_empty());
+}
+
+#[tokio::test]
+async fn work_that_is_evicted_as_it_starts_is_interrupted() {
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let locks = patient_locks(&client);
+
+    let call = locks.run("7", move |lock| async move {
+        client.delete(lock.path()).await.unwrap();
+        pending::<Result<(), LockError>>().await
+    });
+
+    let error = in_time(call).await.unwrap_err();
+    assert!(matches!(error, LockError::Interrupted { cause: Interruption::Lost(_), .. }), "{error:?}");
 }
 
 #[tokio::test]

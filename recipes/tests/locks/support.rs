@@ -16,6 +16,11 @@ pub(crate) async fn patient_ensemble(members: u8) -> TestEnsemble {
     TestEnsemble::builder().members(members).tick(Duration::from_secs(3)).start().await.unwrap()
 }
 
+/// Starts one member at this feature level. Locks use transactions below level 7.
+pub(crate) async fn ensemble_at_level(level: u32) -> TestEnsemble {
+    TestEnsemble::builder().members(1).tick(Duration::from_secs(3)).feature_level(level).start().await.unwrap()
+}
+
 pub(crate) fn builder(ensemble: &TestEnsemble) -> ClientBuilder {
     Client::builder(ensemble.endpoints()).session_timeout(PATIENCE)
 }
@@ -83,6 +88,11 @@ impl<G: Send + 'static> Waiter<G> {
         }
         (guard, told)
     }
+}
+
+/// The zxid of an ensemble with one member, which makes no writes of its own.
+pub(crate) fn zxid(ensemble: &TestEnsemble) -> u64 {
+    ensemble.status(1).unwrap().zxid
 }
 
 /// Expires the client's session.

@@ -200,10 +200,14 @@ async fn a_lock_holder_that_loses_its_permission_cannot_renew_and_keeps_its_last
     acquire(&other, 20_000).await.ok();
 }
 
+/// Before feature level 5, an ACL can deny the deletion of a session's own nodes.
+async fn start_at_level_4() -> Harness {
+    Harness::with(TestEnsemble::builder().members(1).feature_level(4), |_, _| {}).await
+}
+
 #[tokio::test]
 async fn a_release_that_may_not_delete_the_node_fails() {
-    // Before feature level 5, an ACL can deny the deletion of a session's own nodes.
-    let h = Harness::start(1).await;
+    let h = start_at_level_4().await;
     let (http, client) = (h.http(1), h.client().await);
     http.post("/api/v1/locks/acquire", json!({"id": "a", "path": "/locks/a"})).await.ok();
 
@@ -216,7 +220,7 @@ async fn a_release_that_may_not_delete_the_node_fails() {
 
 #[tokio::test]
 async fn a_node_that_its_caller_may_not_delete_goes_with_its_session() {
-    let h = Harness::start(1).await;
+    let h = start_at_level_4().await;
     let (http, client) = (h.http(1), h.client().await);
     http.post("/api/v1/locks/acquire", json!({"id": "a", "path": "/locks/a", "ttl_ms": 30_000})).await.ok();
     client.set_acl("/locks/a", [Acl::world(Permissions::READ)]).await.unwrap();
@@ -233,7 +237,7 @@ async fn a_node_that_its_caller_may_not_delete_goes_with_its_session() {
 
 #[tokio::test]
 async fn release_after_a_loss_of_permission_fails_while_the_node_remains() {
-    let h = Harness::start(1).await;
+    let h = start_at_level_4().await;
     let (http, client) = (h.http(1), h.client().await);
     http.post("/api/v1/locks/acquire", json!({"id": "a", "path": "/locks/a", "ttl_ms": 30_000})).await.ok();
 

@@ -67,6 +67,20 @@ async fn every_lease_has_the_granted_ttl() {
 }
 
 #[tokio::test]
+async fn a_lock_with_missing_ancestors_takes_two_writes() {
+    let harness = start(1).await;
+    let http = harness.http(1);
+    // The first lock opens the session, and keeps it in use.
+    acquire(&http, "first", 60_000).await.ok();
+    let before = harness.ensemble.status(1).unwrap().zxid;
+
+    post(&http, "acquire", json!({"id": "second", "path": "/missing/shop/orders"})).await.ok();
+    assert_eq!(post(&http, "release", json!({"id": "second"})).await.ok(), json!({"held": true}));
+
+    assert_eq!(harness.ensemble.status(1).unwrap().zxid - before, 2);
+}
+
+#[tokio::test]
 async fn an_emoji_in_a_name_is_reported_as_an_invalid_path() {
     let harness = start(1).await;
 

@@ -1,0 +1,159 @@
+//! Joins the wait queue, and requests the new entry's turn in the same round trip.
+
+use std::{pin::pin, sync::Arc, time::Duration};
+
+use futures_util::future::join;
+use quorate::{
+    Created, Release, ReleaseSlot,
+    internal::{Join, TurnMode, TurnQuery, TurnWatch, queue::ONE_PERMIT},
+};
+
+use super::{
+    Entry, FencingToken, Label, WaitQueue,
+    entry::{Nodes, Request},
+    name::{EntryId, TRY_MARKER},
+};
+use crate::{Error, Result, retry::check_lease_wait};
+
+/// Near `i32::MAX`, the counter wraps and clients disagree about the order. See [`Error::SequenceNearOverflow`].
+const SEQUENCE_MAX: i64 = 2_000_000_000;
+const SEQUENCE_WARN: i64 = 1_500_000_000;
+
+/// The nodes that one attempt to join creates.
+pub(super) struct Plan<'a> {
+    pub(super) queue: &'a WaitQueue,
+    pub(super) request: &'a Request,
+    /// The name of the nodes with the queue's label, without their sequence numbers.
+    pub(super) first: String,
+    /// The same for the node that kazoo waits for.
+    pub(super) second: Option<String>,
+}
+
+/// The result of a [`Plan`].
+pub(super) struct Joined {
+    pub(super) paths: Arc<[String]>,
+    /// The last node with the queue's label.
+    pub(super) last: Created,
+    /// The turn, if the pipelined request for it succeeded.
+    pub(super) turn: Option<TurnWatch>,
+}
+
+/// An attempt whose outcome is not known. Dropping it with its slot finds and deletes whatever it has created.
+struct Unsettled<'a> {
+    plan: &'a Plan<'a>,
+    slot: Option<ReleaseSlot>,
+}
+
+impl WaitQueue {
+    /// Joins the back of the queue. Returns `None` if the entry's session has already been lost.
+    ///
+    /// Cancel safe: dropping the future leaves no node behind.
+    pub(super) async fn enter(&self, request: &Request) -> Result<Option<Entry>> {
+        let mut delays = None;
+        loop {
+            let error = match self.try_enter(request).await {
+                Err(Error::Client(error)) => error,
+                settled => return settled,
+            };
+            // After an unknown outcome, the janitor cleans up by the attempt's ID, and the retry uses a new one.
+            if !error.is_retryable() && !error.is_unknown_outcome() {
+                return Err(error.into());
+            }
+            // A client that has stopped permanently gets no new session, so retrying is pointless.
+            if let Err(over @ (quorate::Error::Closed | quorate::Error::SessionLost { .. })) =
+                Box::pin(self.client.ready(Duration::ZERO)).await
+            {
+                return Err(over.into());
+            }
+            let delays = delays.get_or_insert_with(|| self.client.retry_policy().delays());
+            let Some(delay) = delays.next_delay() else { return Err(error.into()) };
+            self.client.sleep(delay).await;
+        }
+    }
+
+    async fn try_enter(&self, request: &Request) -> Result<Option<Entry>> {
+        let slot = Some(self.client.janitor().reserve().await?);
+        check_lease_wait(&self.client, self.path()).await?;
+        let plan = Plan::new(self, request);
+        let mut attempt = Unsettled { plan: &plan, slot };
+        let Joined { paths, last, turn } = plan.execute().await.inspect_err(|error| {
+            attempt.slot.take_if(|_| error.definitely_not_applied());
+        })?;
+        let nodes = Nodes { paths, essential: request.count, czxid: last.stat.czxid };
+        let release = attempt.slot.take().expect("only an error takes the slot").on_drop(nodes.release());
+        self.check_sequence(last.sequence().unwrap_or_default())?;
+        // The current session may not be the one that created the nodes.
+        let session = self.client.session().filter(|session| last.stat.ephemeral_owner == Some(session.id()));
+        let token = FencingToken(last.stat.czxid);
+        Ok(session.map(|session| Entry { nodes, token, limit: request.limit, session, release, turn }))
+    }
+
+    fn check_sequence(&self, sequence: i64) -> Result<()> {
+        if sequence >= SEQUENCE_MAX {
+            return Err(Error::SequenceNearOverflow { path: self.path().to_owned(), sequence });
+        }
+        if sequence >= SEQUENCE_WARN {
+            tracing::warn!(
+                path = self.path(),
+                sequence,
+                "sequence counter is approaching overflow; delete the node while it has no contenders"
+            );
+        }
+        Ok(())
+    }
+}
+
+impl<'a> Plan<'a> {
+    fn new(queue: &'a WaitQueue, request: &'a Request) -> Self {
+        let id = EntryId::new(queue.tag);
+        let label = if queue.label == Label::LOCK && request.limit > 0 { ONE_PERMIT } else { queue.label.as_str() };
+        let first = id.first(queue.description.as_deref().unwrap_or_default(), label);
+        Self { queue, request, first, second: queue.label.is_seen_by_kazoo().then(|| id.second()) }
+    }
+
+    pub(super) fn query(&self) -> TurnQuery<'_> {
+        TurnQuery { path: self.queue.path(), prefix: &self.first, nodes: self.request.count, limit: self.request.limit }
+    }
+
+    async fn execute(&self) -> quorate::Result<Joined> {
+        if self.request.count == 1 && Join::is_supported(self.queue.client()) {
+            match self.join().await {
+                // The server cannot create the ancestors.
+                Err(quorate::Error::NoNode { .. }) => {}
+                joined => return joined,
+            }
+        }
+        Box::pin(self.transact()).await
+    }
+
+    async fn join(&self) -> quorate::Result<Joined> {
+        let Self { queue, request, first, second } = self;
+        let client = queue.client();
+        let command = Join {
+            path: queue.child(first),
+            second: second.as_deref(),
+            data: request.data.clone(),
+            if_empty: request.if_empty,
+        };
+        // Pinned in place, because each combinator would otherwise copy these large futures.
+        let created = pin!(command.send(client));
+        let turn = pin!(self.query().read(client, TurnMode::WatchTurn));
+        // Requests are sent in the order in which they are first polled.
+        let (created, turn) = client.pipeline(pin!(join(created, turn))).await;
+        let last = created?;
+        let next = last.sequence().unwrap_or_default() + 1;
+        let second = second.iter().map(|name| queue.child(&format!("{name}{next:010}")));
+        let paths = std::iter::once(last.path.clone()).chain(second).collect();
+        Ok(Joined { paths, last, turn: turn.ok() })
+    }
+}
+
+impl Drop for Unsettled<'_> {
+    fn drop(&mut self) {
+        let Some(slot) = self.slot.take() else { return };
+        let Plan { queue, request, first, second } = self.plan;
+        let second = second.iter().map(|name| Release::protected(queue.path(), name));
+        let marker = request.if_empty.then(|| Release::node(queue.child(TRY_MARKER)));
+        slot.send(second.chain(marker).fold(Release::protected(queue.path(), first), Release::and));
+    }
+}
