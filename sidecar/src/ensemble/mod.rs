@@ -44,6 +44,7 @@ pub(crate) use health::{
 pub(crate) use leader::expiry_log::{ExpiryLog, Owned};
 pub(crate) use membership::preflight::replace_disk;
 pub(crate) use peers::faults::Faults;
+pub(crate) use pending::proposal_stream::NewProposal;
 pub(crate) use raft::compaction::SNAPSHOT_LOG_BYTES_MIN;
 pub(crate) use store::{
     disk::{DiskOptions, EnsembleDisk},

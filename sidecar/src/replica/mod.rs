@@ -19,9 +19,11 @@ use quorate_tree::{
 };
 use tokio::{
     sync::{Notify, Semaphore, oneshot, watch},
+    time::Instant,
 };
 
 mod attached;
+mod bystanders;
 mod conn_id;
 mod crashes;
 #[cfg(test)]
@@ -45,6 +47,7 @@ use crate::{
     },
 };
 use attached::Attached;
+use bystanders::Bystanders;
 use permissions::Previous;
 use queue::Run;
 
@@ -71,6 +74,7 @@ pub(crate) struct Replica {
     budget: MemoryBudget,
     tree: RwLock<Tree>,
     attached: Mutex<Attached>,
+    bystanders: Mutex<Bystanders>,
     applied: watch::Sender<AppliedTo>,
     /// The zxid at which the access policy or the tokens last changed.
     access: watch::Sender<Zxid>,
@@ -197,6 +201,7 @@ impl Replica {
             budget: MemoryBudget::UNLIMITED,
             tree: RwLock::new(tree),
             attached: Mutex::new(attached),
+            bystanders: Mutex::default(),
             applied: watch::channel(applied).0,
             access: watch::channel(Zxid(0)).0,
             permissions: watch::Sender::new(0),
@@ -247,6 +252,7 @@ impl Replica {
         commands: &[Command],
         completion: &mut dyn FnMut(&Lane) -> Option<Completion>,
     ) -> ApplyReport {
+        self.bystanders.lock().observe(commands, Instant::now());
         let mut report = ApplyReport::default();
         let mut to_wake = Vec::new();
         let mut changed = 0;
@@ -370,6 +376,11 @@ impl Replica {
     /// Gives mutable access for freezing the tree and writing a snapshot. `f` must not change the replicated state.
     pub(crate) fn with_tree_mut<T>(&self, f: impl FnOnce(&mut Tree) -> T) -> T {
         f(&mut self.tree.write())
+    }
+
+    /// Whether a client of any server that takes locks, or has only a few writes, has written in the last seconds.
+    pub(crate) fn has_bystander(&self) -> bool {
+        self.bystanders.lock().exist(Instant::now())
     }
 
     /// Subscribes to the replica's applied position.

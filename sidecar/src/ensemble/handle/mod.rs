@@ -29,7 +29,7 @@ use super::{
     pending::{
         barriers::PendingBarriers,
         keepalives::{KeepaliveError, PendingKeepalives},
-        proposal_stream::ProposalStream,
+        proposal_stream::{NewProposal, ProposalStream},
         relayed::RelayedProposals,
     },
     raft::state_machine::Raft,
@@ -162,10 +162,10 @@ impl Ensemble {
         }
     }
 
-    /// Proposes a command, in call order. Never waits, because callers hold permits that limit the pending proposals.
-    /// `completion` is resolved when this server applies the command, and dropped if the outcome is unknown.
-    pub(crate) fn propose(&self, author: Author, op: Op, traceparent: Option<String>, completion: Completion) {
-        self.parts.proposals.propose(author, op, traceparent.unwrap_or_default(), completion);
+    /// Proposes commands, in call order. Never waits, because callers hold permits that limit the pending proposals.
+    /// A completion is resolved when this server applies its command, and dropped if the outcome is unknown.
+    pub(crate) fn propose(&self, proposals: Vec<NewProposal>) {
+        self.parts.proposals.propose(proposals);
     }
 
     /// Proposes a command that belongs to no session, and waits for its outcome.
@@ -174,7 +174,7 @@ impl Ensemble {
     /// Cancel safe: the command stays in flight, and its outcome is discarded.
     pub(crate) async fn ask(&self, op: Op) -> Result<Settled, Stopped> {
         let (ticket, settled) = oneshot::channel();
-        self.propose(Author::default(), op, None, Completion::Ticket(ticket));
+        self.propose(vec![NewProposal::new(Author::default(), op, Completion::Ticket(ticket))]);
         settled.await.map_err(|_dropped| Stopped)
     }
 

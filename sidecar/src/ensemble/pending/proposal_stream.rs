@@ -52,6 +52,22 @@ pub(crate) struct ProposalStream {
     begun: Notify,
 }
 
+/// A command to propose, and the recipient of its outcome.
+pub(crate) struct NewProposal {
+    pub(crate) author: Author,
+    pub(crate) op: Op,
+    /// Empty unless the request is traced.
+    pub(crate) traceparent: String,
+    pub(crate) completion: Completion,
+}
+
+impl NewProposal {
+    /// Creates a proposal that is not traced.
+    pub(crate) fn new(author: Author, op: Op, completion: Completion) -> Self {
+        Self { author, op, traceparent: String::new(), completion }
+    }
+}
+
 #[derive(Debug)]
 struct Open {
     /// Distinguishes the streams of one member.
@@ -197,22 +213,22 @@ impl ProposalStream {
         (open.incarnation, open.sent_below)
     }
 
-    /// Appends a proposal and returns its sequence number. Never waits. A closed stream drops the completion.
-    pub(crate) fn propose(&self, author: Author, op: Op, traceparent: String, completion: Completion) -> u64 {
+    /// Appends proposals. Never waits. A closed stream drops their completions.
+    pub(crate) fn propose(&self, proposals: Vec<NewProposal>) {
         let mut open = self.open.lock();
-        let seq = open.next();
         if open.closed {
             drop(open);
-            drop(completion);
-            return seq;
+            return;
         }
-        let lane = Lane { member: self.member, incarnation: open.incarnation, seq };
-        // Encode under the lock, so that the queue is ordered by sequence number.
-        let bytes = encode_proposal(lane, author, op, traceparent);
-        open.proposals.push_back(Proposal { proposed_at: Clock::now(), bytes, completion });
+        let proposed_at = Clock::now();
+        for NewProposal { author, op, traceparent, completion } in proposals {
+            let lane = Lane { member: self.member, incarnation: open.incarnation, seq: open.next() };
+            // Encode under the lock, so that the queue is ordered by sequence number.
+            let bytes = encode_proposal(lane, author, op, traceparent);
+            open.proposals.push_back(Proposal { proposed_at, bytes, completion });
+        }
         drop(open);
         self.wake.notify_one();
-        seq
     }
 
     /// Sends the initial no-op, which records this incarnation even if no client writes. Call it only after the peers
@@ -445,7 +461,11 @@ mod tests {
 
     fn propose(stream: &ProposalStream) -> oneshot::Receiver<Settled> {
         let (ticket, settled) = oneshot::channel();
-        stream.propose(Author::default(), Op::CloseSession { nodes_max: 1 }, String::new(), Completion::Ticket(ticket));
+        stream.propose(vec![NewProposal::new(
+            Author::default(),
+            Op::CloseSession { nodes_max: 1 },
+            Completion::Ticket(ticket),
+        )]);
         settled
     }
 
@@ -522,7 +542,7 @@ mod tests {
             Op::SetData(quorate_tree::SetData { path: "/a".into(), data: Some(vec![0; bytes].into()), version: -1 })
         };
         for bytes in [2 * FRAME_BYTES_MAX, FRAME_BYTES_MAX / 2, FRAME_BYTES_MAX / 3, FRAME_BYTES_MAX / 2] {
-            stream.propose(Author::default(), large(bytes), String::new(), Completion::Nobody);
+            stream.propose(vec![NewProposal::new(Author::default(), large(bytes), Completion::Nobody)]);
         }
 
         let frames: Vec<_> = std::iter::repeat_with(|| seqs(&stream.next_frame())).take(4).collect();

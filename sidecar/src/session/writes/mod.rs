@@ -11,6 +11,7 @@ mod window;
 
 use std::{
     convert::Infallible,
+    mem::take,
     sync::{
         Arc,
         atomic::{
@@ -31,7 +32,7 @@ use window::Window;
 
 use crate::{
     config::{MemoryBudget, limits},
-    ensemble::Ensemble,
+    ensemble::{Ensemble, NewProposal},
     fair_queue::{BYTES_PER_COST, FairQueue},
     replica::{Completion, Declined, Replica, SessionQueue, SlotId},
     telemetry::{LogThrottle, audit::Action},
@@ -117,19 +118,23 @@ impl WriteScheduler {
         if writes.is_empty() {
             return;
         }
-        let (budget, mut backlog) = (self.ensemble.tree_budget(), self.backlog.lock());
+        let mut backlog = self.backlog.lock();
+        let mut window = self.in_flight.window.lock();
+        let mut ready = Vec::with_capacity(writes.len());
         let is_few = writes.len() <= BYPASS_COST_MAX;
         for write in writes {
             let cost = cost(&write.op);
             if is_few && !writer.has_backlog() && writer.cost_in_flight.load(Relaxed) + cost <= BYPASS_COST_MAX {
-                self.propose(write, Permit::new(writer.clone(), cost, false), budget);
-            } else if backlog.len() == 0 && self.is_open() {
-                self.propose(write, Permit::new(writer.clone(), cost, true), budget);
+                ready.push((write, Permit::new(writer.clone(), cost, None)));
+            } else if backlog.len() == 0 && window.is_open() {
+                ready.push((write, Permit::new(writer.clone(), cost, Some(&mut window))));
             } else {
                 writer.waiting.fetch_add(1, AcqRel);
                 backlog.push(writer.queue.conn.0, cost, (writer.clone(), write));
             }
         }
+        drop(window);
+        self.propose(ready);
     }
 
     /// Discards the queued writes of a closed connection.
@@ -145,42 +150,63 @@ impl WriteScheduler {
     pub(crate) async fn run(&self) -> Infallible {
         loop {
             self.in_flight.reopened.notified().await;
-            let (budget, mut backlog) = (self.ensemble.tree_budget(), self.backlog.lock());
-            while self.is_open()
-                && let Some((writer, write)) = backlog.pop()
-            {
-                if writer.waiting.fetch_sub(1, AcqRel) == 1 {
-                    writer.queue.wake();
-                }
-                let permit = Permit::new(writer, cost(&write.op), true);
-                self.propose(write, permit, budget);
-            }
+            self.refill();
         }
     }
 
-    fn is_open(&self) -> bool {
-        self.in_flight.window.lock().is_open()
+    /// Proposes queued writes until the window is full.
+    fn refill(&self) {
+        let mut backlog = self.backlog.lock();
+        let mut window = self.in_flight.window.lock();
+        window.has_bystander = self.replica.has_bystander();
+        let mut ready = Vec::new();
+        while window.is_open()
+            && let Some((writer, write)) = backlog.pop()
+        {
+            if writer.waiting.fetch_sub(1, AcqRel) == 1 {
+                writer.queue.wake();
+            }
+            let permit = Permit::new(writer, cost(&write.op), Some(&mut window));
+            ready.push((write, permit));
+        }
+        drop(window);
+        self.propose(ready);
     }
 
     /// The caller holds the backlog's lock, which keeps the writes of a session in order.
-    fn propose(&self, mut write: Write, mut permit: Permit, budget: MemoryBudget) {
-        let rejection = if write.author.write.is_some_and(|write| write.number < permit.writer.first_write) {
-            self.replica.read(|tree| admission::earlier_rejection(tree, &write.author, &write.op, budget))
-        } else {
-            self.replica.read(|tree| self.admit(tree, &mut write, &mut permit, budget)).err()
-        };
-        let completion = write.slot.map_or(Completion::Nobody, |slot| {
-            let queue = permit.writer.queue.clone();
-            Completion::Write { queue, slot, permit: Some(Box::new(permit)), rejection, action: write.action }
+    fn propose(&self, ready: Vec<(Write, Permit)>) {
+        if ready.is_empty() {
+            return;
+        }
+        let budget = self.ensemble.tree_budget();
+        let mut proposals = Vec::with_capacity(ready.len());
+        let mut ready = ready.into_iter().peekable();
+        self.replica.read(|tree| {
+            while let Some((mut write, mut permit)) = ready.next() {
+                let rejection = if write.author.write.is_some_and(|write| write.number < permit.writer.first_write) {
+                    admission::earlier_rejection(tree, &write.author, &write.op, budget)
+                } else {
+                    self.admit(tree, &mut write, &mut permit, budget).err()
+                };
+                let completion = write.slot.map_or(Completion::Nobody, |slot| {
+                    let queue = permit.writer.queue.clone();
+                    let next = ready.peek_mut().filter(|(write, _)| write.slot.is_some());
+                    let is_passed_on = next.is_some_and(|(_, next)| permit.pass_to(next));
+                    let permit = (!is_passed_on).then(|| Box::new(permit) as _);
+                    Completion::Write { queue, slot, permit, rejection, action: write.action }
+                });
+                let traceparent = write.traceparent.unwrap_or_default();
+                proposals.push(NewProposal { author: write.author, op: write.op, traceparent, completion });
+            }
         });
-        self.ensemble.propose(write.author, write.op, write.traceparent, completion);
+        self.ensemble.propose(proposals);
     }
 
     fn admit(&self, tree: &Tree, write: &mut Write, permit: &mut Permit, budget: MemoryBudget) -> Result<(), Declined> {
         let (session, charges) = (write.author.session, &permit.writer.charges);
         let in_flight = self.in_flight.growth.load(Relaxed);
         // Far below the budget, an upper bound saves looking up the write's nodes.
-        let mut growth = (permit.cost * BYTES_PER_COST) as u64;
+        let mut growth = (cost(&write.op) * BYTES_PER_COST) as u64;
         if tree.memory().total + in_flight + growth > budget.tree() / 2 {
             let admission = Admission { tree, budget, in_flight, persistent_min: &self.persistent_min };
             growth = admission.check(&mut write.op, session, charges).inspect_err(|_| {
@@ -195,7 +221,7 @@ impl WriteScheduler {
         }
         charges.in_flight.fetch_add(growth, Relaxed);
         self.in_flight.growth.fetch_add(growth, Relaxed);
-        permit.growth = growth;
+        permit.growth += growth;
         Ok(())
     }
 }
@@ -207,10 +233,24 @@ impl Writer {
 }
 
 impl Permit {
-    fn new(writer: Arc<Writer>, cost: usize, is_in_window: bool) -> Self {
+    /// Without a window, the write bypasses it.
+    fn new(writer: Arc<Writer>, cost: usize, window: Option<&mut Window>) -> Self {
         writer.cost_in_flight.fetch_add(cost, Relaxed);
-        let sampled_from = (is_in_window && writer.server.window.lock().acquire(cost)).then(Instant::now);
+        let is_in_window = window.is_some();
+        let sampled_from = window.is_some_and(|window| window.acquire(cost)).then(Instant::now);
         Self { writer, cost, growth: 0, is_in_window, sampled_from }
+    }
+
+    /// Moves what this permit counts to that of the session's next write, if both are in the window.
+    fn pass_to(&mut self, next: &mut Self) -> bool {
+        let is_shared = self.is_in_window && next.is_in_window && Arc::ptr_eq(&self.writer, &next.writer);
+        if is_shared {
+            next.cost += take(&mut self.cost);
+            next.growth += take(&mut self.growth);
+            next.sampled_from = next.sampled_from.or(self.sampled_from);
+            self.is_in_window = false;
+        }
+        is_shared
     }
 }
 

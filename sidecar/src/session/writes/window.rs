@@ -2,7 +2,7 @@
 //!
 //! Writes in flight are in queues that all sessions share, so more of them only add latency. The right amount depends on
 //! the network and the disks. The window therefore measures the latency at its smallest size, and grows until that has
-//! doubled.
+//! doubled. If no bystander would notice the latency, it grows further, which saves the fixed cost of log entries.
 
 use std::time::Duration;
 
@@ -10,6 +10,9 @@ use tokio::time::Instant;
 
 /// The smallest window. It amortizes the fixed cost of a log entry.
 const SIZE_MIN: usize = 128;
+/// The target latency as a multiple of the baseline: next to a bystander, and without one.
+const TARGET_SHARED: f64 = 2.0;
+const TARGET_ALONE: f64 = 8.0;
 /// The baseline is measured again after this many multiples of itself.
 const BASELINE_LIFETIME: u32 = 200;
 
@@ -21,11 +24,23 @@ pub(super) struct Window {
     /// The latency at the smallest size, and when it was measured.
     baseline: Option<(Duration, Instant)>,
     is_sampling: bool,
+    /// Whether a bystander has written recently.
+    pub(super) has_bystander: bool,
+    /// The target of the last sample.
+    target: f64,
 }
 
 impl Window {
     pub(super) fn new(size_max: usize) -> Self {
-        Self { size: SIZE_MIN, size_max: size_max.max(SIZE_MIN), in_flight: 0, baseline: None, is_sampling: false }
+        Self {
+            size: SIZE_MIN,
+            size_max: size_max.max(SIZE_MIN),
+            in_flight: 0,
+            baseline: None,
+            is_sampling: false,
+            has_bystander: true,
+            target: TARGET_SHARED,
+        }
     }
 
     /// Whether one more write of any cost may be proposed.
@@ -50,7 +65,11 @@ impl Window {
             Some((baseline, at)) if self.size > SIZE_MIN => (baseline.min(latency), at),
             _ => (latency, now),
         };
-        let factor = (2.0 * baseline.div_duration_f64(latency)).max(0.75);
+        let target = if self.has_bystander { TARGET_SHARED } else { TARGET_ALONE };
+        // One slow write shrinks the window only a little, but a lower target applies immediately.
+        let factor_min = if target < self.target { 0.0 } else { 0.75 };
+        let factor = (target * baseline.div_duration_f64(latency)).max(factor_min);
+        self.target = target;
         let is_stale = now - measured_at > baseline * BASELINE_LIFETIME;
         let size = if is_stale { SIZE_MIN } else { (self.size as f64 * factor) as usize };
         self.size = size.clamp(SIZE_MIN, self.size_max);
@@ -62,15 +81,16 @@ impl Window {
 mod tests {
     use super::*;
 
-    /// The mean size over many round trips, each of which takes `fixed_us` plus 15 µs per write.
+    /// The size after one round trip, which takes `fixed_us` plus 15 µs per write.
+    fn next_size(window: &mut Window, now: &mut Instant, fixed_us: u64) -> usize {
+        let latency = Duration::from_micros(fixed_us + 15 * window.size as u64);
+        *now += latency;
+        window.sample(latency, *now);
+        window.size
+    }
+
     fn mean_size(window: &mut Window, now: &mut Instant, fixed_us: u64) -> usize {
-        let mut round = || {
-            let latency = Duration::from_micros(fixed_us + 15 * window.size as u64);
-            *now += latency;
-            window.sample(latency, *now);
-            window.size
-        };
-        (0..10_000).map(|_| round()).sum::<usize>() / 10_000
+        (0..10_000).map(|_| next_size(window, now, fixed_us)).sum::<usize>() / 10_000
     }
 
     #[test]
@@ -80,5 +100,30 @@ mod tests {
         assert!(mean_size(&mut window, &mut now, 500) < 4 * SIZE_MIN);
         assert!(mean_size(&mut window, &mut now, 80_000) > 4000);
         assert!(mean_size(&mut window, &mut now, 500) < 6 * SIZE_MIN);
+    }
+
+    #[test]
+    fn window_grows_further_without_a_bystander() {
+        let mut now = Instant::now();
+        let shared = mean_size(&mut Window::new(8192), &mut now, 500);
+        let mut window = Window::new(8192);
+        window.has_bystander = false;
+
+        assert!(mean_size(&mut window, &mut now, 500) > 2 * shared);
+    }
+
+    #[test]
+    fn window_shrinks_in_one_sample_when_a_bystander_appears() {
+        let mut now = Instant::now();
+        let mut window = Window::new(8192);
+        window.has_bystander = false;
+        for _ in 0..5 {
+            next_size(&mut window, &mut now, 500);
+        }
+        let alone = window.size;
+
+        window.has_bystander = true;
+
+        assert!(next_size(&mut window, &mut now, 500) < alone / 2);
     }
 }
