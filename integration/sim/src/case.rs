@@ -14,10 +14,7 @@ use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 use tempfile::TempDir;
 
-use crate::{
-    machine,
-    plan::{Plan, Scenario},
-};
+use crate::{machine, plan::Plan, scenario::Scenario};
 
 /// The default log filter. Logging allocates and reads the clock, so a different filter produces a different run.
 pub(crate) const LOG: &str = "info,openraft=error";

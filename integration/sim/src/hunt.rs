@@ -24,7 +24,7 @@ pub(crate) struct Hunt {
 }
 
 /// Log messages whose frequency is reported, so that a test notices when the simulation stops exercising something.
-const EVENTS: [&str; 11] = [
+const EVENTS: [&str; 12] = [
     "sending snapshot peer",
     "sending snapshot to observer",
     "putting back an old copy of a disk",
@@ -32,6 +32,7 @@ const EVENTS: [&str; 11] = [
     "stalled one connection",
     "requested a membership change",
     "members of the abandoned ensemble restart",
+    "finished the upgrade under load",
     "a job run started",
     "an operator deleted the node of a lock holder",
     "the operator evicted a contender",

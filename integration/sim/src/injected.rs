@@ -1,7 +1,7 @@
 //! The bugs that `--inject` can enable, to verify that the simulation finds them.
 
 /// Bugs in the product code, each at a call of `is_injected`. Each one violates a guarantee.
-pub const IN_THE_PRODUCT: [&str; 33] = [
+pub const IN_THE_PRODUCT: [&str; 35] = [
     "acknowledge-before-sync",
     "answer-before-events",
     "apply-twice",
@@ -21,7 +21,9 @@ pub const IN_THE_PRODUCT: [&str; 33] = [
     "hide-a-stalled-disk",
     "hide-an-eviction",
     "ignore-the-session-lease",
+    "join-during-the-lease-wait",
     "keep-unreachable-leader",
+    "leave-only-the-first-node",
     "let-an-empty-disk-vote",
     "no-memory-reserve",
     "read-without-the-leader",

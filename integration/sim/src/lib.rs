@@ -24,6 +24,7 @@ mod http_locks;
 mod hunt;
 pub mod injected;
 mod lease;
+mod level;
 mod liveness;
 mod members;
 mod memory;
@@ -32,15 +33,17 @@ mod plan;
 mod poll;
 mod recovery;
 mod run;
+mod scenario;
 mod slow_disks;
 mod successor;
 mod trouble;
+mod upgrade;
 mod verdict;
 
 use crate::{
     case::{Case, Output},
     hunt::Hunt,
-    plan::Scenario,
+    scenario::Scenario,
 };
 
 /// Simulates an ensemble and its clients under the faults that a seed chooses.

@@ -21,7 +21,8 @@ use tokio::{runtime, sync::oneshot};
 use crate::{
     fault::Listener,
     machine::{self, End, Host, Process},
-    plan::{Plan, Scenario},
+    plan::Plan,
+    scenario::Scenario,
 };
 
 /// The credentials of the super user, as whom the operator acts, and their digest.
@@ -38,6 +39,7 @@ pub(crate) struct Members {
     has_http: bool,
     has_sockets: bool,
     memory_limit: Option<u64>,
+    initial_level: u32,
     rest: Duration,
 }
 
@@ -93,6 +95,7 @@ impl Members {
             has_http: plan.has_http_locks,
             has_sockets: plan.scenario == Scenario::Crash,
             memory_limit: plan.has_little_memory().then_some(MemoryBudget::LIMIT_MIN),
+            initial_level: plan.upgrade.initial_level(plan.scenario),
             rest: plan.rest,
         }
     }
@@ -314,6 +317,7 @@ impl Ensemble for Members {
 
     async fn start(&mut self, id: u8) -> Result<()> {
         let memory_limit = self.memory_limit;
+        let initial_level = self.initial_level;
         let http_addr = self.has_http.then(|| address(Listener::Http, id));
         let client_socket = self.has_sockets.then(|| socket(id).into());
         let member = self.member(id);
@@ -324,6 +328,7 @@ impl Ensemble for Members {
         settings.listeners.http_addr = http_addr;
         settings.listeners.client_socket = client_socket;
         settings.memory_limit = memory_limit;
+        settings.ensemble.initial_feature_level = initial_level;
         let process = machine::start(id.into(), &format!("member-{id}"), move || serve(settings, stopped, &result));
         member.run = Some(Run { process, stop: Some(stop), exit });
         Ok(())

@@ -10,35 +10,10 @@ use quorate_integration::work::Owners;
 use crate::{
     disaster::{Disaster, Method, Remains},
     fault::{Action, Fault, Kind, Listener, Pressure},
+    level::Upgrade,
     machine::{Block, Direction},
+    scenario::Scenario,
 };
-
-/// The families of runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Scenario {
-    /// Short, overlapping faults of all kinds
-    Mixed,
-    /// One long network fault that affects one direction, port or connection
-    OneWay,
-    /// Growth, replacement and leadership transfer, combined with the loss of a disk
-    Membership,
-    /// The loss of a majority, then a restore or a recovery while parts of the old ensemble still run
-    Recovery,
-    /// Leader changes under clients that are fast enough to test the read lease
-    Lease,
-    /// Only callers of an HTTP lock, whose sidecar shuts down or is cut off
-    HttpLock,
-    /// Only callers of an HTTP lock, who must keep it while all sidecars restart in turn
-    HttpRestart,
-    /// Pairs of permission changes, evictions, exhausted budgets, failed health checks and restarts under every recipe
-    Operations,
-    /// Outages while a client fills the tree of members that have the smallest memory limit
-    Memory,
-    /// Outages while contenders on Unix sockets are killed and disconnected
-    Crash,
-    /// Slow or hung disks with the default timeouts, under which no lock may be lost
-    Disks,
-}
 
 /// The recipes that grant a hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -55,6 +30,7 @@ pub(crate) enum Recipe {
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) scenario: Scenario,
+    pub(crate) upgrade: Upgrade,
     /// The number of initial members.
     pub(crate) members: u8,
     /// The number of hosts that may become members later. They are numbered after the members.
@@ -189,31 +165,12 @@ pub(crate) const WATCHER_SESSION_TICKS: u32 = 5;
 /// The largest drift of a clock in parts per million. The rates of two clocks differ by at most 1%.
 const DRIFT_PPM_MAX: i64 = 5_000;
 
-impl Scenario {
-    /// The first ten seeds, which the tests run by default, include every scenario except `Memory`, `Crash`,
-    /// `Disks` and `HttpRestart`.
-    pub(crate) fn of(seed: u64) -> Self {
-        match seed % 25 {
-            0 | 5 | 10 | 15 => Self::Operations,
-            4 | 8 | 12 | 16 | 24 => Self::Recovery,
-            2 | 18 | 22 => Self::OneWay,
-            6 | 14 => Self::Membership,
-            7 => Self::Lease,
-            9 => Self::HttpLock,
-            13 => Self::Memory,
-            17 => Self::Crash,
-            20 => Self::Disks,
-            23 => Self::HttpRestart,
-            _ => Self::Mixed,
-        }
-    }
-}
-
 impl Plan {
     pub(crate) fn new(seed: u64, scenario: Scenario) -> Self {
         let random = &mut Rng::with_seed(seed);
         let mut plan = Self {
             scenario,
+            upgrade: Upgrade::of(seed),
             members: 3,
             spares: 0,
             observers: 0,

@@ -16,8 +16,10 @@ use crate::{
     machine::{self, Host},
     members::Members,
     memory, operations,
-    plan::{Plan, Scenario},
-    recovery, slow_disks,
+    plan::Plan,
+    recovery,
+    scenario::Scenario,
+    slow_disks,
     trouble::Trouble,
     verdict::Report,
 };

@@ -19,9 +19,11 @@ use crate::{
     disks::{copy, flip_a_bit, old},
     fault::{Fault, Kind, Listener},
     health::Health,
+    level::Upgrade,
     machine::{Block, End, Host, PortRule},
     members::Members,
     plan::Plan,
+    upgrade::PendingUpgrade,
 };
 
 /// The fault phase of a run.
@@ -33,6 +35,7 @@ pub(crate) struct Trouble {
     member_hosts: u8,
     clients_host: u8,
     has_successor: bool,
+    upgrade: Upgrade,
     /// Whether the last request for the wanted voters failed and must be repeated.
     must_request_voters: bool,
     /// The member whose old disk is put back after all other faults.
@@ -63,6 +66,7 @@ impl Trouble {
             member_hosts: plan.members + plan.spares,
             clients_host: plan.clients_host(),
             has_successor: plan.disaster.is_some(),
+            upgrade: plan.upgrade,
             must_request_voters: false,
             old_disk: None,
             lasts: plan.trouble,
@@ -72,6 +76,8 @@ impl Trouble {
     /// Runs until the last fault is over and all sidecars are ready again. Returns the faults that were injected.
     pub(crate) async fn run(mut self, members: &mut Members, mut clients: Option<&mut Clients>) -> Result<Causes> {
         let started = Instant::now();
+        let is_upgraded = self.upgrade == Upgrade::DuringFaults;
+        let upgrade = is_upgraded.then(|| PendingUpgrade::start(members, self.lasts / 2)).transpose()?;
         while let Some(((at, _), step)) = self.steps.pop_first() {
             self.wait_until(started + at, members).await?;
             match step {
@@ -103,6 +109,9 @@ impl Trouble {
         self.wait_until(started + self.lasts, members).await?;
         info!("all faults are over");
         self.repair(members).await?;
+        if let Some(upgrade) = upgrade {
+            upgrade.finish(members).await?;
+        }
         if let Some(id) = self.old_disk.filter(|id| old(*id).exists()) {
             put_old_disk_back(id, members).await?;
             self.repair(members).await?;

@@ -5,8 +5,9 @@ use std::{collections::VecDeque, time::Duration};
 
 use anyhow::{Context, Result, bail};
 use quorate_proto::v1::{
-    AttachRequest, Attached, ClientFrame, CreateMode, CreateRequest, GetRequest, HeartbeatRequest, Reply, Request,
-    ServerFrame, ServerItem, SessionKey, request::Op, server_item::Item, session_client::SessionClient,
+    AttachRequest, Attached, ClientFrame, CreateMode, CreateRequest, DeleteRequest, GetRequest, HeartbeatRequest, Join,
+    Reply, Request, ServerFrame, ServerItem, SessionKey, reply, request::Op, server_item::Item,
+    session_client::SessionClient,
 };
 use tokio::{sync::mpsc, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -142,6 +143,26 @@ pub fn status_of(error: &anyhow::Error) -> Option<&Status> {
 /// Builds a request that creates a node.
 pub fn create(path: &str, mode: CreateMode) -> Op {
     Op::Create(CreateRequest { path: path.into(), mode: mode.into(), ..CreateRequest::default() })
+}
+
+/// Builds a request that joins the wait queue at `path` with one node.
+pub fn join(path: &str) -> Op {
+    Op::Create(CreateRequest {
+        path: format!("{path}/lock-"),
+        mode: CreateMode::EphemeralSequential.into(),
+        join: Some(Join::default()),
+        ..CreateRequest::default()
+    })
+}
+
+/// Builds a request that leaves a wait queue. `path` is the first node of the entry.
+pub fn leave(path: &str) -> Op {
+    Op::Delete(DeleteRequest { path: path.into(), version: -1, leave: true })
+}
+
+/// Whether the request was rejected.
+pub fn is_refused(reply: &Reply) -> bool {
+    matches!(reply.result, Some(reply::Result::Refused(_)))
 }
 
 /// Builds a request that reads a node.

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use anyhow::{Result, ensure};
@@ -75,7 +76,8 @@ impl PartitionOwners {
     pub async fn finish(mut self) -> Result<()> {
         let grants = || self.grants.lock().expect("no holder of the lock panics");
         if !self.replicas.is_empty() {
-            eventually("every partition has an owner", SOON, || async {
+            // After repeated crashes, the work of an owner starts up to a minute late.
+            eventually("every partition has an owner", SOON + Duration::from_secs(60), || async {
                 let owned = grants().latest.values().filter(|partition| partition.is_held()).count();
                 ensure!(owned == NAMES.len(), "{owned} have one");
                 Ok(())

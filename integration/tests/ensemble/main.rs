@@ -22,6 +22,7 @@ mod observers;
 mod one_way;
 mod overload;
 mod pauses;
+mod queue_commands;
 mod released;
 mod restart;
 mod rolling_restart;

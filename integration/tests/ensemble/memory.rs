@@ -115,6 +115,19 @@ fn full_tree_rejects_growth_until_data_is_deleted() {
     });
 }
 
+/// The parents of these keys take more of the reserve than a session may use without creating ephemeral nodes.
+#[test]
+fn locks_on_many_new_keys_succeed_in_a_full_tree() {
+    on_processes(one_member("32MiB"), async |cluster| {
+        let client = filled(cluster).await?;
+        let lock = async |key: u32| Mutex::new(&client, format!("/keys/{key}"))?.lock().await?.release().await;
+
+        futures_util::stream::iter(0..500).map(lock).buffer_unordered(10).try_collect::<()>().await?;
+
+        ensure_full(&client, "32 MiB").await
+    });
+}
+
 #[test]
 fn delete_and_release_succeed_behind_a_rejected_write() {
     on_processes(one_member("32MiB"), async |cluster| {

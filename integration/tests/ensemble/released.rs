@@ -18,6 +18,7 @@ use std::{
     path::{Path, PathBuf},
     process::{Command, Stdio},
     sync::{Mutex, PoisonError},
+    time::Duration,
 };
 
 use anyhow::{Context, Result, ensure};
@@ -26,13 +27,13 @@ use quorate_integration::{
     cluster::{Cluster, Options, free_address, on_processes},
     ensemble::Ensemble,
     eventually::{SOON, eventually},
-    load::{Creators, close},
+    load::{Creators, close, pause},
     pki::Pki,
     process,
     raw::RawSession,
 };
 use quorate_proto::v1::{AttachRequest, CloseRequest, SessionKey, request::Op};
-use quorate_recipes::{Config, Counter, Discovery, config::History, discovery::ServiceView};
+use quorate_recipes::{Config, Counter, Discovery, Locks, config::History, discovery::ServiceView};
 use quorate_tree::LEVEL_MAX;
 use serde::Deserialize;
 use serde_json::Value;
@@ -463,6 +464,44 @@ fn mixed_versions_elect_and_transfer_to_each_other_under_load() {
             }
         }
         creators.finish().await?.check(cluster).await
+    });
+}
+
+/// `quorate lock` uses the SDK of its version. Each holder creates the same directory, which fails if another one holds.
+#[test]
+#[ignore = "scripts/released runs it"]
+fn released_sdks_and_the_queue_commands_exclude_each_other() {
+    on_processes(options(), async |cluster| {
+        let client = Client::builder(cluster.endpoints()).connect().await?;
+        ensure!(client.admin().status().await?.level == LEVEL_MAX);
+        let locks = Locks::new(&client, "/locks")?.wait(SOON).run_within(SOON);
+        let held = cluster.data(1).with_file_name("held");
+        let released = async |commit: &str| {
+            for _ in 0..10 {
+                let mut command = tokio::process::Command::new(released_binary(commit));
+                command.args(["lock", "--endpoint", &cluster.endpoint(1), "raced", "--"]);
+                command.args(["sh", "-c", r#"mkdir "$0" && sleep 0.02 && rmdir "$0""#]).arg(&held);
+                let output = command.kill_on_drop(true).output().await?;
+                ensure!(output.status.success(), "{commit}: {output:?}");
+            }
+            anyhow::Ok(())
+        };
+        let current = async {
+            for _ in 0..100 {
+                let held = held.clone();
+                let work = locks.run("raced", move |_| async move {
+                    fs::create_dir(&held).context("two holders")?;
+                    pause(Duration::from_millis(5)).await;
+                    anyhow::Ok(fs::remove_dir(&held)?)
+                });
+                work.await?;
+            }
+            anyhow::Ok(())
+        };
+
+        let commits = [V0_1, V0_2.commit, V0_3.commit, V0_4.commit];
+        tokio::try_join!(futures_util::future::try_join_all(commits.map(&released)), current)?;
+        Ok(())
     });
 }
 

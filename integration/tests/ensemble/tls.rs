@@ -153,7 +153,8 @@ fn client_certificate_determines_the_permitted_operations() {
 /// `x509` ACLs are accepted only after the upgrade is finished, because older versions do not support them.
 #[test]
 fn x509_acl_restricts_a_node_to_the_certificate_holder() {
-    on_processes(Options { members: 1, ..Options::default() }, async |cluster| {
+    let arguments = vec!["--initial-feature-level=0".into()];
+    on_processes(Options { members: 1, arguments, ..Options::default() }, async |cluster| {
         let pki = Pki::new().await?;
         cluster.kill(1).await?;
         let audit = pki.path("audit.log");

@@ -35,9 +35,8 @@ impl Teams {
     /// Issues the tokens and connects the clients.
     pub(super) async fn connect(members: &Members) -> Result<Self> {
         let admin = members.admin(members.wanted())?.timeout(SOON);
-        admin.finish_upgrade().await.context("failed to finish the upgrade")?;
         for team in [WEB, OTHER] {
-            fs::write(team, admin.issue_token(team).await?)?;
+            fs::write(team, admin.issue_token(team).await.context("failed to issue a token")?)?;
         }
         let session_timeout = members.tick() * 6;
         let builder = || Client::builder(members.endpoints()).session_timeout(session_timeout).request_timeout(SOON);

@@ -20,6 +20,7 @@ use quorate_integration::{
     eventually::SOON,
     holders::Holders,
     load::{close, connect},
+    raw::{self, RawSession},
 };
 use quorate_recipes::{Mutex, SharedGuard};
 use tokio::{
@@ -33,13 +34,14 @@ use crate::{machine, members::Members, verdict};
 
 const PARENT: &str = "/writes";
 const LOCK: &str = "/locks/recovery";
+const JOINED: &str = "/locks/joined";
 
 /// Two writers, the last lock holder of the old ensemble, and the contenders of the successor.
 pub(super) struct Workload {
     shared: Arc<Shared>,
     tasks: Vec<JoinHandle<()>>,
     /// Keeps its lock until the lease expires.
-    _old_holder: Option<(Client, SharedGuard)>,
+    old_holder: Option<(Client, SharedGuard)>,
 }
 
 /// An acknowledged write.
@@ -79,7 +81,7 @@ impl Workload {
         let writers = [(at_observer, true), (anywhere, false)];
         let tasks =
             writers.map(|(client, is_at_observer)| verdict::spawn(shared.clone().write(client, is_at_observer)));
-        Ok(Self { shared, tasks: tasks.into(), _old_holder: old_holder })
+        Ok(Self { shared, tasks: tasks.into(), old_holder })
     }
 
     /// The writes that have been acknowledged so far.
@@ -95,6 +97,14 @@ impl Workload {
     pub(super) fn contend_at(&mut self, members: &Members, ids: &[u8]) {
         let endpoints = ids.iter().map(|id| members.endpoint(*id)).collect();
         self.tasks.push(verdict::spawn(self.shared.clone().contend(endpoints, members.tick() * 10)));
+    }
+
+    /// Starts a client that joins a wait queue at this member of the successor. Unlike the SDK, it ignores the announced wait for old
+    /// leases, so the server must delay it.
+    pub(super) fn join_at(&mut self, members: &Members, id: u8) {
+        let Some((_, old_guard)) = &self.old_holder else { return };
+        let joined = join(members.endpoint(id), members.tick() * 20, old_guard.clone());
+        self.tasks.push(verdict::spawn(joined));
     }
 
     /// Waits until the successor has granted the lock.
@@ -177,5 +187,17 @@ impl Shared {
                 }
             }
         }
+    }
+}
+
+async fn join(endpoint: String, session_timeout: Duration, old_guard: SharedGuard) -> Result<()> {
+    let timeout_ms = session_timeout.as_millis().try_into()?;
+    loop {
+        let attempt = async { RawSession::open(&endpoint, timeout_ms).await?.write(raw::join(JOINED)).await };
+        if attempt.await.is_ok_and(|reply| !raw::is_refused(&reply)) {
+            ensure!(!old_guard.is_held(), "a client joined a wait queue while a lease of the old ensemble was running");
+            return Ok(());
+        }
+        sleep(Duration::from_millis(100)).await;
     }
 }

@@ -205,7 +205,10 @@ fn adding_members_that_have_not_started_keeps_the_quorum() {
 /// etcd issue 16798.
 #[test]
 fn members_can_be_added_while_some_are_down() {
-    on_processes(with_voters(5), async |cluster| {
+    // The first change raises the feature level, so it checks the versions of the members that stay.
+    let mut options = with_voters(5);
+    options.arguments.push("--initial-feature-level=0".into());
+    on_processes(options, async |cluster| {
         cluster.add_machines(&[6, 7]).await?;
         cluster.kill(4).await?;
         cluster.kill(5).await?;
