@@ -21,6 +21,14 @@ pub(crate) fn join(parent: &str, name: &str) -> String {
     [if parent == "/" { "" } else { parent }, "/", name].concat()
 }
 
+/// Makes the creation of a node idempotent: a node that already exists is not an error.
+pub(crate) fn or_exists<T>(created: quorate::Result<T>) -> quorate::Result<()> {
+    match created {
+        Ok(_) | Err(quorate::Error::NodeExists { .. }) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
 /// Returns the subtrees at or below `root` that the client may read. Fails with `NoAuth` if there are none.
 pub(crate) async fn readable_subtrees(client: &Client, root: &str) -> quorate::Result<Vec<String>> {
     let subtrees = client.readable(root).await?.subtrees;

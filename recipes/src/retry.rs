@@ -57,14 +57,6 @@ pub(crate) async fn next_state<T>(watch: &mut WatchStream<T>) -> Result<T> {
     }
 }
 
-/// Makes the creation of a node idempotent: a node that already exists is not an error.
-pub(crate) fn or_exists<T>(created: quorate::Result<T>) -> quorate::Result<()> {
-    match created {
-        Ok(_) | Err(quorate::Error::NodeExists { .. }) => Ok(()),
-        Err(error) => Err(error),
-    }
-}
-
 /// Whether the error was caused by connection or session loss.
 fn is_outage(error: &Error) -> bool {
     use quorate::Error as Of;

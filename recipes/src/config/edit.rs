@@ -17,7 +17,7 @@ use super::{
     spelling::{Acls, Spellings, kept_acls},
     warnings::{EditWarning, Review, warnings},
 };
-use crate::retry::or_exists;
+use crate::paths::or_exists;
 
 /// Fits into one request with a safety margin.
 const BYTES_MAX: usize = 900 * 1024;

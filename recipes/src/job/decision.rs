@@ -16,10 +16,7 @@ use super::{
     record::{Finished, Outcome, Record, timestamp},
     schedule::Schedule,
 };
-use crate::{
-    Error, Hold, Result, process,
-    retry::{or_exists, retry_through_outages},
-};
+use crate::{Error, Hold, Result, paths::or_exists, process, retry::retry_through_outages};
 
 /// A due time that is older than this counts as missed.
 const LATE: SignedDuration = SignedDuration::from_mins(1);

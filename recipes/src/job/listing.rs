@@ -21,9 +21,8 @@ use super::{
 use crate::{
     Error, Result,
     inspect::Queue,
-    paths,
+    paths::{self, or_exists},
     queue::{Label, WaitQueue},
-    retry::or_exists,
 };
 
 const ROOT: &str = "/jobs";

@@ -13,10 +13,7 @@ use jiff::Timestamp;
 use quorate::{Client, TxnOp};
 
 use super::record::{Record, timestamp};
-use crate::{
-    Result,
-    retry::{or_exists, retry_through_outages},
-};
+use crate::{Result, paths::or_exists, retry::retry_through_outages};
 
 /// The ShedLock lock of one job.
 #[derive(Clone, Debug)]

@@ -11,8 +11,8 @@ use quorate::{
 
 use super::REQUESTS_MAX;
 use crate::{
+    paths::or_exists,
     paths::{join, name, parent},
-    retry::or_exists,
 };
 
 /// Follows the path of the settings' root. The server's state machine knows it too.

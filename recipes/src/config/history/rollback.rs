@@ -16,8 +16,8 @@ use super::{
 use crate::{
     config::{ConfigError, KeyChange, edit::is_conflict, key::Key, nodes::Context},
     mirror::Mirrored,
+    paths::or_exists,
     paths::parent,
-    retry::or_exists,
 };
 
 /// An edit that reverts earlier changes. Created by [`History::undo`](super::History::undo) and
