@@ -24,7 +24,7 @@ use std::{
 pub(super) use admission::admits_session;
 use admission::{Admission, Charges};
 pub(super) use cost::cost;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_tree::{Author, Op, Tree};
 use tokio::{sync::Notify, time::Instant};
 use tracing::warn;
@@ -119,7 +119,7 @@ impl WriteScheduler {
             return;
         }
         let mut backlog = self.backlog.lock();
-        let mut window = self.in_flight.window.lock();
+        let mut window = self.window();
         let mut ready = Vec::with_capacity(writes.len());
         let is_few = writes.len() <= BYPASS_COST_MAX;
         for write in writes {
@@ -157,8 +157,7 @@ impl WriteScheduler {
     /// Proposes queued writes until the window is full.
     fn refill(&self) {
         let mut backlog = self.backlog.lock();
-        let mut window = self.in_flight.window.lock();
-        window.has_bystander = self.replica.has_bystander();
+        let mut window = self.window();
         let mut ready = Vec::new();
         while window.is_open()
             && let Some((writer, write)) = backlog.pop()
@@ -171,6 +170,14 @@ impl WriteScheduler {
         }
         drop(window);
         self.propose(ready);
+    }
+
+    /// Locks the window, and adapts it to the clients that have written recently.
+    fn window(&self) -> MutexGuard<'_, Window> {
+        let has_bystander = self.replica.has_bystander();
+        let mut window = self.in_flight.window.lock();
+        window.set_bystander(has_bystander);
+        window
     }
 
     /// The caller holds the backlog's lock, which keeps the writes of a session in order.

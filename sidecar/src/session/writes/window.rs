@@ -25,9 +25,9 @@ pub(super) struct Window {
     baseline: Option<(Duration, Instant)>,
     is_sampling: bool,
     /// Whether a bystander has written recently.
-    pub(super) has_bystander: bool,
-    /// The target of the last sample.
-    target: f64,
+    has_bystander: bool,
+    /// Whether the sample in flight was taken before the window shrank for a bystander.
+    is_sample_outdated: bool,
 }
 
 impl Window {
@@ -39,8 +39,17 @@ impl Window {
             baseline: None,
             is_sampling: false,
             has_bystander: true,
-            target: TARGET_SHARED,
+            is_sample_outdated: false,
         }
+    }
+
+    /// Returns to the smallest size when a bystander appears. A large window may never fill, and so get no sample.
+    pub(super) fn set_bystander(&mut self, has_bystander: bool) {
+        if has_bystander && !self.has_bystander {
+            self.size = SIZE_MIN;
+            self.is_sample_outdated = self.is_sampling;
+        }
+        self.has_bystander = has_bystander;
     }
 
     /// Whether one more write of any cost may be proposed.
@@ -60,20 +69,21 @@ impl Window {
 
     /// Adjusts the size to the latency of a write that filled the window.
     pub(super) fn sample(&mut self, latency: Duration, now: Instant) {
+        self.is_sampling = false;
+        if std::mem::take(&mut self.is_sample_outdated) {
+            return;
+        }
         let latency = latency.max(Duration::from_micros(1));
         let (baseline, measured_at) = match self.baseline {
             Some((baseline, at)) if self.size > SIZE_MIN => (baseline.min(latency), at),
             _ => (latency, now),
         };
         let target = if self.has_bystander { TARGET_SHARED } else { TARGET_ALONE };
-        // One slow write shrinks the window only a little, but a lower target applies immediately.
-        let factor_min = if target < self.target { 0.0 } else { 0.75 };
-        let factor = (target * baseline.div_duration_f64(latency)).max(factor_min);
-        self.target = target;
+        let factor = (target * baseline.div_duration_f64(latency)).max(0.75);
         let is_stale = now - measured_at > baseline * BASELINE_LIFETIME;
         let size = if is_stale { SIZE_MIN } else { (self.size as f64 * factor) as usize };
         self.size = size.clamp(SIZE_MIN, self.size_max);
-        (self.baseline, self.is_sampling) = (Some((baseline, measured_at)), false);
+        self.baseline = Some((baseline, measured_at));
     }
 }
 
@@ -107,23 +117,27 @@ mod tests {
         let mut now = Instant::now();
         let shared = mean_size(&mut Window::new(8192), &mut now, 500);
         let mut window = Window::new(8192);
-        window.has_bystander = false;
+        window.set_bystander(false);
 
         assert!(mean_size(&mut window, &mut now, 500) > 2 * shared);
     }
 
     #[test]
-    fn window_shrinks_in_one_sample_when_a_bystander_appears() {
+    fn window_shrinks_without_a_sample_when_a_bystander_appears() {
         let mut now = Instant::now();
         let mut window = Window::new(8192);
-        window.has_bystander = false;
+        window.set_bystander(false);
         for _ in 0..5 {
             next_size(&mut window, &mut now, 500);
         }
-        let alone = window.size;
+        assert!(window.acquire(window.size), "the write that fills the window is sampled");
 
-        window.has_bystander = true;
+        window.set_bystander(true);
+        assert_eq!(window.size, SIZE_MIN);
 
-        assert!(next_size(&mut window, &mut now, 500) < alone / 2);
+        // The latency of the large window must not become the baseline.
+        let baseline = window.baseline;
+        window.sample(Duration::from_millis(30), now);
+        assert_eq!((window.size, window.baseline), (SIZE_MIN, baseline));
     }
 }
