@@ -39,7 +39,7 @@ pub fn track_deletions(client: &Client, deletions: &Deletions) -> Client {
 }
 
 /// Calls `spawn` within 10 ms, unless the result has been dropped by then. Dropping it later aborts the task.
-pub fn spawn_if_lasting(client: &Client, spawn: impl FnOnce() -> JoinHandle<()> + Send + 'static) -> Deferred {
+pub fn spawn_deferred(client: &Client, spawn: impl FnOnce() -> JoinHandle<()> + Send + 'static) -> Deferred {
     client.core.defer(spawn)
 }
 

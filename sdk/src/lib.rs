@@ -136,7 +136,7 @@ pub mod internal {
         environment::set_up as from_variables,
         extension::{
             application_runtime, default_acl, holders, locked_work, resume, saved_session, shared_state, shutdown,
-            spawn_if_lasting, timer_runtime, track_deletions,
+            spawn_deferred, timer_runtime, track_deletions,
         },
         model::path::check as check_path,
         operations::entry::{Join, leave},

@@ -10,13 +10,16 @@ use std::{
 };
 
 use futures_util::{FutureExt, future::BoxFuture};
-use quorate::{Client, internal::locked_work};
+use quorate::{
+    Client,
+    internal::{Deletions, locked_work, track_deletions},
+};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use super::{Interruption, LockError, LockGuard, Mutex, SharedGuard, WaitEvent, key};
 use crate::{
-    Error, Hold, HolderInfo, Live, Result, paths,
+    Error, Hold, HoldState, HolderInfo, Live, Result, paths,
     queue::{Listeners, WaitOptions, acquire},
     retry::is_over_limit,
     task::{Attempt, Code, Ended, OnOverrun, StopPolicy, Supervisor, TaskKind},
@@ -180,7 +183,12 @@ impl Locks {
         E: From<LockError> + Debug + Send + 'static,
     {
         let wait = self.live_wait.as_ref().and_then(|live| *live.load()).unwrap_or(self.wait);
-        let (locks, mutex) = (self.clone().wait(wait), self.mutex(key));
+        let mut locks = self.clone().wait(wait);
+        let release = wait.is_zero().then(Deletions::default);
+        if let Some(release) = &release {
+            locks.client = track_deletions(&self.client, release);
+        }
+        let mutex = locks.mutex(key);
         Box::pin(async move {
             let (sender, mut receiver) = oneshot::channel();
             let start = |guard: SharedGuard| {
@@ -192,28 +200,39 @@ impl Locks {
                 };
                 work(guard).map(deliver).boxed()
             };
-            locks.execute(&mutex, start).await?;
+            locks.execute(&mutex, release.as_ref(), start).await?;
             let result = receiver.try_recv().ok().and_then(|mut unclaimed| unclaimed.result.take());
             result.expect("finished work has delivered its result")
         })
     }
 
-    /// Succeeds if the work has returned, whatever its result.
-    async fn execute(&self, mutex: &Mutex, work: impl FnOnce(SharedGuard) -> Code) -> Result<(), LockError> {
+    /// Succeeds if the work has returned, whatever its result. Waits for the `release`, if there is one.
+    async fn execute(
+        &self,
+        mutex: &Mutex,
+        release: Option<&Deletions>,
+        work: impl FnOnce(SharedGuard) -> Code,
+    ) -> Result<(), LockError> {
         let mut enclosing = ENCLOSING.try_with(Vec::clone).unwrap_or_default();
         let admitted = self.admit(mutex, &enclosing).await;
         self.record_acquisition(admitted.as_ref().err());
         let guard = admitted?;
         let abort = enclosing.last().map_or_else(CancellationToken::new, |outer| outer.abort.child_token());
         enclosing.push(Enclosing { guard: guard.clone(), abort: abort.clone() });
-        let hold = Some(guard.handle());
-        let attempt = Attempt { hold, abort, policy: self.policy, consequence: "is not retried", ..Attempt::default() };
+        let hold = guard.handle();
+        let attempt = Attempt {
+            hold: Some(guard.handle()),
+            abort,
+            policy: self.policy,
+            consequence: "is not retried",
+            ..Attempt::default()
+        };
         // The task drops the last clone of the guard, which queues the release, before it finishes.
         let task =
             self.supervisor.spawn(attempt, enclosing.clone(), || ENCLOSING.scope(enclosing, work(guard)).boxed());
         let ended = task.await.unwrap_or(Ended::Aborted);
-        if self.wait.is_zero() && !matches!(ended, Ended::Lost(_)) {
-            Box::pin(self.wait_for_release(mutex)).await;
+        if let Some(release) = release.filter(|_| hold.now() == HoldState::Released) {
+            Box::pin(self.wait_for_release(mutex, release)).await;
         }
         let path = || mutex.path().to_owned();
         let cause = match ended {
@@ -226,9 +245,8 @@ impl Locks {
         Err(LockError::Interrupted { path: path(), cause })
     }
 
-    /// A session's requests are answered in order, so the response to any read follows the commit of the release.
-    async fn wait_for_release(&self, mutex: &Mutex) {
-        if self.client.within(RELEASE_WAIT, self.client.exists(mutex.path()).into_future()).await.is_none() {
+    async fn wait_for_release(&self, mutex: &Mutex, release: &Deletions) {
+        if self.client.within(RELEASE_WAIT, release.wait()).await.is_none() {
             tracing::warn!(
                 path = mutex.path(),
                 "timed out releasing the lock of finished work; retrying in the background"

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use quorate::{
     Client, Declared, LostReason, ReleaseOnDrop, SessionView, TxnOp,
     clock::{BootInstant, Clock},
-    internal::{Deferred, TurnEvents, TurnWatch, spawn_if_lasting},
+    internal::{Deferred, TurnEvents, TurnWatch, spawn_deferred},
 };
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
@@ -29,7 +29,7 @@ use tokio_util::{sync::CancellationToken, task::task_tracker::TaskTrackerToken};
 use super::{
     FencedClient, FencingToken, WaitQueue,
     entry::{Entry, Nodes},
-    monitor::{loss_in, monitor},
+    monitor::monitor,
 };
 use crate::{Error, Result, retry::retry_through_outages};
 
@@ -102,6 +102,8 @@ pub(super) struct Inner {
     state: watch::Sender<HoldState>,
     /// Shows a loss before the monitor has started.
     events: Option<TurnEvents>,
+    /// The first loss that a turn has shown. A later event does not undo it.
+    pub(super) loss: OnceLock<LostReason>,
     recipe: &'static str,
     /// Whether the next process continues the hold when the client has stopped. See [`tagged`](crate::tagged).
     is_resumable: bool,
@@ -169,6 +171,7 @@ impl Hold {
             session: entry.session,
             state: watch::Sender::new(HoldState::Held),
             events: entry.turn.as_ref().and_then(TurnWatch::events),
+            loss: OnceLock::new(),
             recipe,
             is_resumable,
             since: client.clock().now(),
@@ -187,7 +190,7 @@ impl Hold {
         let hold = Self { inner };
         let monitored = hold.handle();
         let start = move || monitored.client().spawn_keeper(monitor(monitored.handle(), entry.limit, entry.turn));
-        let task = spawn_if_lasting(&client, start);
+        let task = spawn_deferred(&client, start);
         if may_be_revoked {
             task.start();
         }
@@ -463,8 +466,9 @@ impl Hold {
     pub(crate) async fn release(&self) -> Result<()> {
         let before = self.check();
         self.finish_by_release();
-        let Some(release) = self.inner.release.lock().take() else { return before };
-        before?;
+        let outcome = if let HoldState::Lost(reason) = self.now() { Err(self.lost_for(reason)) } else { before };
+        let Some(release) = self.inner.release.lock().take() else { return outcome };
+        outcome?;
         let result = match self.inner.nodes.delete(self.client()).await {
             Ok(()) => Ok(()),
             Err(quorate::Error::NoNode { .. }) => Err(self.lost_with_node()),
@@ -493,15 +497,14 @@ impl Hold {
     /// Returns the state, or `Lost` if the monitor has yet to notice a loss. If the hold is over, this cancels
     /// the token, which must agree with the result. It never publishes a state, because the caller may be borrowing one.
     pub(crate) fn now(&self) -> HoldState {
-        let Inner { session, state, events, cancellation, .. } = &*self.inner;
+        let Inner { session, state, events, loss, cancellation, .. } = &*self.inner;
         let mut state = *state.borrow();
         if !state.is_over() && !session.is_live() {
             state = HoldState::Lost(session.lost_reason().unwrap_or(LostReason::LocalDeadline));
         }
-        if !state.is_over()
-            && let Some(reason) = events.as_ref().and_then(|events| events.latest(loss_in))
-        {
-            state = HoldState::Lost(reason);
+        if !state.is_over() {
+            let in_event = || events.as_ref()?.latest(|turn| self.note_loss(turn));
+            state = loss.get().copied().or_else(in_event).map_or(state, HoldState::Lost);
         }
         if state.is_over() {
             cancellation.cancel();

@@ -63,16 +63,7 @@ async fn follow(hold: &Hold, limit: usize, mut watch: Option<TurnWatch>) -> Lost
             },
         };
         match turn {
-            Ok(turn) => match loss_in(&turn) {
-                Some(LostReason::Disregarded) => {
-                    tracing::error!(
-                        path = hold.path(),
-                        other = turn.incompatible,
-                        "giving up the lock or leadership because an incompatible contender ignores it; give each kind \
-                         of lock or election its own path"
-                    );
-                    return LostReason::Disregarded;
-                }
+            Ok(turn) => match hold.note_loss(&turn) {
                 Some(reason) => return reason,
                 None => is_written = !turn.unchanged,
             },
@@ -86,12 +77,22 @@ async fn follow(hold: &Hold, limit: usize, mut watch: Option<TurnWatch>) -> Lost
     }
 }
 
-/// Why a holder that receives this turn has lost its hold, if it has.
-pub(super) fn loss_in(turn: &Turn) -> Option<LostReason> {
-    match turn.state() {
-        TurnState::Missing => Some(LostReason::NodeDeleted),
-        // That contender considers itself the holder, which cannot be prevented.
-        _ => (!turn.incompatible.is_empty()).then_some(LostReason::Disregarded),
+impl Hold {
+    /// Records the loss that this turn shows, if any. Returns the first loss that any turn has shown.
+    pub(super) fn note_loss(&self, turn: &Turn) -> Option<LostReason> {
+        let loss = &self.inner.loss;
+        if turn.state() == TurnState::Missing {
+            loss.get_or_init(|| LostReason::NodeDeleted);
+        } else if !turn.incompatible.is_empty() && loss.set(LostReason::Disregarded).is_ok() {
+            // That contender considers itself the holder, which cannot be prevented.
+            tracing::error!(
+                path = self.path(),
+                other = turn.incompatible,
+                "giving up the lock or leadership because an incompatible contender ignores it; give each kind of lock \
+                 or election its own path"
+            );
+        }
+        loss.get().copied()
     }
 }
 

@@ -14,7 +14,7 @@ use std::{
 use futures_util::{FutureExt, future::BoxFuture};
 use quorate::{
     LostReason,
-    internal::{application_runtime, holders, spawn_if_lasting, timer_runtime},
+    internal::{application_runtime, holders, spawn_deferred, timer_runtime},
 };
 use tokio::{runtime::Handle, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
@@ -114,7 +114,7 @@ impl Supervisor {
         };
         let run = Arc::new(Active::new(self, attempt));
         let watched = run.clone();
-        let watchdog = spawn_if_lasting(&self.client, move || {
+        let watchdog = spawn_deferred(&self.client, move || {
             let timers = timer_runtime(&watched.supervisor.client).clone();
             timers.spawn(watched.watch(runtime).map(drop))
         });
@@ -124,7 +124,7 @@ impl Supervisor {
         let code = span.in_scope(|| catch_unwind(AssertUnwindSafe(start)));
         let code = code.unwrap_or_else(|panic| Box::pin(async { resume_unwind(panic) }));
         // Dropped in this order, even if the runtime drops the task.
-        let owned = (kept, holder, WatchThreads(run.clone()));
+        let owned = (kept, holder, ThreadWatchGuard(run.clone()));
         let task = async move {
             let ended = AssertUnwindSafe(run.execute(code)).catch_unwind().await;
             let ended = ended.unwrap_or_else(|panic| Ended::Panicked(panic_message(&*panic).to_owned()));
@@ -255,9 +255,9 @@ impl Active {
 }
 
 /// Calls [`Active::watch_threads`] when it is dropped.
-struct WatchThreads(Arc<Active>);
+struct ThreadWatchGuard(Arc<Active>);
 
-impl Drop for WatchThreads {
+impl Drop for ThreadWatchGuard {
     fn drop(&mut self) {
         self.0.watch_threads();
     }

@@ -10,7 +10,7 @@
 //! The queue has [`SLOTS_MAX`] slots by default, and further reservations wait. At most [`RELEASES_IN_FLIGHT_MAX`]
 //! deletions run concurrently, not counting those that wait for a permission.
 
-use std::{sync::Arc, time::Duration};
+use std::{panic::RefUnwindSafe, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt as _, StreamExt, future::join_all, stream::FuturesUnordered};
 use quorate_proto::v1::{self, request::Op, transaction_op};
@@ -135,6 +135,9 @@ struct Shared {
     outbox: Arc<Outbox>,
     batcher: Option<&'static WakeBatcher>,
 }
+
+// The released guards are unwind safe. No application code runs under the locks in here.
+impl RefUnwindSafe for Shared {}
 
 /// The number of releases that have been sent but not completed. Receivers are notified only when it reaches zero.
 #[derive(Debug, Clone, Default)]

@@ -23,46 +23,46 @@ const DELAY: Duration = Duration::from_millis(10);
 /// A task that may not have been spawned yet. Dropping this prevents or aborts it.
 #[must_use]
 pub struct Deferred {
-    slot: Arc<dyn Start>,
+    state: Arc<dyn Startable>,
 }
 
 impl Deferred {
     /// Spawns the task now, unless it has been spawned.
     pub fn start(&self) {
-        self.slot.start();
+        self.state.start();
     }
 }
 
 /// The tasks of one client that have not been spawned yet.
 #[derive(Debug, Default)]
-pub(crate) struct DeferredTasks(Mutex<Vec<Weak<dyn Start>>>);
+pub(crate) struct DeferredTasks(Mutex<Vec<Weak<dyn Startable>>>);
 
-trait Start: Send + Sync {
+trait Startable: Send + Sync {
     fn start(&self);
 }
 
-struct Slot<F> {
+struct TaskState<F> {
     spawn: Option<F>,
     task: Option<AbortOnDropHandle<()>>,
 }
 
-impl<F: FnOnce() -> JoinHandle<()> + Send> Start for Mutex<Slot<F>> {
+impl<F: FnOnce() -> JoinHandle<()> + Send> Startable for Mutex<TaskState<F>> {
     fn start(&self) {
-        let mut slot = self.lock();
-        if let Some(spawn) = slot.spawn.take() {
-            slot.task = Some(AbortOnDropHandle::new(spawn()));
+        let mut state = self.lock();
+        if let Some(spawn) = state.spawn.take() {
+            state.task = Some(AbortOnDropHandle::new(spawn()));
         }
     }
 }
 
 impl Core {
     pub(crate) fn defer(self: &Arc<Self>, spawn: impl FnOnce() -> JoinHandle<()> + Send + 'static) -> Deferred {
-        let slot: Arc<dyn Start> = Arc::new(Mutex::new(Slot { spawn: Some(spawn), task: None }));
-        self.enqueue(Arc::downgrade(&slot));
-        Deferred { slot }
+        let state: Arc<dyn Startable> = Arc::new(Mutex::new(TaskState { spawn: Some(spawn), task: None }));
+        self.enqueue(Arc::downgrade(&state));
+        Deferred { state }
     }
 
-    fn enqueue(self: &Arc<Self>, task: Weak<dyn Start>) {
+    fn enqueue(self: &Arc<Self>, task: Weak<dyn Startable>) {
         let mut waiting = self.deferred.0.lock();
         waiting.push(task);
         if waiting.len() > 1 {
@@ -98,10 +98,10 @@ mod tests {
     async fn task_that_was_started_early_survives_the_timer() {
         let (sender, has_run) = oneshot::channel();
         let spawn = || tokio::spawn(async { sender.send(()).unwrap() });
-        let slot = Mutex::new(Slot { spawn: Some(spawn), task: None });
+        let state = Mutex::new(TaskState { spawn: Some(spawn), task: None });
 
-        slot.start();
-        slot.start();
+        state.start();
+        state.start();
 
         has_run.await.unwrap();
     }

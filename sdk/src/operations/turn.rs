@@ -67,7 +67,9 @@ pub struct TurnEvents(watch::Receiver<Fired>);
 impl TurnEvents {
     /// Applies `read` to the turn in the latest event, if there is one.
     pub fn latest<T>(&self, read: impl FnOnce(&v1::Turn) -> Option<T>) -> Option<T> {
-        self.0.borrow().turn.as_ref().and_then(read)
+        // A copy, so that `read` does not block the connection's task.
+        let turn = self.0.borrow().turn.clone()?;
+        read(&turn)
     }
 }
 
