@@ -23,12 +23,6 @@ const TICK: Duration = Duration::from_secs(3);
 const SESSION_MS: u32 = 60_000;
 
 async fn is_protocol_violation(local: &mut Local, op: Op) -> Result<()> {
-    let client = Client::builder(local.endpoints()).connect().await?;
-    let is_published = || async {
-        ensure!(!client.get("/zookeeper/config").await?.data.is_empty());
-        anyhow::Ok(())
-    };
-    eventually("the last write of the bootstrap", SOON, is_published).await?;
     let mut session = RawSession::open(&local.endpoint(1), SESSION_MS).await?;
     let before = local.kit().status(1)?.zxid;
 
@@ -39,7 +33,7 @@ async fn is_protocol_violation(local: &mut Local, op: Op) -> Result<()> {
     // This write follows any that the server has proposed for the other session.
     RawSession::open(&local.endpoint(1), SESSION_MS).await?;
     ensure!(local.kit().status(1)?.zxid == before + 1, "{op:?} was proposed");
-    close(client).await
+    Ok(())
 }
 
 #[test]

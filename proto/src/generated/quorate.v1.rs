@@ -673,8 +673,8 @@ pub struct DeleteRequest {
     pub path: ::prost::alloc::string::String,
     #[prost(int32, tag = "2")]
     pub version: i32,
-    /// Leaves a wait queue: deletes this ephemeral node and those that the same write created, and ends the subscription to
-    /// their turn without an event. It needs no permission, ignores `version`, and fails with NO_NODE unless the session
+    /// Leaves a wait queue: deletes this ephemeral node and those that the same write created, and ends a holder's
+    /// subscription without an event. It needs no permission, ignores `version`, and fails with NO_NODE unless the session
     /// owns the node. Allowed only after `ServerFrame.queue_commands`, and not in a transaction.
     #[prost(bool, tag = "3")]
     pub leave: bool,

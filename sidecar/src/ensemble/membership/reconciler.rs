@@ -310,8 +310,9 @@ impl MembershipReconciler {
         if let Some(member) = self.identity.known().now().members.keys().find(|member| !is_supported_by(member)) {
             warn!(
                 %member,
-                "starting at feature level 0, because a member is not running or has an earlier version; run `quorate \
-                 upgrade finish` when all members run this version"
+                initial_feature_level = level,
+                "starting at feature level 0, because a member is not running or has an earlier version; `quorate \
+                 upgrade finish` raises it to the highest level, which excludes earlier versions"
             );
             return None;
         }
