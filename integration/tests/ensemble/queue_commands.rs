@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use quorate::{Admin, Client};
+use quorate::Admin;
 use quorate_integration::{
     cluster::{Options, on_processes},
     ensemble::Ensemble,
-    eventually::{SOON, eventually},
-    load::close,
+    eventually::SOON,
     local::{Local, in_process_with},
     raw::{RawSession, create, get, heartbeat, is_refused, join, leave},
 };
