@@ -4,8 +4,12 @@ The release's rustdoc JSON is turned into a program that uses every documented i
 compile against the release, which validates the generator, and then against the working tree. Because the compiler decides,
 an item may move, become an alias or accept more types. A textual comparison such as cargo-public-api reports those changes,
 and cargo-semver-checks does not compare the types of parameters and fields.
+
+Generating a program means checking the release and all its dependencies, which takes minutes. That of the latest release is
+therefore recorded next to this file.
 """
 
+import gzip
 import json
 import os
 import re
@@ -23,6 +27,7 @@ from syntax import Json
 
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
+RECORDINGS = Path(__file__).parent
 # The same selection as in .ci/lints, so that Cargo reuses the dependencies that it has checked there.
 SELECTION = ["--workspace", "--lib", "--example", "connect", "--locked"]
 # The exceptions in the compatibility policy (docs/operations/upgrading.md).
@@ -160,28 +165,60 @@ def features(workspace: Path) -> set[str]:
     return {f"{package['name']}/{name}" for package in packages(workspace) if has_stable_api(package) for name in package["features"]}
 
 
-def is_compatible(commit: str) -> bool:
-    if subprocess.run(["git", "cat-file", "-e", f"{commit}^{{commit}}"], cwd=ROOT, stderr=subprocess.DEVNULL).returncode:
-        print(f"\n== SKIPPED: this checkout lacks commit {commit}, so the API is NOT compared with it (git fetch --unshallow)")
-        return True
-    directory = TARGET / "api" / subprocess.check_output(["git", "rev-parse", "--short", commit], cwd=ROOT, text=True).strip()
-    source, file = directory / "source", directory / "program.rs"
-    current = build(ROOT)
-    extract(commit, source)
-    checks = generate(source)
+@dataclass
+class Release:
+    """What a program written against a release can use."""
+
+    checks: list[Check]
+    features: set[str]
+
+    @classmethod
+    def generate(cls, commit: str) -> "Release":
+        source = TARGET / "api" / commit / "source"
+        extract(commit, source)
+        return cls(generate(source), features(source))
+
+    @classmethod
+    def load(cls, file: Path) -> "Release":
+        stored = json.loads(gzip.decompress(file.read_bytes()))
+        return cls([Check(subject, code) for subject, code in stored["checks"]], set(stored["features"]))
+
+    def save(self, file: Path) -> None:
+        stored = {"features": sorted(self.features), "checks": [[check.subject, check.code] for check in self.checks]}
+        file.write_bytes(gzip.compress(json.dumps(stored, indent=1).encode(), mtime=0))
+
+
+def is_compatible(commit: str, release: Release) -> bool:
+    file = TARGET / "api" / commit / "program.rs"
+    file.parent.mkdir(parents=True, exist_ok=True)
     breaks = []
-    for check, error in current.errors(checks, file).items():
+    for check, error in build(ROOT).errors(release.checks, file).items():
         if check.subject in KNOWN_BREAKS.get(commit[:7], ()):
             print(f"known break: {check.subject}")
         else:
-            breaks.append(f"{check.subject}\n    {file}:{checks.index(check) + 1}: {error}")
-    breaks += [f"the feature {name} is missing" for name in sorted(features(source) - features(ROOT))]
+            breaks.append(f"{check.subject}\n    {file}:{release.checks.index(check) + 1}: {error}")
+    breaks += [f"the feature {name} is missing" for name in sorted(release.features - features(ROOT))]
     for description in breaks:
         print(f"BROKEN: {description}")
-    print(f"== API of {commit}: {len(checks)} checks, {len(breaks)} failed")
+    print(f"== API of {commit}: {len(release.checks)} checks, {len(breaks)} failed")
     return not breaks
 
 
+def main(arguments: list[str]) -> bool:
+    match arguments:
+        case []:
+            [file] = RECORDINGS.glob("*.json.gz")
+            return is_compatible(file.name.removesuffix(".json.gz"), Release.load(file))
+        case ["--record", commit]:
+            release = Release.generate(commit)
+            for file in RECORDINGS.glob("*.json.gz"):
+                file.unlink()
+            release.save(RECORDINGS / f"{commit}.json.gz")
+            return True
+        case _:
+            results = [is_compatible(commit, Release.generate(commit)) for commit in arguments]
+            return all(results)
+
+
 if __name__ == "__main__":
-    results = [is_compatible(commit) for commit in sys.argv[1:]]
-    sys.exit(0 if all(results) else 1)
+    sys.exit(0 if main(sys.argv[1:]) else 1)
