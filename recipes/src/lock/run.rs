@@ -162,7 +162,8 @@ impl Locks {
     ///
     /// The result does not wait for the release to commit, unless the [wait](Locks::wait) is zero. The client's later
     /// requests follow the release, and closing the client waits for it. Other clients can briefly still see the lock as
-    /// held.
+    /// held. If the process exits without dropping the client, because it calls `process::exit` or keeps the client in a
+    /// static, call [`Client::close`] first. The lock may otherwise stay held until the session expires.
     ///
     /// The work inherits the caller's span, but not its task-local values.
     ///

@@ -36,8 +36,9 @@ pub struct Drained {
     pub locked_work_left: usize,
     /// The number of deletions that the [`Janitor`] had not finished.
     pub releases_left: usize,
-    /// Whether the ensemble confirmed that the session is closed, or there was no session. If `false`, and no work
-    /// under a lock is left, the session expires after its timeout.
+    /// Whether the ensemble confirmed that the session is closed, or the client had no live session. If `false`, and no
+    /// work under a lock is left, the session expires after its timeout. So does a session that the client had already
+    /// given up during an outage.
     pub session_closed: bool,
 }
 
