@@ -11,6 +11,7 @@ mod kazoo;
 mod languages;
 mod nginx;
 mod program;
+mod race;
 mod reconfig;
 mod rust_client;
 mod shared_locks;
