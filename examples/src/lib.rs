@@ -13,8 +13,6 @@ mod manual {
     mod guarantees {}
     #[doc = include_str!("../../docs/concepts/nodes-and-watches.md")]
     mod nodes_and_watches {}
-    #[doc = include_str!("../../docs/concepts/sessions.md")]
-    mod sessions {}
 
     #[doc = include_str!("../../docs/guides/caches-and-counters.md")]
     mod caches_and_counters {}
@@ -40,10 +38,10 @@ mod manual {
     mod settings {}
     #[doc = include_str!("../../docs/guides/starter.md")]
     mod starter {}
-    #[doc = include_str!("../../docs/guides/starting-without-the-ensemble.md")]
-    mod starting_without_the_ensemble {}
     #[doc = include_str!("../../docs/guides/testing.md")]
     mod testing {}
+    #[doc = include_str!("../../docs/guides/without-the-starter.md")]
+    mod without_the_starter {}
 
     #[doc = include_str!("../../docs/reference/starter-settings.md")]
     mod starter_settings {}
