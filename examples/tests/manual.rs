@@ -111,10 +111,10 @@ fn messages_quoted_for_troubleshooting_occur_in_the_code() {
         "recipes/starter/src",
         "tls/src",
     ]);
-    let page = read("docs/operations/troubleshooting.md");
+    let pages = read("docs/operations/troubleshooting.md") + &read("docs/reference/log-messages.md");
 
     // Messages are the code spans in the first column of a table. Metric names are checked elsewhere.
-    let cells = page.lines().filter_map(|line| line.strip_prefix("| ")?.split(" | ").next());
+    let cells = pages.lines().filter_map(|line| line.strip_prefix("| ")?.split(" | ").next());
     let spans = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2));
     let messages: Vec<_> = spans.filter(|span| !span.starts_with("quorate_")).collect();
     let outdated: Vec<_> = messages.iter().filter(|message| !code.contains(*message)).collect();
