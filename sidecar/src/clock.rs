@@ -1,4 +1,6 @@
 //! The lease clock, which keeps running during a suspend, the wall clock, and timers that wake up together.
+//!
+//! This is not the only source of time: other code reads Tokio's clock and the system time directly.
 
 use std::{
     ops::Add,

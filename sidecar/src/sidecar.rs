@@ -1,4 +1,14 @@
 //! The composition root: builds the subsystems of a member and wires them together.
+//!
+//! Every task has one owner, which stops it at shutdown:
+//!
+//! - `Running` stops the gateway, and joins the listeners and client connections for a grace period.
+//! - `Ensemble::stop` cancels and joins the tasks of consensus, membership and replication to observers, which
+//!   `ensemble/start` and `ensemble/observer` start.
+//! - `Log::close` waits for the last flush of the write-ahead log.
+//! - Certificate and key reloads, TLS handshakes, and the gateway's probes and views are cancelled without waiting.
+//!
+//! The audit log's thread is detached.
 
 use std::sync::Arc;
 

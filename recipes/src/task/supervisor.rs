@@ -1,4 +1,11 @@
 //! Keeps the state of each declared task, and the list of a client's tasks.
+//!
+//! Each declared task has a `Supervisor`, and each of its runs is an `Attempt` on the application's runtime.
+//! `watchdog.rs` aborts a run and detects blocked code, `health.rs` derives the task's state from the outcomes, and
+//! `report.rs` publishes unhealthy states. Each recipe decides what follows a failure.
+//!
+//! Leader tasks, job runs and the tasks of `Running::spawn` belong to the future of their recipe's `run`. At shutdown,
+//! it waits for them for the grace period, and then cancels them.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,6 @@
 //! Stops one run when it has to, and detects that it cannot be stopped. This runs on the client's own thread.
+//!
+//! The watchdog starts after up to 10 ms, so most runs under a short lock need none.
 
 use std::{
     convert::Infallible,

@@ -1,4 +1,8 @@
 //! The startup sequence: signals, local settings, telemetry, the management port, the ensemble, the wiring, the server.
+//!
+//! The management port opens before the client connects, so that the liveness probe responds during the remaining
+//! steps. The service's port opens only after the wiring function has returned, and `server.rs` then passes the
+//! declared checks and tasks to an `App`. `TestService` runs the same sequence with its own client and ports.
 
 #[cfg(feature = "testing")]
 use std::{collections::BTreeMap, net::SocketAddr};

@@ -3,6 +3,10 @@
 //! Closing releases what the client holds and then closes the session, so other clients do not have to wait for a
 //! timeout. Dropping the last handle blocks until this is done, because the process may exit right afterwards. The work
 //! runs on this crate's threads, so blocking cannot deadlock it.
+//!
+//! The client owns its link task, its cleanup task and the tasks of recipes (`Client::spawn_keeper`), and joins them
+//! until the close timeout. A recipe's task also stops with the recipe's last handle. The session stays open while code
+//! runs under a lock.
 
 use std::{
     sync::{

@@ -3,6 +3,12 @@
 //! The connection submits requests and takes items, while the applier completes writes and pushes events. Items are
 //! pushed in zxid order under the replica's lock, so a response is preceded by exactly the events up to its zxid.
 //!
+//! A read runs immediately if no older request is pending. A read behind a write runs directly after that write, under
+//! the same lock, unless a limit holds it back. It always runs before the session's next write, so it sees exactly the
+//! session's earlier writes. That includes a linearizable read that still waits for its barrier, because the commit of
+//! the later write proves the leadership that the read was waiting for. Holding back the write instead would cost a
+//! round trip to the quorum for every read between two writes.
+//!
 //! Limits: the connection limits the slots (`SESSION_INFLIGHT_MAX`), and [`QueueLimits`] limits the items. A queue that
 //! would exceed them is closed with [`QueueEnd::TooSlow`], but the session survives. Expensive reads run a few at a
 //! time, so that other tasks can take the lock in between.

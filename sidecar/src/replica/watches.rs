@@ -3,6 +3,11 @@
 //! It is not replicated: watches belong to a connection, and are removed when it closes. As in ZooKeeper, there is a
 //! data table (watches from `get` and `exists`, and persistent watches) and a child table (watches from `children`, and
 //! non-recursive persistent watches). In each table, a connection has a set of modes per path.
+//!
+//! A read registers its watch under the same lock as the read itself, so no change is missed. On its next connection,
+//! the client restores its watches with the last zxid that it saw (`read.rs`). A one-shot watch fires immediately if
+//! its node has changed since. Missed changes are not stored, so a persistent watch receives a `Resync` after a
+//! possible gap.
 
 use std::{
     cmp::Ordering,

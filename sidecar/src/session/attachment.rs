@@ -1,4 +1,13 @@
 //! Orders the requests, responses and watch events of one attached session, and keeps its lease renewed.
+//!
+//! A heartbeat is answered when the leader has renewed the session and the replica has applied the commit index of that
+//! renewal. Without a renewal, the session is served until nine tenths of its timeout. It is served for only half of
+//! the timeout if this server has lost the quorum or its replica is stalled, which leaves the client time to move.
+//!
+//! A write that is rejected because the disks are nearly full does not consume its write number. The later writes of
+//! the connection are rejected too until the client reuses that number, because they would leave a gap or overtake the
+//! rejected write (`REFUSAL_DISK_FULL` in `tree.proto`). A write for which the tree has no space does consume its
+//! number (`docs/decisions/0030-overload.md`).
 
 use std::{
     pin::Pin,

@@ -5,7 +5,7 @@
 //! its locks and closed its session. The server cannot tell these cases apart, because one address may stand for
 //! several members. It therefore disconnects all clients, and assumes that those that reconnect have no other endpoint.
 //!
-//! There is no task: the shutdown sequence awaits [`Sessions::drain`].
+//! There is no task: the shutdown sequence awaits [`Sessions::drain`], which has a time limit.
 
 use std::{collections::HashMap, time::Duration};
 

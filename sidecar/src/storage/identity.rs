@@ -2,6 +2,8 @@
 //!
 //! It is a small text file that is replaced atomically and ends with a checksum. A wrong identity would let the member
 //! vote as another one, so parsing is strict: every line must appear exactly once, in order.
+//!
+//! The disk id is random, which distinguishes an emptied data directory from the original.
 
 use std::fmt::Write;
 

@@ -1,4 +1,15 @@
 //! The [`Tree`] type, and the dispatch of commands.
+//!
+//! Each command is evaluated once, in log order, and a rejection is an outcome like any other. Every command consumes
+//! one zxid, which is a plain counter.
+//!
+//! SDK clients number the writes of a session across connections. The tree applies the next number, answers an earlier
+//! one from its stored outcomes, and rejects a later one. Write numbers make retries safe between a client and the
+//! ensemble, as proposal streams (`state/members.rs`) do between members. The ZooKeeper protocol has no write numbers,
+//! so its writes are ordered and deduplicated only while the client's server is running.
+//!
+//! Opening or resuming a session increments its attachment number. Writes from an older attachment are rejected as
+//! moved.
 
 use std::fmt;
 

@@ -1,4 +1,8 @@
 //! Decodes the protocol's primitive types from a frame.
+//!
+//! The codec checks only the encoding, and the tree validates the values. Invalid UTF-8 becomes U+FFFD, which no valid
+//! path contains, so the tree rejects such a path. The samples in `tests/wire/samples.rs` pin the bytes and seed the
+//! fuzzer.
 
 use std::borrow::Cow;
 

@@ -4,6 +4,16 @@
 //! requests are then resent. If it cannot be opened, the
 //! [`failure_detector`](crate::ensemble::leader::failure_detector) probes the leader. The leader's own member uses the
 //! same mechanism, over a channel instead of a socket.
+//!
+//! The follower opens this stream, whereas the leader opens those for replication and heartbeats, so a firewall or
+//! proxy can break one direction only:
+//!
+//! - A follower that cannot open the stream for two election timeouts becomes not ready, and reports that in its
+//!   heartbeat responses (`leader/reachability.rs`). It does not campaign, so one broken route cannot depose a healthy
+//!   leader.
+//! - The stream is reopened if heartbeats still arrive, but for four to eight election timeouts a keepalive or read
+//!   barrier gets no response and the oldest proposal stays pending. That timeout doubles on each repeat, up to 16
+//!   times its initial value, because a slow link may need longer for one large frame.
 
 use std::{convert::Infallible, pin::Pin, sync::Arc, time::Duration};
 

@@ -1,4 +1,8 @@
 //! Determines whether this member can serve clients.
+//!
+//! A member is ready once it has joined, is a voter, hears from a leader and has caught up with its commit index. A
+//! majority of the disks must be registered, the member's digest must not be disputed, and its proposals must not be
+//! stuck.
 
 use std::{sync::Arc, time::Duration};
 

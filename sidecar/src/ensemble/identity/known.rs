@@ -3,6 +3,9 @@
 //! They come from the initial member list until an operator changes the membership, and from the replicated desired
 //! membership afterwards. A member that was down may be behind, so it accepts a newer list from a peer that responded
 //! to its own request. An address in the settings is only one more candidate to try.
+//!
+//! During a change, the member keeps connections to the members of both the desired membership and Raft's
+//! configuration.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

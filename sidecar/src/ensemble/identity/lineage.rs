@@ -4,6 +4,9 @@
 //! ensemble id keeps the upper half of the old id, so all ensembles that descend from one bootstrap share it. Within
 //! such a family, the ensemble with the greater first zxid was created later and supersedes the others. Both values are
 //! part of the tree, so they reach every replica and every backup without a format of their own.
+//!
+//! Empty disks prefer a successor, and observers follow only their own ensemble or a successor. An old member stops
+//! permanently when a successor that can accept writes responds at the address of one of its peers (`handshake.rs`).
 
 use quorate_proto::peer::{Greeting, Offer};
 use quorate_tree::{Tree, Zxid};

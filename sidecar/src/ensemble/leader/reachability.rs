@@ -2,6 +2,9 @@
 //!
 //! Such a leader still sends heartbeats on the connections that it opened, so no follower starts an election, yet
 //! followers cannot forward writes or renew sessions. They report this in their heartbeat responses.
+//!
+//! The leader transfers leadership if fewer than a majority of the voters can serve clients under it. The followers
+//! cannot request its vote, so it keeps its role unless they form a quorum without it.
 
 use std::collections::BTreeSet;
 

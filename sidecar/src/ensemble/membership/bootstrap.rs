@@ -7,6 +7,9 @@
 //! - a majority in all other cases. Members that are still starting, and unlisted members, get some time to show up.
 //!
 //! A disk that replaces a lost one, or whose member waits to be added, never bootstraps.
+//!
+//! Until it may bootstrap or has joined, an empty disk neither votes nor campaigns. It has joined when it applies its
+//! own registration, which the leader proposes (`reconciler.rs`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,6 +1,13 @@
 //! Runs on the leader, and moves Raft's membership toward the desired one: every desired member votes, with its
 //! registered disk. [`next_step`](super::next_step) chooses each step.
 //!
+//! The leader registers an unknown disk in the replicated member table before it replicates to it. If the member had
+//! another disk, the leader removes its vote, registers the new disk, adds it as a learner, and promotes it when it has
+//! caught up.
+//!
+//! In a new ensemble, client writes are accepted once a majority of the disks is registered. If all members have
+//! responded and support the initial feature level, the leader sets that level first.
+//!
 //! It also keeps `/zookeeper/config` up to date.
 
 use std::{

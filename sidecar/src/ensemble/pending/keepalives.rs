@@ -3,6 +3,9 @@
 //! A member has one keepalive (`peer.Touch`) in flight and an observer has several. Sessions that are heard in the
 //! meantime share the next one, as do those of a keepalive that was in flight when the leader changed.
 //!
+//! The leader confirms its leadership with a quorum, once for all waiting keepalives, and responds with its commit
+//! index.
+//!
 //! Limits: one entry per session and one ticket per waiting heartbeat, which the frontends limit.
 
 use std::{

@@ -1,7 +1,10 @@
-//! The pending proposals of this server, in order. The tree calls a position in such a stream a [`Lane`].
+//! The pending proposals of this server, in order. A `ProposalId` identifies a position in such a stream.
 //!
 //! A proposal is pending from the assignment of its sequence number until this server applies it. After a leader change
 //! or a broken connection, all pending proposals are resent in order, and the tree applies each once.
+//!
+//! A missing proposal blocks the later ones of this server, including those of other sessions. That costs them nothing,
+//! because whatever made the leader reject it would also apply to them.
 //!
 //! A member's stream starts with a no-op. The other proposals follow once that is applied and the member's disk is
 //! registered. The tree forgets the stream when another disk is registered for the member, so a delayed copy of an

@@ -8,6 +8,9 @@
 //! for the disk. openraft takes any saved vote as durable, together with all entries of earlier terms, so the peer service
 //! withholds votes and acknowledgements while a vote is being written.
 //!
+//! Queuing an entry never waits. Instead, the leader task and a follower's replication stream wait for `Log::capacity`
+//! before they hand entries to Raft (`docs/decisions/0036-slow-disks.md`).
+//!
 //! This store refuses to purge entries that the replica has not applied, because the next start would need them.
 
 use std::{

@@ -1,4 +1,6 @@
 //! Converts between protobuf messages and the server's request and result types.
+//!
+//! The tree distinguishes null from empty data for ZooKeeper clients. gRPC shows both as empty.
 
 use quorate_proto::v1 as proto;
 use quorate_tree::{

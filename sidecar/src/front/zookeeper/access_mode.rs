@@ -2,6 +2,8 @@
 //!
 //! A member that has been without a quorum for a grace period serves clients that allow read-only mode. When the quorum
 //! returns, it disconnects them, so that they open replicated sessions.
+//!
+//! A read-only session is local to this member. It can read and watch.
 
 use std::time::Duration;
 

@@ -1,4 +1,11 @@
 //! Converts ZooKeeper requests into the session layer's requests.
+//!
+//! A response that the frontend produces itself, such as for SASL or an invalid request, keeps its position in the
+//! order. A request with an undecodable body gets `MARSHALLING_ERROR`, and an oversized one of up to 64 MiB gets
+//! `BAD_ARGUMENTS`. An undecodable header, an unknown opcode or any other invalid frame length closes the connection.
+//!
+//! Requests behind an authentication request wait for it, and those behind a request that closes the connection are
+//! ignored.
 
 use bytes::Bytes;
 use quorate_tree::{

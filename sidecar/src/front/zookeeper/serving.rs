@@ -1,4 +1,6 @@
 //! Serves an attached session on its connection: reads request frames, and writes responses and events.
+//!
+//! Any request counts as a heartbeat, and a ping is answered once the lease is renewed.
 
 use std::{
     collections::VecDeque,

@@ -1,4 +1,6 @@
 //! Packs what is needed to encode a response into the request's tag, which the session layer returns with the result.
+//!
+//! The tag carries the opcode and the xid, so the connection needs no table in which to look up its requests.
 
 use quorate_wire::{ErrorCode, OpCode};
 

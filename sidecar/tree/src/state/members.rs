@@ -1,4 +1,12 @@
 //! The replicated state about members: their proposal streams and disks, the ensemble id, and the feature level.
+//!
+//! A proposal carries a `ProposalId`: its member's id, an incarnation that counts the starts of the member's data
+//! directory, and a sequence number. The tree stores each member's incarnation and next sequence number, and ignores a
+//! proposal that is a duplicate or follows a gap. A member can therefore resend all of its pending proposals, and each
+//! is applied exactly once and in order.
+//!
+//! The write numbers of sessions could not replace these streams. Assigning them on the server would add stored
+//! outcomes to every ZooKeeper session, and a member's own commands belong to no session.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,15 @@
 //! The session table: each session's record, its ephemeral nodes, and the write outcomes that its client may retry.
 //!
 //! Like nodes, sessions are copied on write while a snapshot is in progress.
+//!
+//! One command deletes about a thousand ephemeral nodes (`EPHEMERALS_AT_ONCE`). A session that owns more is marked as
+//! ending by the first command, and can no longer write or be resumed. The leader proposes further commands,
+//! interleaved with other writes, and requests that wait for the session are answered after the last one. The ending
+//! state is part of snapshots and of the digest, so a new leader continues.
+//!
+//! A single command would block all other writes, and deleting the nodes before ending the session would let a client
+//! resume it with only some of them. Each command states its own limit, so the entries of earlier versions, which have
+//! none, are applied as before.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;

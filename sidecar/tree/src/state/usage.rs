@@ -1,6 +1,10 @@
 //! Subtree usage. Every parent tracks it incrementally, so that no query has to scan a subtree.
 //!
 //! It is derived from the nodes, and is not part of snapshots or of the digest.
+//!
+//! Tracking costs 16 bytes per parent, and one update per ancestor on each write. Counting a subtree only when its
+//! quota is set would let a client block all writes for about 0.1 s per million nodes, and counting it in steps would
+//! report a wrong usage until the count finished.
 
 use std::fmt;
 

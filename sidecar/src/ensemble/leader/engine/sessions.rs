@@ -1,5 +1,9 @@
 //! The leader's view of all sessions: it renews their leases, finds overdue ones, and selects those to expire.
 //!
+//! Deadlines are on the leader's monotonic clock and are not replicated, so a new leader grants every session a full
+//! timeout. Keepalives and proposals renew a session. The command that expires it names the attachment that the leader
+//! last saw, so it has no effect if the session has been resumed since.
+//!
 //! Limits: those of [`ExpiryQueue`] and [`SessionEnds`].
 
 use std::{collections::HashSet, time::Duration};
