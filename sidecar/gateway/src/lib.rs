@@ -20,7 +20,6 @@ mod extract;
 mod gateway;
 mod holds;
 mod inputs;
-pub mod inspect;
 mod limits;
 mod local_token;
 mod openapi;
@@ -34,6 +33,9 @@ mod strict;
 mod views;
 mod waiters;
 
+/// The path of the reports in 0.3.0 and 0.4.0.
+#[doc(hidden)]
+pub use quorate_reports as inspect;
 pub use quorate_sidecar::internal::gateway::{Host, Principal, StartError, StoredPrincipal};
 
 #[cfg(not(test))]

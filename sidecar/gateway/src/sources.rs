@@ -7,13 +7,9 @@ use quorate_recipes::{
     config::{Config, ConfigBuilder, ConfigSnapshot},
     discovery::{Discovery, Freshness, Instance, ServiceList, ServiceSummary, ServiceView},
 };
+use quorate_reports::{Area, omission};
 
-use crate::{
-    error::ApiError,
-    inputs::Inputs,
-    inspect::{Area, omission},
-    views::Source,
-};
+use crate::{error::ApiError, inputs::Inputs, views::Source};
 
 /// Estimates of the memory that the recipes use.
 const INSTANCE_BYTES: usize = 1_024;

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use quorate::Error;
-use quorate_gateway::inspect::{
+use quorate_reports::{
     Problem, Severity,
     ensemble::{is_observer, problems},
 };

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use clap::{Args, Subcommand};
 use futures_util::future::join_all;
 use quorate::{Error, SessionId, SessionInfo};
-use quorate_gateway::inspect::sessions::{self, Details};
+use quorate_reports::sessions::{self, Details};
 use serde::Serialize;
 use serde_json::json;
 

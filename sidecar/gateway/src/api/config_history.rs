@@ -9,6 +9,7 @@ use axum::{
 };
 use quorate::Client;
 use quorate_recipes::config::{History, HistoryEntry, KeyChange, mask};
+use quorate_reports::settings::ROOT;
 use serde::{Deserialize, Serialize};
 
 use super::check_name;
@@ -18,7 +19,6 @@ use crate::{
     extract::{Caller, Json, Page, Query},
     gateway::Gateway,
     inputs::Inputs,
-    inspect::settings::ROOT,
     pool::Purpose,
 };
 

@@ -1,6 +1,7 @@
 //! `GET services` and `GET instances`.
 
 use axum::{extract::State, response::Response};
+use quorate_reports::services::InstanceJson;
 use serde::{Deserialize, Serialize};
 
 use super::{check_name, parameters};
@@ -8,7 +9,6 @@ use crate::{
     error::ApiError,
     extract::{Caller, Page, Query},
     gateway::Gateway,
-    inspect::services::InstanceJson,
     sources::{Instances, Services},
     views::Blocking,
 };

@@ -1,7 +1,7 @@
 //! The web console: its static files, and the routes for its node browser, its search and its editor.
 //!
 //! The pages in `static/` are plain ES modules that use the public HTTP API with the visitor's credential. They make no
-//! judgments of their own: problems come from `inspect`, which the command line also uses.
+//! judgments of their own: problems come from `quorate_reports`, which the command line also uses.
 
 use axum::{
     Router,

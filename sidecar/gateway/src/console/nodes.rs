@@ -7,6 +7,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quorate::{Acl, Client, Error, Permissions, Stat};
 use quorate_recipes::inspect;
+use quorate_reports::settings::masked_data;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -15,7 +16,6 @@ use crate::{
     error::ApiError,
     extract::{Caller, Page, Query},
     gateway::Gateway,
-    inspect::settings::masked_data,
 };
 
 const DATA_BYTES_MAX: usize = 64 * 1024;

@@ -9,10 +9,11 @@ use axum::{
     routing::post,
 };
 use quorate_recipes::discovery::Status;
+use quorate_reports::services::InstanceJson;
 use serde::{Deserialize, Serialize};
 
 use super::{Definition, Registrar, leases::WORKER_TTL};
-use crate::{ApiError, Caller, Json, inspect::services::InstanceJson};
+use crate::{ApiError, Caller, Json};
 
 pub(crate) fn routes(registrar: Registrar) -> Router {
     Router::new()

@@ -1,8 +1,8 @@
 //! Reads and prints what replicas report about their settings.
 
 use quorate::{Client, Error, SessionId};
-use quorate_gateway::inspect::{Area, omission};
 use quorate_recipes::config::{ReplicaReport, ReplicaState, replica_reports};
+use quorate_reports::{Area, omission};
 use serde_json::{Value, json};
 
 use super::target::{SHARED, Target};

@@ -4,8 +4,8 @@ use std::{borrow::Cow, collections::BTreeMap};
 
 use clap::{Args, ValueEnum};
 use quorate::Client;
-use quorate_gateway::inspect::{Area, omission};
 use quorate_recipes::config::{self, Config, Precedence, ReplicaState, Setting};
+use quorate_reports::{Area, omission};
 use serde::Serialize;
 use serde_json::json;
 

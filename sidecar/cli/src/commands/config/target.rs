@@ -4,8 +4,8 @@ use std::{collections::BTreeSet, time::Duration};
 
 use clap::Args;
 use quorate::{Client, Error};
-use quorate_gateway::inspect::{Area, omission};
 use quorate_recipes::config::{Config, ConfigBuilder, ConfigError, HistoryError, applications};
+use quorate_reports::{Area, omission};
 
 use crate::{
     commands::inspect::warn_if_partial,

@@ -1,7 +1,7 @@
 //! The part of `quorate check` that reports the problems of applications.
 
 use clap::Args;
-use quorate_gateway::inspect::{self, Area, Findings, Problem, Unchecked};
+use quorate_reports::{Area, Findings, Problem, Unchecked};
 
 use super::StuckAfter;
 use crate::ensemble::Ensemble;
@@ -23,7 +23,9 @@ impl Applications {
             return Vec::new();
         }
         let findings = ensemble.with_client(async |client| {
-            ensemble.within(inspect::check_applications(client, &ensemble.admin()?, self.stuck_after.get())).await
+            ensemble
+                .within(quorate_reports::check_applications(client, &ensemble.admin()?, self.stuck_after.get()))
+                .await
         });
         let Findings { problems, unchecked } = findings.await.unwrap_or_else(|failure| {
             let areas = [Area::Settings, Area::Jobs, Area::Services, Area::Locks];

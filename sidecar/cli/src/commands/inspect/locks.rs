@@ -1,12 +1,12 @@
 //! `quorate locks`: shows locks and elections, and evicts their contenders.
 
 use clap::{Args, Subcommand};
-use quorate_gateway::inspect::{
+use quorate_recipes::{FencingToken, inspect};
+use quorate_reports::{
     Area,
     locks::{self, Entry, Lock},
     omission,
 };
-use quorate_recipes::{FencingToken, inspect};
 
 use super::{StuckAfter, absolute, age, failure, or_dash, print_fields, problem_text, warn_if_partial};
 use crate::{

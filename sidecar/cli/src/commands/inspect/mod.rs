@@ -1,5 +1,5 @@
 //! The commands that show services, locks and jobs. The reports and their judgments come from
-//! [`quorate_gateway::inspect`], which the web console uses too.
+//! [`quorate_reports`], which the web console uses too.
 
 pub(crate) mod applications;
 pub(crate) mod job;
@@ -13,8 +13,8 @@ use std::{
 };
 
 use clap::Args;
-use quorate_gateway::inspect::{Problem, STUCK_AFTER, Severity, client_error};
 use quorate_recipes::discovery::DiscoveryError;
+use quorate_reports::{Problem, STUCK_AFTER, Severity, client_error};
 
 use crate::{
     ensemble::duration,

@@ -4,11 +4,11 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use clap::{Args, Subcommand};
 use quorate::Client;
-use quorate_gateway::inspect::{Area, omission, services::instance_json};
 use quorate_recipes::{
     Discovery, Instance, Registry, ServiceView,
     discovery::{PayloadProfile, Status},
 };
+use quorate_reports::{Area, omission, services::instance_json};
 use serde_json::json;
 
 use super::{age, failure, moment, now_ms, or_dash, warn_if_partial};

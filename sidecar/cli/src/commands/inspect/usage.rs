@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, value_parser};
-use quorate_gateway::inspect::usage::{self, LIMIT_DEFAULT, LIMIT_MAX, SORT_KEYS};
+use quorate_reports::usage::{self, LIMIT_DEFAULT, LIMIT_MAX, SORT_KEYS};
 use quorate_tree::MemberId;
 
 use super::{or_dash, warn_if_partial};

@@ -8,6 +8,10 @@ use axum::{
 };
 use quorate::{Client, Error, SessionId};
 use quorate_recipes::config::ReplicaState;
+use quorate_reports::{
+    sessions::{Details, parse_id},
+    settings,
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -20,10 +24,6 @@ use crate::{
     error::ApiError,
     extract::{Caller, Json, Page, Query},
     gateway::Gateway,
-    inspect::{
-        sessions::{Details, parse_id},
-        settings,
-    },
     pool::not_ready,
     views::Blocking,
 };

@@ -2,6 +2,7 @@
 
 use axum::extract::State;
 use quorate::{MemberInfo, MemberStatus, Role};
+use quorate_reports::{Area, Findings, Problem, Unchecked, ensemble, unix_ms};
 use serde::{Deserialize, Serialize};
 
 use super::views::{Applications, JobList, LockList, report};
@@ -9,7 +10,6 @@ use crate::{
     error::ApiError,
     extract::{Caller, Query},
     gateway::Gateway,
-    inspect::{Area, Findings, Problem, Unchecked, ensemble, unix_ms},
     sources::Services,
     views::Blocking,
 };

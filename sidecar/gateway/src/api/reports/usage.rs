@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use axum::{Json, extract::State};
+use quorate_reports::usage::{self, LIMIT_DEFAULT, LIMIT_MAX, SORT_KEYS};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -10,7 +11,6 @@ use crate::{
     error::ApiError,
     extract::{Caller, Query},
     gateway::Gateway,
-    inspect::usage::{self, LIMIT_DEFAULT, LIMIT_MAX, SORT_KEYS},
 };
 
 /// Fixed and short, because the request occupies a connection for this long.

@@ -12,18 +12,18 @@ use quorate_recipes::{
     config::{self, Config},
     inspect,
 };
+use quorate_reports::{
+    STUCK_AFTER, client_error,
+    jobs::{self, Job, JobFinder},
+    locks::{self, Listing},
+    sessions::{self, Session},
+    settings::{self, Context, SettingsReport},
+};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     error::ApiError,
     inputs::Inputs,
-    inspect::{
-        STUCK_AFTER, client_error,
-        jobs::{self, Job, JobFinder},
-        locks::{self, Listing},
-        sessions::{self, Session},
-        settings::{self, Context, SettingsReport},
-    },
     sources::Configuration,
     views::{Snapshot, Source},
 };

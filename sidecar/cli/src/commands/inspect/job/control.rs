@@ -4,11 +4,11 @@ use std::{pin::pin, time::Duration};
 
 use clap::Args;
 use quorate::Client;
-use quorate_gateway::inspect::jobs;
 use quorate_recipes::{
     CancellationToken, FencingToken,
     job::{ControlError, JobControl, JobInfo, Outcome},
 };
+use quorate_reports::jobs;
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -145,7 +145,7 @@ fn report(path: &str, run: &jobs::Run, format: Format) -> Result<(), Failure> {
         Outcome::Lost => Exit::Lost,
         _ => Exit::Refused,
     };
-    let reason = quorate_gateway::inspect::jobs::failure_reason(run.outcome, run.error.as_deref());
+    let reason = quorate_reports::jobs::failure_reason(run.outcome, run.error.as_deref());
     let message = format!("job {path} failed on {replica}: {}", output::plain(reason));
     Err(Failure::new(exit, message).next("check the log of that replica; the run is not retried"))
 }

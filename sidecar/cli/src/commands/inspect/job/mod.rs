@@ -3,7 +3,7 @@
 mod control;
 
 use clap::{Args, Subcommand};
-use quorate_gateway::inspect::{
+use quorate_reports::{
     Area,
     jobs::{self, JobFinder, Run},
     omission,

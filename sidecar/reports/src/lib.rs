@@ -3,7 +3,7 @@
 //! The reports are read through a plain [`Client`] and [`Admin`], so the command line and the HTTP API share them and
 //! cannot disagree. Their JSON form is part of both interfaces. All functions only read, and are cancel safe.
 //!
-//! This is client code, which uses nothing of the server or of the HTTP API. The routes are in `api::reports`.
+//! The Rust items of this crate serve the `quorate` binary, and may change in any version.
 
 pub mod ensemble;
 pub mod jobs;
@@ -21,10 +21,9 @@ use std::time::Duration;
 use quorate::{Admin, Client};
 use quorate_recipes::{Result, discovery::ServiceSummary};
 
-pub(crate) use self::problem::unix_ms;
 pub use self::{
     omissions::omission,
-    problem::{Area, Findings, Problem, Severity, Unchecked, client_error},
+    problem::{Area, Findings, Problem, Severity, Unchecked, client_error, unix_ms},
 };
 
 /// The default for how long a lock's first waiter may wait, or a job may run, before that is reported.
@@ -53,7 +52,8 @@ pub async fn check_applications(client: &Client, admin: &Admin, stuck_after: Dur
 type Read<'a, T> = Result<&'a T, String>;
 
 impl Findings {
-    pub(crate) fn add_applications(
+    /// Adds the problems in the reports on applications.
+    pub fn add_applications(
         &mut self,
         settings: Read<'_, settings::SettingsReport>,
         jobs: Read<'_, Vec<jobs::Job>>,

@@ -32,7 +32,7 @@ pub async fn omission(client: &Client, area: Area, roots: &[&str]) -> Option<Str
 
 impl Findings {
     /// Marks the areas that were checked only in part. `is_job_list_partial` comes from the finder that listed the jobs.
-    pub(crate) async fn add_omissions(&mut self, client: &Client, is_job_list_partial: bool) {
+    pub async fn add_omissions(&mut self, client: &Client, is_job_list_partial: bool) {
         let areas: [(Area, &[&str]); 4] = [
             (Area::Settings, &["/config", "/config-status"]),
             (Area::Jobs, &["/jobs", "/jobs-index"]),

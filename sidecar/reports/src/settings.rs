@@ -11,7 +11,8 @@ use serde::Serialize;
 
 use super::problem::{Area, Problem, count, shell_word};
 
-pub(crate) const ROOT: &str = "/config";
+/// The node below which the settings are stored.
+pub const ROOT: &str = "/config";
 
 /// All applications and their replicas.
 #[derive(Debug, PartialEq, Eq)]
@@ -60,17 +61,18 @@ pub struct Replica {
 
 /// The stored settings of one context.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct Context {
+pub struct Context {
     path: String,
     application: String,
     profile: Option<String>,
-    pub(crate) settings: Vec<Stored>,
+    pub settings: Vec<Stored>,
 }
 
+/// A setting as one context stores it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct Stored {
+pub struct Stored {
     key: String,
-    pub(crate) value: String,
+    pub value: String,
     /// Whether a context of higher precedence also sets the key.
     overridden: bool,
     #[serde(skip_serializing_if = "Not::not")]
@@ -79,7 +81,7 @@ pub(crate) struct Stored {
 
 impl Context {
     /// A copy with its likely secrets masked.
-    pub(crate) fn masked(&self) -> Self {
+    pub fn masked(&self) -> Self {
         let mut copy = self.clone();
         for stored in &mut copy.settings {
             if let Cow::Owned(masked) = config::mask(&stored.key, &stored.value) {
@@ -152,7 +154,7 @@ pub(crate) fn problems(report: &SettingsReport) -> Vec<Problem> {
 }
 
 /// The data of a node with its likely secrets masked, or `None` if it has none or does not belong to the settings.
-pub(crate) fn masked_data(path: &str, data: &[u8]) -> Option<String> {
+pub fn masked_data(path: &str, data: &[u8]) -> Option<String> {
     // A record can have the values of any keys. That of the application `shop/orders` is below `/config/shop.quorate-history`.
     if path.contains(".quorate-history/") && !data.is_empty() {
         return Some(config::MASK.to_owned());
@@ -165,7 +167,7 @@ pub(crate) fn masked_data(path: &str, data: &[u8]) -> Option<String> {
 }
 
 /// Returns what each context stores, highest precedence first.
-pub(crate) fn contexts(config: &Config) -> Vec<Context> {
+pub fn contexts(config: &Config) -> Vec<Context> {
     let snapshot = config.snapshot();
     let context = |path: String| {
         let is_own = |origin: &Origin| match origin {

@@ -51,7 +51,7 @@ pub(crate) fn problems(services: &[ServiceSummary]) -> Vec<Problem> {
 
 /// An instance as the API shows it.
 #[derive(Debug, Serialize)]
-pub(crate) struct InstanceJson<'a> {
+pub struct InstanceJson<'a> {
     service: &'a str,
     id: &'a str,
     address: Option<&'a str>,
@@ -68,7 +68,8 @@ pub(crate) struct InstanceJson<'a> {
 }
 
 impl<'a> InstanceJson<'a> {
-    pub(crate) fn new(instance: &'a Instance) -> Self {
+    /// Describes an instance.
+    pub fn new(instance: &'a Instance) -> Self {
         let uri = instance.uri();
         let tls = uri.starts_with("https://");
         Self {

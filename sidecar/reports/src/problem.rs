@@ -112,7 +112,8 @@ impl Area {
 }
 
 impl Findings {
-    pub(crate) fn add(&mut self, area: Area, problems: Result<Vec<Problem>, String>) {
+    /// Adds the problems of an area, or why it could not be checked.
+    pub fn add(&mut self, area: Area, problems: Result<Vec<Problem>, String>) {
         match problems {
             Ok(problems) => self.problems.extend(problems),
             Err(reason) => self.unchecked.push(Unchecked { area, reason }),
@@ -130,7 +131,8 @@ pub fn client_error(error: &Error) -> Option<&quorate::Error> {
     }
 }
 
-pub(crate) fn unix_ms(time: SystemTime) -> i64 {
+/// Returns the milliseconds since the Unix epoch.
+pub fn unix_ms(time: SystemTime) -> i64 {
     time.duration_since(UNIX_EPOCH).map_or(0, millis)
 }
 

@@ -72,7 +72,8 @@ pub struct Entry {
 pub struct Listing {
     /// All locks and elections: stuck ones first, then by path.
     pub locks: Vec<Lock>,
-    pub(crate) tasks: Vec<TaskReport>,
+    /// The reports of unhealthy tasks.
+    pub tasks: Vec<TaskReport>,
 }
 
 /// Lists the locks and the reports on tasks together, because both take a listing of the same nodes.
