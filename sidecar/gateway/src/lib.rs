@@ -9,6 +9,10 @@
 // The unit tests are therefore built without that module. The tests in `tests/` cover it.
 #![cfg_attr(test, allow(dead_code, unused_imports))]
 
+#[cfg(test)]
+#[macro_use]
+extern crate schemars;
+
 mod api;
 mod buffers;
 mod checks;

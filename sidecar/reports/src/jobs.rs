@@ -23,6 +23,7 @@ const UNUSUAL_FACTOR: u32 = 10;
 
 /// A scheduled job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(JsonSchema))]
 pub struct Job {
     /// The path of the job.
     pub path: String,
@@ -42,6 +43,7 @@ pub struct Job {
 
 /// A past or current run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(JsonSchema))]
 pub struct Run {
     /// The due time that the run was for.
     pub due_ms: i64,
@@ -54,6 +56,7 @@ pub struct Run {
     /// The fencing token.
     pub token: u64,
     /// The result.
+    #[cfg_attr(feature = "schema", schemars(with = "String"))]
     pub outcome: Outcome,
     /// The error of a failed run, or why a run was stopped or cancelled.
     pub error: Option<String>,

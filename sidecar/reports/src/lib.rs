@@ -5,6 +5,10 @@
 //!
 //! The Rust items of this crate serve the `quorate` binary, and may change in any version.
 
+#[cfg(feature = "schema")]
+#[macro_use]
+extern crate schemars;
+
 pub mod ensemble;
 pub mod jobs;
 pub mod locks;

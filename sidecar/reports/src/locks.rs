@@ -21,6 +21,7 @@ const ELECTION_WORDS: [&str; 4] = ["leader", "leaders", "election", "elections"]
 
 /// A lock or election that has at least one contender.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(JsonSchema))]
 pub struct Lock {
     /// The path of the lock.
     pub path: String,
@@ -40,6 +41,7 @@ pub struct Lock {
 
 /// A holder or a waiter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(JsonSchema))]
 pub struct Entry {
     /// The fencing token.
     pub token: u64,

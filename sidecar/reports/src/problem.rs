@@ -7,6 +7,7 @@ use serde::Serialize;
 
 /// A condition that an operator should look at. Its texts can contain any characters that users have stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(JsonSchema))]
 pub struct Problem {
     /// How serious it is.
     pub kind: Severity,
@@ -16,7 +17,7 @@ pub struct Problem {
     pub next: String,
     /// What it concerns.
     pub area: Area,
-    /// The path of the lock or job, or the name of the service or application.
+    /// The lock, job, service or application. For a task, the service that runs it.
     pub at: Option<String>,
     /// When it began, if that is known, in milliseconds since the Unix epoch.
     pub since_ms: Option<i64>,
@@ -24,6 +25,7 @@ pub struct Problem {
 
 /// How serious a problem is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[cfg_attr(feature = "schema", derive(JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
     /// The ensemble fails to serve some or all clients.
@@ -35,6 +37,7 @@ pub enum Severity {
 
 /// What a problem concerns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Area {
     /// Members and observers.
@@ -63,6 +66,7 @@ pub struct Findings {
 
 /// An area that could not be read completely, usually for lack of a permission.
 #[derive(Debug, Serialize)]
+#[cfg_attr(feature = "schema", derive(JsonSchema))]
 pub struct Unchecked {
     /// The area.
     pub area: Area,

@@ -51,6 +51,7 @@ pub(crate) fn problems(services: &[ServiceSummary]) -> Vec<Problem> {
 
 /// An instance as the API shows it.
 #[derive(Debug, Serialize)]
+#[cfg_attr(feature = "schema", derive(JsonSchema))]
 pub struct InstanceJson<'a> {
     service: &'a str,
     id: &'a str,
@@ -60,6 +61,7 @@ pub struct InstanceJson<'a> {
     tls: bool,
     uri: String,
     status: &'static str,
+    /// The health checks that are failing.
     reason: Option<&'a str>,
     zone: Option<&'a str>,
     weight: u32,

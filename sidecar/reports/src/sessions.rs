@@ -12,6 +12,7 @@ const NODES_MAX: usize = 1_000;
 
 /// A live session.
 #[derive(Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(JsonSchema))]
 pub struct Session {
     /// The session id, as `0x` and 16 digits.
     pub id: String,
@@ -48,6 +49,7 @@ pub struct Session {
 
 /// What a session owns.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(JsonSchema))]
 pub struct Owned {
     /// Its entries in wait queues, by path.
     pub locks: Vec<OwnedLock>,
@@ -59,10 +61,11 @@ pub struct Owned {
 
 /// A session's entry in a wait queue.
 #[derive(Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(JsonSchema))]
 pub struct OwnedLock {
     /// The path of the lock or election.
     pub path: String,
-    /// See [`Lock::kind`](super::locks::Lock::kind).
+    /// The kind of the lock.
     pub kind: &'static str,
     /// Whether the session holds rather than waits.
     pub holds: bool,
@@ -76,6 +79,7 @@ pub struct OwnedLock {
 
 /// A session's service instance.
 #[derive(Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(JsonSchema))]
 pub struct OwnedInstance {
     /// The name of the service.
     pub service: String,
@@ -85,6 +89,7 @@ pub struct OwnedInstance {
 
 /// One session with what it owns.
 #[derive(Debug, Serialize)]
+#[cfg_attr(feature = "schema", derive(JsonSchema))]
 pub struct Details<'a> {
     session: Option<&'a Session>,
     #[serde(flatten)]

@@ -25,6 +25,7 @@ pub struct SettingsReport {
 
 /// An application that reads settings.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(JsonSchema))]
 pub struct Application {
     /// The name.
     pub name: String,
@@ -40,6 +41,7 @@ pub struct Application {
 
 /// The state of one replica.
 #[derive(Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(JsonSchema))]
 pub struct Replica {
     /// The name of the application.
     pub application: String,
@@ -54,27 +56,34 @@ pub struct Replica {
     /// The latest revision that it has processed.
     pub revision: u64,
     /// Whether it has applied the current revision.
+    #[cfg_attr(feature = "schema", schemars(with = "String"))]
     pub state: ReplicaState,
     /// What it has rejected, and why.
+    #[cfg_attr(feature = "schema", schemars(with = "Vec<()>"))]
     pub rejected: Vec<Rejection>,
 }
 
 /// The stored settings of one context.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(JsonSchema))]
 pub struct Context {
     path: String,
     application: String,
     profile: Option<String>,
+    /// The settings, by key.
     pub settings: Vec<Stored>,
 }
 
 /// A setting as one context stores it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(JsonSchema))]
 pub struct Stored {
     key: String,
+    /// As stored, with placeholders.
     pub value: String,
     /// Whether a context of higher precedence also sets the key.
     overridden: bool,
+    /// Whether a likely secret is masked.
     #[serde(skip_serializing_if = "Not::not")]
     masked: bool,
 }

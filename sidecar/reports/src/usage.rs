@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use quorate::{LoadReport, SessionLoad, SpaceReport, SubtreeSize};
-use serde_json::{Value, json};
+use serde::Serialize;
 
 /// The default number of rows.
 pub const LIMIT_DEFAULT: u32 = 20;
@@ -29,45 +29,99 @@ pub fn rank(report: &mut LoadReport, key: &str, limit: u32) {
     report.sessions.truncate(limit as usize);
 }
 
-/// Returns the JSON form of a load report.
-#[must_use]
-pub fn load_json(report: &LoadReport) -> Value {
-    let session = |load: &SessionLoad| {
-        json!({
-            "id": load.id.to_string(),
-            "member": load.member,
-            "client_name": load.client_name,
-            "identity": load.identity,
-            "address": load.address,
-            "requests_per_second": load.requests_per_second,
-            "received_bytes_per_second": load.received_bytes_per_second,
-            "sent_bytes_per_second": load.sent_bytes_per_second,
-            "watches": load.watches,
-            "ephemerals": load.ephemerals,
-            "ephemeral_bytes": load.ephemeral_bytes,
-        })
-    };
-    let sessions: Vec<_> = report.sessions.iter().map(session).collect();
-    json!({ "sessions": sessions, "total": report.total, "incomplete": report.incomplete })
+/// The JSON form of a [`LoadReport`].
+#[derive(Debug, Serialize)]
+#[cfg_attr(feature = "schema", derive(JsonSchema))]
+pub struct Load {
+    /// In descending order.
+    sessions: Vec<LoadJson>,
+    /// The number of sessions that were measured.
+    total: u64,
+    /// The servers that were not measured, each with the reason. An observer measures only itself.
+    incomplete: Vec<String>,
 }
 
-/// Returns the JSON form of a space report.
-#[must_use]
-pub fn space_json(report: &SpaceReport) -> Value {
-    let subtree = |size: &SubtreeSize| {
-        json!({
-            "path": size.path,
-            "nodes": size.nodes,
-            "data_bytes": size.data_bytes,
-            "memory_bytes": size.memory_bytes,
-            "children": size.children,
-        })
-    };
-    let largest: Vec<_> = report.largest.iter().map(subtree).collect();
-    json!({
-        "subtree": subtree(&report.subtree),
-        "largest": largest,
-        "tree_bytes": report.tree_bytes,
-        "tree_budget_bytes": report.tree_budget_bytes,
-    })
+#[derive(Debug, Serialize)]
+#[cfg_attr(feature = "schema", derive(JsonSchema))]
+struct LoadJson {
+    id: String,
+    /// 255 for an observer.
+    member: u32,
+    client_name: String,
+    identity: String,
+    address: Option<String>,
+    requests_per_second: u64,
+    /// From the client to the server.
+    received_bytes_per_second: u64,
+    /// From the server to the client.
+    sent_bytes_per_second: u64,
+    /// The number of watched paths.
+    watches: u64,
+    ephemerals: u64,
+    /// The estimated memory of its ephemeral nodes.
+    ephemeral_bytes: u64,
+}
+
+impl From<LoadReport> for Load {
+    fn from(report: LoadReport) -> Self {
+        let session = |load: SessionLoad| LoadJson {
+            id: load.id.to_string(),
+            member: load.member,
+            client_name: load.client_name,
+            identity: load.identity,
+            address: load.address.map(|address| address.to_string()),
+            requests_per_second: load.requests_per_second,
+            received_bytes_per_second: load.received_bytes_per_second,
+            sent_bytes_per_second: load.sent_bytes_per_second,
+            watches: load.watches,
+            ephemerals: load.ephemerals,
+            ephemeral_bytes: load.ephemeral_bytes,
+        };
+        let sessions = report.sessions.into_iter().map(session).collect();
+        Self { sessions, total: report.total, incomplete: report.incomplete }
+    }
+}
+
+/// The JSON form of a [`SpaceReport`].
+#[derive(Debug, Serialize)]
+#[cfg_attr(feature = "schema", derive(JsonSchema))]
+pub struct Space {
+    subtree: SizeJson,
+    /// The children that the caller may read, by descending memory.
+    largest: Vec<SizeJson>,
+    /// The estimated memory of the whole tree.
+    tree_bytes: u64,
+    /// The size that fits on all members and on this sidecar.
+    tree_budget_bytes: Option<u64>,
+}
+
+#[derive(Debug, Serialize)]
+#[cfg_attr(feature = "schema", derive(JsonSchema))]
+struct SizeJson {
+    path: String,
+    /// The node and all its descendants.
+    nodes: u64,
+    data_bytes: u64,
+    /// An estimate, without paths and ACLs.
+    memory_bytes: u64,
+    /// The number of direct children.
+    children: u64,
+}
+
+impl From<SpaceReport> for Space {
+    fn from(report: SpaceReport) -> Self {
+        let size = |SubtreeSize { path, nodes, data_bytes, memory_bytes, children, .. }| SizeJson {
+            path,
+            nodes,
+            data_bytes,
+            memory_bytes,
+            children,
+        };
+        Self {
+            subtree: size(report.subtree),
+            largest: report.largest.into_iter().map(size).collect(),
+            tree_bytes: report.tree_bytes,
+            tree_budget_bytes: report.tree_budget_bytes,
+        }
+    }
 }

@@ -23,29 +23,40 @@ pub(crate) const EDIT_BYTES_MAX: usize = 1 << 20;
 const CHANGES_MAX: usize = 1_000;
 
 parameters!(ReadQuery {
+    /// The application.
     at: String,
+    /// Up to 16 active profiles, separated by commas. A later one wins.
     profile: Option<String>,
+    reveal: Option<bool>,
     after: Option<String>,
-    limit: Option<usize>,
-    reveal: Option<bool>
+    limit: Option<usize>
 });
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 struct SettingPage<'a> {
+    /// The zxid of the latest change.
     revision: u64,
     settings: Vec<SettingJson<'a>>,
     next: Option<String>,
+    /// Whether ACLs hide settings from the caller.
     partial: bool,
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 struct SettingJson<'a> {
     key: &'a str,
+    /// The value with its placeholders resolved. Null if it is not UTF-8, refers to itself or expands too far.
     value: Option<Cow<'a, str>>,
+    /// The value as it is stored.
     raw: Option<Cow<'a, str>>,
+    /// The node that stores it.
     from: String,
+    /// Whether a likely secret is masked.
     #[serde(skip_serializing_if = "Not::not")]
     masked: bool,
+    /// Why `value` is null, for people.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
 }
@@ -102,22 +113,26 @@ pub(crate) fn view_key(at: &str, profile: Option<&str>) -> Result<String, ApiErr
 }
 
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct Edit {
     application: String,
+    /// The profile whose settings are changed. By default, those without a profile.
     profile: Option<String>,
+    /// Shown in the history. At most 1,024 bytes.
     message: Option<String>,
     changes: Vec<Change>,
 }
 
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 #[serde(deny_unknown_fields)]
 struct Change {
     key: String,
-    /// Absent for an unconditional change, and null if the key must not be set.
+    /// The stored value that the key must have, or null if it must not be set. Omit it for an unconditional change.
     #[serde(default, deserialize_with = "present")]
     before: Option<Option<String>>,
-    /// Required, so that forgetting it does not remove the key.
+    /// The new value, or null to remove the key.
     #[serde(deserialize_with = "Option::deserialize")]
     value: Option<String>,
 }
@@ -127,8 +142,10 @@ fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<S
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 pub(super) struct Edited {
     revision: u64,
+    /// Why the edit may lack its intended effect, or is not fully recorded in the history. Absent if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
 }
@@ -203,5 +220,33 @@ impl Edit {
         self.changes
             .iter()
             .all(|change| current.iter().any(|(key, value)| *key == change.key && *value == change.value))
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod contract {
+    use serde_json::json;
+
+    use super::*;
+    use crate::openapi::tests::api::{Api, NAME, length};
+
+    pub(crate) fn describe(api: &mut Api) {
+        api.get::<ReadQuery>("/api/v1/config", "getConfig", "Read the effective settings of an application")
+            .name_parameter("at")
+            .returns_view::<SettingPage<'_>>("The settings, sorted by key.");
+        api.post::<Edit>("/api/v1/config", "editConfig", "Change settings in one transaction")
+            .example(json!({ "application": "orders", "changes": [{ "key": "db.pool.max-size", "before": null, "value": "20" }] }))
+            .errors(&[404, 409])
+            .returns::<Edited>("All changes are applied.");
+        api.constrain::<Edit>(json!({
+            "application": { "$ref": NAME },
+            "profile": length(1, crate::api::NAME_BYTES_MAX),
+            "message": { "maxLength": 1024 },
+            "changes": { "minItems": 1, "maxItems": CHANGES_MAX },
+        }));
+        api.constrain::<Change>(json!({
+            "key": { "minLength": 1 },
+            "value": { "required": true },
+        }));
     }
 }

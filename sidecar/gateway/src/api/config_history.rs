@@ -26,17 +26,22 @@ use crate::{
 const PAGE_BYTES: usize = 256 << 10;
 
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct HistoryQuery {
+    /// The application.
     at: String,
+    /// Only this profile. By default, the application and all of its profiles.
     profile: Option<String>,
     after: Option<String>,
     limit: Option<usize>,
+    /// Whether to return likely secrets instead of masking them.
     #[serde(default)]
     reveal: bool,
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 struct HistoryPage<'a> {
     entries: Vec<EntryJson<'a>>,
     next: Option<String>,
@@ -44,24 +49,38 @@ struct HistoryPage<'a> {
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 struct EntryJson<'a> {
+    /// The zxid of the change.
     revision: u64,
+    /// Since the Unix epoch, if it is known.
     time_ms: Option<u128>,
+    /// The authenticated identity that made the edit.
     author: Option<&'a str>,
+    /// The author's message.
     message: Option<&'a str>,
+    /// Whether the nodes were changed without a record.
     direct: bool,
+    /// Whether all keys and values are available. A missing value is `<unknown>`.
     complete: bool,
+    /// For a rollback, the revision that it reverted.
     undoes: Option<u64>,
+    /// For a rollback, the revision that it returned to.
     restores: Option<u64>,
     changes: Vec<ChangeJson<'a>>,
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 struct ChangeJson<'a> {
+    /// The path of the context, such as `/config/orders,prod`.
     context: &'a str,
     key: &'a str,
+    /// Null if the key was not set.
     before: Option<Cow<'a, str>>,
+    /// Null if the key is removed.
     after: Option<Cow<'a, str>>,
+    /// Whether a likely secret is masked.
     masked: bool,
 }
 
@@ -95,23 +114,33 @@ pub(super) async fn history(
 }
 
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct RollbackRequest {
     application: String,
+    /// Only this profile.
     profile: Option<String>,
+    /// Whether to revert only `revision`, or all changes after it.
     mode: Mode,
+    /// A revision from the history.
     revision: u64,
+    /// Fail unless the `revision` of a dry run is still this one.
     if_revision: Option<u64>,
+    /// Shown in the history. At most 1,024 bytes.
     message: Option<String>,
+    /// Change nothing, and list conflicts instead of failing.
     #[serde(default)]
     dry_run: bool,
+    /// Overwrite `conflicts`, and skip `unavailable` keys.
     #[serde(default)]
     force: bool,
+    /// Return likely secrets instead of masking them.
     #[serde(default)]
     reveal: bool,
 }
 
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 #[serde(rename_all = "snake_case")]
 enum Mode {
     Undo,
@@ -119,11 +148,16 @@ enum Mode {
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 struct RollbackJson<'a> {
+    /// The new revision, or the latest one if nothing was changed.
     revision: u64,
     changes: Vec<ChangeJson<'a>>,
+    /// The keys for which the rollback overwrites a later or direct change.
     conflicts: Vec<String>,
+    /// The keys whose earlier state was not recorded, or is hidden by an ACL.
     unavailable: Vec<String>,
+    /// Why the rollback is not fully recorded in the history.
     warnings: Vec<String>,
 }
 
@@ -228,4 +262,38 @@ fn change_json<'a>(change: &'a KeyChange, reveal: bool) -> ChangeJson<'a> {
 
 fn change_bytes(KeyChange { context, key, before, after, .. }: &KeyChange) -> usize {
     [context, key].into_iter().chain(before).chain(after).map(String::len).sum()
+}
+
+#[cfg(test)]
+pub(crate) mod contract {
+    use serde_json::json;
+
+    use super::*;
+    use crate::openapi::tests::api::{Api, NAME, length};
+
+    pub(crate) fn describe(api: &mut Api) {
+        api.get::<HistoryQuery>(
+            "/api/v1/config/history",
+            "getConfigHistory",
+            "List the recent changes to the settings of an application",
+        )
+        .name_parameter("at")
+        .parameter("profile", json!({ "schema": { "$ref": NAME } }))
+        .returns::<HistoryPage<'_>>(
+            "The changes, newest first. A page with large values has fewer than `limit` entries.",
+        );
+        api.post::<RollbackRequest>(
+            "/api/v1/config/rollback",
+            "rollBackConfig",
+            "Revert changes to settings in one transaction, or preview that",
+        )
+        .example(json!({ "application": "orders", "mode": "undo", "revision": 8, "dry_run": true }))
+        .errors(&[404, 409])
+        .returns::<RollbackJson<'_>>("The rollback is applied, unless it was a dry run.");
+        api.constrain::<RollbackRequest>(json!({
+            "application": { "$ref": NAME },
+            "profile": length(1, crate::api::NAME_BYTES_MAX),
+            "message": { "maxLength": 1024 },
+        }));
+    }
 }

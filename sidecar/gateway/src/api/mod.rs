@@ -18,11 +18,12 @@ pub(crate) const NAME_BYTES_MAX: usize = 1_024;
 
 /// Declares the parameters of a blocking read. Serde cannot reject unknown fields of flattened structs.
 macro_rules! parameters {
-    ($name:ident { $($field:ident: $type:ty),* }) => {
+    ($name:ident { $($(#[$doc:meta])* $field:ident: $type:ty),* }) => {
         #[derive(Deserialize)]
+        #[cfg_attr(test, derive(JsonSchema))]
         #[serde(deny_unknown_fields)]
         pub(super) struct $name {
-            $($field: $type,)*
+            $($(#[$doc])* $field: $type,)*
             index: Option<u64>,
             wait_ms: Option<u64>,
         }
@@ -75,4 +76,17 @@ pub(crate) fn check_name(field: &str, name: &str) -> Result<(), ApiError> {
         return Err(ApiError::invalid(field, format!("{expected}, not {name:?}")));
     }
     Ok(())
+}
+
+#[cfg(test)]
+pub(crate) mod contract {
+    use crate::openapi::tests::api::Api;
+
+    pub(crate) fn describe(api: &mut Api) {
+        super::config::contract::describe(api);
+        super::config_history::contract::describe(api);
+        super::reports::contract::describe(api);
+        super::services::contract::describe(api);
+        super::status::contract::describe(api);
+    }
 }

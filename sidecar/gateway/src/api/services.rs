@@ -16,15 +16,19 @@ use crate::{
 parameters!(ListQuery { after: Option<String>, limit: Option<usize> });
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 struct ServicePage<'a> {
     services: Vec<ServiceJson<'a>>,
     next: Option<String>,
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 struct ServiceJson<'a> {
     name: &'a str,
+    /// The number of instances that are up.
     up: usize,
+    /// The number of instances.
     instances: usize,
 }
 
@@ -46,15 +50,20 @@ pub(super) async fn list(
 }
 
 parameters!(InstancesQuery {
+    /// The service. An unknown service has no instances.
     at: String,
+    /// Only instances with this tag.
     tag: Option<String>,
+    /// Only instances in this zone.
     zone: Option<String>,
+    /// Include instances that are not up.
     all: Option<bool>,
     after: Option<String>,
     limit: Option<usize>
 });
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 struct InstancePage<'a> {
     instances: Vec<InstanceJson<'a>>,
     next: Option<String>,
@@ -81,4 +90,24 @@ pub(super) async fn instances(
         let (instances, next) = page.of(matching, |instance| instance.id());
         InstancePage { instances: instances.into_iter().map(|instance| InstanceJson::new(instance)).collect(), next }
     }))
+}
+
+#[cfg(test)]
+pub(crate) mod contract {
+    use serde_json::json;
+
+    use super::*;
+    use crate::openapi::tests::api::{Api, one_of};
+
+    pub(crate) fn describe(api: &mut Api) {
+        api.get::<ListQuery>("/api/v1/services", "listServices", "List the services")
+            .returns_view::<ServicePage<'_>>("The services that the caller may read, sorted by name.");
+        api.get::<InstancesQuery>("/api/v1/instances", "listInstances", "List the instances of a service")
+            .name_parameter("at")
+            .parameter("all", json!({ "schema": { "default": false } }))
+            .returns_view::<InstancePage<'_>>("The instances, sorted by id.");
+        api.constrain::<InstanceJson<'_>>(json!({
+            "status": one_of(&["UP", "STARTING", "DOWN", "OUT_OF_SERVICE"]),
+        }));
+    }
 }

@@ -25,24 +25,44 @@ const THRESHOLD: RangeInclusive<u32> = 1..=100;
 /// The limit of a path and of a gRPC service name.
 const NAME_BYTES_MAX: usize = 2_048;
 
-/// One element of `checks`. Exactly one of the first four fields is set.
+/// One element of `checks`. Exactly one of `http`, `tcp`, `grpc` and `ttl_ms` must be set.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 #[serde(deny_unknown_fields, expecting = "a check such as { tcp = true }")]
 pub(crate) struct CheckDefinition {
+    /// A path. The check passes if a GET returns 2xx.
     pub(crate) http: Option<String>,
+    /// `true`. The check passes if a connection opens.
     pub(crate) tcp: Option<bool>,
+    /// A service name, or empty for the whole server. The check passes if the standard health service reports
+    /// `SERVING`.
     pub(crate) grpc: Option<String>,
+    /// The check passes if the registration was repeated within this time. Clamped to between 1 s and 1 day.
     pub(crate) ttl_ms: Option<u64>,
+    /// The name by which Consul's routes renew a TTL check.
     pub(crate) id: Option<String>,
+    /// With `ttl_ms`, `false` reports a failure.
     pub(crate) passing: Option<bool>,
+    /// By default the instance's address.
     pub(crate) host: Option<String>,
+    /// By default the instance's port.
     pub(crate) port: Option<u16>,
+    /// By default the instance's setting, or `false` for a TCP check. Certificates are not verified.
     pub(crate) tls: Option<bool>,
+    /// By default 3,000. Clamped to between 1 s and 1 day.
     pub(crate) interval_ms: Option<u64>,
+    /// By default 2,000. Clamped to between 100 ms and 30 s.
     pub(crate) timeout_ms: Option<u64>,
+    /// Consecutive failures that take the instance down. By default 2, or 1 with `ttl_ms`.
     pub(crate) fall: Option<u32>,
+    /// Consecutive successes that bring it back. By default 2, or 1 with `ttl_ms`.
     pub(crate) rise: Option<u32>,
+    /// Removes the instance when the check has been failing for this long; 0 means never. By default 10 minutes with
+    /// `ttl_ms`. Without this field, an instance that a remote caller has registered at its own address is also removed
+    /// when no check has reached it for 10 minutes.
     pub(crate) remove_after_ms: Option<u64>,
+    /// Only a file may set this.
+    #[cfg_attr(test, schemars(skip))]
     pub(crate) headers: Option<BTreeMap<String, String>>,
     /// Set for a check in Consul's format, which has Consul's defaults and behavior.
     #[serde(skip)]

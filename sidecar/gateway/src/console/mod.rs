@@ -24,3 +24,14 @@ pub(crate) fn routes(gateway: &Gateway) -> Router {
         .with_state(gateway.clone())
         .merge(files::routes())
 }
+
+#[cfg(test)]
+pub(crate) mod contract {
+    use crate::openapi::tests::api::Api;
+
+    pub(crate) fn describe(api: &mut Api) {
+        super::mask::contract::describe(api);
+        super::nodes::contract::describe(api);
+        super::search::contract::describe(api);
+    }
+}

@@ -9,7 +9,6 @@ use quorate::{Acl, Client, Error, Permissions, Stat};
 use quorate_recipes::inspect;
 use quorate_reports::settings::masked_data;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use crate::{
     buffers::Charge,
@@ -31,17 +30,58 @@ const PERMISSIONS: [(Permissions, &str); 5] = [
 ];
 
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct NodeQuery {
+    /// The absolute path of the node.
     at: String,
     reveal: Option<bool>,
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
+pub(super) struct NodeDetails {
+    /// The first 64 KiB of the data in Base64, or null if the caller may not read it.
+    data: Option<String>,
+    /// Whether a likely secret is masked.
+    masked: bool,
+    stat: StatJson,
+    /// Null if the caller may not read it.
+    acl: Option<Vec<AclJson>>,
+    /// The lock or election in which this node is a contender.
+    lock: Option<String>,
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
+struct StatJson {
+    czxid: u64,
+    mzxid: u64,
+    pzxid: u64,
+    ctime_ms: i64,
+    mtime_ms: i64,
+    version: i32,
+    cversion: i32,
+    aversion: i32,
+    /// The id of the owning session, or null if the node is not ephemeral.
+    ephemeral_owner: Option<String>,
+    data_length: u32,
+    num_children: u32,
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
+struct AclJson {
+    scheme: String,
+    id: String,
+    permissions: Vec<&'static str>,
 }
 
 pub(super) async fn node(
     State(gateway): State<Gateway>,
     Caller(principal): Caller,
     Query(NodeQuery { at, reveal }): Query<NodeQuery>,
-) -> Result<axum::Json<Value>, ApiError> {
+) -> Result<axum::Json<NodeDetails>, ApiError> {
     let reader = gateway.pool().reader(&principal)?;
     let (data, stat) = match reader.get(&at).await {
         Ok(node) => (Some(node.data), node.stat),
@@ -49,14 +89,12 @@ pub(super) async fn node(
         Err(denied @ Error::NoAuth { .. }) => (None, reader.exists(&at).await?.ok_or(denied)?),
         Err(error) => return Err(error.into()),
     };
-    let acl = if_permitted(reader.get_acl(&at).await)?.map(|list| list.acl.iter().map(acl_json).collect::<Vec<_>>());
-    let lock = stat.ephemeral_owner.and_then(|_| inspect::lock_path(&at));
+    let acl = if_permitted(reader.get_acl(&at).await)?.map(|list| list.acl.into_iter().map(acl_json).collect());
+    let lock = stat.ephemeral_owner.and_then(|_| inspect::lock_path(&at)).map(Into::into);
     let masked = data.as_ref().filter(|_| reveal == Some(false)).and_then(|data| masked_data(&at, data));
     let data = masked.as_ref().map(String::as_bytes).or(data.as_deref());
     let data = data.map(|data| STANDARD.encode(&data[..data.len().min(DATA_BYTES_MAX)]));
-    Ok(axum::Json(
-        json!({ "data": data, "masked": masked.is_some(), "stat": stat_json(&stat), "acl": acl, "lock": lock }),
-    ))
+    Ok(axum::Json(NodeDetails { data, masked: masked.is_some(), stat: stat_json(stat), acl, lock }))
 }
 
 fn if_permitted<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
@@ -66,31 +104,39 @@ fn if_permitted<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
     }
 }
 
-fn acl_json(acl: &Acl) -> Value {
+fn acl_json(acl: Acl) -> AclJson {
     let granted = PERMISSIONS.iter().filter(|(permission, _)| acl.permissions.contains(*permission));
-    json!({ "scheme": acl.scheme, "id": acl.id, "permissions": granted.map(|(_, name)| name).collect::<Vec<_>>() })
+    let permissions = granted.map(|(_, name)| *name).collect();
+    AclJson { scheme: acl.scheme, id: acl.id, permissions }
 }
 
-fn stat_json(stat: &Stat) -> Value {
-    json!({
-        "czxid": stat.czxid,
-        "mzxid": stat.mzxid,
-        "pzxid": stat.pzxid,
-        "ctime_ms": stat.ctime_ms,
-        "mtime_ms": stat.mtime_ms,
-        "version": stat.version,
-        "cversion": stat.cversion,
-        "aversion": stat.aversion,
-        "ephemeral_owner": stat.ephemeral_owner.map(|session| session.to_string()),
-        "data_length": stat.data_length,
-        "num_children": stat.num_children,
-    })
+fn stat_json(stat: Stat) -> StatJson {
+    let Stat {
+        czxid, mzxid, pzxid, ctime_ms, mtime_ms, version, cversion, aversion, data_length, num_children, ..
+    } = stat;
+    let ephemeral_owner = stat.ephemeral_owner.map(|session| session.to_string());
+    StatJson {
+        czxid,
+        mzxid,
+        pzxid,
+        ctime_ms,
+        mtime_ms,
+        version,
+        cversion,
+        aversion,
+        ephemeral_owner,
+        data_length,
+        num_children,
+    }
 }
 
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct ChildrenQuery {
+    /// The absolute path of the node.
     at: String,
+    /// Only names that start with this text.
     #[serde(default)]
     prefix: String,
     after: Option<String>,
@@ -98,17 +144,21 @@ pub(super) struct ChildrenQuery {
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 pub(super) struct ChildPage {
     children: Vec<Child>,
+    /// The number of matching children on all pages.
     total: usize,
     next: Option<String>,
+    /// Whether the caller may not list the node, so that only the children that lead to its grants are included.
     partial: bool,
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 struct Child {
     name: String,
-    /// `None` if the caller may not see the child's metadata, or if it has just been deleted.
+    /// The number of its own children, or null if that is unknown.
     children: Option<u32>,
 }
 
@@ -172,4 +222,26 @@ pub(super) async fn list(gateway: &Gateway, client: &Client, parent: &str, prefi
 
 pub(super) fn join(parent: &str, name: &str) -> String {
     format!("{}/{name}", parent.trim_end_matches('/'))
+}
+
+#[cfg(test)]
+pub(crate) mod contract {
+    use serde_json::json;
+
+    use super::*;
+    use crate::openapi::tests::api::{Api, one_of};
+
+    pub(crate) fn describe(api: &mut Api) {
+        api.get::<NodeQuery>("/api/v1/nodes", "readNode", "Read a node")
+            .parameter("at", json!({ "example": "/" }))
+            .errors(&[404])
+            .returns::<NodeDetails>("The node, from this sidecar's replica.");
+        api.constrain::<AclJson>(json!({
+            "permissions": { "items": one_of(&PERMISSIONS.map(|(_, name)| name)) },
+        }));
+        api.get::<ChildrenQuery>("/api/v1/nodes/children", "listChildren", "List the children of a node")
+            .parameter("at", json!({ "example": "/" }))
+            .errors(&[404])
+            .returns::<ChildPage>("The children, sorted by name.");
+    }
 }

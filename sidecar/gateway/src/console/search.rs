@@ -18,12 +18,15 @@ const QUERY_BYTES_MAX: usize = 1_024;
 const RESULTS_PER_KIND: usize = 5;
 
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct SearchQuery {
+    /// Part of a name, in any case. Nodes are found only by the start of their path.
     q: String,
 }
 
 #[derive(Default, Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 pub(super) struct Results {
     results: Vec<Match>,
     /// The kinds that could not be searched at all.
@@ -31,6 +34,7 @@ pub(super) struct Results {
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 struct Match {
     kind: &'static str,
     /// The `at` parameter of the route that shows it.
@@ -95,4 +99,31 @@ pub(super) async fn search(
     }
     found.results.sort_by_key(|found| found.name.to_lowercase() != text);
     Ok(axum::Json(found))
+}
+
+#[cfg(test)]
+pub(crate) mod contract {
+    use serde_json::json;
+
+    use super::*;
+    use crate::openapi::tests::api::{Api, one_of};
+
+    pub(crate) fn describe(api: &mut Api) {
+        api.get::<SearchQuery>(
+            "/api/v1/search",
+            "search",
+            "Find services, locks, jobs, applications, sessions and nodes",
+        )
+        .parameter("q", json!({ "schema": { "maxLength": QUERY_BYTES_MAX } }))
+        .returns::<Results>(
+            "At most five results of each kind, exact matches first. Only what the caller may read is searched.",
+        );
+        let kind = one_of(&["service", "lock", "job", "application", "session", "node"]);
+        api.constrain::<Results>(json!({
+            "skipped": { "items": kind },
+        }));
+        api.constrain::<Match>(json!({
+            "kind": kind,
+        }));
+    }
 }

@@ -51,6 +51,7 @@ impl fmt::Display for Target {
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
+#[cfg_attr(test, derive(JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Kind {
     Lock,
@@ -59,11 +60,15 @@ pub(super) enum Kind {
 
 /// The promise that a caller holds the lock for `valid_for_ms` after its request arrived.
 #[derive(Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 pub(super) struct Lease {
+    /// The fencing token, which is higher for each later holder.
     token: u64,
+    /// The TTL that was granted, which can be shorter than the requested one.
     ttl_ms: u128,
+    /// The caller holds the lock for this long after it sent the request.
     valid_for_ms: u128,
-    /// Whether the sidecar is shutting down.
+    /// Present while the sidecar is shutting down. Keep renewing until the deadline: the lock survives a restart.
     #[serde(skip_serializing_if = "Not::not")]
     leaving: bool,
 }

@@ -192,3 +192,8 @@ impl Table {
         }
     }
 }
+
+#[cfg(test)]
+pub(crate) mod contract {
+    pub(crate) use super::routes::contract::describe;
+}

@@ -11,7 +11,7 @@ use axum::{
 };
 use quorate_recipes::{Error, FencingToken, HolderInfo, inspect, tagged::Tag};
 use quorate_tree::{Path, PathError};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{
@@ -51,23 +51,31 @@ async fn until_stopped(State(holds): State<Holds>, request: Request, next: Next)
 }
 
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 #[serde(deny_unknown_fields)]
 struct Acquire {
     id: String,
     path: String,
+    /// The default is `lock`.
     kind: Option<Kind>,
+    /// How long the lock is held without a renewal. Rounded up to seconds, and clamped to the range of session
+    /// timeouts. The default is 10000.
     ttl_ms: Option<u64>,
+    /// How long to wait, at most 600000. The default, 0, tries once.
     wait_ms: Option<u64>,
+    /// Describes the caller in `GET /api/v1/locks`. In an election, the name is the candidate's id.
     holder: Option<Holder>,
 }
 
 #[derive(Default, Deserialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 #[serde(deny_unknown_fields)]
 struct Holder {
     name: Option<String>,
     host: Option<String>,
     pid: Option<u32>,
     task: Option<String>,
+    /// Where other programs can reach the caller, such as a URL.
     address: Option<String>,
 }
 
@@ -103,9 +111,12 @@ async fn acquire(State(holds): State<Holds>, Caller(principal): Caller, Json(req
 }
 
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 #[serde(deny_unknown_fields)]
 struct Renew {
     id: String,
+    /// How long to delay the response, at most a third of the TTL and always less than the time to the caller's
+    /// deadline. The default is 0.
     wait_ms: Option<u64>,
 }
 
@@ -118,17 +129,30 @@ async fn renew(State(holds): State<Holds>, Caller(principal): Caller, Json(reque
 }
 
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 #[serde(deny_unknown_fields)]
 struct Release {
     id: String,
 }
 
-async fn release(State(holds): State<Holds>, Caller(principal): Caller, Json(request): Json<Release>) -> Reply {
+#[derive(Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
+struct Released {
+    /// Whether the lock was held until this release.
+    held: bool,
+}
+
+async fn release(
+    State(holds): State<Holds>,
+    Caller(principal): Caller,
+    Json(request): Json<Release>,
+) -> Reply<Released> {
     let key = key(&holds, principal, &request.id).await?;
-    Ok(json!({ "held": holds.release(key).await? }).into())
+    Ok(Released { held: holds.release(key).await? }.into())
 }
 
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 #[serde(deny_unknown_fields)]
 struct Evict {
     path: String,
@@ -185,5 +209,64 @@ pub(super) fn recipe_error(error: Error) -> ApiError {
         Error::Client(quorate::Error::InvalidPath { reason, .. }) => ApiError::invalid("path", reason),
         Error::Client(error) => error.into(),
         error => ApiError::conflict(error),
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod contract {
+    use super::*;
+    use crate::openapi::tests::api::{Api, length};
+
+    pub(crate) fn describe(api: &mut Api) {
+        let description = "A unique id that the caller chooses for each acquisition, such as a UUID.";
+        let id = api.component(
+            "HoldId",
+            json!({ "type": "string", "minLength": 1, "maxLength": ID_BYTES_MAX, "description": description }),
+        );
+        let path = json!({ "pattern": "^/", "maxLength": PATH_BYTES_MAX, "examples": ["/locks/reindex"] });
+        let text = length(1, HOLDER_FIELD_BYTES_MAX);
+
+        api.post::<Acquire>("/api/v1/locks/acquire", "acquireLock", "Acquire a lock or leadership")
+            .with(
+                "description",
+                "Joins the wait queue. Repeating the request with the same id finds the same queue entry or the \
+                 same token. Fails with `lock_busy` when the wait runs out, and with `limit` if too many requests \
+                 are waiting.",
+            )
+            .with("tags", ["locks"])
+            .errors(&[404, 409, 410])
+            .returns::<Lease>("The caller holds the lock.");
+        api.constrain::<Acquire>(json!({ "id": id, "path": path }));
+        api.constrain::<Holder>(json!({
+            "name": text,
+            "host": text,
+            "pid": { "maximum": u32::MAX },
+            "task": text,
+            "address": text,
+        }));
+        api.post::<Renew>("/api/v1/locks/renew", "renewLock", "Renew a lock, and wait for its loss")
+            .with(
+                "description",
+                "Restarts the TTL. Fails with `lock_lost` as soon as the lock is lost, and never acquires it again.",
+            )
+            .with("tags", ["locks"])
+            .errors(&[409, 410])
+            .returns::<Lease>("The caller still holds the lock.");
+        api.constrain::<Renew>(json!({ "id": id }));
+        api.post::<Release>("/api/v1/locks/release", "releaseLock", "Release a lock, or stop waiting for it")
+            .with("description", "The id cannot be used again.")
+            .with("tags", ["locks"])
+            .returns::<Released>("The caller does not hold the lock any more.");
+        api.constrain::<Release>(json!({ "id": id }));
+        api.post::<Evict>("/api/v1/locks/evict", "evictLock", "Force-release a lock")
+            .with(
+                "description",
+                "Removes the holder or waiter with this fencing token. The next holder starts immediately, even if \
+                 the evicted one is still working.",
+            )
+            .with("tags", ["locks"])
+            .errors(&[404, 409])
+            .returns::<serde_json::Map<String, Value>>("The contender was removed.");
+        api.constrain::<Evict>(json!({ "path": path }));
     }
 }

@@ -22,19 +22,32 @@ const NAME_BYTES_MAX: usize = 255;
 
 /// The body of `services/register`, and the contents of a service file.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 #[serde(deny_unknown_fields, expecting = "an object with `service`, `port` and `checks`")]
 pub(crate) struct Definition {
+    /// The name of the service.
     pub(crate) service: String,
+    /// By default `<address>-<port>`.
     pub(crate) id: Option<String>,
+    /// A host name or IP address. By default the caller's or, for a loopback caller, the address that this host
+    /// advertises.
     pub(crate) address: Option<String>,
     pub(crate) port: u16,
+    /// Whether the port uses TLS.
     pub(crate) tls: Option<bool>,
+    /// Where the instance runs.
     pub(crate) zone: Option<String>,
+    /// The relative share of calls, by default 1. Weight 0 takes the instance out of service.
     pub(crate) weight: Option<u32>,
+    /// Labels that callers can filter by.
     pub(crate) tags: Option<Vec<String>>,
+    /// The keys `instance_status`, `failed_checks`, `nonce`, `tags`, `zone`, `weight`, `quorate.consul` and
+    /// `quorate.registrant` are reserved.
     pub(crate) metadata: Option<BTreeMap<String, String>>,
+    /// An instance without checks is always up.
     pub(crate) checks: Vec<CheckDefinition>,
-    /// The process that sends a request, if several share the instance. It is not part of the instance.
+    /// A random id of the calling process, if several share the instance. Repeat the request every third of
+    /// `worker_ttl_ms`. The id cannot be used again after it has deregistered.
     #[serde(skip_serializing)]
     pub(crate) worker: Option<String>,
     /// Set for a definition in Consul's format. Unless it is empty, it is the value of [`CONSUL_KEY`].

@@ -321,3 +321,8 @@ impl Registrar {
         .await;
     }
 }
+
+#[cfg(test)]
+pub(crate) mod contract {
+    pub(crate) use super::routes::contract::describe;
+}

@@ -24,11 +24,15 @@ pub(crate) fn routes(registrar: Registrar) -> Router {
 }
 
 #[derive(Serialize)]
-struct Registered<T> {
+#[cfg_attr(test, derive(JsonSchema))]
+struct Registered<'a> {
     #[serde(flatten)]
-    instance: T,
+    instance: InstanceJson<'a>,
+    /// How long the worker counts without a repeat. Only in the response to a registration with `worker`.
     #[serde(skip_serializing_if = "Option::is_none")]
     worker_ttl_ms: Option<u64>,
+    /// The durations that were out of range, such as `checks[0].ttl_ms`, with the values that apply. Only in the
+    /// response to a registration.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     clamped: BTreeMap<String, u64>,
 }
@@ -47,10 +51,14 @@ async fn register(
 }
 
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 #[serde(deny_unknown_fields)]
 struct Deregister {
+    /// The name of the service.
     service: String,
+    /// The id of the instance.
     id: String,
+    /// Removes this worker, and the instance only if it has no other worker.
     worker: Option<String>,
 }
 
@@ -64,9 +72,12 @@ async fn deregister(
 }
 
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 #[serde(deny_unknown_fields)]
 struct SetStatus {
+    /// The name of the service.
     service: String,
+    /// The id of the instance.
     id: String,
     status: String,
 }
@@ -80,4 +91,79 @@ async fn set_status(
     let invalid = || ApiError::invalid("status", format!("expected OUT_OF_SERVICE or UP, not {:?}", body.status));
     let instance = registrar.set_status(&caller, &body.service, &body.id, status.ok_or_else(invalid)?).await?;
     Ok(axum::Json(InstanceJson::new(&instance)).into_response())
+}
+
+#[cfg(test)]
+pub(crate) mod contract {
+    use serde_json::json;
+    use serde_json::{Map, Value};
+
+    use super::*;
+    use crate::checks::CheckDefinition;
+    use crate::openapi::tests::api::{Api, length, one_of};
+
+    pub(crate) fn describe(api: &mut Api) {
+        let service = json!({ "minLength": 1, "maxLength": 255, "examples": ["orders"] });
+        let id = json!({ "minLength": 1, "maxLength": 255, "examples": ["orders-1"] });
+        let port = json!({ "minimum": 1 });
+        let worker = length(1, 64);
+        let threshold = json!({ "minimum": 1, "maximum": 100 });
+
+        api.post::<Definition>("/api/v1/services/register", "registerInstance", "Register or update an instance")
+            .with(
+                "description",
+                "This sidecar maintains the instance and runs its checks, also after a restart. An unchanged repeat \
+                 writes nothing and renews the TTL checks. The response is 409 if a process, a file or another \
+                 caller at another sidecar has registered the id, and 403 `check_target_forbidden` if the caller \
+                 may not have the target checked.",
+            )
+            .errors(&[409])
+            .returns::<Registered<'_>>("The instance with its current status.");
+        api.constrain::<Definition>(json!({
+            "service": service,
+            "id": length(1, 255),
+            "address": { "examples": ["127.0.0.1"] },
+            "port": port,
+            "weight": { "maximum": u32::MAX },
+            "tags": { "items": { "minLength": 1 } },
+            "checks": { "maxItems": 4 },
+            "worker": worker,
+        }));
+        api.constrain::<CheckDefinition>(json!({
+            "http": { "pattern": "^/", "maxLength": 2048, "examples": ["/health"] },
+            "grpc": { "maxLength": 2048 },
+            "port": port,
+            "fall": threshold,
+            "rise": threshold,
+        }));
+        api.constrain::<Registered<'_>>(json!({
+            "status": one_of(&["UP", "STARTING", "DOWN", "OUT_OF_SERVICE"]),
+        }));
+        api.post::<Deregister>("/api/v1/services/deregister", "deregisterInstance", "Remove an instance")
+            .with(
+                "description",
+                "Succeeds if the instance does not exist. The response is 409 unless it was registered through this \
+                 sidecar's API.",
+            )
+            .errors(&[409])
+            .returns::<Map<String, Value>>("The instance is not registered.");
+        api.constrain::<Deregister>(json!({ "service": service, "id": id, "worker": worker }));
+        api.post::<SetStatus>(
+            "/api/v1/services/status",
+            "setInstanceStatus",
+            "Take an instance out of service, or undo that",
+        )
+        .with(
+            "description",
+            "Works at any sidecar and for any instance. `OUT_OF_SERVICE` outranks the health checks, and `UP` \
+                 lets them decide again.",
+        )
+        .errors(&[404, 409])
+        .returns::<InstanceJson<'_>>("The instance with its new status.");
+        api.constrain::<SetStatus>(json!({
+            "service": service,
+            "id": id,
+            "status": one_of(&["OUT_OF_SERVICE", "UP"]),
+        }));
+    }
 }

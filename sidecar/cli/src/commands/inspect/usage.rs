@@ -71,7 +71,7 @@ impl Top {
             warn_if_partial(Some(reason.clone()));
         }
         if self.ensemble.output == Format::Json {
-            return Ok(output::json(&usage::load_json(&report))?);
+            return Ok(output::json(&usage::Load::from(report))?);
         }
         let rows = report.sessions.iter().map(|load| {
             [
@@ -120,7 +120,7 @@ impl Du {
         let report = admin.space(&self.path, self.limit).await;
         let report = report.map_err(|error| not_served(&error, &self.ensemble.endpoints()))?;
         if self.ensemble.output == Format::Json {
-            return Ok(output::json(&usage::space_json(&report))?);
+            return Ok(output::json(&usage::Space::from(report))?);
         }
         let rows = std::iter::once(&report.subtree).chain(&report.largest).map(|subtree| {
             [size(subtree.memory_bytes), size(subtree.data_bytes), subtree.nodes.to_string(), subtree.path.clone()]

@@ -9,10 +9,12 @@ use axum::{
 use quorate::{Client, Error, SessionId};
 use quorate_recipes::config::ReplicaState;
 use quorate_reports::{
-    sessions::{Details, parse_id},
-    settings,
+    jobs::Job,
+    locks::Lock,
+    sessions::{Details, Session, parse_id},
+    settings::{self, Application, Context, Replica},
 };
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use self::{
@@ -52,11 +54,40 @@ pub(super) fn routes(gateway: &Gateway) -> Router {
 }
 
 parameters!(ListQuery { at: Option<String>, q: Option<String>, after: Option<String>, limit: Option<usize> });
-parameters!(SessionsQuery { q: Option<String>, after: Option<String>, limit: Option<usize> });
-parameters!(SessionQuery { at: String });
+parameters!(SessionsQuery {
+    /// Only sessions whose id, client name, identity or address contains this text, ignoring case.
+    q: Option<String>,
+    after: Option<String>,
+    limit: Option<usize>
+});
+parameters!(SessionQuery {
+    /// The session id.
+    at: String
+});
 parameters!(ApplicationsQuery {});
-parameters!(ReplicasQuery { at: String, after: Option<String>, limit: Option<usize> });
-parameters!(ContextsQuery { at: String, profile: Option<String>, reveal: Option<bool> });
+parameters!(ReplicasQuery {
+    /// The application.
+    at: String,
+    after: Option<String>,
+    limit: Option<usize>
+});
+parameters!(ContextsQuery {
+    /// The application.
+    at: String,
+    /// The active profiles, separated by commas.
+    profile: Option<String>,
+    reveal: Option<bool>
+});
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
+struct LockPage {
+    locks: Vec<Lock>,
+    /// The number of matches on all pages.
+    total: usize,
+    stuck: usize,
+    next: Option<String>,
+}
 
 async fn locks(
     State(gateway): State<Gateway>,
@@ -73,9 +104,20 @@ async fn locks(
         let matching: Vec<_> = all.locks.iter().filter(|lock| lock.matches(&text)).collect();
         let stuck = matching.iter().filter(|lock| lock.problem.is_some()).count();
         let (locks, next) = page_of(&page, &matching, |lock| problems_first(lock.problem.is_some(), &lock.path));
-        let locks: Vec<_> = locks.iter().map(|lock| lock.truncated(entries_max)).collect();
-        json!({ "locks": locks, "total": matching.len(), "stuck": stuck, "next": next })
+        let locks = locks.iter().map(|lock| lock.truncated(entries_max)).collect();
+        LockPage { locks, total: matching.len(), stuck, next }
     }))
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
+struct JobPage<'a> {
+    jobs: Vec<&'a Job>,
+    /// The number of matches on all pages.
+    total: usize,
+    /// The number of matches that have a problem.
+    failing: usize,
+    next: Option<String>,
 }
 
 async fn jobs(
@@ -90,9 +132,19 @@ async fn jobs(
     Ok(gateway.respond(&snapshot, (&page, &text), || {
         let matching: Vec<_> = all.iter().filter(|job| job.matches(&text)).collect();
         let failing = matching.iter().filter(|job| job.problem.is_some()).count();
-        let (jobs, next) = page_of(&page, &matching, |job| problems_first(job.problem.is_some(), &job.path));
-        json!({ "jobs": jobs, "total": matching.len(), "failing": failing, "next": next })
+        let total = matching.len();
+        let (jobs, next) = page_of(&page, matching, |job| problems_first(job.problem.is_some(), &job.path));
+        JobPage { jobs, total, failing, next }
     }))
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
+struct SessionPage<'a> {
+    sessions: Vec<&'a Session>,
+    /// The number of matches on all pages.
+    total: usize,
+    next: Option<String>,
 }
 
 async fn sessions(
@@ -105,8 +157,9 @@ async fn sessions(
     let all = snapshot.value.get()?;
     Ok(gateway.respond(&snapshot, ("list", &page, &text), || {
         let matching: Vec<_> = all.iter().filter(|session| session.matches(&text)).collect();
-        let (sessions, next) = page.of(&matching, |session| session.id.as_str());
-        json!({ "sessions": sessions, "total": matching.len(), "next": next })
+        let total = matching.len();
+        let (sessions, next) = page.of(matching, |session| session.id.as_str());
+        SessionPage { sessions, total, next }
     }))
 }
 
@@ -122,6 +175,7 @@ async fn session(
 }
 
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 #[serde(deny_unknown_fields)]
 struct Expire {
     id: String,
@@ -147,14 +201,29 @@ async fn expire(
     }
 }
 
+#[derive(Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
+struct ApplicationList<'a> {
+    applications: &'a [Application],
+}
+
 async fn applications(
     State(gateway): State<Gateway>,
     Caller(principal): Caller,
     Query(query): Query<ApplicationsQuery>,
 ) -> Result<Response, ApiError> {
     let snapshot = gateway.views().read::<Applications>(&principal, "", query.blocking()).await?;
-    let report = snapshot.value.get()?;
-    Ok(gateway.respond(&snapshot, "applications", || json!({ "applications": report.applications })))
+    let applications = &snapshot.value.get()?.applications;
+    Ok(gateway.respond(&snapshot, "applications", || ApplicationList { applications }))
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
+struct ReplicaPage<'a> {
+    replicas: Vec<&'a Replica>,
+    /// The number of matches on all pages.
+    total: usize,
+    next: Option<String>,
 }
 
 async fn replicas(
@@ -174,8 +243,8 @@ async fn replicas(
             // One session can have several reports.
             format!("{} {} {} {nth}", rank.unwrap_or(2), replica.host, replica.session)
         });
-        let replicas: Vec<_> = replicas.into_iter().map(|(_, replica)| replica).collect();
-        json!({ "replicas": replicas, "total": matching.len(), "next": next })
+        let replicas = replicas.into_iter().map(|(_, replica)| *replica).collect();
+        ReplicaPage { replicas, total: matching.len(), next }
     }))
 }
 
@@ -185,6 +254,13 @@ async fn check_reports_readable(client: &Client, application: &str) -> Result<()
     let path = format!("{root}/{}", application.replace('/', "%2F"));
     let (all, own) = tokio::try_join!(client.readable(&root), client.readable(&path))?;
     if all.subtrees.is_empty() || !own.subtrees.contains(&path) { Err(Error::NoAuth { path }) } else { Ok(()) }
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
+struct ContextList {
+    revision: u64,
+    contexts: Vec<Context>,
 }
 
 async fn contexts(
@@ -197,8 +273,8 @@ async fn contexts(
     let (revision, contexts) = &snapshot.value;
     let reveal = query.reveal.unwrap_or(true);
     Ok(gateway.respond(&snapshot, reveal, || {
-        let contexts = if reveal { json!(contexts) } else { contexts.iter().map(|one| json!(one.masked())).collect() };
-        json!({ "revision": revision, "contexts": contexts })
+        let contexts = if reveal { contexts.clone() } else { contexts.iter().map(Context::masked).collect() };
+        ContextList { revision: *revision, contexts }
     }))
 }
 
@@ -229,4 +305,111 @@ fn check_path(path: &str) -> Result<&str, ApiError> {
 fn session_id(field: &str, text: &str) -> Result<SessionId, ApiError> {
     let expected = "expected a session id such as 0x0100000000000007";
     parse_id(text).ok_or_else(|| ApiError::invalid(field, format!("{expected}, not {text:?}")))
+}
+
+#[cfg(test)]
+pub(crate) mod contract {
+    use quorate_reports::{jobs::Run, locks::Entry, sessions::OwnedLock};
+    use serde_json::Map;
+
+    use super::*;
+    use crate::openapi::tests::api::{Api, SESSION_ID, one_of};
+
+    /// Mirrors the type of the recipes, which have no schemas.
+    #[derive(JsonSchema)]
+    struct Rejection {
+        prefix: String,
+        revision: u64,
+        applied_revision: u64,
+        reason: String,
+    }
+
+    pub(crate) fn describe(api: &mut Api) {
+        super::overview::contract::describe(api);
+        usage::contract::describe(api);
+
+        api.get::<ListQuery>("/api/v1/locks", "listLocks", "List locks and elections, or read one")
+            .with("description", "The response may trail a write, so it never proves that a lock is held.")
+            .describe_parameter(
+                "at",
+                "Only the lock or election at this path, with its whole queue. Otherwise each queue is cut to ten \
+                 entries, and the list can be a few seconds old.",
+            )
+            .parameter("at", json!({ "example": "/locks/report", "schema": { "pattern": "^/" } }))
+            .describe_parameter(
+                "q",
+                "Only locks whose path, or whose contender's name, host, task or session, contains this text, \
+                 ignoring case.",
+            )
+            .returns_view::<LockPage>(
+                "The locks that have a contender and that the caller may read: stuck ones first, then by path.",
+            );
+        let kind = one_of(&["lock", "election", "read-write-lock", "semaphore", "job"]);
+        api.constrain::<Lock>(json!({
+            "kind": kind,
+            "state": one_of(&["held", "stuck"]),
+        }));
+        api.constrain::<Entry>(json!({
+            "access": one_of(&["exclusive", "shared", "permits"]),
+        }));
+
+        api.get::<ListQuery>("/api/v1/jobs", "listJobs", "List scheduled jobs, or read one")
+            .describe_parameter("at", "Only the job at this path.")
+            .parameter("at", json!({ "example": "/jobs/report", "schema": { "pattern": "^/" } }))
+            .describe_parameter("q", "Only jobs whose path or replica contains this text, ignoring case.")
+            .returns_view::<JobPage<'_>>(
+                "The jobs that the caller may read: those with a problem first, then by path.",
+            );
+        api.constrain::<Job>(json!({
+            "state": one_of(&["idle", "running", "paused", "failing", "overdue", "stuck"]),
+        }));
+        api.constrain::<Run>(json!({
+            "outcome": one_of(&["running", "succeeded", "failed", "cancelled", "lost", "stopped"]),
+        }));
+
+        api.get::<SessionsQuery>("/api/v1/sessions/details", "listSessionDetails", "List sessions with what they own")
+            .returns_view::<SessionPage<'_>>("The sessions, sorted by id.");
+        api.get::<SessionQuery>("/api/v1/session", "getSession", "Read one session and what it owns")
+            .parameter("at", json!({ "example": "0x0100000000000007", "schema": { "pattern": SESSION_ID } }))
+            .returns_view::<Details<'_>>("The session, which is null if it has expired or closed.");
+        api.constrain::<OwnedLock>(json!({
+            "kind": kind,
+        }));
+        api.post::<Expire>(
+            "/api/v1/sessions/expire",
+            "expireSession",
+            "Expire a session, which deletes its ephemeral nodes",
+        )
+        .errors(&[404])
+        .returns::<Map<String, Value>>("The session has expired.");
+        api.constrain::<Expire>(json!({
+            "id": { "pattern": SESSION_ID },
+        }));
+
+        api.get::<ApplicationsQuery>(
+            "/api/v1/config/applications",
+            "listApplications",
+            "List the applications whose settings or replicas the caller may read",
+        )
+        .returns_view::<ApplicationList<'_>>("The applications, sorted by name.");
+        api.get::<ReplicasQuery>(
+            "/api/v1/config/replicas",
+            "listReplicas",
+            "List which replicas have applied or rejected the current settings",
+        )
+        .name_parameter("at")
+        .returns_view::<ReplicaPage<'_>>("The replicas: rejected first, then pending, then applied.");
+        let rejection = api.response_schema::<Rejection>();
+        api.constrain::<Replica>(json!({
+            "state": one_of(&["applied", "pending", "rejected"]),
+            "rejected": { "items": rejection },
+        }));
+        api.get::<ContextsQuery>(
+            "/api/v1/config/contexts",
+            "listContexts",
+            "Read the stored values of an application's contexts",
+        )
+        .name_parameter("at")
+        .returns_view::<ContextList>("The contexts, highest precedence first.");
+    }
 }

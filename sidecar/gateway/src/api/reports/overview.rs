@@ -17,30 +17,40 @@ use crate::{
 const PROBLEMS_MAX: usize = 100;
 
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct NoParameters {}
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 pub(super) struct Overview {
+    /// The caller, as the audit log names it.
     identity: String,
     clock_ms: i64,
     stale_ms: u128,
     version: String,
     ensemble_id: String,
+    /// Null on an observer.
     member: Option<u32>,
     role: String,
     ready: bool,
     leader: Option<u32>,
+    /// How many more voters can fail. Null if the quorum is lost.
     may_fail: Option<u32>,
     zxid: u64,
     members: Vec<Member>,
+    /// Counts cover what the caller may read, and are null if an area could not be read at all.
     counts: Counts,
+    /// The first 100, faults first.
     problems: Vec<Problem>,
     problem_count: usize,
+    /// The areas that could not be read, or only in part. They may have further problems. `locks` also stands for
+    /// `tasks`.
     unchecked: Vec<Unchecked>,
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 struct Member {
     id: u32,
     address: String,
@@ -48,13 +58,16 @@ struct Member {
     role: Option<String>,
     up: Option<bool>,
     ready: Option<bool>,
+    /// Log entries. Only the leader knows this for other members.
     behind: Option<u64>,
+    /// Why the member is unreachable or, if it is up, that its disk is stalled.
     trouble: Option<String>,
     version: Option<String>,
     disk_free_bytes: Option<u64>,
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 struct Counts {
     nodes: u64,
     sessions: u64,
@@ -149,5 +162,16 @@ impl Member {
             version: member.version.clone(),
             disk_free_bytes: member.disk_free_bytes,
         }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod contract {
+    use super::*;
+    use crate::openapi::tests::api::Api;
+
+    pub(crate) fn describe(api: &mut Api) {
+        api.get::<NoParameters>("/api/v1/overview", "getOverview", "Read the state of the ensemble and all problems")
+            .returns::<Overview>("The ensemble as this sidecar sees it, and the problems that `quorate check` reports.");
     }
 }

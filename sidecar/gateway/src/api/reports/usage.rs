@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use axum::{Json, extract::State};
-use quorate_reports::usage::{self, LIMIT_DEFAULT, LIMIT_MAX, SORT_KEYS};
+use quorate_reports::usage::{self, LIMIT_DEFAULT, LIMIT_MAX, Load, SORT_KEYS, Space};
 use serde::Deserialize;
-use serde_json::Value;
 
 use crate::{
     error::ApiError,
@@ -17,9 +16,12 @@ use crate::{
 const INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct LoadQuery {
+    /// The measure to sort by.
     sort: Option<String>,
+    /// The number of rows.
     limit: Option<u32>,
 }
 
@@ -27,20 +29,23 @@ pub(super) async fn load(
     State(gateway): State<Gateway>,
     Caller(principal): Caller,
     Query(query): Query<LoadQuery>,
-) -> Result<Json<Value>, ApiError> {
+) -> Result<Json<Load>, ApiError> {
     let (key, limit) = (query.sort.as_deref().unwrap_or(SORT_KEYS[0]), check_limit(query.limit)?);
     if !SORT_KEYS.contains(&key) {
         return Err(ApiError::invalid("sort", format!("expected one of {}, not {key:?}", SORT_KEYS.join(", "))));
     }
     let mut report = gateway.pool().admin(&principal).ensemble_load(INTERVAL, limit).await?;
     usage::rank(&mut report, key, limit);
-    Ok(Json(usage::load_json(&report)))
+    Ok(Json(report.into()))
 }
 
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct SpaceQuery {
+    /// The absolute path of the node.
     at: Option<String>,
+    /// The number of rows.
     limit: Option<u32>,
 }
 
@@ -48,18 +53,39 @@ pub(super) async fn space(
     State(gateway): State<Gateway>,
     Caller(principal): Caller,
     Query(query): Query<SpaceQuery>,
-) -> Result<Json<Value>, ApiError> {
+) -> Result<Json<Space>, ApiError> {
     let (path, limit) = (query.at.as_deref().unwrap_or("/"), check_limit(query.limit)?);
     if !gateway.host().can_read() {
         return Err(gateway.host().not_ready().into());
     }
     let report = gateway.pool().admin(&principal).space(path, limit).await?;
-    Ok(Json(usage::space_json(&report)))
+    Ok(Json(report.into()))
 }
 
 fn check_limit(limit: Option<u32>) -> Result<u32, ApiError> {
     match limit.unwrap_or(LIMIT_DEFAULT) {
         limit @ 1..=LIMIT_MAX => Ok(limit),
         limit => Err(ApiError::invalid("limit", format!("expected a number from 1 to {LIMIT_MAX}, not {limit}"))),
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod contract {
+    use serde_json::json;
+
+    use super::*;
+    use crate::openapi::tests::api::Api;
+
+    pub(crate) fn describe(api: &mut Api) {
+        let limit = json!({ "schema": { "minimum": 1, "maximum": LIMIT_MAX, "default": LIMIT_DEFAULT } });
+        api.get::<LoadQuery>("/api/v1/usage/load", "measureLoad", "List the busiest clients of the ensemble")
+            .parameter("sort", json!({ "schema": { "enum": SORT_KEYS, "default": SORT_KEYS[0] } }))
+            .parameter("limit", limit.clone())
+            .returns::<Load>("The load during half a second. Requires the `sessions` permission.");
+        api.get::<SpaceQuery>("/api/v1/usage/space", "measureSpace", "List the largest subtrees below a node")
+            .parameter("at", json!({ "schema": { "default": "/" } }))
+            .parameter("limit", limit)
+            .errors(&[404])
+            .returns::<Space>("The sizes, from this sidecar's replica. Requires read access to the node.");
     }
 }
