@@ -68,9 +68,9 @@ def packages(workspace: Path) -> list[Json]:
 
 
 def has_stable_api(package: Json) -> bool:
-    # The manifests of 0.1.0 all have `publish = false`. The Rust items of these two crates are internal.
+    # The manifests of 0.1.0 all have `publish = false`. The Rust items of these crates are internal.
     published = {it["name"] for it in [package, *packages(ROOT)] if it["publish"] != []}
-    return package["name"] in published - {"quorate-gateway", "quorate-reports"}
+    return package["name"] in published - {"quorate-common", "quorate-gateway", "quorate-reports"}
 
 
 def build(workspace: Path, **environment: str) -> Build:

@@ -1,7 +1,7 @@
 //! Helpers for node paths.
 
 use quorate::Client;
-pub(crate) use quorate::internal::check_path as validate;
+pub(crate) use quorate::internal::path::{check as validate, join, name};
 
 /// Returns the parent of a path. The root is its own parent.
 pub(crate) fn parent(path: &str) -> &str {
@@ -9,16 +9,6 @@ pub(crate) fn parent(path: &str) -> &str {
         Some(0) | None => "/",
         Some(at) => &path[..at],
     }
-}
-
-/// Returns the last segment of a path.
-pub(crate) fn name(path: &str) -> &str {
-    &path[path.rfind('/').map_or(0, |at| at + 1)..]
-}
-
-/// Returns the path of a child.
-pub(crate) fn join(parent: &str, name: &str) -> String {
-    [if parent == "/" { "" } else { parent }, "/", name].concat()
 }
 
 /// Makes the creation of a node idempotent: a node that already exists is not an error.

@@ -2,6 +2,8 @@
 
 use std::env;
 
+use quorate_common::unquote;
+
 use crate::{builder::ClientBuilder, client::Client, duration};
 
 /// The default client endpoint of a local server.
@@ -40,7 +42,7 @@ impl Client {
 
 /// Like [`Client::from_env`], with the values that `variable` returns.
 pub fn set_up(variable: impl Fn(&str) -> Option<String>) -> ClientBuilder {
-    let set = |name| variable(name).map(|value| content(&value).to_owned()).filter(|value| !value.is_empty());
+    let set = |name| variable(name).map(|value| unquote(&value).to_owned()).filter(|value| !value.is_empty());
     let mut builder = ClientBuilder::new(set("QUORATE_ENDPOINT").unwrap_or_else(|| NEAREST.into()));
     if let Some(fallback) = set("QUORATE_FALLBACK") {
         builder = builder.fallback(fallback);
@@ -71,14 +73,6 @@ pub fn set_up(variable: impl Fn(&str) -> Option<String>) -> ClientBuilder {
         builder = builder.auth("digest", user);
     }
     builder
-}
-
-/// Strips the whitespace and the pair of quotes that `docker run --env-file`, systemd and similar tools leave in
-/// values.
-fn content(text: &str) -> &str {
-    let text = text.trim_start_matches('\u{feff}').trim();
-    let quoted = |quote| text.strip_prefix(quote)?.strip_suffix(quote);
-    quoted('"').or_else(|| quoted('\'')).unwrap_or(text)
 }
 
 #[cfg(test)]

@@ -120,6 +120,11 @@ pub use crate::{
 /// What the recipes need from the client and the protocol. This is not a stable API.
 #[doc(hidden)]
 pub mod internal {
+    /// Helpers for node paths.
+    pub mod path {
+        pub use crate::model::path::{check, join, name};
+    }
+
     pub use quorate_proto::{
         queue,
         v1::{Turn, action::Kind as Action, turn::State as TurnState},
@@ -138,7 +143,6 @@ pub mod internal {
             application_runtime, default_acl, holders, locked_work, resume, saved_session, shared_state, shutdown,
             spawn_deferred, timer_runtime, track_deletions,
         },
-        model::path::check as check_path,
         operations::entry::{Join, leave},
         operations::identity::audit_failure,
         operations::turn::{TurnEvents, TurnMode, TurnQuery, TurnWatch},

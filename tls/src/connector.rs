@@ -196,14 +196,16 @@ pub async fn connect_unverified(
     host: &str,
 ) -> io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
     let name = ServerName::try_from(host.to_owned()).map_err(|_| io::ErrorKind::InvalidInput)?;
+    TlsConnector::from(Arc::new(unverified_config()?)).connect(name, socket).await
+}
+
+/// Returns the configuration of a client that accepts every server.
+#[doc(hidden)]
+pub fn unverified_config() -> io::Result<ClientConfig> {
     let provider = provider().map_err(io::Error::other)?;
     let config = ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
-    let config = config
-        .map_err(io::Error::other)?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(AcceptAny(provider)))
-        .with_no_client_auth();
-    TlsConnector::from(Arc::new(config)).connect(name, socket).await
+    let config = config.map_err(io::Error::other)?.dangerous();
+    Ok(config.with_custom_certificate_verifier(Arc::new(AcceptAny(provider))).with_no_client_auth())
 }
 
 /// Accepts every certificate. Only for inspecting a chain and for health probes.

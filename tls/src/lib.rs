@@ -41,7 +41,7 @@ use std::sync::Arc;
 pub use acceptor::{Acceptor, Clients};
 pub use certificate::Certificate;
 pub use certificates::{Certificates, ChainCheck, Change, Loaded, Options, Own, Sources};
-pub use connector::{Connector, connect_unverified, look};
+pub use connector::{Connector, connect_unverified, look, unverified_config};
 pub use files::{LoadError, Password};
 pub use plain::{http2_refusal, is_http2_refusal};
 pub use problem::{Problem, TlsError, refused_caller};

@@ -12,57 +12,52 @@ use tokio::{
     net::TcpStream,
 };
 use tokio_rustls::TlsStream;
+use tokio_util::either::Either::{self, Left as Plain, Right as Tls};
 
 use crate::read_ahead::ReadAhead;
 
 /// A TCP connection, with or without TLS.
 #[derive(Debug)]
-pub struct Stream(Layer);
-
-#[derive(Debug)]
-enum Layer {
-    Plain(TcpStream),
-    Tls(Box<TlsStream<ReadAhead>>),
-}
+pub struct Stream(Either<TcpStream, Box<TlsStream<ReadAhead>>>);
 
 impl From<TcpStream> for Stream {
     fn from(stream: TcpStream) -> Self {
-        Self(Layer::Plain(stream))
+        Self(Plain(stream))
     }
 }
 
 impl Stream {
     pub(crate) fn secured(stream: impl Into<TlsStream<ReadAhead>>) -> Self {
-        Self(Layer::Tls(Box::new(stream.into())))
+        Self(Tls(Box::new(stream.into())))
     }
 
     /// The underlying socket, for setting options.
     pub fn tcp(&self) -> &TcpStream {
         match &self.0 {
-            Layer::Plain(stream) => stream,
-            Layer::Tls(stream) => &stream.get_ref().0.socket,
+            Plain(stream) => stream,
+            Tls(stream) => &stream.get_ref().0.socket,
         }
     }
 
     /// Whether the connection uses TLS.
     pub fn is_secured(&self) -> bool {
-        matches!(self.0, Layer::Tls(_))
+        matches!(self.0, Tls(_))
     }
 
     /// The peer's leaf certificate, if it presented one.
     pub fn certificate(&self) -> Option<&CertificateDer<'static>> {
         match &self.0 {
-            Layer::Plain(_) => None,
-            Layer::Tls(stream) => stream.get_ref().1.peer_certificates()?.first(),
+            Plain(_) => None,
+            Tls(stream) => stream.get_ref().1.peer_certificates()?.first(),
         }
     }
 
     /// Polls until data or the end of the stream is available. Needs no read buffer.
     pub fn poll_read_ready(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.0 {
-            Layer::Plain(stream) => stream.poll_read_ready(cx),
+            Plain(stream) => stream.poll_read_ready(cx),
             // Decrypted data may be buffered while the socket is idle.
-            Layer::Tls(stream) => Pin::new(stream).poll_fill_buf(cx).map_ok(|_| ()),
+            Tls(stream) => Pin::new(stream).poll_fill_buf(cx).map_ok(|_| ()),
         }
     }
 
@@ -72,11 +67,11 @@ impl Stream {
     /// Cancel safe.
     pub async fn first_byte(&mut self) -> io::Result<Option<u8>> {
         match &mut self.0 {
-            Layer::Plain(stream) => {
+            Plain(stream) => {
                 let mut byte = [0];
                 Ok((stream.peek(&mut byte).await? > 0).then_some(byte[0]))
             }
-            Layer::Tls(stream) => {
+            Tls(stream) => {
                 std::future::poll_fn(|cx| {
                     let read = ready!(Pin::new(&mut *stream).poll_fill_buf(cx));
                     Poll::Ready(read.map(|bytes| bytes.first().copied()))
@@ -90,8 +85,8 @@ impl Stream {
     /// flush.
     pub fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match &mut self.0 {
-            Layer::Plain(stream) => stream.try_write(bytes),
-            Layer::Tls(stream) => {
+            Plain(stream) => stream.try_write(bytes),
+            Tls(stream) => {
                 let mut cx = Context::from_waker(Waker::noop());
                 match Pin::new(stream).poll_write(&mut cx, bytes) {
                     Poll::Ready(written) => written,
@@ -104,8 +99,8 @@ impl Stream {
     /// Whether all written data has been passed to the operating system.
     pub fn is_flushed(&self) -> bool {
         match &self.0 {
-            Layer::Plain(_) => true,
-            Layer::Tls(stream) => match &**stream {
+            Plain(_) => true,
+            Tls(stream) => match &**stream {
                 TlsStream::Client(stream) => !stream.get_ref().1.wants_write(),
                 TlsStream::Server(stream) => !stream.get_ref().1.wants_write(),
             },
@@ -115,50 +110,10 @@ impl Stream {
 
 impl AsyncRead for Stream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        match &mut self.0 {
-            Layer::Plain(stream) => Pin::new(stream).poll_read(cx, buf),
-            Layer::Tls(stream) => Pin::new(stream).poll_read(cx, buf),
-        }
+        Pin::new(&mut self.0).poll_read(cx, buf)
     }
 }
 
 impl AsyncWrite for Stream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        match &mut self.0 {
-            Layer::Plain(stream) => Pin::new(stream).poll_write(cx, buf),
-            Layer::Tls(stream) => Pin::new(stream).poll_write(cx, buf),
-        }
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        match &mut self.0 {
-            Layer::Plain(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
-            Layer::Tls(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
-        }
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        match &self.0 {
-            Layer::Plain(stream) => stream.is_write_vectored(),
-            Layer::Tls(stream) => stream.is_write_vectored(),
-        }
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.0 {
-            Layer::Plain(stream) => Pin::new(stream).poll_flush(cx),
-            Layer::Tls(stream) => Pin::new(stream).poll_flush(cx),
-        }
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.0 {
-            Layer::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
-            Layer::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
-        }
-    }
+    quorate_common::forward_writes!(0);
 }

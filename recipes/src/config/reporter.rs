@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::StreamExt;
 use quorate::{Client, Error, SessionId};
+use quorate_common::Backoff;
 use serde_json::json;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -75,7 +76,7 @@ impl Reporter {
     async fn keep_written(&mut self) {
         let (mut revision, mut states) = (self.subscribers.revision.subscribe(), self.client.states());
         let (mut written, mut is_logged) = (None, false);
-        let mut backoff: Option<Duration> = None;
+        let mut backoff: Option<Backoff> = None;
         loop {
             let processed = *revision.borrow_and_update();
             let session = self.client.session().filter(|_| self.client.state().is_connected());
@@ -95,11 +96,10 @@ impl Reporter {
                     if !std::mem::replace(&mut is_logged, true) {
                         tracing::info!(%error, "cannot publish the applied settings revision; settings are not affected");
                     }
-                    backoff = backoff.map(|last| (last * 2).min(BACKOFF_MAX));
-                    backoff.unwrap_or(RETRY_INTERVAL)
+                    backoff.as_mut().map_or(RETRY_INTERVAL, Backoff::next_delay)
                 }
                 Err(_) => WRITE_INTERVAL,
-                Ok(()) => *backoff.insert(WRITE_INTERVAL),
+                Ok(()) => backoff.insert(Backoff::new(WRITE_INTERVAL, BACKOFF_MAX)).next_delay(),
             };
             self.client.sleep(pause).await;
         }

@@ -4,7 +4,7 @@ use std::{
     fmt::{Debug, Display},
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -14,6 +14,7 @@ use quorate::{
     Client,
     internal::{Deletions, locked_work, track_deletions},
 };
+use quorate_common::LogThrottle;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
@@ -74,8 +75,8 @@ pub struct Locks {
     live_wait: Option<Live<Option<Duration>>>,
     policy: StopPolicy,
     supervisor: Arc<Supervisor>,
-    /// The second of the client's clock in which a failed acquisition was last logged.
-    logged_at: Arc<AtomicU64>,
+    /// Limits the warnings about failed acquisitions.
+    failure_log: Arc<LogThrottle>,
 }
 
 impl Locks {
@@ -95,7 +96,7 @@ impl Locks {
             live_wait: None,
             policy: StopPolicy { run_within: Some(RUN_WITHIN_DEFAULT), ..StopPolicy::default() },
             supervisor: Supervisor::new(client, TaskKind::Lock, &root),
-            logged_at: Arc::new(AtomicU64::new(u64::MAX)),
+            failure_log: Arc::new(LogThrottle::every(Duration::from_secs(1))),
             root: root.into(),
         })
     }
@@ -309,11 +310,10 @@ impl Locks {
         let (name, outcome) = (self.supervisor.name(), error.map_or("granted", LockError::name));
         self.client.metrics().count("quorate.lock.requests", &[("name", name), ("outcome", outcome)]);
         // A handler may reduce the error to its status.
-        if let Some(error) = error.filter(|error| !matches!(error, LockError::Busy { .. })) {
-            let second = self.client.clock().now().reading().as_secs();
-            if self.logged_at.swap(second, Relaxed) != second {
-                tracing::warn!(name, error = error as &dyn std::error::Error, "work under a lock did not start");
-            }
+        if let Some(error) = error.filter(|error| !matches!(error, LockError::Busy { .. }))
+            && self.failure_log.is_due()
+        {
+            tracing::warn!(name, error = error as &dyn std::error::Error, "work under a lock did not start");
         }
     }
 }

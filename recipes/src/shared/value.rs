@@ -12,6 +12,7 @@ use futures_core::Stream;
 use futures_util::StreamExt;
 use parking_lot::Mutex;
 use quorate::{Client, DataEvent, Node};
+use quorate_common::Backoff;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::Semaphore;
 
@@ -22,7 +23,7 @@ use crate::{
 
 /// How often an update is attempted while other clients keep changing the node. The pauses add up to about 30 s.
 pub(super) const ATTEMPTS_MAX: u32 = 1_000;
-const PAUSE_MAX: Duration = Duration::from_millis(64);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(64));
 /// The version that a conditional write treats as "any". A node reaches it when its version wraps around.
 const ANY_VERSION: i32 = -1;
 
@@ -187,8 +188,7 @@ impl<T> SharedValue<T> {
     }
 
     pub(super) async fn back_off(&self, conflicts: u32) {
-        let pause = PAUSE_MAX.min(Duration::from_millis(1 << conflicts.min(16)));
-        self.inner.client.sleep(pause.mul_f64(fastrand::f64())).await;
+        self.inner.client.sleep(BACKOFF.delay(conflicts).mul_f64(fastrand::f64())).await;
     }
 
     /// Like [`SharedValue::read`], but returns a node that cannot be reaped. A node that is created again has version 0

@@ -204,7 +204,7 @@ impl Active {
             task.update(|health| health.succeed(partition));
         } else {
             self.span.record("otel.status_code", "error");
-            self.log(ended, now);
+            self.log(ended);
             ended.failure().inspect(|error| task.update(|health| health.fail(task.kind, partition, error, now)));
         }
         self.span.record("outcome", ended.name());
@@ -213,11 +213,11 @@ impl Active {
         metrics.count("quorate.task.runs", &[kind, name, ("outcome", ended.name())]);
     }
 
-    fn log(&self, ended: &Ended, now: Duration) {
+    fn log(&self, ended: &Ended) {
         let Attempt { hold, consequence, partition, due, .. } = &self.attempt;
         let (kind, name, path) = (self.supervisor.kind, self.supervisor.name(), hold.as_ref().map(Hold::path));
         let (noun, path) = (kind.noun(), path.map(crate::paths::parent));
-        let admitted = ended.failure().map_or(Some(0), |_| self.supervisor.update(|health| health.admit_log(now)));
+        let admitted = ended.failure().map_or(Some(0), |_| self.supervisor.failure_log.admit());
         let Some(suppressed) = admitted.map(NonZero::new) else { return };
         macro_rules! log {
             ($level:ident, $($rest:tt)*) => { tracing::$level!(name, path, partition, due, suppressed, $($rest)*) };

@@ -15,7 +15,7 @@ impl Supervisor {
         if delay.is_zero() {
             return;
         }
-        if self.update(|health| health.admit_log(self.now())).is_some() {
+        if self.failure_log.is_due() {
             tracing::error!(
                 name = self.name(),
                 path = crate::paths::parent(hold.path()),

@@ -16,9 +16,6 @@ const RECOVERY_MIN: Duration = Duration::from_secs(15);
 const UNRELATED_AFTER: Duration = Duration::from_secs(600);
 const PARTITIONS_LISTED_MAX: usize = 5;
 const ERROR_CHARS_MAX: usize = 1024;
-/// Thousands of partitions or requests can fail together, so a task logs only this many failures per window.
-const LOGS_MAX: u64 = 20;
-const LOG_WINDOW: Duration = Duration::from_secs(10);
 
 /// The recipe that runs a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -145,8 +142,6 @@ pub(super) struct Health {
     pub(super) is_reporting: bool,
     failures: u64,
     last_error: Option<String>,
-    /// The end of the current window, and the number of failures in it.
-    log_window: (Duration, u64),
     /// By partition. Other tasks use the empty name.
     streaks: BTreeMap<String, Streak>,
 }
@@ -178,17 +173,6 @@ impl Health {
         };
         let count = if is_consecutive { streak.count.saturating_add(1) } else { 1 };
         *streak = Streak { count, last: now, recovers_at: now + recovery_min.max(gap * 2) };
-    }
-
-    /// If a failure may be logged, returns how many were suppressed before it.
-    pub(super) fn admit_log(&mut self, now: Duration) -> Option<u64> {
-        let (until, count) = &mut self.log_window;
-        if now >= *until {
-            *until = now + LOG_WINDOW;
-            return Some(std::mem::replace(count, 1).saturating_sub(LOGS_MAX));
-        }
-        *count += 1;
-        (*count <= LOGS_MAX).then_some(0)
     }
 
     pub(super) fn consecutive_failures(&self, partition: &str) -> u32 {
@@ -251,14 +235,6 @@ mod tests {
             health.succeed("");
             assert_eq!(health.state(now), Idle);
         }
-    }
-
-    #[test]
-    fn burst_of_failures_is_logged_in_part_and_counted() {
-        let mut health = Health::default();
-
-        assert_eq!((0..100).filter_map(|_| health.admit_log(Duration::ZERO)).count(), 20);
-        assert_eq!(health.admit_log(LOG_WINDOW), Some(80));
     }
 
     #[test]

@@ -50,9 +50,7 @@ pub type TaskError = Box<dyn Error + Send + Sync>;
 /// Formats an error with its causes, except those that a message already includes.
 #[doc(hidden)]
 pub fn describe(error: impl Into<TaskError>) -> String {
-    let error = error.into();
-    let causes = std::iter::successors(error.source(), |&cause| cause.source()).map(ToString::to_string);
-    causes.fold(error.to_string(), |text, cause| if text.contains(&cause) { text } else { format!("{text}: {cause}") })
+    quorate_common::error_chain(&*error.into())
 }
 
 /// Warns if a task's output of type `T`, which `run` discards, is a `Result`. No trait bound can detect that.

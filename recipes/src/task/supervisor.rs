@@ -18,6 +18,7 @@ use quorate::{
     Client,
     internal::{application_runtime, holders, shared_state, timer_runtime},
 };
+use quorate_common::LogThrottle;
 use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
@@ -64,6 +65,7 @@ pub(crate) struct Supervisor {
     pub(super) kind: TaskKind,
     pub(super) name: String,
     pub(super) tasks: Arc<Tasks>,
+    pub(super) failure_log: LogThrottle,
     health: Mutex<Health>,
 }
 
@@ -74,7 +76,9 @@ impl Supervisor {
         let entry = supervisors.entry((kind, name.to_owned())).or_default();
         entry.upgrade().unwrap_or_else(|| {
             let (client, name, tasks) = (client.unowned(), name.to_owned(), tasks.clone());
-            let supervisor = Arc::new(Self { client, kind, name, tasks, health: Mutex::default() });
+            // Thousands of partitions or requests can fail together.
+            let failure_log = LogThrottle::new(20, Duration::from_secs(10));
+            let supervisor = Arc::new(Self { client, kind, name, tasks, failure_log, health: Mutex::default() });
             *entry = Arc::downgrade(&supervisor);
             supervisor
         })

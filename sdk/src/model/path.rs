@@ -76,12 +76,12 @@ pub(crate) fn parent(path: &str) -> Option<&str> {
 }
 
 /// The last segment.
-pub(crate) fn name(path: &str) -> &str {
+pub fn name(path: &str) -> &str {
     &path[path.rfind('/').map_or(0, |at| at + 1)..]
 }
 
 /// The path of a child.
-pub(crate) fn join(parent: &str, name: &str) -> String {
+pub fn join(parent: &str, name: &str) -> String {
     [if parent == "/" { "" } else { parent }, "/", name].concat()
 }
 

@@ -3,7 +3,7 @@
 //! tonic compiles a whole HTTP server for each type of connection, so all listeners share [`GrpcConnection`].
 
 use std::{
-    io::{self, IoSlice},
+    io::{self},
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -59,29 +59,7 @@ impl AsyncRead for GrpcConnection {
 }
 
 impl AsyncWrite for GrpcConnection {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        self.stream.as_mut().poll_write(cx, buf)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        self.stream.as_mut().poll_write_vectored(cx, bufs)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.stream.as_mut().poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.stream.as_mut().poll_shutdown(cx)
-    }
+    quorate_common::forward_writes!(stream);
 }
 
 /// Serves `routes` until `stop` is cancelled and the open connections have closed.

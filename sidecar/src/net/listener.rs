@@ -3,12 +3,13 @@
 //! A connection beyond a limit is counted and closed, or briefly kept as an overflow connection. [`super::slots`]
 //! describes which connections are evicted to admit new ones.
 
-use std::{io, net::SocketAddr, pin::Pin, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, pin::Pin, sync::Arc};
 
 use futures_util::{
     StreamExt as _,
     stream::{BoxStream, FuturesUnordered},
 };
+use quorate_common::Backoff;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -45,7 +46,7 @@ struct AcceptQueue {
     per_address: PerAddress,
     address_warning: LogThrottle,
     metrics: ListenerMetrics,
-    pause: Backoff,
+    backoff: Backoff,
     /// A socket that waits for the slot of a connection that is being evicted.
     waiting: Option<(TcpStream, SocketAddr, Option<AddressSlot>)>,
 }
@@ -81,7 +82,7 @@ impl Listener {
             per_address: PerAddress::new(bounds.connections_per_address_max),
             address_warning: LogThrottle::default(),
             metrics,
-            pause: Backoff::default(),
+            backoff: ACCEPT_BACKOFF,
             waiting: None,
         };
         Ok(Self { queue, security: None, opening: FuturesUnordered::new() })
@@ -177,11 +178,11 @@ impl AcceptQueue {
         let (stream, peer) = match self.socket.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                self.pause.after_failure(self.name, &error, &self.metrics).await;
+                after_failed_accept(&mut self.backoff, self.name, &error, &self.metrics).await;
                 return None;
             }
         };
-        self.pause.reset();
+        self.backoff.reset();
         // A dual-stack socket reports IPv4 clients as mapped IPv6 addresses.
         let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
         let Some(address_slot) = self.per_address.take(peer.ip()) else {
@@ -208,38 +209,29 @@ fn prepare(stream: &TcpStream) -> io::Result<()> {
     SockRef::from(stream).set_tcp_keepalive(&keepalive.with_retries(limits::KEEPALIVE_PROBES))
 }
 
-/// The exponential backoff after a failed `accept`.
-#[derive(Debug, Default)]
-pub(super) struct Backoff(Option<Duration>);
+pub(super) const ACCEPT_BACKOFF: Backoff = Backoff::new(limits::ACCEPT_PAUSE_MIN, limits::ACCEPT_PAUSE_MAX);
 
-impl Backoff {
-    /// Reports a failed `accept`, and waits before the next one.
-    pub(super) async fn after_failure(&mut self, listener: &str, error: &io::Error, metrics: &ListenerMetrics) {
-        // These errors concern one connection that closed before it was accepted, not the listener.
-        let gone = [io::ErrorKind::ConnectionAborted, io::ErrorKind::ConnectionReset, io::ErrorKind::Interrupted];
-        if gone.contains(&error.kind()) {
-            return;
-        }
-        metrics.accept_failed();
-        let pause = self.next();
-        if pause == limits::ACCEPT_PAUSE_MIN {
-            tracing::warn!(
-                door = listener, %error,
-                "failed to accept a connection; retrying (if this repeats, check the open file limit and free memory)"
-            );
-        }
-        tokio::time::sleep(pause).await;
+/// Reports a failed `accept`, and waits before the next one.
+pub(super) async fn after_failed_accept(
+    backoff: &mut Backoff,
+    listener: &str,
+    error: &io::Error,
+    metrics: &ListenerMetrics,
+) {
+    // These errors concern one connection that closed before it was accepted, not the listener.
+    let gone = [io::ErrorKind::ConnectionAborted, io::ErrorKind::ConnectionReset, io::ErrorKind::Interrupted];
+    if gone.contains(&error.kind()) {
+        return;
     }
-
-    fn next(&mut self) -> Duration {
-        let next = self.0.map_or(limits::ACCEPT_PAUSE_MIN, |last| (last * 2).min(limits::ACCEPT_PAUSE_MAX));
-        self.0 = Some(next);
-        next
+    metrics.accept_failed();
+    let pause = backoff.next_delay();
+    if pause == limits::ACCEPT_PAUSE_MIN {
+        tracing::warn!(
+            door = listener, %error,
+            "failed to accept a connection; retrying (if this repeats, check the open file limit and free memory)"
+        );
     }
-
-    pub(super) fn reset(&mut self) {
-        self.0 = None;
-    }
+    tokio::time::sleep(pause).await;
 }
 
 #[cfg(test)]

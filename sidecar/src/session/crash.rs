@@ -9,7 +9,7 @@ use quorate_tree::{EPHEMERALS_AT_ONCE, Op, SessionId};
 use tracing::info;
 
 use super::Sessions;
-use crate::{clock::Clock, ensemble::Owned, net::ClientProcess};
+use crate::{ensemble::Owned, net::ClientProcess};
 
 /// How often a disconnected session is checked, so that its process is no longer monitored once it has moved or expired.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -38,7 +38,7 @@ impl Sessions {
             process.exited().await;
             drop(process);
             let Some(view) = current() else { return };
-            if self.crash_log.lock().admit(1, Clock::now()) > 0 {
+            if self.crash_log.admit() {
                 let owned = self.replica.read(|tree| Owned::of(tree, session));
                 info!(
                     %session,

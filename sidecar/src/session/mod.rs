@@ -19,6 +19,7 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use crate::{
     blocking::spawn_blocking,
     config::SessionSettings,
+    ensemble::ExpiryLog,
     ensemble::{Ensemble, NotReady},
     replica::Replica,
     telemetry::{LogThrottle, audit::Audit, metrics::SessionMetrics},
@@ -75,7 +76,7 @@ pub(crate) struct Sessions {
     metrics: SessionMetrics,
     drain: Drain,
     too_large_warning: LogThrottle,
-    crash_log: parking_lot::Mutex<crate::ensemble::ExpiryLog>,
+    crash_log: ExpiryLog,
 }
 
 impl Sessions {
@@ -114,7 +115,7 @@ impl Sessions {
             metrics,
             drain,
             too_large_warning: LogThrottle::default(),
-            crash_log: Default::default(),
+            crash_log: ExpiryLog::new(),
         })
     }
 

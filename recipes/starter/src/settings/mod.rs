@@ -52,7 +52,7 @@ impl LocalSettings {
             let file = file.as_deref().unwrap_or("application.yml, which is missing from the working directory");
             format!("spring.application.name is not set; set it in {file}")
         })?;
-        quorate::internal::check_path(&format!("/{name}"))
+        quorate::internal::path::check(&format!("/{name}"))
             .map_err(|error| context("spring.application.name is not valid in a path", error))?;
         let cache_dir: Option<PathBuf> = read(&config, "quorate.cache-dir")?;
         let (start_offline, cache_dir) = match (read(&config, "quorate.start-offline")?, cache_dir) {

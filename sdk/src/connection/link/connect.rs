@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use quorate_proto::v1::{self, goodbye, reply, request::Op, server_item::Item};
-use tokio::time::Instant;
 
 use super::{Attached, Link, Responders, Stream, StreamEnd};
 use crate::{
@@ -23,9 +22,6 @@ use crate::{
         grpc::{self, Connection, Incoming},
     },
 };
-
-/// The minimum interval between warnings about failed connection attempts.
-const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A member that is shutting down assumes that a returning client has no other endpoint, and waits for it. A client
 /// with a fallback therefore avoids it for this long, which is less than the member waits for clients to return.
@@ -125,11 +121,10 @@ impl Link {
     fn failed(&mut self, member: &str, failure: Failure) {
         let message = failure.to_string();
         // A single failed attempt is routine, so warnings are rate-limited.
-        if self.warned_at.is_some_and(|at| at.elapsed() < WARNING_INTERVAL) {
-            tracing::debug!(member, reason = message, "failed to connect to a member; retrying");
-        } else {
+        if self.failure_log.is_due() {
             tracing::warn!(member, reason = message, "failed to connect to a member; retrying");
-            self.warned_at = Some(Instant::now());
+        } else {
+            tracing::debug!(member, reason = message, "failed to connect to a member; retrying");
         }
         if matches!(failure, Failure::Tls(_) | Failure::NotPermitted(_)) {
             self.denied_by = Some(member.to_owned());

@@ -13,6 +13,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::FutureExt as _;
+use quorate_common::LogThrottle;
 use quorate_proto::v1;
 use quorate_tls::Connector;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
@@ -82,7 +83,7 @@ pub(crate) fn start(core: &Arc<Core>, options: LinkOptions) {
         return_after: PROBE_INTERVAL,
         is_unconfirmed: false,
         delays,
-        warned_at: None,
+        failure_log: LogThrottle::every(Duration::from_secs(10)),
         denied_by: None,
         replies: Vec::new(),
     };
@@ -133,7 +134,7 @@ struct Link {
     is_unconfirmed: bool,
     delays: Delays,
     /// When the last warning about a failed connection attempt was logged.
-    warned_at: Option<Instant>,
+    failure_log: LogThrottle,
     /// The member whose denial is the client's last failure.
     denied_by: Option<String>,
     /// Reused to avoid allocating.

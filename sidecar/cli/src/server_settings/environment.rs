@@ -15,6 +15,7 @@ use clap::{
     builder::{PathBufValueParser, PossibleValue, TypedValueParser},
     parser::ValueSource,
 };
+use quorate_common::unquote;
 
 /// Parses a value with `FromStr`, after normalizing it if it comes from the environment.
 pub(crate) fn typed<T>() -> impl TypedValueParser<Value = T>
@@ -59,7 +60,7 @@ impl<P: TypedValueParser> TypedValueParser for Bare<P> {
             Some(text) if source == ValueSource::EnvVariable && !(self.kept)(value) => {
                 let list = arg.and_then(|arg| Some((env::var(arg.get_env()?).ok()?, arg.get_value_delimiter()?)));
                 let text = list.as_ref().map_or(text, |(list, delimiter)| item_of(list, *delimiter, text));
-                self.parser.parse_ref(command, arg, content(text).as_ref())
+                self.parser.parse_ref(command, arg, unquote(text).as_ref())
             }
             _ => self.parser.parse_ref(command, arg, value),
         }
@@ -80,17 +81,10 @@ impl<P: TypedValueParser> TypedValueParser for Bare<P> {
     }
 }
 
-/// Strips a byte-order mark, surrounding whitespace and one pair of quotes.
-fn content(text: &str) -> &str {
-    let text = text.trim_start_matches('\u{feff}').trim();
-    let quoted = |quote| text.strip_prefix(quote)?.strip_suffix(quote);
-    quoted('"').or_else(|| quoted('\'')).unwrap_or(text)
-}
-
 /// Strips from `item` a quote that encloses the whole list, which clap has already split.
 fn item_of<'a>(list: &'a str, delimiter: char, item: &'a str) -> &'a str {
-    let has_its_own = content(item).len() < item.trim_start_matches('\u{feff}').trim().len();
-    let mut items = list.split(delimiter).zip(content(list).split(delimiter));
+    let has_its_own = unquote(item).len() < item.trim_start_matches('\u{feff}').trim().len();
+    let mut items = list.split(delimiter).zip(unquote(list).split(delimiter));
     items.find(|(typed, _)| *typed == item && !has_its_own).map_or(item, |(_, meant)| meant)
 }
 
@@ -107,7 +101,7 @@ mod tests {
             ("\"a\"", &["a"]),
             ("x509:CN=Jones';x509:CN=\"a, b\"", &["x509:CN=Jones'", "x509:CN=\"a, b\""]),
         ] {
-            let items: Vec<_> = list.split(';').map(|item| content(item_of(list, ';', item))).collect();
+            let items: Vec<_> = list.split(';').map(|item| unquote(item_of(list, ';', item))).collect();
             assert_eq!(items, expected, "{list:?}");
         }
     }
@@ -124,7 +118,7 @@ mod tests {
             ("\"a'", "\"a'"),
             ("", ""),
         ] {
-            assert_eq!(content(text), expected, "{text:?}");
+            assert_eq!(unquote(text), expected, "{text:?}");
         }
     }
 

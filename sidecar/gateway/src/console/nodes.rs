@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use axum::extract::State;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use quorate::{Acl, Client, Error, Permissions, Stat};
+use quorate::{Acl, Client, Error, Permissions, Stat, internal::path::join};
 use quorate_recipes::inspect;
 use quorate_reports::settings::masked_data;
 use serde::{Deserialize, Serialize};
@@ -218,10 +218,6 @@ pub(super) async fn list(gateway: &Gateway, client: &Client, parent: &str, prefi
         }
     }
     Ok(Listing { names, granted: Some(subtrees), _charge: None })
-}
-
-pub(super) fn join(parent: &str, name: &str) -> String {
-    format!("{}/{name}", parent.trim_end_matches('/'))
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! `GET search`: finds services, locks, jobs, applications, sessions and nodes by name.
 
 use axum::extract::State;
-use quorate::Error;
+use quorate::{Error, internal::path::join};
 use serde::{Deserialize, Serialize};
 
 use super::nodes;
@@ -91,7 +91,7 @@ pub(super) async fn search(
     if let Some((parent, prefix)) = q.rsplit_once('/').filter(|_| q.starts_with('/')) {
         let parent = if parent.is_empty() { "/" } else { parent };
         let paths: Option<Vec<_>> = match nodes::list(&gateway, &reader, parent, prefix).await {
-            Ok(list) => Some(list.names.iter().take(RESULTS_PER_KIND).map(|name| nodes::join(parent, name)).collect()),
+            Ok(list) => Some(list.names.iter().take(RESULTS_PER_KIND).map(|name| join(parent, name)).collect()),
             Err(Error::NoNode { .. } | Error::InvalidPath { .. }) => Some(Vec::new()),
             Err(_) => None,
         };

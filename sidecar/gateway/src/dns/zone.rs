@@ -3,7 +3,6 @@
 use std::{
     collections::HashSet,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket},
-    time::Duration,
 };
 
 use axum::http::StatusCode;
@@ -14,17 +13,15 @@ use hickory_proto::{
         rdata::{NS, SOA, SRV},
     },
 };
-use parking_lot::Mutex;
+use quorate_common::LogThrottle;
 use quorate_recipes::Instance;
 use rand::seq::SliceRandom;
-use tokio::time::Instant;
 
 use super::resolver::Resolver;
 use crate::{ApiError, Blocking, Gateway, Instances, Services};
 
 /// The TTL of records and of negative responses, in seconds.
 const TTL: u32 = 1;
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) struct Zone {
     gateway: Gateway,
@@ -32,12 +29,18 @@ pub(super) struct Zone {
     /// The address of the listeners, which may be a wildcard.
     address: IpAddr,
     resolver: Resolver,
-    warned_at: Mutex<Option<Instant>>,
+    denial_log: LogThrottle,
 }
 
 impl Zone {
     pub(super) fn new(gateway: &Gateway, domain: Name, address: IpAddr) -> Self {
-        Self { gateway: gateway.clone(), domain, address, resolver: Resolver::system(), warned_at: Mutex::default() }
+        Self {
+            gateway: gateway.clone(),
+            domain,
+            address,
+            resolver: Resolver::system(),
+            denial_log: LogThrottle::default(),
+        }
     }
 
     /// Whether the zone has Consul's domain, so that the server takes the place of a Consul agent.
@@ -105,9 +108,7 @@ impl Zone {
     /// SERVFAIL carries no reason, so the log is the only place to report it.
     fn log_failure(&self, name: &Name, error: &ApiError) {
         tracing::debug!(%name, %error, "failed to answer a DNS query");
-        let mut warned_at = self.warned_at.lock();
-        if error.status() == StatusCode::FORBIDDEN && warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
-            *warned_at = Some(Instant::now());
+        if error.status() == StatusCode::FORBIDDEN && self.denial_log.is_due() {
             tracing::warn!(
                 %error,
                 "DNS query was denied; grant read access to `local`, or to the token in --gateway-token-file"

@@ -18,6 +18,7 @@
 use std::{convert::Infallible, pin::Pin, sync::Arc, time::Duration};
 
 use futures_util::{Stream, StreamExt};
+use quorate_common::Backoff;
 use quorate_proto::peer;
 use quorate_tree::MemberId;
 use tokio::{
@@ -108,16 +109,17 @@ impl Forwarder {
     /// Runs until stopped, and then fails all pending requests.
     pub(crate) async fn run(mut self, mut leadership: watch::Receiver<Leadership>, stop: CancellationToken) {
         let mut last_leader = None;
-        let mut stall_timeout = self.timing.lag_checked_every();
+        let backoff = Backoff::new(self.timing.lag_checked_every(), self.timing.lag_max() * 4);
+        let mut stalls = 0;
         while let Some((term, leader)) = self.leader(&mut leadership, &stop).await {
             if last_leader.replace((term, leader)) != Some((term, leader)) {
-                stall_timeout = self.timing.lag_checked_every();
+                stalls = 0;
             }
             let begun = Instant::now();
-            let end = self.serve((term, leader), stall_timeout, &mut leadership, &stop).await;
+            let end = self.serve((term, leader), backoff.delay(stalls), &mut leadership, &stop).await;
             if matches!(end, StreamEnd::Unresponsive(_)) {
                 // A slow link may need longer for one large frame.
-                stall_timeout = (stall_timeout * 2).min(self.timing.lag_max() * 4);
+                stalls += 1;
             }
             debug!(%leader, term, end = %end, "proposal stream to the leader closed");
             if !matches!(end, StreamEnd::Unreachable(_)) {

@@ -8,10 +8,10 @@ use quorate_tree::{Identity, SessionId, Tree, Zxid, name_of, parent_of};
 use tracing::info;
 
 use super::engine::Overdue;
-use crate::{clock::Moment, registration::is_registration, replica::Replica};
+use crate::{registration::is_registration, replica::Replica, telemetry::LogThrottle};
 
 const PERIOD: Duration = Duration::from_secs(10);
-const LINES_PER_PERIOD: usize = 100;
+const LINES_PER_PERIOD: u64 = 100;
 /// The number of a session's oldest nodes that are examined.
 const NODES_MAX: usize = 32;
 /// The paths, data and sibling names that are read for one session.
@@ -19,17 +19,18 @@ const EXAMINED_BYTES_MAX: usize = 32 << 10;
 const PATH_CHARS_MAX: usize = 200;
 
 /// The rate limit of expiry messages.
-#[derive(Debug, Default)]
-pub(crate) struct ExpiryLog {
-    period_start: Option<Moment>,
-    /// The sessions that expired in this period, whether logged or not.
-    sessions: usize,
-}
+#[derive(Debug)]
+pub(crate) struct ExpiryLog(LogThrottle);
 
 impl ExpiryLog {
+    pub(crate) fn new() -> Self {
+        Self(LogThrottle::new(LINES_PER_PERIOD, PERIOD))
+    }
+
     /// Must also be called while nothing expires, so that the number of omitted sessions is logged.
-    pub(super) fn record(&mut self, overdue: &[Overdue], replica: &Replica, now: Moment) {
-        for &Overdue { session, attachment } in &overdue[..self.admit(overdue.len(), now)] {
+    pub(super) fn record(&self, overdue: &[Overdue], replica: &Replica) {
+        log_omitted(self.0.finish_period());
+        for &Overdue { session, attachment } in overdue.iter().filter(|_| self.admit()) {
             let described = replica.read(|tree| Some((tree.session(session)?, Owned::of(tree, session))));
             let Some((view, owned)) = described else { continue };
             info!(
@@ -46,28 +47,23 @@ impl ExpiryLog {
         }
     }
 
-    /// Returns how many of `sessions` may be logged.
-    pub(crate) fn admit(&mut self, sessions: usize, now: Moment) -> usize {
-        if self.period_start.is_none_or(|start| now.since(start) >= PERIOD) {
-            self.finish_period();
-            self.period_start = Some(now);
-        }
-        let admitted = sessions.min(LINES_PER_PERIOD.saturating_sub(self.sessions));
-        self.sessions += sessions;
-        admitted
-    }
-
-    fn finish_period(&mut self) {
-        let omitted = std::mem::take(&mut self.sessions).saturating_sub(LINES_PER_PERIOD);
-        if omitted > 0 {
-            info!(omitted, "expiring sessions: too many to log individually");
-        }
+    /// Returns whether the expiry of one more session may be logged.
+    pub(crate) fn admit(&self) -> bool {
+        let Some(omitted) = self.0.admit() else { return false };
+        log_omitted(omitted);
+        true
     }
 }
 
 impl Drop for ExpiryLog {
     fn drop(&mut self) {
-        self.finish_period();
+        log_omitted(self.0.reset());
+    }
+}
+
+fn log_omitted(omitted: u64) {
+    if omitted > 0 {
+        info!(omitted, "expiring sessions: too many to log individually");
     }
 }
 
@@ -137,7 +133,6 @@ mod tests {
     use quorate_tree::{Acl, Author, Command, Create, CreateMode, Lane, Limits, MemberId, Op};
 
     use super::*;
-    use crate::clock::Clock;
 
     fn apply(tree: &mut Tree, author: Author, op: Op) {
         let lane = Lane { member: MemberId(1), incarnation: 1, seq: tree.next_in_lane(MemberId(1), 1).unwrap() };
@@ -170,13 +165,5 @@ mod tests {
 
         let large = session_with(&mut tree, &[contender; 600]);
         assert_eq!(Owned::of(&tree, large).locks, ["/build (held or waiting)"; NODES_MAX]);
-    }
-
-    #[tokio::test]
-    async fn rate_limit_spans_calls_and_resets_after_its_period() {
-        let (mut log, start) = (ExpiryLog::default(), Clock::now());
-
-        assert_eq!([60, 60, 60].map(|sessions| log.admit(sessions, start)), [60, 40, 0]);
-        assert_eq!(log.admit(60, start + PERIOD), 60);
     }
 }

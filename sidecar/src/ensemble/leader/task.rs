@@ -206,7 +206,7 @@ impl LeaderTask {
             applied: self.replica.applied(),
             renewed_at: None,
             lease_wait_started: false,
-            expiry_log: ExpiryLog::default(),
+            expiry_log: ExpiryLog::new(),
         }
     }
 
@@ -406,7 +406,7 @@ impl LeaderTask {
     fn expire(&self, Leading { engine, expiry_log, .. }: &mut Leading) {
         let changed = self.leader.session_changes().take();
         let overdue = engine.expire(changed, self.silent_for(), Clock::now(), &*self.replica);
-        expiry_log.record(&overdue, &self.replica, Clock::now());
+        expiry_log.record(&overdue, &self.replica);
     }
 
     /// The time since a quorum last responded to this leader.

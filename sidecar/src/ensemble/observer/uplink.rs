@@ -4,6 +4,7 @@
 use std::{convert::Infallible, io, pin::pin, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
+use quorate_common::Backoff;
 use quorate_proto::peer::{self, StreamKind};
 use quorate_tree::Lane;
 use tokio::{
@@ -92,7 +93,8 @@ impl Uplink {
 
     async fn find(&self) -> Candidate {
         let timing = self.parts.timing;
-        let (mut pause, began, log) = (timing.retry(), Instant::now(), LogThrottle::default());
+        let (mut backoff, began, log) =
+            (Backoff::new(timing.retry(), timing.upstream_lost()), Instant::now(), LogThrottle::default());
         loop {
             let reasons = match self.search.run().await {
                 Ok(found) => return found,
@@ -106,26 +108,25 @@ impl Uplink {
                 );
             }
             self.view.lost(reasons);
-            sleep(jittered(pause)).await;
-            pause = (pause * 2).min(timing.upstream_lost());
+            sleep(jittered(backoff.next_delay())).await;
         }
     }
 
     /// Searches for a better upstream while the current one does not serve, or is the leader. The connection stays open
     /// meanwhile: if the quorum is lost, there is no better one, and thousands of observers need not reconnect together.
     async fn find_better(&self) -> Candidate {
-        let first_pause = self.parts.timing.lease();
-        let (mut link, mut pause, mut served) = (self.view.link(), first_pause, true);
+        let mut backoff = Backoff::new(self.parts.timing.lease(), IMPROVE_PAUSE_MAX);
+        let (mut link, mut served) = (self.view.link(), true);
         loop {
             // This cannot fail, because the view owns the sender.
             _ = link.wait_for(|link| link.upstream.is_some() && (!link.serves() || link.state.leads)).await;
-            _ = timeout(jittered(pause), link.wait_for(|link| link.serves() != served)).await;
+            _ = timeout(jittered(backoff.next_delay()), link.wait_for(|link| link.serves() != served)).await;
             let (serves, leads) = {
                 let link = link.borrow();
                 (link.serves(), link.state.leads)
             };
             if std::mem::replace(&mut served, serves) != serves || serves && !leads {
-                pause = first_pause;
+                backoff.reset();
                 continue;
             }
             if let Ok(found) = self.search.run().await
@@ -133,7 +134,6 @@ impl Uplink {
             {
                 return found;
             }
-            pause = (pause * 2).min(IMPROVE_PAUSE_MAX);
         }
     }
 
@@ -146,16 +146,18 @@ impl Uplink {
             let free = link.state.free_slot_depth as usize;
             link.serves() && free > 0 && free + 1 == link.state.path.len()
         };
-        let (mut link, mut backoff) = (self.view.link(), 1);
+        let mut link = self.view.link();
+        let window = self.parts.timing.lag_checked_every();
+        let mut backoff = Backoff::new(window, window * MOVE_UP_BACKOFF_MAX);
         loop {
             if !can_move(&link.borrow()) {
-                backoff = 1;
+                backoff.reset();
                 // This cannot fail, because the view owns the sender.
                 _ = link.wait_for(can_move).await;
             }
             // The more observers compete for the slot, the further their attempts are spread.
-            let window = self.parts.timing.lag_checked_every() * (1 + link.borrow().state.downstream / 2);
-            sleep((window * backoff).min(MOVE_UP_PAUSE_MAX).mul_f64(rand::random_range(0.1..1.0))).await;
+            let pause = backoff.next_delay() * (1 + link.borrow().state.downstream / 2);
+            sleep(pause.min(MOVE_UP_PAUSE_MAX).mul_f64(rand::random_range(0.1..1.0))).await;
             let Some(path) = Some(link.borrow()).filter(|link| can_move(link)).map(|link| link.state.path.clone())
             else {
                 continue;
@@ -169,7 +171,6 @@ impl Uplink {
             {
                 return found;
             }
-            backoff = (backoff * 2).min(MOVE_UP_BACKOFF_MAX);
         }
     }
 

@@ -322,17 +322,7 @@ impl<S: PeerSocket> AsyncWrite for PeerIo<S> {
         this.writing.pass(&this.peer, &mut this.socket, cx, |socket, cx| socket.poll_write_vectored(cx, bufs))
     }
 
-    fn is_write_vectored(&self) -> bool {
-        self.socket.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_shutdown(cx)
-    }
+    quorate_common::forward_write_control!(socket);
 }
 
 impl Service<Uri> for PeerConnector {

@@ -6,6 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use quorate_common::Backoff;
 use quorate_proto::peer;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -25,9 +26,8 @@ use crate::{
     storage::SnapshotError,
 };
 
-/// The delay after a failed transfer starts at `PAUSE_MIN`, and doubles up to `PAUSE_MAX`.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// The delays after failed transfers.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10));
 
 /// Sends snapshots to one follower.
 #[derive(Debug)]
@@ -35,12 +35,12 @@ pub(crate) struct SnapshotSender {
     snapshot_store: Arc<SnapshotStore>,
     /// Requests a new snapshot from the compactor.
     requests: mpsc::Sender<SnapshotRequest>,
-    pause: Duration,
+    backoff: Backoff,
 }
 
 impl SnapshotSender {
     pub(crate) fn new(snapshot_store: Arc<SnapshotStore>, requests: mpsc::Sender<SnapshotRequest>) -> Self {
-        Self { snapshot_store, requests, pause: PAUSE_MIN }
+        Self { snapshot_store, requests, backoff: BACKOFF }
     }
 
     /// Sends a snapshot. If the transfer fails, this waits for the backoff delay before it returns.
@@ -53,19 +53,14 @@ impl SnapshotSender {
         vote: &Vote,
         snapshot: StoredSnapshot,
     ) -> Result<peer::SnapshotReply, LinkError> {
-        let disk_id = link.replication_disk_id().await.inspect_err(|_away| self.pause = PAUSE_MIN)?;
+        let disk_id = link.replication_disk_id().await.inspect_err(|_away| self.backoff.reset())?;
         let sent = self.send_all(link, disk_id, vote, snapshot).await;
         if let Err(error) = &sent {
-            let pause = self.next_pause();
+            let pause = self.backoff.next_delay();
             warn!(peer = %link.peer(), %error, ?pause, "failed to send snapshot to peer; retrying after a pause");
             tokio::time::sleep(pause).await;
         }
         sent
-    }
-
-    fn next_pause(&mut self) -> Duration {
-        let doubled = (self.pause * 2).min(PAUSE_MAX);
-        std::mem::replace(&mut self.pause, doubled)
     }
 
     /// Streams the snapshot's header, followed by the chunks of its file.
@@ -124,24 +119,4 @@ fn read(
         open = parts.blocking_send(peer::SnapshotPart { head: None, data }).is_ok();
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use quorate_tree::Limits;
-
-    use super::*;
-    use crate::storage::DataDir;
-
-    #[test]
-    fn retry_delay_doubles_up_to_the_maximum() {
-        let dir = tempfile::tempdir().unwrap();
-        let files =
-            DataDir::open(dir.path(), quorate_tree::MemberId(1), false, None).unwrap().open_snapshots().unwrap();
-        let mut sender = SnapshotSender::new(Arc::new(SnapshotStore::new(files, Limits::DEFAULT)), mpsc::channel(1).0);
-
-        let pauses: Vec<_> = (0..6).map(|_| sender.next_pause().as_secs()).collect();
-
-        assert_eq!(pauses, [1, 2, 4, 8, 10, 10]);
-    }
 }

@@ -1,4 +1,4 @@
-use std::collections::VecDeque;
+use std::{collections::VecDeque, time::Duration};
 
 use quorate_tree::MemberId;
 use tokio::{
@@ -197,15 +197,4 @@ async fn connection_may_idle_after_its_preface() {
     let silence = timeout(Duration::from_millis(60), connection.read_u8()).await;
 
     assert!(silence.is_err(), "{silence:?}");
-}
-
-#[test]
-fn accept_backoff_grows_to_its_limit_and_resets() {
-    let mut pause = Backoff::default();
-
-    let grown: Vec<_> = (0..12).map(|_| pause.next()).collect();
-    assert!(grown.is_sorted() && grown[0] == limits::ACCEPT_PAUSE_MIN && grown[11] == limits::ACCEPT_PAUSE_MAX);
-
-    pause.reset();
-    assert_eq!(pause.next(), limits::ACCEPT_PAUSE_MIN);
 }

@@ -12,7 +12,7 @@ use tokio::{net::UnixListener, sync::Semaphore};
 use super::{
     Caller, Connection, GrpcConnection,
     connection::Counted,
-    listener::Backoff,
+    listener::{ACCEPT_BACKOFF, after_failed_accept},
     slots::{ConnectionSlots, Occupancy, REJECTION_PAUSE},
 };
 use crate::telemetry::metrics::ListenerMetrics;
@@ -23,6 +23,7 @@ mod stream;
 
 pub use file::SocketError;
 use file::SocketFile;
+use quorate_common::Backoff;
 use stream::ClientStream;
 
 const PEER: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0));
@@ -36,7 +37,7 @@ pub(crate) struct SocketListener {
     /// Limits the pidfds, which can outlive their connections.
     processes: Arc<Semaphore>,
     metrics: ListenerMetrics,
-    pause: Backoff,
+    backoff: Backoff,
 }
 
 impl SocketListener {
@@ -55,7 +56,7 @@ impl SocketListener {
         let clients_max = files_max.div_ceil(2);
         let slots = ConnectionSlots::new(Self::NAME, clients_max, metrics.clone());
         let processes = Arc::new(Semaphore::new(clients_max));
-        Ok(Self { socket, _file, slots, processes, metrics, pause: Backoff::default() })
+        Ok(Self { socket, _file, slots, processes, metrics, backoff: ACCEPT_BACKOFF })
     }
 
     pub(crate) fn occupancy(&self) -> Occupancy {
@@ -77,11 +78,11 @@ impl SocketListener {
             let socket = match self.socket.accept().await {
                 Ok((socket, _)) => socket,
                 Err(error) => {
-                    self.pause.after_failure(Self::NAME, &error, &self.metrics).await;
+                    after_failed_accept(&mut self.backoff, Self::NAME, &error, &self.metrics).await;
                     continue;
                 }
             };
-            self.pause.reset();
+            self.backoff.reset();
             if let Some(slot) = self.slots.take().await {
                 let stream = ClientStream::new(socket, self.processes.clone());
                 return Connection::plaintext(stream, PEER, Counted::new(self.metrics.clone()), slot, None);

@@ -15,6 +15,8 @@
 //! The checksums of headers and marks cover their offset and the segment's secret salt. Payloads, copied blocks and
 //! stale blocks in a recycled file therefore never pass as valid blocks.
 
+use crate::storage::header::{u32_at, u64_at};
+
 /// The size of a batch header: magic, length, number and both checksums.
 pub(super) const BATCH_HEADER_BYTES: usize = 24;
 /// The size of a flush mark or a seal.
@@ -133,14 +135,6 @@ pub(super) fn flush_proven(bytes: &[u8], salt: u64, offset: u32) -> Option<u64> 
         proven = proven.max(mark).max(head);
     }
     proven
-}
-
-fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    u32::from_le_bytes(bytes[at..at + 4].try_into().expect("the slice has four bytes"))
-}
-
-fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    u64::from_le_bytes(bytes[at..at + 8].try_into().expect("the slice has eight bytes"))
 }
 
 #[cfg(test)]

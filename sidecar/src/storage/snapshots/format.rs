@@ -9,7 +9,10 @@
 //! Integers are little-endian.
 
 use super::EntryId;
-use crate::storage::header::is_other_format;
+use crate::{
+    storage::header::is_other_format,
+    storage::header::{u32_at, u64_at},
+};
 
 pub(super) const EXTENSION: &str = "snap";
 /// The format version. Increment it with every change that an existing reader would misinterpret.
@@ -120,12 +123,4 @@ impl Trailer {
         let chunk_heads = self.chunks.checked_mul(CHUNK_HEADER_BYTES as u64)?;
         head.checked_add(self.bytes)?.checked_add(chunk_heads)?.checked_add(TRAILER_BYTES as u64)
     }
-}
-
-fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    u32::from_le_bytes(bytes[at..at + 4].try_into().expect("the slice has four bytes"))
-}
-
-fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    u64::from_le_bytes(bytes[at..at + 8].try_into().expect("the slice has eight bytes"))
 }

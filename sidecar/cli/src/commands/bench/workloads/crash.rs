@@ -18,7 +18,7 @@ use tokio::{
     process::{Child, Command},
 };
 
-use super::discovery::client;
+use super::keyed::client;
 use crate::{
     commands::bench::{Plan, measure::Measured, op::broken, target::Target},
     ensemble::Ensemble,

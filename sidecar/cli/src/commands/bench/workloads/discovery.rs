@@ -4,9 +4,9 @@
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
-use quorate::Client;
 use quorate_recipes::discovery::{Discovery, DiscoveryError, Instance, LeastBusy, PayloadProfile, Registry};
 
+use super::keyed::client;
 use crate::{
     commands::bench::{
         Plan,
@@ -15,7 +15,7 @@ use crate::{
         target::{Session, Target},
         usage::Servers,
     },
-    exit::{Exit, Failure},
+    exit::Failure,
 };
 
 const SERVICE: &str = "payments";
@@ -84,14 +84,4 @@ pub(in crate::commands::bench) async fn run(
 /// An id with the length and the scattered order of a random UUID.
 fn id(n: usize) -> String {
     format!("{:08x}-6c17-4023-8f7b-8922f8b70cae", (n as u32).wrapping_mul(0x9e37_79b9))
-}
-
-pub(super) fn client(session: &Session) -> Result<&Client, Failure> {
-    match session {
-        Session::Grpc(session) => Ok(&session.client),
-        Session::Zookeeper(_) => {
-            Err(Failure::new(Exit::Usage, "it does not support --zookeeper")
-                .next("pass --endpoint instead of --zookeeper"))
-        }
-    }
 }
