@@ -85,7 +85,8 @@ pub use health::{Health, NotReady};
 use quorate::{Client, internal::locked_work};
 use registrar::Registrar;
 pub use running::Running;
-use signals::Signals;
+#[doc(hidden)]
+pub use signals::Signals;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 #[cfg(doc)]

@@ -3,7 +3,8 @@
 use std::{future::pending, io};
 
 /// The signals that shut a service down. After `listen`, they no longer terminate the process, even after a drop.
-pub(super) struct Signals {
+#[derive(Debug)]
+pub struct Signals {
     #[cfg(unix)]
     streams: Option<[tokio::signal::unix::Signal; 2]>,
     #[cfg(windows)]
@@ -21,7 +22,8 @@ impl Signals {
 
 #[cfg(unix)]
 impl Signals {
-    pub(super) fn listen() -> io::Result<Self> {
+    /// Installs the handlers. Must be called inside a Tokio runtime.
+    pub fn listen() -> io::Result<Self> {
         use tokio::signal::unix::{SignalKind, signal};
 
         Ok(Self { streams: Some([signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?]) })
@@ -31,7 +33,7 @@ impl Signals {
     ///
     /// # Cancel safety
     /// Cancel safe.
-    pub(super) async fn next(&mut self) {
+    pub async fn next(&mut self) {
         let Some([terminate, interrupt]) = &mut self.streams else { return pending().await };
         tokio::select! {
             _ = terminate.recv() => {}
@@ -42,7 +44,8 @@ impl Signals {
 
 #[cfg(windows)]
 impl Signals {
-    pub(super) fn listen() -> io::Result<Self> {
+    /// Installs the handlers. Must be called inside a Tokio runtime.
+    pub fn listen() -> io::Result<Self> {
         use tokio::signal::windows::{ctrl_break, ctrl_c, ctrl_shutdown};
 
         Ok(Self { streams: Some((ctrl_c()?, ctrl_break()?, ctrl_shutdown()?)) })
@@ -52,7 +55,7 @@ impl Signals {
     ///
     /// # Cancel safety
     /// Cancel safe.
-    pub(super) async fn next(&mut self) {
+    pub async fn next(&mut self) {
         let Some((interrupt, stop, shutdown)) = &mut self.streams else { return pending().await };
         tokio::select! {
             _ = interrupt.recv() => {}

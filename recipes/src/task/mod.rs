@@ -43,6 +43,7 @@ pub use watchdog::OnOverrun;
 pub(crate) use watchdog::StopPolicy;
 #[cfg(feature = "schedule")]
 pub(crate) use watchdog::if_some;
+pub use watchdog::until_blocked;
 
 /// The error of a task. Every error type converts into it, and so do `anyhow::Error` and strings.
 pub type TaskError = Box<dyn Error + Send + Sync>;

@@ -9,7 +9,8 @@ use std::{
     time::Duration,
 };
 
-use tokio::runtime::Handle;
+use quorate::Client;
+use tokio::{runtime::Handle, task::JoinHandle};
 
 use super::{Supervisor, TaskKind, attempt::Active};
 use crate::{Hold, session::session_timeout};
@@ -107,7 +108,7 @@ impl Active {
 impl Supervisor {
     /// Reports that aborted code is blocked, unless the future is dropped within [`OVERRUN`].
     pub(crate) async fn report_overrun(self: &Arc<Self>, path: Option<&str>, policy: OnOverrun) -> Infallible {
-        self.sleep_in_steps(OVERRUN).await;
+        sleep_in_steps(&self.client, OVERRUN).await;
         let _blocked =
             self.blocked(path, policy, OVERRUN, "aborted task is still running because it blocks its thread");
         pending().await
@@ -116,25 +117,11 @@ impl Supervisor {
     /// Checks that the runtime still runs new tasks. The application cannot even ask a task to stop otherwise.
     pub(super) async fn probe(self: Arc<Self>, runtime: Option<Handle>, policy: OnOverrun) -> Infallible {
         let Some(runtime) = runtime else { return pending().await };
-        let client = &self.client;
         loop {
-            let limit = session_timeout(client);
-            client.sleep(limit / STEPS).await;
-            let mut probe = runtime.spawn(async {});
-            tokio::select! {
-                biased;
-                _ = &mut probe => continue,
-                () = self.sleep_in_steps(limit) => {}
-            }
+            let (limit, probe) = until_blocked(&self.client, &runtime).await;
             let _blocked =
                 self.blocked(None, policy, limit, "task cannot run because all threads of its runtime are blocked");
             _ = probe.await;
-        }
-    }
-
-    async fn sleep_in_steps(&self, time: Duration) {
-        for _ in 0..STEPS {
-            self.client.sleep(time / STEPS).await;
         }
     }
 
@@ -161,6 +148,28 @@ impl Supervisor {
             std::process::exit(code);
         }
         Blocked(self)
+    }
+}
+
+/// Waits until `runtime` has not run a new task for one session timeout. Returns that timeout, and a task that finishes
+/// when the runtime is no longer blocked.
+#[doc(hidden)]
+pub async fn until_blocked(client: &Client, runtime: &Handle) -> (Duration, JoinHandle<()>) {
+    loop {
+        let limit = session_timeout(client);
+        client.sleep(limit / STEPS).await;
+        let mut probe = runtime.spawn(async {});
+        tokio::select! {
+            biased;
+            _ = &mut probe => {}
+            () = sleep_in_steps(client, limit) => return (limit, probe),
+        }
+    }
+}
+
+async fn sleep_in_steps(client: &Client, time: Duration) {
+    for _ in 0..STEPS {
+        client.sleep(time / STEPS).await;
     }
 }
 

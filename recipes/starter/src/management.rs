@@ -10,7 +10,7 @@ use std::{
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     thread::{self, JoinHandle},
-    time::Duration,
+    time::Instant,
 };
 
 use axum::{
@@ -27,10 +27,6 @@ use quorate_recipes::{
 };
 use serde_json::{Value, json};
 use tokio::runtime::{self, Handle};
-
-const PROBE_INTERVAL: Duration = Duration::from_millis(500);
-/// Replaces the session timeout while there is no session.
-const STALL_DEFAULT: Duration = Duration::from_secs(10);
 
 /// The server of the management port. It stops when it is dropped.
 pub(crate) struct Management {
@@ -91,19 +87,13 @@ impl Drop for Management {
 /// Detects that `runtime` runs no new task for one session timeout. The recipes check that only for their own tasks.
 async fn watch_runtime(runtime: Handle, client: Client, shared: Arc<Shared>) {
     loop {
-        let limit = client.session().map_or(STALL_DEFAULT, |session| session.negotiated_timeout());
-        let (probe, mut waited) = (runtime.spawn(async {}), Duration::ZERO);
-        // Counts intervals instead of reading the clock, so that a pause of the whole process does not count.
-        while waited.is_zero() || !probe.is_finished() {
-            if waited >= limit && !shared.is_blocked.swap(true, Relaxed) {
-                tracing::error!(?waited, "the service's runtime is blocked; move blocking work to `spawn_blocking`");
-            }
-            tokio::time::sleep(PROBE_INTERVAL).await;
-            waited += PROBE_INTERVAL;
-        }
-        if shared.is_blocked.swap(false, Relaxed) {
-            tracing::info!(?waited, "the service's runtime is no longer blocked");
-        }
+        let (waited, probe) = task::until_blocked(&client, &runtime).await;
+        let noticed = Instant::now();
+        shared.is_blocked.store(true, Relaxed);
+        tracing::error!(?waited, "the service's runtime is blocked; move blocking work to `spawn_blocking`");
+        _ = probe.await;
+        shared.is_blocked.store(false, Relaxed);
+        tracing::info!(waited = ?(waited + noticed.elapsed()), "the service's runtime is no longer blocked");
     }
 }
 

@@ -4,7 +4,7 @@
 
 use std::{io, process, thread, time::Duration};
 
-use quorate_recipes::CancellationToken;
+use quorate_recipes::{CancellationToken, app};
 use tokio::{
     runtime,
     sync::{oneshot, watch},
@@ -26,10 +26,10 @@ impl Signals {
         let (report, installed) = oneshot::channel();
         thread::Builder::new().name("quorate-signals".into()).spawn(move || {
             let runtime = runtime::Builder::new_current_thread().enable_all().build();
-            match runtime.and_then(|runtime| Ok((runtime.block_on(async { install() })?, runtime))) {
-                Ok((streams, runtime)) => {
+            match runtime.and_then(|runtime| Ok((runtime.block_on(async { app::Signals::listen() })?, runtime))) {
+                Ok((signals, runtime)) => {
                     drop(report.send(Ok(())));
-                    runtime.block_on(handle(streams, stop, current));
+                    runtime.block_on(handle(signals, stop, current));
                 }
                 Err(error) => drop(report.send(Err(error))),
             }
@@ -44,13 +44,13 @@ impl Signals {
     }
 }
 
-async fn handle(mut streams: Streams, stop: CancellationToken, limit: watch::Receiver<Duration>) {
+async fn handle(mut signals: app::Signals, stop: CancellationToken, limit: watch::Receiver<Duration>) {
     let mut owner = limit.clone();
     let shutdown = async {
-        next(&mut streams).await;
+        signals.next().await;
         stop.cancel();
         let limit = *limit.borrow();
-        match timeout(limit, next(&mut streams)).await {
+        match timeout(limit, signals.next()).await {
             Ok(()) => tracing::warn!("received a second signal; exiting immediately"),
             Err(_) => {
                 tracing::error!(?limit, "timed out shutting down; exiting, so check for code that blocks its thread")
@@ -62,28 +62,4 @@ async fn handle(mut streams: Streams, stop: CancellationToken, limit: watch::Rec
         _ = owner.wait_for(|_| false) => {}
         () = shutdown => process::exit(1),
     }
-}
-
-async fn next((terminate, interrupt): &mut Streams) {
-    tokio::select! {
-        _ = terminate.recv() => {}
-        _ = interrupt.recv() => {}
-    }
-}
-
-#[cfg(unix)]
-type Streams = (tokio::signal::unix::Signal, tokio::signal::unix::Signal);
-#[cfg(windows)]
-type Streams = (tokio::signal::windows::CtrlShutdown, tokio::signal::windows::CtrlC);
-
-#[cfg(unix)]
-fn install() -> io::Result<Streams> {
-    use tokio::signal::unix::{SignalKind, signal};
-
-    Ok((signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?))
-}
-
-#[cfg(windows)]
-fn install() -> io::Result<Streams> {
-    Ok((tokio::signal::windows::ctrl_shutdown()?, tokio::signal::windows::ctrl_c()?))
 }
