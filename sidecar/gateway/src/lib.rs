@@ -33,6 +33,7 @@ mod settings;
 mod sources;
 #[cfg(not(test))]
 mod start;
+mod stored_files;
 mod strict;
 mod views;
 mod waiters;

@@ -7,8 +7,7 @@
 
 use std::{
     collections::HashMap,
-    fs::{self, File},
-    io::{self, Write as _},
+    fs, io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -23,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedMutexGuard;
 use tracing::warn;
 
-use crate::{Gateway, Principal, StoredPrincipal};
+use crate::{Gateway, Principal, StoredPrincipal, stored_files};
 
 const FORMAT: u32 = 1;
 
@@ -76,7 +75,7 @@ impl Store {
                     records.push(record);
                 }
                 Err(error) => {
-                    if path.extension().is_none_or(|extension| extension != "tmp") {
+                    if path.extension().is_none_or(|extension| extension != stored_files::TEMPORARY) {
                         warn!(path = %path.display(), %error, "failed to restore a session; its HTTP locks will expire");
                     }
                     _ = fs::remove_file(path);
@@ -165,32 +164,11 @@ fn read(path: &Path) -> io::Result<Record> {
 
 /// A failure is only logged, because a lock that would not survive a restart is better than none.
 fn update(path: &Path, record: Option<&Record>) {
-    if let Err(error) = record.map_or_else(|| remove(path), |record| write(path, record)) {
+    let changed = match record {
+        Some(record) => stored_files::replace(path, &serde_json::to_vec(record).expect("a record is valid JSON")),
+        None => stored_files::remove(path),
+    };
+    if let Err(error) = changed.and_then(|()| stored_files::sync_parent(path)) {
         warn!(path = %path.display(), %error, "failed to save a session; its HTTP locks may not survive a restart");
     }
-}
-
-fn write(path: &Path, record: &Record) -> io::Result<()> {
-    path.parent().map_or(Ok(()), fs::create_dir_all)?;
-    let (temporary, mut options) = (path.with_extension("tmp"), File::options());
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    let mut file = options.write(true).create(true).truncate(true).open(&temporary)?;
-    file.write_all(&serde_json::to_vec(record)?)?;
-    file.sync_all()?;
-    fs::rename(temporary, path)?;
-    sync_parent(path)
-}
-
-fn remove(path: &Path) -> io::Result<()> {
-    if !path.exists() {
-        return Ok(());
-    }
-    fs::remove_file(path)?;
-    sync_parent(path)
-}
-
-fn sync_parent(path: &Path) -> io::Result<()> {
-    // Windows cannot open a directory as a file.
-    path.parent().filter(|_| cfg!(unix)).map_or(Ok(()), |parent| File::open(parent)?.sync_all())
 }

@@ -5,8 +5,7 @@
 //! deadlines are merely older.
 
 use std::{
-    fs::{self, File},
-    io::{self, Write as _},
+    fs, io,
     path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, SystemTime},
@@ -26,7 +25,7 @@ use super::{
 use crate::{
     Host, StoredPrincipal,
     checks::{Absence, CheckSnapshot, ConsulOptions, Health},
-    consul,
+    consul, stored_files,
 };
 
 /// Readers ignore unknown fields, so an optional field needs no new format.
@@ -172,20 +171,10 @@ impl Store {
             }),
         };
         let (data, path) = (serde_json::to_vec(&stored)?, self.path(&record.spec.key()));
-        let directory = self.directory.clone();
         spawn_blocking(move || {
-            fs::create_dir_all(&directory)?;
-            let temporary = path.with_extension("tmp");
-            let mut options = File::options();
-            // The headers of checks may be secrets.
-            #[cfg(unix)]
-            std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-            let mut file = options.write(true).create(true).truncate(true).open(&temporary)?;
-            file.write_all(&data)?;
-            file.sync_all()?;
-            fs::rename(temporary, &path)?;
-            remove_if_present(&path.with_extension(DEADLINES_EXTENSION))?;
-            sync_directory(&directory)
+            stored_files::replace(&path, &data)?;
+            stored_files::remove(&path.with_extension(DEADLINES_EXTENSION))?;
+            stored_files::sync_parent(&path)
         })
         .await?
     }
@@ -195,19 +184,16 @@ impl Store {
         let deadlines: Vec<_> = checks.iter().map(|check| check.expires.map(to_unix_ms)).collect();
         let (data, path) = (serde_json::to_vec(&deadlines)?, self.path(key));
         spawn_blocking(move || {
-            fs::write(path.with_extension("tmp"), data)?;
-            fs::rename(path.with_extension("tmp"), path.with_extension(DEADLINES_EXTENSION))
+            let temporary = path.with_extension(stored_files::TEMPORARY);
+            fs::write(&temporary, data)?;
+            fs::rename(temporary, path.with_extension(DEADLINES_EXTENSION))
         })
         .await?
     }
 
     pub(super) async fn remove(&self, key: &Key) -> io::Result<()> {
-        let (path, directory) = (self.path(key), self.directory.clone());
-        spawn_blocking(move || match remove_files(&path).and_then(|()| sync_directory(&directory)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        })
-        .await?
+        let path = self.path(key);
+        spawn_blocking(move || remove_files(&path).and_then(|()| stored_files::sync_parent(&path))).await?
     }
 
     /// Names are users' text, so the file is named by a hash.
@@ -274,15 +260,6 @@ fn from_unix_ms(ms: u64) -> Instant {
 }
 
 fn remove_files(record: &Path) -> io::Result<()> {
-    remove_if_present(&record.with_extension(DEADLINES_EXTENSION))?;
-    remove_if_present(record)
-}
-
-fn remove_if_present(path: &Path) -> io::Result<()> {
-    fs::remove_file(path).or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
-}
-
-fn sync_directory(directory: &Path) -> io::Result<()> {
-    // Windows cannot open a directory as a file.
-    if cfg!(unix) { File::open(directory)?.sync_all() } else { Ok(()) }
+    stored_files::remove(&record.with_extension(DEADLINES_EXTENSION))?;
+    stored_files::remove(record)
 }
