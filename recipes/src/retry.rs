@@ -90,5 +90,5 @@ pub(crate) fn is_transient(error: &Error) -> bool {
 /// Whether the write exceeded a limit. A recipe that runs in the background retries, because a full tree is reported
 /// this way until an operator frees space.
 pub(crate) fn is_over_limit(error: &Error) -> bool {
-    matches!(error, Error::Client(quorate::Error::LimitExceeded { .. }))
+    matches!(error, Error::Client(quorate::Error::LimitExceeded { .. } | quorate::Error::TreeFull { .. }))
 }

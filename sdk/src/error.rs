@@ -80,6 +80,10 @@ pub enum Error {
         /// The server's description of the limit.
         message: String,
     },
+    /// The tree has no memory for the write. Only the gateway's clients get this. For released programs, it must remain
+    /// `LimitExceeded`, which cannot gain a field.
+    #[doc(hidden)]
+    TreeFull { message: String },
     /// The member is temporarily out of capacity, for example because it holds the maximum number of watches.
     Busy {
         /// The server's description of the exhausted resource.
@@ -205,7 +209,7 @@ impl Error {
             Self::InvalidAcl { .. } => -114,
             Self::AuthFailed => -115,
             Self::QuotaExceeded { .. } => -125,
-            Self::LimitExceeded { .. } | Self::Busy { .. } => -127,
+            Self::LimitExceeded { .. } | Self::TreeFull { .. } | Self::Busy { .. } => -127,
             Self::InvalidPath { .. } | Self::BadArguments { .. } | Self::Config { .. } => -8,
             Self::Timeout { .. } => -7,
             Self::RequestTooLarge { .. } | Self::ResponseTooLarge { .. } => -5,
@@ -303,6 +307,7 @@ impl Error {
             ),
             Self::BadArguments { message }
             | Self::LimitExceeded { message }
+            | Self::TreeFull { message }
             | Self::Busy { message }
             | Self::Unreachable { message }
             | Self::NotPermitted { message }
@@ -345,6 +350,7 @@ impl Error {
             v1::Refusal::BadArguments => Self::BadArguments { message: message() },
             // Older servers do not distinguish transient limits from permanent ones.
             v1::Refusal::LimitExceeded if refused.passing != Some(false) => Self::Busy { message: message() },
+            v1::Refusal::LimitExceeded if refused.tree_full => Self::TreeFull { message: message() },
             v1::Refusal::LimitExceeded => Self::LimitExceeded { message: message() },
             v1::Refusal::DiskFull => Self::DiskFull,
             v1::Refusal::ReplyTooLarge => Self::ResponseTooLarge { path: path() },

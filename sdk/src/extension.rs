@@ -70,6 +70,12 @@ pub fn resume(mut builder: ClientBuilder, session: SavedSession) -> ClientBuilde
     builder.single_session(true)
 }
 
+/// Makes the client distinguish a full tree from the fixed limits, with the error `TreeFull`.
+pub fn report_full_tree(mut builder: ClientBuilder) -> ClientBuilder {
+    builder.reports_full_tree = true;
+    builder
+}
+
 /// Returns the ACL of the nodes that the client creates, if it has configured one.
 pub fn default_acl(client: &Client) -> Option<&[Acl]> {
     client.acl.as_deref()

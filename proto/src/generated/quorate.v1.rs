@@ -987,6 +987,10 @@ pub struct RefusedReply {
     /// request itself is too large. Older servers do not set it.
     #[prost(bool, optional, tag = "4")]
     pub passing: ::core::option::Option<bool>,
+    /// True if the limit is the memory of the tree, so that the same write can succeed once data has been deleted. Servers
+    /// before 0.5.0 do not set it.
+    #[prost(bool, tag = "5")]
+    pub tree_full: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Event {

@@ -213,10 +213,8 @@ impl From<&Error> for ApiError {
             Error::InvalidPath { .. } | Error::InvalidAcl { .. } | Error::BadArguments { .. } => {
                 Self::bad_request(error)
             }
-            // Unlike the fixed limits, this one clears when space is freed.
-            Error::LimitExceeded { message } if message.contains("rejected: the tree is full") => Self::limit(error),
             Error::LimitExceeded { .. } | Error::RequestTooLarge { .. } => Self::too_large(error),
-            Error::Busy { .. } | Error::QuotaExceeded { .. } => Self::limit(error),
+            Error::Busy { .. } | Error::TreeFull { .. } | Error::QuotaExceeded { .. } => Self::limit(error),
             Error::Closed => {
                 Self::unavailable("the sidecar is shutting down; retry after its restart").without_operation()
             }

@@ -215,10 +215,11 @@ impl Pool {
             let (host, principal) = (host.clone(), rotated.unwrap_or_else(|| principal.clone()));
             async move { host.connect(&principal, kind).await }
         };
-        let builder = Client::with_connector(connect).single_session(key.purpose == Some(Purpose::Registrations));
-        resume
-            .into_iter()
-            .fold(builder, internal::resume)
+        let mut builder = Client::with_connector(connect).single_session(key.purpose == Some(Purpose::Registrations));
+        if let Some(session) = resume {
+            builder = internal::resume(builder, session);
+        }
+        internal::report_full_tree(builder)
             .runtime(self.runtime.clone())
             .client_name(format!("gateway {name} for {}", key.principal))
             .session_timeout(timeout)

@@ -277,7 +277,11 @@ async fn prepare_directory(client: &Client, context: &str) -> quorate::Result<Op
 fn is_about_size(error: &Error) -> bool {
     matches!(
         error,
-        Error::RequestTooLarge { .. } | Error::LimitExceeded { .. } | Error::QuotaExceeded { .. } | Error::DiskFull
+        Error::RequestTooLarge { .. }
+            | Error::LimitExceeded { .. }
+            | Error::TreeFull { .. }
+            | Error::QuotaExceeded { .. }
+            | Error::DiskFull
     )
 }
 

@@ -57,6 +57,7 @@ pub(crate) struct LinkOptions {
     pub(crate) credentials: Vec<Credential>,
     pub(crate) client_name: String,
     pub(crate) single_session: bool,
+    pub(crate) reports_full_tree: bool,
     pub(crate) one_ensemble: bool,
     pub(crate) follow_members: bool,
     /// Set if any endpoint uses TLS.

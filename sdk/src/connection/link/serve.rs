@@ -166,7 +166,10 @@ impl Link {
         }
         for (entry, reply) in replies.drain(..) {
             let result = match reply.result {
-                Some(reply::Result::Refused(refused)) => Err(op::refused(entry.op(), refused)),
+                Some(reply::Result::Refused(mut refused)) => {
+                    refused.tree_full &= self.options.reports_full_tree;
+                    Err(op::refused(entry.op(), refused))
+                }
                 _ => Ok(reply),
             };
             entry.complete(result);

@@ -358,7 +358,13 @@ fn refused_reply(refused: Refused, too_large: Option<&TooLarge>) -> proto::Refus
         Some(too_large) if reason == Reason::LimitExceeded => too_large.to_string(),
         _ => message.into(),
     };
-    proto::RefusedReply { reason: reason.into(), message, failed_op: refused.failed_op, passing: Some(false) }
+    proto::RefusedReply {
+        reason: reason.into(),
+        message,
+        failed_op: refused.failed_op,
+        passing: Some(false),
+        tree_full: false,
+    }
 }
 
 fn declined_reply(declined: Declined) -> proto::RefusedReply {
@@ -403,5 +409,12 @@ fn declined_reply(declined: Declined) -> proto::RefusedReply {
         declined,
         Declined::DiskFull | Declined::Busy | Declined::TooManyWatches | Declined::MemoryFull { is_reserve: true, .. }
     );
-    proto::RefusedReply { reason: reason.into(), message: message.into(), failed_op: None, passing: Some(passing) }
+    let tree_full = matches!(declined, Declined::MemoryFull { .. });
+    proto::RefusedReply {
+        reason: reason.into(),
+        message: message.into(),
+        failed_op: None,
+        passing: Some(passing),
+        tree_full,
+    }
 }
