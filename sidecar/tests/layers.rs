@@ -88,7 +88,8 @@ fn top_level_modules_of_the_sdk_and_the_recipes_have_no_import_cycle() {
 /// Files that import each other, directly or not, can only be understood together.
 #[test]
 fn no_import_cycle_has_more_than_two_files() {
-    for sources in ["src", "cli/src", "../integration/sim/src"] {
+    let server = ["src", "cli/src", "gateway/src", "reports/src", "../integration/sim/src"];
+    for sources in server.into_iter().chain(["../recipes/src", "../recipes/starter/src"]) {
         let found = describe_cycles(&Sources::read(sources).files(), 2);
         assert!(found.is_empty(), "in {sources}:\n{found}");
     }
@@ -119,6 +120,19 @@ fn cycles_are_found_through_groups_super_paths_and_re_exports() {
     for harmless in ["use super::b::X;", "#[cfg(test)] mod tests { fn t() {} use crate::b::X; }"] {
         assert_eq!(cycles(harmless), "", "{harmless}");
     }
+}
+
+#[test]
+fn cycles_between_files_are_found_through_re_exports() {
+    let files = [
+        ("", "pub use self::{a::A, b::B, c::C};"),
+        ("a", "use crate::B;"),
+        ("b", "use super::C;"),
+        ("c", "use crate::A;"),
+    ];
+    let sources = Sources::parse(files.map(|(module, code)| (module.into(), code.into())).into());
+
+    assert_eq!(describe_cycles(&sources.files(), 2).lines().count(), 3);
 }
 
 /// For each module, the modules that it imports, each with one import as an example.
@@ -169,19 +183,28 @@ impl Sources {
 
     /// The imports between files. A file and the folder that contains it do not count as importing each other.
     fn files(&self) -> Graph {
-        let file_of = |mut path: &str| {
-            while !self.0.contains_key(path) {
-                path = path.rsplit_once("::")?.0;
-            }
-            Some(path.to_owned())
-        };
         let imports = |(module, paths): (&String, &BTreeSet<(String, String)>)| {
-            let edges = paths.iter().filter_map(|(_, path)| Some((file_of(path)?, format!("{module} imports {path}"))));
+            let edges =
+                paths.iter().filter_map(|(_, path)| Some((self.file_of(path)?, format!("{module} imports {path}"))));
             let edges =
                 edges.filter(|(other, _)| other != module && child(module, other).or(child(other, module)).is_none());
             (module.clone(), edges.collect())
         };
         self.0.iter().map(imports).collect()
+    }
+
+    /// The file that defines a path, after following re-exports.
+    fn file_of(&self, path: &str) -> Option<String> {
+        let mut file = path;
+        while !self.0.contains_key(file) {
+            file = file.rsplit_once("::").map_or("", |(parent, _)| parent);
+        }
+        let name = child(file, path);
+        let re_export = self.0[file].iter().find(|(imported, origin)| Some(&**imported) == name && origin != path);
+        match re_export {
+            Some((_, origin)) => self.file_of(origin),
+            None => Some(file.to_owned()),
+        }
     }
 
     /// The imports between the children of a module. An import of a name that `parent` re-exports counts for its origin.

@@ -21,6 +21,34 @@ use crate::mirror::Mirror;
 /// How long changes are gathered before they are read.
 const DEBOUNCE: Duration = Duration::from_millis(300);
 
+impl Config {
+    /// Starts configuring settings in the layout of Spring Cloud Zookeeper Config. From highest to lowest precedence,
+    /// the contexts are `/config/<application>,<profile>`, `/config/<application>`, `/config/application,<profile>` and
+    /// `/config/application`. For the order that Spring uses with `spring.config.import`, see
+    /// [`ConfigBuilder::precedence`].
+    pub fn spring(client: &Client) -> ConfigBuilder {
+        ConfigBuilder::new(Some(client.clone()))
+    }
+
+    /// Starts configuring settings that come only from defaults, files and environment variables, for tests and for the
+    /// settings of the client itself. They need no client or runtime, and the builder completes on its first poll.
+    ///
+    /// Local settings never change. They have no contexts, have revision 0 and are always fresh. Their streams finish
+    /// immediately, and edits fail with [`ConfigError::Local`]. Options that concern the ensemble have no effect.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> anyhow::Result<()> {
+    /// let config = quorate_recipes::Config::local().defaults(serde_json::json!({"limit": 5})).await?;
+    /// let limit = config.live::<u32>("limit").await?;
+    /// assert_eq!(*limit.load(), 5);
+    /// # Ok(()) }
+    /// ```
+    pub fn local() -> ConfigBuilder {
+        ConfigBuilder::new(None)
+    }
+}
+
 /// Configures a [`Config`]. Created by [`Config::spring`] or [`Config::local`]. Awaiting it calls
 /// [`ConfigBuilder::build`].
 #[derive(Debug, Clone)]
@@ -40,7 +68,7 @@ pub struct ConfigBuilder {
 }
 
 impl ConfigBuilder {
-    pub(super) fn new(client: Option<Client>) -> Self {
+    fn new(client: Option<Client>) -> Self {
         Self {
             client,
             contexts: Contexts::default(),

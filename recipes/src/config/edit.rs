@@ -24,6 +24,13 @@ const BYTES_MAX: usize = 900 * 1024;
 /// How often a transaction is planned again because of concurrent changes.
 const ROUNDS_MAX: usize = 8;
 
+impl Config {
+    /// Starts an edit of the application's settings.
+    pub fn edit(&self) -> Edit {
+        Edit::new(self.clone())
+    }
+}
+
 /// An atomic change to the settings. Created by [`Config::edit`].
 ///
 /// An edit is based on the settings that this [`Config`] has seen. It fails with [`ConfigError::Conflict`] if another
@@ -75,7 +82,7 @@ impl fmt::Debug for Edit {
 }
 
 impl Edit {
-    pub(super) fn new(config: Config) -> Self {
+    fn new(config: Config) -> Self {
         Self { base: config.nodes(), config, own: ContextEdit::default(), others: Vec::new(), note: Note::default() }
     }
 

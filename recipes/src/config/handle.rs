@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio_util::sync::DropGuard;
 
 use super::{
-    ConfigBuilder, ConfigChange, ConfigError, ConfigSnapshot, Edit, LiveBuilder, Origin,
+    ConfigChange, ConfigError, ConfigSnapshot, Origin,
     contexts::Contexts,
     nodes::Context,
     updater::{Refreshed, State, Subscriber, Subscribers},
@@ -53,32 +53,6 @@ impl fmt::Debug for Config {
 }
 
 impl Config {
-    /// Starts configuring settings in the layout of Spring Cloud Zookeeper Config. From highest to lowest precedence,
-    /// the contexts are `/config/<application>,<profile>`, `/config/<application>`, `/config/application,<profile>` and
-    /// `/config/application`. For the order that Spring uses with `spring.config.import`, see
-    /// [`ConfigBuilder::precedence`].
-    pub fn spring(client: &Client) -> ConfigBuilder {
-        ConfigBuilder::new(Some(client.clone()))
-    }
-
-    /// Starts configuring settings that come only from defaults, files and environment variables, for tests and for the
-    /// settings of the client itself. They need no client or runtime, and the builder completes on its first poll.
-    ///
-    /// Local settings never change. They have no contexts, have revision 0 and are always fresh. Their streams finish
-    /// immediately, and edits fail with [`ConfigError::Local`]. Options that concern the ensemble have no effect.
-    ///
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> anyhow::Result<()> {
-    /// let config = quorate_recipes::Config::local().defaults(serde_json::json!({"limit": 5})).await?;
-    /// let limit = config.live::<u32>("limit").await?;
-    /// assert_eq!(*limit.load(), 5);
-    /// # Ok(()) }
-    /// ```
-    pub fn local() -> ConfigBuilder {
-        ConfigBuilder::new(None)
-    }
-
     pub(super) fn fixed(contexts: Contexts, snapshot: ConfigSnapshot) -> Self {
         let state =
             State { snapshot: Arc::new(snapshot), contexts: Arc::default(), settled_epoch: 0, stale_since: None };
@@ -102,16 +76,6 @@ impl Config {
     /// Returns an error that names the key if a required value is missing or cannot be converted.
     pub fn bind<T: DeserializeOwned>(&self, prefix: &str) -> Result<T, ConfigError> {
         Ok(self.snapshot().bind(prefix)?)
-    }
-
-    /// Binds the settings below `prefix` and keeps the value up to date. The current settings must be valid.
-    pub fn live<T: DeserializeOwned + Send + Sync + 'static>(&self, prefix: &str) -> LiveBuilder<T> {
-        LiveBuilder::new(self.clone(), prefix)
-    }
-
-    /// Starts an edit of the application's settings.
-    pub fn edit(&self) -> Edit {
-        Edit::new(self.clone())
     }
 
     /// The paths of the contexts, highest precedence first.

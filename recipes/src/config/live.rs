@@ -62,6 +62,13 @@ struct Failure {
     is_fixed_text: bool,
 }
 
+impl Config {
+    /// Binds the settings below `prefix` and keeps the value up to date. The current settings must be valid.
+    pub fn live<T: DeserializeOwned + Send + Sync + 'static>(&self, prefix: &str) -> LiveBuilder<T> {
+        LiveBuilder::new(self.clone(), prefix)
+    }
+}
+
 /// Configures a [`Live`] value. Created by [`Config::live`]; await it to bind the value.
 #[must_use = "await the builder to bind the value"]
 pub struct LiveBuilder<T> {
@@ -77,7 +84,7 @@ impl<T> fmt::Debug for LiveBuilder<T> {
 }
 
 impl<T> LiveBuilder<T> {
-    pub(super) fn new(config: Config, prefix: &str) -> Self {
+    fn new(config: Config, prefix: &str) -> Self {
         Self { config, prefix: prefix.to_owned(), checks: Vec::new() }
     }
 

@@ -84,6 +84,7 @@ mod secrets;
 mod service_links;
 mod snapshot;
 mod spelling;
+mod unbound;
 mod updater;
 mod usage;
 mod values;

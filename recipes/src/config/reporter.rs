@@ -12,8 +12,9 @@ use tokio_util::sync::CancellationToken;
 use super::{
     contexts::Contexts,
     report::reports_path,
+    unbound::UnboundTracker,
     updater::{State, Subscribers},
-    usage::{UnboundTracker, Usage},
+    usage::Usage,
 };
 use crate::{paths::join, process};
 

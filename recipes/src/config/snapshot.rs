@@ -187,6 +187,13 @@ impl ConfigChange {
 }
 
 impl ConfigSnapshot {
+    /// Records that the application has bound `prefix` to `T`.
+    pub(super) fn record_binding<T: ?Sized>(&self, prefix: &str, shape: Shape) {
+        if let Some(usage) = &self.usage {
+            usage.record(prefix, std::any::type_name::<T>(), shape);
+        }
+    }
+
     /// The zxid up to which the snapshot includes every change. It is comparable across processes and decreases only
     /// if the client moves to an ensemble with lower zxids, such as one that was bootstrapped again.
     pub fn revision(&self) -> u64 {

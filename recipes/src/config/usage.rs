@@ -4,22 +4,16 @@
 //! is therefore reported as unbound only if that is certain for the bindings so far.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Arc, PoisonError, RwLock},
+    collections::BTreeMap,
+    sync::{PoisonError, RwLock},
 };
 
 use tokio::sync::Notify;
 
-use super::{
-    ConfigSnapshot,
-    key::{Key, Part},
-    report::UnboundKeys,
-};
+use super::key::{Key, Part};
 
 /// An application that binds more prefixes, such as one for each user, reports no unbound keys.
-const PREFIXES_MAX: usize = 4096;
-/// The total size of the unbound keys in a report.
-const UNBOUND_BYTES_MAX: usize = 2048;
+pub(super) const PREFIXES_MAX: usize = 4096;
 
 /// The structs and single values of a bound type by their keys, each with the keys below it that it reads.
 pub(super) type Shape = BTreeMap<Key, Vec<Key>>;
@@ -33,7 +27,8 @@ pub(super) struct Usage {
 }
 
 impl Usage {
-    fn record(&self, prefix: Key, type_name: &'static str, shape: Shape) {
+    pub(super) fn record(&self, prefix: &str, type_name: &'static str, shape: Shape) {
+        let prefix = with_indexes(&Key::parse(prefix));
         let bindings = self.bindings.read().unwrap_or_else(PoisonError::into_inner);
         if bindings.len() > PREFIXES_MAX || bindings.get(&prefix).and_then(|types| types.get(type_name)) == Some(&shape)
         {
@@ -49,11 +44,11 @@ impl Usage {
         self.changed.notify_one();
     }
 
-    fn is_complete(&self) -> bool {
+    pub(super) fn is_complete(&self) -> bool {
         self.bindings.read().unwrap_or_else(PoisonError::into_inner).len() <= PREFIXES_MAX
     }
 
-    fn binds(&self, key: &Key) -> bool {
+    pub(super) fn binds(&self, key: &Key) -> bool {
         let reads = |shape: &Shape| {
             let mut enclosing = key.prefixes().take(key.parts.len()).filter_map(|above| shape.get(&above));
             enclosing.all(|fields| fields.iter().any(|field| key.starts_with(field)))
@@ -63,136 +58,7 @@ impl Usage {
     }
 }
 
-impl ConfigSnapshot {
-    /// Records that the application has bound `prefix` to `T`.
-    pub(super) fn record_binding<T: ?Sized>(&self, prefix: &str, shape: Shape) {
-        if let Some(usage) = &self.usage {
-            usage.record(with_indexes(&Key::parse(prefix)), std::any::type_name::<T>(), shape);
-        }
-    }
-}
-
 /// Makes `hosts.0` equal to `hosts[0]`.
 fn with_indexes(key: &Key) -> Key {
     Key { parts: key.parts.iter().map(|part| part.index().map_or_else(|| part.clone(), Part::Index)).collect() }
-}
-
-/// Follows the keys that have changed since the replica started, and that it does not bind.
-pub(super) struct UnboundTracker {
-    snapshot: Arc<ConfigSnapshot>,
-    /// Each key with the revision at which it was seen to change.
-    keys: BTreeMap<Key, u64>,
-    /// Keys that changed up to this revision may be missing.
-    since: u64,
-}
-
-impl UnboundTracker {
-    pub(super) fn new(snapshot: Arc<ConfigSnapshot>) -> Self {
-        Self { since: snapshot.revision(), snapshot, keys: BTreeMap::new() }
-    }
-
-    /// Takes in a snapshot that all live values have processed.
-    pub(super) fn advance(&mut self, snapshot: Arc<ConfigSnapshot>) {
-        let changed = snapshot.entries.diff(&self.snapshot.entries).map(|(key, ..)| Key::clone(key));
-        self.keys.extend(changed.map(|key| (key, snapshot.revision())));
-        // The revision decreases if the client moves to another ensemble.
-        self.since = self.since.min(snapshot.revision());
-        self.snapshot = snapshot;
-    }
-
-    /// Returns the most recently changed unbound keys that fit into a report, and forgets all other keys.
-    pub(super) fn report(&mut self) -> Option<UnboundKeys> {
-        let snapshot = &*self.snapshot;
-        let mut keys = std::mem::take(&mut self.keys);
-        let usage = snapshot.usage.as_deref().filter(|usage| usage.is_complete())?;
-        keys.retain(|key, _| {
-            snapshot.at(key).is_some_and(|entry| entry.origin.if_local().is_none()) && !usage.binds(key)
-        });
-        if !keys.is_empty() {
-            let referrers =
-                snapshot.entries.iter().filter_map(|(key, entry)| Some((key, entry.references.as_deref()?)));
-            let referenced: BTreeSet<_> =
-                referrers.filter(|(key, _)| usage.binds(key)).flat_map(|(_, references)| references).collect();
-            keys.retain(|key, _| !key.prefixes().any(|scope| referenced.contains(&scope)));
-        }
-        let mut keys: Vec<_> = keys.into_iter().collect();
-        keys.sort_by_key(|(_, revision)| std::cmp::Reverse(*revision));
-        let (mut listed, mut bytes) = (Vec::new(), 0);
-        for (key, revision) in keys {
-            let written = &snapshot.at(&key).expect("removed keys were dropped").written;
-            bytes += written.len() + r#""","#.len();
-            if bytes > UNBOUND_BYTES_MAX {
-                self.since = self.since.max(revision);
-                break;
-            }
-            listed.push(written.clone());
-            self.keys.insert(key, revision);
-        }
-        Some(UnboundKeys { since: self.since, keys: listed })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde::Deserialize;
-
-    use super::*;
-    use crate::config::snapshot::tests::snapshot;
-
-    /// The report of a replica that started without settings, and has run `bind` on these.
-    fn report(settings: &[(&str, &str)], bind: impl FnOnce(&ConfigSnapshot)) -> Option<UnboundKeys> {
-        let snapshot = ConfigSnapshot { usage: Some(Arc::default()), ..snapshot(settings) };
-        bind(&snapshot);
-        let mut tracker = UnboundTracker::new(Arc::default());
-        tracker.advance(snapshot.into());
-        tracker.report()
-    }
-
-    #[test]
-    fn only_keys_that_no_type_or_placeholder_reads_are_unbound() {
-        #[derive(Deserialize)]
-        #[expect(dead_code, reason = "only the shape matters")]
-        struct Db {
-            url: String,
-            max_size: u32,
-            idle_time: u32,
-            levels: BTreeMap<String, String>,
-            shards: BTreeMap<String, Shard>,
-            replicas: Vec<Shard>,
-        }
-        #[derive(Deserialize)]
-        #[expect(dead_code, reason = "only the shape matters")]
-        struct Shard {
-            host: String,
-        }
-        let bound = "db.maxSize db.idle.time db.levels.org db.levels.org.acme db.shards.eu.host db.replicas[0].host \
-            region greeting limit ports.0";
-        let unbound = "db.max-sise db.replicas[0].hots db.shards.eu.hots db.url.host dbs.url limit.max orphan stray";
-        let mut settings: Vec<_> = bound.split(' ').chain(unbound.split(' ')).map(|key| (key, "1")).collect();
-        settings.retain(|(key, _)| *key != "stray");
-        settings.extend([("db.url", "${host}"), ("host", "${region}"), ("stray", "${orphan}")]);
-
-        let report = report(&settings, |snapshot| {
-            snapshot.bind::<Db>("db").unwrap();
-            snapshot.get::<u32>("limit").unwrap();
-            snapshot.get::<u32>("ports[0]").unwrap();
-            snapshot.text("greeting").unwrap();
-        });
-
-        assert_eq!(report.unwrap().keys.join(" "), unbound);
-    }
-
-    #[test]
-    fn keys_beyond_the_limits_are_unknown() {
-        let keys: Vec<_> = (0..1000).map(|n| format!("key{n}")).collect();
-        let settings: Vec<_> = keys.iter().map(|key| (key.as_str(), "1")).collect();
-
-        let cut = report(&settings, |_| {}).unwrap();
-
-        assert_eq!(cut.since, 1);
-        assert!(
-            (UNBOUND_BYTES_MAX - 20..=UNBOUND_BYTES_MAX + 1).contains(&serde_json::json!(cut.keys).to_string().len())
-        );
-        assert_eq!(report(&[], |snapshot| (0..=PREFIXES_MAX).for_each(|n| _ = snapshot.text(&n.to_string()))), None);
-    }
 }

@@ -27,7 +27,7 @@ use tokio_stream::wrappers::WatchStream;
 use tokio_util::{sync::CancellationToken, task::task_tracker::TaskTrackerToken};
 
 use super::{
-    FencedClient, FencingToken, WaitQueue,
+    FencingToken, WaitQueue,
     entry::{Entry, Nodes},
     monitor::monitor,
 };
@@ -365,11 +365,6 @@ impl Hold {
             }),
         })
         .await
-    }
-
-    /// Returns a client whose writes are applied only while the lock or leadership is held.
-    pub fn fenced(&self) -> FencedClient {
-        FencedClient::new(self.handle())
     }
 
     /// Returns the operation that [`Hold::fenced`] adds to each write, for use in your own transactions.

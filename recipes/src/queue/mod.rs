@@ -22,13 +22,14 @@ mod name;
 mod options;
 mod parent;
 mod permits;
+mod token;
 mod wait;
 
 use std::sync::{Arc, atomic::AtomicBool};
 
 use bytes::Bytes;
 use entry::Entry;
-pub use fenced::{FencedClient, FencingToken};
+pub use fenced::FencedClient;
 pub use found::Found;
 use futures_util::{StreamExt, TryStreamExt, stream};
 pub(crate) use hold::OwnedHold;
@@ -44,6 +45,7 @@ use quorate::{
     Client, Node, SessionId,
     internal::{Turn, TurnMode, TurnQuery},
 };
+pub use token::FencingToken;
 pub(crate) use wait::acquire;
 
 use crate::{Result, paths};

@@ -22,7 +22,7 @@ use quorate_common::LogThrottle;
 use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
-use super::{OnOverrun, TaskKind, TaskStatus, health::Health, report, watchdog::OVERRUN};
+use super::{OnOverrun, TaskKind, TaskStatus, health::Health, policy::OVERRUN, report};
 use crate::{Result, process};
 
 /// How often the state of an unhealthy task is evaluated, which also limits the writes of its report.

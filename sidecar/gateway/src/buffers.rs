@@ -20,7 +20,10 @@ use hyper::body::Body as _;
 use quorate_sidecar::internal::gateway::guarded_bytes;
 use serde::Serialize;
 
-use crate::{ApiError, api::config::EDIT_BYTES_MAX, limits::Limits};
+use crate::{
+    ApiError,
+    limits::{EDIT_BYTES_MAX, Limits},
+};
 
 const SMALL_BYTES_MAX: usize = 16 << 10;
 

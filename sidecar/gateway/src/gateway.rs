@@ -1,6 +1,6 @@
 //! The state that all features of the gateway share, and its shutdown sequence.
 
-use std::{convert::Infallible, fmt, hash::Hash, sync::Arc, time::Duration};
+use std::{convert::Infallible, fmt, hash::Hash, path::PathBuf, sync::Arc, time::Duration};
 
 use axum::{
     body::Body,
@@ -24,7 +24,6 @@ use crate::{
     limits::Limits,
     local_token::LocalToken,
     pool::Pool,
-    settings::Settings,
     views::{Snapshot, Views},
     waiters::Waiters,
 };
@@ -51,10 +50,14 @@ struct Inner {
 }
 
 impl Gateway {
-    pub(crate) async fn start(host: Host, settings: &Settings) -> Result<Self, StartError> {
-        let local_token = LocalToken::load(host.clone(), settings.token_file.clone()).await?;
+    pub(crate) async fn start(
+        host: Host,
+        token_file: Option<PathBuf>,
+        session_timeout: Option<Duration>,
+    ) -> Result<Self, StartError> {
+        let local_token = LocalToken::load(host.clone(), token_file).await?;
         let tasks = TaskTracker::new();
-        let pool = Pool::new(host.clone(), tasks.clone(), settings.session_timeout);
+        let pool = Pool::new(host.clone(), tasks.clone(), session_timeout);
         let (waiters, buffers) = (Waiters::new(host.clone()), Buffers::new(Limits::of(&host)));
         let gateway = Self(Arc::new(Inner {
             views: Views::new(host.clone(), pool.clone(), waiters.clone()),

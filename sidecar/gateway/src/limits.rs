@@ -5,6 +5,8 @@
 
 use crate::Host;
 
+/// The largest request body, which is that of an edit of settings.
+pub(crate) const EDIT_BYTES_MAX: usize = 1 << 20;
 /// The estimated memory of an SDK client and its in-process connection. The server accounts for the session.
 const CLIENT_BYTES: usize = 40 << 10;
 /// The estimated memory of a hold, its task and its watch.

@@ -66,7 +66,7 @@ fn is_needed(sidecar: &quorate_sidecar::Settings, gateway: &Settings) -> bool {
 impl Plugin for Settings {
     fn start(&self, host: Host) -> BoxFuture<'_, Result<Started, StartError>> {
         async move {
-            let gateway = Gateway::start(host, self).await?;
+            let gateway = Gateway::start(host, self.token_file.clone(), self.session_timeout).await?;
             match start_features(gateway.clone(), self).await {
                 Ok(routes) => {
                     Ok(Started { routes, leave: gateway.clone().leave().boxed(), stop: gateway.stop().boxed() })

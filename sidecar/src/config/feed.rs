@@ -1,6 +1,6 @@
 //! Settings for replication to observers.
 
-use super::{Address, CheckError, CheckWarning, Config, Settings, Tls, limits};
+use super::{Address, limits};
 
 /// The listener from which observers replicate, on a member or on an observer that acts as a relay.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,14 +21,6 @@ impl Feed {
     #[must_use]
     pub fn new(address: Address) -> Self {
         Self { address, observers_max: limits::OBSERVERS_PER_FEED, admitted: Vec::new() }
-    }
-
-    /// Validates these settings against the other settings of the sidecar.
-    ///
-    /// # Errors
-    /// Fails if `observers_max` is out of range, or if other machines could replicate without TLS.
-    pub fn check(&self, config: &Config, tls: &Tls) -> Result<Option<CheckWarning>, CheckError> {
-        Settings { tls: tls.clone(), ..config.clone().into() }.check_feed(self)
     }
 
     /// Returns a warning for each entry of `admitted` that may not match the intended observer.

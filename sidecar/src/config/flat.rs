@@ -125,6 +125,31 @@ impl Config {
     }
 }
 
+impl Settings {
+    /// Returns the default settings for member `id`.
+    #[must_use]
+    pub fn new(id: MemberId, data_dir: impl Into<PathBuf>, voters: Voters) -> Self {
+        Config::new(id, data_dir, voters).into()
+    }
+
+    /// Returns the default settings for an observer, which is a non-voting sidecar without an id or a peer address. Set
+    /// its upstreams in [`EnsembleSettings::join`].
+    #[must_use]
+    pub fn observer(data_dir: impl Into<PathBuf>) -> Self {
+        Config::observer(data_dir).into()
+    }
+}
+
+impl Feed {
+    /// Validates these settings against the other settings of the sidecar.
+    ///
+    /// # Errors
+    /// Fails if `observers_max` is out of range, or if other machines could replicate without TLS.
+    pub fn check(&self, config: &Config, tls: &Tls) -> Result<Option<CheckWarning>, CheckError> {
+        Settings { tls: tls.clone(), ..config.clone().into() }.check_feed(self)
+    }
+}
+
 impl From<Config> for Settings {
     fn from(config: Config) -> Self {
         BuildOptions::default().apply_to(config)

@@ -163,19 +163,6 @@ pub struct Jwt {
 pub struct IncompleteJwt(&'static str);
 
 impl Settings {
-    /// Returns the default settings for member `id`.
-    #[must_use]
-    pub fn new(id: MemberId, data_dir: impl Into<PathBuf>, voters: Voters) -> Self {
-        super::Config::new(id, data_dir, voters).into()
-    }
-
-    /// Returns the default settings for an observer, which is a non-voting sidecar without an id or a peer address. Set
-    /// its upstreams in [`EnsembleSettings::join`].
-    #[must_use]
-    pub fn observer(data_dir: impl Into<PathBuf>) -> Self {
-        super::Config::observer(data_dir).into()
-    }
-
     /// Returns whether these are the settings of an observer.
     #[must_use]
     pub fn is_observer(&self) -> bool {

@@ -115,8 +115,8 @@ pub(crate) struct Layer {
     pub(crate) dns_domain: Option<quorate_gateway::Domain>,
 
     /// Networks that may send DNS queries, in addition to loopback addresses
-    #[arg(long, env = "QUORATE_DNS_ALLOW", value_delimiter = ',', value_parser = typed::<super::gateway::Network>(), value_name = "CIDR,...", help_heading = "Gateway")]
-    pub(crate) dns_allow: Option<Vec<super::gateway::Network>>,
+    #[arg(long, env = "QUORATE_DNS_ALLOW", value_delimiter = ',', value_parser = typed::<super::network::Network>(), value_name = "CIDR,...", help_heading = "Gateway")]
+    pub(crate) dns_allow: Option<Vec<super::network::Network>>,
 
     /// File with the token under which the sidecar answers DNS queries and registers services from files [default: it
     /// acts as a local program without a token]
@@ -132,11 +132,11 @@ pub(crate) struct Layer {
         long,
         env = "QUORATE_CHECK_NETWORKS",
         value_delimiter = ',',
-        value_parser = typed::<super::gateway::Network>(),
+        value_parser = typed::<super::network::Network>(),
         value_name = "CIDR,...",
         help_heading = "Gateway"
     )]
-    pub(crate) check_networks: Option<Vec<super::gateway::Network>>,
+    pub(crate) check_networks: Option<Vec<super::network::Network>>,
 
     /// Remove the instances that this sidecar has registered when it shuts down, instead of leaving them for a restart
     #[arg(long, env = "QUORATE_DEREGISTER_ON_STOP", switch(), help_heading = "Gateway")]

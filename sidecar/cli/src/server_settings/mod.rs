@@ -17,6 +17,7 @@ mod file_mode;
 mod gateway;
 mod layer;
 mod memory;
+mod network;
 mod printable;
 mod secret;
 mod text;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use quorate_sidecar::{Address, Audited, ClientAuth, FourLetterWords, SuperDigest, Voters};
 
-use super::{file_mode::FileMode, gateway::Network, memory::MemoryLimit};
+use super::{file_mode::FileMode, memory::MemoryLimit, network::Network};
 use crate::telemetry::LogFormat;
 
 pub(super) trait Printable {

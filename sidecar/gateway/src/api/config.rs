@@ -12,6 +12,7 @@ use crate::{
     extract::{Caller, Json, Page, Query},
     gateway::Gateway,
     inputs::Inputs,
+    limits::EDIT_BYTES_MAX,
     pool::Purpose,
     sources::{ConfigValue, Configuration},
     views::Blocking,
@@ -19,7 +20,6 @@ use crate::{
 
 /// Each profile adds two watches to a view.
 const PROFILES_MAX: usize = 16;
-pub(crate) const EDIT_BYTES_MAX: usize = 1 << 20;
 const CHANGES_MAX: usize = 1_000;
 
 parameters!(ReadQuery {

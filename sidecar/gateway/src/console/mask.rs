@@ -6,8 +6,8 @@ use quorate_recipes::config;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    api::config::EDIT_BYTES_MAX,
     extract::{Caller, Json},
+    limits::EDIT_BYTES_MAX,
 };
 
 #[derive(Deserialize)]

@@ -291,7 +291,7 @@ impl Hold {
             Error::Timeout { .. } if self.is_in_lease_wait() => self.unavailable(LEASE_WAIT),
             Error::Timeout { after, .. } => self.busy(after),
             Error::Lost { .. } => self.unavailable("its queue entry was lost"),
-            error => super::routes::recipe_error(error),
+            error => recipe_error(error),
         })?;
         // The wait may have continued in a later session.
         self.context.store.add(&self.principal, &self.client).await;
@@ -464,5 +464,14 @@ impl Drop for OpenRequest<'_> {
             *requests = (requests.0 - 1, self.0.now());
             true
         });
+    }
+}
+
+/// The caller names the operation and its path with [`ApiError::during`].
+pub(super) fn recipe_error(error: Error) -> ApiError {
+    match error {
+        Error::Client(quorate::Error::InvalidPath { reason, .. }) => ApiError::invalid("path", reason),
+        Error::Client(error) => error.into(),
+        error => ApiError::conflict(error),
     }
 }

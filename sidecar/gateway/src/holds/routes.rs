@@ -9,7 +9,7 @@ use axum::{
     response::Response,
     routing::post,
 };
-use quorate_recipes::{Error, FencingToken, HolderInfo, inspect, tagged::Tag};
+use quorate_recipes::{FencingToken, HolderInfo, inspect, tagged::Tag};
 use quorate_tree::{Path, PathError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use super::{
     Holds, Key,
     contender::Description,
-    hold::{Kind, Lease, Target},
+    hold::{Kind, Lease, Target, recipe_error},
 };
 use crate::{ApiError, Caller, Json, Principal, Purpose, waiters::Wait};
 
@@ -201,15 +201,6 @@ fn check_length(field: &'static str, text: &str, bytes_max: usize) -> Result<(),
         return Ok(());
     }
     Err(ApiError::invalid(field, format!("expected 1 to {bytes_max} bytes, not {}", text.len())))
-}
-
-/// The caller names the operation and its path with [`ApiError::during`].
-pub(super) fn recipe_error(error: Error) -> ApiError {
-    match error {
-        Error::Client(quorate::Error::InvalidPath { reason, .. }) => ApiError::invalid("path", reason),
-        Error::Client(error) => error.into(),
-        error => ApiError::conflict(error),
-    }
 }
 
 #[cfg(test)]

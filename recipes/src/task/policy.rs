@@ -1,0 +1,29 @@
+//! When a task is aborted, and what happens if it does not stop.
+
+use std::time::Duration;
+
+/// An aborted task that is still running after this long has overrun.
+pub(super) const OVERRUN: Duration = Duration::from_secs(1);
+
+/// What to do if a task is blocked: it is still running one second after it was aborted, or its runtime has not run a
+/// new task for one session timeout.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub enum OnOverrun {
+    /// Log an error, report the task as [blocked](super::TaskState::Blocked), and keep waiting. Its lock or leadership is
+    /// not released, and it is not restarted, until it has finished.
+    #[default]
+    Warn,
+    /// Log an error and exit the process with this code, which guarantees that the task stops.
+    Exit(i32),
+}
+
+/// When a task is aborted, and what happens if it cannot be.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct StopPolicy {
+    /// How long it may continue after it is asked to stop.
+    pub(crate) grace: Duration,
+    /// How long it may run in total.
+    pub(crate) run_within: Option<Duration>,
+    pub(crate) on_overrun: OnOverrun,
+}
