@@ -1,44 +1,33 @@
-//! Two candidates elect a leader. When it resigns, the other one takes over.
+//! Two replicas elect a leader. When it shuts down, the other one takes over.
 //!
 //! `cargo run --example elect_leader`
 
-use futures_util::StreamExt as _;
 use quorate::Client;
-use quorate_recipes::{Election, election::LeaderEvent};
+use quorate_recipes::{CancellationToken, Election, Leadership};
 use quorate_sidecar::testing::TestEnsemble;
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let ensemble = TestEnsemble::start(3).await?;
-    let first = Client::builder(ensemble.endpoints()).connect().await?;
-    let second = Client::builder(ensemble.endpoints()).connect().await?;
 
-    let ada = Election::builder(&first, "/orders/leader").id("ada").build()?;
-    let grace = Election::builder(&second, "/orders/leader").id("grace").build()?;
-    let mut leaders = ada.observe();
+    let replica = async |name: &'static str| -> anyhow::Result<()> {
+        // Each replica has its own session, as two processes would.
+        let client = Client::builder(ensemble.endpoints()).connect().await?;
+        let election = Election::builder(&client, "/orders/leader").id(name).build()?;
+        let shutdown = CancellationToken::new();
 
-    let term = ada.campaign().await?;
-    println!("ada leads: {}, token {}", ada.is_leader(), term.token());
-
-    let waiting = tokio::spawn(async move { grace.campaign().await });
-    term.resign().await?;
-    let term = waiting.await??;
-    println!("grace leads now, token {}", term.token());
-
-    // The stream reports the current leader, or that there is none.
-    while let Some(event) = leaders.next().await {
-        match event? {
-            LeaderEvent::Leader { id, .. } => {
-                println!("observed: {id}");
-                if id == "grace" {
-                    break;
-                }
+        // This runs once per term. A real leader task works until `term.cancellation()` is cancelled.
+        let lead = |term: Leadership| {
+            let shutdown = shutdown.clone();
+            async move {
+                println!("{name} leads with token {}, and then shuts down", term.token());
+                shutdown.cancel();
+                anyhow::Ok(())
             }
-            LeaderEvent::NoLeader => println!("observed: no leader"),
-            other => println!("observed: {other:?}"),
-        }
-    }
-    term.resign().await?;
+        };
+        Ok(election.try_run(shutdown.clone(), lead).await?)
+    };
+    tokio::try_join!(replica("orders-1"), replica("orders-2"))?;
     ensemble.shutdown().await;
     Ok(())
 }

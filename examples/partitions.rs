@@ -22,9 +22,12 @@ async fn main() -> anyhow::Result<()> {
         let consume = move |partition: Partition| {
             println!("{replica} owns {} with token {}", partition.name(), partition.token());
             owners.send_modify(|owners| _ = owners.insert(partition.name().to_owned(), replica));
-            partition.cancellation().cancelled_owned()
+            async move {
+                partition.cancellation().cancelled().await;
+                anyhow::Ok(())
+            }
         };
-        replicas.push((shutdown.clone(), tokio::spawn(async move { partitions.run(shutdown, consume).await })));
+        replicas.push((shutdown.clone(), tokio::spawn(async move { partitions.try_run(shutdown, consume).await })));
     }
 
     for ((shutdown, task), share) in replicas.into_iter().zip([2, 4]) {

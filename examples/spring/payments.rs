@@ -49,7 +49,7 @@ async fn main() -> anyhow::Result<()> {
     App::new(&client, instance)
         .run(|app| {
             let election = payments.election.clone();
-            app.spawn(async move |leaving| election.run(leaving, lead).await);
+            app.spawn(async move |leaving| election.try_run(leaving, lead).await);
             let router = Router::new()
                 .route("/", get(greet))
                 .route("/call", get(call))
@@ -63,8 +63,9 @@ async fn main() -> anyhow::Result<()> {
 }
 
 /// The leader task. This one only waits until it is asked to stop.
-async fn lead(term: Leadership) {
+async fn lead(term: Leadership) -> anyhow::Result<()> {
     term.cancellation().cancelled().await;
+    Ok(())
 }
 
 /// Responds with the current value of the `greeting` setting.

@@ -6,7 +6,10 @@
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
-    sync::atomic::{AtomicUsize, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -14,12 +17,13 @@ use anyhow::{Context as _, ensure};
 use futures_util::StreamExt as _;
 use quorate::Client;
 use quorate_recipes::{
-    Election, Mutex,
+    CancellationToken, Election, Leadership, Locks, Mutex,
     config::Config,
     discovery::{Discovery, Instance, Registry, RoundRobin},
 };
 use quorate_sidecar::testing::TestEnsemble;
 use serde::Deserialize;
+use tokio::sync::mpsc;
 
 /// What the service reads from the shared configuration.
 #[derive(Clone, Debug, Deserialize, PartialEq)]
@@ -66,17 +70,19 @@ async fn main() -> anyhow::Result<()> {
 
     // Two tasks contend for one lock.
     let begun = Instant::now();
-    let inside = AtomicUsize::new(0);
+    let inside = Arc::new(AtomicUsize::new(0));
     let contend = async |client: &Client| -> anyhow::Result<Vec<u64>> {
-        let mutex = Mutex::new(client, "/locks/ledger")?;
+        let locks = Locks::new(client, "/locks")?.wait(Duration::from_secs(30));
         let mut tokens = Vec::new();
         for _ in 0..10 {
-            let guard = mutex.lock().await?;
-            ensure!(inside.fetch_add(1, Ordering::SeqCst) == 0, "two tasks hold the lock");
-            tokens.push(guard.token().get());
-            tokio::task::yield_now().await;
-            inside.fetch_sub(1, Ordering::SeqCst);
-            guard.release().await?;
+            let inside = inside.clone();
+            let token = locks.run("ledger", |lock| async move {
+                ensure!(inside.fetch_add(1, Ordering::SeqCst) == 0, "two tasks hold the lock");
+                tokio::task::yield_now().await;
+                inside.fetch_sub(1, Ordering::SeqCst);
+                Ok(lock.token().get())
+            });
+            tokens.push(token.await?);
         }
         Ok(tokens)
     };
@@ -87,28 +93,37 @@ async fn main() -> anyhow::Result<()> {
 
     // Two candidates elect one leader.
     let begun = Instant::now();
-    let election = Election::builder(&ada, "/orders/leader").id("ada").build()?;
-    let term = election.campaign().await?;
-    let rival = Election::builder(&grace, "/orders/leader").id("grace").build()?;
-    let waiting = tokio::spawn({
-        let rival = rival.clone();
-        async move { rival.campaign().await }
-    });
-    ensure!(election.is_leader() && !rival.is_leader(), "ada should be the only leader");
-    step(5, &format!("ada leads with token {} after {}, grace waits", term.token(), ms(begun)));
+    let (elected, mut terms) = mpsc::unbounded_channel();
+    let campaign = |client: &Client, id: &'static str, shutdown: CancellationToken| {
+        let election = Election::builder(client, "/orders/leader").id(id).build()?;
+        let elected = elected.clone();
+        // The leader task runs once per term, until it is asked to stop.
+        let lead = move |term: Leadership| {
+            let reported = elected.send((id, term.token()));
+            async move {
+                term.cancellation().cancelled().await;
+                reported
+            }
+        };
+        tokio::spawn(async move { election.try_run(shutdown, lead).await });
+        anyhow::Ok(())
+    };
+    let stop_ada = CancellationToken::new();
+    campaign(&ada, "ada", stop_ada.clone())?;
+    let (_, term_token) = terms.recv().await.context("no leader was elected")?;
+    campaign(&grace, "grace", CancellationToken::new())?;
+    step(5, &format!("ada leads with token {term_token} after {}, grace waits", ms(begun)));
 
     // Kill the ensemble's leader while the lock and the leadership are held.
     let held = Mutex::new(&ada, "/locks/held")?.lock().await?;
-    let (lock_token, term_token) = (held.token(), term.token());
     let dead = ensemble.leader().await?;
     ensemble.kill(dead);
     let begun = Instant::now();
     caller.create("/written-after-the-kill").await?;
     let writing = begun.elapsed();
     held.verify().await.context("the lock was lost")?;
-    term.verify().await.context("the leadership was lost")?;
-    ensure!(held.token() == lock_token && term.token() == term_token, "tokens changed");
-    ensure!(!waiting.is_finished(), "a second candidate was elected");
+    let leader = Election::builder(&caller, "/orders/leader").build()?.leader().await?;
+    ensure!(leader.is_some_and(|leader| leader.token == term_token), "the leadership was lost");
     ensure!(payments.instances().len() == 2, "the registrations are gone: {:?}", payments.instances());
     let successor = ensemble.leader().await?;
     step(
@@ -119,10 +134,10 @@ async fn main() -> anyhow::Result<()> {
         ),
     );
     held.release().await?;
-    term.resign().await?;
-    let successor = waiting.await??;
-    ensure!(rival.is_leader() && successor.token() > term_token, "grace should lead with a higher token");
-    step(7, &format!("ada resigned, grace leads with token {}", successor.token()));
+    stop_ada.cancel();
+    let (successor, token) = terms.recv().await.context("no leader was elected")?;
+    ensure!(successor == "grace" && token > term_token, "grace should lead with a higher token");
+    step(7, &format!("ada resigned, grace leads with token {token}"));
 
     // Typed configuration updates live.
     let begun = Instant::now();

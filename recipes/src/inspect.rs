@@ -107,6 +107,7 @@ pub struct Entry {
 
 /// Returns the path to [`read`] for the lock or election that a node belongs to, or `None` if the node's name is not a
 /// contender's. This does no I/O.
+#[doc(hidden)]
 pub fn lock_path(node: &str) -> Option<&str> {
     let (parent, name) = (paths::parent(node), paths::name(node));
     if paths::name(parent) == queue::LEASES && Label::LEASE.contender(name).is_some() {
@@ -207,6 +208,7 @@ fn semaphore(path: &str, waiters: Vec<Participant>, leases: &[Participant]) -> O
 /// sorted by path. This does no I/O.
 ///
 /// A queue is omitted if the caller may not read one of its contenders, because it would show the wrong holder.
+#[doc(hidden)]
 pub fn queues(nodes: &[EphemeralNode]) -> Vec<Queue> {
     let mut by_parent = BTreeMap::<&str, BTreeMap<&str, &EphemeralNode>>::new();
     for node in nodes.iter().filter(|node| lock_path(&node.path).is_some()) {
@@ -247,6 +249,7 @@ pub fn changes(client: &Client, path: &str) -> impl Stream<Item = ()> + Send + u
 }
 
 /// Returns the service and the id of the instance that an ephemeral node below `/services` registers. This does no I/O.
+#[doc(hidden)]
 pub fn instance_name(node: &str) -> Option<(&str, &str)> {
     node.strip_prefix(SPRING_ROOT)?.strip_prefix('/')?.rsplit_once('/')
 }

@@ -1,6 +1,33 @@
 //! Coordination recipes on top of the Quorate client: locks, leader election, service discovery, load-balanced calls,
 //! scheduled jobs and live configuration.
 //!
+//! **For a new service, start with the `quorate-starter` crate,** which composes these recipes from a settings file.
+//! Without it, most services need only four items:
+//!
+//! | To | Use |
+//! |---|---|
+//! | Register, report health and shut down gracefully | [`App`] |
+//! | Run work under the lock of a key | [`Locks::run`] |
+//! | Hold a lock with a guard | [`Mutex`] |
+//! | Run a task on one replica | [`Election::try_run`] |
+//!
+//! ```no_run
+//! # async fn relay_outbox(_: quorate_recipes::Leadership) -> anyhow::Result<()> { Ok(()) }
+//! # async fn example() -> anyhow::Result<()> {
+//! use quorate_recipes::{CancellationToken, Election, Locks};
+//!
+//! let client = quorate::Client::from_env().connect().await?;
+//!
+//! let orders = Locks::new(&client, "/locks/orders")?;
+//! let receipt = orders.run(42, |lock| async move { anyhow::Ok(format!("paid with token {}", lock.token())) }).await?;
+//!
+//! let election = Election::builder(&client, "/orders/leader").build()?;
+//! election.try_run(CancellationToken::new(), relay_outbox).await?;
+//! # Ok(()) }
+//! ```
+//!
+//! # All recipes
+//!
 //! The recipes are built on [`quorate`]. Their node names, modes and data match those of Curator and Spring
 //! Cloud Zookeeper, so Java and Rust programs can contend for the same locks and discover each other's services.
 //!

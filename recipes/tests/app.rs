@@ -1,5 +1,7 @@
 //! The lifecycle of a service: registration, health, operator overrides and shutdown.
 
+#![expect(deprecated, reason = "`run` is `try_run` for a task that has no result")]
+
 use std::{
     convert::Infallible,
     env,

@@ -2,6 +2,8 @@
 //!
 //! A node above the size limit gets the same error as data in a full tree. A full disk is retryable, like a full reserve.
 
+#![expect(deprecated, reason = "`run` is `try_run` for a task that has no result")]
+
 use std::time::Duration;
 
 use quorate::{Client, RetryPolicy};

@@ -1,5 +1,7 @@
 //! Metrics and the list of holdings for a client's locks, registrations and settings.
 
+#![expect(deprecated, reason = "`run` is `try_run` for a task that has no result")]
+
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex},

@@ -1,5 +1,7 @@
 //! Recipes stay correct while a permission is withdrawn, and recover when it returns.
 
+#![expect(deprecated, reason = "`run` is `try_run` for a task that has no result")]
+
 use std::time::Duration;
 
 use futures_util::StreamExt;

@@ -200,11 +200,6 @@ impl Client {
         self.core.request_timeout
     }
 
-    /// Returns the [`Janitor`], which deletes nodes in the background for code that cannot await, such as `Drop`.
-    pub fn janitor(&self) -> &Janitor {
-        &self.janitor
-    }
-
     /// Returns an administration client with the same endpoints or connector, TLS configuration and token.
     pub fn admin(&self) -> Admin {
         Admin::over(self.core.endpoints.clone(), self.core.tls.clone(), self.core.authorization.clone())
@@ -214,11 +209,6 @@ impl Client {
     /// client. Each entry displays as one line, which suits a debug endpoint.
     pub fn holdings(&self) -> Vec<Holding> {
         self.core.holdings.list()
-    }
-
-    /// Adds an entry to [`Client::holdings`] until the returned guard is dropped. Intended for recipe authors.
-    pub fn declare(&self, kind: &'static str, path: &str, detail: impl Into<String>) -> Declared {
-        self.core.holdings.add(kind, path, detail.into())
     }
 
     /// Returns a handle to the client's [recorder](crate::ClientBuilder::recorder), if any. Intended for recipe authors.
@@ -249,42 +239,6 @@ impl Client {
         task: impl Future<Output = T> + Send + 'static,
     ) -> tokio::task::JoinHandle<T> {
         self.core.runtime.spawn_foreign(&self.core.tasks, task.boxed())
-    }
-
-    /// Spawns a background task that maintains a resource, such as a lock or a registration, on the runtime that sends
-    /// the heartbeats.
-    ///
-    /// The task keeps running when the application's runtime is busy or has shut down, and must not block.
-    /// [`Client::close`] waits for it. Give it a handle from [`Client::unowned`], or it keeps the client open until it
-    /// finishes.
-    pub fn spawn_keeper<T: Send + 'static>(
-        &self,
-        task: impl Future<Output = T> + Send + 'static,
-    ) -> tokio::task::JoinHandle<T> {
-        // Boxed, so that Tokio's task code is compiled once for each `T`, and not for each caller.
-        self.core.tasks.spawn_on(task.boxed(), self.core.runtime.own())
-    }
-
-    /// Returns a handle that does not keep the client open, for use in background tasks.
-    ///
-    /// When the last owning handle is dropped, the client closes as if by [`Client::close`].
-    pub fn unowned(&self) -> Self {
-        Self { _owner: None, ..self.clone() }
-    }
-
-    /// Sleeps on the client's own timer, which works even if the caller's runtime has no timer or has paused time.
-    pub fn sleep(&self, time: Duration) -> impl Future<Output = ()> + Send + use<> {
-        self.core.runtime.sleep(time)
-    }
-
-    /// Runs `future` with a timeout on the same timer as [`Client::sleep`]. If `time` elapses first, drops the future
-    /// and returns `None`.
-    ///
-    /// # Cancel safety
-    ///
-    /// This method is cancel safe if `future` is.
-    pub async fn within<T>(&self, time: Duration, future: impl Future<Output = T>) -> Option<T> {
-        self.core.runtime.timeout(time, future).await.ok()
     }
 
     /// Closes the client gracefully, taking at most about `within`.
@@ -330,5 +284,56 @@ impl Client {
         // Reject requests first, so that the tasks that react to the token cannot release anything.
         self.core.finish();
         self.core.shutdown.cancel();
+    }
+}
+
+/// # For recipe authors
+///
+/// Applications do not need these methods. See [Writing a recipe](crate#writing-a-recipe).
+impl Client {
+    /// Spawns a background task that maintains a resource, such as a lock or a registration, on the runtime that sends
+    /// the heartbeats.
+    ///
+    /// The task keeps running when the application's runtime is busy or has shut down, and must not block.
+    /// [`Client::close`] waits for it. Give it a handle from [`Client::unowned`], or it keeps the client open until it
+    /// finishes.
+    pub fn spawn_keeper<T: Send + 'static>(
+        &self,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> tokio::task::JoinHandle<T> {
+        // Boxed, so that Tokio's task code is compiled once for each `T`, and not for each caller.
+        self.core.tasks.spawn_on(task.boxed(), self.core.runtime.own())
+    }
+
+    /// Returns a handle that does not keep the client open, for use in background tasks.
+    ///
+    /// When the last owning handle is dropped, the client closes as if by [`Client::close`].
+    pub fn unowned(&self) -> Self {
+        Self { _owner: None, ..self.clone() }
+    }
+
+    /// Sleeps on the client's own timer, which works even if the caller's runtime has no timer or has paused time.
+    pub fn sleep(&self, time: Duration) -> impl Future<Output = ()> + Send + use<> {
+        self.core.runtime.sleep(time)
+    }
+
+    /// Runs `future` with a timeout on the same timer as [`Client::sleep`]. If `time` elapses first, drops the future
+    /// and returns `None`.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe if `future` is.
+    pub async fn within<T>(&self, time: Duration, future: impl Future<Output = T>) -> Option<T> {
+        self.core.runtime.timeout(time, future).await.ok()
+    }
+
+    /// Returns the [`Janitor`], which deletes nodes in the background for code that cannot await, such as `Drop`.
+    pub fn janitor(&self) -> &Janitor {
+        &self.janitor
+    }
+
+    /// Adds an entry to [`Client::holdings`] until the returned guard is dropped.
+    pub fn declare(&self, kind: &'static str, path: &str, detail: impl Into<String>) -> Declared {
+        self.core.holdings.add(kind, path, detail.into())
     }
 }

@@ -1,7 +1,8 @@
 //! An async client for Quorate, a ZooKeeper-compatible coordination service built on Raft.
 //!
-//! This crate provides sessions, nodes, transactions, watches and the administration API. Distributed locks, leader
-//! election, service discovery and live configuration are in the `quorate-recipes` crate, which builds on it.
+//! **To build a service, start with the `quorate-starter` crate.** Below it, `quorate-recipes` has `App` for service
+//! discovery, `Locks::run` and `Mutex` for locks, and `Election::try_run` for leader election. Both build on this crate,
+//! which provides sessions, nodes, transactions, watches and the administration API.
 //!
 //! # Example
 //!
@@ -45,6 +46,17 @@
 //!
 //! [`WatchBuilder::data`], [`WatchBuilder::children`] and [`WatchBuilder::recursive`] return streams. They continue
 //! across reconnects and lost sessions, and never miss the latest state.
+//!
+//! # Writing a recipe
+//!
+//! Applications do not need these items. They let a library maintain nodes in the background, as the recipes do:
+//!
+//! - [`Client::spawn_keeper`] runs a task on the client's own threads. Give it a handle from [`Client::unowned`], and stop
+//!   it with [`Client::shutdown_token`].
+//! - [`Client::sleep`] and [`Client::within`] use the client's timer, which works whatever the application's runtime does.
+//! - [`Client::janitor`] returns the [`Janitor`], which deletes nodes for code that cannot await. [`Release`],
+//!   [`ReleaseSlot`] and [`ReleaseOnDrop`] describe such deletions.
+//! - [`Client::declare`] lists a resource in [`Client::holdings`].
 //!
 //! # Crate features
 //!

@@ -109,7 +109,8 @@ impl Running {
     ///
     /// ```
     /// # fn example(app: &quorate_recipes::app::Running, election: quorate_recipes::Election) {
-    /// app.spawn(async move |leaving| election.run(leaving, async |_| println!("leading")).await);
+    /// # async fn lead(_: quorate_recipes::Leadership) -> std::io::Result<()> { Ok(()) }
+    /// app.spawn(async move |leaving| election.try_run(leaving, lead).await);
     /// # }
     /// ```
     #[track_caller]
@@ -175,7 +176,8 @@ impl Running {
     ///
     /// ```
     /// # fn example(app: &quorate_recipes::app::Running, election: quorate_recipes::Election) {
-    /// app.spawn_while_ready(async move |stop| election.run(stop, async |_| println!("leading")).await);
+    /// # async fn lead(_: quorate_recipes::Leadership) -> std::io::Result<()> { Ok(()) }
+    /// app.spawn_while_ready(async move |stop| election.try_run(stop, lead).await);
     /// # }
     /// ```
     #[track_caller]

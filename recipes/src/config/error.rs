@@ -62,7 +62,7 @@ pub enum ConfigError {
         /// The other key, which is stored or is in the same edit.
         other: String,
     },
-    /// The name is not that of one profile. Returned by [`check_profile`](super::check_profile).
+    /// The name is not that of one profile.
     #[error(
         "invalid profile {profile:?}: a context belongs to one profile; use one name, without surrounding spaces or \
          any of `,!&|()`"

@@ -84,6 +84,7 @@ impl Config {
     }
 
     /// The application and the profile of one of the [contexts](Config::contexts).
+    #[doc(hidden)]
     pub fn context_name(&self, context: &str) -> Option<(String, Option<String>)> {
         let contexts = &self.inner.contexts;
         let name = context.strip_prefix(&contexts.path("", None))?;
@@ -98,6 +99,7 @@ impl Config {
 
     /// The keys and values that one of the [contexts](Config::contexts) stores, including overridden ones, sorted by
     /// key. Placeholders are not resolved, and invalid UTF-8 is replaced.
+    #[doc(hidden)]
     pub fn stored(&self, context: &str) -> Vec<(String, String)> {
         self.nodes().iter().find(|one| one.path == context).map(Context::settings).unwrap_or_default()
     }

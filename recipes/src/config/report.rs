@@ -50,6 +50,7 @@ pub struct ReplicaReport {
 impl ReplicaReport {
     /// Whether the replica binds a key that the edit with this revision has set. Returns `None` if it has not reported
     /// that. A key whose effective value the edit did not change counts as bound.
+    #[doc(hidden)]
     pub fn binds(&self, key: &str, revision: u64) -> Option<bool> {
         let (unbound, key) = (self.unbound.as_ref()?, Key::parse(key));
         if unbound.keys.iter().any(|listed| Key::parse(listed) == key) {
@@ -105,6 +106,7 @@ impl Rejection {
     }
 
     /// Whether a key is at or below the rejected prefix.
+    #[doc(hidden)]
     pub fn covers(&self, key: &str) -> bool {
         Key::parse(key).starts_with(&Key::parse(&self.prefix))
     }
@@ -178,6 +180,7 @@ pub async fn replica_reports(
 /// Returns a stream that yields whenever the result of [`replica_reports`] or [`applications`] may have changed. It
 /// yields once at the start, and finishes when the client is closed. It covers what the client may read when the stream is
 /// first polled.
+#[doc(hidden)]
 pub fn report_changes(client: &Client, root: &str) -> impl Stream<Item = ()> + Send + use<> {
     let changes = |root: String| {
         let client = client.clone();

@@ -245,6 +245,7 @@ impl ConfigSnapshot {
     }
 
     /// Why a key that is set has no [value](Setting::value).
+    #[doc(hidden)]
     pub fn value_error(&self, key: &str) -> Option<String> {
         let key = self.locate(key);
         Some(self.screen(&key, self.at(&key)?.value.as_ref().err()?.to_string()))

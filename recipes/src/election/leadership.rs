@@ -8,9 +8,9 @@ use super::{CandidateState, Election, mark_idle};
 use crate::{Hold, Result, queue::OwnedHold};
 
 /// A guard for one term of leadership, returned by [`Election::campaign`] or passed to the closure of
-/// [`Election::run`]. It dereferences to [`Hold`], which provides the fencing token and the ways to detect loss.
+/// [`Election::try_run`]. It dereferences to [`Hold`], which provides the fencing token and the ways to detect loss.
 ///
-/// Dropping the guard resigns in the background. Under [`Election::run`], the term instead lasts until the leader task
+/// Dropping the guard resigns in the background. Under [`Election::try_run`], the term instead lasts until the leader task
 /// finishes, whether or not the task keeps the guard.
 #[derive(Debug)]
 #[must_use = "dropping the guard resigns the leadership"]

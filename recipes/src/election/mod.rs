@@ -10,15 +10,16 @@
 //!
 //! let election = Election::builder(&client, "/orders/leader").id("orders-1").build()?;
 //!
-//! // `run` campaigns until `shutdown` is cancelled. This example cancels it in the first term.
+//! // `try_run` campaigns until `shutdown` is cancelled. This example cancels it in the first term.
 //! let shutdown = CancellationToken::new();
 //! let end = shutdown.clone();
 //! election
-//!     .run(shutdown, move |lease| {
+//!     .try_run(shutdown, move |lease| {
 //!         let end = end.clone();
 //!         async move {
 //!             println!("leading, with token {}", lease.token());
 //!             end.cancel();
+//!             anyhow::Ok(())
 //!         }
 //!     })
 //!     .await?;
@@ -115,7 +116,7 @@ pub enum CandidateState {
         /// The fencing token of this term.
         token: FencingToken,
     },
-    /// The campaign or the leader task failed. Unless the error is permanent, [`Election::run`] campaigns
+    /// The campaign or the leader task failed. Unless the error is permanent, [`Election::try_run`] campaigns
     /// again after a pause.
     Failed {
         /// A description of the failure.
@@ -206,7 +207,7 @@ impl Election {
 
     /// Asks a leader to resign.
     ///
-    /// A leader under [`Election::run`] complies. Any other leader is notified through [`Hold::revocation_requested`]
+    /// A leader under [`Election::try_run`] complies. Any other leader is notified through [`Hold::revocation_requested`]
     /// and may ignore the request.
     ///
     /// # Errors

@@ -73,7 +73,7 @@ impl ElectionBuilder {
         self
     }
 
-    /// Sets how long [`Election::run`] lets the leader task finish after a shutdown or a request to resign. The
+    /// Sets how long [`Election::try_run`] lets the leader task finish after a shutdown or a request to resign. The
     /// candidate remains the leader during this time. Defaults to 1 second.
     ///
     /// There is no grace period when leadership is lost. The task is then aborted immediately.
@@ -82,14 +82,14 @@ impl ElectionBuilder {
         self
     }
 
-    /// Sets what [`Election::run`] does if the leader task blocks its thread or its runtime. Defaults to
+    /// Sets what [`Election::try_run`] does if the leader task blocks its thread or its runtime. Defaults to
     /// [`OnOverrun::Warn`].
     pub fn on_overrun(mut self, on_overrun: OnOverrun) -> Self {
         self.stop_policy.on_overrun = on_overrun;
         self
     }
 
-    /// Sets the backoff that [`Election::run`] applies after a term or a failed campaign. Defaults to 50 ms, doubling
+    /// Sets the backoff that [`Election::try_run`] applies after a term or a failed campaign. Defaults to 50 ms, doubling
     /// up to 5 s, with jitter.
     ///
     /// The backoff resets when a campaign and its term together last more than 5 s. If the policy has a time or attempt

@@ -28,8 +28,8 @@ impl Election {
     /// Campaigns repeatedly and runs a leader task in each term, until `shutdown` is cancelled.
     ///
     /// `lead` is called once per term, and the future it returns is spawned as a task. The candidate resigns when the
-    /// task finishes or panics; a panic is logged. Its output is ignored, so use [`Election::try_run`] for a task that
-    /// can fail. The task is stopped early in two cases:
+    /// task finishes, fails or panics; an error or a panic is logged and counted, and a task that keeps failing is
+    /// [reported](crate::task). The task is stopped early in two cases:
     ///
     /// - If leadership is lost, the task is aborted immediately at its current await point.
     /// - If `shutdown` is cancelled or another client asks the leader to resign, the leadership's
@@ -40,30 +40,6 @@ impl Election {
     /// previous task is still running. A task that blocks its thread cannot be aborted; see
     /// [`OnOverrun`](super::OnOverrun). If leaders keep crashing, the task starts after a [delay](crate::task#crashes).
     ///
-    /// # Errors
-    ///
-    /// Returns only permanent errors: a closed client, for example, or a permission that is denied from the start. Other
-    /// errors, including a permission that is withdrawn later, are retried and reported through
-    /// [`Election::watch_state`].
-    ///
-    /// # Cancel safety
-    ///
-    /// This method is cancel safe. Dropping the future aborts the task and resigns.
-    ///
-    /// [grace]: super::ElectionBuilder::grace
-    pub async fn run<F, Fut>(&self, shutdown: CancellationToken, mut lead: F) -> Result<()>
-    where
-        F: FnMut(Leadership) -> Fut,
-        Fut: Future + Send + 'static,
-        Fut::Output: Send + 'static,
-    {
-        warn_if_fallible::<Fut::Output>(self.path());
-        self.try_run(shutdown, move |leadership| lead(leadership).map(|_| Ok::<_, Infallible>(()))).await
-    }
-
-    /// Like [`Election::run`], for a leader task that can fail. An error is logged with its causes and counted, and the
-    /// candidate resigns, backs off and campaigns again. A task that keeps failing is [reported](crate::task).
-    ///
     /// ```no_run
     /// # async fn relay_outbox(_: quorate_recipes::Leadership) -> std::io::Result<()> { Ok(()) }
     /// # async fn example(election: quorate_recipes::Election) -> quorate_recipes::Result<()> {
@@ -73,11 +49,15 @@ impl Election {
     ///
     /// # Errors
     ///
-    /// Fails like [`Election::run`]. It does not return the errors of the task.
+    /// Returns only permanent errors: a closed client, for example, or a permission that is denied from the start. Other
+    /// errors, including a permission that is withdrawn later, are retried and reported through
+    /// [`Election::watch_state`]. The errors of the task are not returned.
     ///
     /// # Cancel safety
     ///
     /// This method is cancel safe. Dropping the future aborts the task and resigns.
+    ///
+    /// [grace]: super::ElectionBuilder::grace
     pub async fn try_run<F, Fut, E>(&self, shutdown: CancellationToken, mut lead: F) -> Result<()>
     where
         F: FnMut(Leadership) -> Fut,
@@ -87,6 +67,26 @@ impl Election {
         let supervisor = Supervisor::new(self.shared.queue.client(), TaskKind::Leader, &self.shared.name);
         let lead = move |leadership| lead(leadership).map_err(describe).boxed();
         supervisor.run_loop(self.shared.stop_policy.on_overrun, self.run_terms(&supervisor, None, shutdown, lead)).await
+    }
+
+    /// Like [`Election::try_run`], but ignores the output of the task.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Election::try_run`].
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    #[deprecated(since = "0.5.0", note = "use `try_run`, which reports the errors of the task")]
+    pub async fn run<F, Fut>(&self, shutdown: CancellationToken, mut lead: F) -> Result<()>
+    where
+        F: FnMut(Leadership) -> Fut,
+        Fut: Future + Send + 'static,
+        Fut::Output: Send + 'static,
+    {
+        warn_if_fallible::<Fut::Output>(self.path());
+        self.try_run(shutdown, move |leadership| lead(leadership).map(|_| Ok::<_, Infallible>(()))).await
     }
 
     /// Campaigns until `shutdown`. For a partition, it also retries if the first campaign is denied.

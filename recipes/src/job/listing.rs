@@ -105,6 +105,7 @@ impl JobInfo {
 
     /// Returns the first due time that no replica has taken. It is in the past if no replica is running the job.
     /// A paused job has none.
+    #[doc(hidden)]
     pub fn first_pending(&self) -> Option<SystemTime> {
         self.schedule.as_ref()?.next(self.taken).map(system_time)
     }
@@ -208,6 +209,7 @@ impl JobFinder {
 }
 
 /// Whether a queue is the lock of a job.
+#[doc(hidden)]
 pub fn is_job_lock(queue: &Queue) -> bool {
     queue
         .entries

@@ -2,14 +2,14 @@
 //!
 //! | Use | To admit |
 //! |---|---|
-//! | [`Mutex`] | One holder |
+//! | [`Locks::run`] | One piece of work for each key |
+//! | [`Mutex`] | One holder, with a guard |
 //! | [`RwLock`] | Many readers or one writer |
 //! | [`Semaphore`] | Holders of a limited number of permits |
 //! | [`lock_all`] | One holder of several mutexes, without deadlocks |
 //!
-//! All of them take the options of [`Lock`], and return guards that dereference to [`Hold`](crate::Hold).
-//!
-//! In a request handler, use [`Locks::run`] instead of a guard. It finishes its work even if the caller disconnects.
+//! Start with [`Locks::run`], above all in a request handler: it finishes its work even if the caller disconnects. The
+//! others take the options of [`Lock`], and return guards that dereference to [`Hold`](crate::Hold).
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]

@@ -10,11 +10,12 @@
 //! let shutdown = CancellationToken::new();
 //! let partitions = Partitions::new(&client, "/orders/partitions", ["eu", "us", "asia"])?;
 //! partitions
-//!     .run(shutdown.clone(), |partition| {
+//!     .try_run(shutdown.clone(), |partition| {
 //! #       shutdown.cancel();
 //!         async move {
 //!             println!("consuming {} with token {}", partition.name(), partition.token());
 //!             partition.cancellation().cancelled().await;
+//!             anyhow::Ok(())
 //!         }
 //!     })
 //!     .await?;
@@ -177,35 +178,13 @@ impl Partitions {
     /// Joins the group, and runs a task for each partition that this replica owns, until `shutdown` is cancelled.
     ///
     /// `work` is called each time the replica acquires a partition, and the future that it returns is spawned as a task.
-    /// Its output is ignored, so use [`Partitions::try_run`] for a task that can fail.
     ///
     /// - If the partition is assigned to another replica or `shutdown` is cancelled, the partition's
     ///   [`cancellation`](Hold::cancellation) token is cancelled. The task then has the [grace](Self::grace) period to
     ///   finish before it is aborted. The next owner starts only afterwards.
     /// - If the ownership is lost, the task is aborted immediately at its current await point.
-    /// - If the task finishes or panics while the partition is still assigned to this replica, `work` is called again after
-    ///   a backoff, with a higher fencing token. A panic counts as a [failure](Self::try_run).
-    ///
-    /// # Errors
-    ///
-    /// Returns only permanent errors, such as a closed client or a permission that is denied from the start, and stops all
-    /// tasks first. It rejoins the group after a lost session, and when a withdrawn permission returns.
-    ///
-    /// # Cancel safety
-    ///
-    /// This method is cancel safe. Dropping the future aborts the tasks, releases the partitions and leaves the group.
-    pub async fn run<F, Fut>(&self, shutdown: CancellationToken, mut work: F) -> Result<()>
-    where
-        F: FnMut(Partition) -> Fut,
-        Fut: Future + Send + 'static,
-        Fut::Output: Send + 'static,
-    {
-        warn_if_fallible::<Fut::Output>(&self.path);
-        self.try_run(shutdown, move |partition| work(partition).map(|_| Ok::<_, Infallible>(()))).await
-    }
-
-    /// Like [`Partitions::run`], for tasks that can fail. An error is logged with its causes and counted, and the task is
-    /// restarted after a backoff.
+    /// - If the task finishes, fails or panics while the partition is still assigned to this replica, `work` is called again after
+    ///   a backoff, with a higher fencing token. An error or a panic is logged and counted as a failure.
     ///
     /// After three consecutive failures, the partition is [reported](crate::task) and moves to another replica. If none
     /// can take it, its assigned replica keeps retrying. After a cooldown, which doubles from 30 s to 8 minutes, a replica
@@ -220,7 +199,9 @@ impl Partitions {
     ///
     /// # Errors
     ///
-    /// Fails like [`Partitions::run`]. It does not return the errors of the tasks.
+    /// Returns only permanent errors, such as a closed client or a permission that is denied from the start, and stops all
+    /// tasks first. It rejoins the group after a lost session, and when a withdrawn permission returns. The errors of the tasks
+    /// are not returned.
     ///
     /// # Cancel safety
     ///
@@ -234,6 +215,26 @@ impl Partitions {
         let supervisor = Supervisor::new(&self.client, TaskKind::Partition, self.name.as_deref().unwrap_or(&self.path));
         let work = move |partition| work(partition).map_err(describe).boxed();
         supervisor.run_loop(self.on_overrun, self.run_share(&supervisor, shutdown, work)).await
+    }
+
+    /// Like [`Partitions::try_run`], but ignores the output of the task.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Partitions::try_run`].
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    #[deprecated(since = "0.5.0", note = "use `try_run`, which reports the errors of the task")]
+    pub async fn run<F, Fut>(&self, shutdown: CancellationToken, mut work: F) -> Result<()>
+    where
+        F: FnMut(Partition) -> Fut,
+        Fut: Future + Send + 'static,
+        Fut::Output: Send + 'static,
+    {
+        warn_if_fallible::<Fut::Output>(&self.path);
+        self.try_run(shutdown, move |partition| work(partition).map(|_| Ok::<_, Infallible>(()))).await
     }
 
     /// Campaigns for each partition in this replica's share, until `shutdown`.

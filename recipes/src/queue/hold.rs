@@ -295,7 +295,7 @@ impl Hold {
     }
 
     /// Returns a token that is cancelled when the hold is lost or released, or when the client starts closing. Under
-    /// [`Election::run`](crate::Election::run), it is also cancelled when the leader task should stop.
+    /// [`Election::try_run`](crate::Election::try_run), it is also cancelled when the leader task should stop.
     ///
     /// Cancelling the token yourself does not affect the hold.
     pub fn cancellation(&self) -> CancellationToken {

@@ -1,5 +1,7 @@
 //! Elections have one leader, observers see who it is, and leader code runs only during its term.
 
+#![expect(deprecated, reason = "`run` is `try_run` for a task that has no result")]
+
 use std::sync::{
     Arc,
     atomic::{AtomicBool, Ordering},

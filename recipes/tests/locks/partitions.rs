@@ -1,5 +1,7 @@
 //! Partitions have one owner each, are divided evenly, and move as little as possible.
 
+#![expect(deprecated, reason = "`run` is `try_run` for a task that has no result")]
+
 use std::{collections::BTreeMap, env, process::Stdio, time::Duration};
 
 use quorate::{Client, RetryPolicy};

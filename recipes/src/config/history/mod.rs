@@ -109,6 +109,7 @@ impl HistoryEntry {
 
     /// Removes the changes to keys other than `prefix` and those below it, with relaxed spelling. Returns whether any
     /// change remains.
+    #[doc(hidden)]
     pub fn retain_key(&mut self, prefix: &str) -> bool {
         let prefix = Key::parse(prefix);
         self.changes.retain(|change| Key::parse(&change.key).starts_with(&prefix));
@@ -241,6 +242,7 @@ impl History {
     ///
     /// # Cancel safety
     /// This method is cancel safe.
+    #[doc(hidden)]
     pub async fn subtrees(&self) -> Result<Vec<String>, ConfigError> {
         Ok(self.paths().await?.into_iter().flat_map(|context| [directory::path(&context), context]).collect())
     }

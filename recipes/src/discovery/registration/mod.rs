@@ -200,6 +200,7 @@ impl Registration {
 
     /// Overrides the status as [`Registry::set_status`] does, but writes it in the background, so that it needs no quorum.
     /// It affects only a [registration with health](Registry::register_with_health).
+    #[doc(hidden)]
     pub fn set_override(&self, status: Status) {
         self.desired.send_modify(|desired| {
             let mut overridden = desired.status_override();
@@ -211,6 +212,7 @@ impl Registration {
 
     /// Returns the status override if it is in force but not stored in the ensemble, for example because the client may
     /// not write there. To keep it across a restart, store it and pass it to [`Registry::initial_override`].
+    #[doc(hidden)]
     pub fn unsaved_override(&self) -> Option<Status> {
         self.desired.borrow().status_override().unsaved()
     }
@@ -219,6 +221,7 @@ impl Registration {
     ///
     /// # Cancel safety
     /// This method is cancel safe.
+    #[doc(hidden)]
     pub async fn unsaved_override_changed(&self, known: Option<Status>) {
         // `self` holds the sender, so this cannot fail.
         let _ = self.desired.subscribe().wait_for(|desired| desired.status_override().unsaved() != known).await;
@@ -257,6 +260,7 @@ impl Registration {
     ///
     /// # Cancel safety
     /// See [`Registration::update`].
+    #[doc(hidden)]
     pub async fn update_now(
         &self,
         change: impl FnOnce(InstanceBuilder) -> InstanceBuilder,

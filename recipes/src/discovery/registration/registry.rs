@@ -81,6 +81,7 @@ impl Registry {
     /// Makes [`Registry::register_with_health`] start with this override instead of the stored one. Pass the
     /// [`Registration::unsaved_override`] of the previous registration.
     #[must_use]
+    #[doc(hidden)]
     pub fn initial_override(mut self, status: Option<Status>) -> Self {
         self.initial_override = status;
         self
@@ -203,6 +204,7 @@ impl Registry {
     /// If the future is dropped, the node may still be deleted.
     ///
     /// [grace]: crate::discovery::ServiceBuilder::grace
+    #[doc(hidden)]
     pub async fn delete_instance(&self, service: &str, id: &str) -> Result<bool, DiscoveryError> {
         let service = service.trim_start_matches('/');
         check_names(service, id)?;

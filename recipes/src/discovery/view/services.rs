@@ -100,6 +100,7 @@ impl ServiceList {
 
     /// Returns the name of the service that matches `name` apart from ASCII case. Among several, it prefers the one in
     /// lower case.
+    #[doc(hidden)]
     pub fn find_ignoring_case(&self, name: &str) -> Option<String> {
         let (state, name) = (self.state.borrow(), name.to_ascii_lowercase());
         if state.services.contains_key(&name) {

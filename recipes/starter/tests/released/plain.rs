@@ -1,6 +1,8 @@
 //! A replica that uses only the recipes of version 0.3.0. scripts/released also builds this file against that version,
 //! as a program that runs until its standard input is closed.
 
+#![allow(deprecated, reason = "`run` is `try_run` for a task that has no result")]
+
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Result;

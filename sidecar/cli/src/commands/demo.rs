@@ -137,8 +137,11 @@ impl Replica {
 
     fn campaign(&self, path: &str) -> Result<Task> {
         let election = Election::builder(&self.client, path).id(&self.id).build()?;
-        let lead = |leadership: quorate_recipes::Leadership| async move { leadership.cancellation().cancelled().await };
-        Ok(async move { Ok(election.run(CancellationToken::new(), lead).await?) }.boxed_local())
+        let lead = |leadership: quorate_recipes::Leadership| async move {
+            leadership.cancellation().cancelled().await;
+            Ok::<_, Infallible>(())
+        };
+        Ok(async move { Ok(election.try_run(CancellationToken::new(), lead).await?) }.boxed_local())
     }
 
     /// Holds a lock for `time`, or until it is lost, and then joins its queue again.

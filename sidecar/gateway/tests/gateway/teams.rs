@@ -1,5 +1,7 @@
 //! A team that has only the grants of the security guide, next to another team.
 
+#![expect(deprecated, reason = "`run` is `try_run` for a task that has no result")]
+
 use std::time::Duration;
 
 use quorate::{Acl, Client, Permissions};
