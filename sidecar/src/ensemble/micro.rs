@@ -4,7 +4,9 @@ use std::hint::black_box;
 
 use bytes::Bytes;
 use quorate_micro::suite;
-use quorate_tree::{Acl, Author, Create, CreateMode, Identity, Lane, MemberId, Op, SessionId, SetData, WriteNumber};
+use quorate_tree::{
+    Acl, Author, Create, CreateMode, Identity, MemberId, Op, SessionId, SetData, StreamPosition, WriteNumber,
+};
 
 use super::codec::command::{BatchWriter, ProposalReader, decode_batch, decode_head, encode_proposal};
 
@@ -52,7 +54,7 @@ fn measures() {
 }
 
 fn encoded(seq: u64, author: Author, op: Op) -> Bytes {
-    encode_proposal(Lane { member: MemberId(1), incarnation: 1, seq }, author, op, String::new())
+    encode_proposal(StreamPosition { member: MemberId(1), incarnation: 1, seq }, author, op, String::new())
 }
 
 fn author() -> Author {

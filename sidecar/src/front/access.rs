@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::SystemTime};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use quorate_tree::{AccessMode, Identity, Wish};
+use quorate_tree::{AccessMode, AccessRequest, Identity};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -127,9 +127,9 @@ impl Access {
         op: &'static str,
     ) -> Result<(), Denied> {
         let identities = &principal.identities;
-        let wish = Wish::Ensemble(right.name());
+        let action = AccessRequest::Ensemble(right.name());
         let (mode, is_granted) =
-            self.replica.read(|tree| (tree.access().mode(), tree.access().granted_by(identities, wish).is_some()));
+            self.replica.read(|tree| (tree.access().mode(), tree.access().granted_by(identities, action).is_some()));
         // Unless the access policy is enforced, trusted plaintext clients need no authentication.
         let is_open =
             mode != AccessMode::On && self.trusts_plain && !transport.is_secured && !right.needs_authentication();

@@ -7,7 +7,7 @@
 use std::{collections::HashMap, sync::Arc};
 
 use quorate_tree::{
-    Acl, Change, Identity, Permissions, Refusal, Refused, SessionEnd, SessionId, Tree, Wish, parent_of,
+    AccessRequest, Acl, Change, Identity, Permissions, Refusal, Refused, SessionEnd, SessionId, Tree, parent_of,
 };
 use tracing::warn;
 
@@ -264,7 +264,7 @@ impl<'a> Visibility<'a> {
             Self::Everybody => true,
             Self::Acl(tree, path, acl) => {
                 quorate_tree::allows(acl, Permissions::READ, identities)
-                    && !tree.access().refuses(identities, Wish::Read(path))
+                    && !tree.access().refuses(identities, AccessRequest::Read(path))
             }
             Self::Node(tree, path) => {
                 !matches!(tree.stat(path, identities), Err(Refused { reason: Refusal::NoAuth, .. }))

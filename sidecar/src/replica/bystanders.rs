@@ -59,14 +59,14 @@ fn is_recent(at: Option<Instant>, now: Instant) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use quorate_tree::{Author, Lane, MemberId};
+    use quorate_tree::{Author, MemberId, StreamPosition};
 
     use super::*;
 
     fn writes(session: u64, count: usize) -> Vec<Command> {
         let author = Author { session: SessionId(session), ..Author::default() };
-        let lane = Lane { member: MemberId(1), incarnation: 1, seq: 1 };
-        vec![Command { lane, stamp_ms: 0, author, op: Op::Leave { path: "/a".into() } }; count]
+        let position = StreamPosition { member: MemberId(1), incarnation: 1, seq: 1 };
+        vec![Command { lane: position, stamp_ms: 0, author, op: Op::Leave { path: "/a".into() } }; count]
     }
 
     #[test]

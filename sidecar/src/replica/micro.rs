@@ -149,7 +149,7 @@ fn measures() {
             let queue = member.open();
             let (mut commands, _) = member.sets(&queue);
             for (seq, command) in (1..).zip(&mut commands) {
-                command.lane = Lane { member: MemberId(2), incarnation: 1, seq };
+                command.lane = StreamPosition { member: MemberId(2), incarnation: 1, seq };
             }
             round.measure(ROUND as u64, || member.apply(&commands, &mut || None));
         });
@@ -211,7 +211,7 @@ impl Member {
 
     fn command(&mut self, author: Author, op: Op) -> Command {
         self.seq += 1;
-        Command { lane: Lane { member: ME, incarnation: 1, seq: self.seq }, stamp_ms: 1000, author, op }
+        Command { lane: StreamPosition { member: ME, incarnation: 1, seq: self.seq }, stamp_ms: 1000, author, op }
     }
 
     /// Queues one `SetData` per node, and returns the commands with their completions.

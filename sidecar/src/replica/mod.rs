@@ -15,7 +15,8 @@ use std::{collections::HashMap, convert::Infallible, sync::Arc, time::Duration};
 
 use parking_lot::{Mutex, RwLock};
 use quorate_tree::{
-    AccessMode, Applied, Command, Identity, Lane, MemberId, Op, Outcome, Refusal, Refused, SessionId, Tree, Zxid,
+    AccessMode, Applied, Command, Identity, MemberId, Op, Outcome, Refusal, Refused, SessionId, StreamPosition, Tree,
+    Zxid,
 };
 use tokio::{
     sync::{Notify, Semaphore, oneshot, watch},
@@ -250,7 +251,7 @@ impl Replica {
         &self,
         log_index: u64,
         commands: &[Command],
-        completion: &mut dyn FnMut(&Lane) -> Option<Completion>,
+        completion: &mut dyn FnMut(&StreamPosition) -> Option<Completion>,
     ) -> ApplyReport {
         self.bystanders.lock().observe(commands, Instant::now());
         let mut report = ApplyReport::default();

@@ -15,7 +15,7 @@ use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
-use quorate_tree::{Access, Acl, Change, Identity, Op, Permissions, Tree, Wish, allows};
+use quorate_tree::{Access, AccessRequest, Acl, Change, Identity, Op, Permissions, Tree, allows};
 
 use super::{
     attached::Attached,
@@ -71,7 +71,7 @@ impl Attached {
         let mut affected = HashMap::new();
         for queue in self.by_conn.values().cloned().collect::<Vec<_>>() {
             let identities = queue.identities();
-            let may_read = |policy: &Access, path: &str| !policy.refuses(&identities, Wish::Read(path));
+            let may_read = |policy: &Access, path: &str| !policy.refuses(&identities, AccessRequest::Read(path));
             let is_changed = |path: &str| may_read(previous, path) != may_read(tree.access(), path);
             let paths = self.watches.paths_of(queue.conn);
             let is_affected = || tops.iter().any(|top| is_changed(top));
@@ -108,7 +108,7 @@ impl Attached {
             let identities = queue.identities();
             let may_read = allows(&acl, Permissions::READ, &identities);
             if may_read == allows(previous, Permissions::READ, &identities)
-                || tree.access().refuses(&identities, Wish::Read(path))
+                || tree.access().refuses(&identities, AccessRequest::Read(path))
             {
                 continue;
             }
@@ -156,7 +156,7 @@ impl Attached {
         // A client that could see that the node was absent has just lost its permission to the new node's ACL.
         for queue in denied.iter().filter_map(|conn| self.by_conn.get(conn)) {
             if self.watches.is_watching(queue.conn, path)
-                && !tree.access().refuses(&queue.identities(), Wish::Read(path))
+                && !tree.access().refuses(&queue.identities(), AccessRequest::Read(path))
             {
                 notify(queue, EventKind::Resync, path, tree, to_wake);
             }

@@ -521,13 +521,13 @@ fn audit_read(
         reads.iter().zip(answers).for_each(|(read, answer)| audit_read(audit, tree, read, answer, identities, session));
         return;
     }
-    if let Some((op, wish)) = read.name_and_action() {
+    if let Some((op, action)) = read.name_and_action() {
         let is_refused = matches!(answer, RequestResult::Refused(refused) if refused.reason == Refusal::NoAuth);
         let access = tree.access();
         let may_be_by_rules = is_refused || access.mode() == AccessMode::Trial;
         let by_rules =
-            may_be_by_rules && access.mode() != AccessMode::Off && access.granted_by(identities, wish).is_none();
-        audit.read(identities, session, op, wish.path(), is_refused, by_rules);
+            may_be_by_rules && access.mode() != AccessMode::Off && access.granted_by(identities, action).is_none();
+        audit.read(identities, session, op, action.path(), is_refused, by_rules);
     }
 }
 

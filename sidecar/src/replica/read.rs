@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_proto::v1::{Turn, TurnRequest};
-use quorate_tree::{Acl, ChildPiece, Identity, Readable, Refusal, Refused, Reply, SessionId, Stat, Tree, Wish, Zxid};
+use quorate_tree::{
+    AccessRequest, Acl, ChildPiece, Identity, Readable, Refusal, Refused, Reply, SessionId, Stat, Tree, Zxid,
+};
 
 use super::{
     names::NameList,
@@ -319,16 +321,16 @@ impl Read {
     }
 
     /// The read's name in the audit log and the permission that it needs, if it concerns one node.
-    pub(crate) fn name_and_action(&self) -> Option<(&'static str, Wish<'_>)> {
+    pub(crate) fn name_and_action(&self) -> Option<(&'static str, AccessRequest<'_>)> {
         Some(match self {
-            Self::Get { path, .. } => ("get", Wish::Read(path)),
-            Self::Exists { path, watch: false } => ("exists", Wish::See(path)),
-            Self::Exists { path, watch: true } => ("exists", Wish::Read(path)),
-            Self::Children { path, .. } => ("children", Wish::Read(path)),
-            Self::Contender(read) => ("children", Wish::Read(&read.path)),
-            Self::Acl { path } => ("get_acl", Wish::Read(path)),
-            Self::Watch { path, .. } => ("watch", Wish::Read(path)),
-            Self::CountBelow { path } => ("count", Wish::Read(path)),
+            Self::Get { path, .. } => ("get", AccessRequest::Read(path)),
+            Self::Exists { path, watch: false } => ("exists", AccessRequest::See(path)),
+            Self::Exists { path, watch: true } => ("exists", AccessRequest::Read(path)),
+            Self::Children { path, .. } => ("children", AccessRequest::Read(path)),
+            Self::Contender(read) => ("children", AccessRequest::Read(&read.path)),
+            Self::Acl { path } => ("get_acl", AccessRequest::Read(path)),
+            Self::Watch { path, .. } => ("watch", AccessRequest::Read(path)),
+            Self::CountBelow { path } => ("count", AccessRequest::Read(path)),
             // These concern the session's own state, or consist of reads that are audited individually.
             Self::Ephemerals { .. }
             | Self::Readable { .. }
@@ -380,7 +382,7 @@ impl Read {
             }
             Self::Sync => RequestResult::Done,
             Self::Watch { path, recursive } => {
-                if context.tree.access().refuses(identities, Wish::Read(path)) {
+                if context.tree.access().refuses(identities, AccessRequest::Read(path)) {
                     return RequestResult::Refused(Refusal::NoAuth.into());
                 }
                 let kind = if *recursive { WatchKind::Recursive } else { WatchKind::Persistent };

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use quorate_tree::{
-    Acl, Author, Command, Create, CreateMode, Delete, Identity, Lane, Limits, MemberId, Op, Permissions, Reply,
-    SessionEnd, SessionId, SetData, Tree, Zxid,
+    Acl, Author, Command, Create, CreateMode, Delete, Identity, Limits, MemberId, Op, Permissions, Reply, SessionEnd,
+    SessionId, SetData, StreamPosition, Tree, Zxid,
 };
 use tokio::sync::Semaphore;
 
@@ -71,7 +71,7 @@ impl Member {
     fn command(&mut self, member: MemberId, author: Author, op: Op) -> Command {
         let seq = if member == ME { &mut self.own_seq } else { &mut self.other_seq };
         *seq += 1;
-        Command { lane: Lane { member, incarnation: 1, seq: *seq }, stamp_ms: 1000, author, op }
+        Command { lane: StreamPosition { member, incarnation: 1, seq: *seq }, stamp_ms: 1000, author, op }
     }
 
     fn apply(&mut self, command: Command, completion: Completion) -> ApplyReport {
@@ -178,8 +178,8 @@ fn read_sees_the_preceding_write_but_not_the_following_one() {
     let mut completions = [Some(first_done), Some(second_done)];
     member.log_index += 1;
     let first_seq = first.lane.seq;
-    member.replica.apply(member.log_index, &[first, second], &mut |lane| {
-        completions[usize::try_from(lane.seq - first_seq).unwrap()].take()
+    member.replica.apply(member.log_index, &[first, second], &mut |position| {
+        completions[usize::try_from(position.seq - first_seq).unwrap()].take()
     });
 
     assert_eq!(output(&queue), ["1=ok", "2=one", "3=ok"]);
@@ -699,7 +699,7 @@ fn gap_in_own_proposals_is_reported_and_resent_writes_complete() {
 
     let mut open = [Some(lost_done), Some(late_done)];
     let first_seq = lost.lane.seq;
-    let mut take = |lane: &Lane| open[usize::try_from(lane.seq - first_seq).unwrap()].take();
+    let mut take = |position: &StreamPosition| open[usize::try_from(position.seq - first_seq).unwrap()].take();
     let gap = member.replica.apply(90, std::slice::from_ref(&late), &mut take);
     let again = member.replica.apply(91, &[lost, late], &mut take);
 

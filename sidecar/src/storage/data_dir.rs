@@ -15,7 +15,7 @@ use super::{
     Log, LogOptions, OpenError, SnapshotError, Snapshots, durable,
     identity::Identity,
     quarantine::{self, QUARANTINE, REPLACES_LOST},
-    saved_addresses::{ROSTER, SavedAddresses, UPSTREAMS},
+    saved_addresses::{MEMBERSHIP, SavedAddresses, UPSTREAMS},
 };
 
 mod error;
@@ -125,7 +125,7 @@ impl DataDir {
         identity.incarnation += STARTS_SINCE_BACKUP_MAX;
         write_identity(&self.path, identity, self.sync)?;
         // The ensemble may resume from a copy whose desired membership is older than this one's.
-        for path in [OLD_COPY, ROSTER].map(|name| self.path.join(name)) {
+        for path in [OLD_COPY, MEMBERSHIP].map(|name| self.path.join(name)) {
             match fs::remove_file(&path) {
                 Err(source) if source.kind() != io::ErrorKind::NotFound => {
                     return Err(DataDirError::Io { action: "removing", path, source });
@@ -205,7 +205,7 @@ impl DataDir {
 
     /// Saves the peer addresses of the desired membership. Blocks on the disk.
     pub(crate) fn save_membership(&self, membership: &SavedAddresses) -> Result<(), DataDirError> {
-        self.write(ROSTER, &membership.encode())
+        self.write(MEMBERSHIP, &membership.encode())
     }
 
     /// Saves what an observer knows about its ensemble. The file stays when the replica is quarantined. Blocks on the

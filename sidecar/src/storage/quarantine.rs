@@ -17,14 +17,14 @@ use super::{
     data_dir::{self, BACKUP, DIVERGED, DirLock, IDENTITY, LOCK, LOG, OLD_COPY, REMOVED, SNAPSHOTS},
     durable,
     identity::Identity,
-    saved_addresses::ROSTER,
+    saved_addresses::MEMBERSHIP,
 };
 
 pub(super) const QUARANTINE: &str = "set-aside";
 pub(super) const QUARANTINING: &str = "setting-aside";
 pub(super) const REPLACES_LOST: &str = "replaces-lost";
 /// The entries that make up a member's state.
-const PARTS: [&str; 8] = [IDENTITY, ROSTER, DIVERGED, OLD_COPY, REMOVED, BACKUP, LOG, SNAPSHOTS];
+const PARTS: [&str; 8] = [IDENTITY, MEMBERSHIP, DIVERGED, OLD_COPY, REMOVED, BACKUP, LOG, SNAPSHOTS];
 
 /// A data directory that a member cannot use, and that can be quarantined.
 #[derive(Debug)]

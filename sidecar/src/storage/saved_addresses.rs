@@ -8,7 +8,7 @@ use std::path::Path;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-pub(super) const ROSTER: &str = "roster";
+pub(super) const MEMBERSHIP: &str = "roster";
 pub(super) const UPSTREAMS: &str = "upstreams";
 
 /// The contents of an address file.
@@ -22,7 +22,7 @@ pub(crate) struct SavedAddresses {
 impl SavedAddresses {
     /// Reads the desired membership that a member saved in its data directory. Blocks on the disk.
     pub(crate) fn read_membership(dir: &Path) -> Option<Self> {
-        Self::decode(&std::fs::read_to_string(dir.join(ROSTER)).ok()?)
+        Self::decode(&std::fs::read_to_string(dir.join(MEMBERSHIP)).ok()?)
     }
 
     /// Reads what an observer saved in its data directory. Blocks on the disk.

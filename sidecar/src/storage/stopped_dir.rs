@@ -15,13 +15,13 @@ use super::{
     data_dir::{self, BACKUP, DIVERGED, DirLock, IDENTITY, LOG, OLD_COPY, REMOVED, SNAPSHOTS, SUPERSEDED, UNFINISHED},
     durable,
     identity::Identity,
-    saved_addresses::ROSTER,
+    saved_addresses::MEMBERSHIP,
 };
 
 const RECOVERED: &str = "recovered";
 const REPLACED: &str = "before-recover-";
 /// The entries that make up a member's state, in the order in which they are moved. The identity file must be last.
-const PARTS: [&str; 9] = [DIVERGED, OLD_COPY, REMOVED, SUPERSEDED, ROSTER, BACKUP, LOG, SNAPSHOTS, IDENTITY];
+const PARTS: [&str; 9] = [DIVERGED, OLD_COPY, REMOVED, SUPERSEDED, MEMBERSHIP, BACKUP, LOG, SNAPSHOTS, IDENTITY];
 
 /// A data directory that no member can open while this value exists.
 #[derive(Debug)]

@@ -428,9 +428,9 @@ mod tests {
     }
 
     fn command(identities: &[Identity], session: SessionId, op: &Op) -> Command {
-        let lane = quorate_tree::Lane { member: MemberId(1), incarnation: 1, seq: 1 };
+        let position = quorate_tree::StreamPosition { member: MemberId(1), incarnation: 1, seq: 1 };
         let author = Author { session, identities: identities.into(), ..Author::default() };
-        Command { lane, stamp_ms: 0, author, op: op.clone() }
+        Command { lane: position, stamp_ms: 0, author, op: op.clone() }
     }
 
     #[test]

@@ -8,8 +8,8 @@ use std::{cell::RefCell, hint::black_box};
 use bytes::Bytes;
 use quorate_micro::{Round, Suite, suite};
 use quorate_tree::{
-    Acl, Applied, Author, Check, Command, Create, CreateMode, Delete, Identity, Lane, Limits, MemberId, MultiOp, Op,
-    Reply, SetData, Tree, TreeLoader, WriteNumber,
+    Acl, Applied, Author, Check, Command, Create, CreateMode, Delete, Identity, Limits, MemberId, MultiOp, Op, Reply,
+    SetData, StreamPosition, Tree, TreeLoader, WriteNumber,
 };
 
 /// The number of commands per round.
@@ -69,8 +69,8 @@ impl World {
 
     fn command(&mut self, author: Author, op: Op) -> Command {
         self.seq += 1;
-        let lane = Lane { member: MemberId(1), incarnation: 1, seq: self.seq };
-        Command { lane, stamp_ms: 1_700_000_000_000, author, op }
+        let position = StreamPosition { member: MemberId(1), incarnation: 1, seq: self.seq };
+        Command { lane: position, stamp_ms: 1_700_000_000_000, author, op }
     }
 
     /// Builds the commands of one round, outside the measurement.

@@ -5,7 +5,9 @@
 use std::fs;
 
 use bytes::Bytes;
-use quorate_tree::{Acl, Applied, Author, Command, Create, CreateMode, Lane, Limits, MemberId, Op, Reply, Tree};
+use quorate_tree::{
+    Acl, Applied, Author, Command, Create, CreateMode, Limits, MemberId, Op, Reply, StreamPosition, Tree,
+};
 
 const PARENTS: usize = 1_000;
 const CHILDREN: usize = 1_000;
@@ -36,8 +38,8 @@ impl Member {
 
     fn apply(&mut self, op: Op) -> Applied {
         self.seq += 1;
-        let lane = Lane { member: MemberId(1), incarnation: 1, seq: self.seq };
-        let command = Command { lane, stamp_ms: 1_700_000_000_000, author: self.author.clone(), op };
+        let position = StreamPosition { member: MemberId(1), incarnation: 1, seq: self.seq };
+        let command = Command { lane: position, stamp_ms: 1_700_000_000_000, author: self.author.clone(), op };
         self.tree.apply(&command)
     }
 

@@ -82,7 +82,7 @@ pub struct Token {
 
 /// An action to check against the access policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wish<'a> {
+pub enum AccessRequest<'a> {
     /// Learn whether a node exists. Any grant on the node or on a descendant allows this, because clients check the
     /// ancestors of the paths that they use.
     See(&'a str),
@@ -98,8 +98,8 @@ pub enum Wish<'a> {
     Ensemble(&'a str),
 }
 
-impl<'a> Wish<'a> {
-    /// Returns the path of the node that the action concerns, or an empty string for [`Wish::Ensemble`].
+impl<'a> AccessRequest<'a> {
+    /// Returns the path of the node that the action concerns, or an empty string for [`AccessRequest::Ensemble`].
     #[must_use]
     pub fn path(self) -> &'a str {
         match self {
@@ -178,25 +178,25 @@ impl Access {
 
     /// Returns whether the policy is enforced and denies the action to a client with these identities.
     #[must_use]
-    pub fn refuses(&self, identities: &[Identity], wish: Wish<'_>) -> bool {
-        self.mode() == AccessMode::On && self.granted_by(identities, wish).is_none()
+    pub fn refuses(&self, identities: &[Identity], action: AccessRequest<'_>) -> bool {
+        self.mode() == AccessMode::On && self.granted_by(identities, action).is_none()
     }
 
     /// Like [`Access::refuses`], but also in trial mode.
-    pub(crate) fn would_refuse(&self, identities: &[Identity], wish: Wish<'_>) -> bool {
-        self.mode() != AccessMode::Off && self.granted_by(identities, wish).is_none()
+    pub(crate) fn would_refuse(&self, identities: &[Identity], action: AccessRequest<'_>) -> bool {
+        self.mode() != AccessMode::Off && self.granted_by(identities, action).is_none()
     }
 
     /// Returns the rejection for the first part of a write that the policy does not grant, regardless of the mode.
     #[must_use]
     pub fn ungranted_part(&self, identities: &[Identity], op: &Op) -> Option<Refused> {
-        let grants = |wish| self.granted_by(identities, wish).is_some();
-        let single = |wish| (!grants(wish)).then(|| Refusal::NoAuth.into());
+        let grants = |action| self.granted_by(identities, action).is_some();
+        let single = |action| (!grants(action)).then(|| Refusal::NoAuth.into());
         match op {
             Op::Create(create) | Op::Join(Join { first: create, .. }) => single(to_create(create)),
-            Op::SetData(set) => single(Wish::Write(&set.path)),
-            Op::SetAcl(set) => single(Wish::SetAcl(&set.path)),
-            Op::Delete(delete) => single(Wish::Write(&delete.path)),
+            Op::SetData(set) => single(AccessRequest::Write(&set.path)),
+            Op::SetAcl(set) => single(AccessRequest::SetAcl(&set.path)),
+            Op::Delete(delete) => single(AccessRequest::Write(&delete.path)),
             Op::Multi(ops) => {
                 let failed = ops.iter().position(|op| !grants(of_part(op)))?;
                 Some(Refused { reason: Refusal::NoAuth, failed_op: Some(failed as u32) })
@@ -208,59 +208,59 @@ impl Access {
 
     /// Returns the name of a rule that grants the action, or an empty string for a superuser.
     #[must_use]
-    pub fn granted_by(&self, identities: &[Identity], wish: Wish<'_>) -> Option<&str> {
+    pub fn granted_by(&self, identities: &[Identity], action: AccessRequest<'_>) -> Option<&str> {
         if identities.iter().any(|identity| identity.scheme == "super") {
             return Some("");
         }
         if self.level >= HISTORY_LEVEL
-            && let Some(history) = HistoryPath::parse(wish.path())
+            && let Some(history) = HistoryPath::parse(action.path())
         {
             let path = &*history.settings();
-            let wish = match wish {
+            let action = match action {
                 // A client that may write only one key must be able to record that edit, and to prune older ones.
-                Wish::Write(_) if history.has_context() => Wish::MakeWay(path),
-                Wish::See(_) => Wish::See(path),
-                Wish::Read(_) => Wish::Read(path),
-                Wish::Write(_) => Wish::Write(path),
-                Wish::MakeWay(_) => Wish::MakeWay(path),
-                Wish::SetAcl(_) => Wish::SetAcl(path),
-                Wish::Ensemble(_) => wish,
+                AccessRequest::Write(_) if history.has_context() => AccessRequest::MakeWay(path),
+                AccessRequest::See(_) => AccessRequest::See(path),
+                AccessRequest::Read(_) => AccessRequest::Read(path),
+                AccessRequest::Write(_) => AccessRequest::Write(path),
+                AccessRequest::MakeWay(_) => AccessRequest::MakeWay(path),
+                AccessRequest::SetAcl(_) => AccessRequest::SetAcl(path),
+                AccessRequest::Ensemble(_) => action,
             };
-            return self.rule_for(identities, wish);
+            return self.rule_for(identities, action);
         }
-        self.rule_for(identities, wish)
+        self.rule_for(identities, action)
     }
 
-    fn rule_for(&self, identities: &[Identity], wish: Wish<'_>) -> Option<&str> {
+    fn rule_for(&self, identities: &[Identity], action: AccessRequest<'_>) -> Option<&str> {
         let mut indexes = self.of_anyone.iter();
-        let mut found = indexes.find(|index| self.rules.grants[**index].gives(wish));
+        let mut found = indexes.find(|index| self.rules.grants[**index].gives(action));
         if found.is_none() && identities.iter().any(Identity::is_verified) {
-            found = self.of_known.iter().find(|index| self.rules.grants[**index].gives(wish));
+            found = self.of_known.iter().find(|index| self.rules.grants[**index].gives(action));
         }
         if found.is_none() && identities.iter().any(Identity::is_local) {
-            found = self.of_local.iter().find(|index| self.rules.grants[**index].gives(wish));
+            found = self.of_local.iter().find(|index| self.rules.grants[**index].gives(action));
         }
         let mut named = identities.iter().filter_map(|identity| self.of_identity.get(identity)).flatten();
-        let found = found.or_else(|| named.find(|index| self.rules.grants[**index].gives(wish)));
+        let found = found.or_else(|| named.find(|index| self.rules.grants[**index].gives(action)));
         found.map(|index| self.rules.grants[*index].name.as_str())
     }
 }
 
 impl Grant {
-    fn gives(&self, wish: Wish<'_>) -> bool {
+    fn gives(&self, action: AccessRequest<'_>) -> bool {
         let covers = |tops: &[String], path: &str| tops.iter().any(|top| is_within(path, top));
         let leads_to = |tops: &[String], path: &str| tops.iter().any(|top| is_within(top, path));
-        match wish {
+        match action {
             // Write access implies read access, because a writer such as a lock must be able to list its own nodes.
-            Wish::Read(path) => covers(&self.read, path) || covers(&self.write, path),
-            Wish::Write(path) => covers(&self.write, path),
-            Wish::SetAcl(path) => covers(&self.acl, path),
-            Wish::MakeWay(path) => covers(&self.write, path) || leads_to(&self.write, path),
-            Wish::See(path) => {
+            AccessRequest::Read(path) => covers(&self.read, path) || covers(&self.write, path),
+            AccessRequest::Write(path) => covers(&self.write, path),
+            AccessRequest::SetAcl(path) => covers(&self.acl, path),
+            AccessRequest::MakeWay(path) => covers(&self.write, path) || leads_to(&self.write, path),
+            AccessRequest::See(path) => {
                 let all = [&self.read, &self.write, &self.acl];
                 all.iter().any(|tops| covers(tops, path) || leads_to(tops, path))
             }
-            Wish::Ensemble(right) => self.ensemble.iter().any(|given| given == right),
+            AccessRequest::Ensemble(right) => self.ensemble.iter().any(|given| given == right),
         }
     }
 }
@@ -273,28 +273,30 @@ fn is_within(path: &str, top: &str) -> bool {
     }
 }
 
-fn of_part(op: &MultiOp) -> Wish<'_> {
+fn of_part(op: &MultiOp) -> AccessRequest<'_> {
     match op {
         MultiOp::Create(create) => to_create(create),
-        MultiOp::SetData(set) => Wish::Write(&set.path),
-        MultiOp::Delete(delete) => Wish::Write(&delete.path),
-        MultiOp::Check(check) => Wish::Read(&check.path),
+        MultiOp::SetData(set) => AccessRequest::Write(&set.path),
+        MultiOp::Delete(delete) => AccessRequest::Write(&delete.path),
+        MultiOp::Check(check) => AccessRequest::Read(&check.path),
     }
 }
 
-pub(crate) fn to_create(create: &Create) -> Wish<'_> {
+pub(crate) fn to_create(create: &Create) -> AccessRequest<'_> {
     let is_empty = create.data.as_ref().is_none_or(bytes::Bytes::is_empty) && create.acl == [Acl::open()];
     match create.mode {
-        CreateMode::Persistent | CreateMode::Container | CreateMode::Parent if is_empty => Wish::MakeWay(&create.path),
+        CreateMode::Persistent | CreateMode::Container | CreateMode::Parent if is_empty => {
+            AccessRequest::MakeWay(&create.path)
+        }
         CreateMode::Persistent
         | CreateMode::Ephemeral
         | CreateMode::Container
         | CreateMode::Parent
-        | CreateMode::PersistentWithTtl { .. } => Wish::Write(&create.path),
+        | CreateMode::PersistentWithTtl { .. } => AccessRequest::Write(&create.path),
         // The final name gets a suffix, so the node is a sibling of the requested path. Check the parent.
         CreateMode::PersistentSequential
         | CreateMode::EphemeralSequential
-        | CreateMode::PersistentSequentialWithTtl { .. } => Wish::Write(parent_of(&create.path)),
+        | CreateMode::PersistentSequentialWithTtl { .. } => AccessRequest::Write(parent_of(&create.path)),
     }
 }
 
@@ -328,24 +330,30 @@ mod tests {
         let web = [identity("ip", "10.0.0.1"), identity("x509", "CN=web")];
         let access =
             access(&[("x509:CN=web", "read", &["/config/web"]), ("x509:CN=web", "write", &["/locks/web", "/a"])]);
-        let gives = |wish| !access.refuses(&web, wish);
+        let gives = |action| !access.refuses(&web, action);
 
-        assert!(gives(Wish::Read("/config/web")) && gives(Wish::Read("/config/web/a/b")));
+        assert!(gives(AccessRequest::Read("/config/web")) && gives(AccessRequest::Read("/config/web/a/b")));
         for path in ["/config/web2", "/config/we", "/config", "/", "/locks", ""] {
-            assert!(!gives(Wish::Read(path)), "{path}");
+            assert!(!gives(AccessRequest::Read(path)), "{path}");
         }
         assert!(
-            gives(Wish::Write("/locks/web/x")) && !gives(Wish::Write("/locks")) && !gives(Wish::Write("/config/web"))
+            gives(AccessRequest::Write("/locks/web/x"))
+                && !gives(AccessRequest::Write("/locks"))
+                && !gives(AccessRequest::Write("/config/web"))
         );
-        assert!(!gives(Wish::SetAcl("/locks/web")) && !gives(Wish::Ensemble("status")));
+        assert!(!gives(AccessRequest::SetAcl("/locks/web")) && !gives(AccessRequest::Ensemble("status")));
         // The ancestors of a granted path are visible.
         for path in ["/", "/config", "/locks", "/locks/web/x"] {
-            assert!(gives(Wish::See(path)), "{path}");
+            assert!(gives(AccessRequest::See(path)), "{path}");
         }
-        assert!(!gives(Wish::See("/loc")) && !gives(Wish::See("/config/other")) && !gives(Wish::See("/other")));
-        assert!(gives(Wish::MakeWay("/locks")) && gives(Wish::MakeWay("/a/b")));
-        assert!(!gives(Wish::MakeWay("/config")), "no write grant is below this path");
-        assert!(!gives(Wish::MakeWay("/locks/other")));
+        assert!(
+            !gives(AccessRequest::See("/loc"))
+                && !gives(AccessRequest::See("/config/other"))
+                && !gives(AccessRequest::See("/other"))
+        );
+        assert!(gives(AccessRequest::MakeWay("/locks")) && gives(AccessRequest::MakeWay("/a/b")));
+        assert!(!gives(AccessRequest::MakeWay("/config")), "no write grant is below this path");
+        assert!(!gives(AccessRequest::MakeWay("/locks/other")));
     }
 
     #[test]
@@ -353,14 +361,16 @@ mod tests {
         let access = access(&[("known", "read", &["/"])]);
 
         for path in ["/", "/a", "/a/b", "/zookeeper/config"] {
-            assert!(!access.refuses(&[identity("token", "x")], Wish::Read(path)), "{path}");
+            assert!(!access.refuses(&[identity("token", "x")], AccessRequest::Read(path)), "{path}");
         }
     }
 
     #[test]
     fn groups_match_anyone_authenticated_clients_and_loopback_clients() {
         let access = access(&[("anyone", "read", &["/a"]), ("known", "read", &["/k"]), ("local", "read", &["/l"])]);
-        let of = |identities: &[Identity]| ["/a", "/k", "/l"].map(|path| !access.refuses(identities, Wish::Read(path)));
+        let of = |identities: &[Identity]| {
+            ["/a", "/k", "/l"].map(|path| !access.refuses(identities, AccessRequest::Read(path)))
+        };
 
         assert_eq!(of(&[]), [true, false, false]);
         assert_eq!(of(&[identity("ip", "10.0.0.1")]), [true, false, false]);
@@ -379,7 +389,7 @@ mod tests {
         for (mode, refuses) in [(AccessMode::Off, false), (AccessMode::Trial, false), (AccessMode::On, true)] {
             let rules = AccessRules { mode: mode.into(), ..AccessRules::default() };
             let access = Access::new(rules.into(), Zxid(1));
-            assert_eq!(access.refuses(&[], Wish::Read("/a")), refuses, "{mode:?}");
+            assert_eq!(access.refuses(&[], AccessRequest::Read("/a")), refuses, "{mode:?}");
         }
     }
 

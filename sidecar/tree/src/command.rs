@@ -14,7 +14,7 @@ pub const EPHEMERALS_AT_ONCE: u32 = 1024;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Command {
     /// The proposing member, and the position in its proposal stream.
-    pub lane: Lane,
+    pub lane: StreamPosition,
     /// The leader's wall clock, in milliseconds since the Unix epoch. It may go backwards after a leader change.
     pub stamp_ms: i64,
     /// The session on whose behalf the command runs.
@@ -28,7 +28,7 @@ pub struct Command {
 /// It makes resending safe, because proposals are applied exactly once and in sequence. A duplicate, or a proposal that
 /// follows a gap, changes nothing. A stream with a greater incarnation replaces the member's previous stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Lane {
+pub struct StreamPosition {
     /// The proposing member.
     pub member: MemberId,
     /// The member's start count. For an observer, the number of its stream; see [`Op::EnrolObserver`].
@@ -149,7 +149,7 @@ pub enum Op {
         /// The zxid of the policy that this change is based on.
         replaces: Zxid,
     },
-    /// Replaces the desired membership ([`Roster`](crate::Roster)). Fails with `BadVersion` if it has changed since
+    /// Replaces the desired membership ([`DesiredMembership`](crate::DesiredMembership)). Fails with `BadVersion` if it has changed since
     /// `replaces`, and with `BadArguments` below feature level 3 or if the members are invalid.
     ChangeMembers {
         /// All desired members, with their peer addresses.

@@ -19,6 +19,7 @@ mod history;
 mod ids;
 mod limits;
 mod listing;
+mod membership;
 mod memory;
 mod multi;
 mod path;
@@ -26,7 +27,6 @@ mod queue;
 mod read;
 mod readable;
 mod reaping;
-mod roster;
 mod space;
 mod stat;
 mod state;
@@ -34,24 +34,24 @@ mod tree;
 mod writes;
 
 pub use crate::{
-    access::{Access, AccessMode, AccessRules, Grant, Token, Wish, secret_hash},
+    access::{Access, AccessMode, AccessRequest, AccessRules, Grant, Token, secret_hash},
     acl::{Acl, Identity, Permissions, allows, caller_name},
     beginning::Beginning,
     change::{Change, SessionEnd},
     command::{
-        Author, Check, Command, Create, CreateMode, Delete, EPHEMERALS_AT_ONCE, Join, Lane, MultiOp, Op, Reap, SetAcl,
-        SetData, WriteNumber,
+        Author, Check, Command, Create, CreateMode, Delete, EPHEMERALS_AT_ONCE, Join, MultiOp, Op, Reap, SetAcl,
+        SetData, StreamPosition, WriteNumber,
     },
     history::{is_history_record, record_author},
     ids::{MemberId, SessionId, Zxid},
     limits::Limits,
     listing::ChildPiece,
+    membership::{DesiredMembership, VOTERS_MAX},
     memory::{Growth, GrowthKind, MemoryUse},
     path::{Path, PathError},
     queue::{JOIN_ANCESTORS_MAX, QUEUE_LEVEL},
     read::SessionView,
     readable::Readable,
-    roster::{Roster, VOTERS_MAX},
     space::{SpaceScan, SubtreeSize},
     stat::Stat,
     state::{
@@ -64,6 +64,10 @@ pub use crate::{
     tree::Tree,
     writes::{name_of, parent_of},
 };
+
+// The names of these types before 0.5.0. Unlike a type alias, a re-export allows importing the variants of an enum.
+#[doc(hidden)]
+pub use crate::{AccessRequest as Wish, DesiredMembership as Roster, StreamPosition as Lane};
 
 /// The version of the command semantics. Members with different versions would reach different states from the same
 /// log, so they must reject each other.

@@ -5,7 +5,8 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use bytes::Bytes;
 
 use crate::{
-    Acl, Identity, Lane, MemberId, Names, Reap, Refusal, Refused, Roster, SessionId, Stat, Tree, Wish, Zxid,
+    AccessRequest, Acl, DesiredMembership, Identity, MemberId, Names, Reap, Refusal, Refused, SessionId, Stat,
+    StreamPosition, Tree, Zxid,
     acl::{self, Permissions},
     state::node::Kind,
     state::node::NodeId,
@@ -62,11 +63,11 @@ impl Tree {
         if path.contains('\0') {
             return Err(Refusal::BadArguments.into());
         }
-        self.check_rules(Wish::See(path), identities)?;
+        self.check_rules(AccessRequest::See(path), identities)?;
         let id = self.nodes.find(path).ok_or(Refusal::NoNode)?;
         acl::check(self.nodes.acl(id), Permissions::READ, identities)?;
         let stat = self.nodes.stat(id);
-        if self.access.refuses(identities, Wish::Read(path)) {
+        if self.access.refuses(identities, AccessRequest::Read(path)) {
             // Reveal only that the node exists.
             return Ok(Stat { czxid: stat.czxid, ctime_ms: stat.ctime_ms, ..Stat::default() });
         }
@@ -133,8 +134,8 @@ impl Tree {
     /// # Errors
     /// `NoNode`, or `NoAuth` if none of `identities` may read or administer it.
     pub fn acl(&self, path: &str, identities: &[Identity]) -> Result<(Vec<Acl>, Stat), Refused> {
-        if self.access.refuses(identities, Wish::Read(path)) {
-            self.check_rules(Wish::SetAcl(path), identities)?;
+        if self.access.refuses(identities, AccessRequest::Read(path)) {
+            self.check_rules(AccessRequest::SetAcl(path), identities)?;
         }
         let id = self.nodes.find(path).ok_or(Refusal::NoNode)?;
         let list = self.nodes.acl(id);
@@ -250,8 +251,8 @@ impl Tree {
 
     /// Returns the desired membership, or `None` if no operator has changed it yet.
     #[must_use]
-    pub fn roster(&self) -> Option<&Roster> {
-        self.members.roster()
+    pub fn roster(&self) -> Option<&DesiredMembership> {
+        self.members.desired()
     }
 
     /// Returns the ensemble id, once the first disk is registered.
@@ -273,7 +274,7 @@ impl Tree {
 
     /// Returns a member's newest proposal stream, with the next expected sequence number.
     #[must_use]
-    pub fn newest_lane(&self, member: MemberId) -> Option<Lane> {
+    pub fn newest_lane(&self, member: MemberId) -> Option<StreamPosition> {
         self.members.newest_lane(member)
     }
 
@@ -285,12 +286,12 @@ impl Tree {
     }
 
     /// Checks the access policy. This precedes the lookup, so that a denial does not reveal whether the node exists.
-    fn check_rules(&self, wish: Wish<'_>, identities: &[Identity]) -> Result<(), Refusal> {
-        if self.access.refuses(identities, wish) { Err(Refusal::NoAuth) } else { Ok(()) }
+    fn check_rules(&self, action: AccessRequest<'_>, identities: &[Identity]) -> Result<(), Refusal> {
+        if self.access.refuses(identities, action) { Err(Refusal::NoAuth) } else { Ok(()) }
     }
 
     pub(crate) fn readable(&self, path: &str, identities: &[Identity]) -> Result<NodeId, Refusal> {
-        self.check_rules(Wish::Read(path), identities)?;
+        self.check_rules(AccessRequest::Read(path), identities)?;
         let id = self.nodes.find(path).ok_or(Refusal::NoNode)?;
         acl::check(self.nodes.acl(id), Permissions::READ, identities)?;
         Ok(id)

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::{Identity, Permissions, Tree, Wish, allows, state::node::NodeId};
+use crate::{AccessRequest, Identity, Permissions, Tree, allows, state::node::NodeId};
 
 /// The most nodes whose ACLs one search examines. Any further nodes count as denied.
 const NODES_MAX: usize = 50_000;
@@ -23,7 +23,7 @@ impl Tree {
     /// Returns what `identities` may read at and below `path`, and adds the number of examined items to `work`.
     #[must_use]
     pub fn readable_below(&self, path: &str, identities: &[Identity], work: &mut usize) -> Readable {
-        let is_granted = |path: &str| !self.access.refuses(identities, Wish::Read(path));
+        let is_granted = |path: &str| !self.access.refuses(identities, AccessRequest::Read(path));
         let is_open = |id: NodeId| allows(self.nodes.acl(id), Permissions::READ, identities);
         let is_readable = |path: &str| is_granted(path) && self.nodes.find(path).is_none_or(is_open);
         let prefix = format!("{}/", path.trim_end_matches('/'));

@@ -14,8 +14,8 @@
 use std::fmt;
 
 use crate::{
-    Access, Applied, Author, Change, Command, Limits, OBSERVER_LEVEL, Op, Outcome, Refusal, Reply, Roster, SessionEnd,
-    SessionId, Zxid, not_a_write,
+    Access, Applied, Author, Change, Command, DesiredMembership, Limits, OBSERVER_LEVEL, Op, Outcome, Refusal, Reply,
+    SessionEnd, SessionId, Zxid, not_a_write,
     read::is_same,
     reaping::Reaping,
     state::{
@@ -165,13 +165,14 @@ impl Tree {
                 Ok(Reply::Done)
             }
             Op::ChangeMembers { members, replaces } => {
-                if self.level() < 3 || !Roster::is_possible(members) {
+                if self.level() < 3 || !DesiredMembership::is_possible(members) {
                     return Err(Refusal::BadArguments.into());
                 }
-                if *replaces != self.roster().map_or(Zxid(0), |roster| roster.zxid) {
+                if *replaces != self.roster().map_or(Zxid(0), |desired| desired.zxid) {
                     return Err(Refusal::BadVersion.into());
                 }
-                self.members.set_roster(Roster { members: members.clone(), zxid: self.zxid }, &mut self.digest);
+                self.members
+                    .set_desired(DesiredMembership { members: members.clone(), zxid: self.zxid }, &mut self.digest);
                 Ok(Reply::Done)
             }
             Op::EnrolObserver => {

@@ -462,7 +462,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::{Applied, Command, Lane, Limits, MemberId, MultiOp};
+    use crate::{Applied, Command, Limits, MemberId, MultiOp, StreamPosition};
 
     #[test]
     fn sequence_numbers_continue_past_i32_max() {
@@ -470,8 +470,8 @@ mod tests {
         let mut seq = 0;
         let mut apply = |tree: &mut Tree, author: &Author, op| {
             seq += 1;
-            let lane = Lane { member: MemberId(1), incarnation: 1, seq };
-            match tree.apply(&Command { lane, stamp_ms: 0, author: author.clone(), op }) {
+            let position = StreamPosition { member: MemberId(1), incarnation: 1, seq };
+            match tree.apply(&Command { lane: position, stamp_ms: 0, author: author.clone(), op }) {
                 Applied::Fresh { outcome: Ok(reply), .. } => reply,
                 other => panic!("{other:?}"),
             }

@@ -13,8 +13,8 @@ use prost::{
 };
 use quorate_proto::peer;
 use quorate_tree::{
-    AccessRules, Acl, Author, Check, Command, Create, CreateMode, Delete, Identity, Join, LEVEL_MAX, Lane, MemberId,
-    MultiOp, Op, Permissions, Reap, SessionId, SetAcl, SetData, WriteNumber, Zxid,
+    AccessRules, Acl, Author, Check, Command, Create, CreateMode, Delete, Identity, Join, LEVEL_MAX, MemberId, MultiOp,
+    Op, Permissions, Reap, SessionId, SetAcl, SetData, StreamPosition, WriteNumber, Zxid,
 };
 
 /// The batch format version. When you raise it, also raise the handshake format (`identity/handshake.rs`), so that
@@ -50,7 +50,7 @@ pub(crate) enum CommandError {
 /// The fields of a proposal that the leader needs. Other fields are skipped without being decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
-    pub(crate) position: Lane,
+    pub(crate) position: StreamPosition,
     /// The session on whose behalf the proposal was made.
     pub(crate) session: SessionId,
     /// The W3C trace context; empty if the request is not traced.
@@ -143,13 +143,13 @@ impl BatchWriter {
 pub(crate) fn decode_head(proposal: &Bytes) -> Result<Head, CommandError> {
     let garbled = |source| CommandError::Garbled { message: "proposal", source };
     let proposal = EncodedProposal::decode(proposal.clone()).map_err(garbled)?;
-    let lane = position(proposal.member, proposal.incarnation, proposal.lane_seq)?;
+    let position = position(proposal.member, proposal.incarnation, proposal.lane_seq)?;
     let command = proposal.command.ok_or(CommandError::Missing { message: "proposal", field: "command" })?;
     let command = CommandHead::decode(command).map_err(garbled)?;
-    Ok(Head { position: lane, session: SessionId(command.session), traceparent: proposal.traceparent })
+    Ok(Head { position, session: SessionId(command.session), traceparent: proposal.traceparent })
 }
 
-pub(crate) fn encode_proposal(lane: Lane, author: Author, op: Op, traceparent: String) -> Bytes {
+pub(crate) fn encode_proposal(position: StreamPosition, author: Author, op: Op, traceparent: String) -> Bytes {
     let (write, answered) = author.write.map_or((0, 0), |write| (write.number, write.answered));
     let command = peer::Command {
         session: author.session.0,
@@ -161,9 +161,9 @@ pub(crate) fn encode_proposal(lane: Lane, author: Author, op: Op, traceparent: S
         op: Some(op_to_proto(op)),
     };
     let proposal = peer::Proposal {
-        member: lane.member.0.into(),
-        incarnation: lane.incarnation,
-        lane_seq: lane.seq,
+        member: position.member.0.into(),
+        incarnation: position.incarnation,
+        lane_seq: position.seq,
         command: None,
         traceparent,
     };
@@ -181,10 +181,14 @@ pub(crate) fn encode_proposal(lane: Lane, author: Author, op: Op, traceparent: S
 }
 
 /// Re-encodes a proposal with another position in a proposal stream.
-pub(crate) fn renumber_proposal(proposal: &Bytes, lane: Lane) -> Bytes {
+pub(crate) fn renumber_proposal(proposal: &Bytes, position: StreamPosition) -> Bytes {
     let proposal = EncodedProposal::decode(proposal.clone()).expect("this server encoded the proposal");
-    let renumbered =
-        EncodedProposal { member: lane.member.0.into(), incarnation: lane.incarnation, lane_seq: lane.seq, ..proposal };
+    let renumbered = EncodedProposal {
+        member: position.member.0.into(),
+        incarnation: position.incarnation,
+        lane_seq: position.seq,
+        ..proposal
+    };
     renumbered.encode_to_vec().into()
 }
 
@@ -241,8 +245,8 @@ impl ProposalReader {
         if proposal.len() > PROPOSAL_BYTES_MAX {
             return Err(CommandError::TooLarge { bytes: proposal.len() });
         }
-        let (Command { lane, op, .. }, _) = self.read(proposal.clone(), 0)?;
-        let is_observer = lane.member == MemberId::OBSERVER;
+        let (Command { lane: position, op, .. }, _) = self.read(proposal.clone(), 0)?;
+        let is_observer = position.member == MemberId::OBSERVER;
         match op {
             Op::RaiseLevel { .. } if is_observer => Err(CommandError::MembersOwn("raise the feature level")),
             Op::ChangeMembers { .. } if is_observer => Err(CommandError::MembersOwn("change the membership")),
@@ -257,13 +261,13 @@ impl ProposalReader {
     pub(crate) fn read(&mut self, proposal: Bytes, stamp_ms: i64) -> Result<(Command, String), CommandError> {
         let garbled = |source| CommandError::Garbled { message: "proposal", source };
         let proposal = EncodedProposal::decode(proposal).map_err(garbled)?;
-        let lane = position(proposal.member, proposal.incarnation, proposal.lane_seq)?;
+        let position = position(proposal.member, proposal.incarnation, proposal.lane_seq)?;
         let command = proposal.command.ok_or(CommandError::Missing { message: "proposal", field: "command" })?;
         let (command, identities) = self.read_command(command).map_err(garbled)?;
         let write = (command.write != 0).then_some(WriteNumber { number: command.write, answered: command.answered });
         let author = Author { session: SessionId(command.session), attachment: command.attachment, write, identities };
         let op = command.op.ok_or(CommandError::Missing { message: "command", field: "operation" })?;
-        Ok((Command { lane, stamp_ms, author, op: op_from_proto(op)? }, proposal.traceparent))
+        Ok((Command { lane: position, stamp_ms, author, op: op_from_proto(op)? }, proposal.traceparent))
     }
 
     /// Decodes a command, and returns its identities separately.
@@ -284,8 +288,8 @@ impl ProposalReader {
     }
 }
 
-fn position(member: u32, incarnation: u64, seq: u64) -> Result<Lane, CommandError> {
-    Ok(Lane { member: member_id(member)?, incarnation, seq })
+fn position(member: u32, incarnation: u64, seq: u64) -> Result<StreamPosition, CommandError> {
+    Ok(StreamPosition { member: member_id(member)?, incarnation, seq })
 }
 
 fn member_id(number: u32) -> Result<MemberId, CommandError> {
@@ -514,8 +518,8 @@ fn identity_from_proto(identity: peer::Identity) -> Identity {
 mod tests {
     use super::*;
 
-    fn position(seq: u64) -> Lane {
-        Lane { member: MemberId(7), incarnation: 3, seq }
+    fn position(seq: u64) -> StreamPosition {
+        StreamPosition { member: MemberId(7), incarnation: 3, seq }
     }
 
     fn create(mode: CreateMode) -> Create {

@@ -20,20 +20,20 @@ impl PeerService {
         metadata: &MetadataMap,
         extensions: &Extensions,
     ) -> Result<(MemberId, peer::Greeting), Status> {
-        let (peer, greeting) = self.identity.admit(metadata)?;
+        let (peer, handshake) = self.identity.admit(metadata)?;
         let socket = extensions.get::<PeerAtSocket>();
         if let Some(socket) = socket {
             socket.admit(peer).await;
         }
-        self.check_caller(peer, &greeting, socket).await?;
-        Ok((peer, greeting))
+        self.check_caller(peer, &handshake, socket).await?;
+        Ok((peer, handshake))
     }
 
     /// Verifies a caller's certificate and call key, and rejects it unless it is the member that it claims to be.
     pub(super) async fn check_caller(
         &self,
         peer: MemberId,
-        greeting: &peer::Greeting,
+        handshake: &peer::Greeting,
         socket: Option<&PeerAtSocket>,
     ) -> Result<(), Status> {
         let (me, link) = (self.identity.member(), self.links.get(peer));
@@ -47,7 +47,7 @@ impl PeerService {
         if let Some(socket) = socket {
             check_certificate(peer, &link.addresses(), socket)?;
         }
-        link.proof().check(&greeting.call_key).await.map_err(|unproven| {
+        link.proof().check(&handshake.call_key).await.map_err(|unproven| {
             let address = link.addresses().join(" or ");
             link.proof().log_rejection(&address, &unproven);
             Status::unauthenticated(format!(
@@ -62,8 +62,10 @@ impl PeerService {
 
     /// Rejects a leader or candidate that has no ensemble id yet, unless its disk is registered here. It is
     /// bootstrapping a new ensemble and would overwrite this member's log.
-    pub(super) fn check_ensemble(&self, peer: MemberId, greeting: &peer::Greeting) -> Result<(), Status> {
-        if greeting.ensemble_id == 0 && self.identity.joined() && self.disks.registered(peer) != Some(greeting.disk_id)
+    pub(super) fn check_ensemble(&self, peer: MemberId, handshake: &peer::Greeting) -> Result<(), Status> {
+        if handshake.ensemble_id == 0
+            && self.identity.joined()
+            && self.disks.registered(peer) != Some(handshake.disk_id)
         {
             let (me, ours) = (self.identity.member(), self.identity.ensemble_id());
             return Err(Status::failed_precondition(format!(
@@ -77,9 +79,9 @@ impl PeerService {
 
     /// Checks that a leader may write to this disk. An empty disk is first bound to the leader's ensemble, so that it
     /// never holds parts of two logs.
-    pub(super) async fn admit_leader(&self, peer: MemberId, greeting: &peer::Greeting) -> Result<(), Status> {
-        self.check_ensemble(peer, greeting)?;
-        let theirs = greeting.ensemble_id;
+    pub(super) async fn admit_leader(&self, peer: MemberId, handshake: &peer::Greeting) -> Result<(), Status> {
+        self.check_ensemble(peer, handshake)?;
+        let theirs = handshake.ensemble_id;
         if self.identity.joined() || theirs == 0 {
             return Ok(());
         }
@@ -90,7 +92,7 @@ impl PeerService {
         let bound = spawn_blocking(move || dir.bind(theirs)).await.map_err(ended)?;
         self.identity.belongs_to(bound.map_err(|error| Status::internal(failed(&error.to_string())))?);
         // Check again, because a leader of another ensemble may have bound the disk first.
-        self.identity.admit_greeted(greeting).map(drop)
+        self.identity.admit_handshake(handshake).map(drop)
     }
 
     /// Rejects the handshake of a TLS caller that cannot be a member. An unknown member may be new or removed.

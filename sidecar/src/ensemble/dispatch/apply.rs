@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-use quorate_tree::{Command, Lane, Op, SessionId, Tree, Zxid};
+use quorate_tree::{Command, Op, SessionId, StreamPosition, Tree, Zxid};
 use tracing::info;
 
 use crate::{
@@ -33,7 +33,7 @@ pub(crate) struct ApplyDispatcher {
 }
 
 impl ApplyListener for ApplyDispatcher {
-    fn take_completion(&self, position: &Lane) -> Option<Completion> {
+    fn take_completion(&self, position: &StreamPosition) -> Option<Completion> {
         self.proposals.take(position)
     }
 

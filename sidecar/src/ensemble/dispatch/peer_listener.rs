@@ -14,7 +14,7 @@ use super::peer_service::PeerService;
 use crate::{
     config::limits,
     ensemble::{
-        identity::handshake::GREETING_BYTES_MAX,
+        identity::handshake::HANDSHAKE_BYTES_MAX,
         peers::{
             link::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES},
             socket::PeerSockets,
@@ -30,7 +30,7 @@ use crate::{
 const CALLERS_MAX: usize = 16;
 
 /// The size limit of a gRPC request: one snapshot chunk, plus the size of a handshake for the other fields.
-const CALL_BYTES_MAX: usize = CHUNK_BYTES_MAX + GREETING_BYTES_MAX;
+const CALL_BYTES_MAX: usize = CHUNK_BYTES_MAX + HANDSHAKE_BYTES_MAX;
 
 /// The limit of HTTP/2 streams that a peer resets before they are accepted. Beyond it, the connection is closed.
 const RESETS_PENDING_MAX: usize = 1024;

@@ -102,8 +102,8 @@ impl PeerService {
             return caller.refuse(&Status::invalid_argument(reason)).await;
         }
         let arrival = self.append_memory.arrival();
-        let greeting = caller.opening.greeting.clone().unwrap_or_default();
-        let peer = match self.identity.admit_greeted(&greeting) {
+        let handshake = caller.opening.greeting.clone().unwrap_or_default();
+        let peer = match self.identity.admit_handshake(&handshake) {
             Ok(peer) => peer,
             Err(refused) => return caller.refuse(&refused).await,
         };
@@ -111,8 +111,8 @@ impl PeerService {
         // An injected fault can block the admission indefinitely, so shutdown must be able to interrupt it.
         let admitted = async {
             at_socket.admit(peer).await;
-            self.check_caller(peer, &greeting, Some(&at_socket)).await?;
-            if is_from_leader { self.admit_leader(peer, &greeting).await } else { Ok(()) }
+            self.check_caller(peer, &handshake, Some(&at_socket)).await?;
+            if is_from_leader { self.admit_leader(peer, &handshake).await } else { Ok(()) }
         };
         tokio::select! {
             biased;
@@ -126,7 +126,7 @@ impl PeerService {
         tokio::select! {
             // Close the stream if the peer is removed. This cannot fail, because the identity owns the sender.
             _ = known.wait_for(|known| known.address(peer).is_none()) => Ok(()),
-            ended = self.serve_kind(caller, peer, greeting.incarnation, arrival) => ended,
+            ended = self.serve_kind(caller, peer, handshake.incarnation, arrival) => ended,
         }
     }
 
@@ -362,7 +362,7 @@ impl Peer for PeerService {
             socket.mark_authenticated();
         }
         let call_key_hash = link.map(|link| link.proof().own_key_hash()).unwrap_or_default();
-        let own = self.identity.greeting(leader, theirs.disk_id);
+        let own = self.identity.handshake(leader, theirs.disk_id);
         let established = self.disks.writes_open();
         let (is_ready, leads) = (self.view.readiness.borrow().is_ready(), self.leadership.borrow().leads);
         let free_slot_depth = if is_ready { self.slots.free_slot_hops(!leads) } else { 0 };
@@ -370,8 +370,8 @@ impl Peer for PeerService {
     }
 
     async fn vote(&self, request: Request<peer::VoteRequest>) -> Result<Response<peer::VoteReply>, Status> {
-        let (peer, greeting) = self.admit(request.metadata(), request.extensions()).await?;
-        self.check_ensemble(peer, &greeting)?;
+        let (peer, handshake) = self.admit(request.metadata(), request.extensions()).await?;
+        self.check_ensemble(peer, &handshake)?;
         self.check_vote().await?;
         let request = request.into_inner();
         let vote = request.vote.ok_or_else(|| missing("vote request", "vote"))?;
@@ -404,8 +404,8 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<peer::SnapshotPart>>,
     ) -> Result<Response<peer::SnapshotReply>, Status> {
-        let (peer, greeting) = self.admit(request.metadata(), request.extensions()).await?;
-        self.admit_leader(peer, &greeting).await?;
+        let (peer, handshake) = self.admit(request.metadata(), request.extensions()).await?;
+        self.admit_leader(peer, &handshake).await?;
         let mut parts = Box::pin(request.into_inner().take_until(self.stop.clone().cancelled_owned()));
         let head = parts.next().await.transpose()?.and_then(|part| part.head);
         let head = head.ok_or_else(|| missing("snapshot stream", "header"))?;

@@ -145,9 +145,9 @@ impl<'a> Relay<'a> {
             let checked = proposals.into_iter().map(|proposal| {
                 // Validate here, or the leader would close the stream that all observers and local clients share.
                 reader.check(&proposal).map_err(invalid)?;
-                let lane = decode_head(&proposal).map_err(invalid)?.position;
-                if lane.member == MemberId::OBSERVER {
-                    Ok((lane, proposal))
+                let position = decode_head(&proposal).map_err(invalid)?.position;
+                if position.member == MemberId::OBSERVER {
+                    Ok((position, proposal))
                 } else {
                     Err(io::Error::other("an observer sent a proposal on behalf of a member; report this as a bug"))
                 }

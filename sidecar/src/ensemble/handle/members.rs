@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
-use quorate_tree::{MemberId, Op, Refusal, Roster, Zxid};
+use quorate_tree::{DesiredMembership, MemberId, Op, Refusal, Zxid};
 
 use super::{Ensemble, Voter, upgrade::UpgradeError};
 use crate::{
@@ -96,7 +96,8 @@ impl From<&MembersError> for Diagnostic {
 
 impl MembersError {
     pub(crate) fn impossible(members: &Addresses) -> Self {
-        let cause = Roster::violated_rule(members).unwrap_or_else(|| "the ensemble rejected the change".into());
+        let cause =
+            DesiredMembership::violated_rule(members).unwrap_or_else(|| "the ensemble rejected the change".into());
         Self::Impossible(format!("{:?}: {cause}", truncate(&list::text(members))))
     }
 }
@@ -113,7 +114,7 @@ impl Ensemble {
         replaces: Zxid,
     ) -> Result<Zxid, MembersError> {
         let voter = self.voter().map_err(UpgradeError::from)?;
-        if !Roster::is_possible(&members) {
+        if !DesiredMembership::is_possible(&members) {
             return Err(MembersError::impossible(&members));
         }
         if self.parts.readiness.borrow().missing.contains(&NotReady::TooFewDisks) {

@@ -70,8 +70,8 @@ impl PeerHealth {
         self.peers.lock().iter().filter_map(|(peer, health)| Some((health.report.as_ref()?.budget?, *peer))).min()
     }
 
-    fn answered(&self, peer: MemberId, greeting: Greeting) {
-        let report = greeting.report.and_then(PeerReport::from_proto);
+    fn answered(&self, peer: MemberId, handshake: Greeting) {
+        let report = handshake.report.and_then(PeerReport::from_proto);
         let stalled_disk = report.as_ref().and_then(|report| report.stalled_disk.clone());
         let before = self.peers.lock().insert(peer, Health { up: true, trouble: None, report });
         // The peer's own log may be on that disk.
@@ -146,11 +146,11 @@ async fn watch_peer(link: Arc<PeerLink>, view: &StatusView, feeds: &FeedDirector
     let _guard = ForgetOnDrop { peer, view, feeds, stop };
     let (mut heard, mut unanswered, mut warned) = (Instant::now(), 0, false);
     loop {
-        match link.greet(None).await {
-            Ok(greeting) => {
-                feeds.set(peer, &greeting.feed_address, view.identity.known().now().address(peer));
-                feeds.set_free_slot_depth(peer, greeting.free_slot_depth);
-                health.answered(peer, greeting);
+        match link.handshake(None).await {
+            Ok(handshake) => {
+                feeds.set(peer, &handshake.feed_address, view.identity.known().now().address(peer));
+                feeds.set_free_slot_depth(peer, handshake.free_slot_depth);
+                health.answered(peer, handshake);
                 link.keep_connections_ready();
                 if std::mem::take(&mut warned) {
                     info!(%peer, silent_s = heard.elapsed().as_secs(), "peer is reachable again");

@@ -27,13 +27,13 @@ const FORMAT: u32 = 4;
 const _: () = assert!(command::FORMAT == 1 && quorate_tree::RULES == 2 && FORMAT == 4);
 
 /// The size limit of a handshake. Its member list needs at most a few hundred bytes per member.
-pub(crate) const GREETING_BYTES_MAX: usize = 64 * 1024;
+pub(crate) const HANDSHAKE_BYTES_MAX: usize = 64 * 1024;
 
 /// Text from a peer is truncated to this size before it is stored, shown or logged.
 const PEER_TEXT_BYTES_MAX: usize = 1024;
 
 /// The gRPC metadata key that carries the caller's handshake.
-const GREETING_KEY: &str = "quorate-greeting-bin";
+const HANDSHAKE_KEY: &str = "quorate-greeting-bin";
 
 impl MemberIdentity {
     /// Dismisses this member if `response` comes from a successor of its ensemble that has accepted writes.
@@ -57,7 +57,7 @@ impl MemberIdentity {
     }
 
     /// Builds this member's handshake, including what it knows about the history of the recipient's disk.
-    pub(crate) fn greeting(&self, leader: Option<MemberId>, to_disk_id: u64) -> Greeting {
+    pub(crate) fn handshake(&self, leader: Option<MemberId>, to_disk_id: u64) -> Greeting {
         let known = self.known.now();
         Greeting {
             format: FORMAT,
@@ -85,35 +85,35 @@ impl MemberIdentity {
 
     /// Decodes and checks the handshake in a request's metadata, and returns it with the caller's member id.
     pub(crate) fn admit(&self, metadata: &MetadataMap) -> Result<(MemberId, Greeting), Status> {
-        let bytes = metadata.get_bin(GREETING_KEY).and_then(|value| value.to_bytes().ok()).ok_or_else(|| {
+        let bytes = metadata.get_bin(HANDSHAKE_KEY).and_then(|value| value.to_bytes().ok()).ok_or_else(|| {
             Status::invalid_argument(
                 "cannot accept the request: missing peer handshake metadata quorate-greeting-bin; this port is only \
                  for members, so connect clients to the client port",
             )
         })?;
-        let greeting = Greeting::decode(bytes).map_err(|error| {
+        let handshake = Greeting::decode(bytes).map_err(|error| {
             Status::invalid_argument(format!(
                 "failed to decode the peer handshake: {error}; check that the caller is a member that runs a \
                  compatible version"
             ))
         })?;
-        let peer = self.admit_greeted(&greeting)?;
-        Ok((peer, greeting))
+        let peer = self.admit_handshake(&handshake)?;
+        Ok((peer, handshake))
     }
 
     /// Checks a caller's handshake and returns its member id, or the gRPC status that rejects it.
-    pub(crate) fn admit_greeted(&self, greeting: &Greeting) -> Result<MemberId, Status> {
-        self.note(greeting).map_err(|refusal| Status::failed_precondition(refusal.to_string()))
+    pub(crate) fn admit_handshake(&self, handshake: &Greeting) -> Result<MemberId, Status> {
+        self.note(handshake).map_err(|refusal| Status::failed_precondition(refusal.to_string()))
     }
 
     /// Decides whether to accept the handshake of an incoming request, and logs changes of that decision.
-    pub(crate) fn note(&self, greeting: &Greeting) -> Result<MemberId, PeerRefusal> {
-        check_size(greeting)?;
-        if greeting.joined && greeting.format == FORMAT {
+    pub(crate) fn note(&self, handshake: &Greeting) -> Result<MemberId, PeerRefusal> {
+        check_size(handshake)?;
+        if handshake.joined && handshake.format == FORMAT {
             self.sightings.saw_joined();
         }
-        let accepted = self.accept(greeting).and_then(|peer| {
-            if let (Some(check), Some(claimed)) = (self.stale_disk.get(), &greeting.past) {
+        let accepted = self.accept(handshake).and_then(|peer| {
+            if let (Some(check), Some(claimed)) = (self.stale_disk.get(), &handshake.past) {
                 let checked = check.check_claim(claimed, self.disk_id, self.joined());
                 checked.map_err(|doubt| PeerRefusal::StaleDisk { me: self.member, doubt })?;
             }
@@ -122,24 +122,24 @@ impl MemberIdentity {
         match &accepted {
             Ok(peer) => {
                 self.sightings.forget_applicant(*peer);
-                self.refusals.reconciled(*peer, Side::Us, greeting.disk_id);
+                self.refusals.reconciled(*peer, Side::Us, handshake.disk_id);
             }
             // A server that is waiting to be added is expected to call, so this rejection is not logged.
-            Err(PeerRefusal::NotListed { .. }) if greeting.awaits_members => {
-                self.sightings.record_applicant(greeting.member_id, truncate(&greeting.peer_address));
+            Err(PeerRefusal::NotListed { .. }) if handshake.awaits_members => {
+                self.sightings.record_applicant(handshake.member_id, truncate(&handshake.peer_address));
             }
             // This member was started with `--join` and has not received the member list yet.
-            Err(PeerRefusal::NotListed { list, .. }) if list.is_empty() && greeting.joined => {}
+            Err(PeerRefusal::NotListed { list, .. }) if list.is_empty() && handshake.joined => {}
             // The caller was removed, or was added while this member was down. The next handshake updates one of them.
             Err(PeerRefusal::NotListed { .. })
-                if greeting.joined && greeting.ensemble_id == self.ensemble_id() && greeting.list_version > 0 => {}
+                if handshake.joined && handshake.ensemble_id == self.ensemble_id() && handshake.list_version > 0 => {}
             Err(refusal) => {
                 // A new server that is configured by a zoo.cfg lists itself along with the current members.
-                if matches!(refusal, PeerRefusal::NotListed { .. }) && !greeting.joined {
-                    self.sightings.record_applicant(greeting.member_id, truncate(&greeting.peer_address));
+                if matches!(refusal, PeerRefusal::NotListed { .. }) && !handshake.joined {
+                    self.sightings.record_applicant(handshake.member_id, truncate(&handshake.peer_address));
                 }
-                if let Ok(peer) = u8::try_from(greeting.member_id) {
-                    self.refusals.refused(MemberId(peer), Side::Us, greeting.disk_id, refusal);
+                if let Ok(peer) = u8::try_from(handshake.member_id) {
+                    self.refusals.refused(MemberId(peer), Side::Us, handshake.disk_id, refusal);
                 }
             }
         }
@@ -176,45 +176,45 @@ impl MemberIdentity {
     }
 
     /// The successor of a peer's ensemble, if this disk is still free to choose between the two.
-    fn successor_of(&self, greeting: &Greeting) -> Option<Lineage> {
-        let is_free = self.ensemble_id() == 0 && greeting.joined && !is_injected("trust-foreign-members");
-        self.sightings.successor_of(greeting.into()).filter(|_| is_free)
+    fn successor_of(&self, handshake: &Greeting) -> Option<Lineage> {
+        let is_free = self.ensemble_id() == 0 && handshake.joined && !is_injected("trust-foreign-members");
+        self.sightings.successor_of(handshake.into()).filter(|_| is_free)
     }
 
     /// Checks that a peer's protocol, member list, ensemble, feature level and expected disk match this member.
-    fn accept(&self, greeting: &Greeting) -> Result<MemberId, PeerRefusal> {
+    fn accept(&self, handshake: &Greeting) -> Result<MemberId, PeerRefusal> {
         let me = self.member;
-        if greeting.format != FORMAT {
-            let (peer, theirs) = (greeting.member_id, greeting.format);
+        if handshake.format != FORMAT {
+            let (peer, theirs) = (handshake.member_id, handshake.format);
             return Err(PeerRefusal::OtherFormat { me, ours: FORMAT, peer, theirs });
         }
         let known = self.known.now();
-        let peer = u8::try_from(greeting.member_id).map(MemberId).ok();
+        let peer = u8::try_from(handshake.member_id).map(MemberId).ok();
         let peer = peer.filter(|peer| *peer == me || known.address(*peer).is_some());
         let Some(peer) = peer else {
-            return Err(PeerRefusal::NotListed { me, peer: greeting.member_id, list: known.text.clone() });
+            return Err(PeerRefusal::NotListed { me, peer: handshake.member_id, list: known.text.clone() });
         };
-        if peer == me && greeting.disk_id != self.disk_id {
+        if peer == me && handshake.disk_id != self.disk_id {
             return Err(PeerRefusal::SameId { id: me });
         }
-        if greeting.list_hash != known.hash && !self.may_differ(peer, greeting, &known) {
-            let (ours, theirs) = (known.text.clone(), truncate(&greeting.list).to_owned());
+        if handshake.list_hash != known.hash && !self.may_differ(peer, handshake, &known) {
+            let (ours, theirs) = (known.text.clone(), truncate(&handshake.list).to_owned());
             return Err(PeerRefusal::OtherList { me, ours, peer, theirs });
         }
-        let (ours, theirs) = (self.ensemble_id(), greeting.ensemble_id);
-        let own_successor = Some(self.lineage()).filter(|own| greeting.joined && own.supersedes(greeting.into()));
-        if let Some(successor) = own_successor.or_else(|| self.successor_of(greeting)) {
+        let (ours, theirs) = (self.ensemble_id(), handshake.ensemble_id);
+        let own_successor = Some(self.lineage()).filter(|own| handshake.joined && own.supersedes(handshake.into()));
+        if let Some(successor) = own_successor.or_else(|| self.successor_of(handshake)) {
             return Err(PeerRefusal::Predecessor { peer, theirs, successor: successor.ensemble_id });
         }
         if ours != 0 && theirs != 0 && ours != theirs {
             return Err(PeerRefusal::OtherEnsemble { me, ours, peer, theirs });
         }
         let level = self.level.load(Ordering::Relaxed);
-        if greeting.level_max < level {
+        if handshake.level_max < level {
             return Err(PeerRefusal::OlderRules { me, peer, level });
         }
-        if greeting.to_disk_id != 0 && greeting.to_disk_id != self.disk_id {
-            return Err(PeerRefusal::OtherDisk { me, ours: self.disk_id, peer, expected: greeting.to_disk_id });
+        if handshake.to_disk_id != 0 && handshake.to_disk_id != self.disk_id {
+            return Err(PeerRefusal::OtherDisk { me, ours: self.disk_id, peer, expected: handshake.to_disk_id });
         }
         Ok(peer)
     }
@@ -222,14 +222,14 @@ impl MemberIdentity {
     /// Whether to accept a peer whose member list differs textually. The limits must always be equal. Members that
     /// may bootstrap together must list the same members. Between joined members, one may simply be behind. If only one
     /// has joined, the other's own address must match, because it may have been configured for another ensemble.
-    fn may_differ(&self, peer: MemberId, greeting: &Greeting, known: &Known) -> bool {
-        if greeting.list_hash != config::list_hash(&greeting.list, self.limits) {
+    fn may_differ(&self, peer: MemberId, handshake: &Greeting, known: &Known) -> bool {
+        if handshake.list_hash != config::list_hash(&handshake.list, self.limits) {
             return false;
         }
-        let (ours, theirs) = (&known.members, list::parse(&greeting.list).unwrap_or_default());
-        match (self.joined(), greeting.joined) {
+        let (ours, theirs) = (&known.members, list::parse(&handshake.list).unwrap_or_default());
+        match (self.joined(), handshake.joined) {
             (true, true) => true,
-            (false, false) if self.may_bootstrap() && !greeting.awaits_members => {
+            (false, false) if self.may_bootstrap() && !handshake.awaits_members => {
                 list::agree((self.member, ours), (peer, &theirs))
             }
             (false, false) => true,
@@ -261,16 +261,16 @@ impl MemberIdentity {
 }
 
 /// Wraps a message in a gRPC request that carries the caller's handshake.
-pub(crate) fn request<T>(message: T, greeting: &Greeting) -> tonic::Request<T> {
+pub(crate) fn request<T>(message: T, handshake: &Greeting) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
-    let greeting = BinaryMetadataValue::from_bytes(&greeting.encode_to_vec());
-    request.metadata_mut().insert_bin(GREETING_KEY, greeting);
+    let handshake = BinaryMetadataValue::from_bytes(&handshake.encode_to_vec());
+    request.metadata_mut().insert_bin(HANDSHAKE_KEY, handshake);
     request
 }
 
 /// Rejects an oversized handshake before any part of it is stored.
-pub(crate) fn check_size(greeting: &Greeting) -> Result<(), PeerRefusal> {
-    let (bytes, bytes_max) = (greeting.encoded_len(), GREETING_BYTES_MAX);
+pub(crate) fn check_size(handshake: &Greeting) -> Result<(), PeerRefusal> {
+    let (bytes, bytes_max) = (handshake.encoded_len(), HANDSHAKE_BYTES_MAX);
     if bytes <= bytes_max { Ok(()) } else { Err(PeerRefusal::TooLarge { bytes, bytes_max }) }
 }
 
@@ -320,10 +320,10 @@ pub(crate) mod tests {
     const LIST: [(u8, &str); 3] = [(1, "a:1"), (2, "b:2"), (3, "c:3")];
 
     fn refusal(ours: &MemberIdentity, theirs: &MemberIdentity, to_disk_id: u64) -> Option<PeerRefusal> {
-        let greeting = theirs.greeting(None, to_disk_id);
-        let refused = ours.note(&greeting).err();
+        let handshake = theirs.handshake(None, to_disk_id);
+        let refused = ours.note(&handshake).err();
         // The same handshake in request metadata is rejected for the same reason.
-        let message = ours.admit(request((), &greeting).metadata()).err().map(|status| status.message().to_owned());
+        let message = ours.admit(request((), &handshake).metadata()).err().map(|status| status.message().to_owned());
         assert_eq!(message, refused.as_ref().map(ToString::to_string));
         refused
     }
@@ -332,7 +332,7 @@ pub(crate) mod tests {
     fn a_member_without_a_member_list_does_not_report_its_callers() {
         let (ours, caller) = (identity(6, &[], 0), identity(1, &LIST, 7));
 
-        assert!(ours.note(&Greeting { joined: true, ..caller.greeting(None, 0) }).is_err());
+        assert!(ours.note(&Greeting { joined: true, ..caller.handshake(None, 0) }).is_err());
         assert_eq!(ours.refused_peers(), []);
     }
 
@@ -349,7 +349,7 @@ pub(crate) mod tests {
 
         assert_eq!(refusal(&identity(1, &LIST, 0), &everywhere, 1001), None);
         assert_eq!(refusal(&everywhere, &identity(1, &LIST, 0), 1002), None);
-        let other_limits = Greeting { list_hash: 1, ..everywhere.greeting(None, 1001) };
+        let other_limits = Greeting { list_hash: 1, ..everywhere.handshake(None, 1001) };
         assert!(matches!(identity(1, &LIST, 0).accept(&other_limits), Err(PeerRefusal::OtherList { .. })));
     }
 
@@ -375,8 +375,8 @@ pub(crate) mod tests {
     #[test]
     fn stray_process_stays_reported_while_real_member_with_its_id_connects() {
         let ours = identity(1, &LIST, 7);
-        let stray = Greeting { disk_id: 99, ..identity(2, &[(1, "a:1"), (2, "b:99")], 7).greeting(None, 0) };
-        let member = identity(2, &LIST, 7).greeting(None, 0);
+        let stray = Greeting { disk_id: 99, ..identity(2, &[(1, "a:1"), (2, "b:99")], 7).handshake(None, 0) };
+        let member = identity(2, &LIST, 7).handshake(None, 0);
 
         let refusal = ours.note(&stray).unwrap_err();
         ours.note(&member).unwrap();
@@ -389,21 +389,21 @@ pub(crate) mod tests {
     #[test]
     fn older_version_is_rejected_after_the_feature_level_is_raised() {
         let ours = identity(1, &LIST, 7);
-        let earlier = Greeting { level_max: 0, ..identity(2, &LIST, 7).greeting(None, 0) };
+        let earlier = Greeting { level_max: 0, ..identity(2, &LIST, 7).handshake(None, 0) };
         ours.note(&earlier).unwrap();
 
         ours.set_level(1);
 
         let refusal = ours.note(&earlier).unwrap_err().to_string();
         assert!(refusal.starts_with("member 2 runs an older version that does not support feature level"), "{refusal}");
-        ours.note(&identity(2, &LIST, 7).greeting(None, 0)).unwrap();
+        ours.note(&identity(2, &LIST, 7).handshake(None, 0)).unwrap();
     }
 
     #[test]
     fn only_an_established_successor_configured_at_the_called_address_dismisses_a_member() {
         let ours = identity(1, &LIST, 7);
         ours.joined.store(true, Ordering::Relaxed);
-        let successor = identity(2, &[(2, "b:2")], 8).greeting(None, 0);
+        let successor = identity(2, &[(2, "b:2")], 8).handshake(None, 0);
         let successor = Greeting { joined: true, established: true, first_zxid: 1, ..successor };
 
         ours.check_superseded(&successor, &["elsewhere:2".into()]);

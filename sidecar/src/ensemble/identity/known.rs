@@ -10,7 +10,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use quorate_tree::{Limits, MemberId, Roster, Zxid};
+use quorate_tree::{DesiredMembership, Limits, MemberId, Zxid};
 use tokio::{sync::watch, time::Instant};
 
 use super::list::{self, Addresses};
@@ -132,7 +132,7 @@ impl KnownMembers {
     }
 
     /// Adopts a committed desired membership, unless a newer one is already known.
-    pub(crate) fn agreed(&self, desired: &Roster) {
+    pub(crate) fn agreed(&self, desired: &DesiredMembership) {
         self.change(|sources| {
             if sources.version <= desired.zxid {
                 (sources.members, sources.version) = (desired.members.clone(), desired.zxid);
@@ -219,7 +219,7 @@ mod tests {
         known.heard(7, "1=a:1", Zxid(0), true);
         assert_eq!(known.now().text, "1=a:1,2=b:1,3=c:1", "a joined member ignores a list of the same version");
         known.heard(7, "1=a:1,3=c:1", Zxid(5), true);
-        known.agreed(&Roster { members: list::parse("1=x:1").unwrap(), zxid: Zxid(4) });
+        known.agreed(&DesiredMembership { members: list::parse("1=x:1").unwrap(), zxid: Zxid(4) });
         assert_eq!((&*known.now().text, known.now().version), ("1=a:1,3=c:1", Zxid(5)));
         known.heard(7, "no list", Zxid(9), true);
         assert_eq!(known.now().version, Zxid(5));

@@ -43,8 +43,8 @@ impl Lineage {
 }
 
 impl From<&Greeting> for Lineage {
-    fn from(greeting: &Greeting) -> Self {
-        Self { ensemble_id: greeting.ensemble_id, first_zxid: Zxid(greeting.first_zxid) }
+    fn from(handshake: &Greeting) -> Self {
+        Self { ensemble_id: handshake.ensemble_id, first_zxid: Zxid(handshake.first_zxid) }
     }
 }
 

@@ -21,7 +21,7 @@ use futures_core::Stream;
 use futures_util::TryStreamExt;
 use openraft::EntryPayload;
 use parking_lot::RwLock;
-use quorate_tree::{Lane, MemberId, Op, Tree};
+use quorate_tree::{MemberId, Op, StreamPosition, Tree};
 use tokio::sync::Notify;
 
 use super::known::KnownMembers;
@@ -85,13 +85,13 @@ impl RegisteredDisks {
     pub(crate) async fn scan_log(
         &self,
         entries: impl Stream<Item = io::Result<Entry>>,
-    ) -> io::Result<BTreeMap<MemberId, Lane>> {
+    ) -> io::Result<BTreeMap<MemberId, StreamPosition>> {
         let mut entries = std::pin::pin!(entries);
         let mut positions = BTreeMap::new();
         while let Some(entry) = entries.try_next().await? {
             let EntryPayload::Normal(BatchBytes(batch)) = entry.payload else { continue };
             for command in decode_batch(batch).map_err(|error| undecodable(entry.log_id.index, error))?.commands {
-                let next = Lane { seq: command.lane.seq + 1, ..command.lane };
+                let next = StreamPosition { seq: command.lane.seq + 1, ..command.lane };
                 let newest = positions.entry(next.member).or_insert(next);
                 // A resent proposal can follow later ones in the log, so keep the highest sequence number.
                 if newest.incarnation != next.incarnation || newest.seq < next.seq {

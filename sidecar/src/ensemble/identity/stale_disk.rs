@@ -24,7 +24,7 @@ use std::{
 use openraft::{RaftMetrics, async_runtime::watch::WatchReceiver, type_config::alias::WatchReceiverOf};
 use parking_lot::Mutex;
 use quorate_proto::peer;
-use quorate_tree::{Lane, MemberId};
+use quorate_tree::{MemberId, StreamPosition};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -50,7 +50,7 @@ pub(crate) struct StaleDiskCheck {
     pub(crate) replica: Arc<Replica>,
     pub(crate) disks: Arc<RegisteredDisks>,
     /// The newest proposal stream positions in the log at startup, which may not be applied for a while.
-    pub(crate) logged_positions: BTreeMap<MemberId, Lane>,
+    pub(crate) logged_positions: BTreeMap<MemberId, StreamPosition>,
     pub(crate) metrics: WatchReceiverOf<Types, RaftMetrics<Types>>,
     /// An index that this disk acknowledged according to a leader, but did not have at that time.
     pub(crate) lacking: watch::Sender<Option<u64>>,
@@ -59,7 +59,7 @@ pub(crate) struct StaleDiskCheck {
     /// The evidence that this disk is stale, once it has been detected.
     pub(crate) stale: watch::Sender<Option<Gap>>,
     /// A cache of the newest applied proposal stream position of each member.
-    pub(crate) applied: Mutex<BTreeMap<MemberId, Lane>>,
+    pub(crate) applied: Mutex<BTreeMap<MemberId, StreamPosition>>,
     /// Held by the caller that is refreshing `applied` from the tree.
     pub(crate) refreshing: Mutex<()>,
 }
@@ -94,14 +94,14 @@ impl StaleDiskCheck {
         let member = self.disks.member_with(disk_id)?;
         let applied = self.applied_position(member);
         let positions = [applied, self.logged_positions.get(&member).copied()].into_iter().flatten();
-        let newest = positions.filter(|lane| is_start_of(disk_id, lane.incarnation)).max_by_key(order);
+        let newest = positions.filter(|position| is_start_of(disk_id, position.incarnation)).max_by_key(order);
         let (incarnation, next_seq) = newest.as_ref().map(order).unwrap_or_default();
         Some(peer::Past { incarnation, next_seq, acknowledged: self.acknowledged_by(member).unwrap_or_default() })
     }
 
     /// Returns the newest applied proposal stream position of a member. Every handshake needs it, so only one caller at
     /// a time waits for the tree's lock, and the others get the cached value.
-    fn applied_position(&self, member: MemberId) -> Option<Lane> {
+    fn applied_position(&self, member: MemberId) -> Option<StreamPosition> {
         let Some(_refreshing) = self.refreshing.try_lock() else { return self.applied.lock().get(&member).copied() };
         let newest = self.replica.read(|tree| tree.newest_lane(member));
         let mut applied = self.applied.lock();
@@ -222,8 +222,8 @@ impl fmt::Debug for StaleDiskCheck {
 }
 
 /// The sort key of proposal stream positions from the same disk.
-fn order(lane: &Lane) -> (u64, u64) {
-    (lane.incarnation, lane.seq)
+fn order(position: &StreamPosition) -> (u64, u64) {
+    (position.incarnation, position.seq)
 }
 
 /// Waits until the data directory is found to be stale, then marks it so that later starts fail, and stops the member.

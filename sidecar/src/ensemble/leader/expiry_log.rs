@@ -130,13 +130,14 @@ fn shorten(path: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate_tree::{Acl, Author, Command, Create, CreateMode, Lane, Limits, MemberId, Op};
+    use quorate_tree::{Acl, Author, Command, Create, CreateMode, Limits, MemberId, Op, StreamPosition};
 
     use super::*;
 
     fn apply(tree: &mut Tree, author: Author, op: Op) {
-        let lane = Lane { member: MemberId(1), incarnation: 1, seq: tree.next_in_lane(MemberId(1), 1).unwrap() };
-        _ = tree.apply(&Command { lane, stamp_ms: 1, author, op });
+        let position =
+            StreamPosition { member: MemberId(1), incarnation: 1, seq: tree.next_in_lane(MemberId(1), 1).unwrap() };
+        _ = tree.apply(&Command { lane: position, stamp_ms: 1, author, op });
     }
 
     fn session_with(tree: &mut Tree, nodes: &[(&str, CreateMode, &'static str)]) -> SessionId {

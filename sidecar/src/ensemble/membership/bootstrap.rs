@@ -148,7 +148,7 @@ impl Bootstrap {
     /// Joins if this member crashed between storing a snapshot and recording that it has joined. It first waits for a
     /// joined peer's response, which has the current member list; the configured one may differ.
     async fn join_by_snapshot(&self) -> std::io::Result<()> {
-        let has_the_list = self.links.all().values().any(|link| link.known().is_some_and(|greeting| greeting.joined));
+        let has_the_list = self.links.all().values().any(|link| link.known().is_some_and(|handshake| handshake.joined));
         match self.registered_in {
             Some(ensemble_id) if has_the_list && !self.identity.joined() => {
                 self.identity.join(self.dir.clone(), ensemble_id).await
@@ -159,13 +159,13 @@ impl Bootstrap {
 
     async fn poll_members(&self, known: &mut Evidence, began: Instant) -> Others {
         let (leader, links) = (self.leadership.borrow().leader, self.links.all());
-        let answers = join_all(links.values().map(|link| link.greet(leader))).await;
+        let answers = join_all(links.values().map(|link| link.handshake(leader))).await;
         let (mut present, mut silent) = (vec![self.identity.member()], Vec::new());
         for ((member, link), answer) in links.iter().zip(answers) {
             match answer {
-                Ok(greeting) => {
+                Ok(handshake) => {
                     // A disk that replaces a lost one, or is bound to an ensemble, also proves that one exists.
-                    let has_joined = greeting.joined || greeting.awaits_members || greeting.ensemble_id != 0;
+                    let has_joined = handshake.joined || handshake.awaits_members || handshake.ensemble_id != 0;
                     known.answered(*member, has_joined);
                     present.push(*member);
                 }

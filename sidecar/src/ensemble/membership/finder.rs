@@ -105,8 +105,10 @@ pub(super) async fn ask_at(
             let Ok(Ok(resolved)) = timeout(RESOLVE_TIMEOUT, lookup_host(address.clone())).await else {
                 return vec![Err(format!("{address}: failed to resolve the host name"))];
             };
-            let greet = |at| link::greet_any(sockets.connector_to_any(address, at), identity.greeting(None, 0), timing);
-            let answers = join_all(resolved.take(ADDRESSES_PER_NAME_MAX).map(greet)).await.into_iter();
+            let handshake = |at| {
+                link::handshake_with_any(sockets.connector_to_any(address, at), identity.handshake(None, 0), timing)
+            };
+            let answers = join_all(resolved.take(ADDRESSES_PER_NAME_MAX).map(handshake)).await.into_iter();
             answers
                 .map(|answer| answer.map_err(|status| format!("{address}: {}", truncate(status.message()))))
                 .collect()

@@ -143,7 +143,7 @@ impl MembershipReconciler {
                 || links
                     .get(member)
                     .and_then(|link| link.known())
-                    .is_some_and(|greeting| self.disks.registered(*member) == Some(greeting.disk_id))
+                    .is_some_and(|handshake| self.disks.registered(*member) == Some(handshake.disk_id))
         };
         let wanted: BTreeSet<u64> = known.members.keys().map(|member| member.0.into()).collect();
         let is_one_set = matches!(&membership.get_joint_config()[..], [voters] if *voters == wanted);
@@ -266,12 +266,12 @@ impl MembershipReconciler {
         let links = self.links.all();
         let asked = links.iter().map(|(member, link)| async move {
             // Reuse a joined member's cached handshake: its disk cannot change without breaking the connection.
-            let known = link.known().filter(|greeting| greeting.joined);
-            let greeting = match known {
-                Some(greeting) => greeting,
-                None => link.greet(leader).await.ok()?,
+            let known = link.known().filter(|handshake| handshake.joined);
+            let handshake = match known {
+                Some(handshake) => handshake,
+                None => link.handshake(leader).await.ok()?,
             };
-            Some((*member, greeting.disk_id))
+            Some((*member, handshake.disk_id))
         });
         let mut present: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
         present.push((self.identity.member(), self.identity.disk_id()));
@@ -308,8 +308,8 @@ impl MembershipReconciler {
     fn raise_to_initial_level(&self) -> Option<Op> {
         let level = self.initial_level;
         let is_supported_by = |member: &MemberId| {
-            let greeting = self.links.get(*member).and_then(|link| link.known());
-            *member == self.identity.member() || greeting.is_some_and(|greeting| greeting.level_max >= level)
+            let handshake = self.links.get(*member).and_then(|link| link.known());
+            *member == self.identity.member() || handshake.is_some_and(|handshake| handshake.level_max >= level)
         };
         if level == 0 {
             return None;
@@ -332,7 +332,7 @@ impl MembershipReconciler {
         if member == self.identity.member() {
             return true;
         }
-        if !self.links.get(member).and_then(|link| link.known()).is_some_and(|greeting| greeting.joined) {
+        if !self.links.get(member).and_then(|link| link.known()).is_some_and(|handshake| handshake.joined) {
             return false;
         }
         let id = u64::from(member.0);

@@ -5,7 +5,7 @@
 use std::{sync::Arc, time::Duration};
 
 use openraft::async_runtime::watch::WatchReceiver;
-use quorate_tree::{Roster, Zxid};
+use quorate_tree::{DesiredMembership, Zxid};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
@@ -22,9 +22,9 @@ use crate::{
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reads the desired membership that was last saved in the directory for this ensemble. Blocks on disk I/O.
-pub(crate) fn saved_membership(dir: &std::path::Path, ensemble_id: u64) -> Option<Roster> {
+pub(crate) fn saved_membership(dir: &std::path::Path, ensemble_id: u64) -> Option<DesiredMembership> {
     let saved = SavedAddresses::read_membership(dir).filter(|saved| saved.ensemble_id == ensemble_id)?;
-    Some(Roster { members: list::parse(&saved.list)?, zxid: Zxid(saved.version) })
+    Some(DesiredMembership { members: list::parse(&saved.list)?, zxid: Zxid(saved.version) })
 }
 
 /// Runs until stopped.

@@ -6,7 +6,7 @@ use std::{convert::Infallible, io, pin::pin, sync::Arc, time::Duration};
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use quorate_common::Backoff;
 use quorate_proto::peer::{self, StreamKind};
-use quorate_tree::Lane;
+use quorate_tree::StreamPosition;
 use tokio::{
     sync::{mpsc, watch},
     time::{Instant, sleep, sleep_until, timeout},
@@ -55,7 +55,7 @@ pub(super) struct Uplink {
 struct Sent {
     window: Window,
     /// The oldest proposal in the window, and since when it has been the oldest.
-    oldest: Option<(Lane, Instant)>,
+    oldest: Option<(StreamPosition, Instant)>,
     is_enrolling: bool,
     /// The heartbeats received since the last frame was sent. Every second one is acknowledged.
     heartbeats: u32,
@@ -303,8 +303,8 @@ impl Uplink {
             return Err(io::Error::other(NO_ROUTE));
         }
         let oldest = sent.window.oldest().filter(|_| state.serves);
-        if sent.oldest.map(|(lane, _)| lane) != oldest {
-            sent.oldest = oldest.map(|lane| (lane, Instant::now()));
+        if sent.oldest.map(|(position, _)| position) != oldest {
+            sent.oldest = oldest.map(|position| (position, Instant::now()));
         }
         if sent.oldest.is_some_and(|(_, since)| since.elapsed() > parts.timing.lag_max()) {
             return Err(io::Error::other("proposals sent through the upstream are not being applied"));

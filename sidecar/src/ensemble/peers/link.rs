@@ -26,7 +26,7 @@ use crate::ensemble::{
     config::Timing,
     identity::{
         MemberIdentity,
-        handshake::{self, GREETING_BYTES_MAX},
+        handshake::{self, HANDSHAKE_BYTES_MAX},
         refusal::PeerRefusal,
         registered_disks::RegisteredDisks,
     },
@@ -50,7 +50,7 @@ pub(crate) struct PeerLink {
     connector: PeerConnector,
     early: EarlyConnections,
     calls: Mutex<Calls>,
-    greeting: Mutex<Option<Greeting>>,
+    handshake: Mutex<Option<Greeting>>,
     proof: CallerProof,
 }
 
@@ -87,14 +87,14 @@ pub(crate) enum LinkError {
 }
 
 /// Exchanges handshakes with whichever member the connector reaches.
-pub(crate) async fn greet_any(
+pub(crate) async fn handshake_with_any(
     connector: PeerConnector,
-    greeting: Greeting,
+    handshake: Greeting,
     timing: Timing,
 ) -> Result<Greeting, Status> {
     let channel = Endpoint::from_static("http://member").connect_with_connector_lazy(connector);
-    let mut client = PeerClient::new(channel).max_decoding_message_size(GREETING_BYTES_MAX);
-    let asked = tokio::time::timeout(timing.call_timeout(), client.greet(greeting)).await;
+    let mut client = PeerClient::new(channel).max_decoding_message_size(HANDSHAKE_BYTES_MAX);
+    let asked = tokio::time::timeout(timing.call_timeout(), client.greet(handshake)).await;
     Ok(asked.unwrap_or_else(|_elapsed| Err(timed_out("peer handshake", timing)))?.into_inner())
 }
 
@@ -111,7 +111,7 @@ impl Calls {
         let client = || {
             PeerClient::new(endpoint.connect_with_connector_lazy(connector.clone()))
                 // No response is larger than a handshake.
-                .max_decoding_message_size(GREETING_BYTES_MAX)
+                .max_decoding_message_size(HANDSHAKE_BYTES_MAX)
                 .max_encoding_message_size(MESSAGE_BYTES_MAX)
         };
         Self { prompt: client(), bulk: client() }
@@ -135,7 +135,7 @@ impl PeerLink {
             .keep_alive_timeout(timing.ping_timeout());
         let connector = sockets.connector(peer, addresses);
         let calls = Mutex::new(Calls::new(&endpoint, &connector));
-        let (greeting, proof) = (Mutex::default(), CallerProof::new(peer));
+        let (handshake, proof) = (Mutex::default(), CallerProof::new(peer));
         Self {
             peer,
             identity,
@@ -145,7 +145,7 @@ impl PeerLink {
             connector,
             early: EarlyConnections::default(),
             calls,
-            greeting,
+            handshake,
             proof,
         }
     }
@@ -167,7 +167,7 @@ impl PeerLink {
         let anew = Calls::new(&self.endpoint, &self.connector);
         *self.calls.lock() = anew;
         self.early.close();
-        *self.greeting.lock() = None;
+        *self.handshake.lock() = None;
     }
 
     pub(crate) fn peer(&self) -> MemberId {
@@ -204,11 +204,11 @@ impl PeerLink {
 
     /// The peer's last accepted handshake.
     pub(crate) fn known(&self) -> Option<Greeting> {
-        self.greeting.lock().clone()
+        self.handshake.lock().clone()
     }
 
     /// Exchanges handshakes with the peer, and caches its response if it is accepted.
-    pub(crate) async fn greet(&self, leader: Option<MemberId>) -> Result<Greeting, LinkError> {
+    pub(crate) async fn handshake(&self, leader: Option<MemberId>) -> Result<Greeting, LinkError> {
         let tried = self.connector.address();
         let answer = self.ask(self.prompt(), leader).await;
         let theirs = answer.map_err(|status| match self.failed_at("handshake", tried.clone(), status) {
@@ -232,13 +232,13 @@ impl PeerLink {
             return Err(LinkError::Refused { peer: self.peer, refusal });
         }
         self.identity.heard_from(self.peer);
-        *self.greeting.lock() = Some(theirs.clone());
+        *self.handshake.lock() = Some(theirs.clone());
         Ok(theirs)
     }
 
     async fn ask(&self, mut client: PeerClient<Channel>, leader: Option<MemberId>) -> Result<Greeting, Status> {
         let tried = self.connector.address();
-        let mut request = tonic::Request::new(self.own_greeting(leader, 0));
+        let mut request = tonic::Request::new(self.own_handshake(leader, 0));
         request.set_timeout(self.timing.call_timeout());
         let asked = tokio::time::timeout(self.timing.call_timeout(), client.greet(request)).await;
         let answer = asked.unwrap_or_else(|_elapsed| Err(timed_out("peer handshake", self.timing)));
@@ -254,8 +254,8 @@ impl PeerLink {
     }
 
     /// This member's handshake with the secret call key, which only this peer may see.
-    fn own_greeting(&self, leader: Option<MemberId>, to_disk_id: u64) -> Greeting {
-        Greeting { call_key: self.proof.own_key(), ..self.identity.greeting(leader, to_disk_id) }
+    fn own_handshake(&self, leader: Option<MemberId>, to_disk_id: u64) -> Greeting {
+        Greeting { call_key: self.proof.own_key(), ..self.identity.handshake(leader, to_disk_id) }
     }
 
     /// The keys that authenticate calls between this process and the peer.
@@ -288,20 +288,20 @@ impl PeerLink {
 
     /// Builds a gRPC request that is addressed to the peer's disk `disk_id`.
     pub(crate) fn request<T>(&self, message: T, disk_id: u64) -> tonic::Request<T> {
-        handshake::request(message, &self.own_greeting(None, disk_id))
+        handshake::request(message, &self.own_handshake(None, disk_id))
     }
 
     /// Builds the opening message of a stream that is addressed to the peer's disk `disk_id`.
     pub(crate) fn opening(&self, kind: StreamKind, disk_id: u64) -> StreamOpening {
-        StreamOpening { greeting: Some(self.own_greeting(None, disk_id)), kind: kind.into(), observer: None }
+        StreamOpening { greeting: Some(self.own_handshake(None, disk_id)), kind: kind.into(), observer: None }
     }
 
     /// Returns the peer's disk id, with a handshake if necessary. Requests carry it, so a replaced disk rejects them.
     pub(crate) async fn disk_id(&self) -> Result<u64, LinkError> {
-        if let Some(greeting) = self.known() {
-            return Ok(greeting.disk_id);
+        if let Some(handshake) = self.known() {
+            return Ok(handshake.disk_id);
         }
-        Ok(self.greet(None).await?.disk_id)
+        Ok(self.handshake(None).await?.disk_id)
     }
 
     /// Returns the peer's disk id, or fails if this member must not replicate to that disk.
@@ -311,7 +311,7 @@ impl PeerLink {
             return Ok(disk_id);
         }
         // Discard the cached handshake, because the peer's disk may have been replaced since.
-        *self.greeting.lock() = None;
+        *self.handshake.lock() = None;
         Err(LinkError::Unregistered { peer: self.peer, disk_id })
     }
 
@@ -390,7 +390,7 @@ impl PeerLink {
 
     fn failed_at(&self, request: &'static str, address: Arc<str>, status: Status) -> LinkError {
         // After any failure, the next request starts with a new handshake.
-        *self.greeting.lock() = None;
+        *self.handshake.lock() = None;
         if status.code() == Code::FailedPrecondition {
             let refusal = PeerRefusal::ByPeer { reason: handshake::truncate(status.message()).to_owned() };
             self.identity.refused_by(self.peer, &refusal);

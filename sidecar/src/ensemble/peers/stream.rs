@@ -268,8 +268,8 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(60);
 
     fn opening() -> StreamOpening {
-        let greeting = Greeting { member_id: 7, ..Greeting::default() };
-        StreamOpening { observer: None, greeting: Some(greeting), kind: StreamKind::Forward.into() }
+        let handshake = Greeting { member_id: 7, ..Greeting::default() };
+        StreamOpening { observer: None, greeting: Some(handshake), kind: StreamKind::Forward.into() }
     }
 
     fn marks(zxids: impl Iterator<Item = u64> + Send + 'static) -> impl Stream<Item = DigestMark> + Unpin {

@@ -1,4 +1,4 @@
-//! The pending proposals of this server, in order. A `ProposalId` identifies a position in such a stream.
+//! The pending proposals of this server, in order. A `StreamPosition` identifies a position in such a stream.
 //!
 //! A proposal is pending from the assignment of its sequence number until this server applies it. After a leader change
 //! or a broken connection, all pending proposals are resent in order, and the tree applies each once.
@@ -21,7 +21,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_tree::{Author, Lane, MemberId, Op, SessionId};
+use quorate_tree::{Author, MemberId, Op, SessionId, StreamPosition};
 use tokio::sync::Notify;
 
 use crate::{
@@ -184,7 +184,8 @@ impl ProposalStream {
     pub(crate) fn renumber(&self, number: u64) {
         let mut open = self.open.lock();
         for (proposal, seq) in open.proposals.iter_mut().zip(1..) {
-            proposal.bytes = renumber_proposal(&proposal.bytes, Lane { member: self.member, incarnation: number, seq });
+            proposal.bytes =
+                renumber_proposal(&proposal.bytes, StreamPosition { member: self.member, incarnation: number, seq });
         }
         open.restart_as(number);
         drop(open);
@@ -225,9 +226,9 @@ impl ProposalStream {
         }
         let proposed_at = Clock::now();
         for NewProposal { author, op, traceparent, completion } in proposals {
-            let lane = Lane { member: self.member, incarnation: open.incarnation, seq: open.next() };
+            let position = StreamPosition { member: self.member, incarnation: open.incarnation, seq: open.next() };
             // Encode under the lock, so that the queue is ordered by sequence number.
-            let bytes = encode_proposal(lane, author, op, traceparent);
+            let bytes = encode_proposal(position, author, op, traceparent);
             open.proposals.push_back(Proposal { proposed_at, bytes, completion });
         }
         drop(open);
@@ -284,7 +285,8 @@ impl ProposalStream {
         let count = open.proposals.len();
         // Renumbering under the lock is acceptable: permits limit the count, and only a disk replacement causes it.
         for (proposal, seq) in open.proposals.iter_mut().zip(2..) {
-            proposal.bytes = renumber_proposal(&proposal.bytes, Lane { member: self.member, incarnation, seq });
+            proposal.bytes =
+                renumber_proposal(&proposal.bytes, StreamPosition { member: self.member, incarnation, seq });
         }
         open.proposals.push_front(beginning(self.member, incarnation));
         (open.incarnation, open.stage) = (incarnation, Stage::Beginning);
@@ -295,22 +297,22 @@ impl ProposalStream {
     }
 
     /// Removes the proposal that is being applied and returns its completion, or `None` if it is not pending here.
-    pub(crate) fn take(&self, lane: &Lane) -> Option<Completion> {
-        if lane.member != self.member {
+    pub(crate) fn take(&self, position: &StreamPosition) -> Option<Completion> {
+        if position.member != self.member {
             return None;
         }
         let mut open = self.open.lock();
-        if lane.incarnation != open.incarnation {
+        if position.incarnation != open.incarnation {
             return None;
         }
-        if lane.seq >= open.sent_below {
+        if position.seq >= open.sent_below {
             self.foreign_proposal.notify_one();
         }
-        let passed = open.split_below(lane.seq);
+        let passed = open.split_below(position.seq);
         if open.stage == Stage::Beginning {
             self.begun.notify_one();
         }
-        let taken = if open.first == lane.seq { open.split_below(lane.seq + 1).pop_front() } else { None };
+        let taken = if open.first == position.seq { open.split_below(position.seq + 1).pop_front() } else { None };
         drop(open);
         // Proposals are applied in order, so earlier ones remain only if an installed snapshot included them.
         self.ended(ProposalEnd::Unknown, passed.len());
@@ -444,7 +446,8 @@ impl ProposalStream {
 /// The first proposal of a member's stream: a no-op that closes a nonexistent session.
 fn beginning(member: MemberId, incarnation: u64) -> Proposal {
     let nothing = Op::ExpireSession { session: SessionId(0), attachment: 0, nodes_max: 1 };
-    let bytes = encode_proposal(Lane { member, incarnation, seq: 1 }, Author::default(), nothing, String::new());
+    let bytes =
+        encode_proposal(StreamPosition { member, incarnation, seq: 1 }, Author::default(), nothing, String::new());
     Proposal { proposed_at: Clock::now(), bytes, completion: Completion::Nobody }
 }
 
@@ -480,8 +483,8 @@ mod tests {
         ticket.try_recv().is_err_and(|error| error == expected)
     }
 
-    fn of(seq: u64) -> Lane {
-        Lane { member: ME, incarnation: 7, seq }
+    fn of(seq: u64) -> StreamPosition {
+        StreamPosition { member: ME, incarnation: 7, seq }
     }
 
     #[test]
@@ -518,8 +521,8 @@ mod tests {
         let stream = stream();
         let _ticket = propose(&stream);
 
-        assert!(stream.take(&Lane { member: ME, incarnation: 6, seq: 1 }).is_none());
-        assert!(stream.take(&Lane { member: MemberId(1), incarnation: 7, seq: 1 }).is_none());
+        assert!(stream.take(&StreamPosition { member: ME, incarnation: 6, seq: 1 }).is_none());
+        assert!(stream.take(&StreamPosition { member: MemberId(1), incarnation: 7, seq: 1 }).is_none());
         assert_eq!(stream.oldest(), Some(1));
     }
 
@@ -586,13 +589,15 @@ mod tests {
         stream.begin_stream(8);
         assert_eq!(seqs(&stream.next_frame()), [1]);
         assert!(stream.take(&of(2)).is_none(), "a proposal of the earlier incarnation completes no ticket");
-        drop(stream.take(&Lane { incarnation: 8, ..of(1) }));
+        drop(stream.take(&StreamPosition { incarnation: 8, ..of(1) }));
         stream.registered(false);
 
         let frame = stream.next_frame();
         assert_eq!(seqs(&frame), [2, 3]);
         assert!(frame.iter().all(|proposal| decode_head(proposal).unwrap().position.incarnation == 8));
-        let Some(Completion::Ticket(ticket)) = stream.take(&Lane { incarnation: 8, ..of(2) }) else { panic!() };
+        let Some(Completion::Ticket(ticket)) = stream.take(&StreamPosition { incarnation: 8, ..of(2) }) else {
+            panic!()
+        };
         ticket.send(Settled { zxid: Zxid(5), outcome: Ok(Reply::Done) }).unwrap();
         assert_eq!(tickets[1].try_recv().unwrap().zxid, Zxid(5));
         assert!(is(&mut tickets[2], TryRecvError::Empty));

@@ -13,7 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_tree::{Lane, Tree};
+use quorate_tree::{StreamPosition, Tree};
 use tokio::sync::Notify;
 
 /// An observer stops sending proposals while this many bytes of them are unapplied. Its upstream therefore never has to
@@ -23,7 +23,7 @@ pub(crate) const WINDOW_BYTES: usize = 256 << 10;
 /// Unapplied proposals, in the order in which they were sent.
 #[derive(Debug, Default)]
 pub(crate) struct Window {
-    proposals: VecDeque<(Lane, Bytes)>,
+    proposals: VecDeque<(StreamPosition, Bytes)>,
     bytes: usize,
 }
 
@@ -57,23 +57,25 @@ pub(crate) struct Intake {
 }
 
 impl Window {
-    pub(crate) fn push(&mut self, lane: Lane, proposal: Bytes) {
+    pub(crate) fn push(&mut self, position: StreamPosition, proposal: Bytes) {
         self.bytes += proposal.len();
-        self.proposals.push_back((lane, proposal));
+        self.proposals.push_back((position, proposal));
     }
 
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    pub(crate) fn oldest(&self) -> Option<Lane> {
-        self.proposals.front().map(|(lane, _)| *lane)
+    pub(crate) fn oldest(&self) -> Option<StreamPosition> {
+        self.proposals.front().map(|(position, _)| *position)
     }
 
     /// Drops the leading proposals that are applied or can never be applied, and returns their number.
     pub(crate) fn release(&mut self, tree: &Tree) -> usize {
-        let is_over = |lane: &Lane| tree.next_in_lane(lane.member, lane.incarnation).is_none_or(|next| lane.seq < next);
-        let count = self.proposals.iter().take_while(|(lane, _)| is_over(lane)).count();
+        let is_over = |position: &StreamPosition| {
+            tree.next_in_lane(position.member, position.incarnation).is_none_or(|next| position.seq < next)
+        };
+        let count = self.proposals.iter().take_while(|(position, _)| is_over(position)).count();
         self.bytes -= self.proposals.drain(..count).map(|(_, proposal)| proposal.len()).sum::<usize>();
         count
     }
@@ -127,10 +129,10 @@ impl RelayedProposals {
 }
 
 impl Intake {
-    pub(crate) fn add(&self, proposals: Vec<(Lane, Bytes)>) {
+    pub(crate) fn add(&self, proposals: Vec<(StreamPosition, Bytes)>) {
         let mut queues = self.relayed.queues.lock();
         let window = &mut queues.by_id.entry(self.id).or_default().window;
-        proposals.into_iter().for_each(|(lane, proposal)| window.push(lane, proposal));
+        proposals.into_iter().for_each(|(position, proposal)| window.push(position, proposal));
         if !queues.due.contains(&self.id) {
             queues.due.push_back(self.id);
         }
@@ -162,9 +164,9 @@ mod tests {
 
     use super::*;
 
-    fn proposals(names: &[u8], bytes: usize) -> Vec<(Lane, Bytes)> {
-        let lane = Lane { member: MemberId::OBSERVER, incarnation: 1, seq: 1 };
-        names.iter().map(|name| (lane, vec![*name; bytes].into())).collect()
+    fn proposals(names: &[u8], bytes: usize) -> Vec<(StreamPosition, Bytes)> {
+        let position = StreamPosition { member: MemberId::OBSERVER, incarnation: 1, seq: 1 };
+        names.iter().map(|name| (position, vec![*name; bytes].into())).collect()
     }
 
     fn next(relayed: &RelayedProposals) -> Vec<u8> {

@@ -15,7 +15,7 @@ use openraft::{
     storage::{EntryResponder, RaftStateMachine},
     vote::RaftLeaderId,
 };
-use quorate_tree::{Command, Lane, Tree, Zxid};
+use quorate_tree::{Command, StreamPosition, Tree, Zxid};
 use tracing::Span;
 
 use crate::{
@@ -50,7 +50,7 @@ pub(crate) struct SnapshotFile {
 /// The only way in which the state machine reaches the layers above it. Neither method may block.
 pub(crate) trait ApplyListener: Send + Sync {
     /// Takes the completion of a pending proposal that is about to be applied. Called with the replica locked.
-    fn take_completion(&self, position: &Lane) -> Option<Completion>;
+    fn take_completion(&self, position: &StreamPosition) -> Option<Completion>;
 
     /// Reacts to a change. The state machine awaits the returned future, if any, before it continues.
     fn notify(&self, event: Applied<'_>) -> Option<FollowUp>;
@@ -129,8 +129,10 @@ impl StateMachine {
     /// An injected bug: renumbers duplicate proposals, so that they are applied again.
     fn renumber_repeats(&self, commands: &mut [Command]) {
         self.replica.read(|tree| {
-            for Command { lane, .. } in commands.iter_mut().filter(|command| command.lane.member != LEADER_STREAM) {
-                lane.seq = lane.seq.max(tree.next_in_lane(lane.member, lane.incarnation).unwrap_or(0));
+            for Command { lane: position, .. } in
+                commands.iter_mut().filter(|command| command.lane.member != LEADER_STREAM)
+            {
+                position.seq = position.seq.max(tree.next_in_lane(position.member, position.incarnation).unwrap_or(0));
             }
         });
     }

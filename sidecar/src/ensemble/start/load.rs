@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use openraft::RaftLogReader;
-use quorate_tree::{Lane, MemberId, Roster, Tree};
+use quorate_tree::{DesiredMembership, MemberId, StreamPosition, Tree};
 use tracing::info;
 
 use crate::{
@@ -32,7 +32,7 @@ pub(super) struct LoadedDisk {
     pub(super) identity: Arc<MemberIdentity>,
     pub(super) disks: Arc<RegisteredDisks>,
     /// The newest position of each proposal stream in the log.
-    pub(super) logged_positions: BTreeMap<MemberId, Lane>,
+    pub(super) logged_positions: BTreeMap<MemberId, StreamPosition>,
     /// The ensemble in which the snapshot has this disk registered.
     pub(super) registered_in: Option<u64>,
 }
@@ -91,8 +91,8 @@ async fn load(
     replica: &Arc<Replica>,
     identity: &MemberIdentity,
     disks: &RegisteredDisks,
-    saved: Option<Roster>,
-) -> Result<BTreeMap<MemberId, Lane>, EnsembleError> {
+    saved: Option<DesiredMembership>,
+) -> Result<BTreeMap<MemberId, StreamPosition>, EnsembleError> {
     let loading = {
         let (snapshot_store, log, replica) = (snapshot_store.clone(), log.clone(), replica.clone());
         move || -> Result<(), EnsembleError> {

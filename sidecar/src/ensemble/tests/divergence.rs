@@ -4,9 +4,9 @@ use super::*;
 
 /// Makes one member's replica diverge, as a memory error or a bug would.
 fn corrupt(running: &Running) {
-    let lane = quorate_tree::Lane { member: MemberId(77), incarnation: 1, seq: 1 };
+    let position = quorate_tree::StreamPosition { member: MemberId(77), incarnation: 1, seq: 1 };
     let op = Op::RegisterMember { member: MemberId(77), disk_id: 1, ensemble_id: 1 };
-    let command = quorate_tree::Command { lane, stamp_ms: 0, author: Author::default(), op };
+    let command = quorate_tree::Command { lane: position, stamp_ms: 0, author: Author::default(), op };
     running.replica.with_tree_mut(|tree| drop(tree.apply(&command)));
 }
 

@@ -19,8 +19,8 @@ async fn handshake_of(cluster: &Cluster, member: u8) -> peer::Greeting {
     asked(cluster, member, peer::Greeting::default()).await
 }
 
-async fn asked(cluster: &Cluster, member: u8, greeting: peer::Greeting) -> peer::Greeting {
-    caller(cluster, member).await.greet(greeting).await.unwrap().into_inner()
+async fn asked(cluster: &Cluster, member: u8, handshake: peer::Greeting) -> peer::Greeting {
+    caller(cluster, member).await.greet(handshake).await.unwrap().into_inner()
 }
 
 async fn caller(cluster: &Cluster, member: u8) -> PeerClient<Channel> {
@@ -63,8 +63,8 @@ async fn undecodable_proposal_is_not_committed() {
 }
 
 /// Returns the status code with which a member rejects an attempt to open a stream.
-async fn refusal(cluster: &Cluster, member: u8, greeting: Option<peer::Greeting>, kind: peer::StreamKind) -> Code {
-    let opening = peer::StreamOpening { observer: None, greeting, kind: kind.into() };
+async fn refusal(cluster: &Cluster, member: u8, handshake: Option<peer::Greeting>, kind: peer::StreamKind) -> Code {
+    let opening = peer::StreamOpening { observer: None, handshake, kind: kind.into() };
     let socket = TcpStream::connect(&cluster.peers[&MemberId(member)]).await.unwrap();
     let frames = futures_util::stream::pending::<peer::ForwardFrame>();
     stream::open::<_, _, peer::LeaderFrame>(socket, opening, frames).await.map(|_| ()).unwrap_err().code()
@@ -104,14 +104,15 @@ async fn replayed_handshake_does_not_authenticate_a_caller() {
 
     let forward = peer::StreamKind::Forward;
     for call_key in [Bytes::new(), told.call_key_hash, own.call_key_hash.clone()] {
-        let greeting = peer::Greeting { call_key, past: None, ..own.clone() };
+        let handshake = peer::Greeting { call_key, past: None, ..own.clone() };
         let proposals = (past.next_seq..past.next_seq + 10).map(|seq| {
-            let lane = quorate_tree::Lane { member: MemberId(victim), incarnation: past.incarnation, seq };
+            let position =
+                quorate_tree::StreamPosition { member: MemberId(victim), incarnation: past.incarnation, seq };
             let op = create(&format!("/forged{seq}"));
-            encode_proposal(lane, Author::default(), op, String::new())
+            encode_proposal(position, Author::default(), op, String::new())
         });
         let frame = peer::ForwardFrame { proposals: proposals.collect(), ..peer::ForwardFrame::default() };
-        let opening = peer::StreamOpening { observer: None, greeting: Some(greeting.clone()), kind: forward.into() };
+        let opening = peer::StreamOpening { observer: None, greeting: Some(handshake.clone()), kind: forward.into() };
         let socket = TcpStream::connect(&cluster.peers[&MemberId(leader)]).await.unwrap();
         let frames = futures_util::stream::iter([frame]).chain(futures_util::stream::pending());
         if let Ok(taken) = stream::open::<_, _, peer::LeaderFrame>(socket, opening, frames).await {
@@ -124,7 +125,7 @@ async fn replayed_handshake_does_not_authenticate_a_caller() {
             }
         }
         for kind in [peer::StreamKind::Append, peer::StreamKind::Heartbeat] {
-            assert_eq!(refusal(&cluster, other, Some(greeting.clone()), kind).await, Code::Unauthenticated);
+            assert_eq!(refusal(&cluster, other, Some(handshake.clone()), kind).await, Code::Unauthenticated);
         }
 
         let term = cluster.member(leader).status().term + 1_000;
@@ -137,10 +138,10 @@ async fn replayed_handshake_does_not_authenticate_a_caller() {
         let transfer = peer::TransferRequest { from: vote, to: other.into(), last_log_id: None };
         let mark = peer::DigestMark { zxid: crate::replica::DIGEST_MARK_EVERY, digest: 7, known: true };
         let answers = [
-            caller.vote(request(asks_for_vote, &greeting)).await.map(drop),
-            caller.install_snapshot(request(parts, &greeting)).await.map(drop),
-            caller.transfer_leadership(request(transfer, &greeting)).await.map(drop),
-            caller.compare_digest(request(mark, &greeting)).await.map(drop),
+            caller.vote(request(asks_for_vote, &handshake)).await.map(drop),
+            caller.install_snapshot(request(parts, &handshake)).await.map(drop),
+            caller.transfer_leadership(request(transfer, &handshake)).await.map(drop),
+            caller.compare_digest(request(mark, &handshake)).await.map(drop),
         ];
         let codes = answers.map(|answer| answer.map_err(|status| status.code()));
         assert_eq!(codes, [Err(Code::Unauthenticated); 4]);
@@ -166,9 +167,9 @@ async fn forged_history_or_digest_does_not_stop_a_member() {
 
     for member in [leader, other] {
         let past = peer::Past { incarnation: own.incarnation + 7, next_seq: 1_000, acknowledged: u64::MAX };
-        let greeting = peer::Greeting { past: Some(past), ..handshake_of(&cluster, member).await };
-        caller.greet(greeting.clone()).await.unwrap();
-        let refused = caller.compare_digest(request(peer::DigestMark::default(), &greeting)).await.unwrap_err();
+        let handshake = peer::Greeting { past: Some(past), ..handshake_of(&cluster, member).await };
+        caller.greet(handshake.clone()).await.unwrap();
+        let refused = caller.compare_digest(request(peer::DigestMark::default(), &handshake)).await.unwrap_err();
         assert_eq!(refused.code(), Code::FailedPrecondition);
     }
     super::divergence::pass_a_mark(cluster.member(leader), "/a").await;
@@ -243,9 +244,9 @@ async fn follower_cannot_propose_a_disk_registration() {
     let leader = cluster.leader().await;
     let other = cluster.followers(leader)[0];
     let handshake = handshake_of(&cluster, other).await;
-    let lane = quorate_tree::Lane { member: MemberId(other), incarnation: handshake.incarnation, seq: 2 };
+    let position = quorate_tree::StreamPosition { member: MemberId(other), incarnation: handshake.incarnation, seq: 2 };
     let op = Op::RegisterMember { member: MemberId(other), disk_id: 7, ensemble_id: 1 };
-    let proposal = encode_proposal(lane, Author::default(), op, String::new());
+    let proposal = encode_proposal(position, Author::default(), op, String::new());
 
     propose_as(&cluster, other, leader, vec![proposal]).await;
 

@@ -41,14 +41,14 @@ async fn link_reconnects_after_reaching_the_wrong_member() {
     let disks = Arc::new(RegisteredDisks::new(identity.known().clone()));
     let link = PeerLink::new(MemberId(3), &[address], identity, disks, &sockets, timing);
     // Retry, because a handshake can time out on a slow machine.
-    let greeted = async |expected: fn(&Result<u32, LinkError>) -> bool| {
-        while !expected(&link.greet(None).await.map(|greeting| greeting.member_id)) {}
+    let contacted = async |expected: fn(&Result<u32, LinkError>) -> bool| {
+        while !expected(&link.handshake(None).await.map(|handshake| handshake.member_id)) {}
     };
-    timeout(PATIENCE, greeted(|told| matches!(told, Err(LinkError::Refused { .. })))).await.unwrap();
+    timeout(PATIENCE, contacted(|told| matches!(told, Err(LinkError::Refused { .. })))).await.unwrap();
 
     lead.send_replace(cluster.peers[&MemberId(3)].clone());
 
-    timeout(PATIENCE, greeted(|told| matches!(told, Ok(3)))).await.expect("the address now leads to member 3");
+    timeout(PATIENCE, contacted(|told| matches!(told, Ok(3)))).await.expect("the address now leads to member 3");
     proxying.abort();
     cluster.stop().await;
 }

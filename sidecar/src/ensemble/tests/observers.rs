@@ -9,7 +9,7 @@ use futures_util::{
 };
 use openraft::EntryPayload;
 use quorate_proto::peer;
-use quorate_tree::{Author, Command, LEVEL_MAX, Lane, MemberId, OBSERVER_LANES_MAX, Op, SessionId};
+use quorate_tree::{Author, Command, LEVEL_MAX, MemberId, OBSERVER_LANES_MAX, Op, SessionId, StreamPosition};
 use tokio::{net::TcpStream, time::timeout};
 
 use super::{PATIENCE, set};
@@ -61,8 +61,8 @@ async fn observers_move_back_up_when_a_member_returns_and_then_stay() {
 async fn diverged_observer_replica_is_replaced() {
     let (kit, member, observer) = member_and_observer().await;
     kit.agreed().await.unwrap();
-    let lane = Lane { member: MemberId(9), incarnation: 1, seq: 1 };
-    let stray = Command { lane, stamp_ms: 0, author: Author::default(), op: Op::EnrolObserver };
+    let position = StreamPosition { member: MemberId(9), incarnation: 1, seq: 1 };
+    let stray = Command { lane: position, stamp_ms: 0, author: Author::default(), op: Op::EnrolObserver };
     observer.parts.replica.with_tree_mut(|tree| drop(tree.apply(&stray)));
 
     open_session(&member).await;
@@ -94,7 +94,7 @@ async fn observer_with_a_forbidden_proposal_is_disconnected() {
     let address = kit.parts(1).1.feed.as_ref().unwrap().address.to_string();
     let number = member.ask(Op::EnrolObserver).await.unwrap().zxid.0;
     let of = |member, op| {
-        encode_proposal(Lane { member, incarnation: number, seq: 1 }, Author::default(), op, String::new())
+        encode_proposal(StreamPosition { member, incarnation: number, seq: 1 }, Author::default(), op, String::new())
     };
     let (before, _) = kit.agreed().await.unwrap();
 

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, path::PathBuf};
 
 use parking_lot::Mutex;
 use quorate_proto::peer;
-use quorate_tree::{MemberId, Roster};
+use quorate_tree::{DesiredMembership, MemberId};
 use tokio::{
     sync::{Notify, watch},
     time::Instant,
@@ -123,7 +123,7 @@ impl UpstreamView {
     }
 
     /// Updates the member list, and returns the addresses of the voters.
-    pub(crate) fn set_members(&self, membership: &Membership, desired: Option<Roster>) -> Addresses {
+    pub(crate) fn set_members(&self, membership: &Membership, desired: Option<DesiredMembership>) -> Addresses {
         let mut moved = desired.unwrap_or_default().members;
         let members = membership.nodes().filter_map(|(number, node)| {
             let id = MemberId(u8::try_from(*number).ok()?);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use quorate_proto::v1 as proto;
-use quorate_tree::{AccessMode, AccessRules, Identity, Op, Refusal, Token, Wish, Zxid, secret_hash};
+use quorate_tree::{AccessMode, AccessRequest, AccessRules, Identity, Op, Refusal, Token, Zxid, secret_hash};
 use tonic::{Code, Status};
 
 use super::{cannot, server_name};
@@ -57,7 +57,7 @@ pub(super) async fn set(
             .into_status(Code::Aborted));
         }
         rules.tokens.clone_from(&current.tokens);
-        if rules.mode() == AccessMode::On && !grants(&rules, requester, Wish::Ensemble(Right::Access.name())) {
+        if rules.mode() == AccessMode::On && !grants(&rules, requester, AccessRequest::Ensemble(Right::Access.name())) {
             return Err(Diagnostic::new(format!(
                 "cannot apply the access policy: it would prevent you ({}) from changing it again",
                 name_of(requester).unwrap_or_else(|| "an unauthenticated client".into())
@@ -78,11 +78,11 @@ pub(super) fn can(member: &Member, request: &proto::CheckAccessRequest) -> Resul
         Diagnostic::new(format!("invalid request to check access: {message}")).into_status(Code::InvalidArgument)
     };
     let path = request.path.as_str();
-    let wish = match request.verb.as_str() {
-        "read" => Wish::Read(path),
-        "write" => Wish::Write(path),
-        "acl" => Wish::SetAcl(path),
-        "ensemble" if Right::of(path).is_some() => Wish::Ensemble(path),
+    let action = match request.verb.as_str() {
+        "read" => AccessRequest::Read(path),
+        "write" => AccessRequest::Write(path),
+        "acl" => AccessRequest::SetAcl(path),
+        "ensemble" if Right::of(path).is_some() => AccessRequest::Ensemble(path),
         "ensemble" => {
             return Err(bad(format!(
                 "unknown ensemble permission `{path}`: expected sessions, expire, snapshot, backup, leader, upgrade, \
@@ -91,7 +91,7 @@ pub(super) fn can(member: &Member, request: &proto::CheckAccessRequest) -> Resul
         }
         other => return Err(bad(format!("unknown permission `{other}`: expected read, write, acl or ensemble"))),
     };
-    if !matches!(wish, Wish::Ensemble(_)) {
+    if !matches!(action, AccessRequest::Ensemble(_)) {
         quorate_tree::Path::parse(path).map_err(|error| bad(format!("invalid path `{path}`: {error}")))?;
     }
     member.replica().read(|tree| {
@@ -102,7 +102,7 @@ pub(super) fn can(member: &Member, request: &proto::CheckAccessRequest) -> Resul
         let mut by = "";
         for requester in &requester {
             let identities = identities(&check_subject(requester).map_err(bad)?);
-            match access.granted_by(&identities, wish) {
+            match access.granted_by(&identities, action) {
                 Some(rule) => by = rule,
                 None => return Ok(proto::CheckAccessReply { allowed: false, rule: String::new() }),
             }
@@ -233,8 +233,8 @@ fn too_many_conflicts() -> Status {
         .into_status(Code::Unavailable)
 }
 
-fn grants(rules: &AccessRules, requester: &[Identity], wish: Wish<'_>) -> bool {
-    quorate_tree::Access::new(rules.clone().into(), Zxid(0)).granted_by(requester, wish).is_some()
+fn grants(rules: &AccessRules, requester: &[Identity], action: AccessRequest<'_>) -> bool {
+    quorate_tree::Access::new(rules.clone().into(), Zxid(0)).granted_by(requester, action).is_some()
 }
 
 fn id_of(token: &Token) -> String {

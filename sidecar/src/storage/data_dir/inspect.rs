@@ -11,7 +11,7 @@ use crate::storage::{
     durable,
     identity::Identity,
     quarantine::{QUARANTINE, QUARANTINING, REPLACES_LOST},
-    saved_addresses::{ROSTER, UPSTREAMS},
+    saved_addresses::{MEMBERSHIP, UPSTREAMS},
 };
 
 /// Entries that a file system may create in its root automatically.
@@ -83,7 +83,7 @@ fn refuse_content(dir: &Path) -> Result<(), DataDirError> {
         return Err(match name.as_str() {
             LOCK if is_own_lock(&dir.join(LOCK)) => continue,
             name if FILE_SYSTEM_ENTRIES.contains(&name) || Path::new(name) == unfinished => continue,
-            QUARANTINE | REPLACES_LOST | ROSTER | UPSTREAMS | MET_ENSEMBLE => continue,
+            QUARANTINE | REPLACES_LOST | MEMBERSHIP | UPSTREAMS | MET_ENSEMBLE => continue,
             // The gateway's records, which do not depend on the replica.
             "registrations" | "lock-sessions" => continue,
             LOG | SNAPSHOTS => DataDirError::IdentityLost { dir, name },

@@ -7,7 +7,7 @@ use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::node::Node;
-use crate::{Access, Acl, MemberId, Outcome, Refusal, Reply, Roster, SessionEnd, SessionId, Stat, Zxid};
+use crate::{Access, Acl, DesiredMembership, MemberId, Outcome, Refusal, Reply, SessionEnd, SessionId, Stat, Zxid};
 
 /// The version of the digest algorithm. Digests of different versions are not comparable.
 pub(crate) const DIGEST_VERSION: u64 = 1;
@@ -134,13 +134,13 @@ pub(crate) fn access_item(access: &Access) -> ItemHash {
     item([8, access.zxid().0, xxh3_64(&access.rules().encode_to_vec())])
 }
 
-pub(crate) fn roster_item(roster: &Roster) -> ItemHash {
+pub(crate) fn membership_item(desired: &DesiredMembership) -> ItemHash {
     let mut words = Words::default();
-    for (member, address) in &roster.members {
+    for (member, address) in &desired.members {
         words.number(member.0.into());
         words.text(address);
     }
-    item([9, roster.zxid.0, words.hash()])
+    item([9, desired.zxid.0, words.hash()])
 }
 
 pub(crate) fn acl_hash(list: &[Acl]) -> u64 {

@@ -1,6 +1,6 @@
 //! The replicated state about members: their proposal streams and disks, the ensemble id, and the feature level.
 //!
-//! A proposal carries a `ProposalId`: its member's id, an incarnation that counts the starts of the member's data
+//! A proposal carries a `StreamPosition`: its member's id, an incarnation that counts the starts of the member's data
 //! directory, and a sequence number. The tree stores each member's incarnation and next sequence number, and ignores a
 //! proposal that is a duplicate or follows a gap. A member can therefore resend all of its pending proposals, and each
 //! is applied exactly once and in order.
@@ -10,8 +10,8 @@
 
 use std::collections::BTreeMap;
 
-use super::digest::{Digest, disk_item, ensemble_item, level_item, roster_item, stream_item};
-use crate::{Lane, MemberId, OBSERVER_LANES_MAX, Roster};
+use super::digest::{Digest, disk_item, ensemble_item, level_item, membership_item, stream_item};
+use crate::{DesiredMembership, MemberId, OBSERVER_LANES_MAX, StreamPosition};
 
 /// The member tables. Each has at most 255 entries, except for the observers' streams.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub(crate) struct Members {
     ensemble_id: Option<u64>,
     /// The ensemble's feature level.
     level: u32,
-    roster: Option<Roster>,
+    desired: Option<DesiredMembership>,
 }
 
 /// The position of a member's newest proposal stream.
@@ -43,15 +43,19 @@ pub(crate) enum Sequence {
 
 impl Members {
     /// Classifies a proposal, and advances its stream if it is the next one.
-    pub(crate) fn advance_stream(&mut self, lane: &Lane, digest: &mut Digest) -> Sequence {
-        let Some(next_seq) = self.next_seq(lane.member, lane.incarnation) else { return Sequence::Past };
-        if lane.seq < next_seq {
+    pub(crate) fn advance_stream(&mut self, position: &StreamPosition, digest: &mut Digest) -> Sequence {
+        let Some(next_seq) = self.next_seq(position.member, position.incarnation) else { return Sequence::Past };
+        if position.seq < next_seq {
             return Sequence::Past;
         }
-        if lane.seq > next_seq {
+        if position.seq > next_seq {
             return Sequence::AfterGap;
         }
-        self.set_stream(lane.member, StreamState { incarnation: lane.incarnation, next_seq: next_seq + 1 }, digest);
+        self.set_stream(
+            position.member,
+            StreamState { incarnation: position.incarnation, next_seq: next_seq + 1 },
+            digest,
+        );
         Sequence::Next
     }
 
@@ -88,9 +92,9 @@ impl Members {
     }
 
     /// A member's newest proposal stream, with the next expected sequence number.
-    pub(crate) fn newest_lane(&self, member: MemberId) -> Option<Lane> {
+    pub(crate) fn newest_lane(&self, member: MemberId) -> Option<StreamPosition> {
         let StreamState { incarnation, next_seq } = *self.streams.get(&member)?;
-        Some(Lane { member, incarnation, seq: next_seq })
+        Some(StreamPosition { member, incarnation, seq: next_seq })
     }
 
     /// Registers a member's disk. A new disk restarts the incarnation count, so the member's stream is reset too.
@@ -102,9 +106,9 @@ impl Members {
         }
         digest.add(disk_item(member, disk_id));
         if old.is_some_and(|old| old != disk_id)
-            && let Some(lane) = self.streams.remove(&member)
+            && let Some(position) = self.streams.remove(&member)
         {
-            digest.remove(stream_item(member, lane.incarnation, lane.next_seq));
+            digest.remove(stream_item(member, position.incarnation, position.next_seq));
         }
     }
 
@@ -127,15 +131,15 @@ impl Members {
         digest.add(level_item(level));
     }
 
-    pub(crate) fn set_roster(&mut self, roster: Roster, digest: &mut Digest) {
-        digest.add(roster_item(&roster));
-        if let Some(old) = self.roster.replace(roster) {
-            digest.remove(roster_item(&old));
+    pub(crate) fn set_desired(&mut self, desired: DesiredMembership, digest: &mut Digest) {
+        digest.add(membership_item(&desired));
+        if let Some(old) = self.desired.replace(desired) {
+            digest.remove(membership_item(&old));
         }
     }
 
-    pub(crate) fn roster(&self) -> Option<&Roster> {
-        self.roster.as_ref()
+    pub(crate) fn desired(&self) -> Option<&DesiredMembership> {
+        self.desired.as_ref()
     }
 
     pub(crate) fn level(&self) -> u32 {
@@ -161,8 +165,8 @@ impl Members {
 
     /// Adds all items to a digest that is being recomputed.
     pub(crate) fn add_to(&self, digest: &mut Digest) {
-        for (member, lane) in self.streams() {
-            digest.add(stream_item(member, lane.incarnation, lane.next_seq));
+        for (member, position) in self.streams() {
+            digest.add(stream_item(member, position.incarnation, position.next_seq));
         }
         for (member, disk_id) in self.disks() {
             digest.add(disk_item(member, disk_id));
@@ -173,8 +177,8 @@ impl Members {
         if self.level > 0 {
             digest.add(level_item(self.level));
         }
-        if let Some(roster) = &self.roster {
-            digest.add(roster_item(roster));
+        if let Some(desired) = &self.desired {
+            digest.add(membership_item(desired));
         }
     }
 }

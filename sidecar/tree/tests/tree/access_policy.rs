@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use quorate_tree::{
-    AccessMode, AccessRules, Check, CreateMode, Delete, Grant, Identity, MultiOp, Op, Permissions, Refusal, Reply,
-    SetData, Token, Wish, Zxid, secret_hash,
+    AccessMode, AccessRequest, AccessRules, Check, CreateMode, Delete, Grant, Identity, MultiOp, Op, Permissions,
+    Refusal, Reply, SetData, Token, Zxid, secret_hash,
 };
 
 use crate::{
@@ -137,7 +137,7 @@ fn snapshots_keep_the_policy_and_only_password_hashes_from_level_2() {
     assert_eq!(tree.digest(), driver.tree.digest());
     assert_eq!(tree.access().rules(), driver.tree.access().rules());
     assert_eq!(tree.access().zxid(), driver.tree.access().zxid());
-    assert!(tree.access().refuses(&[], Wish::Read("/")));
+    assert!(tree.access().refuses(&[], AccessRequest::Read("/")));
     assert_eq!(tree.access().token(&secret_hash(b"token")).unwrap().name, "web");
     for session in [before.session, after] {
         assert!(tree.password_matches(session, &PASSWORD));

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use quorate_tree::{
-    Acl, Applied, Author, Change, Check, Command, Create, CreateMode, Delete, Identity, Lane, Limits, MemberId,
-    MultiOp, Op, Outcome, Permissions, Refusal, Reply, SessionId, SetAcl, SetData, Stat, Tree, WriteNumber, Zxid,
+    Acl, Applied, Author, Change, Check, Command, Create, CreateMode, Delete, Identity, Limits, MemberId, MultiOp, Op,
+    Outcome, Permissions, Refusal, Reply, SessionId, SetAcl, SetData, Stat, StreamPosition, Tree, WriteNumber, Zxid,
 };
 
 pub(crate) const PASSWORD: Bytes = Bytes::from_static(b"0123456789abcdef");
@@ -12,7 +12,7 @@ pub(crate) const PASSWORD: Bytes = Bytes::from_static(b"0123456789abcdef");
 pub(crate) struct Driver {
     pub(crate) tree: Tree,
     pub(crate) now_ms: i64,
-    lane: Lane,
+    position: StreamPosition,
 }
 
 /// The fields of [`Applied::Fresh`].
@@ -30,15 +30,15 @@ impl Driver {
     }
 
     pub(crate) fn with_limits(limits: Limits) -> Self {
-        let lane = Lane { member: MemberId(1), incarnation: 1, seq: 0 };
-        Self { tree: Tree::new(limits), now_ms: 1_000, lane }
+        let position = StreamPosition { member: MemberId(1), incarnation: 1, seq: 0 };
+        Self { tree: Tree::new(limits), now_ms: 1_000, position }
     }
 
     /// Applies `op` as the next proposal of the stream, and verifies the incremental digest.
     pub(crate) fn apply(&mut self, author: &Author, op: Op) -> Done {
-        self.lane.seq += 1;
+        self.position.seq += 1;
         self.now_ms += 1;
-        let command = Command { lane: self.lane, stamp_ms: self.now_ms, author: author.clone(), op };
+        let command = Command { lane: self.position, stamp_ms: self.now_ms, author: author.clone(), op };
         let applied = self.tree.apply(&command);
         let Applied::Fresh { zxid, outcome, changes, told_after } = applied else {
             panic!("the proposal was not applied: {applied:?}")

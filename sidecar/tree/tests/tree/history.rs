@@ -1,6 +1,8 @@
 //! Tests of the rules for the history of settings.
 
-use quorate_tree::{AccessMode, AccessRules, Create, CreateMode, Grant, Identity, Op, Refusal, Reply, Wish, Zxid};
+use quorate_tree::{
+    AccessMode, AccessRequest, AccessRules, Create, CreateMode, Grant, Identity, Op, Refusal, Reply, Zxid,
+};
 
 use crate::{
     driver::{Driver, create, identity, named, set},
@@ -25,27 +27,31 @@ fn from_level_6_a_history_has_the_grants_of_its_context() {
     let rules = AccessRules { mode: AccessMode::On.into(), grants: vec![grant], ..AccessRules::default() };
     driver.own(Op::RaiseLevel { level: 5 });
     driver.own(Op::SetAccess { rules: rules.into(), replaces: Zxid(0) });
-    let wishes = [
-        (Wish::Read("/config.quorate-history/web/1"), true),
-        (Wish::Write("/config.quorate-history/web/1"), true),
-        (Wish::MakeWay("/config.quorate-history"), true),
-        (Wish::Read("/config.quorate-history/docs"), true),
-        (Wish::Read("/ns/.quorate-history/web/1"), true),
-        (Wish::Write("/config.quorate-history/docs/1"), false),
-        (Wish::Read("/config.quorate-history/db/key"), false),
-        (Wish::Read("/config.quorate-history/web,prod"), false),
-        (Wish::Read("/config.quorate-history"), false),
-        (Wish::Write("/config.quorate-history"), false),
-        (Wish::SetAcl("/config.quorate-history/web"), false),
-        (Wish::Read("/config.quorate-history2/web"), false),
+    let actions = [
+        (AccessRequest::Read("/config.quorate-history/web/1"), true),
+        (AccessRequest::Write("/config.quorate-history/web/1"), true),
+        (AccessRequest::MakeWay("/config.quorate-history"), true),
+        (AccessRequest::Read("/config.quorate-history/docs"), true),
+        (AccessRequest::Read("/ns/.quorate-history/web/1"), true),
+        (AccessRequest::Write("/config.quorate-history/docs/1"), false),
+        (AccessRequest::Read("/config.quorate-history/db/key"), false),
+        (AccessRequest::Read("/config.quorate-history/web,prod"), false),
+        (AccessRequest::Read("/config.quorate-history"), false),
+        (AccessRequest::Write("/config.quorate-history"), false),
+        (AccessRequest::SetAcl("/config.quorate-history/web"), false),
+        (AccessRequest::Read("/config.quorate-history2/web"), false),
     ];
-    assert!(wishes.iter().all(|(wish, _)| driver.tree.access().refuses(&[], *wish)));
+    assert!(actions.iter().all(|(action, _)| driver.tree.access().refuses(&[], *action)));
 
     driver.own(Op::RaiseLevel { level: 6 });
 
     let loaded = load(&parts(&mut driver.tree, 100)).unwrap();
-    for (wish, is_granted) in wishes {
-        assert_eq!([&driver.tree, &loaded].map(|tree| !tree.access().refuses(&[], wish)), [is_granted; 2], "{wish:?}");
+    for (action, is_granted) in actions {
+        assert_eq!(
+            [&driver.tree, &loaded].map(|tree| !tree.access().refuses(&[], action)),
+            [is_granted; 2],
+            "{action:?}"
+        );
     }
 }
 

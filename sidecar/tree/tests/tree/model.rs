@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_tree::{
-    Acl, Applied, Author, Change, Command, Create, CreateMode, Identity, Join, Limits, MemberId, MultiOp, Op, Outcome,
-    Path, Permissions, Reap, Refusal, Refused, Reply, Roster, SessionEnd, SessionId, SessionView, Stat, Tree, Zxid,
+    Acl, Applied, Author, Change, Command, Create, CreateMode, DesiredMembership, Identity, Join, Limits, MemberId,
+    MultiOp, Op, Outcome, Path, Permissions, Reap, Refusal, Refused, Reply, SessionEnd, SessionId, SessionView, Stat,
+    Tree, Zxid,
 };
 
 #[derive(Clone, Debug)]
@@ -21,7 +22,7 @@ pub(crate) struct Model {
     level: u32,
     /// The zxid and the text of the access policy.
     pub(crate) access: (Zxid, String),
-    pub(crate) roster: Roster,
+    pub(crate) desired: DesiredMembership,
 }
 
 #[derive(Clone, Debug)]
@@ -65,7 +66,7 @@ pub(crate) struct Dump {
     ensemble_id: Option<u64>,
     level: u32,
     access: (Zxid, String),
-    roster: Roster,
+    desired: DesiredMembership,
     streams: Vec<(MemberId, [Option<u64>; 3])>,
 }
 
@@ -95,24 +96,24 @@ impl Model {
             ensemble_id: None,
             level: 0,
             access: Default::default(),
-            roster: Roster::default(),
+            desired: DesiredMembership::default(),
         }
     }
 
     pub(crate) fn apply(&mut self, command: &Command) -> Applied {
         self.zxid += 1;
-        let lane = command.lane;
-        let expected = match self.streams.get(&lane.member) {
-            Some((incarnation, _)) if lane.incarnation < *incarnation => return Applied::Repeat,
-            Some((incarnation, next)) if lane.incarnation == *incarnation => *next,
+        let position = command.lane;
+        let expected = match self.streams.get(&position.member) {
+            Some((incarnation, _)) if position.incarnation < *incarnation => return Applied::Repeat,
+            Some((incarnation, next)) if position.incarnation == *incarnation => *next,
             _ => 1,
         };
-        match lane.seq.cmp(&expected) {
+        match position.seq.cmp(&expected) {
             std::cmp::Ordering::Less => return Applied::Repeat,
             std::cmp::Ordering::Greater => return Applied::Gap,
             std::cmp::Ordering::Equal => {}
         }
-        self.streams.insert(lane.member, (lane.incarnation, expected + 1));
+        self.streams.insert(position.member, (position.incarnation, expected + 1));
         let mut changes = Vec::new();
         let (zxid, outcome) = self.dispatch(command, &mut changes);
         let concerned = match &command.op {
@@ -335,10 +336,10 @@ impl Model {
                 if self.level < 3 || members.is_empty() {
                     return Err(Refusal::BadArguments.into());
                 }
-                if *replaces != self.roster.zxid {
+                if *replaces != self.desired.zxid {
                     return Err(Refusal::BadVersion.into());
                 }
-                self.roster = Roster { members: members.clone(), zxid: Zxid(self.zxid) };
+                self.desired = DesiredMembership { members: members.clone(), zxid: Zxid(self.zxid) };
                 Ok(Reply::Done)
             }
             Op::RegisterMember { member, disk_id, ensemble_id } => {
@@ -667,7 +668,7 @@ impl Model {
             let due = due.filter(|(_, node)| !(node.is_kept && node.mode == CreateMode::Parent));
             (now_ms, due.map(|(path, node)| (path.clone(), node.stat.czxid)).collect())
         };
-        let lane = |number: u8| {
+        let position = |number: u8| {
             let known = self.streams.get(&MemberId(number)).copied();
             let next = |incarnation| match known {
                 Some((known, _)) if incarnation < known => None,
@@ -687,8 +688,8 @@ impl Model {
             ensemble_id: self.ensemble_id,
             level: self.level,
             access: self.access.clone(),
-            roster: self.roster.clone(),
-            streams: (1..=3).map(lane).collect(),
+            desired: self.desired.clone(),
+            streams: (1..=3).map(position).collect(),
         }
     }
 }
@@ -713,7 +714,7 @@ pub(crate) fn dump(tree: &Tree) -> Dump {
         due.sort();
         (now_ms, due)
     };
-    let lane = |number: u8| {
+    let position = |number: u8| {
         let next = |incarnation| tree.next_in_lane(MemberId(number), incarnation);
         (MemberId(number), [1, 2, 3].map(next))
     };
@@ -728,8 +729,8 @@ pub(crate) fn dump(tree: &Tree) -> Dump {
         ensemble_id: tree.ensemble_id(),
         level: tree.level(),
         access: (tree.access().zxid(), tree.access().rules().text.clone()),
-        roster: tree.roster().cloned().unwrap_or_default(),
-        streams: (1..=3).map(lane).collect(),
+        desired: tree.roster().cloned().unwrap_or_default(),
+        streams: (1..=3).map(position).collect(),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Tests of the proposal streams of observers.
 
 use quorate_tree::{
-    Applied, Author, Command, Lane, MemberId, OBSERVER_LANES_MAX, OBSERVER_LEVEL, Op, Refusal, Reply, Tree,
+    Applied, Author, Command, MemberId, OBSERVER_LANES_MAX, OBSERVER_LEVEL, Op, Refusal, Reply, StreamPosition, Tree,
 };
 
 use crate::{
@@ -11,8 +11,8 @@ use crate::{
 
 fn open_session(tree: &mut Tree, number: u64, seq: u64) -> Applied {
     let op = Op::OpenSession { timeout_ms: 4_000, password: vec![7; 16].into(), client_name: String::new() };
-    let lane = Lane { member: MemberId::OBSERVER, incarnation: number, seq };
-    tree.apply(&Command { lane, stamp_ms: 1, author: Author::default(), op })
+    let position = StreamPosition { member: MemberId::OBSERVER, incarnation: number, seq };
+    tree.apply(&Command { lane: position, stamp_ms: 1, author: Author::default(), op })
 }
 
 #[test]
@@ -44,8 +44,8 @@ fn oldest_observer_stream_is_closed_permanently_at_the_limit() {
     let tree = &mut driver.tree;
     let first = tree.zxid().0 + 1;
     for seq in 1..=OBSERVER_LANES_MAX as u64 + 1 {
-        let lane = Lane { member: MemberId(9), incarnation: 1, seq };
-        tree.apply(&Command { lane, stamp_ms: 1, author: Author::default(), op: Op::EnrolObserver });
+        let position = StreamPosition { member: MemberId(9), incarnation: 1, seq };
+        tree.apply(&Command { lane: position, stamp_ms: 1, author: Author::default(), op: Op::EnrolObserver });
     }
 
     assert_eq!(tree.next_in_lane(MemberId::OBSERVER, first), None);

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_tree::{
-    AccessRules, Acl, Author, Check, Command, Create, CreateMode, Delete, Identity, Join, LEVEL_MAX, Lane, Limits,
-    MemberId, MemoryUse, MultiOp, Op, Permissions, Reap, SessionId, SetAcl, SetData, Tree, TreeLoader, WriteNumber,
-    Zxid,
+    AccessRules, Acl, Author, Check, Command, Create, CreateMode, Delete, Identity, Join, LEVEL_MAX, Limits, MemberId,
+    MemoryUse, MultiOp, Op, Permissions, Reap, SessionId, SetAcl, SetData, StreamPosition, Tree, TreeLoader,
+    WriteNumber, Zxid,
 };
 
 use crate::model::{Dump, Model, dump};
@@ -399,8 +399,8 @@ impl World {
             Turn::NewStart => (incarnation + 1, 1),
             Turn::OldStart => (incarnation.saturating_sub(1), next),
         };
-        let lane = Lane { member: MemberId(member), incarnation, seq };
-        Command { lane, stamp_ms: self.now_ms, author: self.author(who), op: self.op(what) }
+        let position = StreamPosition { member: MemberId(member), incarnation, seq };
+        Command { lane: position, stamp_ms: self.now_ms, author: self.author(who), op: self.op(what) }
     }
 
     fn author(&self, who: &Who) -> Author {
@@ -474,7 +474,7 @@ impl World {
             }
             What::ChangeMembers { count, is_stale } => Op::ChangeMembers {
                 members: (1..=count).map(|member| (MemberId(member), format!("host{member}:1"))).collect(),
-                replaces: Zxid(self.model.roster.zxid.0 + u64::from(is_stale)),
+                replaces: Zxid(self.model.desired.zxid.0 + u64::from(is_stale)),
             },
             What::Register { member, disk_id } => {
                 Op::RegisterMember { member: MemberId(member), disk_id, ensemble_id: disk_id }

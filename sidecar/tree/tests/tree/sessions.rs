@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use quorate_tree::{
-    Acl, Applied, Author, Change, Command, CreateMode, Lane, Limits, MemberId, MultiOp, Op, Refusal, Refused, Reply,
-    SessionEnd, SessionId, SessionView, Tree, Zxid,
+    Acl, Applied, Author, Change, Command, CreateMode, Limits, MemberId, MultiOp, Op, Refusal, Refused, Reply,
+    SessionEnd, SessionId, SessionView, StreamPosition, Tree, Zxid,
 };
 
 use crate::driver::{Driver, PASSWORD, author, close, create, delete, numbered, set};
@@ -248,9 +248,9 @@ fn each_proposal_of_a_stream_is_applied_once_and_in_order() {
     let mut tree = Tree::new(Limits::DEFAULT);
     let mut zxid = Zxid(0);
     let mut apply = |member, incarnation, seq| {
-        let lane = Lane { member: MemberId(member), incarnation, seq };
+        let position = StreamPosition { member: MemberId(member), incarnation, seq };
         let op = Op::ExpireSession { session: SessionId(1), attachment: 1, nodes_max: 1 };
-        let applied = tree.apply(&Command { lane, stamp_ms: 0, author: Author::default(), op });
+        let applied = tree.apply(&Command { lane: position, stamp_ms: 0, author: Author::default(), op });
         zxid = zxid.next();
         assert_eq!(tree.zxid(), zxid, "every command consumes a zxid");
         applied
@@ -279,10 +279,10 @@ fn each_proposal_of_a_stream_is_applied_once_and_in_order() {
 fn duplicate_proposal_changes_only_the_zxid() {
     let mut driver = Driver::new();
     let alice = driver.open();
-    let lane = Lane { member: MemberId(1), incarnation: 1, seq: 1 };
+    let position = StreamPosition { member: MemberId(1), incarnation: 1, seq: 1 };
     let op = Op::SetData(set("/", "x", -1));
 
-    let applied = driver.tree.apply(&Command { lane, stamp_ms: 0, author: alice.clone(), op });
+    let applied = driver.tree.apply(&Command { lane: position, stamp_ms: 0, author: alice.clone(), op });
 
     assert_eq!(applied, Applied::Repeat);
     assert_eq!(driver.stat("/").version, 0);
@@ -312,8 +312,8 @@ fn registering_a_new_disk_resets_the_proposal_stream() {
     let alice = driver.open();
     let op = Op::Create(create("/a", CreateMode::Persistent));
     let command = |incarnation, seq| {
-        let lane = Lane { member: MemberId(2), incarnation, seq };
-        Command { lane, stamp_ms: 0, author: alice.clone(), op: op.clone() }
+        let position = StreamPosition { member: MemberId(2), incarnation, seq };
+        Command { lane: position, stamp_ms: 0, author: alice.clone(), op: op.clone() }
     };
     driver.own(register(20));
     assert!(matches!(driver.tree.apply(&command(9, 1)), Applied::Fresh { .. }));

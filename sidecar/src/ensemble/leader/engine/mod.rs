@@ -151,11 +151,13 @@ impl LeaderEngine {
         let mut reader = ProposalReader::default();
         for proposal in frame.proposals {
             let head = decode_head(&proposal)?;
-            let lane = head.position;
-            if (lane.member, lane.incarnation) != (from.member, from.incarnation) && lane.member != MemberId::OBSERVER {
+            let position = head.position;
+            if (position.member, position.incarnation) != (from.member, from.incarnation)
+                && position.member != MemberId::OBSERVER
+            {
                 return Err(FrameError::OtherMember {
-                    owner: lane.member,
-                    incarnation: lane.incarnation,
+                    owner: position.member,
+                    incarnation: position.incarnation,
                     sender: from,
                 });
             }
@@ -166,12 +168,7 @@ impl LeaderEngine {
             if let Some(sessions) = &mut self.sessions {
                 sessions.proposes(head.session, now);
             }
-            self.proposals.add(MemberProposal {
-                stream,
-                position: lane,
-                proposal,
-                span: append_span(&head.traceparent),
-            });
+            self.proposals.add(MemberProposal { stream, position, proposal, span: append_span(&head.traceparent) });
         }
         if let Some(peer::Touch { number, sessions: touched }) = frame.touch {
             if let Some(sessions) = &mut self.sessions {

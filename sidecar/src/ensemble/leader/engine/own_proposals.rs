@@ -9,7 +9,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use quorate_tree::{Author, Lane, Op, Reap, Zxid};
+use quorate_tree::{Author, Op, Reap, StreamPosition, Zxid};
 
 use crate::ensemble::{codec::command::encode_proposal, pending::proposal_stream::LEADER_STREAM};
 
@@ -85,7 +85,12 @@ impl OwnProposals {
 }
 
 fn encode(term: u64, seq: u64, op: Op) -> Bytes {
-    encode_proposal(Lane { member: LEADER_STREAM, incarnation: term, seq }, Author::default(), op, String::new())
+    encode_proposal(
+        StreamPosition { member: LEADER_STREAM, incarnation: term, seq },
+        Author::default(),
+        op,
+        String::new(),
+    )
 }
 
 #[cfg(test)]
@@ -99,7 +104,7 @@ mod tests {
         stream.propose(Op::ExpireSession { session: SessionId(1), attachment: 1, nodes_max: 1 }, stamp_ms_min)
     }
 
-    fn send_all(stream: &mut OwnProposals) -> Vec<(Lane, i64)> {
+    fn send_all(stream: &mut OwnProposals) -> Vec<(StreamPosition, i64)> {
         let mut sent = Vec::new();
         while let Some(own) = stream.next_unsent() {
             sent.push((decode_head(&own.proposal).unwrap().position, own.stamp_ms_min));
@@ -114,10 +119,10 @@ mod tests {
         let mut stream = OwnProposals::new(7);
         let seqs = [propose(&mut stream, 0), propose(&mut stream, 0)];
 
-        let lanes = send_all(&mut stream).into_iter().map(|(stream, _)| stream);
+        let positions = send_all(&mut stream).into_iter().map(|(stream, _)| stream);
 
         assert_eq!(seqs, [1, 2]);
-        assert!(lanes.eq([1, 2].map(|seq| Lane { member: LEADER_STREAM, incarnation: 7, seq })));
+        assert!(positions.eq([1, 2].map(|seq| StreamPosition { member: LEADER_STREAM, incarnation: 7, seq })));
     }
 
     #[test]

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_tree::{Lane, MemberId, Op};
+use quorate_tree::{MemberId, Op, StreamPosition};
 use tracing::Span;
 
 use super::own_proposals::OwnProposals;
@@ -60,7 +60,7 @@ struct EntryContents {
 #[derive(Debug)]
 pub(super) struct MemberProposal {
     pub(super) stream: StreamId,
-    pub(super) position: Lane,
+    pub(super) position: StreamPosition,
     pub(super) proposal: Bytes,
     /// The span from receipt until the entry is applied; disabled if the request is not traced.
     pub(super) span: Span,
@@ -109,7 +109,7 @@ impl Proposals {
     }
 
     pub(super) fn add(&mut self, proposal: MemberProposal) {
-        let Lane { member, incarnation, .. } = proposal.position;
+        let StreamPosition { member, incarnation, .. } = proposal.position;
         self.of_members.push((member, incarnation), 1 + proposal.proposal.len() / BYTES_PER_COST, proposal);
     }
 
@@ -222,7 +222,7 @@ impl Proposals {
 
 #[cfg(test)]
 mod tests {
-    use quorate_tree::{Author, Command, Lane, MemberId, Reap, SetData, Zxid};
+    use quorate_tree::{Author, Command, MemberId, Reap, SetData, StreamPosition, Zxid};
 
     use super::*;
     use crate::{
@@ -241,9 +241,9 @@ mod tests {
 
     fn proposal(stream: u64, bytes: usize) -> MemberProposal {
         let op = Op::SetData(SetData { path: "/a".into(), data: Some(vec![0; bytes].into()), version: -1 });
-        let lane = Lane { member: MemberId(1), incarnation: 1, seq: 1 };
-        let proposal = encode_proposal(lane, Author::default(), op, String::new());
-        MemberProposal { stream: StreamId(stream), position: lane, proposal, span: Span::none() }
+        let position = StreamPosition { member: MemberId(1), incarnation: 1, seq: 1 };
+        let proposal = encode_proposal(position, Author::default(), op, String::new());
+        MemberProposal { stream: StreamId(stream), position, proposal, span: Span::none() }
     }
 
     fn with(count: usize) -> Proposals {
@@ -338,7 +338,7 @@ mod tests {
     #[test]
     fn proposal_overtakes_the_backlog_of_another_server() {
         let mut proposals = with(10 * ENTRY_PROPOSALS_MAX);
-        let position = Lane { member: MemberId::OBSERVER, incarnation: 7, seq: 1 };
+        let position = StreamPosition { member: MemberId::OBSERVER, incarnation: 7, seq: 1 };
         proposals.add(MemberProposal { position, ..proposal(2, 1) });
 
         assert_eq!(proposals.next_entry(Clock::now(), NOW_MS, true).unwrap().in_flight.proposals, ENTRY_PROPOSALS_MAX);

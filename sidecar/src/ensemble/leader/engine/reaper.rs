@@ -145,7 +145,9 @@ impl Reaper {
 
 #[cfg(test)]
 mod tests {
-    use quorate_tree::{Acl, Applied, Author, Command, Create, CreateMode, Delete, Lane, Limits, MemberId, Op, Reply};
+    use quorate_tree::{
+        Acl, Applied, Author, Command, Create, CreateMode, Delete, Limits, MemberId, Op, Reply, StreamPosition,
+    };
 
     use super::*;
     use crate::{
@@ -203,10 +205,10 @@ mod tests {
 
         fn apply(&mut self, stamp_ms: i64, op: Op) -> Reply {
             self.seq += 1;
-            let lane = Lane { member: MemberId(1), incarnation: 1, seq: self.seq };
+            let position = StreamPosition { member: MemberId(1), incarnation: 1, seq: self.seq };
             let from = self.tree.zxid().next();
             let author = if matches!(op, Op::Reap(_)) { Author::default() } else { self.author.clone() };
-            let command = Command { lane, stamp_ms, author, op };
+            let command = Command { lane: position, stamp_ms, author, op };
             let applied = self.tree.apply(&command);
             let Applied::Fresh { outcome: Ok(reply), .. } = applied else { panic!("{applied:?}") };
             self.stamps.applied(from, &[command], self.now);

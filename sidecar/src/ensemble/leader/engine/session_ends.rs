@@ -97,7 +97,9 @@ fn share(mut sessions: impl Iterator<Item = SessionView>) -> Vec<Overdue> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use quorate_tree::{Acl, Applied, Author, Command, Create, CreateMode, Lane, Limits, MemberId, MultiOp, Op, Reply};
+    use quorate_tree::{
+        Acl, Applied, Author, Command, Create, CreateMode, Limits, MemberId, MultiOp, Op, Reply, StreamPosition,
+    };
 
     use super::*;
 
@@ -115,8 +117,8 @@ mod tests {
 
         fn apply(&mut self, author: Author, op: Op) -> Reply {
             self.seq += 1;
-            let lane = Lane { member: MemberId(1), incarnation: 1, seq: self.seq };
-            match self.tree.apply(&Command { lane, stamp_ms: 0, author, op }) {
+            let position = StreamPosition { member: MemberId(1), incarnation: 1, seq: self.seq };
+            match self.tree.apply(&Command { lane: position, stamp_ms: 0, author, op }) {
                 Applied::Fresh { outcome: Ok(reply), .. } => reply,
                 other => panic!("{other:?}"),
             }

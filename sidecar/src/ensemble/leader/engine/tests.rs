@@ -1,4 +1,4 @@
-use quorate_tree::{Acl, Applied, Author, Command, Create, CreateMode, Lane, Limits, Reply, SetData, Zxid};
+use quorate_tree::{Acl, Applied, Author, Command, Create, CreateMode, Limits, Reply, SetData, StreamPosition, Zxid};
 
 use super::*;
 use crate::{
@@ -41,8 +41,8 @@ impl TreeCopy {
 
     fn apply(&mut self, author: Author, op: Op) -> Reply {
         self.seq += 1;
-        let lane = Lane { member: MemberId(1), incarnation: 1, seq: self.seq };
-        let applied = self.tree.apply(&Command { lane, stamp_ms: WALL_MS, author, op });
+        let position = StreamPosition { member: MemberId(1), incarnation: 1, seq: self.seq };
+        let applied = self.tree.apply(&Command { lane: position, stamp_ms: WALL_MS, author, op });
         let Applied::Fresh { outcome: Ok(reply), .. } = applied else { panic!("{applied:?}") };
         reply
     }
@@ -112,8 +112,8 @@ impl World {
     }
 
     fn propose(&mut self, from: Sender, op: Op) -> Result<(), FrameError> {
-        let lane = Lane { member: from.member, incarnation: from.incarnation, seq: 1 };
-        self.take(from, frame(lane, SessionId(0), op))
+        let position = StreamPosition { member: from.member, incarnation: from.incarnation, seq: 1 };
+        self.take(from, frame(position, SessionId(0), op))
     }
 
     fn next_entry(&mut self) -> Option<Entry> {
@@ -139,9 +139,9 @@ impl World {
     }
 }
 
-fn frame(lane: Lane, session: SessionId, op: Op) -> peer::ForwardFrame {
+fn frame(position: StreamPosition, session: SessionId, op: Op) -> peer::ForwardFrame {
     let author = Author { session, ..Author::default() };
-    peer::ForwardFrame { proposals: vec![encode_proposal(lane, author, op, String::new())], ..Default::default() }
+    peer::ForwardFrame { proposals: vec![encode_proposal(position, author, op, String::new())], ..Default::default() }
 }
 
 fn touch(sessions: &[SessionId]) -> peer::ForwardFrame {
@@ -221,11 +221,11 @@ fn foreign_stream_and_leader_only_proposals_are_rejected() {
     let mut world = World::confirmed();
     let of_leader = Op::PublishConfig { servers: String::new() };
 
-    let others_lane = Lane { member: ME.member, incarnation: 1, seq: 1 };
-    let earlier_lane = Lane { member: OTHER.member, incarnation: 4, seq: 1 };
-    for lane in [others_lane, earlier_lane] {
-        let refused = world.take(OTHER, frame(lane, SessionId(0), set()));
-        assert!(matches!(refused, Err(FrameError::OtherMember { owner, .. }) if owner == lane.member));
+    let of_another_member = StreamPosition { member: ME.member, incarnation: 1, seq: 1 };
+    let of_an_earlier_start = StreamPosition { member: OTHER.member, incarnation: 4, seq: 1 };
+    for position in [of_another_member, of_an_earlier_start] {
+        let refused = world.take(OTHER, frame(position, SessionId(0), set()));
+        assert!(matches!(refused, Err(FrameError::OtherMember { owner, .. }) if owner == position.member));
     }
     assert!(matches!(world.propose(OTHER, of_leader.clone()), Err(FrameError::Proposal(CommandError::LeadersOwn(_)))));
 
@@ -244,8 +244,11 @@ fn leader_commands_of_another_term_are_not_proposed() {
     assert!(world.engine.propose_own(7, vec![set(), set()]));
 
     let commands = decode_batch(world.next_entry().unwrap().batch.finish()).unwrap().commands;
-    let lanes = commands.iter().map(|command| command.lane);
-    assert!(lanes.eq([1, 2].map(|seq| Lane { member: LEADER_STREAM, incarnation: 7, seq })), "both share one entry");
+    let positions = commands.iter().map(|command| command.lane);
+    assert!(
+        positions.eq([1, 2].map(|seq| StreamPosition { member: LEADER_STREAM, incarnation: 7, seq })),
+        "both share one entry"
+    );
 }
 
 #[test]
@@ -431,8 +434,8 @@ fn proposal_renews_its_session() {
     world.confirm();
     world.pass(500);
 
-    let lane = Lane { member: OTHER.member, incarnation: OTHER.incarnation, seq: 1 };
-    world.take(OTHER, frame(lane, active.session, set())).unwrap();
+    let position = StreamPosition { member: OTHER.member, incarnation: OTHER.incarnation, seq: 1 };
+    world.take(OTHER, frame(position, active.session, set())).unwrap();
 
     assert_eq!(world.pass(850), [silent]);
     assert_eq!(world.pass(50), [active]);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{ZookeeperService, frame_stream::FrameStream};
-use quorate_tree::Wish;
+use quorate_tree::AccessRequest;
 
 use crate::{config::FourLetterWord, front::access::Requester, session::Right};
 
@@ -47,7 +47,7 @@ fn is_authorized(word: FourLetterWord, stream: &FrameStream, service: &Zookeeper
     // Words that list node paths also need read access to the whole tree.
     let names_nodes = matches!(word, W::Dump | W::Wchc | W::Wchp);
     let may_read = |requester: &Requester| {
-        service.member.replica().read(|tree| !tree.access().refuses(&requester.1.identities, Wish::Read("/")))
+        service.member.replica().read(|tree| !tree.access().refuses(&requester.1.identities, AccessRequest::Read("/")))
     };
     requester.is_ok_and(|requester| {
         service.access.check(&requester, Right::Sessions, op).is_ok() && (!names_nodes || may_read(&requester))

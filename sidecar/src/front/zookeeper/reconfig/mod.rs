@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{FutureExt as _, future::BoxFuture};
-use quorate_tree::{Identity, Permissions, Roster, Stat, Zxid, allows};
+use quorate_tree::{DesiredMembership, Identity, Permissions, Stat, Zxid, allows};
 use quorate_wire::{ErrorCode, OpCode, Reconfig};
 use tracing::warn;
 
@@ -185,7 +185,7 @@ fn is_connectable(address: &str) -> bool {
 
 /// Rejects changes that the leader could not complete now, because the protocol cannot report what they wait for.
 fn check(service: &ZookeeperService, MemberList { entries, .. }: &MemberList, members: &Members) -> Result<(), Failed> {
-    if !Roster::is_possible(members) {
+    if !DesiredMembership::is_possible(members) {
         return Err(MembersError::impossible(members).into());
     }
     if let Some(address) = members.values().find(|address| !is_connectable(address)) {

@@ -64,9 +64,9 @@ pub(crate) struct Head {
     pub(crate) access_zxid: u64,
     /// The desired membership, if it was ever changed.
     #[prost(message, repeated, tag = "9")]
-    pub(crate) roster: Vec<MemberItem>,
+    pub(crate) desired: Vec<MemberItem>,
     #[prost(uint64, tag = "10")]
-    pub(crate) roster_zxid: u64,
+    pub(crate) desired_zxid: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

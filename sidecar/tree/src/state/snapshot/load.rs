@@ -6,7 +6,7 @@ use super::{
     stored::{Stored, StoredNode, Unreadable},
 };
 use crate::{
-    Access, Acl, LEVEL_MAX, Limits, MemberId, Roster, SessionEnd, SessionId, Tree, Zxid,
+    Access, Acl, DesiredMembership, LEVEL_MAX, Limits, MemberId, SessionEnd, SessionId, Tree, Zxid,
     reaping::is_lock_note,
     state::{
         acl_lists::AclId,
@@ -168,9 +168,9 @@ impl TreeLoader {
         self.has_head = true;
         let tree = &mut self.tree;
         tree.zxid = Zxid(counter(head.zxid)?);
-        for lane in head.streams {
-            let state = StreamState { incarnation: lane.incarnation, next_seq: counter(lane.next_seq)? };
-            tree.members.set_stream(member(lane.member)?, state, &mut tree.digest);
+        for stream in head.streams {
+            let state = StreamState { incarnation: stream.incarnation, next_seq: counter(stream.next_seq)? };
+            tree.members.set_stream(member(stream.member)?, state, &mut tree.digest);
         }
         for disk in head.disks {
             tree.members.register(member(disk.member)?, disk.disk_id, &mut tree.digest);
@@ -182,11 +182,13 @@ impl TreeLoader {
         if let Some(rules) = head.access {
             tree.set_access(Access::new(rules.into(), Zxid(counter(head.access_zxid)?)));
         }
-        if head.roster_zxid > 0 {
-            let entries = head.roster.into_iter().map(|entry| Ok((member(entry.member)?, entry.address)));
-            let roster =
-                Roster { members: entries.collect::<Result<_, ItemError>>()?, zxid: Zxid(counter(head.roster_zxid)?) };
-            tree.members.set_roster(roster, &mut tree.digest);
+        if head.desired_zxid > 0 {
+            let entries = head.desired.into_iter().map(|entry| Ok((member(entry.member)?, entry.address)));
+            let desired = DesiredMembership {
+                members: entries.collect::<Result<_, ItemError>>()?,
+                zxid: Zxid(counter(head.desired_zxid)?),
+            };
+            tree.members.set_desired(desired, &mut tree.digest);
         }
         Ok(())
     }

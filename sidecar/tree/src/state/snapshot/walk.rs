@@ -46,25 +46,25 @@ impl Tree {
     /// Starts a snapshot of the current state, without copying it. Cancels any snapshot in progress.
     pub fn freeze(&mut self) {
         self.thaw();
-        let lane = |(member, state): (crate::MemberId, crate::state::members::StreamState)| StreamItem {
+        let stream = |(member, state): (crate::MemberId, crate::state::members::StreamState)| StreamItem {
             member: member.0.into(),
             incarnation: state.incarnation,
             next_seq: state.next_seq,
         };
         let disk = |(member, disk_id): (crate::MemberId, u64)| DiskItem { member: member.0.into(), disk_id };
         let entry = |(member, address): (crate::MemberId, String)| MemberItem { member: member.0.into(), address };
-        let roster = self.roster().cloned().unwrap_or_default();
+        let desired = self.roster().cloned().unwrap_or_default();
         let head = Head {
             format: format(self.level()),
             zxid: self.zxid.0,
             ensemble_id: self.members.ensemble_id(),
-            streams: self.members.streams().map(lane).collect(),
+            streams: self.members.streams().map(stream).collect(),
             disks: self.members.disks().map(disk).collect(),
             level: self.level(),
             access: (self.access.zxid().0 > 0).then(|| (**self.access.rules()).clone()),
             access_zxid: self.access.zxid().0,
-            roster: roster.members.into_iter().map(entry).collect(),
-            roster_zxid: roster.zxid.0,
+            desired: desired.members.into_iter().map(entry).collect(),
+            desired_zxid: desired.zxid.0,
         };
         let tail =
             Tail { nodes: self.nodes.count() as u64, sessions: self.sessions.count() as u64, digest: self.digest() };

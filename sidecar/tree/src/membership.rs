@@ -12,21 +12,21 @@ const ADDRESS_BYTES_MAX: usize = 260;
 
 /// The members that should be voters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Roster {
+pub struct DesiredMembership {
     /// The peer address of each member, as `HOST:PORT`.
     pub members: BTreeMap<MemberId, String>,
     /// The zxid of the command that set this membership.
     pub zxid: Zxid,
 }
 
-impl Roster {
+impl DesiredMembership {
     /// Returns whether `members` is a valid membership: 1 to 7 members with valid ids and distinct addresses.
     #[must_use]
     pub fn is_possible(members: &BTreeMap<MemberId, String>) -> bool {
         Self::violated_rule(members).is_none()
     }
 
-    /// Describes the first rule of [`Roster::is_possible`] that `members` violates.
+    /// Describes the first rule of [`DesiredMembership::is_possible`] that `members` violates.
     #[must_use]
     pub fn violated_rule(members: &BTreeMap<MemberId, String>) -> Option<String> {
         if !(1..=VOTERS_MAX).contains(&members.len()) {

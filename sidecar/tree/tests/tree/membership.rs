@@ -34,8 +34,8 @@ fn membership_change_needs_level_3_and_the_current_version() {
 
     let loaded = load(&parts(&mut driver.tree, 100)).unwrap();
     for tree in [&driver.tree, &loaded] {
-        let roster = tree.roster().unwrap();
-        assert_eq!((&roster.members, roster.zxid), (&three(), zxid));
+        let desired = tree.roster().unwrap();
+        assert_eq!((&desired.members, desired.zxid), (&three(), zxid));
         assert_eq!(tree.digest(), tree.digest_recomputed());
     }
     assert_eq!(loaded.digest(), driver.tree.digest());
