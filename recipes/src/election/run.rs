@@ -154,7 +154,9 @@ impl Election {
         };
         self.shared.state.send_replace(CandidateState::Failed { message });
         supervisor.count_restart();
-        partition.inspect(|partition| (partition.on_failure)(supervisor.consecutive_failures(partition.name)));
+        if let Some(partition) = partition {
+            (partition.on_failure)(supervisor.consecutive_failures(partition.name));
+        }
     }
 }
 

@@ -434,7 +434,9 @@ impl Hold {
     pub(super) fn on_revocation(&self) {
         tracing::debug!(path = self.path(), "another client requested a release");
         self.inner.revocation.cancel();
-        self.representative().inspect(|representative| representative.inner.revocation.cancel());
+        if let Some(representative) = self.representative() {
+            representative.inner.revocation.cancel();
+        }
         let Some(data) = self.inner.kept_data.lock().clone() else { return };
         let hold = self.handle();
         // The task exits after this one request.
@@ -537,7 +539,9 @@ impl Hold {
         };
         if let Some(reason) = loss {
             // The other locks stay acquired until their guard is dropped, which gives the work time to stop.
-            self.representative().inspect(|representative| representative.end(last, false));
+            if let Some(representative) = self.representative() {
+                representative.end(last, false);
+            }
             tracing::warn!(path = self.path(), token = %self.token(), %reason, "lock or leadership lost; stop the work that it protects");
         }
         if delete_nodes {

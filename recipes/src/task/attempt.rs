@@ -105,7 +105,9 @@ impl Supervisor {
         let is_holder = attempt.hold.is_some();
         // The work of `Locks::run` is counted by its guard, which threads can share.
         let holder = (is_holder && self.kind != TaskKind::Lock).then(|| holders(&self.client).token());
-        attempt.hold.iter().for_each(Hold::mark_supervised);
+        if let Some(hold) = &attempt.hold {
+            hold.mark_supervised();
+        }
         let runtime = match self.kind {
             TaskKind::Lock => application_runtime(&self.client),
             TaskKind::Background => Handle::try_current().ok(),
@@ -166,7 +168,9 @@ impl Active {
     /// Aborts the code, and notifies the threads and tasks that it has started.
     pub(super) fn abort(&self) {
         self.attempt.abort.cancel();
-        self.attempt.hold.iter().for_each(Hold::stop);
+        if let Some(hold) = &self.attempt.hold {
+            hold.stop();
+        }
     }
 
     async fn execute(&self, code: Code) -> Ended {
@@ -205,7 +209,9 @@ impl Active {
         } else {
             self.span.record("otel.status_code", "error");
             self.log(ended);
-            ended.failure().inspect(|error| task.update(|health| health.fail(task.kind, partition, error, now)));
+            if let Some(error) = &ended.failure() {
+                task.update(|health| health.fail(task.kind, partition, error, now));
+            }
         }
         self.span.record("outcome", ended.name());
         let ([kind, name], metrics) = (task.labels(), task.client.metrics());

@@ -62,7 +62,9 @@ impl Active {
             // Work under a lock has a caller that waits for its result.
             let revocable = hold.filter(|_| self.supervisor.kind != TaskKind::Lock);
             attempt.stop.run_until_cancelled(if_some(revocable.map(|hold| hold.revocation_requested()))).await;
-            hold.inspect(|hold| hold.stop());
+            if let Some(hold) = hold {
+                hold.stop();
+            }
             client.sleep(attempt.policy.grace).await;
         };
         tokio::select! {

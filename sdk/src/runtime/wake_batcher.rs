@@ -303,7 +303,9 @@ pub(crate) fn defer_wakes<T>(queue_requests: impl FnOnce() -> T) -> T {
 fn wake_or_defer(stream: Waker) {
     let mut stream = Some(stream);
     _ = DEFERRED.try_with(|deferred| deferred.borrow_mut().as_mut().map(|streams| streams.extend(stream.take())));
-    stream.into_iter().for_each(Waker::wake);
+    if let Some(waker) = stream {
+        waker.wake();
+    }
 }
 
 impl Drop for CallWaker {

@@ -98,7 +98,9 @@ impl Gateway {
         let state = Arc::downgrade(state);
         let gauge = self.host().meter().u64_observable_gauge(name).with_description(description);
         let gauge = gauge.with_callback(move |gauge| {
-            state.upgrade().inspect(|state| gauge.observe(read(state) as u64, &[]));
+            if let Some(state) = state.upgrade() {
+                gauge.observe(read(state) as u64, &[]);
+            }
         });
         gauge.build();
     }

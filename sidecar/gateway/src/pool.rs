@@ -187,7 +187,9 @@ impl Pool {
                 ))
                 .without_operation());
             };
-            state.clients.remove(&oldest).inspect(|entry| self.close(&oldest, entry));
+            if let Some(entry) = state.clients.remove(&oldest) {
+                self.close(&oldest, entry);
+            }
         }
         state.opened += 1;
         let client = self.open(&key, resume)?;

@@ -299,7 +299,9 @@ impl Replica {
                     attached.fire(&changes, &tree, &mut to_wake, &self.metrics);
                     if matches!(command.op, Op::SetAccess { .. } | Op::SetAcl(_)) && outcome.is_ok() {
                         self.permissions.send_modify(|revision| *revision = zxid.0.max(*revision + 1));
-                        previous.inspect(|previous| attached.review(previous, &tree, &mut to_wake));
+                        if let Some(previous) = previous {
+                            attached.review(&previous, &tree, &mut to_wake);
+                        }
                     }
                     let settled = Settled { zxid, outcome };
                     match (completion, told_after) {

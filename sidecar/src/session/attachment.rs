@@ -80,8 +80,12 @@ pub(crate) enum Ended {
     LeaseNotRenewed,
 }
 
-/// The result of a keepalive: the heartbeat's tag if any, the time it was sent, and whether the lease was renewed.
-type KeepaliveResult = (Option<u64>, Moment, bool);
+struct KeepaliveResult {
+    /// The tag of the heartbeat that waits for it, if any.
+    tag: Option<u64>,
+    sent_at: Moment,
+    is_renewed: bool,
+}
 
 /// An attached session, owned by its connection. Dropping it discards the session's watches and pending responses, but
 /// does not close the session.
@@ -404,12 +408,12 @@ impl Attachment {
     }
 
     /// Handles the result of a keepalive. Returns the response if it renewed the lease for a heartbeat.
-    fn renewed(&mut self, (tag, sent_at, renewed): KeepaliveResult) -> Option<Output> {
-        if !renewed {
+    fn renewed(&mut self, keepalive: KeepaliveResult) -> Option<Output> {
+        if !keepalive.is_renewed {
             return None;
         }
-        self.renewed_at = self.renewed_at.max(sent_at);
-        tag.map(|tag| Output::Heartbeat { tag })
+        self.renewed_at = self.renewed_at.max(keepalive.sent_at);
+        keepalive.tag.map(|tag| Output::Heartbeat { tag })
     }
 
     /// Returns why a write must be declined without proposing it, which happens when disks are nearly full.
@@ -497,11 +501,11 @@ impl Attachment {
         let sent_at = Clock::now();
         self.keepalive_sent_at = sent_at;
         if self.is_local {
-            self.keepalives.push(std::future::ready((tag, sent_at, true)));
+            self.keepalives.push(std::future::ready(KeepaliveResult { tag, sent_at, is_renewed: true }));
             return;
         }
         let keepalive = self.sessions.ensemble.touch(self.granted.session);
-        self.keepalives.push(async move { (tag, sent_at, keepalive.await.is_ok()) });
+        self.keepalives.push(async move { KeepaliveResult { tag, sent_at, is_renewed: keepalive.await.is_ok() } });
     }
 
     fn ask_barrier(&mut self, last: SlotId) {

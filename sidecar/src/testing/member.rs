@@ -67,7 +67,9 @@ impl RunningMember {
         while let Err(async_mpsc::error::TrySendError::Full(_)) = self.commands.try_send(Control::Kill) {
             std::thread::yield_now();
         }
-        _ = self.thread.take().map(JoinHandle::join);
+        if let Some(thread) = self.thread.take() {
+            _ = thread.join();
+        }
     }
 
     pub(super) async fn shutdown(mut self, control: Control) {

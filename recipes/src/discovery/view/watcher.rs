@@ -130,7 +130,9 @@ impl Watcher {
                 }
             }
             publisher.publish(self.published(snapshot));
-            step.inspect(|step| refreshes.answer(step));
+            if let Some(step) = step {
+                refreshes.answer(&step);
+            }
         }
     }
 

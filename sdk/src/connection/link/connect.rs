@@ -27,6 +27,15 @@ use crate::{
 /// with a fallback therefore avoids it for this long, which is less than the member waits for clients to return.
 const AVOID_LEAVING_MEMBER_FOR: Duration = Duration::from_secs(1);
 
+/// A stream on which a member has attached the session.
+struct Accepted {
+    incoming: Incoming,
+    asked_at: BootInstant,
+    attached: v1::Attached,
+    /// The further items of the first frame.
+    rest: v1::ServerFrame,
+}
+
 impl Link {
     /// Attaches the current session, or a new one, to any member.
     pub(super) async fn open(&mut self) -> Result<Stream, StreamEnd> {
@@ -161,7 +170,7 @@ impl Link {
         let within = if is_preferred { within } else { within + connect_within };
         let attempt = tokio::time::timeout(within, attempt);
         let failure = match self.supervise(attempt).await? {
-            Ok(Ok((incoming, asked_at, attached, rest))) => {
+            Ok(Ok(Accepted { incoming, asked_at, attached, rest })) => {
                 if has_lost_session {
                     self.lost_session = None;
                 }
@@ -192,10 +201,7 @@ impl Link {
     }
 
     /// Resumes the current session, or opens a new one.
-    async fn attach(
-        &self,
-        connection: &Connection,
-    ) -> Result<(Incoming, BootInstant, v1::Attached, v1::ServerFrame), Failure> {
+    async fn attach(&self, connection: &Connection) -> Result<Accepted, Failure> {
         let key = self.attached.as_ref().map(|attached| &attached.key).or(self.inherited.as_ref());
         let request = self.attach_request(key.cloned());
         // Read before sending, so that the lease never starts too late.
@@ -206,7 +212,8 @@ impl Link {
         let mut items = first.items.into_iter();
         match items.next().and_then(|item| item.item) {
             Some(Item::Attached(attached)) => {
-                Ok((incoming, asked_at, attached, v1::ServerFrame { items: items.collect(), ..first }))
+                let rest = v1::ServerFrame { items: items.collect(), ..first };
+                Ok(Accepted { incoming, asked_at, attached, rest })
             }
             Some(Item::Goodbye(goodbye)) => Err(match goodbye.reason() {
                 goodbye::Reason::Expired | goodbye::Reason::Closed => Failure::NoSession(goodbye.message),

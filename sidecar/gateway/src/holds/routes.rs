@@ -187,7 +187,9 @@ fn describe(holder: Holder, principal: &Principal) -> Result<Description, ApiErr
     for (field, text) in
         [("holder.name", &name), ("holder.host", &host), ("holder.task", &task), ("holder.address", &address)]
     {
-        text.iter().try_for_each(|text| check_length(field, text, HOLDER_FIELD_BYTES_MAX))?;
+        if let Some(text) = text {
+            check_length(field, text, HOLDER_FIELD_BYTES_MAX)?;
+        }
     }
     let has_details = host.is_some() || pid.is_some() || task.is_some() || address.is_some();
     let mut info = HolderInfo::current();

@@ -138,12 +138,22 @@ impl Definition {
             .id(self.id.as_deref().unwrap_or_default())
             .address(self.address.as_deref().unwrap_or_default());
         instance = if self.tls == Some(true) { instance.tls_port(self.port) } else { instance.port(self.port) };
-        instance = self.metadata.iter().flatten().fold(instance, |instance, (key, value)| instance.meta(key, value));
-        instance = self.tags.iter().flatten().fold(instance, InstanceBuilder::tag);
-        let extras = self.consul.iter().filter(|extras| !extras.is_empty());
-        instance = extras.fold(instance, |instance, extras| instance.meta(CONSUL_KEY, extras));
-        instance = self.zone.iter().fold(instance, InstanceBuilder::zone);
-        self.weight.into_iter().fold(instance, InstanceBuilder::weight)
+        for (key, value) in self.metadata.iter().flatten() {
+            instance = instance.meta(key, value);
+        }
+        for tag in self.tags.iter().flatten() {
+            instance = instance.tag(tag);
+        }
+        if let Some(extras) = self.consul.as_ref().filter(|extras| !extras.is_empty()) {
+            instance = instance.meta(CONSUL_KEY, extras);
+        }
+        if let Some(zone) = &self.zone {
+            instance = instance.zone(zone);
+        }
+        if let Some(weight) = self.weight {
+            instance = instance.weight(weight);
+        }
+        instance
     }
 
     /// Adds a check, or replaces the one with its id. Returns its index.

@@ -334,7 +334,9 @@ impl Follower {
     }
 
     async fn stop_snapshot(&mut self) {
-        self.writing.iter().for_each(|writing| writing.stop.cancel());
+        if let Some(writing) = &self.writing {
+            writing.stop.cancel();
+        }
         if let Some(written) = written(&mut self.writing).await {
             self.end_snapshot(written).await;
         }

@@ -158,7 +158,9 @@ impl RaftLogStorage<Types> for LogStore {
         let pause = (!vote.committed).then(|| self.election_pause.clone()).inspect(|pause| pause.vote_queued());
         let (done, durable) = oneshot::channel();
         self.log.save_vote(codec::encode_vote(vote), move |result| {
-            pause.inspect(|pause| pause.vote_stored(began.elapsed()));
+            if let Some(pause) = pause {
+                pause.vote_stored(began.elapsed());
+            }
             if result.is_err() {
                 // The log fails all later writes too, and the member stops.
                 std::mem::forget(pending);

@@ -64,7 +64,7 @@ async fn undecodable_proposal_is_not_committed() {
 
 /// Returns the status code with which a member rejects an attempt to open a stream.
 async fn refusal(cluster: &Cluster, member: u8, handshake: Option<peer::Greeting>, kind: peer::StreamKind) -> Code {
-    let opening = peer::StreamOpening { observer: None, handshake, kind: kind.into() };
+    let opening = peer::StreamOpening { observer: None, greeting: handshake, kind: kind.into() };
     let socket = TcpStream::connect(&cluster.peers[&MemberId(member)]).await.unwrap();
     let frames = futures_util::stream::pending::<peer::ForwardFrame>();
     stream::open::<_, _, peer::LeaderFrame>(socket, opening, frames).await.map(|_| ()).unwrap_err().code()

@@ -28,8 +28,23 @@ use crate::{
 
 const LIMIT_MAX: u32 = 1_000;
 
-/// The three rates, the watches, the ephemeral nodes and their bytes.
-type Measures = [u64; 6];
+/// The values by which a caller can sort sessions.
+const MEASURES: [fn(&SessionLoad) -> u64; 6] = [
+    |load| load.requests_per_second,
+    |load| load.received_bytes_per_second,
+    |load| load.sent_bytes_per_second,
+    |load| load.watches,
+    |load| load.ephemerals,
+    |load| load.ephemeral_bytes,
+];
+
+/// The totals of one connection.
+#[derive(Clone, Copy, Default)]
+struct Counters {
+    requests: u64,
+    received_bytes: u64,
+    sent_bytes: u64,
+}
 
 /// A measurement in progress.
 pub(crate) struct Measurement<'a> {
@@ -37,7 +52,7 @@ pub(crate) struct Measurement<'a> {
     replica: &'a Replica,
     start: Instant,
     /// The counters of each connection at the start.
-    before: HashMap<u32, [u64; 3]>,
+    before: HashMap<u32, Counters>,
     merged: Mutex<MeasureLoadReply>,
     _permit: SemaphorePermit<'a>,
 }
@@ -77,8 +92,8 @@ impl<'a> Measurement<'a> {
         sleep_until(self.start + self.interval()).await;
         let mut own = measure(self.replica, &self.before, self.start.elapsed());
         let total = own.len() as u64;
-        keep_highest(&mut own, self.request.limit as usize, |(queue, measures)| (*measures, queue.session.0));
-        self.merge(own.iter().map(|(queue, measures)| session_load(self.replica, queue, *measures)).collect(), total);
+        keep_highest(&mut own, self.request.limit as usize, |(_, load)| load);
+        self.merge(own.into_iter().map(|(queue, load)| with_client(self.replica, &queue, load)).collect(), total);
         self.merged.into_inner()
     }
 
@@ -86,54 +101,56 @@ impl<'a> Measurement<'a> {
         let mut merged = self.merged.lock();
         merged.total = merged.total.saturating_add(total);
         merged.sessions.extend(sessions);
-        keep_highest(&mut merged.sessions, self.request.limit as usize, |load| {
-            let measures = [
-                load.requests_per_second,
-                load.received_bytes_per_second,
-                load.sent_bytes_per_second,
-                load.watches,
-                load.ephemerals,
-                load.ephemeral_bytes,
-            ];
-            (measures, load.session_id)
-        });
+        keep_highest(&mut merged.sessions, self.request.limit as usize, |load| load);
     }
 }
 
-fn counters(queue: &SessionQueue) -> [u64; 3] {
+fn counters(queue: &SessionQueue) -> Counters {
     let traffic = &queue.traffic;
-    [&traffic.requests, &traffic.received_bytes, &traffic.sent_bytes].map(|counter| counter.load(Relaxed))
+    Counters {
+        requests: traffic.requests.load(Relaxed),
+        received_bytes: traffic.received_bytes.load(Relaxed),
+        sent_bytes: traffic.sent_bytes.load(Relaxed),
+    }
 }
 
 /// Measures every connection against its earlier counters. A connection that has opened since started at zero.
 fn measure(
     replica: &Replica,
-    before: &HashMap<u32, [u64; 3]>,
+    before: &HashMap<u32, Counters>,
     elapsed: Duration,
-) -> Vec<(Arc<SessionQueue>, Measures)> {
+) -> Vec<(Arc<SessionQueue>, SessionLoad)> {
     let elapsed_ms = (elapsed.as_millis() as u64).max(1);
     let measured = replica.connections().into_iter().map(|(conn, queue, watches)| {
         let (before, now) = (before.get(&conn).copied().unwrap_or_default(), counters(&queue));
-        let rate = |at: usize| (now[at].saturating_sub(before[at]) * 1_000).div_ceil(elapsed_ms);
-        let (nodes, bytes) =
-            replica.read(|tree| (tree.ephemeral_count(queue.session), tree.ephemeral_bytes(queue.session)));
-        (queue, [rate(0), rate(1), rate(2), watches as u64, nodes as u64, bytes])
+        let rate = |before: u64, now: u64| (now.saturating_sub(before) * 1_000).div_ceil(elapsed_ms);
+        let load = replica.read(|tree| SessionLoad {
+            session_id: queue.session.0,
+            requests_per_second: rate(before.requests, now.requests),
+            received_bytes_per_second: rate(before.received_bytes, now.received_bytes),
+            sent_bytes_per_second: rate(before.sent_bytes, now.sent_bytes),
+            watches: watches as u64,
+            ephemerals: tree.ephemeral_count(queue.session) as u64,
+            ephemeral_bytes: tree.ephemeral_bytes(queue.session),
+            ..SessionLoad::default()
+        });
+        (queue, load)
     });
     measured.collect()
 }
 
-/// Keeps the `limit` highest sessions by each measure, so that the caller can sort by any of them. `key` returns a
-/// session's measures and its id, which breaks ties.
-fn keep_highest<T>(sessions: &mut Vec<T>, limit: usize, key: impl Fn(&T) -> (Measures, u64)) {
+/// Keeps the `limit` highest sessions by each measure, so that the caller can sort by any of them. The session id
+/// breaks ties.
+fn keep_highest<T>(sessions: &mut Vec<T>, limit: usize, load_of: impl Fn(&T) -> &SessionLoad) {
     if sessions.len() <= limit {
         return;
     }
     let mut order: Vec<usize> = (0..sessions.len()).collect();
     let mut is_kept = vec![false; sessions.len()];
-    for measure in 0..Measures::default().len() {
+    for measure in MEASURES {
         order.select_nth_unstable_by_key(limit, |at| {
-            let (measures, id) = key(&sessions[*at]);
-            (Reverse(measures[measure]), id)
+            let load = load_of(&sessions[*at]);
+            (Reverse(measure(load)), load.session_id)
         });
         order[..limit].iter().for_each(|at| is_kept[*at] = true);
     }
@@ -141,12 +158,11 @@ fn keep_highest<T>(sessions: &mut Vec<T>, limit: usize, key: impl Fn(&T) -> (Mea
     sessions.retain(|_| is_kept.next() == Some(true));
 }
 
-fn session_load(replica: &Replica, queue: &SessionQueue, measures: Measures) -> SessionLoad {
-    let [requests, received, sent, watches, ephemerals, ephemeral_bytes] = measures;
+/// Adds who the client is. That is looked up only for the sessions that are reported.
+fn with_client(replica: &Replica, queue: &SessionQueue, load: SessionLoad) -> SessionLoad {
     let identities = Replica::identities_of(queue);
     let address = identities.iter().find(|identity| identity.scheme == "ip");
     SessionLoad {
-        session_id: queue.session.0,
         member_id: replica.me.0.into(),
         client_name: match replica.read(|tree| tree.session(queue.session)) {
             Some(view) => view.client_name,
@@ -155,11 +171,6 @@ fn session_load(replica: &Replica, queue: &SessionQueue, measures: Measures) -> 
         },
         identity: name_of(&identities).unwrap_or_else(|| "anyone".into()),
         address: address.map(|address| address.id.clone()).unwrap_or_default(),
-        requests_per_second: requests,
-        received_bytes_per_second: received,
-        sent_bytes_per_second: sent,
-        watches,
-        ephemerals,
-        ephemeral_bytes,
+        ..load
     }
 }

@@ -42,12 +42,19 @@ pub(super) struct Writer {
     pub(super) metrics: AuditMetrics,
 }
 
+/// An entry that waits for repeats of itself before it is written.
+struct Held {
+    entry: Entry,
+    at: SystemTime,
+    since: Instant,
+    times: u64,
+}
+
 impl Writer {
     pub(super) fn run(mut self, waiting: &Receiver<(SystemTime, Entry)>) {
-        // The entry not yet written: its timestamp, the start of its merge window, the entry and its count.
-        let mut held: Option<(SystemTime, Instant, Entry, u64)> = None;
+        let mut held: Option<Held> = None;
         loop {
-            let patience = held.as_ref().map_or(TOGETHER, |(_, since, ..)| TOGETHER.saturating_sub(since.elapsed()));
+            let patience = held.as_ref().map_or(TOGETHER, |held| TOGETHER.saturating_sub(held.since.elapsed()));
             let next = match waiting.recv_timeout(patience) {
                 Ok(next) => Some(next),
                 Err(RecvTimeoutError::Timeout) => None,
@@ -57,21 +64,19 @@ impl Writer {
                 }
             };
             match (next, &mut held) {
-                (Some((_, entry)), Some((_, since, first, times)))
-                    if entry.repeats(first) && since.elapsed() < TOGETHER =>
-                {
-                    *times += 1;
+                (Some((_, entry)), Some(held)) if entry.repeats(&held.entry) && held.since.elapsed() < TOGETHER => {
+                    held.times += 1;
                 }
                 (next, _) => {
-                    let next = next.map(|(at, entry)| (at, Instant::now(), entry, 1));
+                    let next = next.map(|(at, entry)| Held { entry, at, since: Instant::now(), times: 1 });
                     self.write(std::mem::replace(&mut held, next));
                 }
             }
         }
     }
 
-    fn write(&mut self, held: Option<(SystemTime, Instant, Entry, u64)>) {
-        let Some((at, _, entry, times)) = held else { return };
+    fn write(&mut self, held: Option<Held>) {
+        let Some(Held { entry, at, times, .. }) = held else { return };
         let time = humantime::format_rfc3339_millis(at).to_string();
         let times = (times > 1).then_some(times);
         let line = Line { time, target: "audit", member: self.member.0, entry: &entry, times };

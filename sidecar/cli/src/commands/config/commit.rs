@@ -122,7 +122,9 @@ impl Wait {
             true => output::line(&format!("committed as revision {}", committed.revision)),
             false => Ok(()),
         };
-        committed.warning.iter().for_each(warn);
+        if let Some(warning) = &committed.warning {
+            warn(warning);
+        }
         if let Some(stop) = stop {
             // A closed standard output must not prevent a rollback.
             let rollout = Rollout::new(target, client, application, &committed, contexts, keys, &reports);
@@ -166,7 +168,9 @@ impl Wait {
                 }
                 Err(match undone {
                     Ok(Committed { revision, warning, .. }) => {
-                        warning.iter().for_each(warn);
+                        if let Some(warning) = &warning {
+                            warn(warning);
+                        }
                         Failure::new(Exit::RolledBack, reason)
                             .next(format!("the change was rolled back in revision {revision}"))
                     }

@@ -150,7 +150,9 @@ impl Show {
         let head = ["POSITION", "TOKEN", "AGE", "ACCESS", "SESSION", "NAME", "HOST", "PID", "TASK"];
         let right = [false, true, true, false, false, false, false, true, false];
         output::line(&output::table(head, right, lock.queue.iter().enumerate().map(row).collect()))?;
-        lock.problem.iter().for_each(|problem| output::message(problem_text(problem)));
+        if let Some(problem) = &lock.problem {
+            output::message(problem_text(problem));
+        }
         Ok(())
     }
 }

@@ -167,7 +167,10 @@ impl Worker {
 
     fn builder(&self, record: &Record) -> InstanceBuilder {
         let builder = record.spec.definition.builder().meta(REGISTRANT_KEY, self.registrant(record));
-        record.registered_at_ms.into_iter().fold(builder, InstanceBuilder::registered_at_ms)
+        match record.registered_at_ms {
+            Some(at_ms) => builder.registered_at_ms(at_ms),
+            None => builder,
+        }
     }
 
     /// A digest of who has registered which endpoint, and from where. Every host has a loopback address, so a local

@@ -50,7 +50,9 @@ pub(super) async fn compare(consul: &Observer<'_>, quorate: &Observer<'_>) -> Re
     let routes = ROUTES.into_iter().flat_map(expand).map(|route| {
         converge(async move || {
             let ((theirs, _), (ours, index)) = tokio::join!(consul.read(&route), quorate.read(&route));
-            index.inspect(|index| quorate.check_index(&route, *index, &ours));
+            if let Some(index) = index {
+                quorate.check_index(&route, index, &ours);
+            }
             (theirs != ours).then(|| format!("{route}\n Consul: {theirs}\nQuorate: {ours}"))
         })
     });

@@ -129,7 +129,9 @@ impl Show {
             [false, false, true, true, false, false],
             job.runs.iter().map(row).collect(),
         ))?;
-        job.problem.iter().for_each(|problem| output::message(problem_text(problem)));
+        if let Some(problem) = &job.problem {
+            output::message(problem_text(problem));
+        }
         Ok(())
     }
 }
