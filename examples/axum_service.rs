@@ -30,7 +30,8 @@ async fn main() -> anyhow::Result<()> {
     App::new(&client, greeter)
         .drain_for(Duration::from_secs(1))
         .run(|app| {
-            let (health, tasks) = (app.health(), app.health());
+            let health = app.health();
+            let tasks = app.health();
             let router = Router::new()
                 .route("/", get(|| async { "hello" }))
                 .route("/readyz", get(move || ready(health.response())))

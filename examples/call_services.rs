@@ -20,7 +20,8 @@ use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 async fn main() -> anyhow::Result<()> {
     let ensemble = TestEnsemble::start(1).await?;
     let client = Client::builder(ensemble.endpoints()).connect().await?;
-    let (mut servers, mut registrations) = (Vec::new(), Vec::new());
+    let mut servers = Vec::new();
+    let mut registrations = Vec::new();
     for service in ["stock", "prices", "stock", "prices"] {
         let (server, listener) = serve(service)?;
         servers.push(server);
@@ -63,7 +64,8 @@ async fn main() -> anyhow::Result<()> {
 fn serve(service: &str) -> anyhow::Result<(Runtime, std::net::TcpListener)> {
     let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
     listener.set_nonblocking(true)?;
-    let (runtime, taken) = (Runtime::new()?, listener.try_clone()?);
+    let runtime = Runtime::new()?;
+    let taken = listener.try_clone()?;
     let is_grpc = service == "stock";
     runtime.spawn(async move {
         let listener = TcpListener::from_std(taken)?;

@@ -18,7 +18,8 @@ async fn main() -> anyhow::Result<()> {
     for replica in ["orders-1", "orders-2"] {
         let client = Client::builder(ensemble.endpoints()).connect().await?;
         let partitions = Partitions::new(&client, "/orders/partitions", ["north", "east", "south", "west"])?;
-        let (owners, shutdown) = (owners.clone(), CancellationToken::new());
+        let owners = owners.clone();
+        let shutdown = CancellationToken::new();
         let consume = move |partition: Partition| {
             println!("{replica} owns {} with token {}", partition.name(), partition.token());
             owners.send_modify(|owners| _ = owners.insert(partition.name().to_owned(), replica));

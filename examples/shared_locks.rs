@@ -31,7 +31,8 @@ async fn main() -> anyhow::Result<()> {
     tokio::try_join!(export("orders", 2), export("invoices", 2), export("users", 1))?;
 
     // Transfers in opposite directions cannot deadlock.
-    let (ada, grace) = (Mutex::new(&client, "/locks/accounts/ada")?, Mutex::new(&client, "/locks/accounts/grace")?);
+    let ada = Mutex::new(&client, "/locks/accounts/ada")?;
+    let grace = Mutex::new(&client, "/locks/accounts/grace")?;
     let transfer = async |from: &Mutex, to: &Mutex| -> anyhow::Result<()> {
         let guard = lock_all([from, to]).await?;
         guard.scope(async { println!("transferring from {} to {}", from.path(), to.path()) }).await?;

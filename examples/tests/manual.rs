@@ -27,7 +27,8 @@ fn relative_links_in_markdown_resolve() {
 
 #[test]
 fn pages_mentioned_in_code_and_messages_exist() {
-    let (mut mentions, mut broken) = (0, Vec::new());
+    let mut mentions = 0;
+    let mut broken = Vec::new();
     // Files under `released` record the output of earlier versions.
     for (file, text) in files("").into_iter().filter(|(file, _)| !file.iter().any(|part| part == "released")) {
         let text = text.replace("/usr/share/doc/quorate/", "docs/");
@@ -75,7 +76,8 @@ fn dependency_lists_cover_the_examples_that_they_belong_to() {
 
 #[test]
 fn the_fencing_page_shows_the_statements_that_its_example_runs() {
-    let (page, example) = (Page::parse(&read("docs/concepts/fencing.md")), read("examples/fence_postgres.rs"));
+    let page = Page::parse(&read("docs/concepts/fencing.md"));
+    let example = read("examples/fence_postgres.rs");
     for statement in page.block("sql").unwrap().lines().filter(|line| !line.starts_with("--")) {
         assert!(example.contains(&format!("{:?}", statement.trim_end_matches(';'))), "not in the example: {statement}");
     }
@@ -191,7 +193,9 @@ struct Page {
 
 impl Page {
     fn parse(markdown: &str) -> Self {
-        let (mut page, mut text, mut info) = (Self::default(), String::new(), String::new());
+        let mut page = Self::default();
+        let mut text = String::new();
+        let mut info = String::new();
         for event in Parser::new_ext(markdown, Options::ENABLE_TABLES) {
             match event {
                 Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) => {
@@ -199,7 +203,8 @@ impl Page {
                 }
                 Event::Start(Tag::Heading { .. }) => text.clear(),
                 Event::Start(Tag::CodeBlock(CodeBlockKind::Fenced(fence))) => {
-                    (text, info) = (String::new(), fence.into_string());
+                    text = String::new();
+                    info = fence.into_string();
                 }
                 Event::Text(part) | Event::Code(part) => text.push_str(&part),
                 Event::End(TagEnd::Heading(_)) => page.add_anchor(&text),
@@ -214,7 +219,8 @@ impl Page {
     fn add_anchor(&mut self, heading: &str) {
         let slug = heading.to_lowercase().replace(' ', "-");
         let slug = slug.replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), "");
-        let (mut anchor, mut repeats) = (slug.clone(), 0);
+        let mut anchor = slug.clone();
+        let mut repeats = 0;
         while !self.anchors.insert(anchor) {
             repeats += 1;
             anchor = format!("{slug}-{repeats}");
@@ -250,7 +256,8 @@ fn sources(directories: &[&str]) -> String {
 fn files(directory: impl AsRef<Path>) -> Vec<(PathBuf, String)> {
     let mut found = Vec::new();
     for entry in fs::read_dir(root().join(&directory)).unwrap().map(Result::unwrap) {
-        let (path, name) = (directory.as_ref().join(entry.file_name()), entry.file_name().into_string().unwrap());
+        let path = directory.as_ref().join(entry.file_name());
+        let name = entry.file_name().into_string().unwrap();
         if !entry.file_type().unwrap().is_dir() {
             found.extend(fs::read_to_string(entry.path()).map(|text| (path, text)));
         } else if name == ".ci" || !(name.starts_with('.') || name == "target" || is_cache(&entry.path())) {

@@ -44,7 +44,8 @@ async fn main() -> anyhow::Result<()> {
         let client = Client::builder(ensemble.endpoints()).client_name(name);
         client.session_timeout(Duration::from_secs(2)).connect().await
     };
-    let (ada, grace) = (connect("ada").await?, connect("grace").await?);
+    let ada = connect("ada").await?;
+    let grace = connect("grace").await?;
 
     // Two instances register, and a caller discovers them.
     let begun = Instant::now();
@@ -93,13 +94,13 @@ async fn main() -> anyhow::Result<()> {
 
     // Two candidates elect one leader.
     let begun = Instant::now();
-    let (elected, mut terms) = mpsc::unbounded_channel();
+    let (elected, mut terms) = mpsc::channel(2);
     let campaign = |client: &Client, id: &'static str, shutdown: CancellationToken| {
         let election = Election::builder(client, "/orders/leader").id(id).build()?;
         let elected = elected.clone();
         // The leader task runs once per term, until it is asked to stop.
         let lead = move |term: Leadership| {
-            let reported = elected.send((id, term.token()));
+            let reported = elected.try_send((id, term.token()));
             async move {
                 term.cancellation().cancelled().await;
                 reported

@@ -41,7 +41,9 @@ async fn work(lock: SharedGuard, commands: PathBuf) -> Result<(), LockError> {
             println!("blocked {token}");
             io::stdin().read_exact(&mut [0]).expect("the test writes a byte");
         }
-        let (before, is_held, after) = (micros(), lock.is_held(), micros());
+        let before = micros();
+        let is_held = lock.is_held();
+        let after = micros();
         println!("{} {token} {before} {after}", if is_held { "held" } else { "unheld" });
         if !command.is_empty() {
             return Ok(());

@@ -22,7 +22,8 @@ const PATIENCE: Duration = Duration::from_secs(1_200);
 #[test]
 fn tutorial_commands_work_and_no_order_fails_when_processes_are_killed() {
     let mut reader = Reader::start();
-    let (mut typed, mut seen) = (String::new(), 0);
+    let mut typed = String::new();
+    let mut seen = 0;
     for (language, block) in blocks(PAGE) {
         match language {
             "sh" => {
@@ -44,7 +45,8 @@ fn tutorial_commands_work_and_no_order_fails_when_processes_are_killed() {
         }
     }
 
-    let (orders, parcels) = (reader.lines("orders.txt"), reader.lines("parcels.txt"));
+    let orders = reader.lines("orders.txt");
+    let parcels = reader.lines("parcels.txt");
     assert_eq!(orders.iter().collect::<HashSet<_>>().len(), orders.len(), "an order was booked twice");
     assert!(orders.starts_with(&parcels), "the parcels do not match the orders:\n{orders:?}\n{parcels:?}");
     reader.assert_no_program_failed();

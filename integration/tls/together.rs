@@ -47,15 +47,20 @@ async fn main() -> anyhow::Result<()> {
 
 async fn member_with_tls() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
-    let (authority, ca) = (dir.path().join("authority.pem"), dir.path().join("ca.pem"));
+    let authority = dir.path().join("authority.pem");
+    let ca = dir.path().join("ca.pem");
     let made = quorate_tls::authority::Authority::new("Acme")?;
     std::fs::write(&authority, made.to_pem())?;
     std::fs::write(&ca, made.certificate_pem())?;
-    let (peer, client) = (Address::loopback(free_port()), Address::loopback(free_port()));
+    let peer = Address::loopback(free_port());
+    let client = Address::loopback(free_port());
     let mut config = Config::new(quorate_tree::MemberId(1), dir.path().join("data"), format!("1={peer}").parse()?);
-    (config.peer_addr, config.client_addr, config.admin_addr) = (peer, Some(client.clone()), None);
+    config.peer_addr = peer;
+    config.client_addr = Some(client.clone());
+    config.admin_addr = None;
     let mut tls = quorate_sidecar::Tls::default();
-    (tls.authority, tls.client_auth) = (Some(authority), quorate_sidecar::ClientAuth::Optional);
+    tls.authority = Some(authority);
+    tls.client_auth = quorate_sidecar::ClientAuth::Optional;
     let member = Sidecar::build_with(config, BuildOptions::default().tls(tls)).await?;
 
     let client = Client::builder(format!("https://{client}")).tls(quorate::Tls::new().ca(ca)).connect().await?;

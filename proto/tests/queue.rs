@@ -64,9 +64,11 @@ fn children_that_are_not_contenders_are_ignored() {
 #[test]
 fn foreign_contenders_that_ignore_our_entries_are_detected() {
     let ours = "_c_6d4e5121-6c17-8023-8f7b-8922f8b70cae-";
-    let (lock, latch) = (format!("{ours}lock-0000000001"), format!("{ours}latch-0000000001"));
+    let lock = format!("{ours}lock-0000000001");
+    let latch = format!("{ours}latch-0000000001");
     let java = "_c_6d4e5121-6c17-4023-8f7b-8922f8b70cae-";
-    let (javas_lock, javas_latch) = (format!("{java}lock-0000000001"), format!("{java}latch-0000000001"));
+    let javas_lock = format!("{java}lock-0000000001");
+    let javas_latch = format!("{java}latch-0000000001");
     let kazoo = "fe0192837465564738291098afbecd01__lock__0000000001";
     let writer = format!("{java}__WRIT__0000000001");
 
@@ -90,7 +92,8 @@ fn foreign_contenders_that_ignore_our_entries_are_detected() {
 fn granted(labels: &[&str], permits_taken: u64) -> Vec<usize> {
     let name = |(at, label)| format!("_c_{:08}-0000-8000-8000-000000000000-{label}{at:010}", 99 - at);
     let names: Vec<_> = labels.iter().enumerate().map(name).collect();
-    let (queue, request) = (Queue::new(&names), TurnRequest { nodes: 1, limit: 3, ..TurnRequest::default() });
+    let queue = Queue::new(&names);
+    let request = TurnRequest { nodes: 1, limit: 3, ..TurnRequest::default() };
     let state = |at: usize| queue.turn(prefix_of(&names[at]), &request, permits_taken).state();
     (0..names.len()).filter(|at| state(*at) == State::Granted).collect()
 }

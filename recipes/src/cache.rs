@@ -267,7 +267,8 @@ impl<T> CacheSnapshot<T> {
 
     fn since(&self, before: &Self) -> Vec<CacheChange<T>> {
         let valid = self.entries.diff(&before.entries).filter_map(|(key, before, after)| {
-            let (key, value) = (key.to_string(), after.or(before)?.0.clone());
+            let key = key.to_string();
+            let value = after.or(before)?.0.clone();
             Some(match (before, after) {
                 (None, _) => CacheChange::Added { key, value },
                 (_, None) => CacheChange::Removed { key, value },
@@ -393,7 +394,8 @@ impl<T> Updater<T> {
             }
         }
         *revision = self.mirror.zxid();
-        let (settled_epoch, stale_since) = (self.mirror.settled_epoch(), self.mirror.stale_since());
+        let settled_epoch = self.mirror.settled_epoch();
+        let stale_since = self.mirror.stale_since();
         State { snapshot: self.snapshot.clone(), settled_epoch, stale_since }
     }
 }

@@ -109,7 +109,8 @@ pub struct Entry {
 /// contender's. This does no I/O.
 #[doc(hidden)]
 pub fn lock_path(node: &str) -> Option<&str> {
-    let (parent, name) = (paths::parent(node), paths::name(node));
+    let parent = paths::parent(node);
+    let name = paths::name(node);
     if paths::name(parent) == queue::LEASES && Label::LEASE.contender(name).is_some() {
         return Some(paths::parent(parent));
     }

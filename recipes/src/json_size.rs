@@ -8,7 +8,9 @@ pub fn has_too_many_values(json: &[u8]) -> bool {
     if json.len() <= VALUES_MAX {
         return false;
     }
-    let (mut bytes, mut is_in_string, mut values) = (json.iter(), false, 0);
+    let mut bytes = json.iter();
+    let mut is_in_string = false;
+    let mut values = 0;
     while let Some(byte) = bytes.next() {
         match byte {
             b'\\' => _ = bytes.next(),

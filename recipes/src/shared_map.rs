@@ -50,7 +50,8 @@ impl<K, V> SharedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let (mut iter, mut tree) = (Iter(Vec::new()), self);
+        let mut iter = Iter(Vec::new());
+        let mut tree = self;
         while let Some(node) = tree.0.as_deref() {
             let is_skipped = node.key.borrow() < first;
             if !is_skipped {
@@ -73,7 +74,8 @@ impl<K, V> SharedMap<K, V> {
         K: Ord,
         V: PartialEq,
     {
-        let (mut old, mut new) = (old.iter(), self.iter());
+        let mut old = old.iter();
+        let mut new = self.iter();
         std::iter::from_fn(move || {
             loop {
                 let order = match (old.0.last(), new.0.last()) {
@@ -104,7 +106,8 @@ impl<K, V> SharedMap<K, V> {
                 let before = if order.is_le() { old.next() } else { None };
                 let after = if order.is_ge() { new.next() } else { None };
                 let (key, _) = after.or(before)?;
-                let (before, after) = (before.map(|(_, value)| value), after.map(|(_, value)| value));
+                let before = before.map(|(_, value)| value);
+                let after = after.map(|(_, value)| value);
                 if before != after {
                     return Some((key, before, after));
                 }
@@ -293,11 +296,14 @@ mod tests {
     #[test]
     fn behaves_like_a_btree_map_and_leaves_clones_unchanged() {
         let mut rng = fastrand::Rng::with_seed(1);
-        let (mut map, mut model) = (SharedMap::default(), BTreeMap::new());
+        let mut map = SharedMap::default();
+        let mut model = BTreeMap::new();
         for _ in 0..500 {
-            let (old, old_model) = (map.clone(), model.clone());
+            let old = map.clone();
+            let old_model = model.clone();
             for _ in 0..rng.usize(..12) {
-                let (key, value) = (rng.u16(..200), rng.u8(..3));
+                let key = rng.u16(..200);
+                let value = rng.u8(..3);
                 match rng.bool() {
                     true => assert_eq!(map.insert(key, value), model.insert(key, value)),
                     false => assert_eq!(map.remove(&key), model.remove(&key)),

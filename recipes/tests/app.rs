@@ -102,11 +102,13 @@ async fn listed(view: &ServiceView, mut expected: Vec<&str>) {
 #[tokio::test]
 async fn instance_is_out_of_service_before_the_server_stops_and_deregistered_after() {
     let ensemble = ensemble(1).await;
-    let (caller, owner) = (client(&ensemble).await, client(&ensemble).await);
+    let caller = client(&ensemble).await;
+    let owner = client(&ensemble).await;
     let view = view(&caller).await;
     let stop = CancellationToken::new();
     let app = App::new(&owner, orders("10.0.0.1")).drain_for(Duration::from_millis(500)).stop_on(&stop);
-    let (seen, is_listed) = (view.clone(), caller.clone());
+    let seen = view.clone();
+    let is_listed = caller.clone();
 
     let run = app.run(|app| async move {
         app.health().ready().await;
@@ -213,7 +215,8 @@ async fn run_abandons_a_hung_server_and_returns_the_error_of_a_failed_one() {
 #[tokio::test]
 async fn background_tasks_finish_before_the_client_closes() {
     let ensemble = ensemble(1).await;
-    let (caller, owner) = (client(&ensemble).await, client(&ensemble).await);
+    let caller = client(&ensemble).await;
+    let owner = client(&ensemble).await;
     let service = Service::start(owner.clone(), orders("10.0.0.1")).await;
     service.app.spawn(async move |leaving| {
         leaving.cancelled().await;
@@ -467,7 +470,8 @@ async fn operator_is_obeyed_without_access_to_the_override_node() {
 #[tokio::test]
 async fn status_works_with_a_payload_that_has_no_metadata() {
     let ensemble = ensemble(1).await;
-    let (operator, owner) = (client(&ensemble).await, client(&ensemble).await);
+    let operator = client(&ensemble).await;
+    let owner = client(&ensemble).await;
     let view = view(&operator).await;
     let registry = Registry::curator(&owner, "/services", PayloadProfile::None);
     let service = Service::run(App::new(&owner, orders("10.0.0.1")).registry(registry)).await;
@@ -489,7 +493,8 @@ async fn status_works_with_a_payload_that_has_no_metadata() {
 #[tokio::test]
 async fn replica_gives_up_its_leadership_while_it_is_out_of_service() {
     let ensemble = ensemble(1).await;
-    let (operator, owner) = (client(&ensemble).await, client(&ensemble).await);
+    let operator = client(&ensemble).await;
+    let owner = client(&ensemble).await;
     let election = Election::builder(&owner, "/leader").build().unwrap();
     let observed = Election::builder(&operator, "/leader").build().unwrap();
     let service = Service::start(owner, orders("10.0.0.1")).await;
@@ -524,7 +529,8 @@ fn advertised_address_can_set_the_port() {
         return assert!(output.contains("1 passed"), "{output}");
     }
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let (instance, port) = (Instance::builder("orders").listener(&listener), listener.local_addr().unwrap().port());
+    let instance = Instance::builder("orders").listener(&listener);
+    let port = listener.local_addr().unwrap().port();
     let uri = |instance: InstanceBuilder| instance.build().unwrap().uri();
 
     assert_eq!(uri(instance.clone()), "http://orders.example:30080");
@@ -555,7 +561,8 @@ async fn a_service_can_become_ready_without_the_ensemble_and_registers_later() {
 async fn shutdown_keeps_the_session_open_while_blocked_code_holds_a_lock() {
     logs::capture();
     let ensemble = ensemble(1).await;
-    let (other, owner) = (client(&ensemble).await, client(&ensemble).await);
+    let other = client(&ensemble).await;
+    let owner = client(&ensemble).await;
     let service = Service::run(App::new(&owner, orders("10.0.0.1")).stop_within(FAST)).await;
     let (started, has_started) = oneshot::channel();
     let (unblock, blocked) = std::sync::mpsc::channel::<()>();
@@ -604,7 +611,8 @@ async fn sigterm_terminates_a_service_that_does_not_handle_signals() {
 #[tokio::test]
 async fn readiness_decides_who_starts_a_run_but_does_not_stop_one() {
     let ensemble = ensemble(1).await;
-    let (operator, owner) = (client(&ensemble).await, client(&ensemble).await);
+    let operator = client(&ensemble).await;
+    let owner = client(&ensemble).await;
     let job = Job::builder(&owner, "/job").every(Duration::from_millis(50)).build().unwrap();
     let service = Service::start(owner, orders("10.0.0.1")).await;
     let (report, mut runs) = tokio::sync::mpsc::channel(1);

@@ -307,7 +307,8 @@ async fn instances_that_deregister_together_get_no_grace_period() {
 #[tokio::test]
 async fn earlier_deregistrations_do_not_explain_an_expired_session() {
     let ensemble = ensemble(1).await;
-    let (provider, consumer) = (client(&ensemble).await, client(&ensemble).await);
+    let provider = client(&ensemble).await;
+    let consumer = client(&ensemble).await;
     let registry = Registry::spring(&provider);
     for id in ["a", "b"] {
         registry.register(payments(id, 8001)).await.unwrap().deregister().await.unwrap();
@@ -451,7 +452,8 @@ async fn concurrent_updates_are_batched_into_one_write() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn update_closure_can_read_the_registration_and_keeps_concurrent_edits() {
     let ensemble = ensemble(1).await;
-    let (provider, operator) = (client(&ensemble).await, client(&ensemble).await);
+    let provider = client(&ensemble).await;
+    let operator = client(&ensemble).await;
     let registration = Registry::spring(&provider).register(payments("a", 8001).weight(10)).await.unwrap();
     let mut changed = json(&operator.get(&path("a")).await.unwrap());
     changed["payload"]["metadata"]["weight"] = "1".into();
@@ -475,7 +477,8 @@ async fn update_closure_can_read_the_registration_and_keeps_concurrent_edits() {
 #[tokio::test]
 async fn rejected_update_leaves_the_instance_unchanged() {
     let ensemble = ensemble(1).await;
-    let (provider, consumer) = (client(&ensemble).await, client(&ensemble).await);
+    let provider = client(&ensemble).await;
+    let consumer = client(&ensemble).await;
     let registration = Registry::spring(&provider).register(payments("a", 8001)).await.unwrap();
     let before = consumer.get(&path("a")).await.unwrap();
 
@@ -500,7 +503,8 @@ async fn rejected_update_leaves_the_instance_unchanged() {
 #[tokio::test]
 async fn exceeded_quota_is_reported_and_registration_resumes_when_it_is_lifted() {
     let ensemble = ensemble(1).await;
-    let (provider, operator) = (client(&ensemble).await, client(&ensemble).await);
+    let provider = client(&ensemble).await;
+    let operator = client(&ensemble).await;
     let registry = Registry::spring(&provider);
     let first = registry.register(payments("a", 8001)).await.unwrap();
     let limits = "/zookeeper/quota/services/zookeeper_limits";
@@ -532,7 +536,8 @@ async fn exceeded_quota_is_reported_and_registration_resumes_when_it_is_lifted()
 #[tokio::test]
 async fn update_during_a_path_conflict_returns_an_error_and_applies_later() {
     let ensemble = ensemble(1).await;
-    let (holder, other) = (client(&ensemble).await, client(&ensemble).await);
+    let holder = client(&ensemble).await;
+    let other = client(&ensemble).await;
     let held = Registry::spring(&holder).register(payments("a", 8001)).await.unwrap();
     let thief = Registry::spring(&other).on_conflict(OnConflict::Steal);
     let stolen = soon("the takeover", thief.register(payments("a", 8003))).await.unwrap();
@@ -559,7 +564,8 @@ async fn update_during_a_path_conflict_returns_an_error_and_applies_later() {
 #[tokio::test]
 async fn conflict_policy_fails_waits_or_steals_the_path() {
     let ensemble = ensemble(1).await;
-    let (holder, other) = (client(&ensemble).await, client(&ensemble).await);
+    let holder = client(&ensemble).await;
+    let other = client(&ensemble).await;
     let held = Registry::spring(&holder).register(payments("a", 8001)).await.unwrap();
     let registry = |policy| Registry::spring(&other).on_conflict(policy);
 
@@ -737,7 +743,8 @@ async fn instance_is_omitted_if_the_filter_panics() {
 #[tokio::test]
 async fn owner_restores_a_node_that_another_process_overwrote() {
     let ensemble = ensemble(1).await;
-    let (provider, other) = (client(&ensemble).await, client(&ensemble).await);
+    let provider = client(&ensemble).await;
+    let other = client(&ensemble).await;
     let _ours = Registry::spring(&provider).register(payments("a", 8001)).await.unwrap();
     let mut theirs = json(&other.get(&path("a")).await.unwrap());
     theirs["port"] = 9999.into();
@@ -754,7 +761,8 @@ async fn owner_restores_a_node_that_another_process_overwrote() {
 #[tokio::test]
 async fn owner_restores_a_node_with_malformed_data() {
     let ensemble = ensemble(1).await;
-    let (provider, operator) = (client(&ensemble).await, client(&ensemble).await);
+    let provider = client(&ensemble).await;
+    let operator = client(&ensemble).await;
     let _ours = Registry::spring(&provider).register(payments("a", 8001)).await.unwrap();
     let before = operator.get(&path("a")).await.unwrap();
 
@@ -768,7 +776,8 @@ async fn owner_restores_a_node_with_malformed_data() {
 #[tokio::test]
 async fn drain_returns_even_if_the_path_is_stolen_or_the_ensemble_is_down() {
     let ensemble = ensemble(1).await;
-    let (holder, other) = (client(&ensemble).await, client(&ensemble).await);
+    let holder = client(&ensemble).await;
+    let other = client(&ensemble).await;
     let held = Registry::spring(&holder).register(payments("a", 8001)).await.unwrap();
     let thief = Registry::spring(&other).on_conflict(OnConflict::Steal);
     let stolen = soon("the takeover", thief.register(payments("a", 8003))).await.unwrap();
@@ -862,7 +871,8 @@ async fn opening_a_view_times_out_according_to_the_retry_policy() {
 #[tokio::test]
 async fn waiting_for_a_conflicting_path_times_out() {
     let ensemble = ensemble(1).await;
-    let (holder, other) = (client(&ensemble).await, client(&ensemble).await);
+    let holder = client(&ensemble).await;
+    let other = client(&ensemble).await;
     let _held = Registry::spring(&holder).register(payments("a", 8001)).await.unwrap();
 
     let registry = Registry::spring(&other).within(Duration::from_millis(100));
@@ -976,7 +986,8 @@ async fn retry_picks_another_instance_and_balancers_share_failures() {
 #[tokio::test]
 async fn disabled_or_zero_weight_instance_is_out_of_service_until_reverted() {
     let ensemble = ensemble(1).await;
-    let (provider, operator) = (client(&ensemble).await, client(&ensemble).await);
+    let provider = client(&ensemble).await;
+    let operator = client(&ensemble).await;
     let registration = Registry::spring(&provider).register(payments("a", 8001).weight(10)).await.unwrap();
     let view = view(&operator).await;
     let status = |node: &Node| json(node)["payload"]["metadata"]["instance_status"].clone();
@@ -1099,8 +1110,10 @@ async fn the_list_of_services_follows_instances_tags_and_nested_names() {
 #[tokio::test]
 async fn an_override_outranks_health_and_applies_to_the_next_registration() {
     let ensemble = ensemble(1).await;
-    let (owner, operator) = (Registry::spring(&client(&ensemble).await), client(&ensemble).await);
-    let (view, operator) = (view(&operator).await, Registry::spring(&operator));
+    let owner = Registry::spring(&client(&ensemble).await);
+    let operator = client(&ensemble).await;
+    let view = view(&operator).await;
+    let operator = Registry::spring(&operator);
     let registration = owner.register_with_health(payments("a", 8001), HealthStatus::Starting).await.unwrap();
     status_when(&view, Status::Starting, None).await;
 
@@ -1130,7 +1143,8 @@ async fn an_override_outranks_health_and_applies_to_the_next_registration() {
 #[tokio::test]
 async fn only_the_named_session_is_replaced() {
     let ensemble = ensemble(1).await;
-    let (old, new) = (client(&ensemble).await, client(&ensemble).await);
+    let old = client(&ensemble).await;
+    let new = client(&ensemble).await;
     let _old = Registry::spring(&old).register(payments("a", 8001)).await.unwrap();
     let replacing = |session| Registry::spring(&new).on_conflict(OnConflict::Replace(session));
 
@@ -1180,7 +1194,8 @@ async fn a_denied_registration_reports_the_denial_and_succeeds_once_it_is_grante
         let registry = Registry::spring(&client).within(within);
         tokio::spawn(async move { registry.register(payments(id, 8001)).await })
     };
-    let (impatient, patient) = (register("a", Duration::from_secs(3)), register("denied", PATIENCE));
+    let impatient = register("a", Duration::from_secs(3));
+    let patient = register("denied", PATIENCE);
 
     let denied = impatient.await.unwrap().unwrap_err();
     let DiscoveryError::Timeout { last_error: Some(cause), .. } = &denied else { panic!("{denied:?}") };
@@ -1213,7 +1228,8 @@ async fn an_unreadable_override_is_logged_once_and_applies_when_it_is_granted() 
     client.set(override_path, "OUT_OF_SERVICE").or_create().await.unwrap();
     client.admin().finish_upgrade().await.unwrap();
     grant(&client, "['/services']").await;
-    let (registry, view) = (Registry::spring(&client), view(&client).await);
+    let registry = Registry::spring(&client);
+    let view = view(&client).await;
     let _registration = registry.register_with_health(payments("unreadable", 1), HealthStatus::Passing).await.unwrap();
     status_when(&view, Status::Up, None).await;
 
@@ -1245,10 +1261,11 @@ async fn only_a_view_with_a_balancer_warns_that_it_calls_failing_instances() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
     let watch = async || Discovery::spring(&client).service("failing").watch().await.unwrap();
-    let (listed, balancer) = (watch().await, watch().await.balancer(RoundRobin));
+    let listed = watch().await;
+    let balancer = watch().await.balancer(RoundRobin);
 
-    let (instance, health) =
-        (Instance::builder("failing").address("h").port(1), HealthStatus::Failing { reason: "db".into() });
+    let instance = Instance::builder("failing").address("h").port(1);
+    let health = HealthStatus::Failing { reason: "db".into() };
     let _registration = Registry::spring(&client).register_with_health(instance, health).await.unwrap();
     for view in [&listed, balancer.view()] {
         status_when(view, Status::Down, Some("db")).await;

@@ -43,13 +43,16 @@ fn cost(others: &Runtime, ensemble: &TestEnsemble, instances: usize) -> (Allocat
     assert_eq!(view.snapshot().usable_count(), instances);
 
     let mut changes = view.changes_from_now();
-    let (in_turn, near) = (view.balancer(RoundRobin), view.balancer(LeastBusy::default().prefer_zone("eu-1")));
+    let in_turn = view.balancer(RoundRobin);
+    let near = view.balancer(LeastBusy::default().prefer_zone("eu-1"));
     // An ejected instance must not make each change visit all others.
     (0..2).for_each(|_| view.balancer(RoundRobin).pick().unwrap().failure());
     drop(near.pick());
     let changing = measure(|| {
         for n in instances + 1..=instances + CHANGES {
-            let (writer, path, data) = (writer.clone(), path(n), template.replace(&id(0), &id(n)));
+            let writer = writer.clone();
+            let path = path(n);
+            let data = template.replace(&id(0), &id(n));
             others.spawn(async move { writer.create(&path).data(data).await.unwrap() });
             let change = caller.block_on(async { tokio::time::timeout(Duration::from_secs(60), changes.next()).await });
             assert!(matches!(change, Ok(Some(Change::Added(instance))) if instance.id() == id(n)));

@@ -43,7 +43,8 @@ async fn resumes(path: &str, recipe: impl Future<Output = Result<()>>, free_spac
 }
 
 async fn run_job_once(client: &Client, path: &str) -> Result<()> {
-    let (job, done) = (Job::builder(client, path).every(Duration::from_millis(100)).build()?, CancellationToken::new());
+    let job = Job::builder(client, path).every(Duration::from_millis(100)).build()?;
+    let done = CancellationToken::new();
     let run = job.run(done.clone(), |_| {
         done.cancel();
         async { Ok::<(), String>(()) }
@@ -53,7 +54,8 @@ async fn run_job_once(client: &Client, path: &str) -> Result<()> {
 
 #[tokio::test]
 async fn a_new_job_waits_for_space_for_its_node() {
-    let ((ensemble, client), path) = (start().await, "/jobs/full-new");
+    let (ensemble, client) = start().await;
+    let path = "/jobs/full-new";
     fill_disk(&ensemble, &client).await;
 
     resumes(path, run_job_once(&client, path), async { ensemble.clear_disk(1).unwrap() }).await;
@@ -61,7 +63,8 @@ async fn a_new_job_waits_for_space_for_its_node() {
 
 #[tokio::test]
 async fn a_job_resumes_when_its_record_fits() {
-    let ((_ensemble, client), path) = (start().await, "/jobs/full-record");
+    let (_ensemble, client) = start().await;
+    let path = "/jobs/full-record";
     // The history repeats the name of the replica.
     let record = serde_json::json!({ "v": 1, "due": "2020-01-01T00:00:00Z", "token": 7, "by": "x".repeat(LARGE) });
     client.create(path).data(record.to_string()).parents().await.unwrap();
@@ -71,12 +74,14 @@ async fn a_job_resumes_when_its_record_fits() {
 
 #[tokio::test]
 async fn partitions_resume_when_the_assignment_fits() {
-    let ((_ensemble, client), path) = (start().await, "/full-partitions");
+    let (_ensemble, client) = start().await;
+    let path = "/full-partitions";
     for name in ["a", "b"] {
         let member = serde_json::json!({ "v": 1, "partitions": [name.repeat(LARGE)] });
         client.create(&format!("{path}/members/{name}")).data(member.to_string()).parents().await.unwrap();
     }
-    let (partitions, done) = (Partitions::new(&client, path, ["own"]).unwrap(), CancellationToken::new());
+    let partitions = Partitions::new(&client, path, ["own"]).unwrap();
+    let done = CancellationToken::new();
     let run = partitions.run(done.clone(), |_| {
         done.cancel();
         async {}

@@ -88,7 +88,8 @@ async fn holdings_are_measured_and_listed_until_released_or_lost() {
 async fn lost_leadership_is_counted_if_the_task_notices_it_before_the_monitor() {
     logs::capture();
     let ensemble = TestEnsemble::builder().members(1).tick(Duration::from_secs(3)).start().await.unwrap();
-    let (book, (clock, skew)) = (Recorded::default(), Clock::skewed());
+    let book = Recorded::default();
+    let (clock, skew) = Clock::skewed();
     let builder = Client::builder(ensemble.endpoints()).session_timeout(PATIENCE).clock(clock);
     let client = builder.recorder(book.clone()).connect().await.unwrap();
     let election = Election::builder(&client, "/suspended-leader").build().unwrap();

@@ -231,7 +231,8 @@ async fn denied_cleanup_is_reported_and_finishes_when_the_permission_returns() {
     let ensemble =
         TestEnsemble::builder().members(1).tick(Duration::from_secs(3)).feature_level(4).start().await.unwrap();
     let builder = || Client::builder(ensemble.endpoints()).session_timeout(PATIENCE);
-    let (web, other) = (builder().connect().await.unwrap(), builder().auth("digest", "other:secret"));
+    let web = builder().connect().await.unwrap();
+    let other = builder().auth("digest", "other:secret");
     let setup = Setup { web, other: other.connect().await.unwrap(), ensemble };
     let guard = Mutex::new(&setup.web, "/lock").unwrap().lock().await.unwrap();
     let registration = Registry::spring(&setup.web).register(stock("a")).await.unwrap();
@@ -273,7 +274,8 @@ async fn a_registration_recovers_from_a_denial_and_can_deregister_during_one() {
 #[tokio::test]
 async fn elections_partitions_and_jobs_stop_while_denied_and_resume() {
     let setup = Setup::start(0).await;
-    let (web, shutdown) = (&setup.web, CancellationToken::new());
+    let web = &setup.web;
+    let shutdown = CancellationToken::new();
     let election = Election::builder(web, "/election").build().unwrap();
     let partitions = Partitions::new(web, "/partitions", ["a"]).unwrap();
     let job = Job::builder(web, "/job").every(Duration::from_millis(200)).build().unwrap();
@@ -352,7 +354,8 @@ async fn an_election_observer_reports_a_denial_and_catches_up() {
 #[tokio::test]
 async fn a_revoked_token_makes_views_stale_and_does_not_start_from_a_cache_file() {
     let Setup { ensemble, other, .. } = &Setup::start(0).await;
-    let (directory, token) = (tempfile::tempdir().unwrap(), other.admin().issue_token("web").await.unwrap());
+    let directory = tempfile::tempdir().unwrap();
+    let token = other.admin().issue_token("web").await.unwrap();
     other.set("/prices/tea", "1").or_create().await.unwrap();
     // The second endpoint is a port of the ensemble that does not serve this protocol, like a member that is down.
     let endpoints = [ensemble.endpoint(1), format!("http://{}", ensemble.zookeeper_endpoint(1))];
@@ -365,7 +368,9 @@ async fn a_revoked_token_makes_views_stale_and_does_not_start_from_a_cache_file(
         )
     };
     let (cache, config, view) = start(builder().connect().await.unwrap()).await;
-    let (cache, _config, _view) = (cache.unwrap(), config.unwrap(), view.unwrap());
+    let cache = cache.unwrap();
+    let _config = config.unwrap();
+    let _view = view.unwrap();
 
     other.admin().end_tokens("web", None).await.unwrap();
 

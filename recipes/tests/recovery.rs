@@ -123,7 +123,8 @@ async fn deleting_a_retained_copy_removes_its_instance_from_views() {
 #[tokio::test]
 async fn view_without_a_grace_period_keeps_instances_during_the_lease_wait() {
     let mut ensemble = start(1).await;
-    let (provider, caller) = (connect(&ensemble).await, connect(&ensemble).await);
+    let provider = connect(&ensemble).await;
+    let caller = connect(&ensemble).await;
     let _old = register(&provider, "a").await;
     let view = Discovery::spring(&caller).service("stock").grace(Duration::ZERO).watch().await.unwrap();
     provider.abandon();
@@ -141,7 +142,8 @@ async fn view_without_a_grace_period_keeps_instances_during_the_lease_wait() {
 #[tokio::test]
 async fn views_keep_their_own_instances_rather_than_those_of_an_older_state() {
     let mut ensemble = start(3).await;
-    let (provider, caller) = (connect(&ensemble).await, connect(&ensemble).await);
+    let provider = connect(&ensemble).await;
+    let caller = connect(&ensemble).await;
     let stopped = register(&provider, "stopped").await;
     ensemble.agreed().await.unwrap();
     ensemble.stop(3).await.unwrap();
@@ -174,7 +176,8 @@ async fn locks_keep_their_time_limits_during_the_lease_wait() {
     ensemble.recover(1).await.unwrap();
     // The first request is made before there is a session.
     let client = Client::builder(ensemble.endpoints()).build().unwrap();
-    let (mutex, short) = (Mutex::new(&client, "/locks/a").unwrap(), Duration::from_millis(50));
+    let mutex = Mutex::new(&client, "/locks/a").unwrap();
+    let short = Duration::from_millis(50);
     let election = Election::builder(&client, "/elections/a").build().unwrap();
 
     let error = soon("the attempt", mutex.try_lock()).await.unwrap_err();
@@ -236,8 +239,10 @@ fn cached(directory: &Path, extension: &str) -> String {
 
 #[tokio::test]
 async fn new_ensemble_replaces_a_cache_file_only_with_data_and_keeps_the_previous_file() {
-    let (mut ensemble, directory) = (start(1).await, tempfile::tempdir().unwrap());
-    let (directory, client) = (directory.path(), connect(&ensemble).await);
+    let mut ensemble = start(1).await;
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    let client = connect(&ensemble).await;
     let start = async |client: &Client| Config::spring(client).application("shop").cache_in(directory).await.unwrap();
     advance_zxid(&client).await;
     put(&client, "/config/shop/greeting", "precious").await;

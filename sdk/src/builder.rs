@@ -522,7 +522,8 @@ impl ClientBuilder {
     ///
     /// This method is cancel safe. Dropping the future closes the client and any session it opened.
     pub async fn connect(self) -> Result<Client> {
-        let (create_chroot, within) = (self.create_chroot, self.patience());
+        let create_chroot = self.create_chroot;
+        let within = self.patience();
         let begun = Instant::now();
         let client = self.build()?;
         client.ready(within).await?;

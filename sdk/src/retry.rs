@@ -388,7 +388,8 @@ impl RetryBudget {
         let earned = requests.saturating_sub(tokens.requests) as f64 * RETRIES_PER_REQUEST
             + now.duration_since(tokens.at).as_secs_f64() * RETRIES_PER_SECOND;
         tokens.left = (tokens.left + earned).min(RETRIES_SAVED_MAX);
-        (tokens.requests, tokens.at) = (requests, now);
+        tokens.requests = requests;
+        tokens.at = now;
         let granted = tokens.left >= 1.0;
         if granted {
             tokens.left -= 1.0;

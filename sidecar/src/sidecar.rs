@@ -104,7 +104,8 @@ impl Sidecar {
         Security::build(settings)?;
         JwtKeys::load(settings)?;
         Audit::check(&settings.audit).map_err(|source| audit_error(settings, source))?;
-        let (dir, id) = (settings.storage.data_dir.clone(), settings.id);
+        let dir = settings.storage.data_dir.clone();
+        let id = settings.id;
         let inspect = move || {
             if DataDir::check(&dir, id)? {
                 StoppedDir::open(&dir)?.open_log_read_only()?;
@@ -175,16 +176,19 @@ async fn build_subsystems(
     plugin: Option<Arc<dyn Plugin>>,
     faults: TestFaults,
 ) -> Result<Running, ServerError> {
-    let (id, metrics) = (settings.id, listeners.metrics.clone());
-    let (stop_clients, stop_admin) = (CancellationToken::new(), CancellationToken::new());
+    let id = settings.id;
+    let metrics = listeners.metrics.clone();
+    let stop_clients = CancellationToken::new();
+    let stop_admin = CancellationToken::new();
 
     let security = Security::build(settings)?;
     let jwt = JwtKeys::load(settings)?;
     let audit = Audit::start(id, &settings.audit, security.is_some(), metrics.audit.clone())
         .map_err(|source| audit_error(settings, source))?;
     let mut listeners = listeners.secured(security.as_deref(), &audit);
-    let (addresses, feed_address, occupancies) =
-        (listeners.addresses(), listeners.feed_address(), listeners.occupancies());
+    let addresses = listeners.addresses();
+    let feed_address = listeners.feed_address();
+    let occupancies = listeners.occupancies();
     let bound = listeners.all().map(Listener::address).collect();
 
     let replica = Replica::build(id, settings.budget(), metrics.sessions.clone(), audit.clone());
@@ -215,7 +219,8 @@ async fn build_subsystems(
 
     let sweep = async move { replica.sweep().await };
     context.tracker.spawn(context.stop_clients.clone().run_until_cancelled_owned(sweep).map(drop).boxed());
-    let (sessions, ensemble) = (context.sessions.clone(), context.member.ensemble().clone());
+    let sessions = context.sessions.clone();
+    let ensemble = context.member.ensemble().clone();
     let background = async move { tokio::join!(sessions.writes().run(), ensemble.monitor_memory()) };
     context
         .tracker

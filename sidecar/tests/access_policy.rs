@@ -104,11 +104,12 @@ async fn client_without_grants_is_denied_every_request_on_nodes() {
     let attach = proto::AttachRequest { timeout_ms: 30_000, ..Default::default() };
     frames.send(proto::ClientFrame { attach: Some(attach), requests: Vec::new() }).await.unwrap();
     let mut inbound = session.attach(ReceiverStream::new(outbound)).await.unwrap().into_inner();
-    let (mut seq, mut write, mut asked) = (0, 0, BTreeSet::new());
+    let mut write = 0;
+    let mut asked = BTreeSet::new();
 
     let close = Op::Close(proto::CloseRequest {});
     let everything = ["/secret", "/secret/child", "/missing", "/"].into_iter().flat_map(all).chain([close]);
-    for op in everything {
+    for (seq, op) in (1..).zip(everything) {
         let (place, is_refused) = end(&op);
         asked.insert(place);
         if matches!(op, Op::Close(_)) {
@@ -117,7 +118,6 @@ async fn client_without_grants_is_denied_every_request_on_nodes() {
             owner.delete("/secret/child").await.unwrap();
             owner.create("/missing").await.unwrap();
         }
-        seq += 1;
         let is_write =
             matches!(op, Op::Create(_) | Op::SetData(_) | Op::SetAcl(_) | Op::Delete(_) | Op::Transaction(_));
         write += u64::from(is_write);

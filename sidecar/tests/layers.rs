@@ -277,7 +277,9 @@ fn reach<'a>(from: &str, graph: &'a Graph) -> BTreeSet<&'a str> {
 /// Expands a nested `use` tree into its paths.
 fn leaves(tree: &str) -> Vec<String> {
     let Some((before, inside)) = tree.split_once('{') else { return vec![tree.to_owned()] };
-    let (mut depth, mut leaf, mut found) = (0, String::new(), Vec::new());
+    let mut depth = 0;
+    let mut leaf = String::new();
+    let mut found = Vec::new();
     for sign in inside.chars() {
         match sign {
             '{' => depth += 1,

@@ -98,7 +98,10 @@ fn statements(text: &str) -> Vec<Statement> {
 
 /// Splits macro arguments at commas, up to the closing bracket. Ignores commas in strings and nested brackets.
 fn arguments(text: &str) -> Vec<String> {
-    let (mut arguments, mut depth, mut in_text, mut escaped) = (vec![String::new()], 0, false, false);
+    let mut arguments = vec![String::new()];
+    let mut depth = 0;
+    let mut in_text = false;
+    let mut escaped = false;
     for c in text.chars() {
         match c {
             _ if escaped => escaped = false,

@@ -201,7 +201,8 @@ fn params(name: &str, lasts: Duration) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
-    (params.not_before, params.not_after) = ((now - CLOCK_SKEW).into(), (now + lasts).into());
+    params.not_before = (now - CLOCK_SKEW).into();
+    params.not_after = (now + lasts).into();
     params
 }
 

@@ -56,7 +56,8 @@ impl Certificate {
     pub fn read(der: &CertificateDer<'_>) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(der).ok()?;
         let names = parsed.subject_alternative_name().ok()?.map(|names| &names.value.general_names[..]);
-        let (mut hosts, mut uris) = (Vec::new(), Vec::new());
+        let mut hosts = Vec::new();
+        let mut uris = Vec::new();
         for name in names.unwrap_or_default() {
             match name {
                 GeneralName::DNSName(host) => hosts.push((*host).to_owned()),

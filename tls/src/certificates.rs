@@ -217,7 +217,8 @@ impl Certificates {
         last.at = Instant::now();
         let (seen, loaded) = match Files::read(&self.sources, &self.options) {
             Ok(files) => {
-                let (seen, current) = (hash(&files), self.current());
+                let seen = hash(&files);
+                let current = self.current();
                 if seen == last.seen && !last.is_refused && !current.is_due(&self.sources) {
                     return Change::Nothing;
                 }
@@ -267,7 +268,8 @@ impl Loaded {
         let provider = provider()?;
         let trust = Arc::new(files.trust(sources, options, &provider)?);
         let (own, chain) = files.own(sources, &trust, &provider)?.unzip();
-        let (own, chain) = (own.map(Arc::new), chain.unwrap_or_default());
+        let own = own.map(Arc::new);
+        let chain = chain.unwrap_or_default();
         let mut is_verified = false;
         if let (Some(Own::Files { certificate: path, .. }), Some(leaf)) = (&sources.own, chain.first()) {
             let unfit = |reason| LoadError::Unfit { path: path.clone(), reason };

@@ -229,7 +229,8 @@ mod tests {
 
     #[test]
     fn forged_and_expired_invitations_are_rejected() {
-        let (ours, theirs) = (Authority::new("Acme").unwrap(), Authority::new("Acme").unwrap());
+        let ours = Authority::new("Acme").unwrap();
+        let theirs = Authority::new("Acme").unwrap();
         let key = Invitee::new().unwrap().public_key();
         let mut forged = ours.invite("web", vec!["q1:1".into()], HOUR);
         forged.claims.name = "operator".into();

@@ -40,7 +40,9 @@ pub(crate) fn sections(bytes: &[u8]) -> Result<Vec<Section>, String> {
     let text: String = bytes.iter().filter(|byte| matches!(byte, 1..=0x7f)).map(|byte| char::from(*byte)).collect();
     // JSON and environment files escape line breaks.
     let text = text.replace("\r\n", "\n").replace('\r', "\n").replace("\\r", "").replace("\\n", " ");
-    let (mut sections, mut rest, mut line) = (Vec::new(), text.as_str(), 1);
+    let mut sections = Vec::new();
+    let mut rest = text.as_str();
+    let mut line = 1;
     loop {
         let (before, after) = rest.split_once(BEGIN).map_or((rest, None), |(before, after)| (before, Some(after)));
         if let Some((skipped, _)) = before.split_once(END) {

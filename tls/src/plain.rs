@@ -21,7 +21,8 @@ pub fn http2_refusal(reason: &str) -> Vec<u8> {
 
 /// Whether the first bytes of a connection are a response from [`http2_refusal`].
 pub fn is_http2_refusal(first: &[u8]) -> bool {
-    let (head, code) = (first.get(..HEAD.len()), first.get(HEAD.len()..HEAD.len() + INADEQUATE_SECURITY.len()));
+    let head = first.get(..HEAD.len());
+    let code = first.get(HEAD.len()..HEAD.len() + INADEQUATE_SECURITY.len());
     head.is_some_and(|head| head[..LENGTH_AT] == HEAD[..LENGTH_AT] && head[LENGTH_AT + 1..] == HEAD[LENGTH_AT + 1..])
         && code == Some(&INADEQUATE_SECURITY)
 }

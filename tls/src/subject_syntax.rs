@@ -48,12 +48,14 @@ pub enum SubjectError {
 pub fn normalize_subject(text: &str) -> Result<String, SubjectError> {
     let text = text.trim_start();
     let after = |prefixes: &[&str]| prefixes.iter().find_map(|prefix| text.strip_prefix(*prefix));
-    let (of_openssl, of_keytool) = (after(&["subject=", "Subject:"]), after(&["Owner:"]));
+    let of_openssl = after(&["subject=", "Subject:"]);
+    let of_keytool = after(&["Owner:"]);
     let text = of_openssl.or(of_keytool).unwrap_or(text).trim_start();
     let (separator, mut rest) = text.strip_prefix('/').map_or((',', text), |rest| ('/', rest));
 
     let mut components = vec![String::new()];
-    let (mut has_spaced_equals, mut has_spaced_comma) = (false, false);
+    let mut has_spaced_equals = false;
+    let mut has_spaced_comma = false;
     loop {
         let (key, after_key) = split_key(rest).ok_or(SubjectError::Malformed)?;
         has_spaced_equals |= key.ends_with(' ');
@@ -101,8 +103,11 @@ fn split_value(text: &str, separator: char) -> Result<(Value<'_>, &str), Subject
             return Ok((Value::Hex(hex.trim_end()), rest));
         }
     }
+    let mut bytes = Vec::new();
     // `length` excludes trailing spaces that are neither escaped nor quoted.
-    let (mut bytes, mut length, mut is_quoted, mut rest) = (Vec::new(), 0, false, text);
+    let mut length = 0;
+    let mut is_quoted = false;
+    let mut rest = text;
     while let Some(letter) = rest.chars().next() {
         let mut after = &rest[letter.len_utf8()..];
         match letter {

@@ -84,7 +84,9 @@ impl Trust {
         crls: Vec<Crl>,
         algorithms: WebPkiSupportedAlgorithms,
     ) -> (Self, Option<usize>) {
-        let (mut anchors, mut certificates, mut skipped) = (Vec::new(), Vec::new(), None);
+        let mut anchors = Vec::new();
+        let mut certificates = Vec::new();
+        let mut skipped = None;
         for (position, der) in trusted.iter().enumerate() {
             if let (Ok(anchor), Some(certificate)) = (webpki::anchor_from_trusted_cert(der), Certificate::read(der)) {
                 anchors.push(anchor.to_owned());

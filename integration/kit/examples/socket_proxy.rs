@@ -36,7 +36,8 @@ fn main() -> io::Result<()> {
 }
 
 fn forward(from: &UnixStream, to: &UnixStream, passes_files: bool) -> io::Result<usize> {
-    let (mut bytes, mut space) = ([0; 4096], [[MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))]; 2]);
+    let mut bytes = [0; 4096];
+    let mut space = [[MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))]; 2];
     let [incoming, outgoing] = &mut space;
     let mut incoming = RecvAncillaryBuffer::new(incoming);
     let length = recvmsg(from, &mut [IoSliceMut::new(&mut bytes)], &mut incoming, RecvFlags::empty())?.bytes;

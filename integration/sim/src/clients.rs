@@ -27,7 +27,8 @@ impl Clients {
 
     /// Does nothing if the process is running.
     pub(crate) fn start_again(&mut self) {
-        let (owners, result_sender) = (self.owners.clone(), self.result_sender.clone());
+        let owners = self.owners.clone();
+        let result_sender = self.result_sender.clone();
         let program = move || {
             let runtime = runtime::Builder::new_current_thread().enable_all().build().expect("a runtime can be built");
             _ = result_sender.try_send(runtime.block_on(owners.run()));

@@ -47,7 +47,8 @@ pub(crate) async fn run(plan: &Plan, mut members: Members) -> Result<Report> {
     // The first client starts the SDK's shared threads, which must not be killed.
     let _first = Client::builder(members.endpoints()).await?;
     let contenders = Contenders { plan: plan.clone(), fallback: members.endpoints(), lock: Arc::default() };
-    let (sidecars, mut random) = (members.ids(), machine::random());
+    let sidecars = members.ids();
+    let mut random = machine::random();
     let start = |random: &mut fastrand::Rng| {
         contenders.start(sidecars[random.usize(..sidecars.len())], random.bool(), random.u32(1..6))
     };
@@ -94,7 +95,8 @@ impl Contenders {
     }
 
     async fn contend(&self, client: Client, rests: u32) -> Result<()> {
-        let (me, mutex) = (machine::this_process(), quorate_recipes::Mutex::new(&client, "/crashes")?);
+        let me = machine::this_process();
+        let mutex = quorate_recipes::Mutex::new(&client, "/crashes")?;
         loop {
             let Ok(guard) = mutex.lock().await else {
                 sleep(self.plan.rest).await;

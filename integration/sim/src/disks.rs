@@ -42,7 +42,8 @@ pub(crate) fn flip_a_bit(disk: &Path) -> io::Result<()> {
     let file = fs::File::options().read(true).write(true).open(path)?;
     let length = file.metadata()?.len();
     if length > 0 {
-        let (offset, mut byte) = (random.u64(..length.min(64 << 10)), [0]);
+        let offset = random.u64(..length.min(64 << 10));
+        let mut byte = [0];
         file.read_exact_at(&mut byte, offset)?;
         info!(file = %path.display(), offset, "flipped a bit");
         file.write_all_at(&[byte[0] ^ 1 << random.u8(..8)], offset)?;

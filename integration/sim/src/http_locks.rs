@@ -90,7 +90,8 @@ async fn contend(
     for id in (0_u64..).map(|attempt| attempt.to_string()) {
         let mut request =
             ("acquire", json!({"id": id, "path": "/http/lock", "ttl_ms": ttl.as_millis(), "wait_ms": 4000}));
-        let (mut token, mut renewals) = (None, if token_file.is_some() { machine::random().u8(4..20) } else { 20 });
+        let mut token = None;
+        let mut renewals = if token_file.is_some() { machine::random().u8(4..20) } else { 20 };
         // An evicted holder continues until it notices the loss.
         while renewals > 0 || token.is_some_and(|token| promises.holds.may_be_evicted(token)) {
             let sent = Instant::now();
@@ -102,7 +103,10 @@ async fn contend(
                 }
                 Ok((410, body)) if promises.forbids_losses => anyhow::bail!("a restart lost an HTTP lock: {body}"),
                 // The promise stands, because the caller could have missed this response.
-                Ok((410, _)) => (token, renewals) = (None, 0),
+                Ok((410, _)) => {
+                    token = None;
+                    renewals = 0;
+                }
                 Ok((401 | 403, _)) if token_file.is_some() => sleep(rest).await,
                 Ok((409 | 503 | 504, _)) | Err(_) => sleep(rest).await,
                 Ok((status, body)) => anyhow::bail!("{} failed with {status}: {body}", request.0),
@@ -119,7 +123,8 @@ async fn contend(
 impl Promises {
     fn record(&self, sent: Instant, lease: &Value) -> Result<FencingToken> {
         let number = |field: &str| lease[field].as_u64().with_context(|| format!("no {field} in {lease}"));
-        let (token, deadline) = (FencingToken(number("token")?), sent + Duration::from_millis(number("valid_for_ms")?));
+        let token = FencingToken(number("token")?);
+        let deadline = sent + Duration::from_millis(number("valid_for_ms")?);
         if let Some(late) = self.holds.evicted_at(token).map(|at| sent.saturating_duration_since(at)) {
             // A sidecar that has not seen the eviction after one TTL has not renewed its session either.
             ensure!(late <= TTL * 3 / 2, "the HTTP lock with token {token} was renewed {late:?} after its eviction");

@@ -53,7 +53,9 @@ struct Total {
 impl Hunt {
     /// Runs the seeds and prints each failure.
     pub(crate) fn run(&self, jobs: Option<usize>) -> Result<()> {
-        let (next, stop, total) = (AtomicU64::new(self.first.seed), AtomicBool::new(false), Mutex::<Total>::default());
+        let next = AtomicU64::new(self.first.seed);
+        let stop = AtomicBool::new(false);
+        let total = Mutex::<Total>::default();
         let until = self.seeds.map_or(u64::MAX, |seeds| self.first.seed.saturating_add(seeds));
         let jobs = jobs.or_else(|| thread::available_parallelism().ok().map(usize::from)).unwrap_or(1);
         let started = Instant::now();
@@ -88,7 +90,8 @@ impl Hunt {
         });
         let Total { seeds, seconds, elections, events, failed } =
             total.into_inner().expect("no holder of the lock panics");
-        let (hours, took) = (seconds / 3600.0, started.elapsed());
+        let hours = seconds / 3600.0;
+        let took = started.elapsed();
         println!(
             "{seeds} seeds with {hours:.1} hours and {elections} elections in {took:.0?}: {} failed",
             failed.len()
@@ -128,7 +131,9 @@ fn shrink(mut case: Case) -> Case {
 
 /// The error of a failed run is the last line of its output.
 fn run(case: &Case, job: usize) -> Result<Passed> {
-    let (mut log, mut text, seed) = (tempfile::tempfile()?, Vec::new(), case.seed);
+    let mut log = tempfile::tempfile()?;
+    let mut text = Vec::new();
+    let seed = case.seed;
     let status = case.run(job, Output::File(log.try_clone()?))?;
     log.rewind().and_then(|()| log.read_to_end(&mut text)).context("failed to read the output of a run")?;
     let text = String::from_utf8_lossy(&text);

@@ -45,7 +45,8 @@ impl FastClients {
             clients.push(connect(vec![members.endpoint(id)], members.tick() * 20).await?);
         }
         clients[0].create(PATH).data("0").await?;
-        let (progress, started) = (Arc::<Progress>::default(), Instant::now());
+        let progress = Arc::<Progress>::default();
+        let started = Instant::now();
         for burst in bursts {
             let [reader, writer] = [burst.leader, burst.follower].map(|id| clients[usize::from(id) - 1].clone());
             verdict::spawn(read(reader, started + burst.at - READ_AHEAD, progress.clone()));

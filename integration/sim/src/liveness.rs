@@ -63,15 +63,19 @@ impl Liveness {
         if sidecars.is_empty() {
             return Ok(Self { tasks: Vec::new() });
         }
-        let (tick, election_timeout, changes) = (members.tick(), members.election_timeout(), Changes::default());
+        let tick = members.tick();
+        let election_timeout = members.election_timeout();
+        let changes = Changes::default();
         let writer = connect(members.endpoints(), tick * WATCHER_SESSION_TICKS).await?;
         writer.create(PATH).data("0").await?;
         let mut tasks = vec![tokio::spawn(write(writer, changes.clone(), members.rest().max(tick * 2)))];
         for list in sidecars {
-            let (sidecar, endpoints) = (list[0], list.iter().map(|id| members.endpoint(*id)).collect());
+            let sidecar = list[0];
+            let endpoints = list.iter().map(|id| members.endpoint(*id)).collect();
             let client =
                 connect_with_fallback(members.endpoint(sidecar), endpoints, tick * WATCHER_SESSION_TICKS).await?;
-            let (changes, healthy_since) = (changes.clone(), healthy_since.clone());
+            let changes = changes.clone();
+            let healthy_since = healthy_since.clone();
             tasks.push(verdict::spawn(
                 Watcher { client, sidecar, changes, healthy_since, tick, election_timeout }.run(),
             ));
@@ -100,8 +104,11 @@ async fn write(client: Client, changes: Changes, rest: Duration) {
 
 impl Watcher {
     async fn run(self) -> Result<()> {
-        let (mut events, mut checks) = (self.client.watch(PATH).data(), interval(self.tick));
-        let (mut seen, mut epoch, mut connected_since) = (0, self.client.epoch(), Instant::now());
+        let mut events = self.client.watch(PATH).data();
+        let mut checks = interval(self.tick);
+        let mut seen = 0;
+        let mut epoch = self.client.epoch();
+        let mut connected_since = Instant::now();
         loop {
             tokio::select! {
                 biased;
@@ -113,7 +120,8 @@ impl Watcher {
                 },
                 _ = checks.tick() => {
                     if self.client.epoch() != epoch || !self.client.state().is_connected() {
-                        (epoch, connected_since) = (self.client.epoch(), Instant::now());
+                        epoch = self.client.epoch();
+                        connected_since = Instant::now();
                     }
                     self.check(seen, connected_since)?;
                 }
@@ -123,7 +131,8 @@ impl Watcher {
 
     fn check(&self, seen: usize, connected_since: Instant) -> Result<()> {
         let Some(next) = self.changes.lock().expect("a panic ends the run").get(seen).copied() else { return Ok(()) };
-        let (sidecar, value) = (self.sidecar, seen + 1);
+        let sidecar = self.sidecar;
+        let value = seen + 1;
         if let Some(acknowledged) = next.acknowledged {
             // One timeout for a heartbeat that proves the change, and one for the read that follows the event.
             let stale_for = acknowledged.max(connected_since).elapsed();

@@ -64,7 +64,8 @@ pub(crate) type Exit = Result<(), SidecarError>;
 impl Members {
     /// Configures the sidecars without starting them.
     pub(crate) fn new(plan: &Plan) -> Self {
-        let (initial, observers) = ((1..=plan.members).collect::<Vec<_>>(), plan.observer_ids());
+        let initial = (1..=plan.members).collect::<Vec<_>>();
+        let observers = plan.observer_ids();
         let member = |id| {
             let mut feed = Feed::new(address(Listener::Feed, id));
             feed.observers_max = 1;
@@ -82,7 +83,8 @@ impl Members {
             config.admin_addr = Some(address(Listener::Admin, id));
             config.zookeeper_addr = Some(address(Listener::ZooKeeper, id));
             config.super_digest = Some(OPERATOR_DIGEST.parse().expect("the digest is valid"));
-            (config.tick, config.election_timeout) = (plan.tick, plan.election_timeout);
+            config.tick = plan.tick;
+            config.election_timeout = plan.election_timeout;
             config.reap_period = plan.reap_period;
             (id, Member { config, options, is_managed: initial.contains(&id) || observers.contains(&id), run: None })
         };
@@ -324,7 +326,8 @@ impl Ensemble for Members {
         ensure!(member.run.is_none(), "sidecar {id} is already running");
         let (stop, stopped) = oneshot::channel();
         let exit = Arc::<Mutex<Option<Exit>>>::default();
-        let (mut settings, result) = (member.options.clone().apply_to(member.config.clone()), exit.clone());
+        let mut settings = member.options.clone().apply_to(member.config.clone());
+        let result = exit.clone();
         settings.listeners.http_addr = http_addr;
         settings.listeners.client_socket = client_socket;
         settings.memory_limit = memory_limit;

@@ -242,7 +242,8 @@ impl Plan {
     }
 
     fn add(&mut self, at_ms: u64, host: u8, kind: Kind, lasts_ms: u64) {
-        let (at, lasts) = (Duration::from_millis(at_ms), Duration::from_millis(lasts_ms));
+        let at = Duration::from_millis(at_ms);
+        let lasts = Duration::from_millis(lasts_ms);
         self.faults.push(Fault { at, host, kind, lasts });
     }
 
@@ -265,7 +266,8 @@ impl Plan {
             1..4 => 1,
             _ => 3,
         };
-        let (members, is_replicated) = (self.members, self.members >= 3);
+        let members = self.members;
+        let is_replicated = self.members >= 3;
         if is_replicated && random.u8(..7) == 0 {
             // A later restart would hide how the follower handles its original disk, so this is the only fault of a member.
             self.add(random.u64(..TROUBLE_MS / 2), random.u8(2..=members), Kind::OtherDisk, random.u64(100..1_500));
@@ -313,8 +315,10 @@ impl Plan {
 
     /// Each outage is much shorter than the TTL.
     fn http_restart(&mut self, random: &mut Rng) {
-        (self.has_http_locks, self.observers) = (true, 1);
-        (self.tick, self.election_timeout) = (Duration::from_millis(600), millis(300..600, random));
+        self.has_http_locks = true;
+        self.observers = 1;
+        self.tick = Duration::from_millis(600);
+        self.election_timeout = millis(300..600, random);
         for nth in 0..8 {
             let kind = pick(&[Kind::Stop, Kind::Kill, Kind::PowerLoss], random);
             let lasts = if kind == Kind::Stop { 2_500 } else { random.u64(1..2_500) };
@@ -323,9 +327,12 @@ impl Plan {
     }
 
     fn operations(&mut self, random: &mut Rng) {
-        (self.members, self.observers) = (pick(&[1, 3, 3], random), u8::from(random.u8(..3) == 0));
-        (self.tick, self.election_timeout) = (millis(200..300, random), millis(300..600, random));
-        (self.rest, self.reap_period) = (millis(120..280, random), millis(100..400, random));
+        self.members = pick(&[1, 3, 3], random);
+        self.observers = u8::from(random.u8(..3) == 0);
+        self.tick = millis(200..300, random);
+        self.election_timeout = millis(300..600, random);
+        self.rest = millis(120..280, random);
+        self.reap_period = millis(100..400, random);
         self.has_http_locks = true;
         self.recipes = Recipe::value_variants().iter().copied().filter(|_| random.bool()).collect();
         self.recovery = (random.u8(..3) == 0).then(|| pick(&[Method::Recover, Method::Restore], random));
@@ -340,7 +347,8 @@ impl Plan {
                 8 => Action::RevokeToken,
                 _ => Action::ExpireSession,
             };
-            let (at, is_lasting) = (random.u64(..TROUBLE_MS), random.u8(..5) == 0);
+            let at = random.u64(..TROUBLE_MS);
+            let is_lasting = random.u8(..5) == 0;
             let lasts = if is_lasting { Fault::UNTIL_CHECKED.as_millis() as u64 } else { random.u64(1..3_000) };
             self.add(at, 0, Kind::Operator(action), lasts);
             if random.bool() {
@@ -356,13 +364,15 @@ impl Plan {
 
     /// Adds two events of the operations scenario. The second one starts while the first one lasts.
     fn add_pair(&mut self, random: &mut Rng) {
-        let (start, lasts) = (random.u64(..TROUBLE_MS), random.u64(1_000..3_000));
+        let start = random.u64(..TROUBLE_MS);
+        let lasts = random.u64(1_000..3_000);
         for (at, lasts) in [(start, lasts), (start + random.u64(..lasts), random.u64(1..3_000))] {
             let kind = pick(&PAIRED, random);
             let is_outage = matches!(kind, Kind::Kill | Kind::Stop);
             self.add(at, if is_outage { random.u8(1..self.clients_host()) } else { 0 }, kind, lasts);
             if kind == Kind::Pressure(Pressure::Tree) {
-                (self.snapshot_log_bytes, self.segment_bytes) = (4 << 20, 2 << 20);
+                self.snapshot_log_bytes = 4 << 20;
+                self.segment_bytes = 2 << 20;
             }
         }
     }
@@ -374,8 +384,10 @@ impl Plan {
 
     /// The tree has megabytes of data, so frequent snapshots would be expensive.
     fn memory(&mut self, random: &mut Rng) {
-        (self.snapshot_log_bytes, self.segment_bytes) = (4 << 20, 2 << 20);
-        (self.observers, self.rest) = (u8::from(random.u8(..4) == 0), millis(10..50, random));
+        self.snapshot_log_bytes = 4 << 20;
+        self.segment_bytes = 2 << 20;
+        self.observers = u8::from(random.u8(..4) == 0);
+        self.rest = millis(10..50, random);
         for _ in 0..random.u8(1..=3) {
             self.add_short(random.u8(1..self.clients_host()), pick(&OUTAGES, random), random);
         }
@@ -389,7 +401,8 @@ impl Plan {
     }
 
     fn crash(&mut self, random: &mut Rng) {
-        (self.observers, self.trouble) = (random.u8(..3), TROUBLE * 4);
+        self.observers = random.u8(..3);
+        self.trouble = TROUBLE * 4;
         for _ in 0..random.u8(..4) {
             self.add_short(random.u8(1..self.clients_host()), pick(&OUTAGES, random), random);
         }
@@ -462,7 +475,8 @@ impl Plan {
         let kinds: Vec<Kind> =
             KINDS.into_iter().filter(|kind| ![Kind::OldDisk, Kind::Blackout].contains(kind)).collect();
         for _ in 0..random.u8(..=2 * self.observers) {
-            let (host, kind) = (random.u8(self.observer_ids()), pick(&kinds, random));
+            let host = random.u8(self.observer_ids());
+            let kind = pick(&kinds, random);
             let swaps_twice = |fault: &Fault| fault.host == host && fault.kind.loses_data() && kind.loses_data();
             if !self.faults.iter().any(swaps_twice) {
                 self.add_short(host, kind.randomized(random), random);
@@ -505,7 +519,8 @@ impl Plan {
     /// expired. It serves no writers, because reads would wait behind their writes.
     fn pause_the_leader(&mut self, random: &mut Rng) {
         self.first_serves_only_a_reader = true;
-        let (at, lasts) = (random.u64(..1_500), self.election_ms() + random.u64(..1_000));
+        let at = random.u64(..1_500);
+        let lasts = self.election_ms() + random.u64(..1_000);
         self.add(at, 1, Kind::Pause, lasts);
         self.add(at, 1, Kind::CutOff, lasts + 500);
     }
@@ -514,7 +529,8 @@ impl Plan {
     fn one_way(&mut self, random: &mut Rng) {
         self.members = if random.u8(..10) == 0 { 5 } else { 3 };
         self.observers = u8::from(random.u8(..3) == 0);
-        (self.tick, self.election_timeout) = (millis(200..300, random), millis(300..450, random));
+        self.tick = millis(200..300, random);
+        self.election_timeout = millis(300..450, random);
         self.rest = millis(600..1_200, random);
         // Member 1 is usually the first leader.
         let host = if random.bool() { 1 } else { random.u8(2..=self.members) };
@@ -542,7 +558,9 @@ impl Plan {
     fn membership(&mut self, random: &mut Rng) {
         let (members, changes) = pick(&MEMBERSHIP_CHANGES, random);
         let hosts = changes.concat().into_iter().max().expect("each change has members");
-        (self.members, self.spares, self.observers) = (members, hosts - members, u8::from(random.u8(..4) == 0));
+        self.members = members;
+        self.spares = hosts - members;
+        self.observers = u8::from(random.u8(..4) == 0);
         self.rest = millis(150..400, random);
         let mut at = 0;
         for voters in changes {
@@ -566,7 +584,8 @@ impl Plan {
     }
 
     fn recovery(&mut self, random: &mut Rng) {
-        (self.tick, self.election_timeout) = (millis(150..250, random), millis(500..1_000, random));
+        self.tick = millis(150..250, random);
+        self.election_timeout = millis(500..1_000, random);
         self.rest = millis(300..600, random);
         self.observers = 1;
         self.trouble = Duration::ZERO;
@@ -593,14 +612,16 @@ impl Plan {
         };
         if has_new_hosts {
             // The observer loses the new ensemble while the abandoned one is reachable.
-            let (observer, lasts) = (self.observer_ids().start, 5 * self.election_ms());
+            let observer = self.observer_ids().start;
+            let lasts = 5 * self.election_ms();
             self.add(random.u64(..300), observer, Kind::CutOff, lasts);
             if random.bool() {
                 self.add(random.u64(..lasts / 2), observer, pick(&[Kind::Kill, Kind::PowerLoss], random), 1);
             }
         }
         for _ in 0..random.u8(..3) {
-            let (host, kind) = (pick(&disaster.successors, random), pick(&OUTAGES, random));
+            let host = pick(&disaster.successors, random);
+            let kind = pick(&OUTAGES, random);
             self.add(random.u64(..500), host, kind, random.u64(1..1_500));
         }
         self.disaster = Some(disaster);
@@ -609,8 +630,8 @@ impl Plan {
     /// Only a transfer or a refused connection starts an election before the lease of the leader has expired.
     fn lease(&mut self, random: &mut Rng) {
         self.election_timeout = millis(600..900, random);
-        (self.latency_max, self.sync_max) =
-            (Duration::from_micros(pick(&[300, 1_000], random)), Duration::from_micros(300));
+        self.latency_max = Duration::from_micros(pick(&[300, 1_000], random));
+        self.sync_max = Duration::from_micros(300);
         let election = self.election_ms();
         for round in 0..3 {
             let leader = random.u8(1..=self.members);

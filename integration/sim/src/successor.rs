@@ -38,7 +38,8 @@ pub(crate) async fn create(members: &mut Members, method: Method, successors: &[
         members.wipe(FIRST).await?;
     }
     let peers = successors.iter().map(|id| (MemberId(*id), address(Listener::Peer, *id).to_string())).collect();
-    let (first, dir) = (FirstMember { member: MemberId(FIRST), peers }, members.disk(FIRST).to_owned());
+    let first = FirstMember { member: MemberId(FIRST), peers };
+    let dir = members.disk(FIRST).to_owned();
     let (sender, result) = oneshot::channel();
     machine::start(FIRST.into(), "operator", move || {
         let runtime = runtime::Builder::new_current_thread().enable_all().build().expect("a runtime can be built");

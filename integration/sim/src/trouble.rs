@@ -180,7 +180,8 @@ impl Trouble {
     }
 
     async fn begin(&mut self, fault: Fault, members: &mut Members) -> Result<()> {
-        let (id, host) = (fault.host, Host::from(fault.host));
+        let id = fault.host;
+        let host = Host::from(fault.host);
         let others = members.hosts_except(id);
         // The disk of a sidecar that has only just started may still be missing.
         let uses_disk = members.is_running(id) && members.disk(id).exists();
@@ -244,7 +245,8 @@ impl Trouble {
     }
 
     async fn end(&mut self, fault: Fault, members: &mut Members) -> Result<()> {
-        let (id, host) = (fault.host, Host::from(fault.host));
+        let id = fault.host;
+        let host = Host::from(fault.host);
         match fault.kind {
             Kind::Pause => host.pause(false),
             Kind::CutOff | Kind::Mute | Kind::Deaf => members.heal(id).await?,

@@ -47,7 +47,8 @@ pub(crate) fn spawn(check: impl Future<Output = anyhow::Result<()>> + Send + 'st
 }
 
 fn exit(code: i32, result: &str, details: &str) -> ! {
-    let (seed, seconds) = (SEED.get().copied().unwrap_or_default(), machine::now().as_secs_f64());
+    let seed = SEED.get().copied().unwrap_or_default();
+    let seconds = machine::now().as_secs_f64();
     println!("digest of heap addresses: {:016x}", machine::addresses());
     println!("seed {seed} {result} after {seconds:.3} s: {details}");
     std::process::exit(code)

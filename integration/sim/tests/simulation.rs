@@ -30,7 +30,8 @@ fn a_seed_produces_the_same_log_in_any_environment() {
     other.env("TMPDIR", elsewhere.path()).env("QUORATE_TOKEN", "inherited from the shell");
 
     let runs = [simulate(&["--seed", "3", "--log", "debug"]), other.output().unwrap()].map(|output| {
-        let (text, errors) = (text(&output), String::from_utf8_lossy(&output.stderr));
+        let text = text(&output);
+        let errors = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{:?} {errors}", text.lines().last());
         text
     });
@@ -85,7 +86,8 @@ fn a_full_tree_violates_no_guarantee() {
 fn crash_detection_violates_no_guarantee_unless_a_closed_connection_counts_as_an_exit() {
     let arguments = ["--seed", "42", "--inject", "closed-connection-ends-the-session"];
 
-    let (correct, injected) = (simulate(&arguments[..2]), simulate(&arguments));
+    let correct = simulate(&arguments[..2]);
+    let injected = simulate(&arguments);
 
     assert!(correct.status.success(), "{}", text(&correct));
     assert!(text(&injected).contains("a running holder had a lease"), "{}", text(&injected));

@@ -125,7 +125,8 @@ pub fn on_processes(options: Options, scenario: impl AsyncFnOnce(&mut Cluster) -
 impl Cluster {
     /// Creates a cluster without starting its members.
     pub async fn new(options: Options) -> Result<Self> {
-        let (directory, ids) = (Some(TempDir::with_prefix("quorate-")?), 1..=options.members);
+        let directory = Some(TempDir::with_prefix("quorate-")?);
+        let ids = 1..=options.members;
         let mut cluster =
             Self { options, directory, members: BTreeMap::new(), proxies: Proxies::default(), failed: false };
         for id in ids {
@@ -136,14 +137,17 @@ impl Cluster {
 
     async fn make_machine(&mut self, id: u8) -> Result<()> {
         let [client, peer, admin, zookeeper, http] = [(); 5].map(|()| free_address());
-        let (mut client_found_at, mut peer_found_at) = (client, peer);
+        let mut client_found_at = client;
+        let mut peer_found_at = peer;
         if self.options.proxied {
-            (client_found_at, peer_found_at) = (free_address(), free_address());
+            client_found_at = free_address();
+            peer_found_at = free_address();
             self.proxies.open(client_found_at, id, client, true).await?;
             self.proxies.open(peer_found_at, id, peer, false).await?;
         }
         let directory = self.directory.as_ref().context("the cluster has no directory")?.path();
-        let (data, log) = (directory.join(format!("member-{id}")), directory.join(format!("member-{id}.log")));
+        let data = directory.join(format!("member-{id}"));
+        let log = directory.join(format!("member-{id}.log"));
         let member = Member {
             process: None,
             data,
@@ -216,7 +220,8 @@ impl Cluster {
     /// Changes the peer address of a stopped member.
     pub fn move_peer_address(&mut self, id: u8, address: SocketAddr) {
         let member = self.member_mut(id);
-        (member.peer, member.peer_found_at) = (address, address);
+        member.peer = address;
+        member.peer_found_at = address;
     }
 
     /// The ZooKeeper address of a member.

@@ -54,7 +54,8 @@ impl Local {
 
     /// Like [`Self::new`], but `change` customizes the ensemble.
     pub async fn with(change: impl FnOnce(TestEnsembleBuilder) -> TestEnsembleBuilder) -> Result<Self> {
-        let (tick, election_timeout) = (Duration::from_millis(500), Duration::from_millis(600));
+        let tick = Duration::from_millis(500);
+        let election_timeout = Duration::from_millis(600);
         let builder = TestEnsemble::builder().members(3).tick(tick).election_timeout(election_timeout);
         let kit = change(builder).start().await?;
         let running = kit.members().chain(kit.observers()).collect();

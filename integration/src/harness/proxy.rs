@@ -95,7 +95,10 @@ impl Proxies {
 
     /// Removes a link's cut and delay.
     pub fn heal(&self, from: Side, to: u8) {
-        self.change(from, to, |condition| (condition.cut, condition.delay) = (false, Duration::ZERO));
+        self.change(from, to, |condition| {
+            condition.cut = false;
+            condition.delay = Duration::ZERO;
+        });
     }
 
     /// Delays a link's traffic in each direction.
@@ -184,7 +187,8 @@ async fn exchange(
     let far = far.insert(TcpStream::connect(target).await?);
     near.set_nodelay(true)?;
     far.set_nodelay(true)?;
-    let ((near_in, near_out), (far_in, far_out)) = (near.split(), far.split());
+    let (near_in, near_out) = near.split();
+    let (far_in, far_out) = far.split();
     tokio::try_join!(pump(near_in, far_out, link.clone()), pump(far_in, near_out, link.clone()))?;
     Ok(())
 }

@@ -31,7 +31,8 @@ struct Received {
 impl Listener {
     pub(crate) async fn start(ensemble: &impl Ensemble, parent: &'static str) -> Result<Self> {
         let client = connect(ensemble.endpoints(), ensemble.tick() * 20).await?;
-        let (mut task, (sender, received)) = (JoinSet::new(), watch::channel(Received::default()));
+        let mut task = JoinSet::new();
+        let (sender, received) = watch::channel(Received::default());
         task.spawn(receive_all(client, parent, sender));
         Ok(Self { parent, task, received })
     }
@@ -67,7 +68,8 @@ async fn receive_all(client: Client, parent: &str, received: watch::Sender<Recei
     loop {
         match events.next().await.context("a watch was closed")? {
             Ok(TreeEvent::Created(path)) => {
-                let (number, last) = (number(&path)?, received.borrow().last);
+                let number = number(&path)?;
+                let last = received.borrow().last;
                 let follows = last.is_none_or(|last| number == last + 1 || may_skip && number > last);
                 ensure!(follows, "a watcher received {path} after number {last:?}");
                 may_skip = false;

@@ -25,12 +25,14 @@ pub struct Evictions {
 impl Evictions {
     /// Starts the clients, each with a preferred sidecar and a fallback.
     pub async fn start(ensemble: &impl Ensemble) -> Result<Self> {
-        let (mut clients, session_timeout) = (Vec::new(), ensemble.tick() * 6);
+        let mut clients = Vec::new();
+        let session_timeout = ensemble.tick() * 6;
         for id in ensemble.ids().into_iter().rev().cycle().take(2) {
             clients.push(connect_with_fallback(ensemble.endpoint(id), ensemble.endpoints(), session_timeout).await?);
         }
         clients[0].create(RESOURCE).await?;
-        let (mut evictions, rest) = (Self::default(), ensemble.rest());
+        let mut evictions = Self::default();
+        let rest = ensemble.rest();
         let stop = evictions.stop.clone();
         evictions.task.spawn(async move {
             let result = stop.run_until_cancelled(alternate(&clients, rest * 4, session_timeout)).await;

@@ -41,12 +41,14 @@ struct Runs {
 impl Jobs {
     /// Starts the replicas, each with a preferred sidecar and a fallback.
     pub async fn start(ensemble: &impl Ensemble) -> Result<Self> {
-        let (mut jobs, rest) = (Self::default(), ensemble.rest().max(Duration::from_millis(10)));
+        let mut jobs = Self::default();
+        let rest = ensemble.rest().max(Duration::from_millis(10));
         for id in ensemble.ids().into_iter().rev().cycle().take(2) {
             let client =
                 connect_with_fallback(ensemble.endpoint(id), ensemble.endpoints(), ensemble.tick() * 10).await?;
             let job = Job::builder(&client, PATH).every(rest * 5).build()?;
-            let (runs, stop) = (jobs.runs.clone(), jobs.stop.clone());
+            let runs = jobs.runs.clone();
+            let stop = jobs.stop.clone();
             jobs.replicas.spawn(async move {
                 let work = |run: Run| {
                     let cancelled = run.cancellation();
@@ -61,7 +63,9 @@ impl Jobs {
         let first = ensemble.ids().into_iter().next().expect("an ensemble has members");
         let client =
             connect_with_fallback(ensemble.endpoint(first), ensemble.endpoints(), ensemble.tick() * 10).await?;
-        let (control, runs, stop) = (JobControl::new(&client, PATH)?, jobs.runs.clone(), jobs.stop.clone());
+        let control = JobControl::new(&client, PATH)?;
+        let runs = jobs.runs.clone();
+        let stop = jobs.stop.clone();
         jobs.replicas.spawn(async move {
             stop.run_until_cancelled(operate(&control, &runs, rest)).await;
             _ = client.close(SOON).await;

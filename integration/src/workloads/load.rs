@@ -155,7 +155,8 @@ impl Creators {
         };
         sessions.first().context("there is no client")?.create(parent).await.context("creating the parent")?;
         for (id, session) in (0..).map(ClientId).zip(sessions) {
-            let (recorder, parent) = (creators.recorder.clone(), Arc::clone(&creators.parent));
+            let recorder = creators.recorder.clone();
+            let parent = Arc::clone(&creators.parent);
             let acknowledged = Arc::clone(&creators.acknowledged);
             creators.workers.spawn(|stop| create(session, id, parent, recorder, acknowledged, rest, stop));
         }
@@ -303,7 +304,8 @@ impl Registers {
                 steps: 0,
                 stamped: Vec::new(),
             };
-            let (keys, rest) = (keys.clone(), ensemble.rest());
+            let keys = keys.clone();
+            let rest = ensemble.rest();
             registers.workers.spawn(|stop| async move {
                 while !*stop.borrow() {
                     let key = &keys[worker.random.random_range(0..keys.len())];

@@ -48,7 +48,9 @@ pub(super) struct Contender {
 impl Contenders {
     /// Starts one contender that acquires the lock, and one that cancels its attempts.
     pub(crate) async fn start(ensemble: &impl Ensemble) -> Result<Self> {
-        let (mut tasks, stop, rest) = (JoinSet::new(), CancellationToken::new(), ensemble.rest());
+        let mut tasks = JoinSet::new();
+        let stop = CancellationToken::new();
+        let rest = ensemble.rest();
         let contender = Contender { holders: Arc::default(), grants: Arc::default(), rest, stop: stop.clone() };
         tasks.spawn(contender.clone().run(connect(ensemble.endpoints(), ensemble.tick() * 10).await?));
         tasks.spawn(cancel_attempts(connect(ensemble.endpoints(), ensemble.tick() * 10).await?, rest, stop));

@@ -82,7 +82,8 @@ impl Work {
             owners: JoinSet::new(),
             stop_owners: stop.clone().drop_guard(),
         };
-        let (contender, owner) = (work.contenders.contender.clone(), work.present.owner.clone());
+        let contender = work.contenders.contender.clone();
+        let owner = work.present.owner.clone();
         let shared_locks = work.shared_locks.contender.clone();
         Ok((
             work,

@@ -41,10 +41,13 @@ impl Ordered {
         let client = connect(ensemble.endpoints(), ensemble.tick() * 20).await?;
         client.create(PATH).await?;
         close(client).await?;
-        let (mut tasks, stop) = (JoinSet::new(), CancellationToken::new());
+        let mut tasks = JoinSet::new();
+        let stop = CancellationToken::new();
         for nth in 0..count {
-            let (endpoints, response_timeout) = (ensemble.endpoints(), ensemble.tick() * 10);
-            let (rest, stop) = (ensemble.rest() * 2, stop.clone());
+            let endpoints = ensemble.endpoints();
+            let response_timeout = ensemble.tick() * 10;
+            let rest = ensemble.rest() * 2;
+            let stop = stop.clone();
             tasks.spawn(async move {
                 let mut rounds = 0;
                 for endpoint in endpoints.iter().cycle().skip(nth) {
@@ -81,7 +84,8 @@ async fn run_session(
     rest: Duration,
     stop: &CancellationToken,
 ) -> Result<usize> {
-    let (mut delivered, mut rounds) = (Delivered::default(), 0);
+    let mut delivered = Delivered::default();
+    let mut rounds = 0;
     let watch = WatchRequest { path: PATH.into(), mode: WatchMode::Persistent.into() };
     let Ok(mut last) = session.send(Op::Watch(watch)).await else { return Ok(rounds) };
     loop {
@@ -108,12 +112,14 @@ impl Delivered {
     fn record(&mut self, item: &Item) -> Result<()> {
         match item {
             Item::Event(event) => {
-                let (zxid, before) = (event.zxid, self.zxid.max(self.change));
+                let zxid = event.zxid;
+                let before = self.zxid.max(self.change);
                 ensure!(zxid > before, "the event {zxid:#x} for {PATH} arrived after {before:#x}");
                 self.change = zxid;
             }
             Item::Reply(reply) => {
-                let (seq, before) = (reply.seq, self.seq);
+                let seq = reply.seq;
+                let before = self.seq;
                 ensure!(seq == before + 1, "the response to request {seq} followed the response to {before}");
                 ensure!(
                     reply.zxid >= self.zxid,
@@ -124,7 +130,8 @@ impl Delivered {
                 if seq == 1 {
                     self.watched_from = reply.zxid;
                 }
-                (self.seq, self.zxid) = (seq, reply.zxid);
+                self.seq = seq;
+                self.zxid = reply.zxid;
                 let shown = match &reply.result {
                     Some(ReplyResult::Stat(stat)) => stat.mzxid,
                     Some(ReplyResult::Get(get)) => get.stat.map_or(0, |stat| stat.mzxid),

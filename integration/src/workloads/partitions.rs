@@ -38,13 +38,15 @@ struct Grants {
 impl PartitionOwners {
     /// Starts the replicas, each with a preferred sidecar and a fallback.
     pub async fn start(ensemble: &impl Ensemble) -> Result<Self> {
-        let (mut owners, tick) = (Self::default(), ensemble.tick());
+        let mut owners = Self::default();
+        let tick = ensemble.tick();
         for (id, (leaves, fails)) in
             ensemble.ids().into_iter().cycle().zip([(false, false), (true, false), (false, true)])
         {
             let client = connect_with_fallback(ensemble.endpoint(id), ensemble.endpoints(), tick * 10).await?;
             let partitions = Partitions::new(&client, "/partitions", NAMES)?;
-            let (grants, stop) = (owners.grants.clone(), owners.stop.clone());
+            let grants = owners.grants.clone();
+            let stop = owners.stop.clone();
             owners.replicas.spawn(async move {
                 let work = |partition: Partition| {
                     let cancelled = partition.cancellation().cancelled_owned();
@@ -96,7 +98,8 @@ impl PartitionOwners {
 
 impl Grants {
     fn record(&mut self, partition: Partition) {
-        let (name, token) = (partition.name().to_owned(), partition.token());
+        let name = partition.name().to_owned();
+        let token = partition.token();
         // Check the new owner last. A lost partition is never regained, so both were then held at the same time.
         let conflict = self.latest.get(&name).filter(|other| other.is_held() || other.token() >= token);
         if !partition.is_held() {

@@ -31,7 +31,9 @@ pub(super) struct Owner {
 
 impl Present {
     pub(crate) async fn start(ensemble: &impl Ensemble) -> Result<Self> {
-        let (mut tasks, stop, rest) = (JoinSet::new(), CancellationToken::new(), ensemble.rest());
+        let mut tasks = JoinSet::new();
+        let stop = CancellationToken::new();
+        let rest = ensemble.rest();
         let observer = connect(ensemble.endpoints(), ensemble.tick() * 20).await?;
         let (present, seen) = watch::channel(None);
         let owner = Owner { present, stop: stop.clone() };

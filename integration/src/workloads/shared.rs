@@ -39,7 +39,8 @@ struct Increments {
 impl SharedValues {
     /// Starts two clients. Both increment; one writes the nodes, and the other caches them.
     pub async fn start(ensemble: &impl Ensemble) -> Result<Self> {
-        let (mut work, rest) = (Self::default(), ensemble.rest().max(Duration::from_millis(5)));
+        let mut work = Self::default();
+        let rest = ensemble.rest().max(Duration::from_millis(5));
         let mut clients = Vec::new();
         for id in ensemble.ids().into_iter().rev().cycle().take(2) {
             let client =
@@ -60,14 +61,16 @@ impl SharedValues {
     pub async fn finish(self) -> Result<()> {
         self.stop.cancel();
         let Some(counter) = self.counter else { return Ok(()) };
-        let (mut numbers, mut unknown) = (BTreeSet::new(), 0);
+        let mut numbers = BTreeSet::new();
+        let mut unknown = 0;
         for increments in self.increments.join_all().await {
             unknown += increments.unknown;
             for number in increments.acknowledged {
                 ensure!(numbers.insert(number), "two increments returned {number}");
             }
         }
-        let (count, acknowledged) = (counter.get().await?, numbers.len());
+        let count = counter.get().await?;
+        let acknowledged = numbers.len();
         let is_exact = (acknowledged..=acknowledged + unknown).contains(&usize::try_from(count)?);
         ensure!(
             is_exact && numbers.last().is_none_or(|last| *last <= count),
@@ -92,7 +95,8 @@ async fn increment(counter: Counter, rest: Duration, stop: CancellationToken) ->
 
 /// Sets one node, and replaces another with one of the same version.
 async fn rewrite(client: Client, cache: Cache<u64>, rest: Duration, stop: CancellationToken) -> Result<()> {
-    let (a, b) = (format!("{CACHED}/a"), format!("{CACHED}/b"));
+    let a = format!("{CACHED}/a");
+    let b = format!("{CACHED}/b");
     let mut last = None;
     for value in 1.. {
         let txn = client.txn().set(&a, value.to_string()).delete(&b).create(&b, value.to_string());
@@ -112,7 +116,8 @@ async fn rewrite(client: Client, cache: Cache<u64>, rest: Duration, stop: Cancel
 }
 
 async fn observe(cache: Cache<u64>, stop: CancellationToken) -> Result<()> {
-    let (mut changes, mut last) = (cache.changes(), Some(0));
+    let mut changes = cache.changes();
+    let mut last = Some(0);
     while let Some(change) = stop.run_until_cancelled(changes.next()).await {
         change.context("the stream of changes was closed")?;
         let snapshot = cache.snapshot();

@@ -37,7 +37,9 @@ impl Watchers {
     pub(crate) async fn start(ensemble: &impl Ensemble, count: usize) -> Result<Self> {
         let writer = connect(ensemble.endpoints(), ensemble.tick() * 20).await?;
         writer.create(PATH).data("0").await?;
-        let (mut watchers, mut seen, stop) = (JoinSet::new(), Vec::new(), CancellationToken::new());
+        let mut watchers = JoinSet::new();
+        let mut seen = Vec::new();
+        let stop = CancellationToken::new();
         for _ in 0..count {
             let client = connect(ensemble.endpoints(), ensemble.tick() * 8).await?;
             let last = Arc::<AtomicU64>::default();
@@ -51,7 +53,9 @@ impl Watchers {
             let client = connect(vec![ensemble.endpoint(id)], ensemble.tick() * 20).await?;
             watchers.spawn(read(client, acknowledged.clone(), ensemble.rest(), stop.clone()));
         }
-        let (client, stopped, rest) = (writer.clone(), stop.clone(), ensemble.rest() * 5);
+        let client = writer.clone();
+        let stopped = stop.clone();
+        let rest = ensemble.rest() * 5;
         let writing = tokio::spawn(async move {
             for value in 1_u64.. {
                 if stopped.is_cancelled() {

@@ -32,7 +32,8 @@ impl Numbered {
     pub(crate) async fn start(ensemble: &impl Ensemble, addresses: &str, count: usize) -> Result<Self> {
         let reader = connect(ensemble.endpoints(), ensemble.tick() * 20).await?;
         reader.create(PARENT).await?;
-        let (mut tasks, stop) = (JoinSet::new(), CancellationToken::new());
+        let mut tasks = JoinSet::new();
+        let stop = CancellationToken::new();
         for nth in 0..count {
             tasks.spawn(create(nth, addresses.to_owned(), ensemble.tick() * 10, ensemble.rest(), stop.clone()));
         }

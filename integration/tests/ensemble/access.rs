@@ -61,7 +61,8 @@ fn denied_write_keeps_its_write_number_across_a_reconnect() {
 fn wrong_superuser_passwords_are_logged_and_cause_no_lockout() {
     let arguments = vec!["--super-digest=super:lK75jTNcA+U9vtVEw5vB51mj/w4=".into()];
     on_processes(Options { members: 1, arguments, ..Options::default() }, async |cluster| {
-        let (dir, endpoint) = (tempfile::tempdir()?, cluster.endpoint(1));
+        let dir = tempfile::tempdir()?;
+        let endpoint = cluster.endpoint(1);
         let file = |name: &str| dir.path().join(name).display().to_string();
         let save = async |content: &str| {
             fs::write(file("user"), content)?;

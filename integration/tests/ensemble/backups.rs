@@ -203,7 +203,8 @@ fn backup_requires_an_operator_or_a_backup_grant() {
         cluster.ready(1).await?;
         let plain = || Admin::new(cluster.endpoints());
         let by_tls = |tls| Ok::<_, Error>(Admin::new(by_tls(cluster))?.tls(tls));
-        let (web, operator) = (pki.issue("web").await?, pki.issue("operator").await?);
+        let web = pki.issue("web").await?;
+        let operator = pki.issue("operator").await?;
         plain()?.finish_upgrade().await?;
         let nightly = plain()?.issue_token("nightly").await?;
 

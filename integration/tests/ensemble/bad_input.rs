@@ -59,7 +59,8 @@ fn garbage_on_any_port_closes_only_that_connection() {
             let mut noise = vec![0; length];
             random.fill_bytes(&mut noise);
             // Random bytes: alone, after the HTTP/2 preface and after the stream magic. Also half an HTTP/1 request.
-            let (http2, stream) = ([&preface[..], &noise].concat(), [b"QUORATE\n", &noise[..]].concat());
+            let http2 = [&preface[..], &noise].concat();
+            let stream = [b"QUORATE\n", &noise[..]].concat();
             let inputs = [noise, http2, stream, b"GET /readyz HT".to_vec()];
             for input in inputs {
                 for door in [cluster.client_address(1), cluster.peer_address(1), cluster.admin_address(1)] {

@@ -120,8 +120,10 @@ fn expired_member_certificates_block_only_new_connections() {
 #[test]
 fn ca_is_rotated_under_load_without_failed_requests() {
     on_processes(Options::default(), async |cluster| {
-        let (old, next) = (Pki::new().await?, Pki::new().await?);
-        let (of_old, of_next) = (old.issue("old").await?.ca(old.path("both.pem")), next.issue("web").await?);
+        let old = Pki::new().await?;
+        let next = Pki::new().await?;
+        let of_old = old.issue("old").await?.ca(old.path("both.pem"));
+        let of_next = next.issue("web").await?;
         old.issue("web").await?;
         let read = |pki: &Pki, name: &str| fs::read_to_string(pki.path(name));
         let in_use = old.path("in-use.pem");

@@ -113,9 +113,11 @@ impl Proxy {
 
 /// Kills `kills` holders in a row. Before each kill, the holder may be paused, lose its connection, or lose its sidecar.
 async fn kill_holders(cluster: &mut Cluster, proxy_program: &Path, seed: u64, kills: u32) -> Result<()> {
-    let (mut random, mut last_token) = (StdRng::seed_from_u64(seed), 0);
+    let mut random = StdRng::seed_from_u64(seed);
+    let mut last_token = 0;
     let start = |cluster: &Cluster, nth: u32| -> Result<_> {
-        let (member, passes_files) = (1 + (nth % 3) as u8, nth % 4 != 3);
+        let member = 1 + (nth % 3) as u8;
+        let passes_files = nth % 4 != 3;
         let proxy = (nth % 4 >= 2).then(|| Proxy::start(proxy_program, cluster.socket(member), passes_files));
         let proxy = proxy.transpose()?;
         let path = proxy.as_ref().map_or_else(|| cluster.socket(member), |proxy| proxy.command[1].clone());
@@ -204,7 +206,8 @@ fn an_exit_is_detected_across_pid_namespaces() {
 #[test]
 fn an_observer_detects_an_exit_and_session_show_reports_it() {
     on_processes(with_sockets(1), async |cluster| {
-        let (join, socket) = (open_feeds(cluster, "").await?, cluster.socket(1).with_file_name("observer.sock"));
+        let join = open_feeds(cluster, "").await?;
+        let socket = cluster.socket(1).with_file_name("observer.sock");
         let observer = Observer::start(&format!("{join} --client-socket {}", socket.display()))?;
         observer.says("\nready\n").await?;
         let (holder, waiter) = holder_and_waiter(cluster, Contender::start(unix(&socket), &[])?).await?;
@@ -244,7 +247,8 @@ fn the_session_outlives_its_process_by_the_requested_delay() {
 fn the_timeout_applies_if_the_client_opts_out_or_has_moved_to_tcp() {
     let program = process::example("socket_proxy").unwrap();
     on_processes(with_sockets(1), async |cluster| {
-        let (tcp, mut proxy) = (cluster.endpoint(1), Proxy::start(&program, cluster.socket(1), true)?);
+        let tcp = cluster.endpoint(1);
+        let mut proxy = Proxy::start(&program, cluster.socket(1), true)?;
         for (endpoint, variable) in [
             (unix(&proxy.command[1]), ("QUORATE_FALLBACK", &*tcp)),
             (unix(&cluster.socket(1)), ("QUORATE_CRASH_DETECTION", "false")),
@@ -269,7 +273,8 @@ fn the_timeout_applies_if_the_client_opts_out_or_has_moved_to_tcp() {
 #[test]
 fn killing_quorate_lock_keeps_the_lock_for_its_command() {
     on_processes(with_sockets(1), async |cluster| {
-        let (dir, endpoint) = (TempDir::new()?, unix(&cluster.socket(1)));
+        let dir = TempDir::new()?;
+        let endpoint = unix(&cluster.socket(1));
         let mut command = process::command()?;
         command.args(words(&format!("lock --endpoint {endpoint} --ttl 40s /crashes/lock -- sh -c")));
         command.arg("touch running; while [ -e running ]; do sleep 0.1; done").current_dir(&dir);

@@ -83,7 +83,8 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Partitions a follower for several election timeouts, and checks that its return causes no election.
 async fn rejoining_member_causes_no_election(ensemble: &mut impl Ensemble) -> Result<()> {
-    let (leader, follower) = (ensemble.leader().await?, ensemble.follower().await?);
+    let leader = ensemble.leader().await?;
+    let follower = ensemble.follower().await?;
     let term = ensemble.status(leader).await?.term;
     let client = async || connect(ensemble.endpoints(), ensemble.tick() * 20).await;
     let creators =

@@ -86,7 +86,8 @@ fn fill_disks(local: &mut Local, full: bool) -> Result<()> {
 
 /// The disks fill up while a client sends pipelines of writes, and are cleared again.
 async fn full_disk_declines_writes_and_keeps_everything_else(local: &mut Local) -> Result<()> {
-    let (leader, follower) = (local.leader().await?, local.follower().await?);
+    let leader = local.leader().await?;
+    let follower = local.follower().await?;
     let client = connect(vec![local.endpoint(follower)], local.tick() * 20).await?;
     let session = client.session().context("the client has no session")?.id();
     client.create("/pipeline").await?;

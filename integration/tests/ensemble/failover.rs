@@ -28,7 +28,8 @@ const BROKEN: f64 = 40.0;
 async fn writes_resume(ensemble: &mut impl Ensemble) -> Result<()> {
     let mut worst = Duration::ZERO;
     for round in 0..3 {
-        let (leader, survivor) = (ensemble.leader().await?, ensemble.follower().await?);
+        let leader = ensemble.leader().await?;
+        let survivor = ensemble.follower().await?;
         let client = connect(vec![ensemble.endpoint(survivor)], ensemble.tick() * 20).await?;
         let session = client.session().context("the client has no session")?.id();
         let path = format!("/round-{round}");
@@ -81,7 +82,8 @@ fn patient() -> Options {
 #[test]
 fn killed_leader_is_replaced_long_before_its_lease_expires() {
     on_processes(patient(), async |cluster| {
-        let (leader, survivor) = (cluster.leader().await?, cluster.follower().await?);
+        let leader = cluster.leader().await?;
+        let survivor = cluster.follower().await?;
         let client = connect(vec![cluster.endpoint(survivor)], cluster.tick() * 20).await?;
         client.create("/node").await?;
 
@@ -97,7 +99,8 @@ fn killed_leader_is_replaced_long_before_its_lease_expires() {
 #[test]
 fn resetting_the_leaders_connections_causes_no_election() {
     on_processes(Options { proxied: true, ..patient() }, async |cluster| {
-        let (leader, survivor) = (cluster.leader().await?, cluster.follower().await?);
+        let leader = cluster.leader().await?;
+        let survivor = cluster.follower().await?;
         let term = cluster.status(leader).await?.term;
         let client = connect(vec![cluster.endpoint(survivor)], cluster.tick() * 20).await?;
         client.create("/node").await?;
@@ -122,14 +125,16 @@ fn resetting_the_leaders_connections_causes_no_election() {
 #[test]
 fn briefly_paused_leader_stays_leader() {
     on_processes(patient(), async |cluster| {
-        let (leader, survivor) = (cluster.leader().await?, cluster.follower().await?);
+        let leader = cluster.leader().await?;
+        let survivor = cluster.follower().await?;
         let term = cluster.status(leader).await?.term;
         let client = connect(vec![cluster.endpoint(survivor)], cluster.tick() * 20).await?;
         client.create("/node").await?;
 
         cluster.pause(leader).await?;
         let write = client.set("/node", "meanwhile").into_future();
-        let (moment, door) = (cluster.election_timeout() / 10, cluster.admin_address(survivor));
+        let moment = cluster.election_timeout() / 10;
+        let door = cluster.admin_address(survivor);
         let stand_still = async {
             never("the leader is replaced", moment, || async {
                 let status = admin::status(door).await?;
@@ -226,7 +231,8 @@ fn pipelined_writes_apply_once_in_order_across_sigkill_of_the_leader() {
 /// Transfers leadership repeatedly. That drops proposals in the middle of a pipeline, which must not reorder them.
 async fn transfer_preserves_order(ensemble: &mut impl Ensemble) -> Result<()> {
     for _ in 0..4 {
-        let (leader, next) = (ensemble.leader().await?, ensemble.follower().await?);
+        let leader = ensemble.leader().await?;
+        let next = ensemble.follower().await?;
         let admin = quorate::Admin::new(vec![ensemble.endpoint(leader)])?;
         // The transfer fails if the leader has changed meanwhile, which serves the test just as well.
         let _ = admin.transfer(next.into()).await;

@@ -98,10 +98,13 @@ async fn contend(endpoints: Vec<String>, timeout: Duration, witness: &Witness, s
 fn lock_is_exclusive_while_members_crash_or_pause_and_holders_stall() {
     on_processes(Options::default(), async |cluster| {
         let session_timeout = cluster.tick() * 6;
-        let (witness, stop) = (Arc::new(Witness::default()), CancellationToken::new());
+        let witness = Arc::new(Witness::default());
+        let stop = CancellationToken::new();
         let contenders: Vec<_> = (0..CONTENDERS)
             .map(|_| {
-                let (endpoints, witness, stop) = (cluster.endpoints(), witness.clone(), stop.clone());
+                let endpoints = cluster.endpoints();
+                let witness = witness.clone();
+                let stop = stop.clone();
                 thread::spawn(move || {
                     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
                     let contended = runtime.block_on(contend(endpoints, session_timeout, &witness, &stop));

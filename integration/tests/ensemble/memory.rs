@@ -73,7 +73,8 @@ async fn ensure_full(client: &Client, limit: &str) -> Result<()> {
 
 /// Opens a session that takes each type of lock, registers and disables an instance, and sets a quota.
 async fn coordinate(cluster: &Cluster, name: &str) -> Result<()> {
-    let (client, path) = (client_of(cluster, 1).await?, |node: &str| format!("/{name}/{node}"));
+    let client = client_of(cluster, 1).await?;
+    let path = |node: &str| format!("/{name}/{node}");
     let _mutex = Mutex::new(&client, path("mutex"))?.lock().await?;
     let rw_lock = RwLock::new(&client, path("rw"))?;
     let _readers = (rw_lock.write().await?.downgrade().await?, rw_lock.read().await?);
@@ -225,7 +226,8 @@ fn smallest_voter_limits_all_servers_but_a_small_observer_only_warns() {
 #[test]
 fn watch_budget_spares_a_session_with_few_watches() {
     on_processes(one_member("32MiB"), async |cluster| {
-        let (mut sessions, mut paths) = (Vec::new(), (0..2_000).map(|number| format!("/{number:02000}")));
+        let mut sessions = Vec::new();
+        let mut paths = (0..2_000).map(|number| format!("/{number:02000}"));
         for _ in 0..12 {
             let mut session = RawSession::open(&cluster.endpoint(1), SESSION_MS).await?;
             while !names_the_limit(&session.ask(watch(&paths.next().context("watches are not rejected")?)).await?) {}
@@ -245,7 +247,8 @@ fn watch_budget_spares_a_session_with_few_watches() {
 #[test]
 fn session_limit_spares_a_reconnecting_owner_of_ephemeral_nodes() {
     on_processes(one_member("32MiB"), async |cluster| {
-        let (endpoint, mut sessions) = (cluster.endpoint(1), Vec::new());
+        let endpoint = cluster.endpoint(1);
+        let mut sessions = Vec::new();
         let mut bystander = RawSession::open(&endpoint, SESSION_MS).await?;
         bystander.write(raw::create("/owned", v1::CreateMode::Ephemeral)).await?;
 
@@ -268,7 +271,8 @@ fn session_limit_spares_a_reconnecting_owner_of_ephemeral_nodes() {
 #[test]
 fn small_write_overtakes_the_backlog_of_other_sessions() {
     on_processes(one_member("1GiB"), async |cluster| {
-        let (bystander, mut writers) = (client_of(cluster, 1).await?, Vec::new());
+        let bystander = client_of(cluster, 1).await?;
+        let mut writers = Vec::new();
         bystander.create("/bulk").await?;
         for _ in 0..4 {
             writers.push(client_of(cluster, 1).await?);

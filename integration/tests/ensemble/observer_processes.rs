@@ -149,7 +149,8 @@ fn observer_waits_for_a_slot_instead_of_following_an_unrelated_ensemble() {
         observer.process = None;
         let in_its_place = Observer::start(&join)?;
         in_its_place.says("\nready\n").await?;
-        let (peer, feed) = (free_address(), free_address());
+        let peer = free_address();
+        let feed = free_address();
         let other = Observer::start(&format!("--id 1 --ensemble 1={peer} --peer-addr {peer} --feed-addr {feed}"))?;
         other.says("\nready\n").await?;
 
@@ -174,7 +175,8 @@ fn recovery_from_an_observer_keeps_its_snapshot_and_log() {
         let mut observer = Observer::start(&format!("{join} --super-digest super:lK75jTNcA+U9vtVEw5vB51mj/w4="))?;
         let client = observer.client().await?;
         client.create("/in-the-snapshot").await?;
-        let (backup, endpoint) = (observer.dir.path().join("backup"), format!("http://{}", observer.client));
+        let backup = observer.dir.path().join("backup");
+        let endpoint = format!("http://{}", observer.client);
         let saved = run_until_exit(words(&format!(
             "snapshot save {} --auth super:secret --endpoint {endpoint}",
             backup.display()
@@ -191,7 +193,8 @@ fn recovery_from_an_observer_keeps_its_snapshot_and_log() {
         .await?;
         ensure!(ended.success(), "{}", observer.said());
 
-        let (data, peer) = (observer.data(), cluster.peer_address(1));
+        let data = observer.data();
+        let peer = cluster.peer_address(1);
         let recover = words(&format!("recover --data-dir {} --id 1 --ensemble 1={peer} --accept-loss", data.display()));
         ensure!(!run_until_exit(recover.clone()).await?.status.success(), "recovery ran next to a live ensemble");
         cluster.kill(1).await?;
@@ -217,10 +220,12 @@ fn tls_feed_accepts_only_observer_and_allowlisted_certificates() {
         let join = open_feeds(cluster, &format!("--tls-authority {authority} --feed-to x509:CN=named")).await?;
         let start = async |name: &str, kind: &str, join: &str| {
             pki.run(&["issue", name, kind, "--authority", &authority]).await?;
-            let (certificate, key) = (file(&format!("{name}.pem")), file(&format!("{name}-key.pem")));
+            let certificate = file(&format!("{name}.pem"));
+            let key = file(&format!("{name}-key.pem"));
             Observer::start(&format!("{join} --tls-cert {certificate} --tls-key {key} --tls-ca {}", file("ca.pem")))
         };
-        let (web, plain) = (start("web", "--host=localhost", &join).await?, Observer::start(&join)?);
+        let web = start("web", "--host=localhost", &join).await?;
+        let plain = Observer::start(&join)?;
         let relay = free_address();
         let observer = start("sidecars", "--observer", &format!("{join} --feed-addr {relay}")).await?;
         let named = start("named", "--host=localhost", &join).await?;
@@ -281,7 +286,8 @@ fn crowd(count: usize, feed_max: usize, in_flight: usize, seconds: u64) {
         .await?;
 
         clients[0].create("/counter").await?;
-        let (began, writes) = (std::time::Instant::now(), Cell::new(0));
+        let began = std::time::Instant::now();
+        let writes = Cell::new(0);
         let write = async |client: &Client| {
             while began.elapsed().as_secs() < seconds {
                 client.set("/counter", vec![7; 256]).await?;

@@ -137,7 +137,8 @@ fn holder_below_a_partitioned_relay_loses_its_lock_before_another_gets_it() {
         async |local| {
             let (deepest, _) = deepest(local).await?;
             let holder = connect(vec![local.endpoint(deepest)], Duration::from_secs(2)).await?;
-            let (below, above) = (Mutex::new(&holder, "/lock")?, Mutex::new(&client_of(local, 1).await?, "/lock")?);
+            let below = Mutex::new(&holder, "/lock")?;
+            let above = Mutex::new(&client_of(local, 1).await?, "/lock")?;
             let holders = Holders::default();
             // Retry, because such a short session can expire on a slow machine.
             let first = eventually("the lock is taken", SOON, || below.lock().into_future()).await?.share();
@@ -354,8 +355,11 @@ async fn disturb(seed: u64, faults_min: u32, lasts: Duration) -> Result<()> {
     local.rest = Duration::from_millis(20);
     let doors: Vec<_> = (4..=9).map(|id| local.kit().zookeeper_endpoint(id)).collect();
     let work = Work::start(&local, &doors.join(",")).await?;
-    let (mut random, began, mut faults) = (StdRng::seed_from_u64(seed), Instant::now(), 0);
-    let (holders, mut taken_over) = (Holders::default(), 0);
+    let mut random = StdRng::seed_from_u64(seed);
+    let began = Instant::now();
+    let mut faults = 0;
+    let holders = Holders::default();
+    let mut taken_over = 0;
     while faults < faults_min || began.elapsed() < lasts {
         let all: Vec<u8> = (4..=9).chain([random.random_range(1..=3)]).collect();
         let count = random.random_range(1..=2);

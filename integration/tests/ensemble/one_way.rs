@@ -27,7 +27,8 @@ fn block_incoming(cluster: &Cluster, id: u8) -> Vec<u8> {
 #[test]
 fn stalled_follower_answers_no_heartbeat_and_its_clients_move() {
     on_processes(proxied(), async |cluster| {
-        let (leader, stalled) = (cluster.leader().await?, cluster.follower().await?);
+        let leader = cluster.leader().await?;
+        let stalled = cluster.follower().await?;
         let session_timeout = cluster.tick() * 10;
         let operator = connect(vec![cluster.endpoint(leader)], cluster.tick() * 20).await?;
         let builder = Client::builder(cluster.endpoint(stalled)).fallback(cluster.endpoint(leader));

@@ -140,7 +140,8 @@ async fn restore(cluster: &mut Cluster, commit: &str) -> Result<()> {
 async fn start_sample(cluster: &mut Cluster, sample: Sample, binary: &OsStr) -> Result<()> {
     restore(cluster, sample.commit).await?;
     // The observer has stored these feed addresses.
-    let (list, feeds) = (cluster.list(&VOTERS), VOTERS.map(|id| format!("127.0.0.1:2450{id}")));
+    let list = cluster.list(&VOTERS);
+    let feeds = VOTERS.map(|id| format!("127.0.0.1:2450{id}"));
     cluster.peer_flags(OBSERVER, &["--join", &feeds.join(",")]);
     for (id, feed) in VOTERS.into_iter().zip(&feeds) {
         cluster.peer_flags(id, &["--ensemble", &list, "--feed-addr", feed]);
@@ -596,7 +597,8 @@ fn rolling_upgrade_can_enable_tls_and_be_rolled_back() {
             start_released(cluster, id, &released)?;
         }
         cluster.all_ready().await?;
-        let (pki, creators) = (Pki::new().await?, Creators::start(cluster, "/upgrade", 4).await?);
+        let pki = Pki::new().await?;
+        let creators = Creators::start(cluster, "/upgrade", 4).await?;
 
         cluster.set_arguments([pki.member_arguments(), vec!["--insecure".into()]].concat());
         for id in cluster.ids() {

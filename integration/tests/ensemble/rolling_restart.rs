@@ -54,7 +54,8 @@ async fn hold_over_http(http: SocketAddr) -> Result<Infallible> {
 
 async fn use_over_http(http: SocketAddr, instances: usize) -> Result<Infallible> {
     for round in 0.. {
-        let (id, path) = (format!("round-{round}"), format!("/used/http-{}", http.port()));
+        let id = format!("round-{round}");
+        let path = format!("/used/http-{}", http.port());
         call(http, "locks/acquire", Some(json!({"id": id, "path": path, "wait_ms": 30_000}))).await?;
         call(http, "locks/release", Some(json!({"id": id}))).await?;
         let (_, listed) = call(http, "instances?at=orders", None).await?;
@@ -69,7 +70,8 @@ async fn use_from_rust(client: &Client, nth: usize, instances: usize) -> Result<
     // Without a grace period, the view hides no removal.
     let view = Discovery::spring(client).service("orders").grace(Duration::ZERO).watch().await?;
     view.wait_for(instances, SOON).await?;
-    let (mut changes, shared) = (view.changes_from_now(), Mutex::new(client, "/used/rust")?);
+    let mut changes = view.changes_from_now();
+    let shared = Mutex::new(client, "/used/rust")?;
     loop {
         tokio::select! {
             change = changes.next() => {
@@ -90,12 +92,15 @@ fn no_lock_is_lost_and_no_instance_leaves_a_view() {
             Vec::from_iter(cluster.ids().into_iter().map(|id| (cluster.http_address(id), cluster.socket(id))));
         let mut observers = Vec::new();
         for name in ["first.sock", "second.sock"] {
-            let (http, socket) = (free_address(), cluster.socket(1).with_file_name(name));
+            let http = free_address();
+            let socket = cluster.socket(1).with_file_name(name);
             let arguments = format!("{join} {LEAVE} --http-addr {http} --client-socket {}", socket.display());
             observers.push((Observer::start(&arguments)?, arguments));
             servers.push((http, socket));
         }
-        let (mut clients, mut kept, instances) = (Vec::new(), Vec::new(), 2 * servers.len());
+        let mut clients = Vec::new();
+        let mut kept = Vec::new();
+        let instances = 2 * servers.len();
         for (http, socket) in &servers {
             let program = TcpListener::bind("127.0.0.1:0").await?;
             let definition = json!({"service": "orders", "address": "127.0.0.1", "port": program.local_addr()?.port(), "checks": [{"tcp": true}]});
@@ -156,7 +161,8 @@ fn http_lock_is_claimed_after_a_restart_although_each_write_outlasts_a_request()
 
     let options = Options { tick_ms: 2000, election_timeout_ms: 6000, http: true, proxied: true, ..Options::default() };
     on_processes(options, async |cluster| {
-        let (leader, follower) = (cluster.leader().await?, cluster.follower().await?);
+        let leader = cluster.leader().await?;
+        let follower = cluster.follower().await?;
         let http = cluster.http_address(follower);
         let (_, held) =
             call(http, "locks/acquire", Some(json!({"id": "a", "path": "/slow", "ttl_ms": 40_000}))).await?;

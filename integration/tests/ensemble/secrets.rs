@@ -22,8 +22,9 @@ use tonic::transport::{Server, server::TcpIncoming};
 #[test]
 fn secrets_appear_in_no_log_trace_or_data_file() {
     on_processes(Options { election_timeout_ms: 3_000, tick_ms: 2_000, ..Options::default() }, async |cluster| {
-        let (pki, traces, incoming) =
-            (Pki::new().await?, Collector::default(), TcpIncoming::bind("127.0.0.1:0".parse()?)?);
+        let pki = Pki::new().await?;
+        let traces = Collector::default();
+        let incoming = TcpIncoming::bind("127.0.0.1:0".parse()?)?;
         let audit = |id| pki.path(&format!("audit-{id}.log"));
         cluster.kill_all().await?;
         for id in cluster.ids() {
@@ -43,7 +44,8 @@ fn secrets_appear_in_no_log_trace_or_data_file() {
         cluster.all_ready().await?;
         // Send all requests through a follower, so that they also cross a peer connection.
         let at = cluster.follower().await?;
-        let (endpoints, operator) = (cluster.endpoint(at).replace("http:", "https:"), pki.issue("operator").await?);
+        let endpoints = cluster.endpoint(at).replace("http:", "https:");
+        let operator = pki.issue("operator").await?;
         let asked = Admin::new(&endpoints)?.tls(operator);
         asked.finish_upgrade().await?;
         let token = asked.issue_token("web").await?;
@@ -125,7 +127,8 @@ fn latin1(bytes: &[u8]) -> String {
 
 /// The encodings in which a secret could leak: raw, escaped, as a byte list, as hex and as Base64.
 fn spellings(secret: &[u8]) -> [String; 5] {
-    let (escaped, numbers) = (format!("{:?}", Bytes::copy_from_slice(secret)), format!("{secret:?}"));
+    let escaped = format!("{:?}", Bytes::copy_from_slice(secret));
+    let numbers = format!("{secret:?}");
     let hex = format!("{:x}", Bytes::copy_from_slice(secret));
     [
         latin1(secret),

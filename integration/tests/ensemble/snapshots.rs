@@ -16,7 +16,8 @@ const SNAPSHOT_LOG_BYTES: u64 = 64 * 1024;
 /// Partitions a follower until the leader has purged entries it needs, so it installs a snapshot while it serves
 /// a client. That client's reads must never go back in time, and it must get the events that it missed.
 async fn snapshot_is_installed_under_a_client(local: &mut Local) -> Result<()> {
-    let (leader, behind) = (local.leader().await?, local.follower().await?);
+    let leader = local.leader().await?;
+    let behind = local.follower().await?;
     let session_timeout = local.tick() * 20;
     let client = connect(vec![local.endpoint(behind)], session_timeout).await?;
     let session = client.session().context("the client has no session")?.id();

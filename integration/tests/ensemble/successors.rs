@@ -200,7 +200,8 @@ fn observer_follows_a_recovered_ensemble_and_never_returns_to_the_abandoned_one(
         observer.client().await?.create("/before").await?;
         cluster.converged().await?;
         cluster.kill_all().await?;
-        let (dir, alone) = (cluster.data(1).display().to_string(), cluster.list(&[1]));
+        let dir = cluster.data(1).display().to_string();
+        let alone = cluster.list(&[1]);
         done(&["recover", "--data-dir", &dir, "--id", "1", "--ensemble", &alone, "--accept-loss"]).await?;
         cluster.peer_flags(1, &["--ensemble", &alone]);
         let mut start = async |id: u8| {
@@ -296,7 +297,8 @@ fn empty_disks_that_have_met_a_member_with_data_do_not_bootstrap_after_a_restart
 #[test]
 fn empty_disks_with_join_do_not_bootstrap_while_a_member_is_missing() {
     on_processes(with_operator(3), async |cluster| {
-        let (list, join) = (cluster.list(&[1, 2, 3]), cluster.peer_address(3).to_string());
+        let list = cluster.list(&[1, 2, 3]);
+        let join = cluster.peer_address(3).to_string();
         cluster.ids().into_iter().for_each(|id| cluster.peer_flags(id, &["--ensemble", &list, "--join", &join]));
         empty_disks_wait_for_the_survivor(cluster, false).await
     });

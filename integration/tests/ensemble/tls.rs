@@ -79,7 +79,8 @@ fn tls_is_enabled_and_disabled_under_load_without_failed_requests() {
 #[test]
 fn new_leader_needs_no_tls_handshake() {
     on_processes(Options { election_timeout_ms: 3_000, tick_ms: 2_000, ..Options::default() }, async |cluster| {
-        let (pki, other) = (Pki::new().await?, Pki::new().await?);
+        let pki = Pki::new().await?;
+        let other = Pki::new().await?;
         fs::copy(pki.path("ca.pem"), pki.path("trusted.pem"))?;
         cluster.kill_all().await?;
         let trusted = ["--tls-peer-ca".into(), pki.path("trusted.pem").display().to_string()];
@@ -122,7 +123,9 @@ fn client_certificate_determines_the_permitted_operations() {
         cluster.kill(1).await?;
         cluster.set_arguments(arguments);
         cluster.start(1).await?;
-        let (web, operator, endpoints) = (pki.issue("web").await?, pki.issue("operator").await?, by_tls(cluster));
+        let web = pki.issue("web").await?;
+        let operator = pki.issue("operator").await?;
+        let endpoints = by_tls(cluster);
         let connect = |endpoints: &[String], tls: Tls| {
             Client::builder(endpoints).tls(tls).connect_within(Duration::from_secs(30)).connect()
         };
@@ -164,9 +167,13 @@ fn x509_acl_restricts_a_node_to_the_certificate_holder() {
         cluster.start(1).await?;
         cluster.all_ready().await?;
         let endpoints = by_tls(cluster);
-        let (web, other, operator) = (pki.issue("web").await?, pki.issue("other").await?, pki.issue("operator").await?);
+        let web = pki.issue("web").await?;
+        let other = pki.issue("other").await?;
+        let operator = pki.issue("operator").await?;
         let connect = async |tls: &Tls| Client::builder(&endpoints).tls(tls.clone()).connect().await;
-        let (of_web, of_other, of_operator) = (connect(&web).await?, connect(&other).await?, connect(&operator).await?);
+        let of_web = connect(&web).await?;
+        let of_other = connect(&other).await?;
+        let of_operator = connect(&operator).await?;
         let list = || [Acl { scheme: "x509".into(), id: "CN=web".into(), permissions: Permissions::ALL }];
         let create = async |client: &Client| client.create("/of-web").data("secret").acl(list()).await;
 
@@ -206,7 +213,8 @@ fn x509_acl_restricts_a_node_to_the_certificate_holder() {
 #[test]
 fn invitation_gives_a_client_a_working_certificate() {
     on_processes(Options { members: 1, ..Options::default() }, async |cluster| {
-        let (pki, there) = (Pki::new().await?, tempfile::tempdir()?);
+        let pki = Pki::new().await?;
+        let there = tempfile::tempdir()?;
         cluster.kill(1).await?;
         cluster.set_arguments(pki.member_arguments());
         cluster.start(1).await?;
@@ -214,7 +222,8 @@ fn invitation_gives_a_client_a_working_certificate() {
         let endpoints = by_tls(cluster);
         let run = async |arguments: &[&str]| {
             let output = run_until_exit(arguments.iter().map(|part| (*part).to_owned()).collect()).await?;
-            let (said, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+            let said = String::from_utf8_lossy(&output.stdout);
+            let errors = String::from_utf8_lossy(&output.stderr);
             ensure!(output.status.success(), "{errors}");
             anyhow::Ok(said.trim().to_owned())
         };

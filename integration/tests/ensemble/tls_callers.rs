@@ -66,7 +66,8 @@ fn unauthenticated_connections_are_evicted_for_new_ones() {
         limited.args(cluster.arguments(1));
         cluster.start_with(1, limited)?;
         cluster.all_ready().await?;
-        let (web, endpoints) = (pki.issue("web").await?, by_tls(cluster));
+        let web = pki.issue("web").await?;
+        let endpoints = by_tls(cluster);
         let by_certificate = Client::builder(&endpoints).tls(web.clone()).connect().await?;
         let by_token = Client::builder(&endpoints).tls(pki.nobody()).token(token).connect().await?;
 
@@ -98,11 +99,13 @@ fn unauthenticated_connections_are_evicted_for_new_ones() {
 #[test]
 fn only_configured_identities_are_operators() {
     on_processes(one(), async |cluster| {
-        let (pki, company) = (Pki::new().await?, Pki::named("Acme").await?);
+        let pki = Pki::new().await?;
+        let company = Pki::named("Acme").await?;
         let both = pki.path("both.pem");
         fs::write(&both, fs::read_to_string(pki.path("ca.pem"))? + &fs::read_to_string(company.path("ca.pem"))?)?;
         restart(cluster, &pki, &["--tls-ca", &both.display().to_string()]).await?;
-        let (own, foreign) = (pki.issue("operator").await?, company.issue("operator").await?.ca(both));
+        let own = pki.issue("operator").await?;
+        let foreign = company.issue("operator").await?.ca(both);
         let admin = Admin::new(by_tls(cluster))?;
         let with = |tls: &Tls| admin.clone().tls(tls.clone());
 
@@ -110,7 +113,8 @@ fn only_configured_identities_are_operators() {
         ensure!(with(&foreign).status().await?.ready && !is_operator(with(&foreign)).await?);
 
         with(&own).finish_upgrade().await?;
-        let (ann, bob) = (with(&own).issue_token("ann").await?, with(&own).issue_token("bob").await?);
+        let ann = with(&own).issue_token("ann").await?;
+        let bob = with(&own).issue_token("bob").await?;
         restart(cluster, &pki, &["--operators", "token:ann;CN=operator", "--client-auth", "optional"]).await?;
 
         ensure!(is_operator(with(&pki.nobody()).token(ann)).await?);
@@ -125,10 +129,12 @@ fn only_configured_identities_are_operators() {
 #[test]
 fn audit_log_records_rejected_callers_and_call_outcomes() {
     on_processes(one(), async |cluster| {
-        let (pki, others) = (Pki::new().await?, Pki::new().await?);
+        let pki = Pki::new().await?;
+        let others = Pki::new().await?;
         restart(cluster, &pki, &[]).await?;
         let admin = Admin::new(by_tls(cluster))?;
-        let (operator, unknown) = (pki.issue("operator").await?, others.issue("web").await?.ca(pki.path("ca.pem")));
+        let operator = pki.issue("operator").await?;
+        let unknown = others.issue("web").await?.ca(pki.path("ca.pem"));
 
         for tls in [pki.nobody(), unknown] {
             ensure!(admin.clone().tls(tls).status().await.is_err());
@@ -172,7 +178,8 @@ fn bench_works_over_tls_on_both_ports_and_tls_names_are_in_the_certificate() {
         };
         let [ca, certificate, key] =
             ["ca.pem", "web.pem", "web-key.pem"].map(|name| pki.path(name).display().to_string());
-        let (grpc, zookeeper) = (by_tls(cluster).remove(0), cluster.zookeeper_address(1));
+        let grpc = by_tls(cluster).remove(0);
+        let zookeeper = cluster.zookeeper_address(1);
 
         for door in [format!("--endpoint={grpc}"), format!("--zookeeper=zookeepers://{zookeeper}")] {
             let tls = format!("--tls-ca={ca}|--tls-cert={certificate}|--tls-key={key}");

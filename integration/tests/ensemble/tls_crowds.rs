@@ -58,8 +58,8 @@ fn start_for_grpc_alone(cluster: &mut Cluster, id: u8) -> Result<()> {
 fn mass_reconnect(crowd: usize, election_timeout_ms: u64) {
     on_processes(Options { tick_ms: 2_000, election_timeout_ms, ..Options::default() }, async |cluster| {
         let pki = secure(cluster).await?;
-        let (web, endpoints) =
-            (pki.issue("web").await?, [1, 2].map(|id| format!("https://{}", cluster.client_address(id))));
+        let web = pki.issue("web").await?;
+        let endpoints = [1, 2].map(|id| format!("https://{}", cluster.client_address(id)));
         cluster.stop(1).await?;
         start_for_grpc_alone(cluster, 1)?;
         cluster.all_ready().await?;
@@ -102,7 +102,8 @@ fn mass_reconnect(crowd: usize, election_timeout_ms: u64) {
 fn start_flood(crowd: usize, door: SocketAddr, connector: Connector) -> Result<DropGuard> {
     let from = SocketAddr::from(([127, 0, 0, 2], 0));
     TcpSocket::new_v4()?.bind(from).context("this test needs the loopback address 127.0.0.2")?;
-    let (runtime, stop) = (runtime::Builder::new_current_thread().enable_all().build()?, CancellationToken::new());
+    let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
+    let stop = CancellationToken::new();
     let guard = stop.clone().drop_guard();
     thread::spawn(move || {
         let call = async || {
@@ -124,12 +125,14 @@ fn start_flood(crowd: usize, door: SocketAddr, connector: Connector) -> Result<D
 /// Measures connecting while `crowd` callers stay silent, and as many keep reconnecting with an untrusted certificate.
 fn connect_during_flood(crowd: usize) {
     on_processes(Options::default(), async |cluster| {
-        let (pki, others) = (secure(cluster).await?, Pki::new().await?);
+        let pki = secure(cluster).await?;
+        let others = Pki::new().await?;
         let web = pki.issue("web").await?;
         others.issue("web").await?;
         let own = Some(Own::Files { certificate: others.path("web.pem"), key: others.path("web-key.pem") });
         let unknown = Certificates::load(Sources { own, authorities: Some(pki.path("ca.pem")), ..Sources::default() })?;
-        let (door, mut silent) = (cluster.client_address(1), Vec::new());
+        let door = cluster.client_address(1);
+        let mut silent = Vec::new();
         let failed = async || {
             let (_, metrics) = admin::get(cluster.admin_address(1), "/metrics").await?;
             let lines = metrics
@@ -138,7 +141,8 @@ fn connect_during_flood(crowd: usize) {
             anyhow::Ok(lines.filter_map(|line| line.rsplit(' ').next()?.parse::<usize>().ok()).sum::<usize>())
         };
         let _strangers = start_flood(crowd, door, Connector::new(Arc::new(unknown), &[HTTP2]))?;
-        let (began, mut times) = (Instant::now(), Vec::new());
+        let began = Instant::now();
+        let mut times = Vec::new();
         for _ in 0..crowd {
             silent.push(TcpStream::connect(door).await?);
         }
@@ -152,7 +156,8 @@ fn connect_during_flood(crowd: usize) {
 
         times.sort();
         let [p50, p99, most] = [50, 99, 100].map(|percent| times[(times.len() - 1) * percent / 100]);
-        let (refused, took) = (failed().await?, began.elapsed());
+        let refused = failed().await?;
+        let took = began.elapsed();
         println!(
             "beside {refused} refusals in {took:.1?}, a session takes {p50:.1?}; p99 {p99:.1?}, at most {most:.1?}"
         );

@@ -157,10 +157,14 @@ fn cli_and_curl_connect_or_report_why_they_cannot() {
 
     on_processes(Options { members: 1, ..Options::default() }, async |cluster| {
         let company = Certs::secure(cluster).await?;
-        let (door, admin, zookeeper) =
-            (cluster.client_address(1), cluster.admin_address(1), cluster.zookeeper_address(1));
+        let door = cluster.client_address(1);
+        let admin = cluster.admin_address(1);
+        let zookeeper = cluster.zookeeper_address(1);
         let of = |name| format!("--tls-ca ca.crt --tls-cert first/{name}.crt --tls-key first/{name}.key");
-        let (at, ann, bob, other) = (format!("--endpoint https://{door}"), of("ann"), of("bob"), of("tls"));
+        let at = format!("--endpoint https://{door}");
+        let ann = of("ann");
+        let bob = of("bob");
+        let other = of("tls");
         let curl = format!("curl -sS --noproxy * -w %{{http_code}} --cacert ca.crt https://{admin}");
 
         company.says(&format!("quorate status {at} {ann}"), "CA (CN=first) expires in 19 days").await?;
@@ -190,7 +194,8 @@ fn prometheus_scrapes_with_a_certificate_or_a_token() {
     let peer = peers::find(peers::PROMETHEUS);
 
     on_processes(Options { members: 1, ..Options::default() }, async |cluster| {
-        let (company, operator) = (Certs::secure(cluster).await?, quorate::Admin::new(cluster.endpoints())?);
+        let company = Certs::secure(cluster).await?;
+        let operator = quorate::Admin::new(cluster.endpoints())?;
         operator.finish_upgrade().await?;
         fs::write(company.path("token"), operator.issue_token("prometheus").await?)?;
         let target = format!("scheme: https, static_configs: [{{targets: ['{}']}}]", cluster.admin_address(1));
@@ -270,7 +275,8 @@ fn optional_listeners_reload_certificates_and_peers_can_have_their_own_ca() {
     peers::find(peers::OPENSSL);
 
     on_processes(Options { members: 1, ..Options::default() }, async |cluster| {
-        let (company, [secure, feed]) = (Certs::secure(cluster).await?, [(); 2].map(|()| free_address().to_string()));
+        let company = Certs::secure(cluster).await?;
+        let [secure, feed] = [(); 2].map(|()| free_address().to_string());
         fs::copy(company.path("first/ca.crt"), company.path("peers.crt"))?;
         restart_with(
             cluster,

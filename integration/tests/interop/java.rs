@@ -327,7 +327,8 @@ fn ephemerals_of_either_protocol_fire_watches_of_the_other() {
 
     on_processes(options(), async |cluster| {
         let mut java = serving(cluster, command).await?;
-        let (owner, observer) = (native(cluster).await?, native(cluster).await?);
+        let owner = native(cluster).await?;
+        let observer = native(cluster).await?;
 
         owner.create("/ours").ephemeral().await?;
         ask(&mut java, "watch /ours", "watching").await?;

@@ -94,7 +94,8 @@ fn kazoo_reuses_its_lock_on_a_path_that_quorate_created() {
         let mut kazoo = Program::start("kazoo", python(&peer, "kazoo/locks.py", &[&cluster.zookeeper_addresses()]))?;
         kazoo.says("ready").await?;
         let client = connect(cluster.endpoints(), cluster.tick() * 20).await?;
-        let (shared, own) = (Mutex::new(&client, "/shared")?, Mutex::new(&client, "/own")?);
+        let shared = Mutex::new(&client, "/shared")?;
+        let own = Mutex::new(&client, "/own")?;
         let guard = shared.lock().await?;
         kazoo.tell("acquire Lock /shared").await?;
         kazoo.says("asks").await?;

@@ -82,8 +82,10 @@ fn go_example_survives_a_token_rotation_and_leaves_the_queue_when_it_is_stopped(
     let peer = peers::find(peers::EXAMPLES);
 
     on_processes(Options { members: 1, http: true, ..Options::default() }, async |cluster| {
-        let (client, directory) = (connect(cluster.endpoints(), cluster.tick() * 20).await?, tempfile::tempdir()?);
-        let (admin, file) = (client.admin(), directory.path().join("token"));
+        let client = connect(cluster.endpoints(), cluster.tick() * 20).await?;
+        let directory = tempfile::tempdir()?;
+        let admin = client.admin();
+        let file = directory.path().join("token");
         admin.finish_upgrade().await?;
         fs::write(&file, admin.issue_token("go").await?)?;
         let mut command = Command::new(peer.join("go"));

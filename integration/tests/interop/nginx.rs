@@ -41,7 +41,8 @@ fn a_stopped_nginx_disappears_for_all_callers_and_returns() {
     let peer = peers::find(peers::NGINX);
     let spring = peers::find(peers::ORDERS);
     let directory = TempDir::with_prefix("quorate-nginx-").unwrap();
-    let (directory, [a, b, orders]) = (directory.path(), [(); 3].map(|()| free_address()));
+    let directory = directory.path();
+    let [a, b, orders] = [(); 3].map(|()| free_address());
     for (id, address) in [("a", a), ("b", b)] {
         let port = address.port();
         let file = format!(
@@ -55,7 +56,8 @@ fn a_stopped_nginx_disappears_for_all_callers_and_returns() {
         let client = connect(cluster.endpoints(), cluster.tick() * 20).await?;
         let gateway = cluster.http_address(1);
         let view = Discovery::spring(&client).service("payments").watch().await?;
-        let (first, _second) = (nginx(&peer, directory, "a", a)?, nginx(&peer, directory, "b", b)?);
+        let first = nginx(&peer, directory, "a", a)?;
+        let _second = nginx(&peer, directory, "b", b)?;
         let mut command = Command::new("java");
         command
             .args(["-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-jar"])

@@ -38,8 +38,11 @@ struct Joiner {
 
 impl Joiner {
     async fn start(cluster: &Cluster, id: u8) -> Result<Self> {
-        let (dir, peer_port, client_port) = (TempDir::new()?, free_port(), free_port());
-        let (file, first) = (dir.path().join("zoo.cfg"), cluster.peer_address(1));
+        let dir = TempDir::new()?;
+        let peer_port = free_port();
+        let client_port = free_port();
+        let file = dir.path().join("zoo.cfg");
+        let first = cluster.peer_address(1);
         let text = format!(
             "dataDir={}\nreconfigEnabled=true\nDigestAuthenticationProvider.superDigest={ROOT}\n\
              server.1={first}:1\nserver.{id}=127.0.0.1:{peer_port}:1;0.0.0.0:{client_port}\n",
@@ -49,7 +52,8 @@ impl Joiner {
         fs::write(dir.path().join("myid"), id.to_string())?;
         let mut command = process::command()?;
         command.args(["serve", "--insecure", "--join", &first.to_string(), "--zoo-cfg"]).arg(file);
-        let (program, admin) = (Program::start("a new member", command)?, Admin::new(cluster.endpoints())?);
+        let program = Program::start("a new member", command)?;
+        let admin = Admin::new(cluster.endpoints())?;
         eventually("the new member is listed", SOON, async || match admin.members().await {
             Ok(members) if members.seats.iter().any(|seat| seat.id == u32::from(id)) => Ok(()),
             other => Err(format!("{other:?}")),

@@ -17,7 +17,8 @@ async fn client(doors: &str) -> Result<Client> {
 fn the_crate_zookeeper_client_works() {
     on_processes(options(), async |cluster| {
         let doors = cluster.zookeeper_addresses();
-        let (one, two) = (client(&doors).await?, client(&doors).await?);
+        let one = client(&doors).await?;
+        let two = client(&doors).await?;
         let open = CreateMode::Persistent.with_acls(Acls::anyone_all());
 
         // Every kind of node.

@@ -130,7 +130,8 @@ fn field(rng: &mut StdRng, common: &str, item: impl Fn(&mut StdRng) -> String) -
 
 fn item(rng: &mut StdRng, min: usize, max: usize, names: &[&str]) -> String {
     let (number, first) = value(rng, min, max, names);
-    let (last, step) = (value(rng, number, max, names).1, rng.random_range(1..=max));
+    let last = value(rng, number, max, names).1;
+    let step = rng.random_range(1..=max);
     match rng.random_range(0..6) {
         0 => "*".to_owned(),
         1 => format!("*/{step}"),
@@ -265,13 +266,16 @@ fn bind<T: DeserializeOwned + Serialize>(config: &Config) -> Value {
 async fn share_a_job_with_shedlock(client: &Client, java: &mut Java) -> Result<()> {
     // The only due time in a lifetime was half an hour ago, so every replica starts late.
     let interval = SystemTime::now().duration_since(UNIX_EPOCH)? - Duration::from_secs(1_800);
-    let (shutdown, (started, mut runs)) = (CancellationToken::new(), mpsc::channel(8));
+    let shutdown = CancellationToken::new();
+    let (started, mut runs) = mpsc::channel(8);
     let _stop = shutdown.clone().drop_guard();
     // Each run sends a channel on which it waits for its result.
     let start_replica = |name: &str, at_least| -> Result<Job> {
         let job = Job::builder(client, format!("/jobs/{name}")).every(interval).missed(Missed::RunOnce).until_done();
         let job = job.shedlock(format!("/shedlock/{name}"), Duration::MAX, at_least).build()?;
-        let (running, shutdown, started) = (job.clone(), shutdown.clone(), started.clone());
+        let running = job.clone();
+        let shutdown = shutdown.clone();
+        let started = started.clone();
         let work = move |_| {
             let (finish, result) = oneshot::channel::<Result<()>>();
             _ = started.try_send(finish);
@@ -304,7 +308,8 @@ async fn share_a_job_with_shedlock(client: &Client, java: &mut Java) -> Result<(
     // Java is locked out during a Rust run, during its retry, and for `lockAtLeastFor` afterwards.
     for (name, at_least) in [("short", Duration::ZERO), ("long", Duration::from_secs(600))] {
         client.set(&format!("/jobs/{name}"), never_ran).or_create().await?;
-        let (job, _) = (start_replica(name, at_least)?, start_replica(name, at_least)?);
+        let job = start_replica(name, at_least)?;
+        let _ = start_replica(name, at_least)?;
         for result in [Err(anyhow!("the first attempt fails")), Ok(())] {
             let finish = tokio::time::timeout(SOON, runs.recv()).await.context("waiting for a run")?.unwrap();
             ensure!(java.ask(&["lock", name]).await? == false, "Java acquired the lock during a Rust run");

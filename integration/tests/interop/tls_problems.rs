@@ -183,11 +183,14 @@ fn clients_and_member_explain_each_tls_misconfiguration() {
 
 impl Case {
     async fn try_clients(self, cluster: &Cluster, dir: &Path, java: &Path, kazoo: &Path) -> Result<()> {
-        let (grpc, zookeeper) =
-            (self.route_to(cluster.client_address(1)).await?, self.route_to(cluster.zookeeper_address(1)).await?);
+        let grpc = self.route_to(cluster.client_address(1)).await?;
+        let zookeeper = self.route_to(cluster.zookeeper_address(1)).await?;
         let endpoint = format!("{}://{grpc}", if self.ca.is_some() { "https" } else { "http" });
-        let (mut tls, mut cli, mut curl) = (Tls::new(), process::command()?, Command::new("curl"));
-        let (mut java, mut kazoo) = (peers::java(java, None), Command::new(kazoo.join("bin/python")));
+        let mut tls = Tls::new();
+        let mut cli = process::command()?;
+        let mut curl = Command::new("curl");
+        let mut java = peers::java(java, None);
+        let mut kazoo = Command::new(kazoo.join("bin/python"));
         cli.args(["get", "/", "--endpoint", &endpoint]);
         curl.args(["-sS", "--noproxy", "*", &endpoint]);
         kazoo.arg(source("kazoo/refused.py")).arg(zookeeper.to_string()).args(self.ca).args(self.certificate);
@@ -215,7 +218,8 @@ impl Case {
         };
         says("the SDK", self.ours, || message.clone()).await?;
         for (mut client, expected) in [(cli, self.ours), (curl, self.curl), (kazoo, self.kazoo), (java, self.java)] {
-            let (name, said) = (format!("{client:?}"), tempfile::NamedTempFile::new()?);
+            let name = format!("{client:?}");
+            let said = tempfile::NamedTempFile::new()?;
             client.current_dir(dir);
             let _runs = Process::start(client, said.path())?;
             says(&name, expected, || fs::read_to_string(&said).unwrap_or_default()).await?;

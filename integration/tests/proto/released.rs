@@ -73,7 +73,8 @@ fn add_enum(within: &str, values: &EnumDescriptorProto, lines: &mut BTreeSet<Str
 
 fn add_service(within: &str, service: &ServiceDescriptorProto, lines: &mut BTreeSet<String>) {
     for call in &service.method {
-        let (asks, answers) = (call.client_streaming(), call.server_streaming());
+        let asks = call.client_streaming();
+        let answers = call.server_streaming();
         let kinds = format!("{} (stream: {asks}) gives {} (stream: {answers})", call.input_type(), call.output_type());
         lines.insert(format!("{within}.{}/{} takes {kinds}", service.name(), call.name()));
     }

@@ -287,7 +287,8 @@ fn simulate(random: &mut StdRng, clients: usize, operations: usize) -> Vec<NodeO
 fn random_linearizable_histories_are_accepted() {
     for seed in 0..300 {
         let mut random = StdRng::seed_from_u64(seed);
-        let (clients, operations) = (random.random_range(1..=8), random.random_range(1..=400));
+        let clients = random.random_range(1..=8);
+        let operations = random.random_range(1..=400);
 
         let history = simulate(&mut random, clients, operations);
 
@@ -321,7 +322,9 @@ fn corrupt(random: &mut StdRng, history: &mut [NodeOperation]) {
 
 #[test]
 fn most_corrupted_histories_are_rejected() {
-    let (mut found, mut missed, mut undecided) = (0, 0, 0);
+    let mut found = 0;
+    let mut missed = 0;
+    let mut undecided = 0;
     for seed in 0..200 {
         let mut random = StdRng::seed_from_u64(seed);
         let mut history = simulate(&mut random, 4, 100);
@@ -361,7 +364,8 @@ fn some_order_explains(state: Option<NodeState>, open: &[NodeOperation]) -> bool
 
 #[test]
 fn verdict_matches_brute_force() {
-    let (mut valid, mut violations) = (0, 0);
+    let mut valid = 0;
+    let mut violations = 0;
     for seed in 0..2000 {
         let mut random = StdRng::seed_from_u64(seed);
         let mut history = simulate(&mut random, 4, 7);

@@ -112,7 +112,8 @@ impl Queue {
     pub fn turn(&self, prefix: &str, request: &TurnRequest, permits_taken: u64) -> Turn {
         let own = request.nodes.checked_sub(1).map(|last| self.entry(prefix).nth(last as usize));
         let (Some(label), None | Some(Some(_))) = (Label::of_prefix(prefix), &own) else { return Turn::default() };
-        let (own, class) = (own.flatten(), Class::of(label, prefix));
+        let own = own.flatten();
+        let class = Class::of(label, prefix);
         let (ahead, is_granted) = self.evaluate(class, own.as_ref(), request.limit, permits_taken);
         let incompatible = self.incompatible(label);
         let first = self.rivals(class).iter().filter_map(VecDeque::front).min().filter(|_| own.is_none());

@@ -102,7 +102,8 @@ impl<'a> Check<'a> {
 
     /// Runs the check periodically, and stores its result at `index` of the state's checks.
     async fn monitor(&self, index: usize, client: &Client, state: &SharedState) {
-        let (mut successes, mut failures) = (0_u32, 0_u32);
+        let mut successes = 0_u32;
+        let mut failures = 0_u32;
         let mut current = CheckState::Pending;
         loop {
             let run = async {

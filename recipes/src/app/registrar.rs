@@ -120,7 +120,8 @@ impl Registrar {
 
 /// Keeps the status in the registration current.
 async fn maintain(registration: &Registration, state: &SharedState) -> Interruption {
-    let (mut states, mut changes) = (registration.states(), state.subscribe());
+    let mut states = registration.states();
+    let mut changes = state.subscribe();
     loop {
         registration.reconcile(|instance, edit| apply_status(state, instance, edit));
         let next = tokio::select! {

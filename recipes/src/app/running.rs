@@ -151,7 +151,8 @@ impl Running {
         W: Future<Output = Result<(), E>> + Send + 'static,
         E: Into<TaskError> + 'static,
     {
-        let (app, supervisor) = (self.clone(), Supervisor::new(&self.client, TaskKind::Background, name));
+        let app = self.clone();
+        let supervisor = Supervisor::new(&self.client, TaskKind::Background, name);
         self.spawn_loop(async move {
             let mut backoff = Backoff::new(&app.client, &RetryPolicy::forever());
             loop {
@@ -199,10 +200,12 @@ impl Running {
         E: Display + Send + 'static,
     {
         let supervisor = Supervisor::new(&self.client, TaskKind::Background, name);
-        let (app, health) = (self.clone(), self.health());
+        let app = self.clone();
+        let health = self.health();
         self.spawn_loop(async move {
             while app.leaving.run_until_cancelled(health.ready()).await.is_some() {
-                let (attempt, stop) = (app.attempt("is not restarted, unless it was asked to stop"), app.leaving());
+                let attempt = app.attempt("is not restarted, unless it was asked to stop");
+                let stop = app.leaving();
                 let grace = attempt.stop.clone();
                 let mut run = supervisor.run(attempt, (), || code(work.clone()(stop.clone())));
                 tokio::select! {

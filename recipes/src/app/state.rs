@@ -62,14 +62,16 @@ impl State {
             return (Status::OutOfService, Some(NotReady::Leaving));
         }
         if let Some(status) = self.overridden.status.filter(|status| *status != Status::Up) {
-            let (service, id) = (self.service.clone(), self.id.clone());
+            let service = self.service.clone();
+            let id = self.id.clone();
             return (status, Some(NotReady::Overridden { status, service, id }));
         }
         let own = if self.is_switched_off { Status::OutOfService } else { self.own };
         if own != Status::Up {
             return (own, Some(NotReady::NotUp { status: own, is_disabled: self.is_switched_off }));
         }
-        let (failing, pending) = (self.checks_in(&CheckState::Failing), self.checks_in(&CheckState::Pending));
+        let failing = self.checks_in(&CheckState::Failing);
+        let pending = self.checks_in(&CheckState::Pending);
         if self.overridden.status.is_some() || failing.is_empty() && pending.is_empty() {
             (Status::Up, None)
         } else if failing.is_empty() {

@@ -189,7 +189,8 @@ impl Calls {
             None => self.pick(wait_until).await?,
         };
 
-        let (mut retries, mut unreachable) = (0, 0);
+        let mut retries = 0;
+        let mut unreachable = 0;
         loop {
             let latest = Arc::new(next);
             let may_retry = is_retryable && retries < RETRIES_MAX;

@@ -56,7 +56,10 @@ impl<B: Body<Data = Bytes> + Unpin> PrefetchedBody<B> {
             let Some(rest) = &mut self.rest else { break };
             match std::task::ready!(Pin::new(rest).poll_frame(cx)) {
                 None => self.rest = None,
-                Some(Err(error)) => (self.error, self.rest) = (Some(error), None),
+                Some(Err(error)) => {
+                    self.error = Some(error);
+                    self.rest = None;
+                }
                 Some(Ok(frame)) => {
                     self.bytes += frame.data_ref().map_or(0, Bytes::len);
                     self.frames.push_back(frame);

@@ -102,7 +102,8 @@ struct Probe {
 
 impl Probe {
     fn new(view: &ServiceView, pick: &Pick) -> Self {
-        let (service, instance) = (view.service().to_owned(), pick.instance().clone());
+        let service = view.service().to_owned();
+        let instance = pick.instance().clone();
         Self { service, instance, stats: Arc::downgrade(pick.stats()) }
     }
 

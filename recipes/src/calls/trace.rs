@@ -39,7 +39,8 @@ pub(super) fn inject(headers: &mut http::HeaderMap) {
         }
     }
 
-    let (context, mut headers) = (Context::current(), Headers(headers));
+    let context = Context::current();
+    let mut headers = Headers(headers);
     let has_propagator = global::get_text_map_propagator(|propagator| {
         propagator.inject_context(&context, &mut headers);
         propagator.fields().next().is_some()

@@ -329,7 +329,8 @@ impl Edit {
     }
 
     async fn acls(&self, parts: &[Resolved<'_>]) -> Result<Acls, ConfigError> {
-        let (client, mut acls) = (self.config.client().ok_or(ConfigError::Local)?, Acls::new());
+        let client = self.config.client().ok_or(ConfigError::Local)?;
+        let mut acls = Acls::new();
         for Resolved { context, index, changes, renamed, .. } in parts {
             acls.extend(kept_acls(client, context, index, changes, renamed).await?);
         }
@@ -416,7 +417,8 @@ fn key_changes(parts: &[Resolved<'_>]) -> Vec<KeyChange> {
     let mut changes = Vec::new();
     for part in parts {
         for (key, (written, after)) in &part.changes {
-            let (context, before) = (part.context.path.clone(), part.stored(key));
+            let context = part.context.path.clone();
+            let before = part.stored(key);
             let mut change = KeyChange { context, key: written.clone(), before, after: after.clone() };
             if let Some((old, _)) = part.renamed.get(key).and_then(|key| part.context.setting(&part.index[key])) {
                 changes.push(KeyChange { key: old, after: None, ..change.clone() });
@@ -438,7 +440,8 @@ fn touched(parts: &[Resolved<'_>], steps: &[Step], acls: &Acls) -> Vec<Touched> 
     });
     let touch = |(path, after): (&str, Option<&String>)| {
         let context = parts.iter().map(|part| part.context).find(|context| context.key_of(path).is_some())?;
-        let (before, after) = (context.nodes.get(path).cloned(), after.cloned().map(Into::into));
+        let before = context.nodes.get(path).cloned();
+        let after = after.cloned().map(Into::into);
         Some(Touched {
             context: context.path.clone(),
             path: path.to_owned(),
@@ -453,7 +456,8 @@ fn touched(parts: &[Resolved<'_>], steps: &[Step], acls: &Acls) -> Vec<Touched> 
 }
 
 fn check_expectations(parts: &[Resolved<'_>]) -> Result<(), ConfigError> {
-    let (mut current, mut mismatch) = (Vec::new(), None);
+    let mut current = Vec::new();
+    let mut mismatch = None;
     for part in parts {
         for (key, (written, expected)) in part.expected {
             let stored = part.stored(key);

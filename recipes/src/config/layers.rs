@@ -76,7 +76,8 @@ impl Layers {
                     if entry.is_variable() && entry.raw == slot.get().raw {
                         continue;
                     }
-                    let (ignored, used) = (entry.origin.to_string(), slot.get().origin.to_string());
+                    let ignored = entry.origin.to_string();
+                    let used = slot.get().origin.to_string();
                     self.ignored.push(Ignored::Shadowed { ignored, used });
                 }
             }

@@ -122,13 +122,15 @@ impl Merger {
     }
 
     fn define_node(&mut self, root: usize, path: String) {
-        let (context, layer) = (&self.contexts[root], self.env_layer - 1 - root);
+        let context = &self.contexts[root];
+        let layer = self.env_layer - 1 - root;
         let node = context.nodes.get(path.as_str()).filter(|node| context.has_value(&path, node));
         let text = node.map(|node| std::str::from_utf8(&node.data).map_err(|_| Unusable::NotText));
         match context.key_of(&path) {
             Some(written) if is_too_deep(&written) => self.log(Ignored::TooDeep { path }),
             Some(written) => {
-                let (key, origin) = (Key::parse(&written), Origin::Node { path: path.clone() });
+                let key = Key::parse(&written);
+                let origin = Origin::Node { path: path.clone() };
                 let entry = text.map(|text| Entry::new(written, text.map(Arc::from), origin, layer));
                 self.define(&key, layer, path, entry);
             }
@@ -164,7 +166,8 @@ impl Merger {
         if with_env {
             dirty.extend(self.env_groups.iter().cloned());
         }
-        let (mut by_layer, mut earlier) = (BTreeMap::<usize, Vec<_>>::new(), Vec::new());
+        let mut by_layer = BTreeMap::<usize, Vec<_>>::new();
+        let mut earlier = Vec::new();
         for id in &dirty {
             let Some(group) = self.groups.get_mut(id) else { continue };
             earlier.append(&mut group.effective);
@@ -250,10 +253,12 @@ mod tests {
         let names: Vec<_> = names.split(' ').collect();
         let values = ["", "1", "2", "${a.b}", "${l[0]:none}", "${t}-${max-size}", "${h[X-y]}", "${${u}}", "l[1]"];
         let mut rng = fastrand::Rng::with_seed(1);
-        let (mut incremental, mut nodes) = (merger(), BTreeMap::new());
+        let mut incremental = merger();
+        let mut nodes = BTreeMap::new();
 
         for _ in 0..1_000 {
-            let (root, name) = (rng.usize(..2), rng.choice(&names).unwrap());
+            let root = rng.usize(..2);
+            let name = rng.choice(&names).unwrap();
             let value = rng.choice(values).filter(|_| rng.bool());
             nodes.insert((root, *name), value);
 
@@ -278,7 +283,8 @@ mod tests {
             counted.count_total
         };
 
-        let (few, many) = (allocations(50), allocations(5_000));
+        let few = allocations(50);
+        let many = allocations(5_000);
 
         assert!(many < 2 * few, "{few} and {many}");
     }
@@ -313,7 +319,8 @@ mod tests {
 
     #[test]
     fn key_with_too_many_parts_is_ignored() {
-        let (allowed, deep) = (["a"; 128].join("."), ["b"; 129].join("."));
+        let allowed = ["a"; 128].join(".");
+        let deep = ["b"; 129].join(".");
 
         let snapshot = merger().apply(vec![change(0, &allowed, Some("1")), change(0, &deep, Some("1"))], 1);
 

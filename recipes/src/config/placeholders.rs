@@ -104,7 +104,8 @@ impl ConfigSnapshot {
     /// from other settings. A value whose placeholders read an environment variable or a default is masked as a whole.
     pub fn masked(&self, key: &str) -> Option<Cow<'_, str>> {
         let entry = self.entry(key)?;
-        let (raw, value) = (entry.raw.as_deref().ok()?, entry.value.as_deref().ok()?);
+        let raw = entry.raw.as_deref().ok()?;
+        let value = entry.value.as_deref().ok()?;
         if raw == value {
             return Some(mask(&entry.written, value));
         }

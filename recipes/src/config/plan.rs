@@ -98,7 +98,8 @@ pub(super) fn plan(
         }
         check_writable(written)?;
         if let [(first, _), (second, _), ..] = setting[..] {
-            let (first, second) = (first.to_string(), second.to_string());
+            let first = first.to_string();
+            let second = second.to_string();
             return Err(ConfigError::Duplicate { key: written.clone(), first, second });
         }
         match setting.first().copied().or(kept.first()) {

@@ -52,7 +52,8 @@ impl ReplicaReport {
     /// that. A key whose effective value the edit did not change counts as bound.
     #[doc(hidden)]
     pub fn binds(&self, key: &str, revision: u64) -> Option<bool> {
-        let (unbound, key) = (self.unbound.as_ref()?, Key::parse(key));
+        let unbound = self.unbound.as_ref()?;
+        let key = Key::parse(key);
         if unbound.keys.iter().any(|listed| Key::parse(listed) == key) {
             return Some(false);
         }
@@ -149,7 +150,8 @@ pub async fn replica_reports(
     for subtree in readable_subtrees(client, &reports_path(root, application)).await? {
         nodes.extend(walk(client, &subtree, if subtree == all { 2 } else { 1 }).await?);
     }
-    let (mut reports, mut revisions) = (Vec::new(), BTreeMap::new());
+    let mut reports = Vec::new();
+    let mut revisions = BTreeMap::new();
     for (path, node) in nodes.into_iter().filter(|(path, _)| parent(parent(path)) == all) {
         let Some(session) = node.stat.ephemeral_owner else { continue };
         let Ok(mut report) = serde_json::from_slice::<ReplicaReport>(&node.data) else { continue };

@@ -75,8 +75,10 @@ impl Reporter {
     }
 
     async fn keep_written(&mut self) {
-        let (mut revision, mut states) = (self.subscribers.revision.subscribe(), self.client.states());
-        let (mut written, mut is_logged) = (None, false);
+        let mut revision = self.subscribers.revision.subscribe();
+        let mut states = self.client.states();
+        let mut written = None;
+        let mut is_logged = false;
         let mut backoff: Option<Backoff> = None;
         loop {
             let processed = *revision.borrow_and_update();

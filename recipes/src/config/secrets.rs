@@ -110,7 +110,8 @@ pub fn mask<'a>(key: &str, value: &'a str) -> Cow<'a, str> {
         return value.into();
     }
     secrets.sort_by_key(|range| range.start);
-    let (mut masked, mut end) = (String::new(), 0);
+    let mut masked = String::new();
+    let mut end = 0;
     for range in secrets {
         if range.start > end || masked.is_empty() {
             masked.extend([&value[end..range.start], MASK]);
@@ -221,7 +222,8 @@ fn quoted(text: &str) -> Option<Range<usize>> {
         quote @ (b'"' | b'\'') => quote,
         _ => return None,
     };
-    let (bytes, mut at) = (text.as_bytes(), 1);
+    let bytes = text.as_bytes();
+    let mut at = 1;
     while let Some(&byte) = bytes.get(at) {
         // Connection strings escape a delimiter by doubling it.
         let is_escape = byte == b'\\' || (byte == close && bytes.get(at + 1) == Some(&close));
@@ -247,13 +249,15 @@ fn find_unnested(text: &str, wanted: char) -> Option<usize> {
 /// Finds the secrets in `scheme://user:password@host`, Oracle's `user/password@host`, `Bearer token` and `--password x`.
 fn find_in_addresses(key: &str, value: &str, secrets: &mut Vec<Range<usize>>) {
     let is_address = ends_with_any(&letters(key), ADDRESSES);
-    let (mut start, mut previous) = (0, "");
+    let mut start = 0;
+    let mut previous = "";
     for word in value.split([' ', '\t', '\n', '"']) {
         let is_flag = previous.starts_with("--") && !previous.contains('=') && is_secret_name(previous);
         if (previous.ends_with("Bearer") && word.len() >= TOKEN_BYTES_MIN) || (is_flag && !word.starts_with("--")) {
             secrets.push(start..start + word.len());
         }
-        let (mut offset, mut scheme) = (start, None);
+        let mut offset = start;
+        let mut scheme = None;
         for part in word.split("://") {
             let range = match scheme {
                 Some(scheme) => user_secret(part, scheme),
@@ -266,9 +270,11 @@ fn find_in_addresses(key: &str, value: &str, secrets: &mut Vec<Range<usize>>) {
                 None => None,
             };
             secrets.extend(range.map(|range| offset + range.start..offset + range.end));
-            (offset, scheme) = (offset + part.len() + "://".len(), Some(part));
+            offset = offset + part.len() + "://".len();
+            scheme = Some(part);
         }
-        (start, previous) = (start + word.len() + 1, word);
+        start = start + word.len() + 1;
+        previous = word;
     }
 }
 

@@ -150,7 +150,8 @@ impl Entry {
     }
 
     fn setting(&self) -> Setting<'_> {
-        let (value, raw) = (self.value.as_deref().ok(), self.raw.as_deref().ok());
+        let value = self.value.as_deref().ok();
+        let raw = self.raw.as_deref().ok();
         Setting { key: &self.written, value, raw, origin: &self.origin }
     }
 
@@ -260,7 +261,8 @@ impl ConfigSnapshot {
         let mut copy = self.clone();
         let Some(split) = split_key(prefix) else { return copy };
         for (_, entry) in self.below(&split).filter(|(_, entry)| entry.is_variable()) {
-            let (mut key, mut written) = (self.locate(prefix), prefix.to_owned());
+            let mut key = self.locate(prefix);
+            let mut written = prefix.to_owned();
             for (part, spelling) in spell(&entry.written).into_iter().skip(split.parts.len()) {
                 key.parts.push(part);
                 written = append(&written, &spelling);
@@ -288,7 +290,8 @@ impl ConfigSnapshot {
     pub(super) fn locate(&self, written: &str) -> Key {
         Key::parse(written).parts.into_iter().fold(Key::default(), |above, part| {
             let Part::Index(index) = part else { return above.child(part) };
-            let (bracketed, child_node) = (above.child(part), above.child(Part::Name(index.to_string())));
+            let bracketed = above.child(part);
+            let child_node = above.child(Part::Name(index.to_string()));
             if self.top_layer(&child_node) > self.top_layer(&bracketed) { child_node } else { bracketed }
         })
     }
@@ -368,7 +371,8 @@ pub(super) mod tests {
             env: &[Env],
             revision: u64,
         ) -> Self {
-            let (mut paths, mut changes) = (Vec::new(), Vec::new());
+            let mut paths = Vec::new();
+            let mut changes = Vec::new();
             for (root, (path, nodes)) in contexts.enumerate() {
                 paths.push(path.to_owned());
                 let nodes = nodes.iter().map(|(path, node)| (path.to_string(), Some(node.clone())));

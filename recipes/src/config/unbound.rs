@@ -50,7 +50,8 @@ impl UnboundTracker {
         }
         let mut keys: Vec<_> = keys.into_iter().collect();
         keys.sort_by_key(|(_, revision)| std::cmp::Reverse(*revision));
-        let (mut listed, mut bytes) = (Vec::new(), 0);
+        let mut listed = Vec::new();
+        let mut bytes = 0;
         for (key, revision) in keys {
             let written = &snapshot.at(&key).expect("removed keys were dropped").written;
             bytes += written.len() + r#""","#.len();
@@ -70,7 +71,7 @@ mod tests {
     use serde::Deserialize;
 
     use super::*;
-    use crate::config::snapshot::tests::snapshot;
+    use crate::config::{snapshot::tests::snapshot, usage::PREFIXES_MAX};
 
     /// The report of a replica that started without settings, and has run `bind` on these.
     fn report(settings: &[(&str, &str)], bind: impl FnOnce(&ConfigSnapshot)) -> Option<UnboundKeys> {

@@ -169,7 +169,8 @@ impl Review<'_> {
         let scopes: BTreeSet<_> = set.map(|(key, _)| key.scope()).collect();
         let keys = self.written().filter(|(key, _)| scopes.contains(&key.scope()));
         let keys: Vec<_> = keys.map(|(_, written)| format!("{written:?}")).collect();
-        let (path, list) = (&higher.path, keys.join(", "));
+        let path = &higher.path;
+        let list = keys.join(", ");
         (!keys.is_empty()).then(|| format!("{path} overrides {list}, so replicas that read it keep their value"))
     }
 }

@@ -37,7 +37,8 @@ impl DeregistrationCounter {
     /// Returns the number of deregistrations since the previous state of the service's node.
     pub(super) fn advance(&mut self, service: &Mirrored) -> usize {
         let before = if self.czxid == service.czxid { self.version } else { 0 };
-        (self.czxid, self.version) = (service.czxid, service.version);
+        self.czxid = service.czxid;
+        self.version = service.version;
         service.version.wrapping_sub(before).try_into().unwrap_or(0)
     }
 }

@@ -126,7 +126,10 @@ impl Observer {
         match (item, &mut self.delays) {
             (Ok(_), delays) => *delays = Some(RetryPolicy::background().delays()),
             (Err(error), Some(delays)) if is_denied(error) => {
-                (self.head, self.children, self.last, self.pause) = (Head::Unknown, None, None, delays.next_delay());
+                self.head = Head::Unknown;
+                self.children = None;
+                self.last = None;
+                self.pause = delays.next_delay();
             }
             (Err(_), _) => return false,
         }
@@ -176,7 +179,8 @@ async fn next_event(
                     *head = Head::Empty;
                     return Ok(LeaderEvent::NoLeader);
                 }
-                (*head, *children) = (Head::Taken(client.watch(&queue.child(&first)).data()), None);
+                *head = Head::Taken(client.watch(&queue.child(&first)).data());
+                *children = None;
             }
             Head::Taken(watch) => match next_state(watch).await? {
                 DataEvent::Value(node) => {

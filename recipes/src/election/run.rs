@@ -132,7 +132,8 @@ impl Election {
         shutdown: &CancellationToken,
         lead: impl FnOnce(Leadership) -> Code,
     ) {
-        let (path, token) = (self.path(), leadership.token());
+        let path = self.path();
+        let token = leadership.token();
         tracing::info!(path, %token, "elected leader");
         let delay = supervisor.wait_after_crashes(&leadership, partition.map_or("", |partition| partition.name));
         if shutdown.run_until_cancelled(delay).await.is_none() || !leadership.is_held() {

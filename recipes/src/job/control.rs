@@ -117,7 +117,9 @@ impl JobControl {
     /// # Cancel safety
     /// Dropping the future withdraws the request in the background. A run that has started continues.
     pub async fn start(&self, deadline: impl Future<Output = ()>) -> Result<FencingToken, ControlError> {
-        let (client, path, mut deadline) = (self.queue.client(), self.queue.path(), pin!(deadline));
+        let client = self.queue.client();
+        let path = self.queue.path();
+        let mut deadline = pin!(deadline);
         if !self.exists().await? {
             tokio::select! {
                 biased;
@@ -217,7 +219,8 @@ impl JobControl {
     }
 
     async fn exists(&self) -> Result<bool> {
-        let (client, path) = (self.queue.client(), self.queue.path());
+        let client = self.queue.client();
+        let path = self.queue.path();
         client.sync(path).await?;
         Ok(client.get(path).opt().await?.is_some_and(|node| Record::is_in(&node)))
     }

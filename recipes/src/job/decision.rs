@@ -52,7 +52,8 @@ pub(super) enum Start {
 impl Settings {
     /// Reads the record. Creates the job's node if it is missing, because the lock alone would create a container node.
     pub(super) async fn read(&self) -> Result<Record> {
-        let (client, path) = (self.queue.client(), self.queue.path());
+        let client = self.queue.client();
+        let path = self.queue.path();
         retry_through_outages(client, || async {
             if let Some(node) = client.get(path).opt().await? {
                 if !Record::is_in(&node) {
@@ -76,12 +77,15 @@ impl Settings {
         let path = self.queue.path();
         let mut record = self.read().await?;
         if let Some(run) = record.unfinished_run() {
-            let (due, started) = (timestamp(run.due), timestamp(run.started.unwrap_or(run.due)));
+            let due = timestamp(run.due);
+            let started = timestamp(run.started.unwrap_or(run.due));
             let lost = Finished { outcome: Outcome::Lost, duration: None, error: None };
             let now = self.ensemble_time(held, &record).await?;
             record.finish_run(lost, now);
             self.write_result(held, &mut record, started).await?;
-            let (replica, token, retry) = (run.replica, run.token, self.retry_note(run.is_requested));
+            let replica = run.replica;
+            let token = run.token;
+            let retry = self.retry_note(run.is_requested);
             tracing::error!(
                 path, %due, replica, %token,
                 "job run was lost and {retry}: its replica crashed or lost the lock; check for incomplete work"
@@ -144,7 +148,8 @@ impl Settings {
     /// Switches the record to this replica's schedule. The past due times of a new schedule were not missed, so they
     /// are marked as taken, unless the previous schedule also has an outstanding run.
     async fn adopt_schedule(&self, held: &Hold, record: &mut Record) -> Result<()> {
-        let (taken, now) = (record.taken(), self.ensemble_time(held, record).await?.min(self.now()));
+        let taken = record.taken();
+        let now = self.ensemble_time(held, record).await?.min(self.now());
         let previous = record.schedule.replace(self.schedule.spec().clone());
         let outstanding = previous.as_ref().and_then(Schedule::from_spec).and_then(|old| old.latest(taken, now));
         if let Some(due) = self.schedule.latest(taken, now).filter(|_| outstanding.is_none()) {
@@ -157,7 +162,9 @@ impl Settings {
 
     /// Records that this replica starts a run.
     pub(super) async fn start(&self, held: &Hold, plan: &mut Plan, shutdown: &CancellationToken) -> Result<Start> {
-        let (record, due, now) = (&mut plan.record, plan.due, plan.now);
+        let record = &mut plan.record;
+        let due = plan.due;
+        let now = plan.now;
         if let Some(request) = &plan.request {
             return self.start_requested(held, record, (due, now), request).await;
         }
@@ -282,8 +289,11 @@ impl Settings {
     /// Writes the record and applies `others` atomically, retrying while the job's lock is held. Returns the time of the
     /// write by the clock of the ensemble's leader.
     async fn write(&self, held: &Hold, record: &Record, others: impl IntoIterator<Item = TxnOp>) -> Result<Timestamp> {
-        let (client, path, data) = (self.queue.client(), self.queue.path(), record.to_json());
-        let (fenced, mut ops) = (held.fenced(), vec![TxnOp::set(path, data.clone())]);
+        let client = self.queue.client();
+        let path = self.queue.path();
+        let data = record.to_json();
+        let fenced = held.fenced();
+        let mut ops = vec![TxnOp::set(path, data.clone())];
         ops.extend(others);
         let results = match retry_through_outages(client, || fenced.transact(ops.clone())).await {
             Err(Error::Client(quorate::Error::Txn { source, .. })) => {

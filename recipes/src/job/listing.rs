@@ -82,8 +82,8 @@ impl JobInfo {
         let record = Record::parse(node);
         let runs = history::runs(&queue, &record).await?;
         let pause = if node.stat.num_children > 0 { Pause::read(&queue).await? } else { Pause::default() };
-        let (paused_since, taken) =
-            (pause.since.map(system_time), record.taken().max(pause.resumed.unwrap_or_default()));
+        let paused_since = pause.since.map(system_time);
+        let taken = record.taken().max(pause.resumed.unwrap_or_default());
         let schedule = record.schedule.as_ref().and_then(Schedule::from_spec).filter(|_| paused_since.is_none());
         Ok(Self { path: path.to_owned(), runs, paused_since, spec: record.schedule, schedule, taken })
     }
@@ -150,12 +150,15 @@ impl JobFinder {
 
     /// Reads the nodes at and below `roots` level by level, except lock contenders.
     async fn search(&mut self, client: &Client, roots: Vec<String>) -> Result<BTreeMap<String, Node>> {
-        let (mut found, mut level, mut left) = (BTreeMap::new(), roots, NODES_MAX);
+        let mut found = BTreeMap::new();
+        let mut level = roots;
+        let mut left = NODES_MAX;
         while !level.is_empty() {
             let mut nodes = self.get_all(client, level).await?;
             // A long list must not crowd out the short ones.
             nodes.sort_by_key(|(_, node)| node.stat.num_children);
-            let (mut parents, mut listed) = (Vec::new(), 0);
+            let mut parents = Vec::new();
+            let mut listed = 0;
             for (path, node) in nodes.iter().filter(|(_, node)| node.stat.num_children > 0) {
                 listed += node.stat.num_children as usize;
                 if listed <= NODES_MAX || found.is_empty() {

@@ -82,7 +82,9 @@ impl LiveTiming {
         live: &Live<T>,
         select: impl Fn(&T) -> JobSettings + Send + Sync + 'static,
     ) -> Result<Self> {
-        let (settings, loaded, watched) = (select(&live.load()), live.clone(), live.clone());
+        let settings = select(&live.load());
+        let loaded = live.clone();
+        let watched = live.clone();
         let timing = settings.parse()?;
         Ok(Self {
             config: live.config().clone(),

@@ -44,7 +44,8 @@ async fn created(queue: &WaitQueue, name: &str) -> Result<Option<Timestamp>> {
 
 /// Returns the path of a request that no replica has claimed.
 pub(super) async fn pending_request(queue: &WaitQueue) -> Result<Option<String>> {
-    let (client, parent) = (queue.client(), queue.child(REQUESTS));
+    let client = queue.client();
+    let parent = queue.child(REQUESTS);
     let Some(list) = client.children(&parent).opt().await? else { return Ok(None) };
     for name in &list.names {
         let path = paths::join(&parent, name);

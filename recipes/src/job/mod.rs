@@ -193,7 +193,8 @@ impl Job {
     /// The settings with the latest live values. A decision and its run use one such snapshot.
     fn current(&self) -> Arc<Settings> {
         let Some(live) = &self.live else { return self.settings.clone() };
-        let (timing, mut settings) = (live.current(), Settings::clone(&self.settings));
+        let timing = live.current();
+        let mut settings = Settings::clone(&self.settings);
         settings.schedule = timing.schedule;
         settings.stop_policy.run_within = timing.run_within.or(settings.stop_policy.run_within);
         Arc::new(settings)

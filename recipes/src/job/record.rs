@@ -205,8 +205,12 @@ impl Record {
     }
 
     pub(super) fn start_run(&mut self, due: Timestamp, token: u64, by: String, now: Timestamp, requested: bool) {
-        (self.token, self.by, self.ended_ms, self.ok) = (Some(token), Some(by.clone()), None, None);
-        let (due, started_ms) = (due.to_string(), now.as_millisecond().try_into().ok());
+        self.token = Some(token);
+        self.by = Some(by.clone());
+        self.ended_ms = None;
+        self.ok = None;
+        let due = due.to_string();
+        let started_ms = now.as_millisecond().try_into().ok();
         let run = StoredRun {
             due,
             by,
@@ -223,7 +227,8 @@ impl Record {
     }
 
     pub(super) fn finish_run(&mut self, Finished { outcome, duration, error }: Finished, now: Timestamp) {
-        (self.ended_ms, self.ok) = (Some(now.as_millisecond()), Some(outcome == Outcome::Succeeded));
+        self.ended_ms = Some(now.as_millisecond());
+        self.ok = Some(outcome == Outcome::Succeeded);
         if outcome == Outcome::Succeeded {
             self.succeeded_ms = now.as_millisecond().try_into().ok();
         }
@@ -297,7 +302,8 @@ mod tests {
 
     #[test]
     fn the_stored_format_extends_that_of_version_0_2() {
-        let (due, schedule) = (DUE.parse().unwrap(), Schedule::cron("0 3 * * *", "UTC").unwrap());
+        let due = DUE.parse().unwrap();
+        let schedule = Schedule::cron("0 3 * * *", "UTC").unwrap();
         let mut record = Record::new(&schedule);
         record.take_up_to(due, &schedule);
         record.start_run(due, 7, "orders-1".into(), Timestamp::from_millisecond(1).unwrap(), false);

@@ -131,7 +131,9 @@ impl Job {
         supervisor: &Arc<Supervisor>,
         mut work: impl FnMut(Run) -> Code,
     ) -> Result<()> {
-        let (mut settings, client, path) = (self.current(), self.settings.queue.client(), self.path());
+        let mut settings = self.current();
+        let client = self.settings.queue.client();
+        let path = self.path();
         let was_permitted = self.was_permitted.load(Ordering::Relaxed);
         let Some(record) = shutdown.run_until_cancelled(settings.first_record(was_permitted)).await else {
             return Ok(());
@@ -140,8 +142,10 @@ impl Job {
         self.was_permitted.store(true, Ordering::Relaxed);
         shutdown.run_until_cancelled(listing::add_to_index(client, path)).await;
         let mut requests = client.watch(&settings.queue.child(markers::REQUESTS)).children();
-        let (mut known, mut early_by) = (record.taken(), None);
-        let (mut is_starting, mut may_have_crashed) = (true, false);
+        let mut known = record.taken();
+        let mut early_by = None;
+        let mut is_starting = true;
+        let mut may_have_crashed = false;
         let mut is_new_schedule = record.has_other_schedule(&settings.schedule);
         // A request or a run that may be lost does not wait for the next due time.
         let mut is_urgent = record.unfinished_run().is_some();
@@ -161,7 +165,8 @@ impl Job {
                 if is_starting {
                     settings.until_holder_leaves().await;
                     let runs = history::read(&settings.queue).await.unwrap_or_default();
-                    (is_starting, may_have_crashed) = (false, runs.iter().any(|run| run.outcome == Outcome::Lost));
+                    is_starting = false;
+                    may_have_crashed = runs.iter().any(|run| run.outcome == Outcome::Lost);
                 }
                 if may_have_crashed {
                     client.sleep(HEAD_START).await;
@@ -199,14 +204,16 @@ impl Job {
                     continue;
                 }
                 Ok((held, Decision::Run(mut plan))) => {
-                    let (due, is_scheduled) = (plan.due, plan.request.is_none());
+                    let due = plan.due;
+                    let is_scheduled = plan.request.is_none();
                     let start = settings.start(&held, &mut plan, shutdown).await;
                     match start {
                         Ok(Start::Now) => {
                             may_have_crashed = false;
                             let handled = settings.perform(self, supervisor, held, *plan, shutdown, &mut work).await;
                             if is_scheduled {
-                                (known, is_urgent) = (handled.unwrap_or(due), handled.is_none());
+                                known = handled.unwrap_or(due);
+                                is_urgent = handled.is_none();
                             }
                             continue;
                         }
@@ -343,10 +350,15 @@ impl Settings {
         shutdown: &CancellationToken,
         work: impl FnOnce(Run) -> Code,
     ) -> Option<Timestamp> {
-        let (path, token, clock) = (self.queue.path(), held.token(), self.queue.client().clock());
-        let (held, due, is_requested) = (Arc::new(held), plan.due, plan.request.is_some());
+        let path = self.queue.path();
+        let token = held.token();
+        let clock = self.queue.client().clock();
+        let held = Arc::new(held);
+        let due = plan.due;
+        let is_requested = plan.request.is_some();
         tracing::info!(path, %due, %token, requested = is_requested, "running job");
-        let (started, timer) = (self.now(), clock.now());
+        let started = self.now();
+        let timer = clock.now();
         let is_complete = Arc::<AtomicBool>::default();
         let attempt = Attempt {
             is_complete: Some(is_complete.clone()),

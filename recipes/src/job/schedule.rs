@@ -106,7 +106,8 @@ impl Schedule {
     pub(super) fn latest(&self, after: Timestamp, until: Timestamp) -> Option<Timestamp> {
         // A binary search with `next`, so that both agree on the days when the clocks change.
         let next = |after| self.next(after).filter(|due| *due <= until);
-        let (mut latest, mut bound) = (next(after)?, until);
+        let mut latest = next(after)?;
+        let mut bound = until;
         while let Some(following) = next(latest) {
             let middle = following + bound.duration_since(following) / 2;
             (latest, bound) = next(middle).map_or((following, middle), |due| (due, bound));

@@ -93,7 +93,8 @@ impl SpringCron {
 
     /// The first matching local time at or after `from`.
     fn first_match(&self, from: DateTime) -> Option<DateTime> {
-        let (mut date, mut time) = (from.date(), from.time());
+        let mut date = from.date();
+        let mut time = from.time();
         while date.year() <= from.year() + SEARCH_YEARS {
             if !self.months.contains(date.month()) {
                 date = date.last_of_month();
@@ -102,7 +103,8 @@ impl SpringCron {
             {
                 return Some(date.to_datetime(time));
             }
-            (date, time) = (date.tomorrow().ok()?, Time::midnight());
+            date = date.tomorrow().ok()?;
+            time = Time::midnight();
         }
         None
     }
@@ -182,7 +184,9 @@ impl DayRule {
     }
 
     fn matches(self, date: Date) -> bool {
-        let (day, last, today) = (date.day(), date.days_in_month(), date.weekday().to_monday_one_offset());
+        let day = date.day();
+        let last = date.days_in_month();
+        let today = date.weekday().to_monday_one_offset();
         match self {
             Self::Days(days) => days.contains(day),
             Self::BeforeLastDay(days) => day == last - days,

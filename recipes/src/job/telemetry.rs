@@ -18,14 +18,21 @@ impl Job {
     /// Reports each due time that passes until the result is dropped. This uses the client's own thread, because the
     /// run may block the application's.
     pub(super) fn report_overdue(&self, supervisor: &Arc<Supervisor>, plan: &Plan) -> AbortOnDropHandle<()> {
-        let (job, supervisor, client) = (self.clone(), supervisor.clone(), self.settings.queue.client());
-        let (due, mut last) = (plan.due, plan.due.max(plan.record.taken()));
-        let (started, timer) = (plan.now.min(self.settings.now()), client.clock().now());
+        let job = self.clone();
+        let supervisor = supervisor.clone();
+        let client = self.settings.queue.client();
+        let due = plan.due;
+        let mut last = plan.due.max(plan.record.taken());
+        let started = plan.now.min(self.settings.now());
+        let timer = client.clock().now();
         let report = async move {
-            let (queue, name, path) = (&job.settings.queue, supervisor.name(), job.path());
+            let queue = &job.settings.queue;
+            let name = supervisor.name();
+            let path = job.path();
             let client = queue.client();
             let elapsed = || client.clock().now().saturating_duration_since(timer);
-            let (mut skipped, mut warn_at) = (0_u64, Duration::ZERO);
+            let mut skipped = 0_u64;
+            let mut warn_at = Duration::ZERO;
             loop {
                 let settings = job.current();
                 let next = settings.schedule.next(last).unwrap_or(Timestamp::MAX);
@@ -58,7 +65,8 @@ impl Job {
 impl Settings {
     /// Reports the due times after `taken` that the run for `due` replaces.
     pub(super) fn report_missed(&self, taken: Timestamp, due: Timestamp) {
-        let (name, skipped) = (self.name.as_str(), self.count_missed(taken, |time| time < due));
+        let name = self.name.as_str();
+        let skipped = self.count_missed(taken, |time| time < due);
         if skipped > 0 {
             tracing::warn!(
                 name, path = self.queue.path(), %due, skipped,
@@ -70,7 +78,8 @@ impl Settings {
     /// Adds the missed due times after `taken` to the metric, and returns their number.
     pub(super) fn count_missed(&self, taken: Timestamp, is_missed: impl Fn(Timestamp) -> bool) -> usize {
         let times = std::iter::successors(self.schedule.next(taken), |time| self.schedule.next(*time));
-        let (name, skipped) = (self.name.as_str(), times.take_while(|time| is_missed(*time)).take(MISSED_MAX).count());
+        let name = self.name.as_str();
+        let skipped = times.take_while(|time| is_missed(*time)).take(MISSED_MAX).count();
         (0..skipped).for_each(|_| self.queue.client().metrics().count("quorate.job.skipped", &[("name", name)]));
         skipped
     }

@@ -106,7 +106,8 @@ fn target(mut queues: Vec<WaitQueue>) -> Result<Target<MultiGuard>> {
         return invalid("cannot lock an empty list of mutexes; pass at least one".into());
     };
     if let Some(other) = queues.iter().find(|queue| !queue.client().same_scope(first.client())) {
-        let (one, other) = (first.path(), other.path());
+        let one = first.path();
+        let other = other.path();
         return invalid(format!("cannot lock {one} together with {other}; create both with one client and namespace"));
     }
     queues.sort_by(|one, other| one.path().cmp(other.path()));

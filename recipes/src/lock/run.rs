@@ -307,7 +307,8 @@ impl Locks {
     }
 
     fn record_acquisition(&self, error: Option<&LockError>) {
-        let (name, outcome) = (self.supervisor.name(), error.map_or("granted", LockError::name));
+        let name = self.supervisor.name();
+        let outcome = error.map_or("granted", LockError::name);
         self.client.metrics().count("quorate.lock.requests", &[("name", name), ("outcome", outcome)]);
         // A handler may reduce the error to its status.
         if let Some(error) = error.filter(|error| !matches!(error, LockError::Busy { .. }))

@@ -69,7 +69,9 @@ impl Semaphore {
     ///
     /// The request fails with [`quorate::Error::BadArguments`] if `count` is zero, or exceeds the limit or 1,000.
     pub fn acquire(&self, count: usize) -> Lock {
-        let (path, limit, most) = (self.path(), self.limit, self.limit.min(ENTRY_NODES_MAX));
+        let path = self.path();
+        let limit = self.limit;
+        let most = self.limit.min(ENTRY_NODES_MAX);
         if !(1..=most).contains(&count) {
             let message = format!("cannot acquire {count} permits of {path}; request from 1 to {most}");
             return Lock::new(Err(Error::Client(quorate::Error::BadArguments { message })));

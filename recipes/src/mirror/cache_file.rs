@@ -104,7 +104,8 @@ impl CacheFile {
                     None => wanted.contents.nodes[*root].remove(path.as_str()),
                 };
             }
-            (wanted.contents.ensemble_id, wanted.contents.zxid) = (ensemble_id, zxid);
+            wanted.contents.ensemble_id = ensemble_id;
+            wanted.contents.zxid = zxid;
             let save = save && (wanted.generation == 0 || !changes.is_empty());
             wanted.generation += u64::from(save);
             save
@@ -130,7 +131,8 @@ async fn keep_saved(
     attempts: watch::Sender<bool>,
 ) {
     let shutdown = client.shutdown_token();
-    let (mut saved, mut is_failing) = (0, false);
+    let mut saved = 0;
+    let mut is_failing = false;
     // The ensemble whose nodes this task has written to the file.
     let mut owner = None;
     loop {
@@ -238,7 +240,8 @@ impl Location {
         if !self.load().is_ok_and(|old| old.has_data() && old.is_foreign_to(contents)) {
             return Ok(true);
         }
-        let (file, previous) = (self.path.display(), self.path.with_extension("previous"));
+        let file = self.path.display();
+        let previous = self.path.with_extension("previous");
         if !contents.has_data() {
             tracing::warn!(
                 %file,

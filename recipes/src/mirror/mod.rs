@@ -177,7 +177,8 @@ impl Mirror {
             }
         };
         if matches!(step, Step::Settled) {
-            (self.stale_since, self.offline_start) = (None, None);
+            self.stale_since = None;
+            self.offline_start = None;
             self.collect_changes();
         } else {
             self.stale_since.get_or_insert_with(std::time::Instant::now);
@@ -230,7 +231,8 @@ impl Mirror {
                 self.collect_changes();
             }
             (Err(error), None, _) if self.is_optional && error.is_retryable() => {
-                let (path, error) = (self.subtrees.roots[0].path.as_str(), cause.unwrap_or(error));
+                let path = self.subtrees.roots[0].path.as_str();
+                let error = cause.unwrap_or(error);
                 tracing::warn!(path, %error, "cannot read from the ensemble; starting without its data and retrying");
                 self.offline_start = Some(client.declare(STARTED_EMPTY, path, ""));
                 self.stale_since.get_or_insert_with(std::time::Instant::now);
@@ -374,7 +376,8 @@ impl Subtrees {
     fn follow_ensemble(&mut self) {
         let current = self.client.session().map(|session| session.ensemble_id());
         if std::mem::replace(&mut self.ensemble_id, current) != current {
-            (self.zxid, self.read_zxid) = (0, 0);
+            self.zxid = 0;
+            self.read_zxid = 0;
             self.roots.iter_mut().for_each(Root::invalidate);
         }
     }

@@ -22,7 +22,9 @@ pub(super) fn rebalance<'a>(
     previous: &ByReplica,
     offered: impl IntoIterator<Item = (&'a String, &'a BTreeSet<String>)>,
 ) -> ByReplica {
-    let (mut names, mut indexes, mut replicas) = (Vec::new(), HashMap::new(), Vec::new());
+    let mut names = Vec::new();
+    let mut indexes = HashMap::new();
+    let mut replicas = Vec::new();
     let mut kept = BitSet::default();
     for (rank, (name, offer)) in offered.into_iter().enumerate() {
         let mut replica = Replica { name, rank, count: 0, offered: BitSet::default(), assigned: BitSet::default() };
@@ -192,10 +194,12 @@ mod tests {
 
     #[test]
     fn small_groups_do_not_favor_the_replica_that_started_first() {
-        let (mut random, mut totals) = (fastrand::Rng::with_seed(0), [0; 3]);
+        let mut random = fastrand::Rng::with_seed(0);
+        let mut totals = [0; 3];
         for _ in 0..300 {
             let replicas = [(); 3].map(|()| random.u64(..).to_string());
-            let (mut offered, mut assignment) = (ByReplica::new(), ByReplica::new());
+            let mut offered = ByReplica::new();
+            let mut assignment = ByReplica::new();
             for replica in &replicas {
                 offered.insert(replica.clone(), names(1));
                 assignment = rebalance(&assignment, &offered);

@@ -35,7 +35,8 @@ impl Cooldown {
 
     pub(super) fn decline(&mut self, partition: &str, now: Duration) {
         if !self.is_active() {
-            (self.began, self.length) = (now, COOLDOWN_MIN);
+            self.began = now;
+            self.length = COOLDOWN_MIN;
         }
         self.trial.take_if(|trial| trial.as_str() == partition);
         self.declined.insert(partition.to_owned(), now);
@@ -60,7 +61,8 @@ impl Cooldown {
         if let Some(trial) = &self.trial {
             self.declined.remove(trial);
         }
-        (self.began, self.length) = (now, COOLDOWN_MAX.min(self.length * 2));
+        self.began = now;
+        self.length = COOLDOWN_MAX.min(self.length * 2);
     }
 }
 
@@ -72,7 +74,8 @@ mod tests {
 
     /// Returns when each partition is taken back during 1,500 s, and whether a cooldown is still active afterwards.
     fn returns(has_substitute: bool, fails: impl Fn(&str, u64) -> bool) -> (String, bool) {
-        let (mut cooldown, mut returns) = (Cooldown::default(), Vec::new());
+        let mut cooldown = Cooldown::default();
+        let mut returns = Vec::new();
         let mut share = Share { eligible: NAMES.map(String::from).into(), ..Share::default() };
         for second in 0..1500 {
             let now = Duration::from_secs(second);

@@ -107,7 +107,8 @@ impl<'a> Group<'a> {
         let assignment = client.watch(&self.assignment).data().map(|_| true);
         let declined = client.watch(&self.declined).children().then(|_| client.sleep(DECLINE_INTERVAL)).map(|()| false);
         let mut changes = pin!(stream::select(stream::select(members, assignment), declined).ready_chunks(16));
-        let (mut members, mut declined) = (Nodes::<Member>::new(), Nodes::<Declined>::new());
+        let mut members = Nodes::<Member>::new();
+        let mut declined = Nodes::<Declined>::new();
         let mut assignment = ByReplica::new();
         // A watch retries its own errors. If one is permanent, the reads below report it.
         while let Some(outdated) = changes.next().await {
@@ -148,11 +149,13 @@ impl<'a> Group<'a> {
 
     /// Keeps a node with the partitions that this replica declines, if there are any, until a permanent error.
     async fn publish_declined(&self, member: &str) -> Result<()> {
-        let (mut published, mut _node) = (Declined { member: member.to_owned(), indexes: BTreeSet::new() }, None);
+        let mut published = Declined { member: member.to_owned(), indexes: BTreeSet::new() };
+        let mut _node = None;
         loop {
             let (indexes, is_active) = self.advance_cooldown();
             if !indexes.is_subset(&published.indexes) {
-                let (path, count) = (self.declined.as_str(), indexes.len());
+                let path = self.declined.as_str();
+                let count = indexes.len();
                 tracing::warn!(
                     path,
                     count,

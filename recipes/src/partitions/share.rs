@@ -78,9 +78,12 @@ impl Share {
                 }
             }
         }
-        let (member, assigned, mut share) = (members.get(replica)?, assignment.get(replica)?, Self::default());
+        let member = members.get(replica)?;
+        let assigned = assignment.get(replica)?;
+        let mut share = Self::default();
         for (partition, is_declined) in offers(member, declined.get(replica).copied()) {
-            let (is_assigned, best) = (assigned.contains(partition), displaced.get(partition).copied());
+            let is_assigned = assigned.contains(partition);
+            let best = displaced.get(partition).copied();
             if is_assigned || best.is_some_and(|best| best < Some(priority(replica, partition))) {
                 share.eligible.insert(partition.clone());
                 // Without a substitute, the assigned replica keeps retrying.
@@ -116,7 +119,8 @@ mod tests {
         let names: BTreeSet<String> = (0..9).map(|n| n.to_string()).collect();
         for seed in 0..300 {
             let mut random = fastrand::Rng::with_seed(seed);
-            let (mut members, mut declined) = (Nodes::<Member>::new(), Nodes::<Declined>::new());
+            let mut members = Nodes::<Member>::new();
+            let mut declined = Nodes::<Declined>::new();
             let mut accepted = ByReplica::new();
             for name in (0..random.u8(1..6)).map(|n| n.to_string()) {
                 let partitions = names.iter().filter(|_| random.u8(..4) > 0).cloned().collect();

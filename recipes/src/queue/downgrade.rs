@@ -12,7 +12,8 @@ impl OwnedHold {
     /// Cancel safe: after an error, or if the future is dropped, both nodes are deleted in the background.
     pub(crate) async fn downgrade(self, readers: &WaitQueue, data: Bytes) -> Result<Self> {
         self.check()?;
-        let (client, write) = (readers.client(), self.path());
+        let client = readers.client();
+        let write = self.path();
         let read = readers.child(&name::downgraded(paths::name(write), self.token()));
         // End this hold first, so that its monitor does not report the deletion as a loss.
         self.finish(HoldState::Released);
@@ -28,7 +29,8 @@ impl OwnedHold {
             Err(error) => return Err(error.into()),
         };
         let nodes = Nodes::with_auxiliary(vec![read], czxid);
-        let (release, session) = (release.instead(nodes.release()), self.session().clone());
+        let release = release.instead(nodes.release());
+        let session = self.session().clone();
         let entry = Entry { nodes, token: self.token(), limit: 0, session, release, turn: None };
         let reader = Hold::grant(readers, entry);
         if self.inner.revocation.is_cancelled() {

@@ -92,7 +92,8 @@ impl Nodes {
 
     /// Identifies these nodes in a request for their turn.
     pub(super) fn query(&self, limit: usize) -> TurnQuery<'_> {
-        let (path, prefix) = (paths::parent(self.first()), prefix_of(paths::name(self.first())));
+        let path = paths::parent(self.first());
+        let prefix = prefix_of(paths::name(self.first()));
         TurnQuery { path, prefix, nodes: self.essential, limit }
     }
 

@@ -20,7 +20,8 @@ use crate::{
 
 /// Updates the hold's state until it is over. `watch` has the turn that granted it, for a semaphore's `limit`.
 pub(super) async fn monitor(hold: Hold, limit: usize, watch: Option<TurnWatch>) {
-    let (client, session) = (hold.client(), hold.session());
+    let client = hold.client();
+    let session = hold.session();
     let mut states = states_from_now(client);
     let mut over = pin!(hold.inner.over.cancelled());
     let mut closing = pin!(shutdown(client).cancelled());

@@ -111,7 +111,8 @@ mod tests {
 
     #[test]
     fn a_name_keeps_its_tag_and_any_description() {
-        let (tag, holder) = (Tag::new("a"), HolderInfo::current().task("7-__READ__/x&y=\u{1F600}\0-latch-0000000009"));
+        let tag = Tag::new("a");
+        let holder = HolderInfo::current().task("7-__READ__/x&y=\u{1F600}\0-latch-0000000009");
         let name = |description: &str| format!("{}0000000001", EntryId::new(Some(tag)).first(description, "latch-"));
 
         let described = name(&description(&holder));
@@ -126,7 +127,8 @@ mod tests {
     #[test]
     fn only_the_first_node_of_an_entry_is_a_contender() {
         let id = EntryId::new(None);
-        let (first, second) = (format!("{}0000000001", id.first("", "lock-")), format!("{}0000000002", id.second()));
+        let first = format!("{}0000000001", id.first("", "lock-"));
+        let second = format!("{}0000000002", id.second());
 
         assert!(has_entry_id(&first));
         assert_eq!(Label::LOCK.in_order([first.as_str(), second.as_str(), TRY_MARKER]), [first.as_str()]);

@@ -67,7 +67,8 @@ impl Plan<'_> {
                 let creates_parent = round == 0 && hint.should_create(now);
                 // Pinned in place, because each combinator would otherwise copy these large futures.
                 let parent = pin!(async { if creates_parent { Some(create_parent().await) } else { None } });
-                let (commit, turn) = (pin!(self.txn().commit()), pin!(self.query().read(client, TurnMode::WatchTurn)));
+                let commit = pin!(self.txn().commit());
+                let turn = pin!(self.query().read(client, TurnMode::WatchTurn));
                 // Requests are sent in the order in which they are first polled.
                 client.pipeline(pin!(join3(parent, commit, turn))).await
             };

@@ -44,7 +44,8 @@ impl WaitQueue {
         &self,
         granted: Pin<&mut impl Future<Output = Result<Option<Entry>>>>,
     ) -> Result<Option<OwnedHold>> {
-        let (client, began) = (self.client(), self.client().clock().now());
+        let client = self.client();
+        let began = self.client().clock().now();
         let entry = shutdown(client).run_until_cancelled(granted).await.ok_or(quorate::Error::Closed)??;
         let Some(entry) = entry else { return Ok(None) };
         let hold = Hold::grant(self, entry);

@@ -36,7 +36,8 @@ impl Counter {
     /// Creates a handle to the counter at `path`. This sends no request, and fails only if the path is invalid.
     pub fn new(client: &Client, path: impl Into<String>) -> Result<Self> {
         let encode = |count: &i64| Ok(Bytes::copy_from_slice(&count.to_be_bytes()));
-        let (value, client) = (SharedValue::with_codec(client, path.into(), encode, decode)?, client.unowned());
+        let value = SharedValue::with_codec(client, path.into(), encode, decode)?;
+        let client = client.unowned();
         let unowned = SharedValue::with_codec(&client, value.path().to_owned(), encode, decode)?;
         Ok(Self { value, batcher: Batcher::new(client, unowned) })
     }

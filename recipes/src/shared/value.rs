@@ -79,7 +79,8 @@ impl<T> SharedValue<T> {
         decode: fn(Bytes) -> CodecResult<T>,
     ) -> Result<Self> {
         paths::validate(&path)?;
-        let (turn, responded) = (Semaphore::new(1), Mutex::new(Instant::now()));
+        let turn = Semaphore::new(1);
+        let responded = Mutex::new(Instant::now());
         Ok(Self { inner: Arc::new(Inner { client: client.clone(), path, encode, decode, turn, responded }) })
     }
 
@@ -170,7 +171,8 @@ impl<T> SharedValue<T> {
     /// Runs `future`, unless the ensemble does not respond for a request timeout. The timeouts of updates that wait for
     /// each other thus do not add up.
     pub(super) async fn while_responsive<F: Future>(&self, future: F) -> Option<F::Output> {
-        let (client, mut future) = (&self.inner.client, pin!(future));
+        let client = &self.inner.client;
+        let mut future = pin!(future);
         let mut left = client.request_timeout();
         loop {
             let before = *self.inner.responded.lock();
@@ -183,7 +185,8 @@ impl<T> SharedValue<T> {
     }
 
     pub(super) fn timeout(&self, is_written: bool) -> Error {
-        let (op, after) = (if is_written { "set" } else { "get" }, self.inner.client.request_timeout());
+        let op = if is_written { "set" } else { "get" };
+        let after = self.inner.client.request_timeout();
         quorate::Error::Timeout { op, after, ambiguous: is_written }.into()
     }
 
@@ -216,7 +219,8 @@ impl<T> SharedValue<T> {
 
     /// Writes the node if it has this version or, with `None`, if it does not exist.
     pub(super) async fn write(&self, data: Bytes, version: Option<i32>) -> quorate::Result<()> {
-        let (client, path) = (&self.inner.client, self.path());
+        let client = &self.inner.client;
+        let path = self.path();
         match version {
             None => client.create(path).data(data).parents().await.map(drop),
             // The version that follows the write can be checked instead.

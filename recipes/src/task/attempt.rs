@@ -150,8 +150,10 @@ pub(super) struct Active {
 
 impl Active {
     fn new(supervisor: &Arc<Supervisor>, attempt: Attempt) -> Self {
-        let (name, token) = (supervisor.name(), attempt.hold.as_ref().map(|hold| hold.token().as_i64()));
-        let (due, outcome) = (attempt.due.as_deref(), field::Empty);
+        let name = supervisor.name();
+        let token = attempt.hold.as_ref().map(|hold| hold.token().as_i64());
+        let due = attempt.due.as_deref();
+        let outcome = field::Empty;
         let span = match supervisor.kind {
             TaskKind::Job => {
                 tracing::info_span!(parent: None, "quorate.job.run", task = name, due, token, outcome, otel.status_code = field::Empty)
@@ -200,7 +202,8 @@ impl Active {
     }
 
     fn record(&self, ended: &Ended) {
-        let (task, now) = (&self.supervisor, self.supervisor.now());
+        let task = &self.supervisor;
+        let now = self.supervisor.now();
         let partition = self.attempt.partition.as_deref().unwrap_or_default();
         // The caller of `Locks::run` handles the error, which may be as ordinary as an invalid request.
         let is_handled = task.kind == TaskKind::Lock && matches!(ended, Ended::Failed(_));
@@ -214,15 +217,19 @@ impl Active {
             }
         }
         self.span.record("outcome", ended.name());
-        let ([kind, name], metrics) = (task.labels(), task.client.metrics());
+        let [kind, name] = task.labels();
+        let metrics = task.client.metrics();
         metrics.observe("quorate.task.duration", now.saturating_sub(self.began), &[kind, name]);
         metrics.count("quorate.task.runs", &[kind, name, ("outcome", ended.name())]);
     }
 
     fn log(&self, ended: &Ended) {
         let Attempt { hold, consequence, partition, due, .. } = &self.attempt;
-        let (kind, name, path) = (self.supervisor.kind, self.supervisor.name(), hold.as_ref().map(Hold::path));
-        let (noun, path) = (kind.noun(), path.map(crate::paths::parent));
+        let kind = self.supervisor.kind;
+        let name = self.supervisor.name();
+        let path = hold.as_ref().map(Hold::path);
+        let noun = kind.noun();
+        let path = path.map(crate::paths::parent);
         let admitted = ended.failure().map_or(Some(0), |_| self.supervisor.failure_log.admit());
         let Some(suppressed) = admitted.map(NonZero::new) else { return };
         macro_rules! log {
@@ -281,7 +288,10 @@ impl Counted {
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        self.0.update(|health| (health.running, health.is_overdue) = (health.running - 1, false));
+        self.0.update(|health| {
+            health.running -= 1;
+            health.is_overdue = false;
+        });
     }
 }
 

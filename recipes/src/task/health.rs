@@ -228,7 +228,8 @@ mod tests {
             (Leader, &[3600, 7200, 10_800], 10_800, Idle),
             (Job, &[3600, 7200, 10_800], 14_400, Failing),
         ] {
-            let (mut health, now) = (Health::default(), Duration::from_secs(now));
+            let mut health = Health::default();
+            let now = Duration::from_secs(now);
             failures.iter().for_each(|at| health.fail(kind, "", "error", Duration::from_secs(*at)));
 
             assert_eq!(health.state(now), expected, "{kind:?} {failures:?} {now:?}");

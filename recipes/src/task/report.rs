@@ -69,7 +69,8 @@ pub fn reports(nodes: &[EphemeralNode]) -> Vec<TaskReport> {
 
 pub(super) fn encode(status: &TaskStatus) -> String {
     let TaskStatus { kind, state, partitions, .. } = status;
-    let (replica, name) = (process::id(), status.name.chars().take(NAME_CHARS_MAX).collect::<String>());
+    let replica = process::id();
+    let name = status.name.chars().take(NAME_CHARS_MAX).collect::<String>();
     serde_json::json!({ "v": 1, "replica": replica, "kind": kind, "name": name, "state": state, "partitions": partitions })
         .to_string()
 }
@@ -78,7 +79,9 @@ pub(super) fn encode(status: &TaskStatus) -> String {
 pub(super) async fn publish(client: &Client, service: &str, mut reports: watch::Receiver<String>) -> Infallible {
     let parent = paths::join(ROOT, &service.replace('/', "%2F"));
     let path = paths::join(&parent, "task-");
-    let (mut delays, mut is_logged, mut _published) = (RetryPolicy::background().delays(), false, None);
+    let mut delays = RetryPolicy::background().delays();
+    let mut is_logged = false;
+    let mut _published = None;
     loop {
         let data = reports.borrow_and_update().clone();
         let create = || async {

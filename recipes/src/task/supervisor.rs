@@ -75,7 +75,9 @@ impl Supervisor {
         let mut supervisors = tasks.supervisors.lock();
         let entry = supervisors.entry((kind, name.to_owned())).or_default();
         entry.upgrade().unwrap_or_else(|| {
-            let (client, name, tasks) = (client.unowned(), name.to_owned(), tasks.clone());
+            let client = client.unowned();
+            let name = name.to_owned();
+            let tasks = tasks.clone();
             // Thousands of partitions or requests can fail together.
             let failure_log = LogThrottle::new(20, Duration::from_secs(10));
             let supervisor = Arc::new(Self { client, kind, name, tasks, failure_log, health: Mutex::default() });
@@ -101,7 +103,8 @@ impl Supervisor {
         let _probe = AbortOnDropHandle::new(timer_runtime(&self.client).spawn(probe));
         let result = main.await;
         if let Some(error) = result.as_ref().err().filter(|_| !self.client.shutdown_token().is_cancelled()) {
-            let (kind, name) = (self.kind.name(), self.name());
+            let kind = self.kind.name();
+            let name = self.name();
             tracing::error!(
                 kind,
                 name,
@@ -184,7 +187,8 @@ impl Supervisor {
 
 impl Drop for Supervisor {
     fn drop(&mut self) {
-        let (mut supervisors, key) = (self.tasks.supervisors.lock(), (self.kind, std::mem::take(&mut self.name)));
+        let mut supervisors = self.tasks.supervisors.lock();
+        let key = (self.kind, std::mem::take(&mut self.name));
         // A new supervisor may have taken the name already.
         if supervisors.get(&key).is_some_and(|entry| entry.strong_count() == 0) {
             supervisors.remove(&key);

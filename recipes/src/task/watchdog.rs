@@ -57,7 +57,9 @@ impl Active {
     }
 
     async fn enforce(&self) -> Infallible {
-        let (client, attempt, hold) = (&self.supervisor.client, &self.attempt, self.attempt.hold.as_ref());
+        let client = &self.supervisor.client;
+        let attempt = &self.attempt;
+        let hold = self.attempt.hold.as_ref();
         let grace = async {
             // Work under a lock has a caller that waits for its result.
             let revocable = hold.filter(|_| self.supervisor.kind != TaskKind::Lock);
@@ -117,7 +119,8 @@ impl Supervisor {
             health.blocked == 1
         });
         if is_first || exiting {
-            let (kind, name) = (self.kind.name(), self.name());
+            let kind = self.kind.name();
+            let name = self.name();
             tracing::error!(kind, name, path, ?waited, exiting, "{problem}; move blocking work to `spawn_blocking`");
             self.client.metrics().count("quorate.task.blocked", &self.labels());
         }

@@ -47,8 +47,10 @@ impl Management {
     pub(crate) fn start(listener: TcpListener, metrics: PrometheusRecorder) -> io::Result<Self> {
         listener.set_nonblocking(true)?;
         let shared = Arc::new(Shared { metrics, service: OnceLock::new(), is_blocked: AtomicBool::new(false) });
-        let (stop, (sender, started)) = (CancellationToken::new(), std::sync::mpsc::sync_channel(1));
-        let (stopped, router) = (stop.clone(), router(shared.clone()));
+        let stop = CancellationToken::new();
+        let (sender, started) = std::sync::mpsc::sync_channel(1);
+        let stopped = stop.clone();
+        let router = router(shared.clone());
         // The thread creates its own runtime, because dropping one in the caller's asynchronous context would panic.
         let thread = thread::Builder::new().name("quorate-management".into()).spawn(move || {
             let served = runtime::Builder::new_current_thread().enable_all().build().and_then(|runtime| {

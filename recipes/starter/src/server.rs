@@ -88,7 +88,8 @@ impl Server {
     }
 
     fn instance(&self) -> Result<InstanceBuilder> {
-        let (local, protocol) = (&self.parts.boot.settings.local, self.parts.protocol.unwrap_or("http"));
+        let local = &self.parts.boot.settings.local;
+        let protocol = self.parts.protocol.unwrap_or("http");
         let mut instance = Instance::builder(&local.name).listener(&self.listener).protocol(protocol);
         if !local.has_variable("QUORATE_ADVERTISE") {
             if let Some(host) = local.get::<String>(&format!("{DISCOVERY}.instance-host"))? {

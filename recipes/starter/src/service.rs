@@ -163,7 +163,8 @@ impl<S: Clone + Send + Sync + 'static> Service<S> {
         E: Into<Error> + 'static,
     {
         self.add("leaders", name, |parts, state, prefix| {
-            let (election, task) = (parts.election(&prefix, name)?, Arc::new(task));
+            let election = parts.election(&prefix, name)?;
+            let task = Arc::new(task);
             let lead = move |leadership: Leadership| task(state.clone(), leadership);
             parts.while_ready(prefix, move |stop| async move { election.try_run(stop, lead).await });
             Ok(())
@@ -178,7 +179,8 @@ impl<S: Clone + Send + Sync + 'static> Service<S> {
         E: Into<Error> + 'static,
     {
         self.add("jobs", name, |parts, state, prefix| {
-            let (job, task) = (parts.job(&prefix, name)?, Arc::new(task));
+            let job = parts.job(&prefix, name)?;
+            let task = Arc::new(task);
             let work = move |run: Run| {
                 let result = task(state.clone(), run);
                 async move { result.await.map_err(describe) }
@@ -205,7 +207,8 @@ impl<S: Clone + Send + Sync + 'static> Service<S> {
     {
         let items = items.into_iter().map(|item| item.to_string());
         self.add("partitions", name, |parts, state, prefix| {
-            let (partitions, task) = (parts.partitions(&prefix, name, items)?, Arc::new(task));
+            let partitions = parts.partitions(&prefix, name, items)?;
+            let task = Arc::new(task);
             let work = move |partition: Partition| task(state.clone(), partition);
             parts.while_ready(prefix, move |stop| async move { partitions.try_run(stop, work).await });
             Ok(())
@@ -220,7 +223,8 @@ impl<S: Clone + Send + Sync + 'static> Service<S> {
         E: Into<Error> + 'static,
     {
         self.add("tasks", name, |parts, state, _| {
-            let (name, work) = (name.to_owned(), move |stop: CancellationToken| task(state.clone(), stop));
+            let name = name.to_owned();
+            let work = move |stop: CancellationToken| task(state.clone(), stop);
             parts.tasks.push(Task(Box::new(move |app: &Running| app.spawn_restarting(&name, work))));
             Ok(())
         })

@@ -188,7 +188,8 @@ impl Launcher {
         S: Clone + Send + Sync + 'static,
         E: Into<Error>,
     {
-        let (recorder, listen) = (PrometheusRecorder::default(), ListenAddress::server(&local)?);
+        let recorder = PrometheusRecorder::default();
+        let listen = ListenAddress::server(&local)?;
         let mut management = None;
         if let Some(listen) = ListenAddress::management(&local, &listen)? {
             let listener = listen.bind().await?.into_std()?;
@@ -222,7 +223,11 @@ impl Launcher {
         let address = server.listener.local_addr()?;
         tracing::info!(service = server.parts.boot.name(), %address, "service is listening");
         #[cfg(feature = "testing")]
-        let (started, config, jobs) = (self.started.take(), server.parts.boot.config().clone(), job_paths(&server));
+        let started = self.started.take();
+        #[cfg(feature = "testing")]
+        let config = server.parts.boot.config().clone();
+        #[cfg(feature = "testing")]
+        let jobs = job_paths(&server);
         #[cfg(feature = "testing")]
         let names = server.parts.boot.names();
         let on_start = |app: Running| {

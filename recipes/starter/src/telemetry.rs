@@ -61,7 +61,8 @@ impl Telemetry {
 
 /// Combines `logging.level.*` and RUST_LOG. A later directive replaces an earlier one for the same target.
 fn log_filter(local: &Config) -> Result<EnvFilter> {
-    let (mut directives, snapshot) = (vec!["info".to_owned()], local.snapshot());
+    let mut directives = vec!["info".to_owned()];
+    let snapshot = local.snapshot();
     for setting in snapshot.settings() {
         let key = setting.key.to_lowercase().replace('-', "_").replace('[', ".").replace(']', "");
         let Some(target) = key.strip_prefix("logging.level.").map(|target| target.trim_matches('.')) else { continue };

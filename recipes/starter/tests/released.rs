@@ -19,7 +19,8 @@ use quorate_starter::{Boot, CancellationToken, Problem, Service, testing::TestSe
 use tokio::process::Command;
 
 async fn orders(boot: Boot) -> quorate_starter::Result<Service<Client>> {
-    let (client, locks) = (boot.client().clone(), boot.locks("orders")?);
+    let client = boot.client().clone();
+    let locks = boot.locks("orders")?;
     Ok(boot
         .service(client)
         .leader("relay", |client, leadership| plain::relay(client, "starter", leadership))

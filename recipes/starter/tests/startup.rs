@@ -18,9 +18,10 @@ use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
 #[tokio::test]
 async fn mistakes_fail_the_start_with_advice_and_without_secrets() {
-    let ((ensemble, _client), (_listener, busy)) = (ensemble().await, silent().await);
-    let (server, management) =
-        (format!("server.port: {}", busy.port()), format!("management.server.port: {}", busy.port()));
+    let (ensemble, _client) = ensemble().await;
+    let (_listener, busy) = silent().await;
+    let server = format!("server.port: {}", busy.port());
+    let management = format!("management.server.port: {}", busy.port());
     let both = format!("{server}\n{management}");
     for (file, expected) in [
         ("quorate:\n  tokn: hunter2", "quorate.tokn (from application.yml:2); did you mean quorate.token?"),
@@ -62,7 +63,8 @@ async fn mistakes_fail_the_start_with_advice_and_without_secrets() {
 
 #[tokio::test]
 async fn variables_and_profiles_override_the_file() {
-    let ((ensemble, client), (_listener, unreachable)) = (ensemble().await, silent().await);
+    let (ensemble, client) = ensemble().await;
+    let (_listener, unreachable) = silent().await;
     let file = "quorate.namespace: file\nquorate.calls:\n---\nspring.config.activate.on-profile: prod\ncolor: blue";
     let endpoint = ensemble.endpoint(1);
     let variables = [
@@ -170,7 +172,8 @@ async fn client_calls_only_declared_services_and_bypasses_the_proxy() {
 
 #[tokio::test]
 async fn calls_time_out() {
-    let ((ensemble, client), (_listener, address)) = (ensemble().await, silent().await);
+    let (ensemble, client) = ensemble().await;
+    let (_listener, address) = silent().await;
     let _registration = Registry::spring(&client).register(Instance::builder("stock").http(address)).await.unwrap();
     let orders = Process::spawn(&ensemble.endpoint(1), "quorate.calls.stock.timeout: 200ms", &[]);
 
@@ -207,7 +210,8 @@ async fn blocked_code_does_not_prevent_the_exit() {
 
 #[tokio::test]
 async fn service_starts_offline_from_its_cache() {
-    let ((ensemble, client), (_listener, unreachable)) = (ensemble().await, silent().await);
+    let (ensemble, client) = ensemble().await;
+    let (_listener, unreachable) = silent().await;
     let stock = Instance::builder("stock").http(respond_with("stock").await);
     let _registration = Registry::spring(&client).register(stock).await.unwrap();
     store(&client, "color", "blue").await;
@@ -237,7 +241,8 @@ async fn service_starts_offline_from_its_defaults_after_one_wait() {
 
 #[tokio::test]
 async fn untrusted_server_is_not_an_outage() {
-    let ((listener, address), ca) = (silent().await, Authority::new("Acme").unwrap());
+    let (listener, address) = silent().await;
+    let ca = Authority::new("Acme").unwrap();
     let hosts = vec!["127.0.0.1".into()];
     let request = Request { name: "server".into(), hosts, member: None, lasts: Duration::from_secs(3600) };
     let issued = ca.issue(&request).unwrap();
@@ -255,7 +260,8 @@ async fn untrusted_server_is_not_an_outage() {
 
 #[tokio::test]
 async fn spring_defaults_pass_and_doubtful_settings_warn() {
-    let ((_listener, unreachable), ca) = (silent().await, other_ca());
+    let (_listener, unreachable) = silent().await;
+    let ca = other_ca();
     let file = "server.ssl.enabled: false\nspring.cloud.zookeeper.discovery: { register: true, root: /services }";
     let variables = [
         ("SPRING_PROFILES_ACTIVE", "prod"),

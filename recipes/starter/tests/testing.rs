@@ -140,7 +140,8 @@ async fn namespace_is_private_and_is_deleted_with_its_last_replica() -> Result<(
     let (ensemble, root) = ensemble().await?;
     let before = root.children("/").await?.names;
     let builder = builder().endpoint(ensemble.endpoints()).stub("stock", Router::new());
-    let (first, unrelated) = (builder.clone().start(shop).await?, builder.start(shop).await?);
+    let first = builder.clone().start(shop).await?;
+    let unrelated = builder.start(shop).await?;
     let second = first.replica().start(shop).await?;
     assert_eq!(second.client().children("/services/shop").await?.names.len(), 2);
 

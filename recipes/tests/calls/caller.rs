@@ -64,7 +64,8 @@ impl Caller {
                     request = request.timeout(timeout);
                 }
                 let answer = request.send().await.map_err(|error| format!("{error:?}"))?;
-                let (status, text) = (answer.status(), answer.text().await.map_err(|error| format!("{error:?}"))?);
+                let status = answer.status();
+                let text = answer.text().await.map_err(|error| format!("{error:?}"))?;
                 if status.is_success() && text == name { Ok(()) } else { Err(format!("{status}: {text}")) }
             }
         }

@@ -26,11 +26,14 @@ enum Fault {
 
 /// Makes 20 calls per second, half of them idempotent, until `is_done`. Returns the errors.
 async fn load(caller: &Arc<Caller>, phase: &str, is_done: impl Fn() -> bool) -> Vec<String> {
-    let (mut ticks, mut calls, started) = (interval(Duration::from_millis(50)), JoinSet::new(), Instant::now());
+    let mut ticks = interval(Duration::from_millis(50));
+    let mut calls = JoinSet::new();
+    let started = Instant::now();
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for n in (0..).take_while(|_| !is_done()) {
         assert!(started.elapsed() < PATIENCE, "phase {phase} did not complete");
-        let (caller, name) = (caller.clone(), format!("{phase}-{n}"));
+        let caller = caller.clone();
+        let name = format!("{phase}-{n}");
         calls.spawn(async move { caller.call(name, n % 2 == 0).await });
         ticks.tick().await;
     }
@@ -43,7 +46,9 @@ async fn scenario(protocol: Protocol, fault: Fault) {
     let view = Discovery::spring(&client).service(SERVICE).watch().await.unwrap();
     let dir = tempfile::tempdir().unwrap();
     let start = |id| Server::start(protocol, Behavior::Answers, id, &ensemble.endpoint(1), &dir.path().join(id));
-    let (victim, _healthy, log) = (start("victim"), start("healthy"), dir.path().join("victim"));
+    let victim = start("victim");
+    let _healthy = start("healthy");
+    let log = dir.path().join("victim");
     view.wait_for(2, PATIENCE).await.unwrap();
     let caller = Arc::new(Caller::new(protocol, &view).with_timeout(Duration::from_secs(1)));
     let victim_serves = |phase: &str| processed(&log).keys().filter(|call| call.starts_with(phase)).count() >= 5;

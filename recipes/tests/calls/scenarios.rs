@@ -52,7 +52,8 @@ impl World {
     /// Starts another server, and waits until it appears in the view.
     async fn start(&mut self, manner: Behavior) {
         self.started += 1;
-        let (id, endpoint) = (format!("server-{}", self.started), self.ensemble.endpoint(1));
+        let id = format!("server-{}", self.started);
+        let endpoint = self.ensemble.endpoint(1);
         self.servers.push(Server::start(self.protocol, manner, &id, &endpoint, &self.processed()));
         let is_it = |change: &Change| matches!(change, Change::Added(instance) if instance.id() == id);
         let mut changes = self.view.changes();

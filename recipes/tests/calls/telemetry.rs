@@ -48,7 +48,8 @@ async fn each_attempt_is_a_client_span_that_sends_its_traceparent() {
         log.lock().push(headers["traceparent"].to_str().unwrap().to_owned());
         StatusCode::SERVICE_UNAVAILABLE
     });
-    let (http, grpc) = (serve_http(router.clone()).await, serve_grpc(router).await);
+    let http = serve_http(router.clone()).await;
+    let grpc = serve_grpc(router).await;
 
     let calls = async {
         http_client(&balancer([at(http), at(http)])).get("http://payments/").send().await.unwrap();

@@ -180,7 +180,8 @@ async fn grpc_uses_the_tls_port_and_verifies_the_registered_address() {
 async fn grpc_that_requires_tls_never_calls_in_plaintext() {
     let credentials = Credentials::new("127.0.0.1");
     let config = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(credentials.certificate()));
-    let (plaintext, tls) = (serve_grpc(Routes::new(health_reporter().1)).await, credentials.serve_grpc().await);
+    let plaintext = serve_grpc(Routes::new(health_reporter().1)).await;
+    let tls = credentials.serve_grpc().await;
 
     let refused = check(with_tls(at(plaintext), config.clone()).require_tls()).await;
 

@@ -27,7 +27,8 @@ async fn changes_are_reported_but_the_initial_load_is_not() {
     put(&client, "/prices/eur", 1).await;
     put(&client, "/prices/us/ny", 2).await;
     let prices = Cache::new(&client, "/prices").json::<u32>().await.unwrap();
-    let (first, mut changes) = (prices.snapshot(), prices.changes().map(describe));
+    let first = prices.snapshot();
+    let mut changes = prices.changes().map(describe);
     assert_eq!(first.iter().map(|(key, value)| (key, **value)).collect::<Vec<_>>(), [("eur", 1), ("us/ny", 2)]);
     assert_eq!(first.invalid().count(), 0);
 
@@ -55,7 +56,8 @@ async fn changes_are_reported_but_the_initial_load_is_not() {
 #[tokio::test]
 async fn only_changed_nodes_are_decoded_again_even_after_a_session_loss() {
     let ensemble = ensemble(1).await;
-    let (reader, writer) = (client(&ensemble).await, client(&ensemble).await);
+    let reader = client(&ensemble).await;
+    let writer = client(&ensemble).await;
     let nodes = (0..200).fold(writer.txn().create("/n", ""), |txn, n| txn.create(format!("/n/{n}"), "0"));
     nodes.commit().await.unwrap();
     let decoded = Arc::new(AtomicUsize::new(0));

@@ -47,7 +47,8 @@ async fn each_layer_overrides_the_ones_below_and_knows_its_origin() {
     let live = config.live::<Settings>("").await.unwrap();
     let mut values = live.changes();
 
-    let (idle_timeout, hosts) = (Duration::from_secs(60), vec!["c".into()]);
+    let idle_timeout = Duration::from_secs(60);
+    let hosts = vec!["c".into()];
     assert_eq!(*live.load(), Settings { port: 4, idle_timeout, hosts, proxy: None, mode: Mode::FailFast });
     assert_eq!(config.origin("hosts[0]"), Some(Origin::File { path: file, line: 2 }));
     assert_eq!(config.origin("mode.backoff.base-ms"), Some(Origin::Default));

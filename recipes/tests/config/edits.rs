@@ -17,7 +17,8 @@ async fn an_edit_with_expected_values_is_checked_against_the_ensemble() {
     let config = orders(&client).await;
     let edit = |max| config.edit().expect("pool.max-size", Some(max)).expect("host", None).set("other", "x");
 
-    let (outdated, current) = (edit("1"), edit("2").set("pool.max-size", 3));
+    let outdated = edit("1");
+    let current = edit("2").set("pool.max-size", 3);
     put(&client, "/config/orders/pool/maxSize", 2).await;
 
     let Err(ConfigError::Mismatch { current: values, .. }) = outdated.commit().await else { panic!("no mismatch") };
@@ -33,10 +34,12 @@ async fn an_edit_with_expected_values_is_checked_against_the_ensemble() {
 #[tokio::test]
 async fn only_one_of_two_edits_that_expect_each_others_keys_succeeds() {
     let ensemble = ensemble(1).await;
-    let (one, two) = (orders(&client(&ensemble).await).await, orders(&client(&ensemble).await).await);
+    let one = orders(&client(&ensemble).await).await;
+    let two = orders(&client(&ensemble).await).await;
 
     for round in 0..5 {
-        let (a, b) = (format!("a{round}"), format!("b{round}"));
+        let a = format!("a{round}");
+        let b = format!("b{round}");
         let results = tokio::join!(
             one.edit().expect(&b, None).set(&a, 1).commit(),
             two.edit().expect(&a, None).set(&b, 1).commit()

@@ -87,11 +87,13 @@ async fn contexts_follow_their_precedence_and_the_environment_overrides_all() {
 #[tokio::test]
 async fn change_is_delivered_once_and_a_reconnect_delivers_none() {
     let mut ensemble = ensemble(3).await;
-    let (reader, writer) = (client(&ensemble).await, client(&ensemble).await);
+    let reader = client(&ensemble).await;
+    let writer = client(&ensemble).await;
     put(&writer, "/config/orders/pool/max", 1).await;
     let config = orders(&reader).await;
     let live = live(&config).await;
-    let (mut values, mut changes) = (live.changes(), config.changes());
+    let mut values = live.changes();
+    let mut changes = config.changes();
     assert_eq!(live.load().max, 1);
 
     put(&writer, "/config/orders/pool/max", 2).await;
@@ -198,7 +200,8 @@ async fn keys_changed_in_one_transaction_appear_atomically() {
     const BURSTS: usize = 8;
     const STEPS: usize = 4;
     let ensemble = ensemble(3).await;
-    let (reader, writer) = (client(&ensemble).await, client(&ensemble).await);
+    let reader = client(&ensemble).await;
+    let writer = client(&ensemble).await;
     let keys = (0..KEYS).map(|key| format!("batch.k{key}"));
     let first = keys.clone().fold(orders(&writer).await.edit(), |edit, key| edit.set(key, 0));
     first.commit().await.unwrap();
@@ -235,7 +238,8 @@ async fn keys_changed_in_one_transaction_appear_atomically() {
 #[tokio::test]
 async fn latest_value_arrives_despite_member_crashes() {
     let mut ensemble = ensemble(3).await;
-    let (reader, writer) = (client(&ensemble).await, client(&ensemble).await);
+    let reader = client(&ensemble).await;
+    let writer = client(&ensemble).await;
     put(&writer, "/config/orders/pool/max", 1).await;
     let config = orders(&reader).await;
     let live = live(&config).await;
@@ -271,7 +275,8 @@ async fn latest_value_arrives_despite_member_crashes() {
 #[tokio::test]
 async fn changes_during_a_session_loss_are_delivered() {
     let ensemble = ensemble(1).await;
-    let (reader, writer) = (client(&ensemble).await, client(&ensemble).await);
+    let reader = client(&ensemble).await;
+    let writer = client(&ensemble).await;
     put(&writer, "/config/orders/pool/max", 1).await;
     put(&writer, "/config/orders/pool/hosts", "a,b").await;
     let config = orders(&reader).await;
@@ -289,7 +294,8 @@ async fn changes_during_a_session_loss_are_delivered() {
 #[tokio::test]
 async fn concurrent_edits_of_one_key_conflict() {
     let ensemble = ensemble(1).await;
-    let (one, two) = (orders(&client(&ensemble).await).await, orders(&client(&ensemble).await).await);
+    let one = orders(&client(&ensemble).await).await;
+    let two = orders(&client(&ensemble).await).await;
     one.edit().set("pool.max", 1).commit().await.unwrap();
     two.refresh().await.unwrap();
 
@@ -363,7 +369,8 @@ async fn streams_end_with_the_client() {
     put(&client, "/config/orders/pool/max", 1).await;
     let config = orders(&client).await;
     let live = live(&config).await;
-    let (mut values, mut changes) = (live.changes(), config.changes());
+    let mut values = live.changes();
+    let mut changes = config.changes();
 
     assert!(soon("the close", client.close(PATIENCE)).await.unwrap().is_complete());
 

@@ -21,7 +21,8 @@ struct Service {
 impl Service {
     async fn start(client: Client, name: &str, router: Router) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, stop) = (listener.local_addr().unwrap(), CancellationToken::new());
+        let address = listener.local_addr().unwrap();
+        let stop = CancellationToken::new();
         let app = App::new(&client, Instance::builder(name).http(address)).drain_for(Duration::ZERO).stop_on(&stop);
         let run = app.run(|app| axum::serve(listener, router).with_graceful_shutdown(app.stopping()));
         Self { address, stop, task: tokio::spawn(async { run.await.unwrap() }) }
@@ -57,7 +58,8 @@ fn http() -> reqwest::Client {
 #[tokio::test]
 async fn a_restarted_service_serves_from_its_cache_until_the_members_return() {
     let mut ensemble = ensemble(3).await;
-    let (operator, cache) = (client(&ensemble).await, tempfile::tempdir().unwrap());
+    let operator = client(&ensemble).await;
+    let cache = tempfile::tempdir().unwrap();
     put(&operator, "/config/shop/greeting", "hello").await;
     let stock = Service::start(unconnected(&ensemble), "stock", Router::new().route("/", get(|| ready("7")))).await;
     Discovery::spring(&operator).service("stock").watch().await.unwrap().wait_for(1, PATIENCE).await.unwrap();
@@ -91,7 +93,8 @@ async fn a_restarted_service_serves_from_its_cache_until_the_members_return() {
 async fn optional_settings_and_views_start_without_members_and_catch_up() {
     logs::capture();
     let mut ensemble = ensemble(1).await;
-    let (operator, cache) = (client(&ensemble).await, tempfile::tempdir().unwrap());
+    let operator = client(&ensemble).await;
+    let cache = tempfile::tempdir().unwrap();
     let settings = |client: &Client, name: &str| {
         Config::spring(client).application(name).defaults(json!({"limit": 1})).cache_in(cache.path()).optional()
     };

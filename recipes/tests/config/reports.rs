@@ -30,7 +30,8 @@ fn only(state: ReplicaState) -> impl Fn(&[ReplicaReport]) -> bool {
 #[tokio::test]
 async fn a_replica_reports_what_it_applied_and_why_it_rejected() {
     let ensemble = ensemble(1).await;
-    let (replica, operator) = (client(&ensemble).await, client(&ensemble).await);
+    let replica = client(&ensemble).await;
+    let operator = client(&ensemble).await;
     put(&operator, "/config/orders,prod/pool/max", 1).await;
     let viewer = Config::spring(&operator).application("orders").profiles(["prod"]).viewer().await.unwrap();
     let config = orders(&replica).await;

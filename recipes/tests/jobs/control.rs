@@ -103,7 +103,8 @@ async fn a_paused_job_runs_only_on_request_and_does_not_catch_up() {
 #[tokio::test]
 async fn a_live_schedule_follows_valid_changes_without_extra_runs() {
     logs::capture();
-    let ((_ensemble, client, _), path) = (start().await, "/live-job");
+    let (_ensemble, client, _) = start().await;
+    let path = "/live-job";
     let record = r#"{"v":1,"due":"2020-01-01T00:00:00Z","schedule":{"cron":"-","zone":"UTC"}}"#;
     client.create(path).data(record).await.unwrap();
     client.set("/config/orders/report/cron", "-").or_create().await.unwrap();

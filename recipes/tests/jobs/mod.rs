@@ -55,7 +55,9 @@ async fn failed_run_is_retried_only_with_until_done() {
         let (tell, mut told) = mpsc::channel(1_000);
         let replicas: Vec<_> = (0..3)
             .map(|_| {
-                let (job, shutdown, tell) = (job(), shutdown.clone(), tell.clone());
+                let job = job();
+                let shutdown = shutdown.clone();
+                let tell = tell.clone();
                 tokio::spawn(async move {
                     job.run(shutdown, move |run| {
                         let _ = tell.try_send(run.due());
@@ -102,9 +104,12 @@ async fn missed_due_time_is_run_once_or_skipped() {
         let ran = r#"{"v":1,"due":"2026-01-01T00:00:00Z","ok":true}"#;
         client.create(path).data(ran).parents().await.unwrap();
         let job = Job::builder(&client, path).every(due).missed(missed).build().unwrap();
-        let (shutdown, (tell, mut told)) = (CancellationToken::new(), mpsc::channel(1_000));
+        let shutdown = CancellationToken::new();
+        let (tell, mut told) = mpsc::channel(1_000);
         let replicas = [0, 1].map(|_| {
-            let (job, shutdown, tell) = (job.clone(), shutdown.clone(), tell.clone());
+            let job = job.clone();
+            let shutdown = shutdown.clone();
+            let tell = tell.clone();
             tokio::spawn(async move {
                 let work = move |run: Run| {
                     let _ = tell.try_send(run.due());
@@ -177,11 +182,14 @@ async fn job_does_not_run_while_java_holds_its_shedlock() {
     client.create("/shedlock/report").data("2999-01-01T00:00:00.000Z").parents().await.unwrap();
     let job = Job::builder(&client, "/jobs/report").every(Duration::from_millis(100));
     let job = job.shedlock("/shedlock/report", Duration::from_secs(600), Duration::ZERO).build().unwrap();
-    let (shutdown, (tell, mut told)) = (CancellationToken::new(), mpsc::channel(1_000));
-    let (end, reader) = (shutdown.clone(), client.clone());
+    let shutdown = CancellationToken::new();
+    let (tell, mut told) = mpsc::channel(1_000);
+    let end = shutdown.clone();
+    let reader = client.clone();
     let running = tokio::spawn(async move {
         let work = move |_run: Run| {
-            let (tell, reader) = (tell.clone(), reader.clone());
+            let tell = tell.clone();
+            let reader = reader.clone();
             async move {
                 let until = reader.get("/shedlock/report").await?.data;
                 let _ = tell.try_send(until);
@@ -226,7 +234,9 @@ enum Code {
 
 impl Replica {
     fn start(job: JobBuilder, code: Code) -> Self {
-        let (job, shutdown, (report, runs)) = (job.build().unwrap(), CancellationToken::new(), mpsc::channel(1_000));
+        let job = job.build().unwrap();
+        let shutdown = CancellationToken::new();
+        let (report, runs) = mpsc::channel(1_000);
         let work = move |run: Run| {
             _ = report.try_send(run.due());
             async move {
@@ -245,7 +255,8 @@ impl Replica {
                 }
             }
         };
-        let (running, token) = (job.clone(), shutdown.clone());
+        let running = job.clone();
+        let token = shutdown.clone();
         Self { job, runs, shutdown, task: tokio::spawn(async move { running.run(token, work).await }) }
     }
 
@@ -400,7 +411,8 @@ async fn a_surviving_replica_logs_and_records_a_lost_run() {
 #[tokio::test]
 async fn a_replica_records_its_own_run_as_lost_after_its_session_expires() {
     let ensemble = patient_ensemble().await;
-    let (client, expiring) = (client(&ensemble).await, client(&ensemble).await);
+    let expiring = client(&ensemble).await;
+    let client = client(&ensemble).await;
     client.create("/job").data(OLD_RECORD).await.unwrap();
     let mut replica = Replica::start(daily(&expiring, "/job", 3, 3).until_done(), Code::Hangs);
     replica.next_run().await;
@@ -537,7 +549,8 @@ async fn three_processes_whose_clocks_differ_run_each_due_time_once() {
     let endpoints = ensemble.endpoints().join(",");
     let mut replicas = CLOCKS.map(|ahead_s| start_replica(&endpoints, ahead_s));
 
-    let (mut next, mut killed) = (0, 0);
+    let mut next = 0;
+    let mut killed = 0;
     let mut poll = tokio::time::interval(Duration::from_millis(100));
     let all_ran = timeout(PATIENCE * 3, async {
         loop {
@@ -551,7 +564,8 @@ async fn three_processes_whose_clocks_differ_run_each_due_time_once() {
                 replicas[next].kill().unwrap();
                 replicas[next].wait().unwrap();
                 replicas[next] = start_replica(&endpoints, CLOCKS[next]);
-                (next, killed) = ((next + 1) % CLOCKS.len(), killed + 1);
+                next = (next + 1) % CLOCKS.len();
+                killed += 1;
             }
         }
     })

@@ -45,7 +45,8 @@ async fn a_timed_out_run_is_dropped_under_its_lock_and_recorded_as_failed() {
     let ensemble = patient_ensemble().await;
     let limit = Duration::from_millis(50);
     let job = Job::builder(&client(&ensemble).await, "/job").every(limit).run_within(limit).build().unwrap();
-    let (running, (report, mut was_held)) = (job.clone(), mpsc::channel(2));
+    let running = job.clone();
+    let (report, mut was_held) = mpsc::channel(2);
     let work = move |run| {
         let guard = ReportOnDrop(run, report.clone());
         async move {
@@ -68,7 +69,8 @@ async fn the_last_success_survives_a_restart_and_a_failure() {
     let ensemble = patient_ensemble().await;
     client(&ensemble).await.create("/job").data(OLD_RECORD).await.unwrap();
     let now = || SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
-    let (before, mut gauges) = (now(), Vec::new());
+    let before = now();
+    let mut gauges = Vec::new();
 
     for (hour, code) in [(3, Code::Succeeds), (24 + 3, Code::Fails)] {
         let (client, metrics) = measured(&ensemble).await;

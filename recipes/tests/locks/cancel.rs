@@ -56,7 +56,8 @@ async fn a_lock_that_is_dropped_at_any_await_point_leaves_no_node() {
 async fn a_waiter_that_is_dropped_at_any_await_point_leaves_no_node() {
     for level in [6, 7] {
         let ensemble = ensemble_at_level(level).await;
-        let (holder, waiter) = (client(&ensemble).await, client(&ensemble).await);
+        let holder = client(&ensemble).await;
+        let waiter = client(&ensemble).await;
         let guard = Mutex::new(&holder, PATH).unwrap().lock().await.unwrap();
         let mutex = Mutex::new(&waiter, PATH).unwrap();
 

@@ -100,7 +100,8 @@ async fn empty_keys_do_not_pile_up() {
         .tick(Duration::from_secs(3))
         .settings(|config| config.reap_period = Duration::from_secs(3600));
     let ensemble = ensemble.start().await.unwrap();
-    let (client, crashed) = (client(&ensemble).await, client(&ensemble).await);
+    let crashed = client(&ensemble).await;
+    let client = client(&ensemble).await;
     client.create("/locks").await.unwrap();
     let held = Mutex::new(&client, "/locks/held").unwrap().lock().await.unwrap();
 
@@ -144,7 +145,8 @@ async fn concurrent_counter_updates_share_a_commit_and_keep_their_own_results() 
 async fn timeouts_of_concurrent_updates_do_not_add_up() {
     let unreachable = || async { Err::<tokio::io::DuplexStream, _>(std::io::Error::other("the ensemble is down")) };
     let client = Client::with_connector(unreachable).request_timeout(Duration::from_millis(500)).build().unwrap();
-    let (counter, value) = (Counter::new(&client, "/a").unwrap(), SharedValue::json::<i64>(&client, "/b").unwrap());
+    let counter = Counter::new(&client, "/a").unwrap();
+    let value = SharedValue::json::<i64>(&client, "/b").unwrap();
 
     let counted = in_time(join_all((0..1000).map(|_| counter.increment()))).await;
     let updated = in_time(join_all((0..1000).map(|_| value.update(|value| *value += 1)))).await;
@@ -157,9 +159,11 @@ async fn timeouts_of_concurrent_updates_do_not_add_up() {
 /// Connects a client, and records the bytes that it sends.
 async fn recorded(endpoint: &str) -> (Client, Arc<parking_lot::Mutex<Vec<u8>>>) {
     let sent = Arc::new(parking_lot::Mutex::new(Vec::new()));
-    let (address, record) = (endpoint.trim_start_matches("http://").to_owned(), sent.clone());
+    let address = endpoint.trim_start_matches("http://").to_owned();
+    let record = sent.clone();
     let connect = move || {
-        let (address, record) = (address.clone(), record.clone());
+        let address = address.clone();
+        let record = record.clone();
         async move {
             let (from_server, mut to_server) = TcpStream::connect(address).await?.into_split();
             let (near, mut far) = tokio::io::duplex(1 << 16);

@@ -58,7 +58,8 @@ struct Running {
 fn run(election: &Election) -> Running {
     let (tell, terms) = mpsc::channel(64);
     let shutdown = CancellationToken::new();
-    let (election, stop) = (election.clone(), shutdown.clone());
+    let election = election.clone();
+    let stop = shutdown.clone();
     let run = tokio::spawn(async move {
         let lead = |lease: Leadership| {
             let tell = tell.clone();
@@ -102,7 +103,8 @@ async fn candidate_node_has_curators_layout() {
 #[tokio::test]
 async fn next_candidate_leads_when_the_leader_resigns() {
     let ensemble = patient_ensemble(3).await;
-    let (one, other) = (candidate(&client(&ensemble).await, "a"), candidate(&client(&ensemble).await, "b"));
+    let one = candidate(&client(&ensemble).await, "a");
+    let other = candidate(&client(&ensemble).await, "b");
     assert!(one.leader().await.unwrap().is_none());
     assert_eq!(*one.watch_state().borrow(), CandidateState::Idle);
 
@@ -127,7 +129,8 @@ async fn next_candidate_leads_when_the_leader_resigns() {
 #[tokio::test]
 async fn observers_see_each_term_each_proclamation_and_vacancies() {
     let ensemble = patient_ensemble(1).await;
-    let (one, observer) = (candidate(&client(&ensemble).await, "a"), candidate(&client(&ensemble).await, "x"));
+    let one = candidate(&client(&ensemble).await, "a");
+    let observer = candidate(&client(&ensemble).await, "x");
     let mut leaders = observer.observe();
     assert_eq!(next(&mut leaders).await, LeaderEvent::NoLeader);
 
@@ -148,7 +151,8 @@ async fn observers_see_each_term_each_proclamation_and_vacancies() {
 #[tokio::test]
 async fn observers_get_no_events_for_waiting_candidates() {
     let ensemble = patient_ensemble(1).await;
-    let (one, other) = (candidate(&client(&ensemble).await, "a"), candidate(&client(&ensemble).await, "b"));
+    let one = candidate(&client(&ensemble).await, "a");
+    let other = candidate(&client(&ensemble).await, "b");
     let mut leaders = one.observe();
     assert_eq!(next(&mut leaders).await, LeaderEvent::NoLeader);
     let first = one.campaign().await.unwrap();
@@ -165,7 +169,8 @@ async fn observers_get_no_events_for_waiting_candidates() {
 #[tokio::test]
 async fn observer_yields_resync_and_the_current_leader_after_session_loss() {
     let ensemble = patient_ensemble(1).await;
-    let (candidates, observing) = (client(&ensemble).await, client(&ensemble).await);
+    let candidates = client(&ensemble).await;
+    let observing = client(&ensemble).await;
     let mut leaders = candidate(&observing, "x").observe();
     let first = candidate(&candidates, "a").campaign().await.unwrap();
     let seen = async { while next(&mut leaders).await != leader("a", first.token()) {} };
@@ -255,7 +260,8 @@ async fn a_term_outlives_the_member_that_served_the_leader() {
     let mut running = run(&candidate(&client, "a"));
     let token = running.leads().await;
 
-    let (member, epoch) = (member_of(&ensemble, &client).await, client.epoch());
+    let member = member_of(&ensemble, &client).await;
+    let epoch = client.epoch();
     ensemble.kill(member);
     reconnected(&client, epoch).await;
 
@@ -278,7 +284,9 @@ async fn each_session_expiry_elects_a_leader_with_a_higher_token() {
     let mut runs = Vec::new();
     for (number, client) in clients.iter().enumerate() {
         let election = candidate(client, &number.to_string());
-        let (leaderships, tell, stop) = (leaderships.clone(), tell.clone(), shutdown.clone());
+        let leaderships = leaderships.clone();
+        let tell = tell.clone();
+        let stop = shutdown.clone();
         runs.push(tokio::spawn(async move {
             let lead = |lease: Leadership| {
                 let lease = Arc::new(lease);
@@ -317,12 +325,14 @@ async fn each_session_expiry_elects_a_leader_with_a_higher_token() {
 #[tokio::test]
 async fn leader_code_that_panics_resigns_and_leads_again_later() {
     let ensemble = patient_ensemble(1).await;
-    let (one, other) = (candidate(&client(&ensemble).await, "a"), candidate(&client(&ensemble).await, "b"));
+    let one = candidate(&client(&ensemble).await, "a");
+    let other = candidate(&client(&ensemble).await, "b");
     let (begin, begun) = tokio::sync::oneshot::channel::<()>();
     let begun = std::sync::Mutex::new(Some(begun));
     let (tell, mut terms) = mpsc::channel(4);
     let shutdown = CancellationToken::new();
-    let (election, stop) = (one.clone(), shutdown.clone());
+    let election = one.clone();
+    let stop = shutdown.clone();
     let running = tokio::spawn(async move {
         let lead = |lease: Leadership| {
             let first_term = begun.lock().unwrap().take();
@@ -352,10 +362,13 @@ async fn leader_code_that_panics_resigns_and_leads_again_later() {
 #[tokio::test]
 async fn leader_closure_that_panics_resigns_even_if_it_stored_its_guard() {
     let ensemble = patient_ensemble(1).await;
-    let (one, other) = (candidate(&client(&ensemble).await, "a"), candidate(&client(&ensemble).await, "b"));
+    let one = candidate(&client(&ensemble).await, "a");
+    let other = candidate(&client(&ensemble).await, "b");
     let kept = Arc::new(std::sync::Mutex::new(Vec::new()));
     let shutdown = CancellationToken::new();
-    let (election, stop, keep) = (one.clone(), shutdown.clone(), kept.clone());
+    let election = one.clone();
+    let stop = shutdown.clone();
+    let keep = kept.clone();
     let running = tokio::spawn(async move {
         let lead = |lease: Leadership| -> std::future::Ready<()> {
             keep.lock().unwrap().push(lease);
@@ -381,7 +394,8 @@ async fn leadership_is_kept_until_blocked_leader_code_returns() {
     let election = candidate(&client, "a");
     let running = tokio::spawn(async move {
         let lead = |_: Leadership| {
-            let (begun, may_end) = (begun.clone(), may_end.lock().unwrap().take());
+            let begun = begun.clone();
+            let may_end = may_end.lock().unwrap().take();
             async move {
                 begun.try_send(()).unwrap();
                 may_end.unwrap().recv().unwrap_err();
@@ -413,7 +427,8 @@ async fn leader_code_is_dropped_when_the_leadership_is_lost() {
     let client = client(&ensemble).await;
     let (tell, mut told) = mpsc::channel(8);
     let shutdown = CancellationToken::new();
-    let (election, stop) = (candidate(&client, "a"), shutdown.clone());
+    let election = candidate(&client, "a");
+    let stop = shutdown.clone();
     let running = tokio::spawn(async move {
         let lead = |_lease: Leadership| {
             let tell = tell.clone();
@@ -479,7 +494,8 @@ async fn leadership_is_kept_until_cancelled_leader_code_returns() {
 #[tokio::test]
 async fn revoked_leader_resigns_and_keeps_its_id_until_then() {
     let ensemble = patient_ensemble(1).await;
-    let (client, others) = (client(&ensemble).await, client(&ensemble).await);
+    let others = client(&ensemble).await;
+    let client = client(&ensemble).await;
     let guard = candidate(&client, "a").campaign().await.unwrap();
     let observer = candidate(&others, "x");
 
@@ -528,16 +544,21 @@ async fn run_returns_an_error_when_its_client_closes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn blocked_leader_code_does_not_prevent_another_candidate_from_leading() {
     let ensemble = patient_ensemble(1).await;
-    let (one, other) = (client(&ensemble).await, client(&ensemble).await);
+    let one = client(&ensemble).await;
+    let other = client(&ensemble).await;
     let (unblock, blocked) = std_mpsc::channel::<()>();
     let blocked = Arc::new(std::sync::Mutex::new(blocked));
     let (tell, mut terms) = mpsc::channel(4);
     let is_blocked = Arc::new(AtomicBool::new(false));
     let shutdown = CancellationToken::new();
-    let (election, stop, blocking) = (candidate(&one, "a"), shutdown.clone(), is_blocked.clone());
+    let election = candidate(&one, "a");
+    let stop = shutdown.clone();
+    let blocking = is_blocked.clone();
     let running = tokio::spawn(async move {
         let lead = |lease: Leadership| {
-            let (tell, blocked, blocking) = (tell.clone(), blocked.clone(), blocking.clone());
+            let tell = tell.clone();
+            let blocked = blocked.clone();
+            let blocking = blocking.clone();
             async move {
                 blocking.store(true, Ordering::SeqCst);
                 tell.send(lease.token()).await.unwrap();
@@ -569,7 +590,8 @@ async fn blocked_leader_code_does_not_prevent_another_candidate_from_leading() {
 #[tokio::test]
 async fn campaign_reports_a_permanent_error() {
     let ensemble = patient_ensemble(1).await;
-    let (owner, other) = (client(&ensemble).await, client(&ensemble).await);
+    let owner = client(&ensemble).await;
+    let other = client(&ensemble).await;
     let readable = vec![quorate::Acl::world(quorate::Permissions::READ)];
     owner.create("/orders").await.unwrap();
     owner.create(PATH).acl(readable).await.unwrap();

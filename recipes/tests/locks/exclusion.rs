@@ -143,10 +143,13 @@ async fn lock_has_one_holder_while_members_crash_and_holders_pause() {
     let mut ensemble = TestEnsemble::start(MEMBERS).await.unwrap();
     let operator = Client::builder(ensemble.endpoints()).connect().await.unwrap();
     operator.create(COUNTER).data("0").await.unwrap();
-    let (witness, stop) = (Arc::new(Witness::default()), CancellationToken::new());
+    let witness = Arc::new(Witness::default());
+    let stop = CancellationToken::new();
     let contenders: Vec<_> = (0..CONTENDERS)
         .map(|number| {
-            let (endpoints, witness, stop) = (ensemble.endpoints(), witness.clone(), stop.clone());
+            let endpoints = ensemble.endpoints();
+            let witness = witness.clone();
+            let stop = stop.clone();
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             thread::spawn(move || runtime.block_on(contend(endpoints, witness, stop, number)))
         })
@@ -154,7 +157,8 @@ async fn lock_has_one_holder_while_members_crash_and_holders_pause() {
     // Check all guards continuously, in addition to the check at each acquisition.
     let watching = Arc::new(AtomicBool::new(true));
     let observer = thread::spawn({
-        let (witness, watching) = (witness.clone(), watching.clone());
+        let witness = witness.clone();
+        let watching = watching.clone();
         move || {
             while watching.load(Ordering::SeqCst) {
                 let holders = witness.holders.lock().unwrap();
@@ -197,7 +201,8 @@ async fn lock_has_one_holder_while_members_crash_and_holders_pause() {
 
     let node = operator.get(COUNTER).linearizable().await.unwrap();
     let counted: u64 = std::str::from_utf8(&node.data).unwrap().parse().unwrap();
-    let (confirmed, unknown) = (witness.confirmed.load(Ordering::SeqCst), witness.unknown.load(Ordering::SeqCst));
+    let confirmed = witness.confirmed.load(Ordering::SeqCst);
+    let unknown = witness.unknown.load(Ordering::SeqCst);
     assert!((confirmed..=confirmed + unknown).contains(&counted), "{counted} of {confirmed} and {unknown} unknown");
     ensemble.agreed().await.unwrap();
 }

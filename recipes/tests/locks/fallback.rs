@@ -27,7 +27,8 @@ async fn connect_apart(ensemble: &TestEnsemble) -> Client {
 }
 
 async fn served_by(members: &[u32], client: &Client, ensemble: &TestEnsemble) {
-    let (admin, id) = (Admin::new(ensemble.endpoint(2)).unwrap(), client.session().unwrap().id());
+    let admin = Admin::new(ensemble.endpoint(2)).unwrap();
+    let id = client.session().unwrap().id();
     let served = async {
         while !admin.sessions().await.unwrap().iter().any(|found| found.id == id && members.contains(&found.member)) {
             tokio::time::sleep(Duration::from_millis(20)).await;

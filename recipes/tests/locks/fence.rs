@@ -48,7 +48,8 @@ async fn fenced_write_error_identifies_the_callers_operation() {
 #[tokio::test]
 async fn fenced_write_has_no_effect_after_an_unnoticed_loss() {
     let ensemble = patient_ensemble(3).await;
-    let (one, other) = (client(&ensemble).await, client(&ensemble).await);
+    let one = client(&ensemble).await;
+    let other = client(&ensemble).await;
     one.create("/account").data("1").await.unwrap();
     let guard = Mutex::new(&one, PATH).unwrap().lock().await.unwrap();
     let fenced = guard.fenced();

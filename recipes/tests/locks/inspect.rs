@@ -77,7 +77,8 @@ async fn a_semaphore_shows_its_holders_with_their_permits() {
     let client = client(&ensemble).await;
     let semaphore = Semaphore::new(&client, PATH, 3).unwrap();
     let held = semaphore.acquire(2).await.unwrap();
-    let (first, _second) = (Waiter::of(semaphore.acquire(3)).await, Waiter::of(semaphore.acquire(1)).await);
+    let first = Waiter::of(semaphore.acquire(3)).await;
+    let _second = Waiter::of(semaphore.acquire(1)).await;
 
     let expected = vec![(Access::Permits(2), true), (Access::Permits(3), false), (Access::Permits(1), false)];
     for entry in read(&client, PATH).await.unwrap().unwrap().entries {

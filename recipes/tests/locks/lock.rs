@@ -133,8 +133,10 @@ async fn queue_lists_the_holder_and_the_waiters() {
 #[tokio::test]
 async fn try_lock_acquires_a_free_lock_and_does_not_queue_for_a_held_one() {
     let ensemble = patient_ensemble(3).await;
-    let (one, other) = (client(&ensemble).await, client(&ensemble).await);
-    let (mutex, others) = (Mutex::new(&one, PATH).unwrap(), Mutex::new(&other, PATH).unwrap());
+    let one = client(&ensemble).await;
+    let other = client(&ensemble).await;
+    let mutex = Mutex::new(&one, PATH).unwrap();
+    let others = Mutex::new(&other, PATH).unwrap();
 
     let guard = mutex.try_lock().await.unwrap().unwrap();
     let children_before = one.exists(PATH).await.unwrap().unwrap().cversion;
@@ -258,7 +260,9 @@ async fn release_updates_the_state_and_cancels_the_token() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
     let guard = Mutex::new(&client, PATH).unwrap().lock().await.unwrap();
-    let (state, cancellation, fenced) = (guard.watch_state(), guard.cancellation(), guard.fenced());
+    let state = guard.watch_state();
+    let cancellation = guard.cancellation();
+    let fenced = guard.fenced();
     let mut lost = std::pin::pin!(guard.lost());
     assert_eq!(*state.borrow(), HoldState::Held);
     assert!(!cancellation.is_cancelled());

@@ -23,14 +23,17 @@ use super::support::{PATIENCE, Waiter, client, eventually, in_time, member_of, p
 
 /// Connects a client, and counts the bytes that it receives.
 async fn metered(endpoint: &str) -> (Client, Arc<AtomicUsize>) {
-    let (address, total) = (endpoint.trim_start_matches("http://").to_owned(), Arc::new(AtomicUsize::new(0)));
+    let address = endpoint.trim_start_matches("http://").to_owned();
+    let total = Arc::new(AtomicUsize::new(0));
     let counted = total.clone();
     let connect = move || {
-        let (address, counted) = (address.clone(), counted.clone());
+        let address = address.clone();
+        let counted = counted.clone();
         async move {
             let socket = TcpStream::connect(address).await?;
             socket.set_nodelay(true)?;
-            let ((mut from_server, to_server), (near, mut far)) = (socket.into_split(), tokio::io::duplex(1 << 16));
+            let (mut from_server, to_server) = socket.into_split();
+            let (near, mut far) = tokio::io::duplex(1 << 16);
             tokio::spawn(async move {
                 let mut buffer = [0; 4096];
                 while let Ok(length @ 1..) = from_server.read(&mut buffer).await
@@ -51,7 +54,8 @@ async fn a_contender_receives_few_bytes_however_long_the_queue_is() {
     const WAITERS: usize = 300;
     let ensemble = patient_ensemble(1).await;
     let (client, received) = metered(&ensemble.endpoint(1)).await;
-    let (mutex, shared) = (Mutex::new(&client, "/a").unwrap(), RwLock::new(&client, "/a").unwrap());
+    let mutex = Mutex::new(&client, "/a").unwrap();
+    let shared = RwLock::new(&client, "/a").unwrap();
     let semaphore = Semaphore::new(&client, "/b", 8).unwrap();
     let cases: [(Lock, &dyn Fn() -> Lock); 3] = [
         (mutex.lock(), &|| mutex.lock()),
@@ -86,7 +90,9 @@ async fn free_permits_are_granted_without_waiting_for_the_first_waiter() {
     let paused = "/a/locks/_c_6d4e5121-6c17-8023-8f7b-8922f8b70cae-permit-lock-";
     let paused = client.create(paused).ephemeral().sequential().parents().await.unwrap();
     let waiter = || Waiter::of(semaphore.acquire(1));
-    let (second, third, fourth) = (waiter().await, waiter().await, waiter().await);
+    let second = waiter().await;
+    let third = waiter().await;
+    let fourth = waiter().await;
 
     drop(holder);
 
@@ -115,7 +121,8 @@ async fn contenders_do_not_list_the_other_children_of_their_path() {
     (0..500).fold(client.txn().create("/a", ""), |txn, nth| txn.create(format!("/a/{nth:050}"), "")).await.unwrap();
     received.store(0, Relaxed);
     let holder = Mutex::new(&client, "/a").unwrap().lock().await.unwrap();
-    let (second, mut third) = (Waiter::queued(&client, "/a").await, Waiter::queued(&client, "/a").await);
+    let second = Waiter::queued(&client, "/a").await;
+    let mut third = Waiter::queued(&client, "/a").await;
     assert!(received.load(Relaxed) < 500 * 50);
 
     second.task.abort();
@@ -139,7 +146,8 @@ async fn ten_thousand_waiters_are_granted_in_order_through_a_failover() {
 async fn grant_in_order(count: usize) {
     let mut ensemble = patient_ensemble(3).await;
     let client = client(&ensemble).await;
-    let (mutex, epoch) = (Mutex::new(&client, "/a").unwrap(), client.epoch());
+    let mutex = Mutex::new(&client, "/a").unwrap();
+    let epoch = client.epoch();
     let mut guard = mutex.lock().await.unwrap();
     let mut waiters: FuturesUnordered<_> = (0..count).map(|_| tokio::spawn(mutex.lock().into_future())).collect();
     let nodes = async || client.exists("/a").await.ok().flatten().map(|stat| stat.num_children as usize);

@@ -31,7 +31,8 @@ impl Drop for OnDrop {
 #[tokio::test]
 async fn session_expiry_notifies_the_holder_and_passes_the_lock_on() {
     let ensemble = patient_ensemble(3).await;
-    let (one, other) = (client(&ensemble).await, client(&ensemble).await);
+    let one = client(&ensemble).await;
+    let other = client(&ensemble).await;
     let guard = Mutex::new(&one, PATH).unwrap().lock().await.unwrap();
     let cancellation = guard.cancellation();
     let waiter = Waiter::queued(&other, PATH).await;
@@ -57,7 +58,8 @@ async fn session_expiry_notifies_the_holder_and_passes_the_lock_on() {
 async fn node_deletion_notifies_the_holder_and_passes_the_lock_on() {
     for level in [6, 7] {
         let ensemble = ensemble_at_level(level).await;
-        let (one, other) = (client(&ensemble).await, client(&ensemble).await);
+        let one = client(&ensemble).await;
+        let other = client(&ensemble).await;
         let guard = Mutex::new(&one, PATH).unwrap().lock().await.unwrap();
         let waiter = Waiter::queued(&other, PATH).await;
         guard.verify().await.unwrap();
@@ -99,7 +101,8 @@ async fn closing_the_client_immediately_after_the_grant_is_reported() {
 #[tokio::test]
 async fn verify_detects_a_deleted_node_before_the_watch_event() {
     let ensemble = patient_ensemble(3).await;
-    let (one, other) = (client(&ensemble).await, client(&ensemble).await);
+    let one = client(&ensemble).await;
+    let other = client(&ensemble).await;
     let guard = Mutex::new(&one, PATH).unwrap().lock().await.unwrap();
 
     other.delete(guard.path()).await.unwrap();
@@ -118,7 +121,8 @@ async fn release_of_a_deleted_node_reports_the_loss() {
         let guard = Mutex::new(&client, PATH).unwrap().lock().await.unwrap();
 
         // Pipeline both requests, so that the release is sent before the event of the deletion arrives.
-        let (path, deleting) = (guard.path().to_owned(), client.clone());
+        let path = guard.path().to_owned();
+        let deleting = client.clone();
         let delete = async move { deleting.delete(&path).await };
         let (deleted, released) = tokio::join!(delete, guard.release());
 
@@ -153,7 +157,8 @@ async fn scoped_work_is_dropped_when_the_lock_is_lost() {
 #[tokio::test]
 async fn waiter_requeues_and_reports_it_after_session_expiry() {
     let ensemble = patient_ensemble(1).await;
-    let (holder, waiting) = (client(&ensemble).await, client(&ensemble).await);
+    let holder = client(&ensemble).await;
+    let waiting = client(&ensemble).await;
     let guard = Mutex::new(&holder, PATH).unwrap().lock().await.unwrap();
     let mut waiter = Waiter::queued(&waiting, PATH).await;
     let first_session = waiting.session().unwrap().id();
@@ -201,7 +206,9 @@ async fn waiter_requeues_after_its_node_is_deleted() {
 #[tokio::test]
 async fn expired_waiter_does_not_let_its_successor_pass_the_holder() {
     let ensemble = patient_ensemble(1).await;
-    let (holder, second, third) = (client(&ensemble).await, client(&ensemble).await, client(&ensemble).await);
+    let holder = client(&ensemble).await;
+    let second = client(&ensemble).await;
+    let third = client(&ensemble).await;
     let guard = Mutex::new(&holder, PATH).unwrap().lock().await.unwrap();
     let _second = Waiter::queued(&second, PATH).await;
     let mut third = Waiter::queued(&third, PATH).await;
@@ -222,7 +229,8 @@ async fn lock_survives_a_crash_of_the_clients_member() {
     let mutex = Mutex::new(&client, PATH).unwrap();
     let guard = mutex.lock().await.unwrap();
     let mut state = guard.watch_state();
-    let (token, path) = (guard.token(), guard.path().to_owned());
+    let token = guard.token();
+    let path = guard.path().to_owned();
 
     // Fail over twice, since the first member may be either the leader or a follower.
     for _ in 0..2 {
@@ -314,7 +322,8 @@ async fn holder_detects_the_loss_immediately_after_a_system_suspend() {
 #[tokio::test]
 async fn closing_a_client_releases_its_locks_and_notifies_their_guards() {
     let ensemble = patient_ensemble(1).await;
-    let (one, other) = (client(&ensemble).await, client(&ensemble).await);
+    let one = client(&ensemble).await;
+    let other = client(&ensemble).await;
     let guard = Mutex::new(&one, PATH).unwrap().lock().await.unwrap();
     let waiter = Waiter::queued(&other, PATH).await;
 
@@ -329,7 +338,8 @@ async fn closing_a_client_releases_its_locks_and_notifies_their_guards() {
 #[tokio::test]
 async fn closing_a_client_fails_its_waiters() {
     let ensemble = patient_ensemble(1).await;
-    let (one, other) = (client(&ensemble).await, client(&ensemble).await);
+    let one = client(&ensemble).await;
+    let other = client(&ensemble).await;
     let _guard = Mutex::new(&one, PATH).unwrap().lock().await.unwrap();
     let waiter = Waiter::queued(&other, PATH).await;
 

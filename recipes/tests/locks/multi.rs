@@ -69,7 +69,8 @@ async fn losing_one_lock_ends_the_hold_and_fences_its_writes() {
 #[tokio::test]
 async fn a_request_starts_over_if_it_loses_a_lock_while_it_waits() {
     let ensemble = patient_ensemble(1).await;
-    let (one, other) = (client(&ensemble).await, client(&ensemble).await);
+    let one = client(&ensemble).await;
+    let other = client(&ensemble).await;
     let held = mutexes(&one)[1].lock().await.unwrap();
     let mut waiter = Waiter::of(lock_all(&mutexes(&other))).await;
 

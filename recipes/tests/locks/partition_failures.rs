@@ -38,7 +38,8 @@ impl Replica {
     async fn run(self, failing: String) {
         let partitions = Partitions::new(&self.client, "/group", NAMES).unwrap().name("shards");
         let work = |partition: Partition| {
-            let (works, stop) = (!failing.contains(partition.name()), partition.cancellation());
+            let works = !failing.contains(partition.name());
+            let stop = partition.cancellation();
             self.started.lock().extend(works.then_some(partition));
             async move {
                 anyhow::ensure!(works, "disk is broken");
@@ -100,7 +101,8 @@ async fn failing_partitions_move_to_a_healthy_replica() {
 #[tokio::test]
 async fn partition_that_fails_everywhere_is_still_retried() {
     let ensemble = patient_ensemble(1).await;
-    let (first, second) = (Replica::start(&ensemble, "a").await, Replica::start(&ensemble, "a").await);
+    let first = Replica::start(&ensemble, "a").await;
+    let second = Replica::start(&ensemble, "a").await;
     eventually("both replicas decline it", async || children(&first.client, "/group/declined").await.len() == 2).await;
 
     let before = first.failures() + second.failures();
@@ -112,7 +114,8 @@ async fn partition_that_fails_everywhere_is_still_retried() {
 #[tokio::test]
 async fn failing_partitions_move_without_affecting_a_member_of_version_0_3_0() {
     let ensemble = patient_ensemble(1).await;
-    let (old, member) = (client(&ensemble).await, serde_json::json!({ "v": 1, "partitions": NAMES }));
+    let old = client(&ensemble).await;
+    let member = serde_json::json!({ "v": 1, "partitions": NAMES });
     old.create("/group/members/old").data(member.to_string()).ephemeral().parents().await.unwrap();
     let broken = Replica::start(&ensemble, "abcdef").await;
     eventually("a task fails", async || broken.failures() > 0).await;
@@ -130,7 +133,8 @@ async fn failing_partitions_move_without_affecting_a_member_of_version_0_3_0() {
 #[tokio::test]
 async fn restarted_replica_takes_no_share_until_its_crashed_process_has_left() {
     let ensemble = patient_ensemble(1).await;
-    let (healthy, crashed) = (Replica::start(&ensemble, "").await, Replica::connect(&ensemble).await);
+    let healthy = Replica::start(&ensemble, "").await;
+    let crashed = Replica::connect(&ensemble).await;
     let has_joined = async || {
         children(&healthy.client, "/group/probes").await.len() == 2 && (healthy.working(), crashed.working()) == (3, 3)
     };

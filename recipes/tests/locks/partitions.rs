@@ -62,7 +62,8 @@ impl Fleet {
         command.args(["--exact", std::thread::current().name().unwrap(), "--nocapture"]);
         command.env(ENDPOINTS, &self.endpoints).stdout(Stdio::piped()).kill_on_drop(true);
         let mut process = command.spawn().unwrap();
-        let (pid, owners) = (process.id().unwrap(), self.owners.clone());
+        let pid = process.id().unwrap();
+        let owners = self.owners.clone();
         let mut lines = BufReader::new(process.stdout.take().unwrap()).lines();
         tokio::spawn(async move {
             while let Ok(Some(line)) = lines.next_line().await {
@@ -129,9 +130,11 @@ async fn the_next_owner_waits_until_the_previous_one_has_finished() {
     let (events, mut log) = mpsc::channel(8);
     let finish = CancellationToken::new();
     let start = |client: Client, shutdown: CancellationToken| {
-        let (events, finish) = (events.clone(), finish.clone());
+        let events = events.clone();
+        let finish = finish.clone();
         let consume = move |partition: Partition| {
-            let (events, finish) = (events.clone(), finish.clone());
+            let events = events.clone();
+            let finish = finish.clone();
             async move {
                 events.send("started").await.unwrap();
                 partition.cancellation().cancelled().await;
@@ -160,7 +163,8 @@ async fn the_next_owner_waits_until_the_previous_one_has_finished() {
 #[tokio::test]
 async fn a_replica_rejoins_after_losing_its_session_and_repairs_a_damaged_assignment() {
     let ensemble = patient_ensemble(1).await;
-    let (replica, operator) = (client(&ensemble).await, client(&ensemble).await);
+    let replica = client(&ensemble).await;
+    let operator = client(&ensemble).await;
     let (tokens, mut granted) = mpsc::channel(64);
     let partitions = partitions(&replica, 1);
     let consume = move |partition: Partition| {
@@ -187,8 +191,8 @@ async fn a_replica_rejoins_after_losing_its_session_and_repairs_a_damaged_assign
 async fn a_replica_outlasts_a_full_disk_while_it_joins_and_while_it_rebalances() {
     let ensemble = patient_ensemble(1).await;
     let member = ensemble.members().next().unwrap();
-    let (replica, other) =
-        (builder(&ensemble).retry(RetryPolicy::never()).connect().await.unwrap(), client(&ensemble).await);
+    let replica = builder(&ensemble).retry(RetryPolicy::never()).connect().await.unwrap();
+    let other = client(&ensemble).await;
     let is_full = async || matches!(replica.set("/missing", "").await, Err(quorate::Error::DiskFull));
     // Requests are answered in order, so the replica's own write is rejected during these round trips.
     let reject_writes = async || {
@@ -197,7 +201,8 @@ async fn a_replica_outlasts_a_full_disk_while_it_joins_and_while_it_rebalances()
         }
         ensemble.clear_disk(member).unwrap();
     };
-    let (partitions, (tokens, mut granted)) = (partitions(&replica, 1), mpsc::channel(64));
+    let partitions = partitions(&replica, 1);
+    let (tokens, mut granted) = mpsc::channel(64);
     let run = partitions.run(CancellationToken::new(), move |partition| {
         tokens.try_send(partition).unwrap();
         std::future::pending::<()>()

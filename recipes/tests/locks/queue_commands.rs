@@ -81,7 +81,8 @@ async fn try_lock_after_a_dropped_guard_finds_the_lock_free() {
 #[tokio::test]
 async fn attached_clients_exclude_each_other_while_they_switch_to_the_commands() {
     let ensemble = ensemble_at_level(6).await;
-    let (one, other) = (client(&ensemble).await, client(&ensemble).await);
+    let one = client(&ensemble).await;
+    let other = client(&ensemble).await;
     assert!(writes(&ensemble, &one, lock_and_release(&one, "/before/a")).await > 2);
     let first = Mutex::new(&one, "/lock").unwrap().try_lock().await.unwrap().unwrap();
     let second = Waiter::queued(&other, "/lock").await;

@@ -107,7 +107,8 @@ async fn job_keeps_its_record_in_a_container_of_curator() {
     let ensemble = fast_reaping(1).await;
     let client = client(&ensemble).await;
     client.create("/job").mode(CreateMode::Container).await.unwrap();
-    let (job, done) = (Job::builder(&client, "/job").every(Duration::from_millis(50)), CancellationToken::new());
+    let job = Job::builder(&client, "/job").every(Duration::from_millis(50));
+    let done = CancellationToken::new();
     let job = job.build().unwrap();
 
     let work = |_| {

@@ -64,7 +64,8 @@ async fn value(values: &mut WatchStream<DataEvent>) -> Option<String> {
 
 /// Checks that watches, locks and registrations work in the new ensemble, and that the loss reports its reason.
 async fn recipes_recover(writes_before: usize, writes_in_the_new_one: usize) {
-    let (old, new) = (patient_ensemble(1).await, patient_ensemble(1).await);
+    let old = patient_ensemble(1).await;
+    let new = patient_ensemble(1).await;
     for (ensemble, data, writes) in [(&old, "old", writes_before), (&new, "new", writes_in_the_new_one)] {
         let operator = Client::builder(ensemble.endpoints()).connect().await.unwrap();
         // Both ensembles get the same requests, so that the node has the same zxids in both.
@@ -106,7 +107,8 @@ async fn service_recovers_in_a_new_ensemble_with_a_higher_zxid() {
 
 #[tokio::test]
 async fn one_ensemble_client_fails_permanently_in_a_new_ensemble() {
-    let (old, new) = (patient_ensemble(1).await, patient_ensemble(1).await);
+    let old = patient_ensemble(1).await;
+    let new = patient_ensemble(1).await;
     let proxy = Proxy::to(&old).await;
     let builder = Client::builder([&proxy.endpoint]).session_timeout(PATIENCE).one_ensemble(true);
     let client = builder.connect().await.unwrap();

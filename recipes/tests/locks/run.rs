@@ -55,7 +55,8 @@ struct Work {
 
 impl Work {
     async fn start(locks: &Locks, key: &str) -> Self {
-        let ((start, started), (result, supplied)) = (oneshot::channel(), oneshot::channel::<anyhow::Result<u32>>());
+        let (start, started) = oneshot::channel();
+        let (result, supplied) = oneshot::channel::<anyhow::Result<u32>>();
         let caller = tokio::spawn(locks.run(key, |_| async move {
             start.send(()).unwrap();
             supplied.await?
@@ -95,7 +96,8 @@ async fn pay(State((locks, order)): State<(Locks, Arc<Order>)>) -> Result<(), St
 #[tokio::test]
 async fn http_caller_that_disconnects_and_retries_is_charged_once() {
     let ensemble = patient_ensemble(1).await;
-    let (client, order) = (client(&ensemble).await, Arc::new(Order::default()));
+    let client = client(&ensemble).await;
+    let order = Arc::new(Order::default());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let router = Router::new().route("/pay", post(pay)).with_state((patient_locks(&client), order.clone()));
@@ -134,7 +136,8 @@ async fn error_is_logged_if_the_caller_has_left() {
 async fn dropped_waiter_leaves_the_queue_and_its_work_never_starts() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
-    let (locks, (start, started)) = (patient_locks(&client), oneshot::channel());
+    let locks = patient_locks(&client);
+    let (start, started) = oneshot::channel();
     let holder = Work::start(&locks, "7").await;
     let waiter = tokio::spawn(locks.run("7", |_| async move { anyhow::Ok(start.send(()).is_ok()) }));
     wait_for_contenders(&client, "7", 2).await;
@@ -268,7 +271,8 @@ async fn next_try_lock_of_the_session_follows_the_release() {
 #[tokio::test]
 async fn closing_the_client_waits_for_the_release_of_finished_work() {
     let ensemble = patient_ensemble(1).await;
-    let (client, observer) = (client(&ensemble).await, client(&ensemble).await);
+    let observer = client(&ensemble).await;
+    let client = client(&ensemble).await;
     let before = zxid(&ensemble);
     attempt(&patient_locks(&client), "7").await.unwrap();
 
@@ -300,7 +304,8 @@ async fn nested_call_fails_immediately_only_for_a_lock_that_encloses_it() {
     let client = client(&ensemble).await;
 
     for (root, key, is_same) in [(ROOT, "a/1", true), (ROOT, "b", true), (ROOT, "a", false), ("/other", "b", false)] {
-        let (locks, separate) = (patient_locks(&client), Locks::new(&client, root).unwrap().wait(2 * PATIENCE));
+        let locks = patient_locks(&client);
+        let separate = Locks::new(&client, root).unwrap().wait(2 * PATIENCE);
         let inner = separate.run(key, |_| async { Ok::<_, LockError>(()) });
         let middle = locks.run("b", |_| inner);
         let result = in_time(locks.run("a/1", |_| middle)).await;
@@ -316,7 +321,8 @@ async fn nested_call_fails_immediately_only_for_a_lock_that_encloses_it() {
 async fn loss_is_reported_if_blocked_work_finishes_after_it() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
-    let (locks, runtime) = (patient_locks(&client), tokio::runtime::Handle::current());
+    let locks = patient_locks(&client);
+    let runtime = tokio::runtime::Handle::current();
     let lose = move |hold: &quorate_recipes::Hold| {
         tokio::task::block_in_place(|| {
             runtime.block_on(async {
@@ -350,7 +356,8 @@ async fn loss_is_reported_if_blocked_work_finishes_after_it() {
 async fn interrupted_call_stops_the_work_of_its_nested_call() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
-    let (locks, (start, started)) = (patient_locks(&client), oneshot::channel());
+    let locks = patient_locks(&client);
+    let (start, started) = oneshot::channel();
     let inner = locks.run("to", |_| async move {
         let dropped = CancellationToken::new();
         start.send(dropped.clone()).unwrap();
@@ -393,7 +400,8 @@ async fn any_text_is_a_key_with_its_own_lock() {
 async fn guard_in_blocking_code_keeps_the_lock_past_the_time_limit() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
-    let (locks, (finish, finished)) = (patient_locks(&client), oneshot::channel::<()>());
+    let locks = patient_locks(&client);
+    let (finish, finished) = oneshot::channel::<()>();
     let (report, reported) = oneshot::channel();
 
     let call = locks.clone().run_within(SHORT).run("7", |lock| {
@@ -416,7 +424,8 @@ async fn guard_in_blocking_code_keeps_the_lock_past_the_time_limit() {
 /// Checks that `shutdown` rejects new work, and lets work without a caller take another lock and write.
 async fn assert_waits_for_started_work(client: &Client, observer: &Client, shutdown: impl Future<Output = ()>) {
     let locks = patient_locks(client);
-    let ((start, started), (resume, resumed)) = (oneshot::channel(), oneshot::channel());
+    let (start, started) = oneshot::channel();
+    let (resume, resumed) = oneshot::channel();
     let write = locks.run("ledger", |lock| async move { anyhow::Ok(lock.fenced().create("/paid", "").await?) });
     let caller = tokio::spawn(locks.run("7", |_| async move {
         start.send(()).unwrap();
@@ -439,7 +448,8 @@ async fn assert_waits_for_started_work(client: &Client, observer: &Client, shutd
 #[tokio::test]
 async fn closing_the_client_waits_for_started_work() {
     let ensemble = patient_ensemble(1).await;
-    let (client, observer) = (client(&ensemble).await, client(&ensemble).await);
+    let observer = client(&ensemble).await;
+    let client = client(&ensemble).await;
 
     let close = async { assert!(client.clone().close(PATIENCE).await.unwrap().is_complete()) };
 
@@ -449,7 +459,8 @@ async fn closing_the_client_waits_for_started_work() {
 #[tokio::test]
 async fn app_shutdown_waits_for_started_work() {
     let ensemble = patient_ensemble(1).await;
-    let (client, observer) = (client(&ensemble).await, client(&ensemble).await);
+    let observer = client(&ensemble).await;
+    let client = client(&ensemble).await;
     let app = App::new(&client, Instance::builder("orders").address("127.0.0.1").port(8080)).stop_within(PATIENCE);
 
     // A server without connections returns immediately.
@@ -461,7 +472,8 @@ async fn app_shutdown_waits_for_started_work() {
 #[tokio::test]
 async fn closing_the_client_keeps_the_lock_of_a_blocked_thread_and_reports_it() {
     let ensemble = patient_ensemble(1).await;
-    let (client, observer) = (client(&ensemble).await, client(&ensemble).await);
+    let observer = client(&ensemble).await;
+    let client = client(&ensemble).await;
     let (finish, finished) = oneshot::channel::<()>();
     let started = patient_locks(&client).run("7", |lock| async {
         tokio::task::spawn_blocking(move || drop((finished.blocking_recv(), lock)));
@@ -482,7 +494,8 @@ async fn closing_the_client_keeps_the_lock_of_a_blocked_thread_and_reports_it() 
 async fn no_key_affects_the_lock_or_election_at_its_root() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
-    let (locks, mutex) = (patient_locks(&client), Mutex::new(&client, ROOT).unwrap());
+    let locks = patient_locks(&client);
+    let mutex = Mutex::new(&client, ROOT).unwrap();
     let election = Election::builder(&client, ROOT).build().unwrap();
     let guard = mutex.lock().await.unwrap();
 

@@ -13,7 +13,8 @@ async fn readers_share_and_a_waiting_writer_blocks_later_readers() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
     let lock = RwLock::new(&client, PATH).unwrap();
-    let (first, second) = (lock.read().await.unwrap(), lock.try_read().await.unwrap().unwrap());
+    let first = lock.read().await.unwrap();
+    let second = lock.try_read().await.unwrap().unwrap();
     assert!(lock.try_write().await.unwrap().is_none());
     assert!(Mutex::new(&client, PATH).unwrap().try_lock().await.unwrap().is_none());
 
@@ -41,8 +42,10 @@ async fn a_downgrade_admits_the_readers_behind_it_but_no_writer() {
     let client = client(&ensemble).await;
     let lock = RwLock::new(&client, PATH).unwrap();
     let writing = lock.write().await.unwrap();
-    let (token, fenced) = (writing.token(), writing.fenced());
-    let (reader, mut writer) = (Waiter::of(lock.read()).await, Waiter::of(lock.write()).await);
+    let token = writing.token();
+    let fenced = writing.fenced();
+    let reader = Waiter::of(lock.read()).await;
+    let mut writer = Waiter::of(lock.write()).await;
 
     let reading = writing.downgrade().await.unwrap();
 
@@ -79,7 +82,8 @@ async fn a_writer_that_has_lost_the_lock_cannot_downgrade() {
 #[tokio::test]
 async fn a_reader_that_loses_its_session_is_notified_and_frees_the_lock() {
     let ensemble = patient_ensemble(1).await;
-    let (one, other) = (client(&ensemble).await, client(&ensemble).await);
+    let one = client(&ensemble).await;
+    let other = client(&ensemble).await;
     let reading = RwLock::new(&one, PATH).unwrap().read().await.unwrap();
     let lock = RwLock::new(&other, PATH).unwrap();
     assert!(matches!(lock.write().timeout(Duration::from_millis(20)).await, Err(Error::Timeout { .. })));

@@ -18,7 +18,8 @@ async fn a_large_request_gets_all_its_permits_before_a_later_small_one() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
     let semaphore = Semaphore::new(&client, PATH, 3).unwrap();
-    let (first, second) = (semaphore.acquire(1).await.unwrap(), semaphore.acquire(1).await.unwrap());
+    let first = semaphore.acquire(1).await.unwrap();
+    let second = semaphore.acquire(1).await.unwrap();
 
     let mut large = Waiter::of(semaphore.acquire(3)).await;
     assert!(semaphore.try_acquire(1).await.unwrap().is_none(), "the free permit is the waiter's");
@@ -106,7 +107,8 @@ async fn fenced_writes_and_verify_check_every_permit() {
 #[tokio::test]
 async fn a_waiter_outlasts_its_session_and_a_timeout_leaves_no_permit() {
     let ensemble = patient_ensemble(1).await;
-    let (one, other) = (client(&ensemble).await, client(&ensemble).await);
+    let one = client(&ensemble).await;
+    let other = client(&ensemble).await;
     let held = Semaphore::new(&one, PATH, 2).unwrap().acquire(1).await.unwrap();
     let semaphore = Semaphore::new(&other, PATH, 2).unwrap();
     let late = semaphore.acquire(2).timeout(Duration::from_millis(50)).await;

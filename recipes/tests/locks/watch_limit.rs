@@ -35,10 +35,13 @@ async fn exhaust_watches(client: &Client) -> Vec<WatchStream<DataEvent>> {
 #[tokio::test]
 async fn holder_notices_evictions_revocations_and_incompatible_contenders() {
     let ensemble = small_ensemble().await;
-    let (holder, other) = (client(&ensemble).await, client(&ensemble).await);
+    let holder = client(&ensemble).await;
+    let other = client(&ensemble).await;
     let _watches = exhaust_watches(&holder).await;
     let lock = async |path| Mutex::new(&holder, path).unwrap().lock().await.unwrap();
-    let (evicted, revoked, ignored) = (lock("/evicted").await, lock("/revoked").await, lock("/ignored").await);
+    let evicted = lock("/evicted").await;
+    let revoked = lock("/revoked").await;
+    let ignored = lock("/ignored").await;
 
     other.delete(evicted.path()).await.unwrap();
     other.set(revoked.path(), "__REVOKE__").await.unwrap();
@@ -52,7 +55,8 @@ async fn holder_notices_evictions_revocations_and_incompatible_contenders() {
 #[tokio::test]
 async fn observer_follows_the_leader() {
     let ensemble = small_ensemble().await;
-    let (observer, other) = (client(&ensemble).await, client(&ensemble).await);
+    let observer = client(&ensemble).await;
+    let other = client(&ensemble).await;
     let _watches = exhaust_watches(&observer).await;
     let mut events = Election::builder(&observer, "/leader").build().unwrap().observe();
     let mut next = async || in_time(events.next()).await.unwrap().unwrap();

@@ -36,7 +36,8 @@ async fn run_child(endpoint: String, name: String) {
     tracing_subscriber::fmt().with_ansi(false).with_writer(std::io::stderr).init();
     let kind = KINDS.into_iter().find(|kind| kind.name() == name).unwrap();
     let mut settings = Settings::new(endpoint, kind, name);
-    (settings.session_timeout, settings.on_overrun) = (SHORT_SESSION, OnOverrun::Exit(CODE));
+    settings.session_timeout = SHORT_SESSION;
+    settings.on_overrun = OnOverrun::Exit(CODE);
     // No time limit may abort the code first.
     settings.limit *= 2;
     let mut replica = Replica::start(settings).await;

@@ -87,7 +87,8 @@ impl Cell<'_> {
             (Hang | BlockedRuntime | Shutdown, _) => self.hand_over(&mut first).await,
         }
 
-        let (name, (outcome, log)) = (self.name.as_str(), expected(self.failure, self.kind));
+        let name = self.name.as_str();
+        let (outcome, log) = expected(self.failure, self.kind);
         first.measures(&format!("{},outcome={outcome:?}", self.series("runs_total")), 1).await;
         first.measures(&self.series("duration_seconds_count"), 1).await;
         if log.is_empty() {

@@ -73,7 +73,8 @@ impl Replica {
         let metrics = PrometheusRecorder::default();
         let builder = Client::builder(settings.endpoint.clone()).session_timeout(settings.session_timeout);
         let owner = builder.recorder(metrics.clone()).connect().await.unwrap();
-        let (client, name) = (owner.unowned(), settings.name.clone());
+        let client = owner.unowned();
+        let name = settings.name.clone();
         let [shutdown, exited, dropped] = [(); 3].map(|()| CancellationToken::new());
         let (started, runs) = mpsc::channel(64);
         let (sender, receiver) = oneshot::channel();
@@ -86,7 +87,8 @@ impl Replica {
             sender.send(app.clone()).unwrap();
             app.stopping().map(Ok::<_, Infallible>)
         };
-        let (on_exit, _runtime) = (exited.clone(), dropped.clone().drop_guard());
+        let on_exit = exited.clone();
+        let _runtime = dropped.clone().drop_guard();
         thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(dropped.run_until_cancelled(Box::pin(app.run(serve)))).transpose().unwrap();
@@ -180,7 +182,8 @@ impl Work {
             TaskKind::Background => app.spawn_restarting(&name, move |stop| self.start(None, stop)),
             TaskKind::Lock => {
                 let locks = Locks::new(client, path).unwrap().name(name).wait(PATIENCE);
-                let (locks, leaving) = (locks.run_within(limit).on_overrun(on_overrun), app.leaving());
+                let locks = locks.run_within(limit).on_overrun(on_overrun);
+                let leaving = app.leaving();
                 // A caller that repeats its request, and disconnects at the shutdown.
                 tokio::spawn(async move {
                     while !leaving.is_cancelled() {

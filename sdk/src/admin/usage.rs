@@ -128,7 +128,8 @@ impl Admin {
         let pending: Vec<_> = each.iter().map(|one| one.measure_load(interval, limit, false)).collect();
         let replies: Vec<_> = stream::iter(pending).buffered(CONCURRENCY_MAX).collect().await;
         let mut report = LoadReport::default();
-        let (mut measured, mut first_error) = (HashSet::new(), None);
+        let mut measured = HashSet::new();
+        let mut first_error = None;
         for (seed, reply) in seeds.iter().zip(replies) {
             match reply {
                 Ok(reply) if measured.insert(reply.listener_id) => {

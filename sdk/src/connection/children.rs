@@ -50,7 +50,8 @@ pub(crate) async fn list_prefixed(
     loop {
         // Later pages are at least as recent as the first, so they need neither option.
         let ListOptions { watch, linearizable } = if from == 0 { options } else { ListOptions::default() };
-        let (path, prefix) = (path.clone(), prefix.to_owned());
+        let path = path.clone();
+        let prefix = prefix.to_owned();
         let page = v1::ChildrenRequest { path, watch, linearizable, from: Some(from), prefix, turn: None };
         let reply = core.request(Op::Children(page)).await?;
         let page = match reply.result {
@@ -60,7 +61,8 @@ pub(crate) async fn list_prefixed(
         let is_first = page.from == 0;
         if is_first {
             // The first page. The listing restarts here if the client has moved to another member.
-            (names, stat) = (page.names, Some(stat_of("children", page.stat)?));
+            names = page.names;
+            stat = Some(stat_of("children", page.stat)?);
         } else {
             names.extend(page.names);
         }

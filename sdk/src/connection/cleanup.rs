@@ -321,7 +321,8 @@ pub(crate) fn start(core: &Arc<Core>, slots_max: usize) -> Janitor {
 }
 
 async fn run(core: Arc<Core>, mut jobs: mpsc::Receiver<Job>, pending: Pending) {
-    let (mut in_flight, mut denied) = (FuturesUnordered::new(), FuturesUnordered::new());
+    let mut in_flight = FuturesUnordered::new();
+    let mut denied = FuturesUnordered::new();
     loop {
         tokio::select! {
             biased;
@@ -346,7 +347,8 @@ async fn release_when_permitted(core: &Arc<Core>, job: Job) {
     if let Some(tracked) = &job.tracked {
         tracked.denied.cancel();
     }
-    let (mut denied, mut delays) = (Some(job), RetryPolicy::background().delays());
+    let mut denied = Some(job);
+    let mut delays = RetryPolicy::background().delays();
     while let Some(job) = denied {
         let delay = delays.next_delay().expect("the policy has no limit");
         if core.shutdown.run_until_cancelled(tokio::time::sleep(delay)).await.is_none() {

@@ -121,7 +121,9 @@ impl Drop for Owner {
         if self.core.stop.is_cancelled() {
             return;
         }
-        let (core, janitor, within) = (self.core.clone(), self.janitor.clone(), self.close_timeout);
+        let core = self.core.clone();
+        let janitor = self.janitor.clone();
+        let within = self.close_timeout;
         // Nothing is sent on this channel. It disconnects when the client has closed.
         let (ends, ended) = mpsc::sync_channel(0);
         self.core.runtime.shared().spawn(async move {

@@ -238,7 +238,9 @@ impl Outbox {
     pub(crate) fn begin_stream(self: &Arc<Self>, attach: v1::AttachRequest) -> Outgoing {
         let mut flight = self.flight.lock();
         flight.stream += 1;
-        (flight.next_seq, flight.open, flight.heartbeat_due) = (1, false, false);
+        flight.next_seq = 1;
+        flight.open = false;
+        flight.heartbeat_due = false;
         let attach = v1::ClientFrame { attach: Some(attach), requests: Vec::new() };
         Outgoing {
             outbox: self.clone(),
@@ -318,7 +320,8 @@ impl Outbox {
             let mut waiting = self.waiting.lock();
             self.has_queue_commands.store(false, Relaxed);
             notify();
-            (flight.next_write, flight.answered) = (1, 0);
+            flight.next_write = 1;
+            flight.answered = 0;
             waiting.shut = waiting.shut.or(shut);
             let all = std::mem::take(&mut waiting.entries);
             for entry in all {

@@ -158,7 +158,8 @@ mod tests {
     fn renders_the_text_format() {
         let recorder = PrometheusRecorder::default();
         let metrics = Metrics::new(Arc::new(recorder.clone()) as Arc<dyn Recorder>);
-        let (name, outcome) = (("name", "\"a\"\\\né"), ("outcome", "busy"));
+        let name = ("name", "\"a\"\\\né");
+        let outcome = ("outcome", "busy");
 
         metrics.count("2fa-codes.total", &[("http.method", "GET")]);
         metrics.gauge("quorate.connected", 1, &[]);

@@ -111,7 +111,8 @@ impl TurnQuery<'_> {
     /// Waits until the contender or its blocker is deleted. If there is no blocker, or a node cannot be watched, waits
     /// until the children differ from those that were `listed`.
     fn fallback(self, client: &Client, queue: &Queue, listed: Stat) -> Option<BoxFuture<'static, ()>> {
-        let (client, path) = (client.unowned(), self.path.to_owned());
+        let client = client.unowned();
+        let path = self.path.to_owned();
         let own = queue.entry(self.prefix).next()?;
         let deleted = |name| client.watch(&path::join(&path, name)).once_deleted();
         let deletions = queue.blocker(&own).map(|blocker| (deleted(blocker.name()), deleted(own.name())));

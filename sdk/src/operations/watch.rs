@@ -422,7 +422,8 @@ impl States {
                 self.last = None;
             }
             self.stale = !watch;
-            let (mark, last) = (state.mark(), self.last);
+            let mark = state.mark();
+            let last = self.last;
             // Skip only the state that was already yielded, and older ones.
             let is_news = match (last, mark) {
                 (Some(Some(last)), Some(now)) if now.born == last.born => {

@@ -368,7 +368,8 @@ mod tests {
 
         /// Returns the wakers of `calls` calls, and a function that counts how many callers were woken.
         fn calls(&self, callers: &Runtime, calls: usize) -> (Vec<Waker>, impl Fn() -> usize + use<>) {
-            let ((waker, woken), batcher) = (counted(), Some(self.batcher));
+            let (waker, woken) = counted();
+            let batcher = Some(self.batcher);
             let call = move |_| CallWaker::new(batcher).of(&Context::from_waker(&waker)).clone();
             (in_task(callers, move || (0..calls).map(call).collect()), woken)
         }
@@ -380,7 +381,8 @@ mod tests {
 
         /// Returns a call that was polled once, and a function that counts the wake-ups of its stream.
         fn request(&self, callers: &Runtime) -> (CallWaker, impl Fn() -> usize + use<>) {
-            let ((stream, woken), mut call) = (counted(), CallWaker::new(Some(self.batcher)));
+            let (stream, woken) = counted();
+            let mut call = CallWaker::new(Some(self.batcher));
             let call = in_task(callers, move || {
                 call.wake_stream(stream, &Context::from_waker(Waker::noop()));
                 call
@@ -392,8 +394,11 @@ mod tests {
 
     #[test]
     fn callers_are_woken_in_one_batch_per_runtime_and_a_single_caller_directly() {
-        let (thread, first, second) = (ClientThread::start(), runtime(), runtime());
-        let ((mut calls, many), (other, lone)) = (thread.calls(&first, 100), thread.calls(&second, 1));
+        let thread = ClientThread::start();
+        let first = runtime();
+        let second = runtime();
+        let (mut calls, many) = thread.calls(&first, 100);
+        let (other, lone) = thread.calls(&second, 1);
         calls.splice(50..50, other);
 
         thread.reply(calls);
@@ -405,7 +410,8 @@ mod tests {
 
     #[test]
     fn stalled_or_dropped_caller_runtime_does_not_block_wakeups() {
-        let (thread, callers) = (ClientThread::start(), runtime());
+        let thread = ClientThread::start();
+        let callers = runtime();
         // In the second iteration, the timer has stopped and must restart.
         for _ in 0..2 {
             let [(first, late), (second, at_once)] = [2, 2].map(|calls| thread.calls(&callers, calls));
@@ -433,8 +439,10 @@ mod tests {
                 panic!("its executor has gone");
             }
         }
-        let (thread, callers) = (ClientThread::start(), runtime());
-        let (mut call, broken) = (CallWaker::new(Some(thread.batcher)), Waker::from(Arc::new(Broken)));
+        let thread = ClientThread::start();
+        let callers = runtime();
+        let mut call = CallWaker::new(Some(thread.batcher));
+        let broken = Waker::from(Arc::new(Broken));
         thread.reply(in_task(&callers, move || vec![call.of(&Context::from_waker(&broken)).clone()]));
 
         let (calls, woken) = thread.calls(&callers, 1);
@@ -445,7 +453,8 @@ mod tests {
 
     #[test]
     fn request_is_briefly_delayed_for_batching_only_after_batched_replies() {
-        let (thread, callers) = (ClientThread::start(), runtime());
+        let thread = ClientThread::start();
+        let callers = runtime();
         thread.reply(thread.calls(&callers, 1).0);
         let (_call, sent) = thread.request(&callers);
         assert_eq!(sent(), 1, "it is alone");

@@ -419,7 +419,8 @@ mod tests {
 
     #[test]
     fn discovered_members_extend_the_fallback_and_replace_each_other() {
-        let (near, far) = ("http://127.0.0.1:7101", "https://q1:9000");
+        let near = "http://127.0.0.1:7101";
+        let far = "https://q1:9000";
         let endpoints = Endpoints::parse(&[near.into()]).unwrap().with_fallback(&[far.into()]).unwrap();
 
         assert_eq!(discover(&endpoints, LOCAL, &[("q1:7201", "")]), [near, far]);

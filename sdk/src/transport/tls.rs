@@ -63,7 +63,8 @@ impl Tls {
 
     /// Presents this client certificate. The file also holds any intermediate CAs, in any order, and may hold the key.
     pub fn certificate(mut self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
-        (self.certificate, self.key) = (Some(certificate.into()), Some(key.into()));
+        self.certificate = Some(certificate.into());
+        self.key = Some(key.into());
         self.connector = Arc::default();
         self
     }

@@ -95,7 +95,8 @@ mod linux {
         fn send_with_pidfd(&self, bytes: &[u8]) -> io::Result<usize> {
             let pidfd = pidfd_open(getpid(), PidfdFlags::empty())?;
             let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-            let (files, mut control) = ([pidfd.as_fd()], SendAncillaryBuffer::new(&mut space));
+            let files = [pidfd.as_fd()];
+            let mut control = SendAncillaryBuffer::new(&mut space);
             control.push(SendAncillaryMessage::ScmRights(&files));
             Ok(sendmsg(self.writer.as_ref(), &[io::IoSlice::new(bytes)], &mut control, SendFlags::NOSIGNAL)?)
         }

@@ -134,7 +134,10 @@ async fn calls_are_sent_in_the_order_of_their_first_poll() {
     let builder = peer.client().runtime(tokio::runtime::Handle::current());
     let (client, mut conn) = peer.opened(builder.in_flight_max(2)).await;
     let call = |path| Box::pin(client.set(path, "x").into_future());
-    let (mut first, mut second, mut third, mut fourth) = (call("/1"), call("/2"), call("/3"), call("/4"));
+    let mut first = call("/1");
+    let mut second = call("/2");
+    let mut third = call("/3");
+    let mut fourth = call("/4");
     for call in [&mut first, &mut second, &mut third] {
         assert!(futures_util::poll!(call).is_pending());
     }
@@ -189,7 +192,8 @@ async fn large_write_uses_several_in_flight_slots() {
         let client = client.clone();
         tokio::spawn(async move { client.set(path, vec![0; 100 * 1024]).await })
     };
-    let (first, second) = (set("/a"), set("/b"));
+    let first = set("/a");
+    let second = set("/b");
 
     // The first write uses seven of the eight slots, so the second waits.
     let (_, request) = conn.write().await;

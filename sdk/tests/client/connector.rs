@@ -22,7 +22,8 @@ type Connecting = Pin<Box<dyn Future<Output = io::Result<DuplexStream>> + Send>>
 fn relay(ensemble: &TestEnsemble, is_open: Arc<AtomicBool>) -> impl Fn() -> Connecting + use<> {
     let address = ensemble.endpoint(1).replace("http://", "");
     move || {
-        let (address, is_open) = (address.clone(), is_open.load(Ordering::Relaxed));
+        let address = address.clone();
+        let is_open = is_open.load(Ordering::Relaxed);
         Box::pin(async move {
             if !is_open {
                 return Err(io::Error::other("the tunnel is down"));

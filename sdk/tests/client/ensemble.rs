@@ -272,7 +272,9 @@ async fn close_and_expire_return_only_after_all_ephemerals_are_deleted() {
     let ensemble = TestEnsemble::builder().members(3).tick(PATIENCE / 20).start().await.unwrap();
     let patient = || Client::builder(ensemble.endpoints()).session_timeout(PATIENCE).request_timeout(PATIENCE);
     let client = || async { patient().connect().await.unwrap() };
-    let (expiring, closing, other) = (client().await, client().await, client().await);
+    let expiring = client().await;
+    let closing = client().await;
+    let other = client().await;
     for (owner, path) in [(&expiring, "/expiring"), (&closing, "/closing")] {
         other.create(path).await.unwrap();
         let create =
@@ -345,7 +347,8 @@ async fn writes_are_applied_once_and_in_order_while_members_die() {
         let data = client.get(&format!("/queue/{name}")).await.unwrap().data;
         let text = String::from_utf8(data.to_vec()).unwrap();
         let (writer, n) = text.split_once(' ').unwrap();
-        let (writer, n): (usize, i32) = (writer.parse().unwrap(), n.parse().unwrap());
+        let writer: usize = writer.parse().unwrap();
+        let n: i32 = n.parse().unwrap();
         assert_eq!(n, last[writer] + 1, "writer {writer}");
         last[writer] = n;
     }

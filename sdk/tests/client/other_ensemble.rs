@@ -17,7 +17,8 @@ async fn client_forgets_its_zxid_and_session_when_the_ensemble_is_replaced() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
     let mut states = client.states();
-    let (session, set) = (client.session().unwrap(), client.set("/a", "x"));
+    let session = client.session().unwrap();
+    let set = client.set("/a", "x");
     let (set, ()) = tokio::join!(async { set.await }, async {
         let request = conn.write().await.1;
         conn.stat(&request, 1).await;
@@ -63,7 +64,8 @@ async fn recursive_watch_emits_resync_as_soon_as_the_ensemble_is_replaced() {
 
 #[tokio::test]
 async fn one_endpoint_of_another_ensemble_does_not_cause_session_loss() {
-    let (mut ours, mut stray) = (Peer::start().await, Peer::start().await);
+    let mut ours = Peer::start().await;
+    let mut stray = Peer::start().await;
     let endpoints = [ours.endpoint(), stray.endpoint()];
     let client = Client::builder(&endpoints[..]).session_timeout(Duration::from_secs(20)).build().unwrap();
     let conn = loop {

@@ -34,7 +34,8 @@ fn current_thread() -> Runtime {
 /// Blocks the thread until a heartbeat has renewed the lease.
 fn compute_until_the_lease_grows(client: &Client) {
     let session = client.session().unwrap();
-    let (before, begun) = (session.lease_until(), Instant::now());
+    let before = session.lease_until();
+    let begun = Instant::now();
     while session.lease_until() == before {
         assert!(begun.elapsed() < PATIENCE, "no heartbeat was answered while the application computed");
         thread::park_timeout(Duration::from_millis(1));
@@ -80,7 +81,8 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
         }
     }
     let (tell, told) = mpsc::channel();
-    let (waker, mut future) = (Waker::from(Arc::new(ChannelWaker(tell))), std::pin::pin!(future));
+    let waker = Waker::from(Arc::new(ChannelWaker(tell)));
+    let mut future = std::pin::pin!(future);
     loop {
         match future.as_mut().poll(&mut Context::from_waker(&waker)) {
             Poll::Ready(output) => return output,

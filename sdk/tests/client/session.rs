@@ -138,8 +138,10 @@ async fn sequence_number_of_a_rejected_write_is_reused_once_no_write_is_in_fligh
     let (_, request) = conn.write().await;
     conn.stat(&request, 1).await;
     soon("the answer", ok).await.unwrap().unwrap();
-    let (first, second) = (set("/2"), set("/3"));
-    let (two, three) = (conn.write().await, conn.write().await);
+    let first = set("/2");
+    let second = set("/3");
+    let two = conn.write().await;
+    let three = conn.write().await;
     assert_eq!((two.0, three.0), (2, 3));
 
     conn.refused(&two.1, v1::Refusal::DiskFull).await;
@@ -164,7 +166,8 @@ async fn sequence_number_of_a_rejected_write_is_reused_after_a_reconnect() {
         let client = client.clone();
         tokio::spawn(async move { client.set(path, "x").await })
     };
-    let (first, second) = (set("/1"), set("/2"));
+    let first = set("/1");
+    let second = set("/2");
     let one = conn.write().await.1;
     conn.write().await;
     conn.refused(&one, v1::Refusal::DiskFull).await;
@@ -219,7 +222,8 @@ async fn each_goodbye_reason_resumes_or_loses_the_session() {
 async fn client_fails_over_when_its_member_sends_go_elsewhere() {
     // Repeat, because the client tries endpoints in random order.
     for _ in 0..5 {
-        let (mut leaving, mut staying) = (Peer::start().await, Peer::start().await);
+        let mut leaving = Peer::start().await;
+        let mut staying = Peer::start().await;
         let endpoints = [leaving.endpoint(), staying.endpoint()];
         let client = Client::builder(&endpoints[..]).session_timeout(Duration::from_secs(20)).build().unwrap();
         let (conn, other) = tokio::select! {
@@ -273,7 +277,8 @@ async fn connection_error_names_the_endpoint_and_the_cause() {
 
 #[tokio::test]
 async fn client_fails_over_on_unanswered_heartbeats_before_its_lease_expires() {
-    let (mut one, mut two) = (Peer::start().await, Peer::start().await);
+    let mut one = Peer::start().await;
+    let mut two = Peer::start().await;
     let endpoints = [one.endpoint(), two.endpoint()];
     let client = Client::builder(&endpoints[..]).session_timeout(Duration::from_secs(3)).build().unwrap();
     let (conn, other) = tokio::select! {
@@ -450,7 +455,8 @@ async fn multi_step_call_does_not_write_in_the_next_session() {
     // The pending reads are answered in the next session, but neither call writes in it.
     let mut conn = peer.stream().await;
     conn.attached_as(8, 1).await;
-    let (exists, children) = (conn.request().await, conn.request().await);
+    let exists = conn.request().await;
+    let children = conn.request().await;
     conn.exists(&exists, Some(v1::Stat::default())).await;
     conn.names(&children, &["d"], 1).await;
     let children = conn.request().await;

@@ -312,10 +312,12 @@ async fn watch_never_yields_an_older_state_after_a_newer_one() {
 async fn shared_watch_is_removed_when_its_last_stream_is_dropped() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
-    let (one, two) = (background(client.watch("/a").data()), background(client.watch("/a").data()));
+    let one = background(client.watch("/a").data());
+    let two = background(client.watch("/a").data());
     answer_get(&mut conn, "one", 5).await;
     answer_get(&mut conn, "one", 5).await;
-    let ((_, one), (_, two)) = (one.await.unwrap(), two.await.unwrap());
+    let (_, one) = one.await.unwrap();
+    let (_, two) = two.await.unwrap();
 
     drop(one);
     conn.stays_silent(Duration::from_millis(20)).await;

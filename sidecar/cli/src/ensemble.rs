@@ -188,7 +188,8 @@ impl Ensemble {
     /// Members poll each other, so one that has just restarted can be ready while the others still report it as down.
     /// This waits for their next poll. A report that persists is a real network fault, and is returned.
     pub(super) async fn statuses(&self) -> Result<Vec<(String, Result<MemberStatus, Error>)>, Failure> {
-        let (admin, deadline) = (self.admin()?, Instant::now() + PEER_POLL_MAX);
+        let admin = self.admin()?;
+        let deadline = Instant::now() + PEER_POLL_MAX;
         loop {
             let responses = admin.status_of_each().await;
             let statuses = || responses.iter().filter_map(|(_, response)| response.as_ref().ok());

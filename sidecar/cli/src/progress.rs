@@ -77,7 +77,8 @@ impl Progress {
     /// # Cancel safety
     /// As cancel safe as `work`.
     pub(super) async fn during<T>(&self, work: impl Future<Output = T>) -> T {
-        let (began, is_drawn) = (Instant::now(), Self::is_drawn());
+        let began = Instant::now();
+        let is_drawn = Self::is_drawn();
         if !is_drawn && !self.is_logged {
             return work.await;
         }

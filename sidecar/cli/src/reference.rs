@@ -26,7 +26,8 @@ fn the_command_line_page_is_current() {
 
 #[test]
 fn the_configuration_page_is_current() {
-    let (cli, keys) = (cli(), Layer::keys());
+    let cli = cli();
+    let keys = Layer::keys();
     let serve = cli.find_subcommand("serve").unwrap();
     let mut headings = Vec::new();
     for heading in options(serve).map(Arg::get_help_heading) {
@@ -40,7 +41,8 @@ fn the_configuration_page_is_current() {
         text.push_str("| Flag | Environment variable | File key | Description |\n|---|---|---|---|\n");
         for arg in options(serve).filter(|arg| arg.get_help_heading() == heading) {
             let key = keys.iter().find(|key| arg.get_id() == key.as_str()).map(|key| format!("`{key}`"));
-            let (variable, key) = (variable(arg).unwrap_or_default(), key.unwrap_or_default());
+            let variable = variable(arg).unwrap_or_default();
+            let key = key.unwrap_or_default();
             writeln!(text, "| {} | {variable} | {key} | {} |", name(arg), description(arg)).unwrap();
         }
         text.push('\n');
@@ -52,7 +54,8 @@ fn the_configuration_page_is_current() {
 /// Compares the marked `part` of a page with `expected`, or rewrites it if `QUORATE_GENERATE` is set.
 fn check(page: &str, part: &str, expected: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference").join(page);
-    let (begin, end) = (format!("<!-- generated: {part} -->\n"), "<!-- end of generated text -->");
+    let begin = format!("<!-- generated: {part} -->\n");
+    let end = "<!-- end of generated text -->";
     let text = fs::read_to_string(&path).unwrap();
     let (before, rest) = text.split_once(&begin).expect("the page marks where the part begins");
     let (_, after) = rest.split_once(end).expect("the page marks where the part ends");

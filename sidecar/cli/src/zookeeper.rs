@@ -71,7 +71,9 @@ impl<N> Connection<N> {
             Some(connector) => secure(socket, server, connector).await?,
             None => socket.into(),
         };
-        let (inbox, outbox, asked) = (BytesMut::new(), BytesMut::new(), VecDeque::new());
+        let inbox = BytesMut::new();
+        let outbox = BytesMut::new();
+        let asked = VecDeque::new();
         let mut connection = Self { stream, inbox, outbox, xid: 0, asked };
         let hello = ConnectRequest {
             protocol_version: 0,

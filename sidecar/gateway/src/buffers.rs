@@ -103,7 +103,8 @@ pub(crate) async fn charge_bodies(
     if bytes <= SMALL_BYTES_MAX || response.extensions().get::<Charged>().is_some() {
         return Ok(response);
     }
-    let (charge, (head, body)) = (buffers.charge(bytes)?, response.into_parts());
+    let charge = buffers.charge(bytes)?;
+    let (head, body) = response.into_parts();
     let body = to_bytes(body, usize::MAX).await.map_err(ApiError::unavailable)?;
     Ok(Response::from_parts(head, charge.attach(body).into()))
 }

@@ -136,7 +136,8 @@ impl ApiError {
 
 /// Middleware that names the method and path in an error that lacks an operation. The query may contain a token.
 pub(crate) async fn name_request(request: Request, next: Next) -> Response {
-    let (method, uri) = (request.method().clone(), request.uri().clone());
+    let method = request.method().clone();
+    let uri = request.uri().clone();
     let mut response = next.run(request).await;
     if let Some(Unnamed { error, render }) = response.extensions_mut().remove() {
         *response.body_mut() = render(error.during(format!("complete {method} {}", uri.path()))).into_body();

@@ -58,7 +58,8 @@ impl Gateway {
         let local_token = LocalToken::load(host.clone(), token_file).await?;
         let tasks = TaskTracker::new();
         let pool = Pool::new(host.clone(), tasks.clone(), session_timeout);
-        let (waiters, buffers) = (Waiters::new(host.clone()), Buffers::new(Limits::of(&host)));
+        let waiters = Waiters::new(host.clone());
+        let buffers = Buffers::new(Limits::of(&host));
         let gateway = Self(Arc::new(Inner {
             views: Views::new(host.clone(), pool.clone(), waiters.clone()),
             waiters,
@@ -99,7 +100,7 @@ impl Gateway {
         let gauge = self.host().meter().u64_observable_gauge(name).with_description(description);
         let gauge = gauge.with_callback(move |gauge| {
             if let Some(state) = state.upgrade() {
-                gauge.observe(read(state) as u64, &[]);
+                gauge.observe(read(&state) as u64, &[]);
             }
         });
         gauge.build();

@@ -51,7 +51,8 @@ impl LocalToken {
             // The file may be missing for a moment while it is replaced. The previous token then stays in use.
             let token = read(file).await.ok();
             let mut state = self.state.lock();
-            (state.token, state.identified) = (token.or(state.token.take()), None);
+            state.token = token.or(state.token.take());
+            state.identified = None;
         }
         let mut state = self.state.lock();
         let is_current = |identified: &Result<Principal, Rejection>| match identified {

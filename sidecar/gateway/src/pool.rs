@@ -143,9 +143,11 @@ impl Pool {
     /// Returns a client of the administration API.
     #[must_use]
     pub fn admin(&self, principal: &Principal) -> Admin {
-        let (host, principal) = (self.host.clone(), principal.clone());
+        let host = self.host.clone();
+        let principal = principal.clone();
         Admin::with_connector(move || {
-            let (host, principal) = (host.clone(), principal.clone());
+            let host = host.clone();
+            let principal = principal.clone();
             async move { host.connect(&principal, SessionKind::Replicated).await }
         })
     }
@@ -188,7 +190,7 @@ impl Pool {
                 .without_operation());
             };
             if let Some(entry) = state.clients.remove(&oldest) {
-                self.close(&oldest, entry);
+                self.close(&oldest, &entry);
             }
         }
         state.opened += 1;
@@ -208,13 +210,15 @@ impl Pool {
             // A resumed session keeps its timeout if that is longer than the requested one.
             Some(Purpose::ResumedLocks(_)) => (SessionKind::Replicated, "locks", *self.host.session_timeouts().start()),
         };
+        let host = self.host.clone();
         // Each request is authenticated, so the session may outlive the certificate or JWT of the first one.
-        let (host, principal) = (self.host.clone(), key.principal.persistent());
+        let principal = key.principal.persistent();
         let has_locks = matches!(key.purpose, Some(Purpose::Locks { .. } | Purpose::ResumedLocks(_)));
         let connect = move || {
             // Locks survive the rotation of a token. Those of a caller without the new one expire, because it cannot renew.
             let rotated = has_locks.then(|| host.with_valid_token(&principal)).flatten();
-            let (host, principal) = (host.clone(), rotated.unwrap_or_else(|| principal.clone()));
+            let host = host.clone();
+            let principal = rotated.unwrap_or_else(|| principal.clone());
             async move { host.connect(&principal, kind).await }
         };
         let mut builder = Client::with_connector(connect).single_session(key.purpose == Some(Purpose::Registrations));

@@ -56,7 +56,8 @@ impl Source for Instances {
 
     fn read(&self) -> (u64, ServiceInstances) {
         let snapshot = self.0.snapshot();
-        let (all, up) = (snapshot.all().cloned().collect(), snapshot.instances().cloned().collect());
+        let all = snapshot.all().cloned().collect();
+        let up = snapshot.instances().cloned().collect();
         (snapshot.revision(), ServiceInstances { all, up, view: self.0.clone() })
     }
 

@@ -297,7 +297,8 @@ impl Views {
         key: &str,
         mut blocking: Blocking,
     ) -> Result<Arc<Snapshot<S::Value>>, ApiError> {
-        let (deadline, mut openings) = (Instant::now() + blocking.wait, 0);
+        let deadline = Instant::now() + blocking.wait;
+        let mut openings = 0;
         while openings < OPENINGS_MAX {
             let reader =
                 self.pool.reader(principal).map_err(|error| error.during(format!("read {}", S::describe(key))))?;
@@ -392,11 +393,14 @@ impl Views {
             return Err(views_full(self.limits.cache_bytes).during(format!("read {}", S::describe(name))));
         }
         let (state, view) = watch::channel(None);
-        let (view, bytes) = (Arc::new(view), Arc::new(AtomicUsize::new(VIEW_BYTES)));
+        let view = Arc::new(view);
+        let bytes = Arc::new(AtomicUsize::new(VIEW_BYTES));
         let mut changes = self.permissions.clone();
         let permissions = *changes.borrow_and_update();
         let account = Account { bytes: bytes.clone(), slots: Arc::downgrade(&self.slots), limits: self.limits };
-        let (host, client, name) = (self.host.clone(), Client::clone(reader), name.to_owned());
+        let host = self.host.clone();
+        let client = Client::clone(reader);
+        let name = name.to_owned();
         let (refreshes, requests) = mpsc::channel(REFRESHES_MAX);
         let mut output = Output { state, sequence: self.sequence.clone(), requests, refreshing: Vec::new() };
         let task = async move {

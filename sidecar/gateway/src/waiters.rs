@@ -56,7 +56,8 @@ impl Waiters {
             let message = format!("{scope} has reached its limit of {max} waiting requests; retry later");
             Err(ApiError::limit(message).without_operation())
         };
-        let ((connections, per_address), address) = (self.host.http_connections_max(), caller.address());
+        let (connections, per_address) = self.host.http_connections_max();
+        let address = caller.address();
         let mut counts = self.counts.lock();
         check(counts.total, connections, "this sidecar")?;
         if let (Some(count), Some(connections)) = (counts.by_address.get(&address), per_address) {

@@ -43,7 +43,8 @@ pub(crate) fn append(directory: &Path, suite: &str, measured: &[Measured]) -> io
     if is_new {
         writeln!(file, "{HEAD}")?;
     }
-    let (date, rustc) = (said_by("date", &["-u", "+%F"]), said_by("rustc", &["--version"]));
+    let date = said_by("date", &["-u", "+%F"]);
+    let rustc = said_by("rustc", &["--version"]);
     let rustc = rustc.split(' ').nth(1).unwrap_or_default();
     let mut commit = said_by("git", &["rev-parse", "--short=10", "HEAD"]);
     if !said_by("git", &["status", "--porcelain", "--untracked-files=no", "--", "*.rs", "*.toml", "*.lock"]).is_empty()

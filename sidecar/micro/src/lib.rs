@@ -57,7 +57,8 @@ struct Measured {
 impl Measured {
     /// Describes the regression if the instruction count grew beyond the limit.
     fn growth_over(&self, before: &Self) -> Option<String> {
-        let (then, now) = (before.instructions?, self.instructions?);
+        let then = before.instructions?;
+        let now = self.instructions?;
         (now > then * GROWTH_MAX).then(|| {
             format!("{then:.0} instructions when last recorded, {now:.0} now ({})", change(Some(then), Some(now)))
         })

@@ -147,7 +147,8 @@ pub fn failure_reason(outcome: Outcome, error: Option<&str>) -> String {
 fn failing(info: &JobInfo) -> Judgment {
     let finished = info.runs.iter().filter(|run| run.outcome != Outcome::Running);
     let failures: Vec<_> = finished.take_while(|run| run.outcome != Outcome::Succeeded).collect();
-    let (last, first) = (failures.first()?, failures.last()?);
+    let last = failures.first()?;
+    let first = failures.last()?;
     let reason = failure_reason(last.outcome, last.error.as_deref());
     let runs = if failures.len() == 1 { "run".into() } else { count(failures.len(), "run") };
     let what = format!("the last {runs} of job {} failed: {reason}", info.path);

@@ -111,7 +111,9 @@ impl Lock {
     fn new(queue: &Queue, now_ms: i64, stuck_after: Duration) -> Self {
         let entries: Vec<_> = queue.entries.iter().map(Entry::new).collect();
         let holders = entries.iter().filter(|entry| entry.holds).count();
-        let (path, kind, waiters) = (queue.path.clone(), kind_of(queue), entries.len() - holders);
+        let path = queue.path.clone();
+        let kind = kind_of(queue);
+        let waiters = entries.len() - holders;
         let mut lock = Self { path, kind, state: "held", problem: None, holders, waiters, queue: entries };
         lock.problem = lock.judge(now_ms, stuck_after);
         if lock.problem.is_some() {
@@ -121,7 +123,8 @@ impl Lock {
     }
 
     fn judge(&self, now_ms: i64, stuck_after: Duration) -> Option<Problem> {
-        let (holder, next) = (self.queue.first().filter(|first| first.holds)?, self.queue.get(self.holders)?);
+        let holder = self.queue.first().filter(|first| first.holds)?;
+        let next = self.queue.get(self.holders)?;
         let mut words = self.path.split(|c: char| !c.is_ascii_alphabetic());
         if now_ms.saturating_sub(next.since_ms) < millis(stuck_after)
             || matches!(self.kind, "election" | "job")

@@ -121,7 +121,8 @@ pub async fn describe(admin: &Admin, sessions: Vec<SessionInfo>) -> Result<Vec<S
     )?;
     let mut owned: HashMap<SessionId, Owned> = HashMap::new();
     for queue in inspect::queues(&contenders) {
-        let (kind, mut waiters) = (kind_of(&queue), 0);
+        let kind = kind_of(&queue);
+        let mut waiters = 0;
         for entry in &queue.entries {
             waiters += usize::from(!entry.is_holder);
             let Some(session) = entry.participant.session else { continue };

@@ -94,7 +94,8 @@ impl Context {
         let mut copy = self.clone();
         for stored in &mut copy.settings {
             if let Cow::Owned(masked) = config::mask(&stored.key, &stored.value) {
-                (stored.value, stored.masked) = (masked, true);
+                stored.value = masked;
+                stored.masked = true;
             }
         }
         copy

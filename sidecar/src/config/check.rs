@@ -199,7 +199,8 @@ impl Settings {
         if !(1..=254).contains(&self.id.0) && !self.is_observer() {
             return Err(CheckError::Id { id: self.id });
         }
-        let (min, max) = (MemoryBudget::LIMIT_MIN, MemoryBudget::UNLIMITED.limit());
+        let min = MemoryBudget::LIMIT_MIN;
+        let max = MemoryBudget::UNLIMITED.limit();
         if let Some(given) = self.memory_limit.filter(|limit| !(min..=max).contains(limit)) {
             return Err(CheckError::OutOfRange { flag: "memory-limit", given: given.into(), min, max });
         }
@@ -212,11 +213,13 @@ impl Settings {
             given => Err(CheckError::OutOfRange { flag, given, min, max }),
         };
         range("tick-ms", self.sessions.tick, limits::TICK_MS_MIN, limits::TICK_MS_MAX)?;
-        let (min, max) = (limits::ELECTION_TIMEOUT_MS_MIN, limits::ELECTION_TIMEOUT_MS_MAX);
+        let min = limits::ELECTION_TIMEOUT_MS_MIN;
+        let max = limits::ELECTION_TIMEOUT_MS_MAX;
         range("election-timeout-ms", self.ensemble.election_timeout, min, max)?;
         range("reap-period-ms", self.ensemble.reap_period, limits::REAP_PERIOD_MS_MIN, limits::REAP_PERIOD_MS_MAX)?;
         let timeouts = self.sessions.timeouts();
-        let (min, max) = (limits::SESSION_TIMEOUT_MS_MIN, limits::SESSION_TIMEOUT_MS_MAX);
+        let min = limits::SESSION_TIMEOUT_MS_MIN;
+        let max = limits::SESSION_TIMEOUT_MS_MAX;
         range("session-timeout-min-ms", *timeouts.start(), min, max)?;
         // An unset bound is derived from the tick, so the maximum can end up below the minimum.
         let min = u64::try_from(timeouts.start().as_millis()).unwrap_or(max);
@@ -292,7 +295,8 @@ impl Settings {
 
     pub(super) fn check_feed(&self, feed: &Feed) -> Result<Option<CheckWarning>, CheckError> {
         if !(1..=limits::OBSERVERS_PER_FEED_MAX).contains(&feed.observers_max) {
-            let (given, max) = (feed.observers_max as u128, limits::OBSERVERS_PER_FEED_MAX as u64);
+            let given = feed.observers_max as u128;
+            let max = limits::OBSERVERS_PER_FEED_MAX as u64;
             return Err(CheckError::OutOfRange { flag: "feed-max", given, min: 1, max });
         }
         self.check_exposure("feed-addr", &feed.address)
@@ -409,7 +413,13 @@ mod tests {
 
     #[test]
     fn session_rate_and_burst_must_be_in_range() {
-        warned(|c| (c.sessions_per_second, c.sessions_burst) = (1, Some(1)), &[]);
+        warned(
+            |c| {
+                c.sessions_per_second = 1;
+                c.sessions_burst = Some(1);
+            },
+            &[],
+        );
         refused(|c| c.sessions_burst = Some(0), "--sessions-burst must be from 1 to 1000000, not 0");
         refused(|c| c.sessions_per_second = 100_001, "--sessions-per-second must be from 0 to 100000, not 100001");
     }

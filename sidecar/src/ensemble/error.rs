@@ -283,7 +283,8 @@ mod tests {
         let disk = || io::Error::other("no such device");
         let check = |error: EnsembleError, expected: &str| assert_eq!(error_chain(&error), expected);
 
-        let (action, path) = ("writing", PathBuf::from("/d/identity"));
+        let action = "writing";
+        let path = PathBuf::from("/d/identity");
         check(
             DataDirError::Io { action, path, source: disk() }.into(),
             "I/O error while writing /d/identity: no such device; check the path, its permissions, and the disk's \

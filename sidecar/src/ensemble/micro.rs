@@ -72,6 +72,7 @@ fn set() -> Op {
 }
 
 fn create() -> Op {
-    let (path, mode) = ("/services/payments/instance-".into(), CreateMode::EphemeralSequential);
+    let path = "/services/payments/instance-".into();
+    let mode = CreateMode::EphemeralSequential;
     Op::Create(Create { path, data: data(), mode, acl: vec![Acl::open()] })
 }

@@ -248,8 +248,8 @@ mod tests {
             let lasts = std::time::Duration::from_secs(seconds);
             let request = authority::Request { name: "web".into(), hosts: Vec::new(), member: None, lasts };
             let issued = authority::Authority::new("Acme").unwrap().issue(&request).unwrap();
-            let (address, certificate) =
-                (([127, 0, 0, 1], 1).into(), Certificate::read(&issued.chain[0]).map(Arc::new));
+            let address = ([127, 0, 0, 1], 1).into();
+            let certificate = Certificate::read(&issued.chain[0]).map(Arc::new);
             let caller = Caller {
                 address,
                 is_secured: true,

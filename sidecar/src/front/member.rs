@@ -106,8 +106,9 @@ impl Member {
             format!("the disk of member {} is nearly full: {free_mib} MiB are free; free up space", member.id)
         });
         let crowded = self.listeners.iter().filter(|listener| listener.is_full()).map(|listener| {
-            let (name, connections, turned_away) =
-                (listener.listener(), listener.connections_max(), listener.turned_away());
+            let name = listener.listener();
+            let connections = listener.connections_max();
+            let turned_away = listener.turned_away();
             format!(
                 "the {name} port is at its limit of {connections} connections and has rejected {turned_away}; close \
                  unused connections, or raise the open file limit if it is low"
@@ -132,7 +133,8 @@ impl Member {
             )
         });
         let unapplied = (ensemble.leader.is_none() && ensemble.applied_index < ensemble.last_log_index).then(|| {
-            let (id, index) = (self.id, ensemble.last_log_index);
+            let id = self.id;
+            let index = ensemble.last_log_index;
             format!(
                 "member {id} has a log up to index {index} on disk; its zxid and nodes lag behind it until a leader \
                  is elected, so keep its data directory and start the other members"

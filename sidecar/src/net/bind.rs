@@ -80,7 +80,8 @@ async fn listen_at<F: Future<Output = io::Result<Vec<SocketAddr>>>>(
     resolve: impl Fn() -> F,
 ) -> Result<TcpListener, BindError> {
     let invalid_name = invalid_name_reason(address.host());
-    let (warning, mut logged_reason) = (LogThrottle::default(), None);
+    let warning = LogThrottle::default();
+    let mut logged_reason = None;
     let mut elsewhere_since: Option<Instant> = None;
     loop {
         let waits_for = match resolve().await {

@@ -85,8 +85,8 @@ impl Handshakes {
         caller: IpAddr,
         handshake: impl Future<Output = T> + Send + 'static,
     ) -> io::Result<T> {
-        let (runtime, scheduler) =
-            (self.threads.0.as_ref().expect("only `drop` takes the runtime"), self.scheduler.clone());
+        let runtime = self.threads.0.as_ref().expect("only `drop` takes the runtime");
+        let scheduler = self.scheduler.clone();
         let task = runtime.spawn(async move { scheduler.run(caller, handshake).await });
         AbortOnDropHandle::new(task).await.map_err(io::Error::other)
     }
@@ -139,7 +139,8 @@ impl Failed {
             self.newer.clear();
         }
         if age >= REMEMBERED || self.newer.len() >= ADDRESSES_MAX {
-            (self.older, self.newer_since) = (std::mem::take(&mut self.newer), Instant::now());
+            self.older = std::mem::take(&mut self.newer);
+            self.newer_since = Instant::now();
         }
     }
 }
@@ -157,9 +158,11 @@ mod tests {
 
     /// Starts 100 handshakes from `BAD`, then one from `GOOD`, and returns how many complete before the latter.
     async fn served_before_the_last(scheduler: &Arc<Scheduler>) -> usize {
-        let (served, mut tasks) = (Arc::new(Mutex::new(Vec::new())), JoinSet::new());
+        let served = Arc::new(Mutex::new(Vec::new()));
+        let mut tasks = JoinSet::new();
         for caller in [BAD; 100].into_iter().chain([GOOD]) {
-            let (scheduler, served) = (scheduler.clone(), served.clone());
+            let scheduler = scheduler.clone();
+            let served = served.clone();
             let handshake = async move { served.lock().push(caller) };
             tasks.spawn(async move { scheduler.run(caller, handshake).await });
         }
@@ -181,7 +184,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn stalled_handshake_does_not_block_others() {
-        let (scheduler, mut tasks) = (Arc::new(Scheduler::new()), JoinSet::new());
+        let scheduler = Arc::new(Scheduler::new());
+        let mut tasks = JoinSet::new();
         scheduler.failed.lock().add(BAD);
 
         for secs in [5, 1] {

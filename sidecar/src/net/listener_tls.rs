@@ -152,7 +152,8 @@ mod tests {
 
     #[test]
     fn plaintext_policy_depends_on_the_client_address() {
-        let (here, elsewhere) = ("127.0.0.1".parse().unwrap(), "10.0.0.1".parse().unwrap());
+        let here = "127.0.0.1".parse().unwrap();
+        let elsewhere = "10.0.0.1".parse().unwrap();
 
         assert!(!PlaintextFrom::Nowhere.allows(here));
         assert!(PlaintextFrom::ThisMachine.allows(here) && !PlaintextFrom::ThisMachine.allows(elsewhere));

@@ -105,7 +105,9 @@ pub(crate) struct PeerSecurity {
 impl Security {
     /// Loads and verifies the certificates. Returns `None` if TLS is disabled.
     pub(crate) fn build(settings: &Settings) -> Result<Option<Arc<Self>>, SecurityError> {
-        let (tls, insecure, peer_addr) = (&settings.tls, settings.listeners.insecure, &settings.ensemble.peer_addr);
+        let tls = &settings.tls;
+        let insecure = settings.listeners.insecure;
+        let peer_addr = &settings.ensemble.peer_addr;
         let incomplete = |given, missing| Err(SecurityError::Incomplete { given, missing });
         let is_shared = tls.peer_key_store.is_none() && !tls.plaintext_peers;
         let own = match (&tls.authority, &tls.certificate, &tls.key) {
@@ -143,7 +145,8 @@ impl Security {
         let load = |own: Own, ca: Option<&PathBuf>, found_at: Option<String>, chain_check| {
             let mut options = Options::default();
             options.passwords.clone_from(&tls.passwords);
-            (options.chain_check, options.no_system_roots) = (chain_check, true);
+            options.chain_check = chain_check;
+            options.no_system_roots = true;
             let sources = Sources { own: Some(own), authorities: ca.cloned(), revoked: tls.crl.clone(), found_at };
             Certificates::load_with(sources, options).map(Arc::new)
         };
@@ -170,7 +173,8 @@ impl Security {
             (false, false) => PlaintextFrom::ThisMachine,
         };
         let handshakes = Arc::new(HandshakeThreads::new()?);
-        let (client_auth, peers_plain) = (tls.client_auth, plain == PlaintextFrom::Everywhere);
+        let client_auth = tls.client_auth;
+        let peers_plain = plain == PlaintextFrom::Everywhere;
         Ok(Some(Arc::new(Self {
             clients,
             peers,

@@ -198,7 +198,8 @@ impl Attached {
 /// The top nodes of the subtrees that a client may be able to read under only one of the two policies.
 fn changed_subtrees<'a>(previous: &'a Access, current: &'a Access) -> HashSet<&'a str> {
     let grants = |policy: &'a Access| policy.rules().grants.iter().collect::<HashSet<_>>();
-    let (before, after) = (grants(previous), grants(current));
+    let before = grants(previous);
+    let after = grants(current);
     let changed = before.symmetric_difference(&after).copied();
     let tops = changed.flat_map(|grant| grant.read.iter().chain(&grant.write)).map(String::as_str);
     tops.chain((previous.mode() != current.mode()).then_some("/")).collect()

@@ -221,17 +221,17 @@ pub(crate) struct Run<'a> {
 impl SessionQueue {
     pub(super) fn new(session: SessionId, conn: ConnId, common: Arc<Common>) -> Self {
         let state = State { reply_bytes_max: common.limits.reply_bytes_max, ..State::default() };
-        let (notified, waker) = (AtomicBool::new(false), AtomicWaker::new());
-        let (is_in_process, ignores_resync, crash_delay, traffic) = Default::default();
+        let notified = AtomicBool::new(false);
+        let waker = AtomicWaker::new();
         Self {
             session,
             conn,
             common,
             state: Mutex::new(state),
-            is_in_process,
-            ignores_resync,
-            crash_delay,
-            traffic,
+            is_in_process: Default::default(),
+            ignores_resync: Default::default(),
+            crash_delay: Default::default(),
+            traffic: Default::default(),
             notified,
             waker,
         }
@@ -256,7 +256,8 @@ impl SessionQueue {
     pub(crate) fn take(&self) -> Taken {
         let mut state = self.state.lock();
         state.woken = false;
-        (state.out_events, state.out_event_bytes) = (0, 0);
+        state.out_events = 0;
+        state.out_event_bytes = 0;
         self.common.waiting_bytes.fetch_sub(state.taken_bytes, Relaxed);
         state.taken_bytes = std::mem::take(&mut state.out_bytes);
         state.out_counted = 0;

@@ -486,7 +486,9 @@ impl ReadContext<'_> {
 
     fn contender(&mut self, read: &ContenderRead, identities: &[Identity]) -> Result<RequestResult, Refused> {
         let ContenderRead { path, prefix, turn, watch, from } = read;
-        let (tree, caller, mut work) = (self.tree, Caller { conn: self.conn, session: self.session, identities }, 0);
+        let tree = self.tree;
+        let caller = Caller { conn: self.conn, session: self.session, identities };
+        let mut work = 0;
         let turns = &mut self.watches().turns;
         let result = match *turn {
             Some(request) => turns.request(tree, (path, prefix, request), &caller, &mut work)?.map(RequestResult::Turn),

@@ -529,7 +529,8 @@ fn expensive_reads_ahead_of_a_write_close_the_queue() {
         waiting_bytes_max: 1 << 30,
     };
     let mut member = Member::with_limits(limits);
-    let (queue, patient) = (member.open(), member.open());
+    let queue = member.open();
+    let patient = member.open();
     for n in 0..20 {
         member.by_other(create(&format!("/n{n}")));
     }
@@ -585,7 +586,8 @@ fn slow_clients_share_the_server_wide_output_limit() {
     let Op::Create(node) = create("/big") else { unreachable!() };
     let data = Some(Bytes::from(vec![b'x'; 100_000]));
     member.by_other(Op::Create(Create { data, ..node }));
-    let (slow, other) = (member.open(), member.open());
+    let slow = member.open();
+    let other = member.open();
 
     for tag in 0..4 {
         member.read(&slow, tag, get("/big", false), false);
@@ -813,7 +815,8 @@ fn a_watch_is_found_and_removed_by_its_own_kind_only() {
     use WatchKind::{Any, Children, Data, Persistent, Recursive};
 
     const KINDS: [WatchKind; 5] = [Data, Children, Persistent, Recursive, Any];
-    let (get, children) = (get("/a", true), Read::Children { path: "/a".into(), watch: true, from: None });
+    let get = get("/a", true);
+    let children = Read::Children { path: "/a".into(), watch: true, from: None };
     let watch = |recursive| Read::Watch { path: "/a".into(), recursive };
     for (armed, arm) in [(Data, get), (Children, children), (Persistent, watch(false)), (Recursive, watch(true))] {
         let mut member = Member::new();
@@ -904,7 +907,8 @@ fn multi_read_returns_a_result_per_read() {
 #[test]
 fn events_respect_ip_acls() {
     let mut member = Member::new();
-    let (inside, outside) = (member.open(), member.open());
+    let inside = member.open();
+    let outside = member.open();
     let from = |address: &str| Identity { scheme: "ip".into(), id: address.into() };
     inside.set_identities(Arc::from([from("10.1.2.3")]));
     outside.set_identities(Arc::from([from("192.168.0.1")]));
@@ -1086,7 +1090,8 @@ fn watches_of_a_closed_connection_are_removed_in_batches() {
         path_bytes_per_session_max: 1 << 30,
     };
     let mut member = Member::with_watch_limits(QueueLimits { run_work_max: 2 * WATCHED, ..LIMITS }, watch_limits);
-    let (queue, other) = (member.open(), member.open());
+    let queue = member.open();
+    let other = member.open();
     let exists = (0..WATCHED).map(|at| format!("/{at}")).collect();
     member.read(&queue, 1, Read::Rearm(Box::new(Rearm { exists, ..Rearm::default() })), false);
     member.read(&other, 1, Read::Exists { path: "/7".into(), watch: true }, false);

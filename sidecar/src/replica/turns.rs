@@ -168,7 +168,8 @@ impl Turns {
             else {
                 continue;
             };
-            let (parent, name) = (parent_of(path), name_of(path));
+            let parent = parent_of(path);
+            let name = name_of(path);
             if matches!(change, Change::Deleted { .. })
                 && let Some(waiters) = sibling(parent, LEASES, WAITERS)
             {

@@ -320,7 +320,8 @@ impl Paths {
 
     /// Inserts a path. The caller must have checked that it is not present.
     fn insert(&mut self, path: &str) -> (&PathKey, &mut PathWatches) {
-        let (hash, seed) = (hash_of(path, self.seed), self.seed);
+        let hash = hash_of(path, self.seed);
+        let seed = self.seed;
         let new = (PathKey(path.into()), PathWatches::default());
         self.count += 1;
         let entry = self.shards[Self::shard_of(hash)].insert_unique(hash, new, |(key, _)| hash_of(&key.0, seed));
@@ -329,7 +330,8 @@ impl Paths {
     }
 
     fn remove(&mut self, path: &str) {
-        let (hash, seed) = (hash_of(path, self.seed), self.seed);
+        let hash = hash_of(path, self.seed);
+        let seed = self.seed;
         let shard = &mut self.shards[Self::shard_of(hash)];
         let Ok(entry) = shard.find_entry(hash, |(key, _)| *key.0 == *path) else { return };
         entry.remove();
@@ -348,7 +350,8 @@ fn hash_of(path: &str, seed: u64) -> u64 {
 
 impl WatchTable {
     pub(crate) fn new(limits: WatchLimits) -> Self {
-        let (paths, conns) = (Paths::new(), HashMap::new());
+        let paths = Paths::new();
+        let conns = HashMap::new();
         Self {
             paths,
             conns,
@@ -436,7 +439,8 @@ impl WatchTable {
         // A session leaves free as much as it uses, and the last quarter is for sessions with few watches.
         let has_memory = used + own <= self.memory_max / 4 * 3 || own <= FEW_WATCHES_BYTES && used <= self.memory_max;
         let known = self.paths.get_mut(path);
-        let (is_watched, is_new) = (known.is_some(), known.is_none_or(|(key, _)| !of_conn.paths.contains(key)));
+        let is_watched = known.is_some();
+        let is_new = known.is_none_or(|(key, _)| !of_conn.paths.contains(key));
         if is_new
             && (!has_memory
                 || of_conn.paths.len() >= self.limits.watches_per_session_max
@@ -507,7 +511,8 @@ impl WatchTable {
             let Some(PathKey(path)) = watched.paths.pop_first() else { break };
             watched.bytes -= path.len();
             let (_, watches) = self.paths.get_mut(&path).expect("every watched path is in the table");
-            let (data, child) = (watches.data.remove(conn, Modes::ALL), watches.child.remove(conn, Modes::ALL));
+            let data = watches.data.remove(conn, Modes::ALL);
+            let child = watches.child.remove(conn, Modes::ALL);
             self.count -= data.count() + child.count();
             self.recursive -= usize::from(data.has(Modes::RECURSIVE));
             if watches.data.is_empty() && watches.child.is_empty() {

@@ -373,7 +373,8 @@ impl Sessions {
     /// decide.
     async fn check_before(&self, request: &AttachRequest) -> Result<(), AttachError> {
         // The ensemble id never changes, so even a stale replica can check it.
-        let (theirs, ours) = (request.ensemble_id, self.ensemble_id());
+        let theirs = request.ensemble_id;
+        let ours = self.ensemble_id();
         if theirs != 0 && ours != 0 && theirs != ours {
             return Err(AttachError::NotTheirs { theirs, ours });
         }

@@ -41,7 +41,8 @@ pub(crate) struct Drain {
 
 impl Drain {
     pub(crate) fn new(end: CancellationToken) -> Self {
-        let (numbered, unnumbered) = (end.child_token(), end.child_token());
+        let numbered = end.child_token();
+        let unnumbered = end.child_token();
         Self { end, numbered, unnumbered }
     }
 }

@@ -101,7 +101,8 @@ impl Sessions {
         let writes = WriteScheduler::new(ensemble.clone(), replica.clone());
         let attachments = Arc::new(Semaphore::new(replica.budget().sessions()));
         let offloaded = Arc::new(Semaphore::new(tokio::runtime::Handle::current().metrics().num_workers()));
-        let (throttle, drain) = (Throttle::new(rate), Drain::new(stop));
+        let throttle = Throttle::new(rate);
+        let drain = Drain::new(stop);
         Arc::new(Self {
             ensemble,
             replica,

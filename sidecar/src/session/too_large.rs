@@ -24,7 +24,8 @@ impl TooLarge {
     /// Finds the first oversized value in `op`, or reports that it has too many operations.
     pub(crate) fn value(op: &Op) -> Option<Self> {
         let check = |path: &str, data: &Option<bytes::Bytes>| {
-            let (bytes, bytes_max) = (data.as_ref().map_or(0, bytes::Bytes::len), Limits::DEFAULT.node_bytes_max);
+            let bytes = data.as_ref().map_or(0, bytes::Bytes::len);
+            let bytes_max = Limits::DEFAULT.node_bytes_max;
             (bytes > bytes_max).then(|| Self::Value { path: path.to_owned(), bytes, bytes_max })
         };
         match op {

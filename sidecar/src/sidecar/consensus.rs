@@ -24,7 +24,9 @@ pub(super) async fn build(
     replica: Arc<Replica>,
     faults: TestFaults,
 ) -> Result<Ensemble, EnsembleError> {
-    let (addresses, storage, feed) = (listeners.addresses(), &settings.storage, settings.ensemble.feed.as_ref());
+    let addresses = listeners.addresses();
+    let storage = &settings.storage;
+    let feed = settings.ensemble.feed.as_ref();
     let config = EnsembleConfig {
         zookeeper_address: advertised(settings.zookeeper.address.as_ref(), addresses.zookeeper),
         client_address: advertised(settings.listeners.client_addr.as_ref(), addresses.client),

@@ -52,7 +52,8 @@ impl Listeners {
         let feed = settings.ensemble.feed.as_ref().map(|feed| &feed.address);
         let admin = settings.listeners.admin_addr.as_ref();
         let http = settings.listeners.http_addr.as_ref();
-        let (zookeeper, zookeeper_tls) = (settings.zookeeper.address.as_ref(), settings.tls.zookeeper_addr.as_ref());
+        let zookeeper = settings.zookeeper.address.as_ref();
+        let zookeeper_tls = settings.tls.zookeeper_addr.as_ref();
         let socket = socket_path(settings)?;
 
         // The client listeners divide one share. The HTTP port has a lower limit, and leaves the rest to the others.
@@ -67,8 +68,8 @@ impl Listeners {
         };
         let shares = wanted.within(net::open_files_max());
         let http_max = http_wanted.min(shares.clients / (client_listeners + 1));
-        let (clients_max, per_address) =
-            ((shares.clients - http_max) / client_listeners, settings.listeners.connections_per_address);
+        let clients_max = (shares.clients - http_max) / client_listeners;
+        let per_address = settings.listeners.connections_per_address;
         let feed_max = feed.map_or(0, |_| shares.peers / 2);
         // One address must not be able to lock the others out.
         let admin_per_address = limits::ADMIN_CONNECTIONS_PER_ADDRESS_MAX.min(shares.admin.div_ceil(2));
@@ -86,8 +87,8 @@ impl Listeners {
             zookeeper_tls: bind("zookeeper-tls", zookeeper_tls, clients_max, per_address).await?,
             socket: match socket {
                 Some(path) => {
-                    let (mode, metrics) =
-                        (settings.listeners.client_socket_mode, metrics.connections.of(SocketListener::NAME));
+                    let mode = settings.listeners.client_socket_mode;
+                    let metrics = metrics.connections.of(SocketListener::NAME);
                     Some(SocketListener::bind(path, mode, clients_max, metrics).await?)
                 }
                 None => None,

@@ -103,7 +103,9 @@ mod tests {
     const COMMAND: &str = "make it";
 
     fn identity(new: &NewDir) -> Identity {
-        let (member_id, disk_id, list) = (MemberId(1), new.disk_id(), "1=a:1".to_owned());
+        let member_id = MemberId(1);
+        let disk_id = new.disk_id();
+        let list = "1=a:1".to_owned();
         Identity { member_id, disk_id, incarnation: 0, joined: true, ensemble_id: 7, list }
     }
 

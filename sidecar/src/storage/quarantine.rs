@@ -151,7 +151,8 @@ mod tests {
 
     #[test]
     fn foreign_directories_and_symlinked_logs_are_not_quarantined() {
-        let (foreign, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let foreign = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         fs::create_dir(foreign.path().join(LOG)).unwrap();
         assert!(Unusable::inspect(foreign.path()).is_none());
 

@@ -81,7 +81,8 @@ impl DiskSpace {
     pub(crate) fn measure(&self) -> io::Result<Space> {
         let stat = rustix::fs::statvfs(&self.dir)?;
         // `f_bavail` excludes the blocks that are reserved for root.
-        let (free_bytes, reserve_bytes) = (stat.f_bavail.saturating_mul(stat.f_frsize), self.reserve_bytes());
+        let free_bytes = stat.f_bavail.saturating_mul(stat.f_frsize);
+        let reserve_bytes = self.reserve_bytes();
         Ok(Space {
             free_bytes,
             low: free_bytes < reserve_bytes,

@@ -147,7 +147,8 @@ impl Audit {
             None => Level::Rules,
         };
         let output = if what == Level::Nothing { None } else { Some(Output::open(config.file.as_deref())?) };
-        let (output, strangers) = (Mutex::new(output), Mutex::new((Instant::now(), 0)));
+        let output = Mutex::new(output);
+        let strangers = Mutex::new((Instant::now(), 0));
         Ok(Self(Some(Arc::new(Log { member, what, entries: OnceLock::new(), output, strangers, metrics }))))
     }
 
@@ -342,7 +343,8 @@ impl Log {
     fn has_room_for_a_stranger(&self, now: Instant) -> bool {
         let (since, count) = &mut *self.strangers.lock();
         if now.saturating_duration_since(*since) >= Duration::from_secs(1) {
-            (*since, *count) = (now, 0);
+            *since = now;
+            *count = 0;
         }
         *count = count.saturating_add(1);
         *count <= STRANGERS_A_SECOND
@@ -450,7 +452,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("audit");
         let mut config = config::Audit::default();
-        (config.what, config.file) = (Some(Audited::Writes), Some(path.clone()));
+        config.what = Some(Audited::Writes);
+        config.file = Some(path.clone());
         let audit = Audit::start(MemberId(3), &config, true, Metrics::new(MemberId(3)).audit).unwrap();
         let who = [identity("ip", "10.0.0.7"), identity("digest", "ann:c2VjcmV0")];
         let set = Op::SetData(SetData { path: "/a\n\"b\"".into(), data: Some("secret".into()), version: -1 });
@@ -492,7 +495,8 @@ mod tests {
 
     #[test]
     fn verified_identity_is_logged_in_preference_to_a_digest_user() {
-        let (made_up, root) = (identity("digest", "ann:x"), identity("digest", "root:y"));
+        let made_up = identity("digest", "ann:x");
+        let root = identity("digest", "root:y");
 
         assert_eq!(name_of(&[made_up.clone(), identity("token", "web")]).unwrap(), "token:web");
         assert_eq!(name_of(&[made_up.clone(), Identity::superuser(), root]).unwrap(), "digest:root");
@@ -515,8 +519,8 @@ mod tests {
     fn multi_logs_all_operations_or_only_the_failing_one() {
         let (audit, written) = held();
         let set = |path: &str| MultiOp::SetData(SetData { path: path.into(), data: None, version: -1 });
-        let (both, second) =
-            (Op::Multi(vec![set("/a"), set("/b")]), Refused { reason: Refusal::NoAuth, failed_op: Some(1) });
+        let both = Op::Multi(vec![set("/a"), set("/b")]);
+        let second = Refused { reason: Refusal::NoAuth, failed_op: Some(1) };
         let told = |refused, ungranted| {
             audit.wrote(&command(&[], SessionId(1), &both), &[], refused, ungranted, Zxid(1));
             written.try_iter().map(|(_, entry)| format!("{} {}", entry.path.unwrap(), entry.result)).collect::<Vec<_>>()

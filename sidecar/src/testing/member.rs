@@ -86,7 +86,9 @@ pub(super) async fn start_member(id: u8, entry: &TestMember) -> Result<RunningMe
     let (started, start) = oneshot::channel();
     let faults = Arc::new(Faults::default());
     let injected = TestFaults { network: Some(faults.clone()), unsynced: !entry.synced };
-    let (settings, gateway, ports_within) = (entry.settings.clone(), entry.gateway.clone(), entry.ports_within);
+    let settings = entry.settings.clone();
+    let gateway = entry.gateway.clone();
+    let ports_within = entry.ports_within;
     let thread = std::thread::Builder::new()
         .name(format!("member {id}"))
         .spawn(move || run_member(settings, gateway, injected, ports_within, started, controls))

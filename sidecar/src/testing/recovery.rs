@@ -40,7 +40,8 @@ impl TestEnsemble {
         let members: Vec<u8> = self.members().collect();
         members.iter().for_each(|member| self.kill(*member));
         let peers = config.ensemble.iter().map(|(id, address)| (id, address.to_string())).collect();
-        let (first, deadline) = (FirstMember { member: MemberId(survivor), peers }, Instant::now() + UNLOCK_TIMEOUT);
+        let first = FirstMember { member: MemberId(survivor), peers };
+        let deadline = Instant::now() + UNLOCK_TIMEOUT;
         while let Err(error) = recover(&config.data_dir, &first).await {
             if Instant::now() >= deadline {
                 let source = std::io::Error::other(error);

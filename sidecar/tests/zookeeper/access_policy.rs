@@ -117,7 +117,8 @@ fn all(path: &str) -> Vec<Request<'_>> {
 
 async fn with_policy() -> (TestEnsemble, Client) {
     let settings = TestEnsemble::builder().tick(Duration::from_secs(2)).settings(|config| {
-        (config.super_digest, config.four_letter_words) = (Some(ROOT.parse().unwrap()), "*".parse().unwrap());
+        config.super_digest = Some(ROOT.parse().unwrap());
+        config.four_letter_words = "*".parse().unwrap();
     });
     let ensemble = settings.start().await.unwrap();
     let admin = Admin::new(ensemble.endpoints()).unwrap();

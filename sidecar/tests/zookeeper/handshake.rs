@@ -192,7 +192,8 @@ fn java_random(seed: u64) -> [u8; 16] {
 async fn password_cannot_be_derived_from_the_session_id() {
     let ensemble = member().await;
     let address = ensemble.zookeeper_endpoint(1);
-    let (mut owner, next) = (Client::open(&address).await, Client::open(&address).await);
+    let mut owner = Client::open(&address).await;
+    let next = Client::open(&address).await;
     // ZooKeeper derives the password from the session ID in this way.
     assert_eq!(java_random(42)[..4], [0x35, 0x9d, 0x41, 0xba], "the first number of this seed is -1170105035");
     let guess = java_random(owner.granted.session_id as u64 ^ 0xb341_5c00);

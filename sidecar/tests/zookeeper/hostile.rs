@@ -249,7 +249,8 @@ async fn client_that_does_not_read_is_disconnected_without_affecting_others() {
 async fn repeated_requests_for_oversized_replies_do_not_block_other_clients() {
     let ensemble = member().await;
     let address = ensemble.zookeeper_endpoint(1);
-    let (mut greedy, mut other) = (Client::open(&address).await, Client::open(&address).await);
+    let mut greedy = Client::open(&address).await;
+    let mut other = Client::open(&address).await;
     greedy.create_empty("/wide").await;
     // 69 MB of names, which exceeds the reply size limit.
     let plants: Vec<_> = (0..1150).map(|n| format!("/wide/{n:060000}")).collect();
@@ -277,7 +278,8 @@ async fn repeated_requests_for_oversized_replies_do_not_block_other_clients() {
 async fn long_acls_and_many_credentials_do_not_block_other_clients() {
     let ensemble = member().await;
     let address = ensemble.zookeeper_endpoint(1);
-    let (mut greedy, mut other) = (Client::open(&address).await, Client::open(&address).await);
+    let mut greedy = Client::open(&address).await;
+    let mut other = Client::open(&address).await;
     let entry =
         |n: usize| Acl { permissions: 31, scheme: "digest".into(), id: Some(format!("u{n:03}:{}", "A".repeat(28))) };
     for n in 0..100 {

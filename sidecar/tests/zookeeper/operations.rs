@@ -463,7 +463,8 @@ async fn ten_thousand_mixed_requests_are_answered_in_their_order() {
         expected.push(round + 1);
     }
 
-    let (mut read, mut write) = (Vec::new(), BytesMut::new());
+    let mut read = Vec::new();
+    let mut write = BytesMut::new();
     for (xid, request) in (1..).zip(&requests) {
         request.encode(xid, &mut write);
     }
@@ -501,7 +502,8 @@ async fn a_ping_is_answered_while_writes_wait() {
     let (_ensemble, mut client) = client().await;
     client.send_all(&[create("/a", "", 0), Request::Ping, create("/b", "", 0), Request::Ping]).await;
 
-    let (mut pings, mut replies) = (0, 0);
+    let mut pings = 0;
+    let mut replies = 0;
     while pings < 2 || replies < 2 {
         match client.hear().await.unwrap() {
             Message::Reply { xid: quorate_wire::XID_PING, result, .. } => {

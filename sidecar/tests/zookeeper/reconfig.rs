@@ -35,7 +35,8 @@ impl Member {
     }
 
     async fn start(id: u8, join: Option<Address>) -> Self {
-        let (dir, peer) = (TempDir::new().unwrap(), Address::loopback(free_port()));
+        let dir = TempDir::new().unwrap();
+        let peer = Address::loopback(free_port());
         let voters: Voters = join.is_none().then(|| (MemberId(id), peer.clone())).into_iter().collect();
         let config = Config {
             peer_addr: peer,
@@ -47,7 +48,8 @@ impl Member {
             ..Config::new(MemberId(id), dir.path().join("data"), voters)
         };
         let mut audit = Audit::default();
-        (audit.what, audit.file) = (Some(Audited::Access), Some(dir.path().join("audit")));
+        audit.what = Some(Audited::Access);
+        audit.file = Some(dir.path().join("audit"));
         let options = BuildOptions::default().reconfig(true).audit(audit).join(join);
         Self { id, running: Sidecar::build_with(config, options).await.unwrap(), dir }
     }
@@ -98,9 +100,12 @@ fn listed(answer: Result<Response, ErrorCode>) -> (Vec<u8>, i64) {
 async fn pipelined_requests_see_earlier_reconfigs_but_not_later_ones() {
     let first = Member::first().await;
     let (second, third) = tokio::join!(first.joiner(2), first.joiner(3));
-    let (mut client, two, three) = (first.root().await, second.line(), third.line());
+    let mut client = first.root().await;
+    let two = second.line();
+    let three = third.line();
 
-    let (add_two, add_three) = (reconfig(&two, "", 0), reconfig(&three, "", -1));
+    let add_two = reconfig(&two, "", 0);
+    let add_three = reconfig(&three, "", -1);
     client.send_all(&[get_data(CONFIG, true), add_two, get_data(CONFIG, false), add_three]).await;
     // More requests than the server queues behind a reconfig.
     client.send_all(&vec![get_data(CONFIG, false); 1500]).await;
@@ -131,7 +136,8 @@ async fn pipelined_requests_see_earlier_reconfigs_but_not_later_ones() {
 async fn stalled_reconfig_blocks_all_requests_but_pings_and_can_be_reverted() {
     let first = Member::first().await;
     let _second = first.joiner(2).await;
-    let (mut waits, mut other) = (first.root().await, first.root().await);
+    let mut waits = first.root().await;
+    let mut other = first.root().await;
     let wrong_port = format!("2=127.0.0.1:{}:1", free_port());
 
     waits.send_all(&[reconfig(&wrong_port, "", -1), create("/behind", "", 0)]).await;
@@ -214,7 +220,8 @@ async fn reconfig_is_rejected_if_quorum_would_depend_on_a_failed_member() {
 #[tokio::test]
 async fn reconfig_needs_permission_from_both_acl_and_access_policy() {
     let first = Member::first().await;
-    let (mut anybody, admin) = (Client::open(&first.zookeeper_address()).await, first.admin());
+    let mut anybody = Client::open(&first.zookeeper_address()).await;
+    let admin = first.admin();
     let list = |acl| Request::SetAcl(SetAcl { path: CONFIG.into(), acl, version: -1 });
     let rules = |rights| format!("mode = \"on\"\n[here]\nwho = [\"local\"]\nacl = [\"/\"]\nensemble = [{rights}]\n");
 

@@ -208,7 +208,8 @@ async fn zookeeper_and_grpc_clients_see_each_others_writes() {
 #[tokio::test]
 async fn sessions_over_the_rate_limit_are_rejected_and_can_retry() {
     let few = |config: &mut quorate_sidecar::Config| {
-        (config.sessions_per_second, config.sessions_burst) = (2, Some(3));
+        config.sessions_per_second = 2;
+        config.sessions_burst = Some(3);
     };
     let ensemble = TestEnsemble::builder().members(1).settings(few).start().await.unwrap();
     let address = ensemble.zookeeper_endpoint(1);
@@ -218,7 +219,8 @@ async fn sessions_over_the_rate_limit_are_rejected_and_can_retry() {
     let all = futures_util::future::join_all((0..60).map(|_| Client::connect(&address, &request))).await;
 
     // Any test machine opens these connections faster than the rate limit allows.
-    let (granted, refused) = (all.iter().flatten().count(), all.iter().filter(|client| client.is_none()).count());
+    let granted = all.iter().flatten().count();
+    let refused = all.iter().filter(|client| client.is_none()).count();
     assert!(granted >= 2 && refused >= 1, "{granted} admitted, {refused} rejected");
     assert!(all.iter().flatten().all(|client| client.granted.session_id != 0), "no session is reported as expired");
     // Existing sessions are not affected.

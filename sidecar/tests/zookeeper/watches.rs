@@ -99,7 +99,8 @@ async fn each_watch_kind_delivers_the_same_events_as_in_zookeeper() {
         for how in arms {
             arm(&mut watcher, *how, &root).await;
         }
-        let (child, grandchild) = (format!("{root}/c"), format!("{root}/c/d"));
+        let child = format!("{root}/c");
+        let grandchild = format!("{root}/c/d");
 
         writer.ask(set(&root, "x", -1)).await.unwrap();
         writer.create_empty(&child).await;

@@ -308,7 +308,8 @@ async fn mntr_reports_latencies_sizes_and_quotas() {
 #[tokio::test]
 async fn mntr_counts_rejected_and_dropped_connections_and_auth_failures() {
     let one_by_one = |config: &mut quorate_sidecar::Config| {
-        (config.sessions_per_second, config.sessions_burst) = (1, Some(2));
+        config.sessions_per_second = 1;
+        config.sessions_burst = Some(2);
     };
     let ensemble = TestEnsemble::builder().members(1).settings(one_by_one).start().await.unwrap();
     let address = ensemble.zookeeper_endpoint(1);

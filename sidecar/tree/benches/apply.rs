@@ -171,7 +171,8 @@ fn writes(suite: &mut Suite, size: &str, world: &RefCell<World>) {
     suite.case(&format!("multi of check; create; set; delete {size}"), |round| {
         let mut world = world.borrow_mut();
         let commands = world.commands(|world, index| {
-            let (node, new) = (world.node(index), world.new_node(index));
+            let node = world.node(index);
+            let new = world.new_node(index);
             Op::Multi(vec![
                 MultiOp::Check(Check { path: node.clone(), version: -1 }),
                 MultiOp::Create(creation(new.clone(), CreateMode::Persistent)),

@@ -33,8 +33,9 @@ impl Tree {
         for session in sessions {
             self.end_session(session, SessionEnd::Expired, u32::MAX, &mut Work::new(self.zxid, 0, &author));
         }
+        let level = self.level();
         // The digest is recomputed below, so these incremental updates are discarded.
-        let (level, mut unused) = (self.level(), Digest::default());
+        let mut unused = Digest::default();
         self.members = Members::default();
         self.members.raise_level(level, &mut unused);
         self.members.register(beginning.member, beginning.disk_id, &mut unused);
@@ -43,7 +44,8 @@ impl Tree {
             if self.nodes.try_get(id).is_some() {
                 let is_record = self.is_record(id);
                 let node = self.nodes.get_mut(id);
-                (node.czxid, node.mzxid) = (if is_record { node.czxid } else { self.zxid }, self.zxid);
+                node.czxid = if is_record { node.czxid } else { self.zxid };
+                node.mzxid = self.zxid;
                 if let Some(directory) = &mut node.directory {
                     directory.pzxid = self.zxid;
                 }
@@ -83,7 +85,8 @@ impl Tree {
         let ephemerals = self.sessions.iter().flat_map(|(_, session)| &session.ephemerals);
         let copies = ephemerals.filter_map(|(_, id)| {
             let data = self.nodes.get(*id).data.shared()?;
-            let (path, acl) = (path_of(&self.nodes.path(*id), &data)?, self.nodes.acl(*id).to_vec());
+            let path = path_of(&self.nodes.path(*id), &data)?;
+            let acl = self.nodes.acl(*id).to_vec();
             Some(Create { path, data: Some(data), mode: CreateMode::Ephemeral, acl })
         });
         copies.collect()

@@ -27,7 +27,8 @@ impl Tree {
             "" => String::new(),
             _ => format!("{servers}\nversion={:x}", work.zxid.0),
         };
-        let (zxid, stamp_ms) = (work.zxid, work.stamp_ms);
+        let zxid = work.zxid;
+        let stamp_ms = work.stamp_ms;
         self.change_node(self.config_node(), CONFIG, |node| {
             node.data = Data::copy_of(Some(text.as_bytes()));
             node.mzxid = zxid;

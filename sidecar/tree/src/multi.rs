@@ -69,7 +69,8 @@ impl Tree {
         for undo in work.undo.take().into_iter().flatten().rev() {
             match undo {
                 Undo::Create { id, parent_pzxid } => {
-                    let (parent, path) = (self.nodes.get(id).parent, self.nodes.path(id));
+                    let parent = self.nodes.get(id).parent;
+                    let path = self.nodes.path(id);
                     self.detach(id, &path);
                     self.nodes.remove(id);
                     self.change_node(parent, parent_of(&path), |node| {
@@ -79,7 +80,8 @@ impl Tree {
                     });
                 }
                 Undo::Delete { id, parent_pzxid } => {
-                    let (parent, path) = (self.nodes.get(id).parent, self.nodes.path(id));
+                    let parent = self.nodes.get(id).parent;
+                    let path = self.nodes.path(id);
                     let restore = |node: &mut Node| node.directory_mut().pzxid = parent_pzxid;
                     self.change_node(parent, parent_of(&path), restore);
                     self.attach(id, &path);

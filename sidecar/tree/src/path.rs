@@ -82,7 +82,8 @@ pub(crate) fn check(text: &str) -> Result<(), PathError> {
 /// A fast check that accepts ordinary, nonempty ASCII paths. `false` means that the full check is needed.
 fn is_plain(rest: &str) -> bool {
     // Without branches or early exits, the compiler vectorizes these loops.
-    let (bytes, is_special) = (rest.as_bytes(), |byte: u8| (byte == b'/') | (byte == b'.'));
+    let bytes = rest.as_bytes();
+    let is_special = |byte: u8| (byte == b'/') | (byte == b'.');
     let is_printable = bytes.iter().fold(true, |all, byte| all & matches!(byte, b' '..=b'~'));
     let pairs = bytes.iter().zip(&bytes[1..]);
     let has_special =

@@ -49,7 +49,8 @@ impl<'a> SpaceScan<'a> {
     /// # Errors
     /// `NoNode`, or `NoAuth` if none of the identities may read the node.
     pub fn step(&mut self, tree: &Tree) -> Result<Option<(SubtreeSize, Vec<SubtreeSize>)>, Refused> {
-        let (nodes, identities) = (&tree.nodes, self.identities);
+        let nodes = &tree.nodes;
+        let identities = self.identities;
         let parent = tree.readable(self.path, identities)?;
         if self.replica_tag.replace(nodes.replica_tag()) != Some(nodes.replica_tag()) {
             self.pending = nodes.children_of(parent).collect();
@@ -84,7 +85,8 @@ impl<'a> SpaceScan<'a> {
 }
 
 fn subtree_size(tree: &Tree, id: NodeId) -> SubtreeSize {
-    let (path, usage) = (tree.nodes.path(id), tree.nodes.usage(id));
+    let path = tree.nodes.path(id);
+    let usage = tree.nodes.usage(id);
     SubtreeSize {
         nodes: usage.nodes,
         data_bytes: usage.bytes,

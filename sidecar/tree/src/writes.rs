@@ -149,7 +149,8 @@ impl Tree {
         let passed = self.check_quota(&set.path, 0, more_bytes)?;
         check_version(set.version, node.version)?;
 
-        let (mzxid, mtime_ms) = (node.mzxid, node.mtime_ms);
+        let mzxid = node.mzxid;
+        let mtime_ms = node.mtime_ms;
         if !is_lock_note(data.as_slice()) {
             self.keep_parent(id, &set.path, work);
         }
@@ -310,7 +311,8 @@ impl Tree {
     /// Checks the author's permission on a node. Expensive results are cached, because a multi may repeat the check.
     fn check_access(&self, id: NodeId, wanted: Permissions, work: &mut Work<'_>) -> Result<(), Refusal> {
         let author = work.author;
-        let (list, identities) = (self.nodes.acl(id), &*author.identities);
+        let list = self.nodes.acl(id);
+        let identities = &*author.identities;
         if !acl::is_costly(list, identities) {
             return acl::check(list, wanted, identities);
         }
@@ -327,7 +329,9 @@ impl Tree {
     /// Modifies a node, and updates the digest, the ancestors' usage and the reaping index.
     pub(crate) fn change_node<T>(&mut self, id: NodeId, path: &str, change: impl FnOnce(&mut Node) -> T) -> T {
         let node = self.nodes.get(id);
-        let (parent, due_before, bytes_before) = (node.parent, node.due_from_ms(), node.data.bytes());
+        let parent = node.parent;
+        let due_before = node.due_from_ms();
+        let bytes_before = node.data.bytes();
         let path = PathHash::of(path);
         self.digest.remove(self.nodes.item(id, path));
         self.nodes.count_transient(id, -1, &mut self.sessions);

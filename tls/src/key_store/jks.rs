@@ -72,10 +72,14 @@ struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
     fn store(mut self) -> Option<Store<'a>> {
-        let (_magic, version, count) = (self.take(4)?, self.number(4)?, self.number(4)?);
+        let _magic = self.take(4)?;
+        let version = self.number(4)?;
+        let count = self.number(4)?;
         let mut store = Store::default();
         for _ in 0..count {
-            let (tag, _alias, _created) = (self.number(4)?, self.field(2)?, self.take(8)?);
+            let tag = self.number(4)?;
+            let _alias = self.field(2)?;
+            let _created = self.take(8)?;
             let chain_length = match tag {
                 PRIVATE_KEY => {
                     store.encrypted_keys.push(self.field(4)?);

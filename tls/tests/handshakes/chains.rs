@@ -17,7 +17,8 @@ struct Entity {
 
 impl Entity {
     fn new(name: &str, is_ca: bool, parent: Option<&Self>) -> Self {
-        let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::new(["q1".into()]).unwrap());
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::new(["q1".into()]).unwrap();
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = if is_ca { IsCa::Ca(BasicConstraints::Unconstrained) } else { IsCa::NoCa };
@@ -131,7 +132,8 @@ async fn every_crl_of_an_issuer_applies() {
 #[tokio::test]
 async fn revoking_an_intermediate_revokes_everything_below_it_even_in_the_ca_file() {
     let root = root();
-    let (bad, good) = (root.ca("bad"), root.ca("good"));
+    let bad = root.ca("bad");
+    let good = root.ca("good");
     let lower = bad.ca("lower");
     let crls = [root.crl(&[&bad])];
 
@@ -145,9 +147,11 @@ async fn revoking_an_intermediate_revokes_everything_below_it_even_in_the_ca_fil
 
 #[tokio::test]
 async fn a_crl_applies_only_to_the_key_that_signed_it() {
-    let (old, new) = (root(), root());
+    let old = root();
+    let new = root();
     // Both have the same issuer name and serial number.
-    let (revoked, good) = (old.leaf("ann"), new.leaf("ann"));
+    let revoked = old.leaf("ann");
+    let good = new.leaf("ann");
     let crls = [old.crl(&[&revoked]), new.crl(&[])];
 
     verdict(&new, &[&old, &new], &crls, &[&good], None).await;
@@ -206,7 +210,8 @@ fn a_crl_that_revokes_the_local_certificate_is_still_loaded() {
 async fn a_chain_is_presented_leaf_first_whatever_the_order_in_the_file() {
     let root = root();
     let middle = root.ca("middle");
-    let (leaf, unrelated) = (middle.leaf("leaf"), root.leaf("unrelated"));
+    let leaf = middle.leaf("leaf");
+    let unrelated = root.leaf("unrelated");
     let server = Files::new(&[&root.leaf("server")], &[&root]).load();
 
     for (order, trusted) in [
@@ -282,7 +287,8 @@ fn subjects_as_tools_print_them_are_normalized() {
         assert_eq!(normalize_subject(printed).as_deref(), Ok(expected), "{printed}");
     }
     assert_eq!(normalize_subject("cn = ann ").as_deref(), Ok("CN=ann"));
-    let (as_written, reversed) = ("CN=ann,O=Acme".into(), "O=Acme,CN=ann".into());
+    let as_written = "CN=ann,O=Acme".into();
+    let reversed = "O=Acme,CN=ann".into();
     assert_eq!(normalize_subject("CN=ann, O=Acme"), Err(SubjectError::Ambiguous { as_written, reversed }));
     assert_eq!(normalize_subject("title=boss,CN=ann"), Err(SubjectError::Attribute("title".into())));
     for malformed in ["", "ann", "/", "CN=ann,", "CN=\"ann", "CN=ann\\", "O=Acme, Inc."] {

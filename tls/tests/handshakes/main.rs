@@ -40,7 +40,8 @@ fn request(name: &str, hosts: &[&str]) -> Request {
 
 impl Pki {
     fn new() -> Self {
-        let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new("Acme").unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let authority = Authority::new("Acme").unwrap();
         fs::write(dir.path().join("ca.pem"), authority.certificate_pem()).unwrap();
         Self { dir, authority }
     }
@@ -263,7 +264,8 @@ fn unusable_files_are_rejected_with_a_hint() {
     let client = Sources { found_at: Some("q2".into()), ..pki.issue("web", &request("web", &[])) };
     assert!(refused(&client).contains("lacks the extended key usage serverAuth"));
     for (dns_name, expected) in [(Some("10.0.0.1"), "as a DNS name; reissue"), (None, "no subject alternative name")] {
-        let (key, mut params) = (rcgen::KeyPair::generate().unwrap(), rcgen::CertificateParams::default());
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::default();
         params.subject_alt_names.extend(dns_name.map(|name| rcgen::SanType::DnsName(name.try_into().unwrap())));
         let issued = Issued { chain: vec![params.self_signed(&key).unwrap().into()], key: key.into() };
         fs::write(pki.path("odd"), issued.certificate_pem() + &issued.key_pem()).unwrap();
@@ -308,8 +310,8 @@ async fn members_issue_their_own_certificates_from_the_ca_file() {
 async fn not_yet_valid_certificate_is_loaded_once_it_becomes_valid() {
     let pki = Pki::new();
     let certificates = pki.load("q1", &request("old", &["q1"]));
-    let (key, mut params) =
-        (rcgen::KeyPair::generate().unwrap(), rcgen::CertificateParams::new(["new".into()]).unwrap());
+    let key = rcgen::KeyPair::generate().unwrap();
+    let mut params = rcgen::CertificateParams::new(["new".into()]).unwrap();
     let begins = SystemTime::now() + Duration::from_secs(2);
     params.not_before = begins.into();
     let early = Issued { chain: vec![params.self_signed(&key).unwrap().into()], key: key.into() };
@@ -336,7 +338,8 @@ async fn a_session_ticket_expires_with_its_certificate() {
     // Retry with longer lifetimes if the certificate expires before the first handshake, as on a slow machine.
     for lasts in [2, 10, 60].map(Duration::from_secs) {
         let Ok(web) = Certificates::load(pki.issue("web", &Request { lasts, ..request("web", &[]) })) else { continue };
-        let (ends, client) = (web.current().certificate().unwrap().valid_until, Connector::new(Arc::new(web), &[]));
+        let ends = web.current().certificate().unwrap().valid_until;
+        let client = Connector::new(Arc::new(web), &[]);
         if meet(&server, &client, "q1").await.1.is_ok() {
             passed(ends).await;
             return assert!(meet(&server, &client, "q1").await.0.is_err());

@@ -134,7 +134,8 @@ impl Disks {
     pub(super) fn lose_power(&mut self, host: Host) {
         let Some(disk) = self.hosts.get_mut(&host) else { return };
         disk.damage.power_for = None;
-        let (writes, files) = (std::mem::take(&mut disk.writes), std::mem::take(&mut disk.files));
+        let writes = std::mem::take(&mut disk.writes);
+        let files = std::mem::take(&mut disk.files);
         let file_of = |write: &Write| {
             &files.iter().find(|(inode, _)| *inode == write.inode).expect("the file of an unsynced write stays open").1
         };

@@ -171,7 +171,9 @@ impl State {
 
 impl Thread {
     fn wake(&mut self, is_woken: bool) {
-        (self.status, self.until, self.is_woken) = (Status::Runnable, None, is_woken);
+        self.status = Status::Runnable;
+        self.until = None;
+        self.is_woken = is_woken;
     }
 }
 
@@ -185,7 +187,9 @@ fn exit_on_deadlock(state: &State) -> ! {
 fn wait(status: Status, until: Option<u64>) -> bool {
     let state = state();
     let thread = &mut state.threads[me()];
-    (thread.status, thread.until, thread.since) = (status, until, state.now);
+    thread.status = status;
+    thread.until = until;
+    thread.since = state.now;
     let turn = thread.turn;
     let next = state.next_thread();
     if next != me() {
@@ -250,7 +254,8 @@ extern "C" fn run(begin: *mut c_void) -> *mut c_void {
 
     let state = state();
     let mine = &mut state.threads[begin.thread];
-    (mine.status, mine.until) = (Status::Exited, None);
+    mine.status = Status::Exited;
+    mine.until = None;
     state.running.retain(|nth| *nth != begin.thread);
     for thread in &mut state.threads {
         if thread.status == Status::Join(begin.thread) {

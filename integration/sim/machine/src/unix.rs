@@ -66,7 +66,8 @@ fn inode_of(fd: c_int) -> Option<u64> {
 
 /// A pidfd of the calling process.
 pub(super) fn pidfd_open() -> c_long {
-    let (process, flags) = (state().process(), (libc::EFD_CLOEXEC | libc::EFD_NONBLOCK) as usize);
+    let process = state().process();
+    let flags = (libc::EFD_CLOEXEC | libc::EFD_NONBLOCK) as usize;
     // SAFETY: the arguments are integers.
     unsafe {
         let create = || system_call(libc::SYS_eventfd2, [0, flags, 0, 0, 0, 0]).cast_unsigned();

@@ -59,10 +59,14 @@ struct Contender {
 
 impl Contenders {
     pub(super) fn start(teams: &Teams, recipes: &[Recipe], holds: &Holds) -> Self {
-        let (grants, mut tasks) = (Arc::<StdMutex<Grants>>::default(), JoinSet::new());
+        let grants = Arc::<StdMutex<Grants>>::default();
+        let mut tasks = JoinSet::new();
         let contender = |recipe, team, client: &Client| {
             grants.lock().expect("a panic ends the run").insert((recipe, team), 0);
-            let (client, teams, holds, grants) = (client.clone(), teams.clone(), holds.clone(), grants.clone());
+            let client = client.clone();
+            let teams = teams.clone();
+            let holds = holds.clone();
+            let grants = grants.clone();
             Contender { recipe, team, client, teams, holds, grants, health: None }
         };
         for &recipe in recipes {
@@ -100,7 +104,8 @@ async fn run_in_app(teams: Teams, contenders: Vec<Contender>) {
     let app = app.check_with(check.interval(teams.rest).failure_threshold(1)).handle_signals(false);
     let serve = async |app: Running| {
         for contender in contenders {
-            let (recipe, contender) = (contender.recipe, Contender { health: Some(app.health()), ..contender });
+            let recipe = contender.recipe;
+            let contender = Contender { health: Some(app.health()), ..contender };
             let work = async move |stop| {
                 contender.run(stop).await;
                 anyhow::Ok(())
@@ -117,7 +122,8 @@ async fn run_in_app(teams: Teams, contenders: Vec<Contender>) {
 
 impl Contender {
     async fn run(self, stop: CancellationToken) {
-        let (recipe, team) = (self.recipe, self.team);
+        let recipe = self.recipe;
+        let team = self.team;
         let grants = || self.grants.lock().expect("a panic ends the run")[&(recipe, team)];
         let earlier_grants = grants();
         while !stop.is_cancelled() {
@@ -135,10 +141,12 @@ impl Contender {
 
     /// The paths are nested, so that one recipe creates the parents of another.
     async fn contend(&self, stop: CancellationToken) -> quorate_recipes::Result<()> {
-        let (client, rest) = (&self.client, self.teams.rest);
+        let client = &self.client;
+        let rest = self.teams.rest;
         match self.recipe {
             Recipe::Mutex => {
-                let (mutex, limit) = (Mutex::new(client, "/shop/orders")?, rest * machine::random().u32(2..12));
+                let mutex = Mutex::new(client, "/shop/orders")?;
+                let limit = rest * machine::random().u32(2..12);
                 let guard = timeout(limit + LATE_MAX, mutex.lock().timeout(limit)).await;
                 let guard = verdict::require(guard.with_context(|| format!("a wait exceeded its limit of {limit:?}")))?;
                 self.hold(&guard, 1, 1).await;
@@ -220,7 +228,8 @@ impl Contender {
     }
 
     async fn check_evicted(&self, hold: &Hold, at: Instant) -> Result<()> {
-        let (path, bound) = (hold.path(), self.teams.notice_bound());
+        let path = hold.path();
+        let bound = self.teams.notice_bound();
         // A failed confirmation also reveals the loss, so half of the holders rely on their watch alone.
         if machine::random().bool() {
             ensure!(hold.verify().await.is_err(), "the holder of {path} was confirmed after its eviction");

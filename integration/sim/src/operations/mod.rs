@@ -48,7 +48,9 @@ struct Workloads {
 
 /// Runs the scenario on an ensemble that is ready.
 pub(crate) async fn run(plan: &Plan, mut members: Members) -> Result<Report> {
-    let (teams, holds, records) = (Teams::connect(&members).await?, Holds::default(), Records::default());
+    let teams = Teams::connect(&members).await?;
+    let holds = Holds::default();
+    let records = Records::default();
     let mut operator = Operator::new(&members, &teams, &holds).await?;
     let workloads = Workloads {
         views: Views::start(&members, &teams).await?,
@@ -103,7 +105,8 @@ pub(crate) async fn run(plan: &Plan, mut members: Members) -> Result<Report> {
 
 impl Workloads {
     async fn write_for(&self, duration: Duration, records: Option<&Records>) -> Result<()> {
-        let (mut writers, rest) = (JoinSet::new(), self.teams.rest);
+        let mut writers = JoinSet::new();
+        let rest = self.teams.rest;
         writers.spawn(change_nodes(self.teams.other.clone(), rest));
         for (_, client) in self.teams.both() {
             writers.spawn(replace_instances(client.clone(), rest));

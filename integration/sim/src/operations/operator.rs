@@ -39,7 +39,9 @@ impl Operator {
 
     /// Performs the actions among `faults`, and returns those that it has not rolled back.
     pub(super) async fn run(&mut self, faults: &[Fault]) -> Result<Vec<Action>> {
-        let (started, mut steps, mut lasting) = (Instant::now(), BTreeMap::new(), Vec::new());
+        let started = Instant::now();
+        let mut steps = BTreeMap::new();
+        let mut lasting = Vec::new();
         for (nth, fault) in faults.iter().enumerate() {
             let Kind::Operator(action) = fault.kind else { continue };
             steps.insert((fault.at, nth, false), action);
@@ -117,7 +119,8 @@ impl Operator {
 
     /// Leaves the web team only these permissions on a random half of the nodes.
     async fn restrict_nodes(&mut self, permissions: Permissions) -> Result<()> {
-        let (client, mut chosen) = (&self.teams.operator, Vec::new());
+        let client = &self.teams.operator;
+        let mut chosen = Vec::new();
         let mut level = ["/shop", "/config", "/services", "/http"].map(String::from).to_vec();
         while !level.is_empty() {
             let listings = join_all(level.iter().map(|path| client.children(path).into_future())).await;

@@ -46,7 +46,8 @@ pub(super) async fn run(faults: &[Fault], teams: &Teams, sidecars: &[u8]) -> Res
                 lasts().await;
             }
             Pressure::Tree => {
-                let (parent, count) = (format!("/ballast-{}", machine::random().u32(..)), AtomicUsize::new(0));
+                let parent = format!("/ballast-{}", machine::random().u32(..));
+                let count = AtomicUsize::new(0);
                 _ = timeout(EXHAUSTED_WITHIN, fill_tree(&teams.operator, &parent, &count)).await;
                 lasts().await;
                 poll("the ballast is deleted", SOON, async || empty_tree(&teams.operator, &parent, &count).await)

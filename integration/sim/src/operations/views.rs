@@ -44,11 +44,13 @@ pub(super) struct Views {
 
 impl Views {
     pub(super) async fn start(members: &Members, teams: &Teams) -> Result<Self> {
-        let (web, mut registrations) = (&teams.web, Vec::new());
+        let web = &teams.web;
+        let mut registrations = Vec::new();
         for (team, client) in teams.both() {
             registrations.push(Registry::spring(client).register(instance(team)).await?);
         }
-        let (mode, visits) = (SharedValue::json::<u64>(web, MODE)?, Counter::new(web, VISITS)?);
+        let mode = SharedValue::json::<u64>(web, MODE)?;
+        let visits = Counter::new(web, VISITS)?;
         let election = Election::builder(web, ELECTION).build()?;
         let token = |event| match event {
             LeaderEvent::Leader { token, .. } => Some(token.get()),
@@ -74,7 +76,8 @@ impl Views {
     pub(super) async fn check(&self, has_access: bool) -> Result<()> {
         let tree = &self.teams.operator;
         let compare = |view: &str, is_fresh: bool, seen: &dyn Debug, stored: &dyn Debug| {
-            let (seen, stored) = (format!("{seen:?}"), format!("{stored:?}"));
+            let seen = format!("{seen:?}");
+            let stored = format!("{stored:?}");
             ensure!(seen == stored || !is_fresh, "the {view} is fresh and shows {seen}, but the tree has {stored}");
             ensure!(is_fresh || !has_access, "the {view} is stale; it shows {seen}, and the tree has {stored}");
             Ok(())
@@ -131,7 +134,8 @@ impl Views {
 
     /// Returns the ids of the instances, and whether the response is fresh.
     async fn over_http(&self) -> Result<(Vec<String>, bool)> {
-        let (path, token) = (format!("/api/v1/instances?at={SERVICE}"), fs::read_to_string(WEB)?);
+        let path = format!("/api/v1/instances?at={SERVICE}");
+        let token = fs::read_to_string(WEB)?;
         let (_, response) = admin::call(self.http, &path, Some(&token), None).await?;
         let instances = response["instances"].as_array().context("the request failed")?;
         let ids = instances.iter().filter_map(|instance| instance["id"].as_str().map(String::from));
@@ -141,10 +145,12 @@ impl Views {
 
 /// Keeps changing the nodes behind the views. It spreads the changes over many nodes, so that a later event rarely hides a missed one.
 pub(super) async fn change_nodes(client: Client, rest: Duration) -> Result<()> {
-    let (mode, visits) = (SharedValue::json::<u64>(&client, MODE)?, Counter::new(&client, VISITS)?);
+    let mode = SharedValue::json::<u64>(&client, MODE)?;
+    let visits = Counter::new(&client, VISITS)?;
     loop {
         let mut random = machine::random();
-        let (parent, value) = (if random.bool() { PRICES } else { SETTINGS }, random.u64(..1_000));
+        let parent = if random.bool() { PRICES } else { SETTINGS };
+        let value = random.u64(..1_000);
         let path = format!("{parent}/key{}", random.u8(..6));
         // Errors are expected while the ensemble is unavailable.
         match random.u8(..8) {

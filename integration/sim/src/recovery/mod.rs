@@ -79,7 +79,8 @@ pub(crate) async fn run(plan: &Plan, disaster: &Disaster, members: Members) -> R
 
 impl Recovery<'_> {
     async fn prepare(&self) -> Result<()> {
-        let (members, leader) = (&self.members, self.disaster.leader);
+        let members = &self.members;
+        let leader = self.disaster.leader;
         if self.disaster.has_changed_members {
             poll("the old ensemble accepts a membership change", SOON, async || members.request_voters(None).await)
                 .await?;
@@ -95,7 +96,8 @@ impl Recovery<'_> {
 
     /// Takes the old ensemble down, and abandons all members but the first. Returns those that keep running.
     async fn fail_old_ensemble(&mut self) -> Result<Vec<u8>> {
-        let (count, remains) = (self.plan.members, self.disaster.remains);
+        let count = self.plan.members;
+        let remains = self.disaster.remains;
         info!(?remains, "the old ensemble fails");
         let survivors: Vec<u8> = match remains {
             Remains::Nothing | Remains::EmptyMajority => Vec::new(),
@@ -116,7 +118,8 @@ impl Recovery<'_> {
 
     /// Restarts all members but the first with empty disks, and checks that they do not bootstrap a new ensemble.
     async fn restart_with_empty_disks(&mut self) -> Result<()> {
-        let (all, election_timeout) = (self.members.wanted().to_vec(), self.plan.election_timeout);
+        let all = self.members.wanted().to_vec();
+        let election_timeout = self.plan.election_timeout;
         let emptied = &all[1..];
         for &id in emptied {
             self.members.end(id, End::PowerLost);

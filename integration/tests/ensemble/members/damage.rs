@@ -56,7 +56,8 @@ fn member_with_corrupt_snapshots_rejoins_automatically() {
 #[test]
 fn stale_disk_detected_at_runtime_is_replaced_without_a_restart() {
     on_processes(with_voters(3), async |cluster| {
-        let (data, copy) = (cluster.data(3), cluster.data(3).with_extension("copy"));
+        let data = cluster.data(3);
+        let copy = cluster.data(3).with_extension("copy");
         cluster.stop(3).await?;
         ensure!(Command::new("cp").arg("-a").args([&data, &copy]).status()?.success());
         cluster.start(3).await?;
@@ -104,8 +105,10 @@ fn recovery_checks_for_a_quorum_among_members_added_later() {
 #[test]
 fn member_that_lost_the_end_of_its_log_is_replaced_without_flooding_the_leaders_log() {
     on_processes(with_voters(3), async |cluster| {
-        let (leader, id) = (cluster.leader().await?, cluster.follower().await?);
-        let (data, copy) = (cluster.data(id), cluster.data(id).with_extension("copy"));
+        let leader = cluster.leader().await?;
+        let id = cluster.follower().await?;
+        let data = cluster.data(id);
+        let copy = cluster.data(id).with_extension("copy");
         cluster.pause(id).await?;
         ensure!(Command::new("cp").arg("-a").args([&data, &copy]).status()?.success());
         cluster.resume(id).await?;

@@ -74,7 +74,8 @@ fn members_share_one_certificate_with_a_wildcard() {
         names.resolve_to(&[1, 2, 3])?;
         let pki = Pki::new().await?;
         let authority = Authority::parse(&pki.path("authority.pem"), &fs::read(pki.path("authority.pem"))?)?;
-        let (hosts, lasts) = (vec!["*.acme.test".into()], Duration::from_secs(3_600));
+        let hosts = vec!["*.acme.test".into()];
+        let lasts = Duration::from_secs(3_600);
         let issued = authority.issue(&Request { name: "members".into(), hosts, member: None, lasts })?;
         fs::write(pki.path("key.pem"), issued.key_pem())?;
         fs::write(pki.path("cert.pem"), issued.certificate_pem())?;
@@ -119,7 +120,8 @@ fn follower_restarting_with_a_new_ip_address_causes_no_election() {
         names.resolve_to(&addresses)?;
         cluster.ids().into_iter().try_for_each(|id| names.start(cluster, id))?;
         cluster.all_ready().await?;
-        let (moving, term) = (cluster.follower().await?, cluster.converged().await?.term);
+        let moving = cluster.follower().await?;
+        let term = cluster.converged().await?.term;
 
         for address in 10..30 {
             cluster.kill(moving).await?;

@@ -14,7 +14,8 @@ const PAGES: [&str; 3] =
 fn recipes() -> Result<Vec<(String, Vec<String>)>> {
     let root = Path::new(quorate_integration::DIRECTORY).join("..");
     let pages = PAGES.iter().map(|page| fs::read_to_string(root.join(page))).collect::<Result<String, _>>()?;
-    let (mut recipes, mut in_block) = (Vec::<(String, Vec<String>)>::new(), false);
+    let mut recipes = Vec::<(String, Vec<String>)>::new();
+    let mut in_block = false;
     for line in pages.replace("\\\n", "").lines() {
         if line.starts_with("```") {
             in_block = !in_block;
@@ -49,7 +50,8 @@ impl Operator {
                 script = script.replace(&format!("{host}:7101"), &cluster.client_address(id).to_string());
             }
         }
-        let (data, binary) = (cluster.data(machine), process::binary()?);
+        let data = cluster.data(machine);
+        let binary = process::binary()?;
         let endpoints = crate::tls::by_tls(cluster).join(",");
         script = script.replace("/var/lib/quorate", &data.display().to_string()).replace("/backup/", "./");
         script = script.replace("https://quorate.example.com:7101", &endpoints);
@@ -107,7 +109,8 @@ fn every_procedure_in_the_operations_guides_works() {
     on_processes(with_voters(1), async |cluster| {
         cluster.add_machines(&[2, 3, 4, 5, 6]).await?;
         disaster(cluster, None).await?;
-        let (mut operator, mut founding) = (Operator::default(), String::new());
+        let mut operator = Operator::default();
+        let mut founding = String::new();
         for (heading, lines) in recipes()? {
             let began = std::time::Instant::now();
             // Set up the situation that the section assumes.

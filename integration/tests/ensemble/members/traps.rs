@@ -288,7 +288,8 @@ fn removed_member_id_can_be_added_again() {
 #[test]
 fn stuck_membership_change_can_be_reverted_and_is_reported_as_cancelled() {
     on_processes(with_voters(3), async |cluster| {
-        let (nobody, home) = (free_address(), cluster.peer_address(3));
+        let nobody = free_address();
+        let home = cluster.peer_address(3);
         let changes = [
             (4, format!("add 4={nobody}"), "does not answer", "remove 4".to_owned()),
             (3, format!("move 3 {nobody}"), "not yet reachable at", format!("move 3 {home}")),

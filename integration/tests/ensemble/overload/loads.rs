@@ -58,10 +58,12 @@ pub(super) async fn prepare(client: &Client) -> Result<()> {
 impl Load {
     /// Starts the workers, and returns when one has been rejected or has more unread responses than `limit`.
     pub(super) async fn saturate(self, cluster: &Cluster, members: &[u8], limit: u64) -> Result<JoinSet<()>> {
-        let (mut workers, saturated) = (JoinSet::new(), CancellationToken::new());
+        let mut workers = JoinSet::new();
+        let saturated = CancellationToken::new();
         for (number, id) in members.repeat(WORKERS_PER_MEMBER).into_iter().enumerate() {
-            let (endpoint, zookeeper, http) =
-                (cluster.endpoint(id), cluster.zookeeper_address(id), cluster.http_address(id));
+            let endpoint = cluster.endpoint(id);
+            let zookeeper = cluster.zookeeper_address(id);
+            let http = cluster.http_address(id);
             workers.spawn(Worker { number, endpoint, zookeeper, http, limit, saturated: saturated.clone() }.run(self));
         }
         timeout(SOON, saturated.cancelled()).await.context("the load did not reach a limit")?;
@@ -137,7 +139,8 @@ impl Worker {
     }
 
     async fn add_watches(&self) -> Result<()> {
-        let (mut session, mut seq) = (RawSession::open(&self.endpoint, SESSION_MS).await?, 0_u64);
+        let mut session = RawSession::open(&self.endpoint, SESSION_MS).await?;
+        let mut seq = 0_u64;
         // Short paths have the most overhead, and long ones reach the limit sooner.
         let width = self.number % 2 * 1_000;
         loop {
@@ -194,7 +197,9 @@ impl Worker {
             password: Bytes::from_static(&[0; 16]),
             read_only: Some(false),
         };
-        let (mut handshake, mut reads, mut streams) = (BytesMut::new(), BytesMut::new(), Vec::new());
+        let mut handshake = BytesMut::new();
+        let mut reads = BytesMut::new();
+        let mut streams = Vec::new();
         quorate_wire::frame(&mut handshake, |out| connect.encode(out));
         for xid in 1..=UNREAD_RESPONSES {
             Request::GetData(GetPath { path: LARGE_PATH.into(), watch: false }).encode(xid, &mut reads);

@@ -87,7 +87,8 @@ impl Scenario {
             loads::prepare(&bystander.client).await?;
             for (index, load) in loads.iter().enumerate() {
                 let (pids, sampled) = watch::channel(cluster.pids().collect());
-                let (sampler, started) = (tokio::spawn(peak_memory(sampled)), Instant::now());
+                let sampler = tokio::spawn(peak_memory(sampled));
+                let started = Instant::now();
                 let result = tokio::select! {
                     result = self.overload(cluster, *load, index == 0, &bystander, pids) => result,
                     result = bystander.keep_locking() => result,

@@ -388,7 +388,8 @@ impl Draw<'_> {
     }
 
     fn get(&mut self, op: OpCode) -> Ask {
-        let (path, watch) = (self.read_path(), self.watch());
+        let path = self.read_path();
+        let watch = self.watch();
         Ask::new(op, format!("{path:?} watch {watch}"), |to| {
             to.buffer(path.as_deref().map(str::as_bytes));
             to.boolean(watch);

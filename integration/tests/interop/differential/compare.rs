@@ -99,7 +99,8 @@ impl Known {
         };
         ensure!(owner == b.ephemeral_owner, "owner {:#x} and {:#x}", a.ephemeral_owner, b.ephemeral_owner);
         let plain = |s: &Stat| (s.version, s.cversion, s.aversion, s.data_length, s.num_children);
-        let (first, second) = (plain(a), plain(b));
+        let first = plain(a);
+        let second = plain(b);
         ensure!(first == second, "(version, cversion, aversion, bytes, children): {first:?} and {second:?}");
         Ok(())
     }
@@ -192,7 +193,8 @@ impl Known {
                     all.sort();
                     all
                 };
-                let (a, b) = (sorted(a), sorted(b));
+                let a = sorted(a);
+                let b = sorted(b);
                 ensure!(a == b, "clients {a:?} and {b:?}");
                 Ok(())
             }
@@ -252,7 +254,8 @@ fn same_names(names: &[String], others: &[String]) -> Result<()> {
         names.sort();
         names
     };
-    let (names, others) = (sorted(names), sorted(others));
+    let names = sorted(names);
+    let others = sorted(others);
     ensure!(names == others, "names {names:?} and {others:?}");
     Ok(())
 }

@@ -277,7 +277,8 @@ mod tests {
 
     #[test]
     fn template_cannot_downgrade_a_request() {
-        let (both, tls_only) = (Instance::builder("a").port(80).tls_port(8443), Instance::builder("a").tls_port(8443));
+        let both = Instance::builder("a").port(80).tls_port(8443);
+        let tls_only = Instance::builder("a").tls_port(8443);
 
         assert_eq!(resolve(both, "http://{address}:{port}", "https://a/"), "https://10.0.0.7:8443/");
         assert_eq!(resolve(tls_only, "http://{address}:{port}", "http://a/"), "https://10.0.0.7:8443/");

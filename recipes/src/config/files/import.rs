@@ -119,7 +119,8 @@ impl Import {
         let meanings = Meanings::of(in_file.chain(config.snapshot().keys()));
         let mut plan =
             Plan { edit: config.edit(), keys: Vec::new(), unsupported: BTreeSet::new(), warnings: Vec::new() };
-        let (mut merged, mut inactive) = (BTreeMap::<Profile, Merged>::new(), BTreeSet::new());
+        let mut merged = BTreeMap::<Profile, Merged>::new();
+        let mut inactive = BTreeSet::new();
         for Section { line, profiles, settings } in &self.sections {
             let mut settings = settings.clone();
             if !self.is_export {
@@ -185,10 +186,12 @@ impl Section {
 impl Merged {
     /// Applies a document. A list with an unsupported entry is skipped as a whole, and so are keys that collide.
     fn overlay(&mut self, settings: &[FileSetting], stored: &BTreeMap<String, String>, plan: &mut Plan) {
-        let (mut scopes, mut skipped) = (BTreeMap::<Key, BTreeMap<Key, FileSetting>>::new(), BTreeSet::new());
+        let mut scopes = BTreeMap::<Key, BTreeMap<Key, FileSetting>>::new();
+        let mut skipped = BTreeSet::new();
         for setting in settings {
             let FileSetting { key: written, value, line } = setting;
-            let (key, scope) = (Key::parse(written), scope_of(written));
+            let key = Key::parse(written);
+            let scope = scope_of(written);
             let rest = if key.list().is_some() { " and the rest of its list" } else { "" };
             let earlier = scopes.entry(scope.clone()).or_default().insert(key, setting.clone());
             let problem = match (check_writable(written), earlier.filter(|earlier| !is_same(&earlier.key, written))) {
@@ -222,7 +225,8 @@ impl Merged {
         let mut edit = if prune { edit.remove_others() } else { edit };
         for change in edit.preview()? {
             let (Some(value), None) = (change.before, change.after) else { continue };
-            let (scope, key) = (scope_of(&change.key), change.key);
+            let scope = scope_of(&change.key);
+            let key = change.key;
             let in_file = self.scopes.get(&scope);
             if !is_expressible(&key) && in_file.is_none_or(|keys| !keys.contains_key(&Key::parse(&key))) {
                 plan.warnings.push(format!(

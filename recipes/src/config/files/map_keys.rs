@@ -38,7 +38,8 @@ impl Meanings {
 
     /// Puts a name such as `-1` in brackets if `1` or `[-1]` also occurs. Spring reads the integer keys of YAML that way.
     pub(super) fn disambiguate(&self, key: &str) -> Option<String> {
-        let (mut written, mut is_changed) = (String::new(), false);
+        let mut written = String::new();
+        let mut is_changed = false;
         for (prefix, name) in prefixes(key) {
             let is_marked = !name.starts_with('[') && meaning(&name).contains(['-', '_']);
             let is_ambiguous = is_marked && self.0.get(&prefix).is_some_and(|meanings| meanings.len() > 1);
@@ -72,7 +73,8 @@ struct MapEntry {
 pub(super) fn reordered(settings: &[FileSetting]) -> Vec<String> {
     let mut mappings = BTreeMap::<String, BTreeMap<String, MapEntry>>::new();
     for (position, setting) in settings.iter().enumerate() {
-        let (parts, mut parent) = (spell(&setting.key), String::new());
+        let parts = spell(&setting.key);
+        let mut parent = String::new();
         for (depth, (part, name)) in parts.iter().enumerate() {
             if depth > 0 && matches!(part, Part::Name(_)) {
                 let entry = mappings.entry(parent.clone()).or_default().entry(name.clone());

@@ -161,7 +161,8 @@ impl Collector {
     }
 
     fn charge(&mut self, count: usize, bytes: usize, line: usize) -> Result<(), Problem> {
-        (self.count, self.bytes) = (self.count + count, self.bytes + bytes);
+        self.count += count;
+        self.bytes += bytes;
         if self.count > SETTINGS_MAX || self.bytes > EXPANDED_BYTES_MAX {
             let limit = format!("{SETTINGS_MAX} settings or {} MiB", EXPANDED_BYTES_MAX >> 20);
             return problem(line, format!("the file expands to more than {limit}; use fewer settings or aliases"));
@@ -250,7 +251,8 @@ fn document(path: &Path, all: Vec<FileSetting>) -> Result<Document, Problem> {
     let last: BTreeMap<_, _> = all.iter().enumerate().map(|(at, setting)| (setting.key.clone(), at)).collect();
     let mut document = Document { path: path.to_owned(), on_profile: Vec::new(), settings: Vec::new() };
     for (_, setting) in all.into_iter().enumerate().filter(|(at, setting)| last[&setting.key] == *at) {
-        let (scope, line) = (Key::parse(&setting.key).scope(), setting.line);
+        let scope = Key::parse(&setting.key).scope();
+        let line = setting.line;
         if scope == on_profile {
             for expression in setting.value.split(',').map(str::trim).filter(|text| !text.is_empty()) {
                 if profiles::matches(expression, &[]).is_none() {

@@ -40,7 +40,8 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<Property>, BadEscape> {
 /// Reads the documents of a Spring Boot properties file, where values keep their trailing spaces.
 pub(super) fn collect(text: &str, collector: &mut Collector) -> Result<(), Problem> {
     // As in Spring, `#---` is an ordinary comment if a comment of its kind precedes it, or if a comment follows it.
-    let (mut starts_document, mut last_comment) = (true, None);
+    let mut starts_document = true;
+    let mut last_comment = None;
     for (line, text) in logical_lines(text) {
         if is_comment(&text) {
             let prefix = text.trim_start().chars().next();

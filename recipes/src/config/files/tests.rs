@@ -62,7 +62,8 @@ fn invalid_files_are_rejected_with_file_and_line() {
     let laughs = (1..12).map(|n| format!("a{n}: &a{n} [{}]\n", vec![format!("*a{}", n - 1); 9].join(",")));
     let laughs = format!("a0: &a0 x\n{}", laughs.collect::<String>());
     let wide = format!("a: &a {}\nb: [{}]", "x".repeat(1 << 20), ["*a"; 20].join(","));
-    let (deep_yaml, deep_toml) = (format!("a: {}", "- ".repeat(100_000)), format!("a = {}", "[".repeat(100_000)));
+    let deep_yaml = format!("a: {}", "- ".repeat(100_000));
+    let deep_toml = format!("a = {}", "[".repeat(100_000));
     let cases: [(_, &[u8], _); 18] = [
         (Format::Yaml, b"a:\n\tb: 1", "a.yml:2: invalid YAML"),
         (Format::Yaml, b"a: 1\nb: 2\na: 3", "a.yml:3: the key \"a\" is repeated"),

@@ -142,7 +142,9 @@ impl<'a> Reader<'a> {
     }
 
     fn entries(&mut self, key: &str, depth: usize) -> Result<Vec<Child>, Problem> {
-        let (mut own, mut inherited, mut names) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let mut own = Vec::new();
+        let mut inherited = Vec::new();
+        let mut names = BTreeSet::new();
         loop {
             let (event, line) = self.event()?;
             let (name, is_merge): (Rc<str>, _) = match event {

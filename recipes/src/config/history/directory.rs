@@ -94,7 +94,8 @@ impl Directory {
     /// Deletes the oldest edits, to make space for one more. This is not part of the edit's transaction, in which
     /// concurrent edits would conflict over the same record.
     pub(super) async fn prune(&self, client: &Client) -> quorate::Result<()> {
-        let (mut kib, mut kept) = (0_u64, 0);
+        let mut kib = 0_u64;
+        let mut kept = 0;
         for edit in self.records.chunk_by(|a, b| a.edit == b.edit).rev().take(EDITS_MAX - 1) {
             kib = edit.iter().fold(kib, |sum, record| sum.saturating_add(record.kib));
             if kib > OLDER_KIB_MAX {
@@ -115,7 +116,8 @@ impl Directory {
 /// Deletes all records of a context and returns their number. The directory remains, because its sequence number shows
 /// that the current values are not direct changes.
 pub(super) async fn purge(client: &Client, context: &str) -> quorate::Result<usize> {
-    let (about, mut deleted) = (format!("{} (history purged)", name(context)), 0);
+    let about = format!("{} (history purged)", name(context));
+    let mut deleted = 0;
     loop {
         // This includes nodes that are not named like records, because they use up the directory's space.
         let directory = path(context);

@@ -131,12 +131,15 @@ impl Draft {
     ) -> quorate::Result<Self> {
         let images = stream::iter(touched).map(|node| Image::read(client, node)).buffered(REQUESTS_MAX);
         let prepared = try_join(prepare_directory(client, &context), images.try_collect::<Vec<_>>()).await;
-        let (note, nodes, records) = (note.clone(), Vec::new(), Vec::new());
+        let note = note.clone();
+        let nodes = Vec::new();
+        let records = Vec::new();
         let mut draft = Self { context, author, note, nodes, attempt: 0, records, bytes: 0, warning: None };
         match prepared {
             Ok((Some(context_czxid), mut nodes)) => {
                 for (_, stat) in nodes.iter_mut().filter_map(|node| node.before.as_mut()) {
-                    (stat.czxid, stat.mzxid) = (dated(stat.czxid, context_czxid), dated(stat.mzxid, context_czxid));
+                    stat.czxid = dated(stat.czxid, context_czxid);
+                    stat.mzxid = dated(stat.mzxid, context_czxid);
                 }
                 draft.nodes = nodes;
                 draft.encode_below(BYTES_MAX);
@@ -252,7 +255,8 @@ impl Image {
 /// Gives the directory the context's ACL, and prunes it. Returns the context's czxid, or `None` if the directory would
 /// reveal what the context hides.
 async fn prepare_directory(client: &Client, context: &str) -> quorate::Result<Option<u64>> {
-    let (AclList { acl: wanted, stat, .. }, path) = (client.get_acl(context).await?, directory::path(context));
+    let AclList { acl: wanted, stat, .. } = client.get_acl(context).await?;
+    let path = directory::path(context);
     match client.get_acl(&path).await {
         Ok(found) if found.acl == wanted => {}
         Ok(_) => {

@@ -194,7 +194,9 @@ impl Rollback {
         deletes_emptied_parents: bool,
     ) -> quorate::Result<()> {
         let context = &timeline.context;
-        let (mut targets, mut acls, mut record_acls) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let mut targets = BTreeMap::new();
+        let mut acls = BTreeMap::new();
+        let mut record_acls = BTreeMap::new();
         for (path, events) in reverted {
             let current = context.nodes.get(*path).map_or(State::Absent, |node| State::Data(node.data.clone()));
             let target = &events[0].before;

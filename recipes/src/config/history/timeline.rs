@@ -153,7 +153,8 @@ async fn read_edits(
         }
     });
     let records: Vec<_> = reads.buffered(REQUESTS_MAX).try_collect().await?;
-    let (mut edits, mut changes) = (BTreeMap::new(), BTreeMap::<_, Changes>::new());
+    let mut edits = BTreeMap::new();
+    let mut changes = BTreeMap::<_, Changes>::new();
     for (path, Stat { czxid: revision, ctime_ms: time_ms, .. }, record) in records.into_iter().flatten() {
         let Record { author, note, restricted, truncated: is_truncated, nodes, .. } = record;
         for node in nodes {
@@ -230,7 +231,8 @@ impl Timeline {
         for (path, quorate::Node { data, stat, .. }) in stored.nodes {
             let Stat { version, czxid, mzxid, mtime_ms, .. } = stat;
             if path != stored.context {
-                let (czxid, mzxid) = (dated(czxid, created), dated(mzxid, created));
+                let czxid = dated(czxid, created);
+                let mzxid = dated(mzxid, created);
                 log.observe(&path, Observed { state: State::Data(data.clone()), czxid, mzxid, mtime_ms }, created);
             }
             nodes.insert(path.into(), Mirrored { data, version, czxid, mzxid });
@@ -264,8 +266,10 @@ impl Timeline {
             State::Data(data) => Some(String::from_utf8_lossy(data).into_owned()),
             State::Unknown => Some(HistoryEntry::UNKNOWN_VALUE.to_owned()),
         };
-        let (before, after) = (value(&event.before), value(&event.after));
-        let (context, key) = (self.context.path.clone(), self.key(&event.path));
+        let before = value(&event.before);
+        let after = value(&event.after);
+        let context = self.context.path.clone();
+        let key = self.key(&event.path);
         (before.is_some() || after.is_some()).then_some(KeyChange { context, key, before, after })
     }
 }

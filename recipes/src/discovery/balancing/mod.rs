@@ -127,7 +127,8 @@ impl<S: Strategy + ?Sized> Balancer<S> {
             untried = Pool::new(without_tried(&listing.endpoints), Arc::default());
         }
         if untried.among.is_empty() {
-            let (service, listed) = (self.view.service().to_owned(), self.view.snapshot().total_count());
+            let service = self.view.service().to_owned();
+            let listed = self.view.snapshot().total_count();
             return Err(NoInstances { service, listed, tried: tried.len() });
         }
         Ok(Pick::new(self.choose(&untried), tried))

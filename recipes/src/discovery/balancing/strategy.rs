@@ -143,7 +143,8 @@ impl Strategy for LeastBusy {
         let zone = self.zone.as_deref().and_then(|zone| pool.zone(zone));
         let zone = zone.filter(|zone| zone.weights.len() >= zone.ejected);
         let weights = zone.map_or_else(|| pool.weights(), |zone| &zone.weights);
-        let (first, second) = (weights.at(self.part(turn)), weights.at(fastrand::f64()));
+        let first = weights.at(self.part(turn));
+        let second = weights.at(fastrand::f64());
         // Compares load per weight without dividing.
         let busy = |one: Drawn, other: Drawn| candidates.under_way(one.index) as u64 * other.weight;
         if busy(second, first) < busy(first, second) { second.index } else { first.index }

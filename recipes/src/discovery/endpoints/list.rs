@@ -95,13 +95,15 @@ impl EndpointList {
 
     /// The nodes whose endpoints differ between `older` and this list, in order.
     pub(crate) fn differences<'a>(&'a self, older: &'a Self) -> Vec<Difference<'a>> {
-        let (mut old, mut new) = (Cursor::new(older), Cursor::new(self));
+        let mut old = Cursor::new(older);
+        let mut new = Cursor::new(self);
         let mut differences = Vec::new();
         loop {
             while let (Some(a), Some(b)) = (old.whole_chunk(), new.whole_chunk())
                 && Arc::ptr_eq(a, b)
             {
-                (old.chunks, new.chunks) = (&old.chunks[1..], &new.chunks[1..]);
+                old.chunks = &old.chunks[1..];
+                new.chunks = &new.chunks[1..];
             }
             let order = match (old.peek(), new.peek()) {
                 (None, None) => return differences,
@@ -216,7 +218,8 @@ impl<'a> Cursor<'a> {
         let endpoint = &endpoints[self.offset];
         self.offset += 1;
         if self.offset == endpoints.len() {
-            (self.chunks, self.offset) = (&self.chunks[1..], 0);
+            self.chunks = &self.chunks[1..];
+            self.offset = 0;
         }
         endpoint
     }
@@ -237,9 +240,11 @@ mod tests {
     #[test]
     fn list_matches_a_sorted_map_while_it_grows_and_shrinks() {
         let mut random = fastrand::Rng::with_seed(7);
-        let (mut list, mut model) = (EndpointList::default(), BTreeMap::new());
+        let mut list = EndpointList::default();
+        let mut model = BTreeMap::new();
         for round in 0..120 {
-            let (older, old_model) = (list.clone(), model.clone());
+            let older = list.clone();
+            let old_model = model.clone();
             for _ in 0..random.usize(..100) {
                 let endpoint = endpoint(random.u32(..700));
                 if random.u8(..10) < if round < 40 { 8 } else { 1 } {

@@ -157,7 +157,8 @@ impl Drop for EndpointStats {
 impl EndpointStats {
     pub(crate) fn new(node: &str, index: Arc<FailureIndex>) -> Self {
         let mut stats = Self::default();
-        (stats.node, stats.index) = (node.into(), index);
+        stats.node = node.into();
+        stats.index = index;
         stats
     }
 
@@ -337,7 +338,8 @@ mod tests {
 
     #[test]
     fn two_failures_eject_temporarily() {
-        let (stats, now) = (EndpointStats::default(), Instant::now());
+        let stats = EndpointStats::default();
+        let now = Instant::now();
 
         stats.failed(now);
         assert!(!is_unavailable(&stats, now));
@@ -352,7 +354,8 @@ mod tests {
 
     #[test]
     fn success_clears_failures() {
-        let (stats, now) = (EndpointStats::default(), Instant::now());
+        let stats = EndpointStats::default();
+        let now = Instant::now();
 
         stats.failed(now);
         stats.succeeded();
@@ -364,7 +367,8 @@ mod tests {
     #[cfg(any(feature = "grpc", feature = "http"))]
     #[test]
     fn consecutive_errors_eject_with_exponential_backoff() {
-        let (stats, mut now) = (EndpointStats::default(), Instant::now());
+        let stats = EndpointStats::default();
+        let mut now = Instant::now();
         (1..limits::ERRORS_MAX).for_each(|_| assert!(!stats.errored(now)));
         assert_eq!(stats.health(now), Health::Healthy);
 
@@ -386,7 +390,8 @@ mod tests {
     #[cfg(any(feature = "grpc", feature = "http"))]
     #[test]
     fn unreachable_instance_is_ejected_until_a_probe_or_a_call_succeeds() {
-        let (stats, now) = (EndpointStats::default(), Instant::now());
+        let stats = EndpointStats::default();
+        let now = Instant::now();
 
         // Only the first caller starts a probe.
         assert!(stats.unreachable(now, Duration::ZERO));

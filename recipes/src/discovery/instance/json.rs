@@ -228,7 +228,8 @@ mod tests {
     fn custom_payload_takes_about_the_memory_of_its_text() {
         let items = vec![serde_json::json!({ "a": 1 }); 1_000];
         let value = serde_json::json!({ "metadata": { "zone": "b" }, "items": items });
-        let (data, mut instance) = (serde_json::json!({ "payload": value }).to_string(), None);
+        let data = serde_json::json!({ "payload": value }).to_string();
+        let mut instance = None;
 
         let counted = allocation_counter::measure(|| instance = read("a", "1", data.as_bytes()).ok());
 

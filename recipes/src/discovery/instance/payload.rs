@@ -90,7 +90,8 @@ impl Payload {
             Some(Value::String(text)) => text,
             _ => String::new(),
         };
-        let (id, name) = (text("id"), text("name"));
+        let id = text("id");
+        let name = text("name");
         let metadata = match fields.remove("metadata") {
             Some(Value::Object(entries)) => {
                 entries.into_iter().filter_map(|(key, value)| Some((key, plain(value)?))).collect()

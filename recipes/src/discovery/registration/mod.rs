@@ -84,7 +84,8 @@ impl Registration {
         let released = CancellationToken::new();
         let task = Task::new(client.unowned(), path.clone(), on_conflict, desired.clone(), reporter, released.clone());
         client.spawn_keeper(task.run(override_path));
-        let (client, released) = (client.clone(), released.drop_guard());
+        let client = client.clone();
+        let released = released.drop_guard();
         Self {
             path,
             timeouts,
@@ -190,7 +191,8 @@ impl Registration {
     /// the background, at most once per second. See [`Registry::register_with_health`].
     pub fn set_health(&self, health: HealthStatus) {
         self.desired.send_if_modified(|desired| {
-            let (own, overridden) = (desired.own_instance().parsed_status(), desired.status_override());
+            let own = desired.own_instance().parsed_status();
+            let overridden = desired.status_override();
             desired.inputs = Some(StatusInputs { own, health, overridden });
             let is_changed = desired.derive_status();
             desired.revision += u64::from(is_changed);

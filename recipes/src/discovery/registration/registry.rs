@@ -159,10 +159,12 @@ impl Registry {
     pub async fn set_status(&self, service: &str, id: &str, status: Status) -> Result<Instance, DiscoveryError> {
         let service = service.trim_start_matches('/');
         check_names(service, id)?;
-        let (path, override_path) = (self.path(service, id), self.override_path(service, id));
+        let path = self.path(service, id);
+        let override_path = self.override_path(service, id);
         self.client.sync(&path).await?;
         let is_overridden = self.client.exists(&override_path).await.is_ok_and(|stat| stat.is_some());
-        let (about, mut is_audited) = (format!("{service}/{id} {}", status.as_str()), false);
+        let about = format!("{service}/{id} {}", status.as_str());
+        let mut is_audited = false;
         let instance = loop {
             let Some(node) = self.client.get(&path).opt().await? else { break None };
             let Ok(before) = json::read(service, id, &node.data) else { break None };

@@ -36,7 +36,9 @@ pub(super) struct Carryover {
 
 impl Carryover {
     pub(super) fn new(client: &Client, grace: Option<Duration>) -> Self {
-        let (client, kept, since) = (client.unowned(), BTreeSet::new(), std::time::Instant::now());
+        let client = client.unowned();
+        let kept = BTreeSet::new();
+        let since = std::time::Instant::now();
         Self { client, grace, has_started: false, session_epoch: None, kept, since, until: None }
     }
 
@@ -50,7 +52,8 @@ impl Carryover {
         let is_recovered = is_new_session && is_waiting;
         let is_first = !mem::replace(&mut self.has_started, true);
         if self.kept.is_empty() {
-            (self.since, self.until) = (std::time::Instant::now(), None);
+            self.since = std::time::Instant::now();
+            self.until = None;
         }
         let mut passed: Vec<NodeChange> = Vec::new();
         let mut copies = BTreeMap::new();

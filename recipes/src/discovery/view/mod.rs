@@ -132,7 +132,8 @@ impl ServiceBuilder {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn watch(self) -> Result<ServiceView, DiscoveryError> {
-        let (client, service) = (self.client.clone(), self.service.clone());
+        let client = self.client.clone();
+        let service = self.service.clone();
         let (watcher, first) = Watcher::start(self).await?;
         let (refresher, refreshes) = Refresher::new();
         let (publisher, view) = ServiceView::new(service, first, Some((client.clone(), refresher)));
@@ -411,7 +412,8 @@ impl ServiceView {
             Some(Ok(_)) => Ok(()),
             Some(Err(_)) if self.inner.client.is_some() => Err(quorate::Error::Closed.into()),
             _ => {
-                let (service, present) = (self.service().to_owned(), self.snapshot().usable_count());
+                let service = self.service().to_owned();
+                let present = self.snapshot().usable_count();
                 Err(DiscoveryError::TooFew { service, wanted: n, present, within })
             }
         }
@@ -466,7 +468,8 @@ fn next_revision(revision: u64, zxid: u64) -> u64 {
 
 /// The changes that lead from one list to the other, with the removals first.
 fn differences(older: &EndpointList, newer: &EndpointList) -> VecDeque<Change> {
-    let (mut removed, mut others) = (VecDeque::new(), VecDeque::new());
+    let mut removed = VecDeque::new();
+    let mut others = VecDeque::new();
     for difference in newer.differences(older) {
         match difference {
             (Some(old), None) => removed.push_back(Change::Removed(old.instance.clone())),
@@ -526,7 +529,8 @@ mod tests {
     #[tokio::test]
     async fn changes_from_now_omits_existing_instances() {
         let (publisher, view) = ServiceView::new("orders".into(), snapshot(&[("a", 1)]).into(), None);
-        let (mut all, mut new) = (view.changes(), view.changes_from_now());
+        let mut all = view.changes();
+        let mut new = view.changes_from_now();
 
         publisher.publish(snapshot(&[("a", 1), ("b", 1)]).into());
 

@@ -85,7 +85,8 @@ impl Protection {
             std::mem::take(&mut self.retained).iter().for_each(|node| contents.remove(node));
         }
         if self.retained.is_empty() {
-            (self.since, self.until) = (None, None);
+            self.since = None;
+            self.until = None;
         }
     }
 

@@ -102,7 +102,8 @@ impl ServiceList {
     /// lower case.
     #[doc(hidden)]
     pub fn find_ignoring_case(&self, name: &str) -> Option<String> {
-        let (state, name) = (self.state.borrow(), name.to_ascii_lowercase());
+        let state = self.state.borrow();
+        let name = name.to_ascii_lowercase();
         if state.services.contains_key(&name) {
             return Some(name);
         }

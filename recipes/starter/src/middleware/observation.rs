@@ -79,7 +79,8 @@ impl<'a> Observation<'a> {
 
 impl Drop for Observation<'_> {
     fn drop(&mut self) {
-        let (time, status) = (self.started.elapsed(), self.status.to_string());
+        let time = self.started.elapsed();
+        let status = self.status.to_string();
         let (field, is_error) = match self.target {
             Target::Http { method, route } => {
                 let field = "http.response.status_code";

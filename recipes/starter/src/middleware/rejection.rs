@@ -35,7 +35,8 @@ const TEXT_BYTES_MAX: u64 = 64 * 1024;
 /// Replaces the body of a rejection with a problem, and returns any other response unchanged.
 pub(super) async fn into_problem(response: Response, has_route: bool) -> Response {
     let (mut head, body) = response.into_parts();
-    let (status, size) = (head.status, body.size_hint().exact());
+    let status = head.status;
+    let size = body.size_hint().exact();
     let is_short_text = size.is_some_and(|size| size <= TEXT_BYTES_MAX)
         && head.headers.get(CONTENT_TYPE).is_some_and(|value| value == "text/plain; charset=utf-8");
     // axum adds `Content-Length` and `Allow` to its own responses after this middleware.

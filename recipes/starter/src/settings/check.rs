@@ -82,14 +82,16 @@ fn warn(setting: &Setting<'_>, names: &Names) {
     if let Some(reason) = mistake(setting, Some(names)) {
         tracing::warn!(reason, "ignoring a setting");
     } else if keys::find(setting.key).is_some_and(|known| known.scope == Scope::Local) {
-        let (key, origin) = (setting.key, setting.origin);
+        let key = setting.key;
+        let origin = setting.origin;
         tracing::warn!(key, %origin, "ignoring a setting in the ensemble; set it in a file or the environment");
     }
 }
 
 fn mistake(setting: &Setting<'_>, names: Option<&Names>) -> Option<String> {
     // A missing space, as in `{ token:secret }`, makes the value a part of the key.
-    let (key, origin) = (setting.key.split_inclusive([':', '=', ' ']).next()?, setting.origin);
+    let key = setting.key.split_inclusive([':', '=', ' ']).next()?;
+    let origin = setting.origin;
     let Some(known) = keys::find(setting.key) else {
         if let Some(advice) = keys::unsupported(key, setting.value) {
             return Some(format!("unsupported setting {key} (from {origin}); remove it, and {advice}"));

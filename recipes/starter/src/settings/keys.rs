@@ -90,7 +90,8 @@ pub(super) fn find(key: &str) -> Option<Known> {
 pub(super) fn unsupported(key: &str, value: Option<&str>) -> Option<&'static str> {
     const TLS: &str = "terminate TLS in a proxy";
     const ROOT: &str = "use the default root, below quorate.namespace if necessary";
-    let (key, value) = (key.split('[').next()?, value.map(str::trim));
+    let key = key.split('[').next()?;
+    let value = value.map(str::trim);
     let (harmless, advice): (&[&str], _) = match squeezed(key).as_str() {
         "serversslenabled" | "managementserversslenabled" => (&["false", "False", "FALSE"], TLS),
         "serverservletcontextpath" => (&["/"], "add the prefix with `Router::nest`"),

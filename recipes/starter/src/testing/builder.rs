@@ -85,7 +85,8 @@ impl TestServiceBuilder {
     {
         let namespace = self.prepare_namespace().await?;
         let http = reqwest::Client::builder().no_proxy().build().map_err(io::Error::other)?;
-        let (stop, (started, receiver)) = (CancellationToken::new(), oneshot::channel());
+        let stop = CancellationToken::new();
+        let (started, receiver) = oneshot::channel();
         let overrides = self.overrides.clone();
         let setup = TestSetup { client: namespace.builder.clone(), overrides, stop: stop.clone(), started };
         let starter = self.file.clone().map_or_else(Starter::new, |file| Starter::new().file(file));

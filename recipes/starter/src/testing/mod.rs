@@ -136,7 +136,8 @@ impl TestService {
     /// # Cancel safety
     /// Dropping the future withdraws the request. A run that has started continues.
     pub async fn run_job(&self, name: &str) -> Result<(), TestError> {
-        let (jobs, name) = (&self.started.jobs, name.to_owned());
+        let jobs = &self.started.jobs;
+        let name = name.to_owned();
         let Some(path) = jobs.get(&name) else {
             return Err(TestError::UnknownJob { name, declared: jobs.keys().cloned().collect() });
         };

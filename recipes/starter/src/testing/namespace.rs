@@ -58,7 +58,8 @@ impl Namespace {
 
 impl Drop for Namespace {
     fn drop(&mut self) {
-        let (root, path) = (self.root.unowned(), self.path.clone());
+        let root = self.root.unowned();
+        let path = self.path.clone();
         self.clean_up(async move { root.delete(&path).recursive().await });
     }
 }

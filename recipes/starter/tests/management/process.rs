@@ -31,7 +31,9 @@ pub(super) struct Process {
 
 impl Process {
     pub(super) fn spawn(ensemble: &TestEnsemble, name: &str, variables: &[(&str, &str)]) -> Self {
-        let (log, port, management_port) = (NamedTempFile::new().unwrap(), free_port(), free_port());
+        let log = NamedTempFile::new().unwrap();
+        let port = free_port();
+        let management_port = free_port();
         let child = Command::new(env::current_exe().unwrap())
             .args(["--exact", "--ignored", "--nocapture", "management::process::child_entry_point"])
             .env_clear()

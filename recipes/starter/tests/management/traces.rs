@@ -35,8 +35,10 @@ async fn listen() -> (TcpListener, String) {
 
 #[tokio::test]
 async fn one_trace_continues_through_the_lock_to_the_called_service() {
-    let (ensemble, collector) = (ensemble().await, Collector::default());
-    let (by_http, by_grpc) = (collector.serve_http().await, collector.serve_grpc(Server::builder(), "http"));
+    let ensemble = ensemble().await;
+    let collector = Collector::default();
+    let by_http = collector.serve_http().await;
+    let by_grpc = collector.serve_grpc(Server::builder(), "http");
     let stock = Process::spawn(&ensemble, "stock", &[(ENDPOINT, by_http.as_str()), OVER_HTTP, ONLY_AT_EXIT]);
     let orders =
         Process::spawn(&ensemble, "orders", &[(ENDPOINT, by_grpc.as_str()), ("RUST_LOG", "off"), ONLY_AT_EXIT]);
@@ -63,8 +65,11 @@ async fn one_trace_continues_through_the_lock_to_the_called_service() {
 
 #[tokio::test]
 async fn failed_request_is_exported_over_mutual_tls_and_logged_with_its_trace_id() {
-    let (ensemble, collector, dir) = (ensemble().await, Collector::default(), tempfile::tempdir().unwrap());
-    let (ca, hosts) = (authority::Authority::new("Acme").unwrap(), vec!["127.0.0.1".into()]);
+    let ensemble = ensemble().await;
+    let collector = Collector::default();
+    let dir = tempfile::tempdir().unwrap();
+    let ca = authority::Authority::new("Acme").unwrap();
+    let hosts = vec!["127.0.0.1".into()];
     let request = authority::Request { name: "both".into(), hosts, member: None, lasts: Duration::from_secs(3600) };
     let issued = ca.issue(&request).unwrap();
     let tls = ServerTlsConfig::new()
@@ -95,7 +100,8 @@ async fn failed_request_is_exported_over_mutual_tls_and_logged_with_its_trace_id
 
 #[tokio::test]
 async fn silent_collector_does_not_prevent_the_exit() {
-    let (ensemble, (_silent, endpoint)) = (ensemble().await, listen().await);
+    let ensemble = ensemble().await;
+    let (_silent, endpoint) = listen().await;
     let variables = [(ENDPOINT, endpoint.as_str()), ("OTEL_EXPORTER_OTLP_TIMEOUT", "3600000")];
     let stock = Process::spawn(&ensemble, "stock", &variables);
     stock.ready().await;
@@ -107,7 +113,8 @@ async fn silent_collector_does_not_prevent_the_exit() {
 
 #[tokio::test]
 async fn unsupported_telemetry_setting_fails_the_startup_and_is_named() {
-    let (ensemble, (_silent, endpoint)) = (ensemble().await, listen().await);
+    let ensemble = ensemble().await;
+    let (_silent, endpoint) = listen().await;
     let with_tls = endpoint.replace("http://", "https://user:secret@");
     for variable in [
         ("OTEL_TRACES_EXPORTER", "zipkin"),

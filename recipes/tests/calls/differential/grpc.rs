@@ -105,7 +105,8 @@ where
 
 #[tokio::test]
 async fn grpc_call_behaves_like_a_direct_call() {
-    let (received, (_socket, dead)) = (Received::default(), closed_port());
+    let received = Received::default();
+    let (_socket, dead) = closed_port();
     let live = serve_grpc(Router::new().fallback(respond).with_state(received.clone())).await;
 
     compare(&received, generate, async |case: &Case, route, run: &str, limit| match route {

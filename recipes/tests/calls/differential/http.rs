@@ -106,7 +106,8 @@ fn describe(error: &reqwest::Error) -> String {
 
 #[tokio::test]
 async fn http_call_behaves_like_a_direct_call() {
-    let (received, (_socket, dead)) = (Received::default(), closed_port());
+    let received = Received::default();
+    let (_socket, dead) = closed_port();
     let live = serve_http(Router::new().fallback(respond).with_state((received.clone(), dead))).await;
 
     compare(&received, generate, async |case: &Case, route, run: &str, limit: Duration| {

@@ -26,7 +26,9 @@ async fn grants_on_settings_cover_their_history() {
     let connect = async |name| {
         Client::builder(ensemble.endpoints()).token(admin.issue_token(name).await.unwrap()).connect().await.unwrap()
     };
-    let (team, bot, other) = (connect("team").await, connect("bot").await, connect("other").await);
+    let team = connect("team").await;
+    let bot = connect("bot").await;
+    let other = connect("other").await;
     let policy = "mode = 'on'
         local = { who = ['local'], ensemble = ['access'] }
         all = { who = ['known'], read = ['/config/application', '/config/application,prod'] }
@@ -35,7 +37,8 @@ async fn grants_on_settings_cover_their_history() {
         other = { who = ['token:other'], write = ['/config/stock'], read = ['/config/orders/flag'] }";
     admin.set_access(policy, None).await.unwrap();
 
-    let (of_team, of_bot) = (orders(&team).await, Config::spring(&bot).application("orders").await.unwrap());
+    let of_team = orders(&team).await;
+    let of_bot = Config::spring(&bot).application("orders").await.unwrap();
     for edit in [of_bot.edit().set("flag", 1), of_team.edit().profile("prod").set("a", 1)] {
         assert!(edit.apply().await.unwrap().warning.is_none());
     }
@@ -53,7 +56,8 @@ async fn grants_on_settings_cover_their_history() {
 #[tokio::test]
 async fn acl_of_a_setting_hides_its_values_and_is_restored() {
     let ensemble = ensemble(1).await;
-    let (ann, bob) = (user(&ensemble, "ann").await, user(&ensemble, "bob").await);
+    let ann = user(&ensemble, "ann").await;
+    let bob = user(&ensemble, "bob").await;
     put(&ann, "/config/orders/open", 1).await;
     ann.create("/config/orders/password").data("hunter2").acl(only("ann")).await.unwrap();
     let before = nodes(&ann, "/config").await;
@@ -75,7 +79,9 @@ async fn acl_of_a_setting_hides_its_values_and_is_restored() {
 #[tokio::test]
 async fn acl_of_a_setting_survives_a_change_of_its_spelling() {
     let ensemble = ensemble(1).await;
-    let (ann, bob, eve) = (user(&ensemble, "ann").await, user(&ensemble, "bob").await, user(&ensemble, "eve").await);
+    let ann = user(&ensemble, "ann").await;
+    let bob = user(&ensemble, "bob").await;
+    let eve = user(&ensemble, "eve").await;
     let acl = [only("ann"), vec![Acl::digest(Permissions::READ, "bob", "secret")]].concat();
     put(&ann, "/config/orders/open", 1).await;
     ann.create("/config/orders/passWord").data("hunter2").acl(acl.clone()).await.unwrap();
@@ -92,7 +98,8 @@ async fn acl_of_a_setting_survives_a_change_of_its_spelling() {
 #[tokio::test]
 async fn later_acl_hides_earlier_values_even_after_a_removal() {
     let ensemble = ensemble(1).await;
-    let (ann, bob) = (user(&ensemble, "ann").await, user(&ensemble, "bob").await);
+    let ann = user(&ensemble, "ann").await;
+    let bob = user(&ensemble, "bob").await;
     orders(&ann).await.edit().set("password", "hunter2").commit().await.unwrap();
     ann.set_acl("/config/orders/password", only("ann")).await.unwrap();
 
@@ -105,7 +112,8 @@ async fn later_acl_hides_earlier_values_even_after_a_removal() {
 #[tokio::test]
 async fn acl_of_a_context_hides_its_history() {
     let ensemble = ensemble(1).await;
-    let (ann, bob) = (user(&ensemble, "ann").await, user(&ensemble, "bob").await);
+    let ann = user(&ensemble, "ann").await;
+    let bob = user(&ensemble, "bob").await;
     let config = orders(&ann).await;
     config.edit().set("a", "public").commit().await.unwrap();
     ann.set_acl("/config/orders", only("ann")).await.unwrap();
@@ -123,7 +131,8 @@ async fn acl_of_a_context_hides_its_history() {
 #[tokio::test]
 async fn default_acl_of_a_client_protects_its_values_but_not_the_shared_root() {
     let ensemble = ensemble(1).await;
-    let (open, acl) = (client(&ensemble).await, [Acl::creator(Permissions::ALL)]);
+    let open = client(&ensemble).await;
+    let acl = [Acl::creator(Permissions::ALL)];
     put(&open, "/config/orders/a", 1).await;
     let ann = Client::builder(ensemble.endpoints()).auth("digest", "ann:secret").acl(acl);
     let ann = ann.connect().await.unwrap();

@@ -42,7 +42,8 @@ async fn check_bounded(edits: usize) {
 async fn large_edits_succeed_and_their_history_is_bounded_in_bytes() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
-    let (config, history) = (orders(&client).await, history(&client));
+    let config = orders(&client).await;
+    let history = history(&client);
     for digit in 0..6 {
         let edit = config.edit().set("large", digit.to_string().repeat(300 << 10));
         assert!(edit.apply().await.unwrap().warning.is_none());
@@ -63,7 +64,8 @@ async fn large_edits_succeed_and_their_history_is_bounded_in_bytes() {
 async fn edit_succeeds_when_a_quota_rejects_its_record() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
-    let (config, history) = (orders(&client).await, history(&client));
+    let config = orders(&client).await;
+    let history = history(&client);
     config.edit().set("a", 1).commit().await.unwrap();
     let quota = "/zookeeper/quota/config.quorate-history";
     client.create(quota).parents().await.unwrap();

@@ -20,7 +20,8 @@ fn history(client: &Client) -> History {
 
 /// The readable nodes below `root`.
 async fn nodes(client: &Client, root: &str) -> BTreeMap<String, Bytes> {
-    let (mut nodes, mut parents) = (BTreeMap::new(), vec![root.to_owned()]);
+    let mut nodes = BTreeMap::new();
+    let mut parents = vec![root.to_owned()];
     while let Some(parent) = parents.pop() {
         for name in client.children(&parent).await.map(|list| list.names).unwrap_or_default() {
             let path = format!("{parent}/{name}");
@@ -80,7 +81,8 @@ async fn edit_of_several_contexts_is_one_entry_in_the_same_transaction() {
 async fn undo_detects_later_changes_and_can_be_repeated() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
-    let (config, history) = (orders(&client).await, history(&client));
+    let config = orders(&client).await;
+    let history = history(&client);
     config.edit().set("max-size", 1).set("b", 1).commit().await.unwrap();
     let bad = config.edit().remove("max-size").set("b", 2).commit().await.unwrap();
     config.edit().set("maxSize", 3).set("other", 3).commit().await.unwrap();
@@ -103,7 +105,8 @@ async fn undo_detects_later_changes_and_can_be_repeated() {
 async fn direct_changes_are_shown_and_are_conflicts() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
-    let (config, history) = (orders(&client).await, history(&client));
+    let config = orders(&client).await;
+    let history = history(&client);
     let first = config.edit().set("a", 1).set("b", 1).set("c", 1).commit().await.unwrap();
     put(&client, "/config/orders/a", 2).await;
     client.delete("/config/orders/b").await.unwrap();
@@ -153,7 +156,8 @@ async fn direct_change_of_an_unrecorded_value_cannot_be_undone() {
 async fn deleted_settings_can_be_restored_until_their_history_is_purged() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await.namespace("team").unwrap();
-    let (config, history) = (orders(&client).await, history(&client));
+    let config = orders(&client).await;
+    let history = history(&client);
     let revision = config.edit().profile("prod").set("password", "hunter2").commit().await.unwrap();
     let before = nodes(&client, "/config").await;
     client.delete("/config").recursive().await.unwrap();

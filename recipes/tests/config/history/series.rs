@@ -58,7 +58,8 @@ async fn rolling_back_any_series_of_edits_restores_the_exact_nodes() {
     let ensemble = ensemble(1).await;
     let client = &client(&ensemble).await;
     let check = async |seed| {
-        let (root, mut rng) = (format!("/seed{seed}"), Rng::with_seed(seed));
+        let root = format!("/seed{seed}");
+        let mut rng = Rng::with_seed(seed);
         seed_nodes(client, &root, &mut rng).await;
         let config = Config::spring(client).root(&root).application("orders").profiles(["prod"]).await.unwrap();
         let history = History::new(client, &root, "orders");

@@ -329,8 +329,11 @@ impl Link {
         setup.extend(self.core.watches.rearm());
         self.core.outbox.open(&attached, setup).map_err(StreamEnd::Lost)?;
         *self.core.last_failure.write() = None;
-        (self.is_unconfirmed, self.denied_by) = (true, None);
-        (self.avoided, self.redirected_at, self.responders) = (None, None, Responders::default());
+        self.is_unconfirmed = true;
+        self.denied_by = None;
+        self.avoided = None;
+        self.redirected_at = None;
+        self.responders = Responders::default();
         self.core.states.push(SessionState::Connected { session }, reason);
         let mut stream = stream;
         match self.take(&mut stream, rest) {

@@ -243,7 +243,9 @@ impl Link {
                 was = format_args!("{:016x}", self.ensemble_id),
                 "the endpoints now lead to another ensemble; check them unless it was restored or bootstrapped again"
             );
-            (self.lost_session, self.seen_zxid, self.ensemble_id) = (None, 0, 0);
+            self.lost_session = None;
+            self.seen_zxid = 0;
+            self.ensemble_id = 0;
             self.core.watches.forget();
         }
         self.core.states.push(SessionState::Lost { reason }, ChangeReason::Lost(reason));

@@ -30,7 +30,9 @@ impl Link {
     pub(super) async fn serve(&mut self, mut stream: Stream) -> StreamEnd {
         let timeout = self.timeout();
         let mut tick = ticks(self.timeout());
-        let (core, options, after) = (self.core.clone(), self.options.clone(), self.return_after);
+        let core = self.core.clone();
+        let options = self.options.clone();
+        let after = self.return_after;
         let probe = Probe::new(options.tls.as_ref(), &options.authorization, timeout);
         let mut preferred_ready = std::pin::pin!(probe.serves_again(&core.endpoints, after));
         let tracker =

@@ -253,7 +253,8 @@ impl Pki {
 
     fn of_members(&self) -> Tls {
         let mut tls = Tls::default();
-        (tls.authority, tls.only) = (Some(self.authority.clone()), true);
+        tls.authority = Some(self.authority.clone());
+        tls.only = true;
         tls
     }
 

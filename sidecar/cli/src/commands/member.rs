@@ -264,7 +264,8 @@ fn check_pending_removals(seats: &Seats, members: &Members, confirmed: &[u32]) -
     if completed.is_empty() {
         return Ok(());
     }
-    let (pending, left) = (joined(&completed), joined(members.keys()));
+    let pending = joined(&completed);
+    let left = joined(members.keys());
     if completed.iter().all(|id| confirmed.contains(id)) {
         output::message(format_args!("this change also completes the pending removal of member {pending}"));
         return Ok(());
@@ -283,7 +284,8 @@ fn check_pending_removals(seats: &Seats, members: &Members, confirmed: &[u32]) -
 async fn cancel(ensemble: &Ensemble) -> Result<(), Failure> {
     let admin = ensemble.admin()?;
     let mut seats = ensemble.within(admin.members()).await??;
-    let (before, voters): (_, Members) = (wanted(&seats), seats.current_voters().collect());
+    let before = wanted(&seats);
+    let voters: Members = seats.current_voters().collect();
     // At version 0 no change was ever requested: a member without a vote is an initial member that has yet to join.
     if seats.version == 0 || voters == before {
         output::message("no membership change is pending");
@@ -305,7 +307,8 @@ async fn cancel(ensemble: &Ensemble) -> Result<(), Failure> {
 
 /// Waits until the change of `version` has completed, and prints what it is waiting for whenever that changes.
 async fn wait(admin: &Admin, version: u64, members: &Members, only_agreed: bool) -> Result<Seats, Failure> {
-    let (mut printed, mut responded_at) = (String::new(), tokio::time::Instant::now());
+    let mut printed = String::new();
+    let mut responded_at = tokio::time::Instant::now();
     loop {
         match admin.members().await {
             // This member has not applied the change yet.

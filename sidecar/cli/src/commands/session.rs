@@ -148,8 +148,9 @@ async fn list(ensemble: &Ensemble) -> Result<Vec<SessionInfo>, Failure> {
         listed.filter(|session| session.connected_here).map(|session| (session.id.0, session)).collect();
     for session in sessions.iter_mut().filter(|session| !session.connected_here) {
         if let Some(known) = connected.remove(&session.id.0) {
-            (session.identity, session.address, session.crash_delay) =
-                (known.identity, known.address, known.crash_delay);
+            session.identity = known.identity;
+            session.address = known.address;
+            session.crash_delay = known.crash_delay;
         }
     }
     Ok(sessions)

@@ -123,13 +123,16 @@ pub(crate) fn resolve(
         layers.push((format!("file {}", path.display()), file::read(path)?));
     }
     let mut layer = layers.iter().fold(Layer::default(), |above, (_, below)| above.over(below.clone()));
-    let (mut notes, mut zookeeper_request_bytes_max) = (Vec::new(), None);
+    let mut notes = Vec::new();
+    let mut zookeeper_request_bytes_max = None;
     let mut stores = zoo_cfg::Stores::default();
     if let Some(path) = zoo_cfg {
         let zoo = zoo_cfg::read(path, &layer)?;
         layers.push((format!("zoo.cfg {}", path.display()), zoo.layer.clone()));
-        (layer, stores) = (layer.over(zoo.layer), zoo.stores);
-        (notes, zookeeper_request_bytes_max) = (zoo.notes, zoo.request_bytes_max);
+        layer = layer.over(zoo.layer);
+        stores = zoo.stores;
+        notes = zoo.notes;
+        zookeeper_request_bytes_max = zoo.request_bytes_max;
     }
     let available_memory = AvailableMemory::detect();
     if let Some(AvailableMemory { limit, source }) = &available_memory {
@@ -144,7 +147,8 @@ pub(crate) fn resolve(
     settings.zookeeper.request_bytes_max = zookeeper_request_bytes_max;
     if zoo_cfg.is_some() {
         // ZooKeeper has no such ports, and the defaults would collide between members on one host.
-        (settings.listeners.client_addr, settings.listeners.admin_addr) = (layer.client_addr, layer.admin_addr);
+        settings.listeners.client_addr = layer.client_addr;
+        settings.listeners.admin_addr = layer.admin_addr;
         let Settings { id, ensemble, storage, .. } = &settings;
         notes.insert(0, format!("member {id} of {}, data in {}", ensemble.voters, storage.data_dir.display()));
     }
@@ -199,23 +203,28 @@ fn settle(layer: Layer) -> Result<(Settings, telemetry::Options), ConfigError> {
     set(&mut zookeeper.reconfig, layer.reconfig);
 
     set(&mut sessions.tick, millis(layer.tick_ms));
-    (sessions.timeout_min, sessions.timeout_max) =
-        (millis(layer.session_timeout_min_ms), millis(layer.session_timeout_max_ms));
+    sessions.timeout_min = millis(layer.session_timeout_min_ms);
+    sessions.timeout_max = millis(layer.session_timeout_max_ms);
     set(&mut sessions.per_second, layer.sessions_per_second);
     sessions.burst = layer.sessions_burst;
 
-    (tls.authority, tls.certificate, tls.key) = (layer.tls_authority, layer.tls_cert, layer.tls_key);
-    (tls.ca, tls.peer_ca, tls.crl, tls.zookeeper_addr) =
-        (layer.tls_ca, layer.tls_peer_ca, layer.tls_crl, layer.zookeeper_tls_addr);
+    tls.authority = layer.tls_authority;
+    tls.certificate = layer.tls_cert;
+    tls.key = layer.tls_key;
+    tls.ca = layer.tls_ca;
+    tls.peer_ca = layer.tls_peer_ca;
+    tls.crl = layer.tls_crl;
+    tls.zookeeper_addr = layer.zookeeper_tls_addr;
     set(&mut tls.names, layer.tls_names);
     set(&mut tls.operators, layer.operators);
     set(&mut tls.only, layer.tls_only);
     set(&mut tls.client_auth, layer.client_auth);
 
-    (auth.super_digest, auth.jwt) =
-        (layer.super_digest, Jwt::from_parts(layer.jwt_keys, layer.jwt_issuer, layer.jwt_audience)?);
+    auth.super_digest = layer.super_digest;
+    auth.jwt = Jwt::from_parts(layer.jwt_keys, layer.jwt_issuer, layer.jwt_audience)?;
     settings.memory_limit = layer.memory_limit.map(|limit| limit.0);
-    (settings.audit.what, settings.audit.file) = (layer.audit, layer.audit_file);
+    settings.audit.what = layer.audit;
+    settings.audit.file = layer.audit_file;
 
     let telemetry = telemetry::Options {
         log_level: layer.log_level.unwrap_or_else(|| "info".into()),

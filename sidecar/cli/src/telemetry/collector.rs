@@ -40,12 +40,14 @@ impl Service<Uri> for Secured {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let (connector, certificates) = (self.0.clone(), self.0.certificates().clone());
+        let connector = self.0.clone();
+        let certificates = self.0.certificates().clone();
         Box::pin(async move {
             if let Change::Refused(error) = spawn_blocking(move || certificates.refresh()).await? {
                 warn!(%error, "failed to reload the trace exporter's certificates; keeping the previous ones");
             }
-            let (host, port) = (uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(443));
+            let host = uri.host().unwrap_or_default();
+            let port = uri.port_u16().unwrap_or(443);
             let address = format!("{host}:{port}");
             let socket = TcpStream::connect(&address).await?;
             socket.set_nodelay(true)?;

@@ -109,7 +109,8 @@ pub(super) fn report_panics(format: LogFormat) {
 
 /// Redacts the contents of `b"..."` literals. A panic may print a request or a log entry with passwords or node data.
 fn without_bytes(text: &str) -> String {
-    let (mut shown, mut chars) = (String::new(), text.chars());
+    let mut shown = String::new();
+    let mut chars = text.chars();
     while let Some(char) = chars.next() {
         shown.push(char);
         if shown.strip_suffix("b\"").is_some_and(|before| before.is_empty() || before.ends_with([' ', '(', '[', '\n']))

@@ -147,7 +147,8 @@ mod tests {
     async fn exporter_presents_a_certificate_that_was_replaced_after_startup() {
         let dir = tempfile::tempdir().unwrap();
         let issue = || {
-            let (authority, hosts) = (authority::Authority::new("Acme").unwrap(), vec!["127.0.0.1".into()]);
+            let authority = authority::Authority::new("Acme").unwrap();
+            let hosts = vec!["127.0.0.1".into()];
             let request =
                 authority::Request { name: "both".into(), hosts, member: None, lasts: Duration::from_secs(3_600) };
             let issued = authority.issue(&request).unwrap();

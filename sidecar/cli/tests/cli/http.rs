@@ -33,7 +33,8 @@ fn serve(dir: &Path, flags: &[&str]) -> Command {
 #[ignore = "second tier: needs curl"]
 fn the_http_port_authenticates_by_certificate_or_token() {
     peers::find(peers::OPENSSL);
-    let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new("Acme").unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let authority = Authority::new("Acme").unwrap();
     let request = Request { name: "ops".into(), hosts: Vec::new(), member: None, lasts: Duration::from_secs(3_600) };
     let issued = authority.issue(&request).unwrap();
     fs::write(dir.path().join("authority.pem"), authority.to_pem()).unwrap();
@@ -41,7 +42,8 @@ fn the_http_port_authenticates_by_certificate_or_token() {
     fs::write(dir.path().join("ops.pem"), issued.certificate_pem() + &issued.key_pem()).unwrap();
     let flags = ["--http-addr=127.0.0.1:0", "--tls-authority=authority.pem", "--operators=x509:CN=ops"];
     let mut member = start(&mut serve(dir.path(), &flags));
-    let (client, admin) = (member.err("client door: "), member.err("admin door: https://"));
+    let client = member.err("client door: ");
+    let admin = member.err("admin door: https://");
     let address = member.err("http door: https://");
     member.err("ready");
     let endpoint = format!("http://{}", client.split(' ').next().unwrap());
@@ -174,7 +176,8 @@ async fn operator_actions_are_audited_once_from_http_and_the_command_line() {
 
 #[test]
 fn denied_dns_queries_are_logged_once() {
-    let (dir, dns) = (tempfile::tempdir().unwrap(), format!("127.0.0.1:{}", free_port()));
+    let dir = tempfile::tempdir().unwrap();
+    let dns = format!("127.0.0.1:{}", free_port());
     let mut member = start(&mut serve(dir.path(), &["--http-addr=127.0.0.1:0", "--dns-addr", &dns]));
     let endpoint = format!("http://{}", member.err("client door: ").split(' ').next().unwrap());
     member.err("ready");

@@ -39,7 +39,8 @@ impl Move {
             let client = async |at: &TestEnsemble| {
                 Client::builder(at.endpoints()).auth("digest", "op:secret").connect().await.unwrap()
             };
-            let (from, to) = (client(&ensembles[0]).await, client(&ensembles[1]).await);
+            let from = client(&ensembles[0]).await;
+            let to = client(&ensembles[1]).await;
             (ensembles, from, to)
         });
         Self { runtime, ensembles, from, to }

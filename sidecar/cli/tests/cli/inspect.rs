@@ -338,7 +338,8 @@ async fn the_commands_obey_acls_and_the_access_policy() {
     client.admin().set_access(policy, None).await.unwrap();
 
     assert_eq!(column(&setup.json("locks list"), "path"), ["/locks/open"]);
-    let (evict, id) = (format!("locks evict open --token {}", guards[0].token()), client.session().unwrap().id());
+    let evict = format!("locks evict open --token {}", guards[0].token());
+    let id = client.session().unwrap().id();
     let expire = format!("session expire {id}");
     for line in [&*evict, &expire, "locks show /other/lock", "job list", "service list", "service disable orders a"] {
         setup.fails(line, 9, "error");
@@ -351,7 +352,8 @@ async fn the_commands_obey_acls_and_the_access_policy() {
 async fn a_team_lists_its_own_state_and_is_warned_of_the_rest() {
     let mut setup = Setup::start().await;
     setup.endpoint = setup.ensemble.endpoint(1);
-    let (client, mut held) = (setup.client("teams").await, Vec::new());
+    let client = setup.client("teams").await;
+    let mut held = Vec::new();
     for team in ["web", "rival"] {
         client.set(&format!("/config/{team}/size"), "1").or_create().await.unwrap();
         client.set(&format!("/jobs/{team}/export"), r#"{"v":1}"#).or_create().await.unwrap();

@@ -78,7 +78,8 @@ fn an_interrupted_removal_blocks_other_changes_until_it_is_cancelled() {
 #[test]
 fn the_server_completes_two_removals_only_if_the_first_is_confirmed() {
     let members = with_member_3_down();
-    let (runtime, admin) = (tokio::runtime::Runtime::new().unwrap(), Admin::new([members.endpoint(1)]).unwrap());
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let admin = Admin::new([members.endpoint(1)]).unwrap();
     let before = runtime.block_on(admin.members()).unwrap();
     succeeds(&members, "member remove 2 --no-wait");
     let seats = runtime.block_on(admin.members()).unwrap();
@@ -116,7 +117,8 @@ fn cancel_reverts_a_pending_replacement_and_a_pending_move() {
 
 /// Starts a server with `id` that waits to be added, and returns it with its peer address.
 fn joiner(members: &Members, id: &str, dir: &std::path::Path) -> (Process, String) {
-    let (peer, join) = (format!("127.0.0.1:{}", free_port()), list(members)[0]["peer_address"].clone());
+    let peer = format!("127.0.0.1:{}", free_port());
+    let join = list(members)[0]["peer_address"].clone();
     let mut serve = quorate(["serve", "--id", id, "--join", join.as_str().unwrap(), "--peer-addr", &peer]);
     serve.args(["--client-addr", "127.0.0.1:0", "--admin-addr", "127.0.0.1:0", "--data-dir"]).arg(dir);
     (start(&mut serve), peer)
@@ -124,7 +126,8 @@ fn joiner(members: &Members, id: &str, dir: &std::path::Path) -> (Process, Strin
 
 #[test]
 fn a_joining_member_does_not_report_a_lost_quorum_when_one_member_is_down() {
-    let (members, dir) = (with_member_3_down(), tempfile::tempdir().unwrap());
+    let members = with_member_3_down();
+    let dir = tempfile::tempdir().unwrap();
     let (mut running, _) = joiner(&members, "4", dir.path());
 
     running.logged("peer is unreachable while this member waits to join");
@@ -132,7 +135,8 @@ fn a_joining_member_does_not_report_a_lost_quorum_when_one_member_is_down() {
 
 #[test]
 fn two_servers_that_wait_with_one_id_are_both_listed_and_neither_is_promoted() {
-    let (members, dir) = (Members::started(), tempfile::tempdir().unwrap());
+    let members = Members::started();
+    let dir = tempfile::tempdir().unwrap();
     let joiners = ["a", "b"].map(|name| joiner(&members, "7", &dir.path().join(name)));
 
     eventually_blocking("both are listed", || {
@@ -155,7 +159,8 @@ fn two_servers_that_wait_with_one_id_are_both_listed_and_neither_is_promoted() {
 #[cfg(target_os = "linux")]
 #[test]
 fn a_terminal_shows_how_far_a_new_member_has_caught_up() {
-    let (members, dir) = (Members::started(), tempfile::tempdir().unwrap());
+    let members = Members::started();
+    let dir = tempfile::tempdir().unwrap();
     eventually_blocking("the upgrade is finished", || {
         (run(&mut at(&members, "upgrade finish")).code == Some(0)).then_some(())
     });

@@ -63,7 +63,8 @@ fn all_are_listed_and_a_paused_one_is_flagged(count: u8, feed_max: usize, electi
     eventually_blocking("it has lost its slot", || list(2, &[address(paused)]).into_iter().find(is_disconnected));
     let table = command(3, "observer list").out;
     assert!(table.lines().any(|line| line.contains(address(paused)) && line.contains("unresponsive for")), "{table}");
-    let (checked, finished) = (command(1, "check"), command(1, "upgrade finish"));
+    let checked = command(1, "check");
+    let finished = command(1, "upgrade finish");
     for (code, text) in [(checked.code, checked.out), (finished.code, finished.err)] {
         assert!(
             code == Some(0) && text.contains("warning: unresponsive observers") && text.contains(address(paused)),

@@ -28,7 +28,8 @@ fn every_setting_is_printed_with_its_source_and_without_secrets() {
         printed.out
     };
 
-    let (table, json) = (print("--print-settings"), print("--print-settings=json"));
+    let table = print("--print-settings");
+    let json = print("--print-settings=json");
 
     let rows: Vec<String> = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
     for row in [

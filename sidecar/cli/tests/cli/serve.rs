@@ -482,7 +482,8 @@ fn second_dev_on_the_same_ports_suggests_port_base() {
 
 #[test]
 fn dev_data_dir_has_one_directory_per_member() {
-    let (temporary, kept) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let temporary = tempfile::tempdir().unwrap();
+    let kept = tempfile::tempdir().unwrap();
     let mut command = dev(temporary.path(), free_block());
     let mut dev = start(command.args(["--members", "1", "--data-dir"]).arg(kept.path()));
     dev.out("ready in ");
@@ -497,10 +498,12 @@ fn dev_data_dir_has_one_directory_per_member() {
 fn dev_with_tls_keeps_its_ca_and_renews_an_expired_operator_certificate() {
     use quorate_tls::authority::{Authority, Request};
 
-    let (kept, authority) = (tempfile::tempdir().unwrap(), Authority::new("last year").unwrap());
+    let kept = tempfile::tempdir().unwrap();
+    let authority = Authority::new("last year").unwrap();
     let request =
         Request { name: "operator".into(), hosts: Vec::new(), member: None, lasts: std::time::Duration::ZERO };
-    let (expired, tls) = (authority.issue(&request).unwrap(), kept.path().join("tls"));
+    let expired = authority.issue(&request).unwrap();
+    let tls = kept.path().join("tls");
     std::fs::create_dir(&tls).unwrap();
     for (name, pem) in [
         ("authority.pem", authority.to_pem()),

@@ -149,7 +149,8 @@ fn an_import_of_several_profiles_is_one_transaction() {
 #[test]
 fn any_text_survives_an_export_and_is_escaped_in_the_terminal() {
     let fixture = Fixture::start();
-    let (key, value) = ("#a b:\u{202e}c", " \u{1b}[2J\u{9b}\u{202e}\\ é \u{1f600}\r\n#--- ");
+    let key = "#a b:\u{202e}c";
+    let value = " \u{1b}[2J\u{9b}\u{202e}\\ é \u{1f600}\r\n#--- ";
     let mut printed = fixture.out(&["set", "orders", key, value]);
     fixture.out(&["set", "orders", "--profile", "prod", "empty="]);
 

@@ -18,7 +18,8 @@ pub(crate) struct Terminal {
 impl Terminal {
     pub(crate) fn open() -> Self {
         let master = std::fs::File::options().read(true).write(true).open("/dev/ptmx").unwrap();
-        let (input, (sender, echoed)) = (BufReader::new(master.try_clone().unwrap()), mpsc::channel());
+        let input = BufReader::new(master.try_clone().unwrap());
+        let (sender, echoed) = mpsc::channel();
         std::thread::spawn(move || input.bytes().map_while(Result::ok).try_for_each(|byte| sender.send(byte)));
         Self { master, echoed }
     }
@@ -29,7 +30,8 @@ impl Terminal {
 
     #[track_caller]
     pub(crate) fn wait_for(&mut self, text: &str) {
-        let (deadline, mut seen) = (Instant::now() + PATIENCE, String::new());
+        let deadline = Instant::now() + PATIENCE;
+        let mut seen = String::new();
         while !seen.ends_with(text) {
             let byte = self.echoed.recv_timeout(deadline.saturating_duration_since(Instant::now()));
             assert!(byte.is_ok() && Instant::now() < deadline, "the terminal never showed `{text}`: {seen:?}");

@@ -35,8 +35,11 @@ fn from_zoo_cfg(members: u8, lines: &str) -> Vec<Member> {
     let server = |id| format!("server.{id}=localhost:{}:{}:participant\n", free_port(), free_port());
     let servers: String = (1..=members).map(server).collect();
     let start_one = |id: u8| {
-        let (dir, port, secure_port) = (tempfile::tempdir().unwrap(), free_port(), free_port());
-        let (data, file) = (dir.path().display(), dir.path().join("zoo.cfg"));
+        let dir = tempfile::tempdir().unwrap();
+        let port = free_port();
+        let secure_port = free_port();
+        let data = dir.path().display();
+        let file = dir.path().join("zoo.cfg");
         let ports = format!("clientPort={port}\nsecureClientPort={secure_port}\nsecureClientPortAddress=127.0.0.1");
         fs::write(&file, format!("dataDir={data}\n{ports}\n{servers}{lines}")).unwrap();
         fs::write(dir.path().join("myid"), id.to_string()).unwrap();
@@ -124,14 +127,16 @@ struct Standalone {
 
 impl Standalone {
     fn flags(dir: &Path, port: u16) -> String {
-        let (peer, data) = (format!("127.0.0.1:{}", free_port()), dir.join("data"));
+        let peer = format!("127.0.0.1:{}", free_port());
+        let data = dir.join("data");
         let addresses = format!("--peer-addr={peer}|--client-addr=127.0.0.1:{port}|--admin-addr=127.0.0.1:0");
         format!("--id=1|--ensemble=1={peer}|--data-dir={}|{addresses}", data.display())
     }
 
     /// `more` starts with `|`, and `DIR` in it stands for the directory.
     fn start(more: &str) -> Self {
-        let (dir, port) = (tempfile::tempdir().unwrap(), free_port());
+        let dir = tempfile::tempdir().unwrap();
+        let port = free_port();
         run(command("tls|init|--dir").arg(dir.path()));
         let more = more.replace("DIR", dir.path().to_str().unwrap());
         let mut process = start(&mut command(&format!("serve|{}{more}", Self::flags(dir.path(), port))));

@@ -101,7 +101,8 @@ pub(super) async fn history(
     let all = history.entries().await?;
 
     let mut older = all.iter().skip_while(|entry| after.is_some_and(|after| entry.revision >= after));
-    let (mut entries, mut bytes) = (Vec::new(), 0);
+    let mut entries = Vec::new();
+    let mut bytes = 0;
     while entries.len() < limit
         && bytes < PAGE_BYTES
         && let Some(entry) = older.next()
@@ -189,7 +190,8 @@ pub(super) async fn rollback(
         return Err(error.into());
     }
 
-    let (revision, changes) = (rollback.revision(), rollback.changes().to_vec());
+    let revision = rollback.revision();
+    let changes = rollback.changes().to_vec();
     // A request that is repeated after a lost response has nothing left to change, and succeeds again.
     if let Some(expected) = request.if_revision.filter(|expected| *expected != revision && !changes.is_empty()) {
         let message = format!(
@@ -255,7 +257,8 @@ fn change_json<'a>(change: &'a KeyChange, reveal: bool) -> ChangeJson<'a> {
     let show = |value: &'a str| {
         if reveal || value == HistoryEntry::UNKNOWN_VALUE { Cow::from(value) } else { mask(&change.key, value) }
     };
-    let (before, after) = (change.before.as_deref().map(show), change.after.as_deref().map(show));
+    let before = change.before.as_deref().map(show);
+    let after = change.after.as_deref().map(show);
     let masked = [&before, &after].iter().any(|value| matches!(value, Some(Cow::Owned(_))));
     ChangeJson { context: &change.context, key: &change.key, before, after, masked }
 }

@@ -103,7 +103,9 @@ impl Prober {
         let mut tasks = JoinSet::new();
         for (index, check) in checks.iter().enumerate() {
             let Some(interval) = check.probe().map(|probe| probe.interval) else { continue };
-            let (prober, sender, check) = (self.clone(), sender.clone(), check.clone());
+            let prober = self.clone();
+            let sender = sender.clone();
+            let check = check.clone();
             tasks.spawn(async move {
                 loop {
                     let started = Instant::now();
@@ -122,7 +124,8 @@ impl Prober {
 
     /// Returns `None` if the probe could not be started.
     async fn probe(&self, check: &Check, trust: Trust) -> Option<Outcome> {
-        let (probe, _permit) = (check.probe()?, self.in_flight.acquire().await.ok()?);
+        let probe = check.probe()?;
+        let _permit = self.in_flight.acquire().await.ok()?;
         let mut is_reached = false;
         // Boxed, so that a check that waits for its next probe holds no buffers.
         let exchange = Box::pin(self.exchange(check, probe.clone(), trust, &mut is_reached));
@@ -198,7 +201,8 @@ impl Prober {
         if let Ok(ip) = target.host.parse() {
             return Ok(vec![SocketAddr::new(ip, target.port)]);
         }
-        let (permit, name) = (self.lookups.clone().acquire_owned().await, (target.host.clone(), target.port));
+        let permit = self.lookups.clone().acquire_owned().await;
+        let name = (target.host.clone(), target.port);
         let lookup = move || {
             let _permit = permit;
             Ok(std::net::ToSocketAddrs::to_socket_addrs(&name)?.collect())

@@ -13,7 +13,10 @@ pub(super) fn follow(mut probe: Probe, status: StatusCode, location: &str) -> Op
     let Protocol::Http(request) = &mut probe.protocol else { return None };
     match status.as_u16() {
         301..=303 if request.method == Method::HEAD => {}
-        301..=303 => (request.method, request.body) = (Method::GET, Bytes::new()),
+        301..=303 => {
+            request.method = Method::GET;
+            request.body = Bytes::new();
+        }
         307 | 308 => {}
         _ => return None,
     }
@@ -68,7 +71,8 @@ mod tests {
         let check = check.validate(0, &Target { host: "a".into(), port: 1, tls: false }, Trust::File).unwrap();
         let probe = follow(check.probe()?.clone(), status.try_into().unwrap(), location)?;
         let (Protocol::Http(request), Target { host, port, .. }) = (probe.protocol, probe.target) else { return None };
-        let (headers, body) = (request.headers.len(), request.body.len());
+        let headers = request.headers.len();
+        let body = request.body.len();
         Some(format!("{} {host}:{port}{} headers={headers} body={body}", request.method, request.path))
     }
 

@@ -37,8 +37,9 @@ pub(super) async fn services(State(consul): State<Consul>, Caller(caller): Calle
     Params::new(&uri, &[])?;
     let mut services = BTreeMap::new();
     for record in consul.visible(&caller, |_| true).await? {
+        let instance = record.instance();
         // Service files and the HTTP API can use one id in several services, which Consul does not allow.
-        let (instance, mut key) = (record.instance(), render::consul_id(record.instance()).into_owned());
+        let mut key = render::consul_id(record.instance()).into_owned();
         if services.contains_key(&key) {
             key = format!("{}/{}", instance.name(), instance.id());
         }
@@ -51,7 +52,8 @@ pub(super) async fn register(State(consul): State<Consul>, Caller(caller): Calle
     let replaces_checks = Params::new(request.uri(), &[])?.flag("replace-existing-checks")? == Some(true);
     let fields = Fields::parse(&body(request, BODY_BYTES_MAX).await?)?;
     let (id, definition) = definition::parse(fields, Trust::Caller(caller.address()))?;
-    let (earlier, checks) = (consul.registered_as(&caller, &id).await?, definition.checks.len());
+    let earlier = consul.registered_as(&caller, &id).await?;
+    let checks = definition.checks.len();
     for old in &earlier {
         old.refuse_file().map_err(|error| error.during(format!("register the id {id:?}")))?;
     }

@@ -16,8 +16,10 @@ pub(super) async fn list(State(consul): State<Consul>, Caller(caller): Caller, u
     Params::new(&uri, &[])?;
     let mut checks = Map::new();
     for record in consul.visible(&caller, |_| true).await? {
-        let (instance, count) = (record.instance(), record.health.checks().count());
-        let (service_id, mut common) = (render::consul_id(instance), render::check(instance));
+        let instance = record.instance();
+        let count = record.health.checks().count();
+        let service_id = render::consul_id(instance);
+        let mut common = render::check(instance);
         common["Definition"] = json!({});
         let mut add = |id: String, name: Option<&str>, kind: &str, status: CheckStatus, output: &str, notes: &str| {
             let mut entry = common.clone();

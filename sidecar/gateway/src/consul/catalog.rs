@@ -108,7 +108,8 @@ impl Consul {
         caller: &Principal,
         params: &Params,
     ) -> Result<(u64, Vec<Arc<Snapshot<ServiceInstances>>>)> {
-        let (mut options, views) = (self.prepare(caller, params).await?, self.gateway.views());
+        let mut options = self.prepare(caller, params).await?;
+        let views = self.gateway.views();
         let mut rereads = 0..REREADS_MAX;
         loop {
             let published = views.sequence();
@@ -133,7 +134,8 @@ impl Consul {
                 views.read::<Instances>(caller, name, blocking(service.sequence)).map_ok(drop).boxed()
             }));
             select_all(changes).await.0?;
-            (options.index, rereads) = (0, 0..REREADS_MAX);
+            options.index = 0;
+            rereads = 0..REREADS_MAX;
         }
     }
 

@@ -52,18 +52,23 @@ pub(super) fn parse(mut fields: Fields, default_id: String) -> Result<CheckDefin
 }
 
 fn parse_probe(fields: &mut Fields, check: &mut CheckDefinition, options: &mut ConsulOptions) -> Result<(), ApiError> {
-    (check.interval_ms, check.timeout_ms) = (fields.millis("Interval")?, fields.millis("Timeout")?);
-    (check.rise, check.fall) = (fields.take("SuccessBeforePassing")?, fields.take("FailuresBeforeCritical")?);
-    (options.warn_after, options.server_name) = (fields.take("FailuresBeforeWarning")?, fields.take("TLSServerName")?);
-    let (http, tcp, grpc) =
-        (fields.take::<String>("HTTP")?, fields.take::<String>("TCP")?, fields.take::<String>("GRPC")?);
+    check.interval_ms = fields.millis("Interval")?;
+    check.timeout_ms = fields.millis("Timeout")?;
+    check.rise = fields.take("SuccessBeforePassing")?;
+    check.fall = fields.take("FailuresBeforeCritical")?;
+    options.warn_after = fields.take("FailuresBeforeWarning")?;
+    options.server_name = fields.take("TLSServerName")?;
+    let http = fields.take::<String>("HTTP")?;
+    let tcp = fields.take::<String>("TCP")?;
+    let grpc = fields.take::<String>("GRPC")?;
     if let Some(url) = http {
         let uri = set_target(check, fields, "HTTP", &url)?;
         check.http = Some(uri.query().map_or_else(|| uri.path().to_owned(), |query| format!("{}?{query}", uri.path())));
         parse_request(fields, &uri, options)?;
     } else if let Some(address) = tcp {
         set_target(check, fields, "TCP", &address)?;
-        (check.tcp, check.tls) = (Some(true), Some(fields.take("TCPUseTLS")?.unwrap_or(false)));
+        check.tcp = Some(true);
+        check.tls = Some(fields.take("TCPUseTLS")?.unwrap_or(false));
     } else if let Some(target) = grpc {
         check.grpc = Some(set_target(check, fields, "GRPC", &target)?.path()[1..].to_owned());
         check.tls = Some(fields.take("GRPCUseTLS")?.unwrap_or(false));
@@ -72,7 +77,8 @@ fn parse_probe(fields: &mut Fields, check: &mut CheckDefinition, options: &mut C
 }
 
 fn parse_request(fields: &mut Fields, uri: &Uri, options: &mut ConsulOptions) -> Result<(), ApiError> {
-    (options.method, options.body) = (fields.take("Method")?, fields.take("Body")?.unwrap_or_default());
+    options.method = fields.take("Method")?;
+    options.body = fields.take("Body")?.unwrap_or_default();
     options.disable_redirects = fields.take("DisableRedirects")?.unwrap_or(false);
     // The error of the parser would quote a value, which may be a credential.
     let invalid = r#"expected a list of strings for each name, such as {"Accept": ["text/plain"]}"#;
@@ -125,6 +131,8 @@ fn set_target(check: &mut CheckDefinition, fields: &Fields, field: &str, given: 
         "::" => "::1",
         host => host,
     };
-    (check.host, check.port, check.tls) = (Some(host.to_owned()), Some(target.port), Some(target.tls));
+    check.host = Some(host.to_owned());
+    check.port = Some(target.port);
+    check.tls = Some(target.tls);
     Ok(uri)
 }

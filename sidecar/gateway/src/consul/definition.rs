@@ -30,7 +30,8 @@ pub(super) fn parse(mut fields: Fields, trust: Trust) -> Result<(String, Definit
     definition.port = port.unwrap_or(if definition.tls == Some(true) { 443 } else { 80 });
     for (tag, tagged) in fields.take::<BTreeMap<String, Value>>("TaggedAddresses")?.unwrap_or_default() {
         let mut tagged = Fields::new(format_args!("TaggedAddresses.{tag}"), tagged)?;
-        let (address, port) = (tagged.take("Address")?.unwrap_or_default(), tagged.take("Port")?.unwrap_or(0));
+        let address = tagged.take("Address")?.unwrap_or_default();
+        let port = tagged.take("Port")?.unwrap_or(0);
         tagged.finish()?;
         extras.tagged_addresses.insert(tag, TaggedAddress { address, port });
     }
@@ -43,7 +44,8 @@ pub(super) fn parse(mut fields: Fields, trust: Trust) -> Result<(String, Definit
     fields.finish()?;
     let translate = |error| ApiError::from(error).rename_field(|field| consul_field(field, count));
     let address = definition.resolve_address(trust).map_err(translate)?;
-    (definition.id, definition.consul) = (Some(render::instance_id(&id, &address)), Some(extras.encode()));
+    definition.id = Some(render::instance_id(&id, &address));
+    definition.consul = Some(extras.encode());
     Ok((id, Definition { address: Some(address), ..definition }))
 }
 

@@ -39,7 +39,8 @@ impl Extras {
 
     /// The fields that are set as JSON, or an empty string if there are none.
     pub(super) fn encode(&self) -> String {
-        let (mut fields, defaults) = (json!(self), json!(Self::default()));
+        let mut fields = json!(self);
+        let defaults = json!(Self::default());
         let set = fields.as_object_mut().expect("a struct is an object");
         set.retain(|name, value| defaults[name] != *value);
         if set.is_empty() { String::new() } else { fields.to_string() }
@@ -56,7 +57,8 @@ impl Extras {
 
     /// Completes the rendered service of `instance`.
     pub(super) fn apply(mut self, instance: &Instance, service: &mut Value) {
-        let (address, port) = (instance.address().unwrap_or_default(), self.port(instance).unwrap_or(0));
+        let address = instance.address().unwrap_or_default();
+        let port = self.port(instance).unwrap_or(0);
         if let Ok(ip) = address.parse::<IpAddr>() {
             for name in if ip.is_ipv4() { ["lan_ipv4", "wan_ipv4"] } else { ["lan_ipv6", "wan_ipv6"] } {
                 self.tagged_addresses.entry(name.into()).or_insert(TaggedAddress { address: address.into(), port });

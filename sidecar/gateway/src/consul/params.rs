@@ -76,7 +76,8 @@ impl Params {
 pub(super) fn duration(field: &str, text: &str) -> Result<Duration, ApiError> {
     let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
     let parse = || {
-        let (mut rest, mut seconds) = (text, 0.0);
+        let mut rest = text;
+        let mut seconds = 0.0;
         while !rest.is_empty() && text != "0" {
             let (number, tail) = rest.split_at(rest.find(|c| !is_numeric(c))?);
             let unit;

@@ -71,7 +71,8 @@ pub(super) fn service(instance: &Instance) -> Value {
 }
 
 pub(super) fn check(instance: &Instance) -> Value {
-    let (id, status) = (consul_id(instance), instance.effective_status());
+    let id = consul_id(instance);
+    let status = instance.effective_status();
     let (check_id, name) = match status {
         Status::OutOfService => (format!("{MAINTENANCE_PREFIX}{id}"), MAINTENANCE_NAME.into()),
         _ => (format!("service:{id}"), format!("Service '{}' check", instance.name())),

@@ -76,7 +76,8 @@ impl Server {
         if query.edns.is_some() {
             response.edns.insert(Edns::new()).set_max_payload(UDP_BYTES_MAX);
         }
-        let (version, op_code) = (query.version(), query.op_code);
+        let version = query.version();
+        let op_code = query.op_code;
         let Ok([question]) = <[_; 1]>::try_from(query.queries) else { return ResponseCode::FormErr };
         response.add_query(question.clone());
         if !self.allows(source) {
@@ -103,7 +104,8 @@ fn is_allowed(source: IpAddr, allow: &[IpNet]) -> bool {
 /// Drops answers together with the addresses of their targets, and does not set the TC flag. Consul's clients expect this.
 fn encode_sample(mut response: Message, bytes_max: u16) -> Option<Vec<u8>> {
     loop {
-        let ((bytes, is_complete), count) = (encode(&response, bytes_max)?, response.answers.len());
+        let (bytes, is_complete) = encode(&response, bytes_max)?;
+        let count = response.answers.len();
         if is_complete || count <= 1 {
             return Some(bytes);
         }
@@ -125,8 +127,10 @@ fn encode(response: &Message, bytes_max: u16) -> Option<(Vec<u8>, bool)> {
     let mut encoder = BinEncoder::new(&mut bytes);
     encoder.set_max_size(bytes_max);
     let answers: Vec<_> = response.answers.iter().map(AnswerRecord).collect();
-    let (queries, authorities) = (&mut response.queries.iter(), &mut response.authorities.iter());
-    let (additionals, edns) = (&mut response.additionals.iter(), response.edns.as_ref());
+    let queries = &mut response.queries.iter();
+    let authorities = &mut response.authorities.iter();
+    let additionals = &mut response.additionals.iter();
+    let edns = response.edns.as_ref();
     let mut header =
         emit_message_parts(response, queries, &mut answers.iter(), authorities, additionals, edns, None, &mut encoder)
             .ok()?;

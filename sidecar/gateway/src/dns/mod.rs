@@ -135,7 +135,9 @@ async fn serve_udp(gateway: Gateway, server: Arc<Server>, socket: Arc<UdpSocket>
     loop {
         // An error concerns one datagram, such as an ICMP report about an earlier response.
         let Ok((length, source)) = socket.recv_from(&mut buffer).await else { continue };
-        let (server, socket, query) = (server.clone(), socket.clone(), buffer[..length].to_vec());
+        let server = server.clone();
+        let socket = socket.clone();
+        let query = buffer[..length].to_vec();
         let mut respond = Box::pin(async move {
             if let Some(response) = server.respond(&query, source.ip(), Transport::Udp).await {
                 _ = socket.send_to(&response, source).await;

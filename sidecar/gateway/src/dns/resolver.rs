@@ -62,7 +62,9 @@ impl Resolver {
 
     /// Returns the known addresses of `hosts`. Fails if there are hosts, but none has a known address.
     pub(super) async fn addresses(&self, hosts: impl Iterator<Item = &str>) -> Result<Vec<IpAddr>, ApiError> {
-        let (mut addresses, mut names, now) = (Vec::new(), Vec::new(), Instant::now());
+        let mut addresses = Vec::new();
+        let mut names = Vec::new();
+        let now = Instant::now();
         let mut last_name = None;
         for host in hosts {
             match literal(host) {
@@ -100,8 +102,9 @@ impl Resolver {
         }
         let entry = names.get_mut(host)?;
         if !entry.is_resolving() && entry.cached.borrow().refresh_at <= now {
-            let (lookup, cached, permits) =
-                ((self.lookup)(host.to_owned()), entry.cached.clone(), self.permits.clone());
+            let lookup = (self.lookup)(host.to_owned());
+            let cached = entry.cached.clone();
+            let permits = self.permits.clone();
             let host = host.to_owned();
             entry.wait_until = now + LOOKUP_WAIT;
             entry.task = Some(AbortOnDropHandle::new(tokio::spawn(async move {

@@ -125,13 +125,15 @@ impl Zone {
         records_max: usize,
         response: &mut Message,
     ) -> Result<bool, ApiError> {
-        let (principal, views) = (self.gateway.local_principal().await?, self.gateway.views());
+        let principal = self.gateway.local_principal().await?;
+        let views = self.gateway.views();
         // The catalog comes first, so that unknown names open no views.
         let listed = match views.read::<Services>(&principal, "", Blocking::NONE).await {
             Ok(catalog) => catalog.value.list.find_ignoring_case(service),
             // One oversized service makes the catalog too large, which must not affect the others.
             Err(error) if error.status() == StatusCode::TOO_MANY_REQUESTS => {
-                let (reader, name) = (self.gateway.pool().reader(&principal)?, service.to_ascii_lowercase());
+                let reader = self.gateway.pool().reader(&principal)?;
+                let name = service.to_ascii_lowercase();
                 reader.exists(&format!("/services/{name}")).await?.ok_or(error)?;
                 Some(name)
             }
@@ -185,7 +187,8 @@ impl Zone {
     /// Returns the SRV data, and the address of its target if the target is in this zone.
     fn srv(&self, instance: &Instance) -> Option<(SRV, Option<IpAddr>)> {
         let extras = crate::consul::Extras::of(instance);
-        let (host, port) = (instance.address()?, extras.port(instance)?);
+        let host = instance.address()?;
+        let port = extras.port(instance)?;
         let address = super::resolver::literal(host);
         let target = match address {
             Some(address) => {

@@ -186,7 +186,8 @@ impl Hold {
 
     /// Responds after `wait`, or as soon as the lock is lost or a shutdown begins. Only a success restarts the TTL.
     pub(super) async fn renew(&self, wait: Duration) -> Result<Lease, ApiError> {
-        let (arrival, reported) = (self.now(), *self.reported.lock());
+        let arrival = self.now();
+        let reported = *self.reported.lock();
         // The caller needs the other half for the response, and for a retry.
         let left =
             reported.earlier_deadline.map_or(Duration::ZERO, |deadline| deadline.saturating_duration_since(arrival));
@@ -300,7 +301,8 @@ impl Hold {
 
     /// Completes when the wait has run out, or when no request has been open for one TTL.
     async fn wait_runs_out(&self) -> ApiError {
-        let (mut state, started) = (self.state.subscribe(), self.now());
+        let mut state = self.state.subscribe();
+        let started = self.now();
         loop {
             let State::Waiting { until, requests, is_queued } = *state.borrow_and_update() else {
                 return pending().await;
@@ -406,13 +408,15 @@ impl Hold {
     }
 
     fn promise(&self, token: FencingToken, session: &SessionView, expires: BootInstant, arrival: BootInstant) -> Lease {
-        let (ttl, leaving) = (self.target.ttl, self.context.gateway.leaving().is_cancelled());
+        let ttl = self.target.ttl;
+        let leaving = self.context.gateway.leaving().is_cancelled();
         // The margin covers a caller whose clock runs slower.
         let mut valid_for = expires.saturating_duration_since(arrival + ttl / 10);
         if !is_injected("ignore-the-session-lease") {
             valid_for = valid_for.min(session.lease_until().saturating_duration_since(arrival));
         }
-        let (mut reported, deadline) = (self.reported.lock(), Some(arrival + valid_for));
+        let mut reported = self.reported.lock();
+        let deadline = Some(arrival + valid_for);
         *reported = Reported { deadline, earlier_deadline: reported.deadline.or(deadline), leaving };
         Lease { token: token.0, ttl_ms: ttl.as_millis(), valid_for_ms: valid_for.as_millis(), leaving }
     }
@@ -450,7 +454,8 @@ impl<'a> OpenRequest<'a> {
     fn new(hold: &'a Hold, wait_until: BootInstant) -> Option<Self> {
         let is_waiting = hold.state.send_if_modified(|state| {
             let State::Waiting { until, requests, .. } = state else { return false };
-            (*until, *requests) = (wait_until, (requests.0 + 1, hold.now()));
+            *until = wait_until;
+            *requests = (requests.0 + 1, hold.now());
             true
         });
         is_waiting.then(|| Self(hold))

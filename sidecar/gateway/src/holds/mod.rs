@@ -66,7 +66,8 @@ impl Holds {
     pub(crate) fn start(gateway: &Gateway, settings: &Settings) -> Self {
         let limit = Limits::of(gateway.host()).holds;
         let table = Arc::new(Mutex::new(Table { finished_max: limit * REMEMBERED_PER_HOLD, ..Table::default() }));
-        let (store, stops_for_good) = (Store::new(gateway), settings.registrar.deregister_on_stop);
+        let store = Store::new(gateway);
+        let stops_for_good = settings.registrar.deregister_on_stop;
         let mut holds = Self {
             gateway: gateway.clone(),
             recovering: Recovering::default(),
@@ -107,7 +108,8 @@ impl Holds {
             Err(reason) => return Err(reason.error(&format!("acquire the lock with the id {id:?}"))),
         }
         if table.active.len() >= self.max {
-            let (path, max) = (&target.path, self.max);
+            let path = &target.path;
+            let max = self.max;
             return Err(ApiError::limit(format!(
                 "cannot acquire {path:?}: this sidecar has reached its limit of {max} holders and waiters; retry later"
             )));
@@ -131,7 +133,8 @@ impl Holds {
         table.active.insert(key.clone(), hold.clone());
         drop(table);
 
-        let (running, table) = (hold.clone(), self.table.clone());
+        let running = hold.clone();
+        let table = self.table.clone();
         self.gateway.spawn(self.tasks.track_future(async move {
             // The table changes before any request sees the result, so a retry never finds the finished hold.
             running.run(contender, |reason| table.lock().finish(key, reason)).await;

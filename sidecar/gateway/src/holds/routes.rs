@@ -194,7 +194,10 @@ fn describe(holder: Holder, principal: &Principal) -> Result<Description, ApiErr
     let has_details = host.is_some() || pid.is_some() || task.is_some() || address.is_some();
     let mut info = HolderInfo::current();
     info.host = host.or_else(|| Some(principal.address().to_string()));
-    (info.service, info.pid, info.task, info.address) = (name, pid, task, address);
+    info.service = name;
+    info.pid = pid;
+    info.task = task;
+    info.address = address;
     Ok(Description { info, has_details })
 }
 

@@ -102,7 +102,9 @@ impl Store {
 
     /// Keeps the file of a session for as long as that lasts.
     pub(super) fn remove_when_lost(&self, session: &SessionView) {
-        let (store, id, lost) = (self.clone(), session.id(), session.lost());
+        let store = self.clone();
+        let id = session.id();
+        let lost = session.lost();
         self.gateway.spawn(async move {
             lost.await;
             store.remove(id).await;

@@ -89,12 +89,14 @@ fn key_at(text: &str, offset: usize) -> Option<&str> {
 fn locate(text: &str, field: &str) -> usize {
     let Ok(root) = DeTable::parse(text) else { return 0 };
     let root = DeValue::Table(root.into_inner());
-    let (mut value, mut offset) = (&root, 0);
+    let mut value = &root;
+    let mut offset = 0;
     for segment in field.split(['.', '[', ']']).filter(|segment| !segment.is_empty()) {
         let Some(child) = segment.parse::<usize>().map_or_else(|_| value.get(segment), |index| value.get(index)) else {
             break;
         };
-        (value, offset) = (child.get_ref(), child.span().start);
+        value = child.get_ref();
+        offset = child.span().start;
     }
     offset
 }

@@ -176,7 +176,8 @@ impl Files {
                 }
                 Ok(new) => specs.push((service.file.to_owned(), new)),
                 Err(error) => {
-                    let (path, error) = (self.directory.join(service.file), printable(&error));
+                    let path = self.directory.join(service.file);
+                    let error = printable(&error);
                     let kept = if old.is_some() { " (the last good definition stays)" } else { "" };
                     problems.push(format!("cannot load service {id:?} from {path:?}: {error}{kept}"));
                     specs.extend(old.cloned());
@@ -189,7 +190,8 @@ impl Files {
     /// Sends the differences to the tasks of the instances, and returns the problems.
     fn apply(&mut self) -> Vec<String> {
         let mut problems = Vec::new();
-        let (merged, mut wanted) = (self.merge_json(&mut problems), BTreeMap::new());
+        let merged = self.merge_json(&mut problems);
+        let mut wanted = BTreeMap::new();
         // A file keeps its instance when a copy of it appears.
         let is_applied = |name: &String, spec: &Spec| self.applied.get(&spec.key()).is_some_and(|(by, _)| by == name);
         let specs = self.good.iter().flat_map(|(name, good)| good.specs.iter().map(move |spec| (name, spec)));

@@ -86,7 +86,8 @@ pub(crate) struct Registrar {
 impl Registrar {
     /// Restores the stored registrations and starts to follow the files. It does not wait for the ensemble.
     pub(crate) fn start(gateway: &Gateway, settings: &RegistrarSettings) -> Result<Self, RegistrarError> {
-        let (host, directory) = (gateway.host(), settings.services_dir.as_ref());
+        let host = gateway.host();
+        let directory = settings.services_dir.as_ref();
         settings.check()?;
         let store = Store::new(host);
         let is_wanted = |record: &Record| match &record.origin {
@@ -97,8 +98,13 @@ impl Registrar {
             store.load(host, is_wanted).map_err(|error| RegistrarError::Store(store.directory.clone(), error))?;
         previous::renew_sessions(gateway, &records);
         let prober = Prober::new(host, settings.check_networks.clone());
-        let (entries, departed) = Default::default();
-        let shared = Arc::new(Shared { gateway: gateway.clone(), prober, store, entries, departed });
+        let shared = Arc::new(Shared {
+            gateway: gateway.clone(),
+            prober,
+            store,
+            entries: Default::default(),
+            departed: Default::default(),
+        });
         let description = "Instances that this sidecar maintains.";
         gateway.observe("quorate_gateway_registrations", description, &shared, |shared| shared.entries.lock().len());
         let registrar = Self { shared, deregister_on_stop: settings.deregister_on_stop };
@@ -246,7 +252,9 @@ impl Registrar {
         // Callers choose the ids, so another identity may use the same one.
         let mut result = Err(unknown_check(check_id));
         for record in self.records().iter().filter(|record| record.spec.ttl_check(check_id).is_some()) {
-            let (caller, check_id, note) = (caller.clone(), check_id.to_owned(), note.to_owned());
+            let caller = caller.clone();
+            let check_id = check_id.to_owned();
+            let note = note.to_owned();
             let report = |reply| Command::Report { caller, check_id, status, note, reply };
             result = result.or(self.request(record.spec.key(), report).await);
         }
@@ -275,8 +283,10 @@ impl Registrar {
 
     /// Queues a command for the task of an instance, and starts that task if necessary.
     fn send(&self, key: Key, command: Command) -> Result<(), ApiError> {
-        let (gateway, operation) = (&self.shared.gateway, command.operation());
-        let ((service, id), mut entries) = (&key, self.shared.entries.lock());
+        let gateway = &self.shared.gateway;
+        let operation = command.operation();
+        let (service, id) = &key;
+        let mut entries = self.shared.entries.lock();
         if self.deregister_on_stop && gateway.leaving().is_cancelled() {
             return Err(quorate::Error::Closed.into());
         }

@@ -89,7 +89,8 @@ impl Record {
     /// Whether this instance has died, and `caller` is another program that now listens where it did.
     pub(super) fn is_displaced_by(&self, caller: &Principal, new: &Spec) -> bool {
         let (Origin::Caller(owner), Some(absence)) = (&self.origin, self.health.absence()) else { return false };
-        let (source, (address, _)) = (caller.address().to_canonical(), new.endpoint());
+        let source = caller.address().to_canonical();
+        let (address, _) = new.endpoint();
         let is_kept = self.spec.definition.checks.iter().any(|check| check.remove_after_ms == Some(0));
         // One program may register several instances before it listens, and a local one may just be restarting.
         let is_other = owner.to_string() != caller.to_string() || absence.follows_success && !source.is_loopback();

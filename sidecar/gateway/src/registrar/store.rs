@@ -170,7 +170,8 @@ impl Store {
                 follows_success,
             }),
         };
-        let (data, path) = (serde_json::to_vec(&stored)?, self.path(&record.spec.key()));
+        let data = serde_json::to_vec(&stored)?;
+        let path = self.path(&record.spec.key());
         spawn_blocking(move || {
             stored_files::replace(&path, &data)?;
             stored_files::remove(&path.with_extension(DEADLINES_EXTENSION))?;
@@ -182,7 +183,8 @@ impl Store {
     /// Updates the deadlines of a saved record.
     pub(super) async fn save_deadlines(&self, key: &Key, checks: &[CheckSnapshot]) -> io::Result<()> {
         let deadlines: Vec<_> = checks.iter().map(|check| check.expires.map(to_unix_ms)).collect();
-        let (data, path) = (serde_json::to_vec(&deadlines)?, self.path(key));
+        let data = serde_json::to_vec(&deadlines)?;
+        let path = self.path(key);
         spawn_blocking(move || {
             let temporary = path.with_extension(stored_files::TEMPORARY);
             fs::write(&temporary, data)?;
@@ -254,7 +256,9 @@ fn to_unix_ms(at: Instant) -> u64 {
 }
 
 fn from_unix_ms(ms: u64) -> Instant {
-    let (at, unix_now, now) = (Duration::from_millis(ms), unix_now(), Instant::now());
+    let at = Duration::from_millis(ms);
+    let unix_now = unix_now();
+    let now = Instant::now();
     let ahead = now.checked_add(at.saturating_sub(unix_now));
     ahead.and_then(|ahead| ahead.checked_sub(unix_now.saturating_sub(at))).unwrap_or(now)
 }

@@ -90,7 +90,10 @@ async fn each_policy_gives_the_same_decisions_over_grpc_and_http() {
         (builder().token(&token).connect().await.unwrap(), h.http(1).token(&token)),
         (builder().connect().await.unwrap(), h.http(1)),
     ];
-    let (all, none, yes, no) = ([true; 5], [false; 5], true, false);
+    let all = [true; 5];
+    let none = [false; 5];
+    let yes = true;
+    let no = false;
 
     // Each row withdraws the previous row's grants while the gateway still has views and sessions from that row.
     for (mode, rule, expected) in [
@@ -160,7 +163,8 @@ async fn a_lock_is_freed_although_its_holder_may_no_longer_delete_it() {
     let (harness, admin) = start().await;
     let http = harness.http(1).token(&admin.issue_token("web").await.unwrap());
     admin.set_access(&policy("on", "who = ['token:web']\nwrite = ['/locks']\nread = ['/']"), None).await.unwrap();
-    let (client, acquire) = (harness.client().await, |id: String| json!({"id": id, "path": "/locks/a"}));
+    let client = harness.client().await;
+    let acquire = |id: String| json!({"id": id, "path": "/locks/a"});
     eventually("the grant", async || {
         (http.post("/api/v1/locks/acquire", acquire("a".into())).await.status == 200).then_some(())
     })
@@ -179,8 +183,10 @@ async fn a_lock_is_freed_although_its_holder_may_no_longer_delete_it() {
 #[tokio::test]
 async fn a_lock_holder_that_loses_its_permission_cannot_renew_and_keeps_its_last_deadline() {
     let (h, admin) = start().await;
-    let (web, other) = (admin.issue_token("web").await.unwrap(), admin.issue_token("other").await.unwrap());
-    let (web, other) = (h.http(1).token(&web), h.http(1).token(&other));
+    let web = admin.issue_token("web").await.unwrap();
+    let other = admin.issue_token("other").await.unwrap();
+    let web = h.http(1).token(&web);
+    let other = h.http(1).token(&other);
     let grant = async |who: &str| {
         admin.set_access(&policy("on", &format!("who = [{who}]\nwrite = ['/locks']")), None).await.unwrap();
     };
@@ -208,7 +214,8 @@ async fn start_at_level_4() -> Harness {
 #[tokio::test]
 async fn a_release_that_may_not_delete_the_node_fails() {
     let h = start_at_level_4().await;
-    let (http, client) = (h.http(1), h.client().await);
+    let http = h.http(1);
+    let client = h.client().await;
     http.post("/api/v1/locks/acquire", json!({"id": "a", "path": "/locks/a"})).await.ok();
 
     client.set_acl("/locks/a", [Acl::world(Permissions::READ)]).await.unwrap();
@@ -221,7 +228,8 @@ async fn a_release_that_may_not_delete_the_node_fails() {
 #[tokio::test]
 async fn a_node_that_its_caller_may_not_delete_goes_with_its_session() {
     let h = start_at_level_4().await;
-    let (http, client) = (h.http(1), h.client().await);
+    let http = h.http(1);
+    let client = h.client().await;
     http.post("/api/v1/locks/acquire", json!({"id": "a", "path": "/locks/a", "ttl_ms": 30_000})).await.ok();
     client.set_acl("/locks/a", [Acl::world(Permissions::READ)]).await.unwrap();
     assert_eq!(http.post("/api/v1/locks/release", json!({"id": "a"})).await.code(), "forbidden");
@@ -238,7 +246,8 @@ async fn a_node_that_its_caller_may_not_delete_goes_with_its_session() {
 #[tokio::test]
 async fn release_after_a_loss_of_permission_fails_while_the_node_remains() {
     let h = start_at_level_4().await;
-    let (http, client) = (h.http(1), h.client().await);
+    let http = h.http(1);
+    let client = h.client().await;
     http.post("/api/v1/locks/acquire", json!({"id": "a", "path": "/locks/a", "ttl_ms": 30_000})).await.ok();
 
     let nodes = client.children("/locks/a").await.unwrap().names;
@@ -256,7 +265,9 @@ async fn a_lock_survives_token_rotations_and_restarts_but_only_for_its_identity(
     let (mut h, admin) = start().await;
     let http = h.http(1);
     let issue = async |name| http.clone().token(&admin.issue_token(name).await.unwrap());
-    let (first, revoked, other) = (issue("web").await, issue("old").await, issue("other").await);
+    let first = issue("web").await;
+    let revoked = issue("old").await;
+    let other = issue("other").await;
     let acquire = |path: &str| json!({"id": "a", "path": path, "ttl_ms": 30_000});
     let renew = async |http: &Http| retry(http, "renew", json!({"id": "a"})).await;
     let token = first.post("/api/v1/locks/acquire", acquire("/locks/a")).await.ok()["token"].clone();
@@ -285,7 +296,8 @@ async fn a_lock_survives_token_rotations_and_restarts_but_only_for_its_identity(
 #[tokio::test]
 async fn a_lock_waiter_is_rejected_when_its_token_is_revoked() {
     let (h, admin) = start().await;
-    let (web, client) = (h.http(1).token(&admin.issue_token("web").await.unwrap()), h.client().await);
+    let web = h.http(1).token(&admin.issue_token("web").await.unwrap());
+    let client = h.client().await;
     let mutex = quorate_recipes::Mutex::new(&client, "/locks/a").unwrap();
     let _held = mutex.lock().await.unwrap();
 
@@ -301,7 +313,8 @@ async fn a_lock_waiter_is_rejected_when_its_token_is_revoked() {
 #[tokio::test]
 async fn settings_are_partial_while_an_acl_hides_one() {
     let (h, _admin) = start().await;
-    let (http, client) = (h.http(1), h.client().await);
+    let http = h.http(1);
+    let client = h.client().await;
     client.set("/config/orders/limit", "1").or_create().await.unwrap();
 
     for (permissions, partial) in [(Permissions::ALL, false), (Permissions::ADMIN, true), (Permissions::ALL, false)] {
@@ -325,7 +338,8 @@ async fn unknown_token_is_rejected_only_by_a_replica_that_is_current() {
 #[tokio::test]
 async fn locks_share_one_session_whatever_acls_change() {
     let h = Harness::start(1).await;
-    let (http, client) = (h.http(1), h.client().await);
+    let http = h.http(1);
+    let client = h.client().await;
     client.create("/unrelated").await.unwrap();
 
     let mut sessions = std::collections::HashSet::new();

@@ -29,7 +29,8 @@ pub(crate) struct Mock {
 impl Mock {
     pub(crate) async fn start(status: &str, tls: Option<TlsAcceptor>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, state) = (listener.local_addr().unwrap(), Arc::new(Mutex::new((status.to_owned(), Vec::new()))));
+        let address = listener.local_addr().unwrap();
+        let state = Arc::new(Mutex::new((status.to_owned(), Vec::new())));
         let shared = state.clone();
         let task = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -92,7 +93,8 @@ async fn register(http: &Http, service: &str, port: u16, check: Value) {
 #[tokio::test]
 async fn an_http_check_follows_the_status_and_damps_flapping() {
     let h = Harness::start(1).await;
-    let (http, mock) = (h.http(1), Mock::start("204 No Content", None).await);
+    let http = h.http(1);
+    let mock = Mock::start("204 No Content", None).await;
     register(&http, "web", mock.address.port(), json!({ "http": "/health?full=1" })).await;
 
     let reason = format!("http check on port {}: status 503; see the instance's log", mock.address.port());
@@ -127,7 +129,8 @@ async fn a_redirect_is_a_failure_and_is_not_followed() {
 async fn tcp_and_tls_checks_pass_and_name_their_failures() {
     let h = Harness::start(1).await;
     let http = h.http(1);
-    let (plain, secure) = (Mock::start("garbage", None).await, Mock::start("200 OK", Some(self_signed())).await);
+    let plain = Mock::start("garbage", None).await;
+    let secure = Mock::start("200 OK", Some(self_signed())).await;
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     // Bound but not listening, so that no other test can take the port.
     let closed = tokio::net::TcpSocket::new_v4().unwrap();
@@ -174,7 +177,8 @@ async fn a_grpc_check_uses_the_standard_health_service() {
 #[tokio::test]
 async fn the_sidecars_own_port_is_not_checked_by_address_or_by_name() {
     let h = Harness::start(1).await;
-    let (http, port) = (h.http(1), h.address(1, "http").port());
+    let http = h.http(1);
+    let port = h.address(1, "http").port();
 
     let refused = http.post(REGISTER, definition("own", port, json!({ "tcp": true }))).await;
     assert_eq!((refused.status, refused.code()), (403, "check_target_forbidden"), "{}", refused.text);

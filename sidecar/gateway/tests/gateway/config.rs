@@ -13,7 +13,8 @@ fn edit(changes: Value) -> Value {
 #[tokio::test]
 async fn effective_settings_name_their_origin_and_follow_changes() {
     let h = Harness::start(1).await;
-    let (client, http) = (h.client().await, h.http(1));
+    let client = h.client().await;
+    let http = h.http(1);
     for (path, value) in [
         ("application/db/host", "shared"),
         ("orders/db/url", "${db.host}:${PATH}"),
@@ -57,7 +58,8 @@ async fn an_edit_that_readers_would_not_see_is_rejected() {
 #[tokio::test]
 async fn an_edit_applies_all_changes_or_none_and_can_be_repeated() {
     let h = Harness::start(1).await;
-    let (client, http) = (h.client().await, h.http(1));
+    let client = h.client().await;
+    let http = h.http(1);
     let stored =
         async |key: &str| client.get(&format!("/config/orders/{key}")).opt().await.unwrap().map(|node| node.data);
     let first =

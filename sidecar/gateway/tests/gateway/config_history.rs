@@ -18,7 +18,9 @@ async fn history(http: &Http, parameters: &str) -> Value {
 }
 
 async fn roll_back(http: &Http, mode: &str, revision: &Value, mut request: Value) -> Reply {
-    (request["application"], request["mode"], request["revision"]) = ("web".into(), mode.into(), revision.clone());
+    request["application"] = "web".into();
+    request["mode"] = mode.into();
+    request["revision"] = revision.clone();
     http.post("/api/v1/config/rollback", request).await
 }
 
@@ -29,7 +31,8 @@ fn change(key: &str, before: Option<&str>, after: Option<&str>, masked: bool) ->
 #[tokio::test]
 async fn the_history_names_the_caller_and_follows_the_access_policy() {
     let h = start_with_policy().await;
-    let ((client, web), (_, rival)) = (team(&h, "web").await, team(&h, "rival").await);
+    let (client, web) = team(&h, "web").await;
+    let (_, rival) = team(&h, "rival").await;
     let first = set(&rival, "size", "1").await;
     let changes = json!([{ "key": "size", "value": "2" }]);
     let edit =
@@ -39,7 +42,8 @@ async fn the_history_names_the_caller_and_follows_the_access_policy() {
     client.set("/config/web/size", "3").await.unwrap();
 
     let page = history(&web, "&limit=2").await;
-    let (direct, edited) = (&page["entries"][0], &page["entries"][1]);
+    let direct = &page["entries"][0];
+    let edited = &page["entries"][1];
     assert_eq!((&direct["direct"], &direct["author"]), (&json!(true), &Value::Null));
     assert_eq!(direct["changes"], change("size", Some("1"), Some("3"), false));
     assert_eq!((&edited["author"], &edited["message"]), (&json!("token:web"), &json!("more")));
@@ -63,9 +67,11 @@ async fn the_history_names_the_caller_and_follows_the_access_policy() {
 #[tokio::test]
 async fn a_rollback_detects_conflicts_and_can_be_repeated() {
     let h = Harness::start(1).await;
-    let (client, http) = (h.client().await, h.http(1));
+    let client = h.client().await;
+    let http = h.http(1);
     let stored = async || client.get("/config/web/size").await.unwrap().data;
-    let (good, bad) = (set(&http, "size", "1").await, set(&http, "size", "2").await);
+    let good = set(&http, "size", "1").await;
+    let bad = set(&http, "size", "2").await;
     let latest = set(&http, "size", "3").await;
 
     let conflict = roll_back(&http, "undo", &bad, json!({})).await;
@@ -107,7 +113,8 @@ async fn large_values_end_a_page_early() {
 #[tokio::test]
 async fn secrets_are_masked_by_default_only_in_the_history() {
     let h = Harness::start(1).await;
-    let (client, http) = (h.client().await, h.http(1));
+    let client = h.client().await;
+    let http = h.http(1);
     set(&http, "login", "app/${db.password}").await;
     let revision = set(&http, "db.password", "hunter2").await;
     let nested = json!({ "application": "shop/web", "changes": [{ "key": "db.password", "value": "hunter2" }] });

@@ -25,7 +25,8 @@ async fn every_file_that_the_console_refers_to_is_served_under_its_policy() {
 #[tokio::test]
 async fn a_node_is_returned_with_limited_data_and_only_as_its_acl_allows() {
     let h = Harness::start(1).await;
-    let (client, http) = (h.client().await, h.http(1));
+    let client = h.client().await;
+    let http = h.http(1);
     client.create("/large").data(vec![0; 100_000]).await.unwrap();
     client.create("/private").data("secret").acl([Acl::digest(Permissions::ALL, "ann", "password")]).await.unwrap();
 
@@ -44,7 +45,8 @@ async fn a_node_is_returned_with_limited_data_and_only_as_its_acl_allows() {
 #[tokio::test]
 async fn children_are_filtered_and_paged() {
     let h = Harness::start(1).await;
-    let (client, http) = (h.client().await, h.http(1));
+    let client = h.client().await;
+    let http = h.http(1);
     for path in ["/p/a1/x", "/p/a2", "/p/a3", "/p/b"] {
         client.create(path).parents().await.unwrap();
     }
@@ -59,7 +61,8 @@ async fn children_are_filtered_and_paged() {
 #[tokio::test]
 async fn search_finds_each_kind_and_puts_exact_matches_first() {
     let h = Harness::start(1).await;
-    let (client, http) = (h.client().await, h.http(1));
+    let client = h.client().await;
+    let http = h.http(1);
     let instance = Instance::builder("orders-api").address("127.0.0.1").port(80);
     let _registration = Registry::spring(&client).register(instance).await.unwrap();
     let _guard = Mutex::new(&client, "/locks/orders").unwrap().lock().await.unwrap();

@@ -20,7 +20,8 @@ async fn put(http: &Http, route: &str, body: Value) -> Reply {
 #[tokio::test]
 async fn indexes_grow_with_each_change_by_any_client() {
     let harness = Harness::start(1).await;
-    let (http, client) = (harness.http(1), harness.client().await);
+    let http = harness.http(1);
+    let client = harness.client().await;
     let registry = Registry::spring(&client);
     let index = |reply: Reply| reply.headers["x-consul-index"].to_str().unwrap().parse::<u64>().unwrap();
     for route in ["catalog/services", "catalog/nodes", "health/service/orders", "health/state/any"] {
@@ -59,7 +60,8 @@ async fn the_index_of_a_deleted_service_grows_across_a_restart() {
     harness.ensemble.restart(1).await.unwrap();
     harness.ensemble.ready().await.unwrap();
 
-    let (http, route) = (harness.http(1), format!("/v1/health/service/web?index={}", index.to_str().unwrap()));
+    let http = harness.http(1);
+    let route = format!("/v1/health/service/web?index={}", index.to_str().unwrap());
     assert_eq!(
         eventually("a response", async || Some(http.get(&route).await).filter(|reply| reply.status == 200)).await.json,
         json!([])
@@ -69,7 +71,8 @@ async fn the_index_of_a_deleted_service_grows_across_a_restart() {
 #[tokio::test]
 async fn consistent_reads_include_every_acknowledged_write_and_need_a_quorum() {
     let mut harness = Harness::start(3).await;
-    let (writer, reader) = (harness.http(1), harness.http(2));
+    let writer = harness.http(1);
+    let reader = harness.http(2);
     for count in 1..=20 {
         let instance = json!({"Name": "web", "ID": count.to_string(), "Address": format!("10.0.0.{count}"), "Port": 1});
         put(&writer, "service/register", instance).await.ok();

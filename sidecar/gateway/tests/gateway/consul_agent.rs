@@ -41,9 +41,11 @@ fn service(name: &str, check: Value) -> Value {
 #[tokio::test]
 async fn registering_again_keeps_checks_and_their_states() {
     let h = Harness::start(1).await;
-    let (http, web) = (h.http(1), service("web", json!({ "TTL": "10m", "Status": "passing" })));
+    let http = h.http(1);
+    let web = service("web", json!({ "TTL": "10m", "Status": "passing" }));
     let seal = json!({ "ID": "seal", "Name": "Seal", "ServiceID": "web", "TTL": "10m" });
-    let (renamed, none) = (with(service("shop", json!({})), "ID", json!("web")), Value::Null);
+    let renamed = with(service("shop", json!({})), "ID", json!("web"));
+    let none = Value::Null;
 
     for (route, body, states) in [
         (REGISTER, &web, "service:web=passing"),
@@ -93,7 +95,8 @@ async fn changes_of_a_registration_are_not_paced() {
 #[tokio::test]
 async fn an_http_check_sends_its_request_and_follows_only_allowed_redirects() {
     let h = Harness::start(1).await;
-    let (http, busy) = (h.http(1), Mock::start("429 Too Many Requests", None).await);
+    let http = h.http(1);
+    let busy = Mock::start("429 Too Many Requests", None).await;
     let first = Mock::start(&format!("302 Found\r\nlocation: http://{}/next", busy.address), None).await;
     let url = format!("http://ann:p%40ss@{}/", first.address);
     let check = json!({ "HTTP": url, "Interval": "1s", "Method": "POST", "Header": { "X-Key": ["1", "2"] } });
@@ -130,7 +133,8 @@ async fn an_unknown_ttl_check_has_the_error_on_which_clients_register_again() {
 #[tokio::test]
 async fn zero_durations_and_the_default_kind_count_as_unset() {
     let h = Harness::start(1).await;
-    let (http, ttl) = (h.http(1), |interval| json!({ "TTL": "10m", "Interval": interval, "Timeout": "0s" }));
+    let http = h.http(1);
+    let ttl = |interval| json!({ "TTL": "10m", "Interval": interval, "Timeout": "0s" });
 
     put(&http, REGISTER, service("web", ttl("0s"))).await.ok();
     put(&http, REGISTER, service("db", json!({ "TTL": "0s", "Interval": "0ms" }))).await.ok();
@@ -144,7 +148,8 @@ async fn zero_durations_and_the_default_kind_count_as_unset() {
 async fn an_http_check_accepts_unescaped_urls_and_irregular_headers() {
     let h = Harness::start(1).await;
     let headers = format!("X Y: b\r\nZ : c\r\nFolded: a\r\n b{}", "\r\nMany: 1".repeat(150));
-    let (http, last) = (h.http(1), Mock::start(&format!("200 OK\r\n{headers}"), None).await);
+    let http = h.http(1);
+    let last = Mock::start(&format!("200 OK\r\n{headers}"), None).await;
     let first = Mock::start(&format!("302 Found\r\nlocation: http://{}/ok é", last.address), None).await;
     let url = format!(r#"http://{}/é x?x={{"a"}}|"#, first.address);
 
@@ -182,7 +187,8 @@ async fn two_teams_can_use_the_same_id() {
     client.create("/services").await.unwrap();
     admin.finish_upgrade().await.unwrap();
     let http = async |name: &str| h.http(1).token(&admin.issue_token(name).await.unwrap());
-    let (pay, web) = (http("pay").await, http("web").await);
+    let pay = http("pay").await;
+    let web = http("web").await;
     let policy = "mode = 'on'\n[operators]\nwho = ['local']\nensemble = ['access']\n\
                   [pay]\nwho = ['token:pay']\nwrite = ['/services/pay']\n\
                   [web]\nwho = ['token:web']\nwrite = ['/services/web']\nread = ['/services']\n";
@@ -205,7 +211,8 @@ async fn two_teams_can_use_the_same_id() {
 
 #[tokio::test]
 async fn services_dir_reads_the_json_files_of_a_consul_agent() {
-    let (directory, mock) = (tempfile::tempdir().unwrap(), Mock::start("200 OK", None).await);
+    let directory = tempfile::tempdir().unwrap();
+    let mock = Mock::start("200 OK", None).await;
     let write = |name: &str, json: Value| fs::write(directory.path().join(name), json.to_string()).unwrap();
     let probe = json!({
         "id": "api", "http": format!("http://{}/", mock.address), "interval": "1s", "tls_skip_verify": true,
@@ -235,7 +242,8 @@ async fn services_dir_reads_the_json_files_of_a_consul_agent() {
 async fn json_files_are_combined_and_an_error_affects_only_its_service() {
     let directory = tempfile::tempdir().unwrap();
     let write = |name: &str, json: Value| fs::write(directory.path().join(name), json.to_string()).unwrap();
-    let (none, script) = (json!({}), json!({ "name": "script", "args": ["true"], "interval": "1s" }));
+    let none = json!({});
+    let script = json!({ "name": "script", "args": ["true"], "interval": "1s" });
     let [web, db, old, older] = ["web", "db", "old", "older"].map(|name| service(name, none.clone()));
     let beat = json!({ "name": "beat", "service_id": "db", "ttl": "10m" });
     write("0-checks.json", json!({ "checks": [beat, with(script.clone(), "service_id", json!("older"))] }));

@@ -49,7 +49,8 @@ async fn run_schemathesis(arguments: &[&str]) {
     let instance = Instance::builder("orders").address("127.0.0.1").port(8080).tag("canary");
     let _registered = Registry::spring(&client).register(instance).await.unwrap();
     client.set("/config/orders/size", "10").or_create().await.unwrap();
-    let (check_target, directory) = (TcpListener::bind("127.0.0.1:0").unwrap(), tempfile::tempdir().unwrap());
+    let check_target = TcpListener::bind("127.0.0.1:0").unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let hooks = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../integration/interop/schemathesis/hooks.py");
 
     let output = Command::new(environment.join("bin/schemathesis"))
@@ -70,7 +71,8 @@ async fn run_schemathesis(arguments: &[&str]) {
         .await
         .unwrap();
 
-    let (report, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let report = String::from_utf8_lossy(&output.stdout);
+    let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{report}{errors}");
     println!("{report}");
 }

@@ -223,11 +223,14 @@ async fn a_thousand_instances_are_truncated_over_udp_and_complete_over_tcp() {
 #[tokio::test]
 async fn the_consul_domain_returns_a_sample_with_addresses_instead_of_truncating() {
     let harness = Harness::with(TestEnsemble::builder().members(1), |_, settings| {
-        (settings.dns.addr, settings.dns.domain) = (Some(Address::loopback(0)), "consul".parse().unwrap());
+        settings.dns.addr = Some(Address::loopback(0));
+        settings.dns.domain = "consul".parse().unwrap();
     })
     .await;
-    let (dns, client) = (Dns(harness.address(1, "dns")), harness.client().await);
-    let (registry, instance) = (Registry::spring(&client), |n| Instance::builder("big").address(format!("10.0.0.{n}")));
+    let dns = Dns(harness.address(1, "dns"));
+    let client = harness.client().await;
+    let registry = Registry::spring(&client);
+    let instance = |n| Instance::builder("big").address(format!("10.0.0.{n}"));
     let _all = try_join_all((1..=40).map(|n| registry.register(instance(n).port(80)))).await.unwrap();
     let ask = |record_type| query("big.service.consul", record_type);
     eventually("all instances", async || (dns.tcp(&ask(RecordType::SRV)).await.answers.len() == 40).then_some(()))
@@ -307,15 +310,18 @@ async fn damaged_queries_get_a_valid_response() {
 #[tokio::test]
 async fn queries_and_service_files_use_the_gateway_token_while_it_is_valid() {
     let directory = tempfile::tempdir().unwrap();
-    let (dir, token_file) = (directory.path(), directory.path().join("token"));
+    let dir = directory.path();
+    let token_file = directory.path().join("token");
     fs::write(&token_file, "unknown").unwrap();
     write_file(dir, "web.toml", "web", "port = 1\nchecks = []");
     let harness = Harness::with(TestEnsemble::builder().members(1), |_, settings| {
         settings.dns.addr = Some(Address::loopback(0));
-        (settings.registrar.services_dir, settings.token_file) = (Some(dir.into()), Some(token_file.clone()));
+        settings.registrar.services_dir = Some(dir.into());
+        settings.token_file = Some(token_file.clone());
     })
     .await;
-    let (dns, admin) = (Dns(harness.address(1, "dns")), harness.client().await.admin());
+    let dns = Dns(harness.address(1, "dns"));
+    let admin = harness.client().await.admin();
     let fails = async || (dns.lookup("web.service", RecordType::A).await.0 == ResponseCode::ServFail).then_some(());
     assert!(fails().await.is_some());
     warning(&harness, "--gateway-token-file").await;

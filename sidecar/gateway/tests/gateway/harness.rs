@@ -123,7 +123,8 @@ impl Http {
         connection.ready().await.map_err(io::Error::other)?;
         let (head, body) = connection.send_request(request).await.map_err(io::Error::other)?.into_parts();
         let body = body.collect().await.map_err(io::Error::other)?.to_bytes();
-        let (text, json) = (String::from_utf8_lossy(&body).into(), serde_json::from_slice(&body).unwrap_or_default());
+        let text = String::from_utf8_lossy(&body).into();
+        let json = serde_json::from_slice(&body).unwrap_or_default();
         Ok(Reply { status: head.status.as_u16(), headers: head.headers, text, json })
     }
 }

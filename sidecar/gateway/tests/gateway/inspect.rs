@@ -31,7 +31,8 @@ async fn follow(http: &Http, route: &str, is_expected: impl Fn(&Value) -> bool) 
 #[tokio::test]
 async fn a_blocking_read_of_an_election_follows_its_leader() {
     let h = start().await;
-    let (http, client) = (h.http(1), h.client().await);
+    let http = h.http(1);
+    let client = h.client().await;
     let route = "locks?at=/dispatch";
     assert_eq!(get(&http, route).await["locks"], json!([]));
 
@@ -53,7 +54,8 @@ async fn a_blocking_read_of_an_election_follows_its_leader() {
 #[tokio::test]
 async fn lists_are_filtered_and_paged_and_follow_an_expired_session() {
     let h = start().await;
-    let (http, client) = (h.http(1), h.client().await);
+    let http = h.http(1);
+    let client = h.client().await;
     let mut guards = Vec::new();
     for name in ["a", "b", "Export"] {
         guards.push(Mutex::new(&client, format!("/locks/{name}")).unwrap().lock().await.unwrap());
@@ -85,7 +87,8 @@ async fn lists_are_filtered_and_paged_and_follow_an_expired_session() {
 #[tokio::test]
 async fn the_overview_reports_rejected_settings_and_failing_jobs() {
     let h = start().await;
-    let (http, client) = (h.http(1), h.client().await);
+    let http = h.http(1);
+    let client = h.client().await;
     for (path, value) in [("/config/orders,prod/limit", "5"), ("/config/application/limit", "1")] {
         client.create(path).data(value).parents().await.unwrap();
     }
@@ -120,7 +123,8 @@ async fn the_overview_reports_rejected_settings_and_failing_jobs() {
 #[tokio::test]
 async fn the_overview_groups_task_reports_and_follows_their_removal() {
     let h = start().await;
-    let (http, client) = (h.http(1), h.client().await);
+    let http = h.http(1);
+    let client = h.client().await;
     client.create("/jobs/listed").data(r#"{"v":1}"#).parents().await.unwrap();
     let shards = ["a", "b", "c", "d"].map(|replica| ("web", "partition", "shards", "failing", replica));
     let others = [
@@ -166,7 +170,8 @@ async fn task_problems(http: &Http) -> Vec<Value> {
 #[tokio::test]
 async fn a_withdrawn_permission_hides_cached_reports() {
     let h = start().await;
-    let (http, client) = (h.http(1), h.client().await);
+    let http = h.http(1);
+    let client = h.client().await;
     let _open = Mutex::new(&client, "/locks/open").unwrap().lock().await.unwrap();
     let _other = Mutex::new(&client, "/other").unwrap().lock().await.unwrap();
     let routes = ["locks?at=/other", "jobs", "sessions/details", "config/applications", "config/contexts?at=orders"];
@@ -197,7 +202,8 @@ async fn a_withdrawn_permission_hides_cached_reports() {
 #[tokio::test]
 async fn the_overview_reports_a_lost_quorum_with_the_last_known_locks() {
     let mut h = Harness::with(TestEnsemble::builder().members(3).tick(Duration::from_secs(2)), |_, _| {}).await;
-    let (http, client) = (h.http(1), h.client().await);
+    let http = h.http(1);
+    let client = h.client().await;
     let _guard = Mutex::new(&client, "/locks/a").unwrap().lock().await.unwrap();
     h.ensemble.agreed().await.unwrap();
 
@@ -244,11 +250,14 @@ async fn a_long_list_of_ephemeral_nodes_has_each_node_once() {
 #[tokio::test]
 async fn usage_routes_rank_sessions_and_subtrees() {
     let h = start().await;
-    let (http, _idle, client) = (h.http(1), h.client().await, h.client().await);
+    let http = h.http(1);
+    let _idle = h.client().await;
+    let client = h.client().await;
     client.create("/large").ephemeral().await.unwrap();
     client.set("/large", vec![0_u8; 5_000]).await.unwrap();
 
-    let (load, space) = (get(&http, "usage/load?sort=ephemerals&limit=1").await, get(&http, "usage/space").await);
+    let load = get(&http, "usage/load?sort=ephemerals&limit=1").await;
+    let space = get(&http, "usage/space").await;
 
     assert!(load["sessions"][0]["ephemerals"] == 1 && load["sessions"][1].is_null(), "{load}");
     assert!(space["largest"][0]["data_bytes"] == 5_000 && space["tree_bytes"].as_u64() > Some(5_000), "{space}");

@@ -67,7 +67,8 @@ async fn invalid_input_names_its_field_and_changes_nothing() {
 #[tokio::test]
 async fn cross_site_browser_requests_are_rejected() {
     let h = Harness::start(1).await;
-    let (http, url) = (h.http(1), h.url(1));
+    let http = h.http(1);
+    let url = h.url(1);
     let browser = http.header("accept-language", "en");
 
     for (client, status) in [
@@ -125,7 +126,8 @@ async fn a_client_that_sends_an_oversized_body_to_the_end_receives_the_error() {
 async fn a_connection_beyond_the_limit_is_closed_until_another_one_closes() {
     let builder = TestEnsemble::builder().members(1).settings(|config| config.connections_per_address = 1);
     let h = Harness::with(builder, |_, _| {}).await;
-    let (http, path) = (h.http(1), "/api/v1/services");
+    let http = h.http(1);
+    let path = "/api/v1/services";
     let mut open = http.connect().await.unwrap();
     http.send_on(&mut open, Method::GET, path, "").await.unwrap().ok();
 

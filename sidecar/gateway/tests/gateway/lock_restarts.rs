@@ -19,7 +19,9 @@ use crate::{
 
 /// Repeats a request while the sidecar is down or not ready.
 pub(crate) async fn retry(http: &Http, route: &str, body: Value) -> Reply {
-    let (http, path, body) = (http.clone(), format!("/api/v1/locks/{route}"), body.to_string());
+    let http = http.clone();
+    let path = format!("/api/v1/locks/{route}");
+    let body = body.to_string();
     eventually("a response", async move || {
         let reply = http.try_send(Method::POST, &path, body.clone()).await;
         reply.ok().filter(|reply| reply.status < 500)
@@ -61,7 +63,8 @@ async fn holders_keep_their_tokens_through_restarts_of_members_and_observers() {
         |sidecar, kind| json!({"id": kind, "path": format!("/{kind}-{sidecar}"), "kind": kind, "ttl_ms": 30_000});
 
     for sidecar in [harness.ensemble.leader().await.unwrap(), 4] {
-        let (http, mut tokens) = (harness.http(sidecar), Vec::new());
+        let http = harness.http(sidecar);
+        let mut tokens = Vec::new();
         for kind in ["lock", "election"] {
             tokens.push((kind, retry(&http, "acquire", request(sidecar, kind)).await.ok()["token"].clone()));
         }
@@ -87,9 +90,11 @@ async fn holders_keep_their_tokens_through_restarts_of_members_and_observers() {
 #[tokio::test]
 async fn waiters_keep_their_positions_and_can_leave() {
     let (mut harness, client) = start_with_observers().await;
-    let (http, mutex) = (harness.http(2), Mutex::new(&client, PATH).unwrap());
+    let http = harness.http(2);
+    let mutex = Mutex::new(&client, PATH).unwrap();
     let wait = |id: &'static str| {
-        let (http, request) = (http.clone(), json!({"id": id, "path": PATH, "wait_ms": 60_000}));
+        let http = http.clone();
+        let request = json!({"id": id, "path": PATH, "wait_ms": 60_000});
         tokio::spawn(async move { retry(&http, "acquire", request).await.ok()["token"].clone() })
     };
     let guard = mutex.lock().await.unwrap();
@@ -163,7 +168,8 @@ async fn a_lost_session_is_not_resumed_although_the_ensemble_still_has_it() {
 #[tokio::test]
 async fn a_dead_holder_keeps_its_deadline_and_expires_one_ttl_after_a_restart() {
     let (mut harness, client) = start_with_observers().await;
-    let (http, mutex) = (harness.http(2), Mutex::new(&client, PATH).unwrap());
+    let http = harness.http(2);
+    let mutex = Mutex::new(&client, PATH).unwrap();
     // Both are in one session, which the live holder keeps alive.
     let live = retry(&http, "acquire", json!({"id": "live", "path": "/live", "ttl_ms": 5000})).await.ok();
     let sent = Instant::now();
@@ -228,7 +234,8 @@ async fn the_release_of_a_waiter_succeeds_only_once_its_node_is_deleted() {
 async fn a_late_restart_or_a_damaged_or_missing_file_loses_the_lock_only_after_its_deadline() {
     for fault in ["late", "damaged", "missing"] {
         let (mut harness, client) = start_with_observers().await;
-        let (http, sent) = (harness.http(2), Instant::now());
+        let http = harness.http(2);
+        let sent = Instant::now();
         let lease = retry(&http, "acquire", json!({"id": "a", "path": PATH, "ttl_ms": 2000})).await.ok();
         let [file] = files(&harness, 2).try_into().unwrap();
 
@@ -298,7 +305,8 @@ async fn a_session_is_stored_once_and_privately() {
     use std::os::unix::fs::MetadataExt as _;
 
     let harness = start(1).await;
-    let (http, mut versions) = (harness.http(1), Vec::new());
+    let http = harness.http(1);
+    let mut versions = Vec::new();
     for id in ["a", "b", "c"] {
         acquire(&http, id, 0).await.ok();
         renew(&http, id).await.ok();

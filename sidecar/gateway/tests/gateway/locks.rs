@@ -93,7 +93,8 @@ async fn an_emoji_in_a_name_is_reported_as_an_invalid_path() {
 #[tokio::test]
 async fn whole_numbers_may_have_a_fraction_or_an_exponent() {
     let harness = start(1).await;
-    let (http, acquire) = (harness.http(1), "/api/v1/locks/acquire");
+    let http = harness.http(1);
+    let acquire = "/api/v1/locks/acquire";
     let body = |ttl| format!(r#"{{"id": "a", "path": "/a", "ttl_ms": {ttl}, "holder": {{"pid": 7.0}}}}"#);
 
     for ttl in ["9000.0", "9e3", "9000"] {
@@ -109,7 +110,8 @@ async fn whole_numbers_may_have_a_fraction_or_an_exponent() {
 #[tokio::test]
 async fn http_and_rust_share_one_queue_and_one_sequence_of_tokens() {
     let harness = start(1).await;
-    let (http, client) = (harness.http(1), harness.client().await);
+    let http = harness.http(1);
+    let client = harness.client().await;
     let mutex = Mutex::new(&client, PATH).unwrap();
 
     let first = acquire(&http, "first", 0).await.ok();
@@ -135,7 +137,8 @@ async fn http_and_rust_share_one_queue_and_one_sequence_of_tokens() {
 #[tokio::test]
 async fn acquire_and_release_are_idempotent() {
     let harness = start(1).await;
-    let (http, client) = (harness.http(1), harness.client().await);
+    let http = harness.http(1);
+    let client = harness.client().await;
     let token = acquire(&http, "a", 1).await.ok()["token"].clone();
     assert_eq!(acquire(&http, "a", 0).await.ok()["token"], token);
     assert_eq!(post(&http, "acquire", json!({"id": "a", "path": "/locks/other"})).await.code(), "id_in_use");
@@ -166,7 +169,8 @@ async fn acquire_and_release_are_idempotent() {
 #[tokio::test]
 async fn a_holder_that_stops_renewing_and_a_waiter_that_disconnects_expire() {
     let harness = start(1).await;
-    let (http, client) = (harness.http(1), harness.client().await);
+    let http = harness.http(1);
+    let client = harness.client().await;
     let request = |id| json!({"id": id, "path": PATH, "ttl_ms": 2000, "wait_ms": 600_000});
     let guard = Mutex::new(&client, PATH).unwrap().lock().await.unwrap();
     tokio::select! {
@@ -187,7 +191,8 @@ async fn a_holder_that_stops_renewing_and_a_waiter_that_disconnects_expire() {
 #[tokio::test]
 async fn a_disconnected_waiter_gets_no_new_ttl_with_the_grant() {
     let harness = start(1).await;
-    let (http, client) = (harness.http(1), harness.client().await);
+    let http = harness.http(1);
+    let client = harness.client().await;
     let mutex = Mutex::new(&client, PATH).unwrap();
     let guard = mutex.lock().await.unwrap();
     tokio::select! {
@@ -222,7 +227,8 @@ async fn a_waiting_renewal_returns_before_the_callers_deadline() {
 #[tokio::test]
 async fn followers_read_the_description_of_the_leader() {
     let harness = start(1).await;
-    let (http, client) = (harness.http(1), harness.client().await);
+    let http = harness.http(1);
+    let client = harness.client().await;
     let holder = json!({"name": "web-1", "host": "lock-h/1 & more", "pid": 7, "task": "\u{1F600}".repeat(64), "address": "http://h:80/"});
 
     for kind in ["election", "lock"] {
@@ -261,7 +267,8 @@ async fn a_waiting_renewal_reports_an_eviction() {
 #[tokio::test]
 async fn an_election_is_shared_with_rust_candidates() {
     let harness = start(1).await;
-    let (http, client) = (harness.http(1), harness.client().await);
+    let http = harness.http(1);
+    let client = harness.client().await;
     let request = |id| json!({"id": id, "path": "/leader", "kind": "election", "holder": {"name": "web-1"}});
     let election = Election::builder(&client, "/leader").id("rust").build().unwrap();
 
@@ -296,7 +303,8 @@ async fn shutdown_or_partition_frees_the_lock_only_after_its_lease_expires() {
         let mut saw_leaving = false;
         let renew = async {
             loop {
-                let (sent, body) = (Instant::now(), json!({"id": "a", "wait_ms": 50}).to_string());
+                let sent = Instant::now();
+                let body = json!({"id": "a", "wait_ms": 50}).to_string();
                 match http.try_send(axum::http::Method::POST, "/api/v1/locks/renew", body).await {
                     Ok(reply) if reply.status == 200 => {
                         deadline = sent + Duration::from_millis(reply.json["valid_for_ms"].as_u64().unwrap());
@@ -316,7 +324,8 @@ async fn shutdown_or_partition_frees_the_lock_only_after_its_lease_expires() {
 #[tokio::test]
 async fn invalid_requests_name_the_field_and_change_nothing() {
     let harness = start(1).await;
-    let (http, client) = (harness.http(1), harness.client().await);
+    let http = harness.http(1);
+    let client = harness.client().await;
     for (field, value) in [
         ("id", json!("")),
         ("id", json!("x".repeat(65))),
@@ -340,7 +349,8 @@ async fn invalid_requests_name_the_field_and_change_nothing() {
 async fn at_the_limit_of_holders_and_waiters_only_new_ones_are_rejected() {
     let builder = TestEnsemble::builder().members(1).tick(Duration::from_secs(2));
     let harness = Harness::with(builder, |_, settings| settings.holds_max = Some(2)).await;
-    let (http, client) = (harness.http(1), harness.client().await);
+    let http = harness.http(1);
+    let client = harness.client().await;
     let other = json!({"id": "other", "path": "/locks/other"});
     let token = acquire(&http, "holder", 0).await.ok()["token"].clone();
     let waiter = wait_for_lock(&http, "waiter");

@@ -67,7 +67,8 @@ async fn waiting_requests_and_idle_connections_leave_space_for_renewals() {
 #[tokio::test]
 async fn oversized_view_is_rejected_until_its_data_is_deleted() {
     let h = start().await;
-    let (client, http) = (h.client().await, h.http(1));
+    let client = h.client().await;
+    let http = h.http(1);
 
     for (node, route) in [("/config/a/x", "/api/v1/config"), ("/services/a/x", "/api/v1/instances")] {
         let path = format!("{route}?at=a");
@@ -87,7 +88,8 @@ async fn oversized_view_is_rejected_until_its_data_is_deleted() {
 #[tokio::test]
 async fn response_that_escaping_makes_too_large_can_be_read_in_pages() {
     let h = start().await;
-    let (client, http) = (h.client().await, h.http(1));
+    let client = h.client().await;
+    let http = h.http(1);
     for key in ["x", "y"] {
         client.set(&format!("/config/a/{key}"), "\u{1}".repeat(50_000)).or_create().await.unwrap();
     }
@@ -100,7 +102,9 @@ async fn response_that_escaping_makes_too_large_can_be_read_in_pages() {
 #[tokio::test]
 async fn unfinished_upload_blocks_large_responses_but_not_locks() {
     let h = start().await;
-    let (client, http, address) = (h.client().await, h.http(1), h.address(1, "http"));
+    let client = h.client().await;
+    let http = h.http(1);
+    let address = h.address(1, "http");
     client.set("/config/a/x", "x".repeat(20_000)).or_create().await.unwrap();
     let read = async |status: u16| Some(http.get("/api/v1/config?at=a").await).filter(|reply| reply.status == status);
 
@@ -117,7 +121,9 @@ async fn unfinished_upload_blocks_large_responses_but_not_locks() {
 #[tokio::test]
 async fn full_tree_rejects_edits_with_429_and_still_grants_locks() {
     let h = start().await;
-    let (client, http, value) = (h.client().await, h.http(1), "x".repeat(200_000));
+    let client = h.client().await;
+    let http = h.http(1);
+    let value = "x".repeat(200_000);
     for n in 0..40 {
         // The last of these are rejected.
         _ = client.create(&format!("/n{n}")).data(value.clone()).await;
@@ -133,11 +139,13 @@ async fn full_tree_rejects_edits_with_429_and_still_grants_locks() {
 async fn load_covers_all_servers_and_names_those_that_do_not_respond() {
     // Four observers do not fit on three members, so at least one is behind a relay.
     let builder = TestEnsemble::builder().members(3).observers(4).feed_max(1).tick(Duration::from_secs(3));
-    let (mut h, mut clients) = (Harness::with(builder, |_, _| {}).await, Vec::new());
+    let mut h = Harness::with(builder, |_, _| {}).await;
+    let mut clients = Vec::new();
     for server in 1..=7 {
         clients.push(Client::builder(h.ensemble.endpoint(server)).client_name("app").connect().await.unwrap());
     }
-    let (member, observer) = (h.http(1), h.http(4));
+    let member = h.http(1);
+    let observer = h.http(4);
     let load = async |http: &Http| {
         let body = http.get("/api/v1/usage/load?limit=100").await.ok();
         let rows = body["sessions"].as_array().unwrap().iter().filter(|row| row["client_name"] == "app");

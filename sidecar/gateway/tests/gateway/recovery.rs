@@ -42,7 +42,8 @@ async fn register(client: &Client) -> Registration {
 }
 
 async fn lookup(harness: &Harness, sidecar: u8) -> (ResponseCode, Vec<String>) {
-    let (mut query, mut buffer) = (Message::query(), [0; 512]);
+    let mut query = Message::query();
+    let mut buffer = [0; 512];
     query.add_query(Query::query("stock.service.quorate.internal.".parse().unwrap(), RecordType::A));
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     socket.send_to(&query.to_vec().unwrap(), harness.address(sidecar, "dns")).await.unwrap();

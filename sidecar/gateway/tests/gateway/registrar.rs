@@ -56,7 +56,8 @@ pub(crate) fn builder(members: u8) -> quorate_sidecar::testing::TestEnsembleBuil
 #[tokio::test]
 async fn an_instance_is_registered_updated_and_deregistered() {
     let h = Harness::start(1).await;
-    let (http, client) = (h.http(1), h.client().await);
+    let http = h.http(1);
+    let client = h.client().await;
     let view = Discovery::spring(&client).service("orders").watch().await.unwrap();
     let definition = json!({
         "service": "orders", "address": "10.4.2.11", "port": 8443, "tls": true, "zone": "b", "weight": 3,
@@ -129,7 +130,8 @@ async fn clamped_durations_are_reported() {
 #[tokio::test]
 async fn a_ttl_check_is_renewed_without_writes_and_then_expires() {
     let h = Harness::start(1).await;
-    let (http, client) = (h.http(1), h.client().await);
+    let http = h.http(1);
+    let client = h.client().await;
     let lasting = orders(json!([{ "ttl_ms": 60_000 }]));
 
     assert_eq!(http.post(REGISTER, lasting.clone()).await.ok()["status"], "UP");
@@ -151,7 +153,8 @@ async fn a_ttl_check_is_renewed_without_writes_and_then_expires() {
 #[tokio::test]
 async fn only_the_owning_sidecar_changes_an_instance_but_any_sets_its_status() {
     let h = Harness::with(builder(1).observers(1), |_, _| {}).await;
-    let (owner, other) = (h.http(1), h.http(h.ensemble.observers().next().unwrap()));
+    let owner = h.http(1);
+    let other = h.http(h.ensemble.observers().next().unwrap());
     owner.post(REGISTER, orders(json!([]))).await.ok();
     status_becomes(&other, "orders", "UP").await;
 
@@ -171,12 +174,15 @@ async fn only_the_owning_sidecar_changes_an_instance_but_any_sets_its_status() {
 #[tokio::test]
 async fn registration_obeys_the_access_policy_and_token_revocation_deregisters() {
     let h = Harness::start(1).await;
-    let (client, mock) = (h.client().await, Mock::start("200 OK", None).await);
+    let client = h.client().await;
+    let mock = Mock::start("200 OK", None).await;
     let admin = client.admin();
     client.create("/services/orders").parents().await.unwrap();
     admin.finish_upgrade().await.unwrap();
     let http = async |name: &str| h.http(1).token(&admin.issue_token(name).await.unwrap());
-    let (first, second, stranger) = (http("first").await, http("second").await, http("stranger").await);
+    let first = http("first").await;
+    let second = http("second").await;
+    let stranger = http("stranger").await;
     let policy = "mode = 'on'\n[operators]\nwho = ['local']\nensemble = ['access']\nread = ['/']\n\
                   [orders]\nwho = ['token:first', 'token:second']\nwrite = ['/services/orders']\n";
     admin.set_access(policy, None).await.unwrap();
@@ -202,8 +208,8 @@ async fn registration_obeys_the_access_policy_and_token_revocation_deregisters()
 async fn a_restart_replaces_the_node_without_a_gap() {
     let mut h = Harness::with(builder(1).observers(1), |_, _| {}).await;
     let sidecar = h.ensemble.observers().next().unwrap();
-    let (client, mock) =
-        (Client::builder(h.ensemble.endpoint(1)).connect().await.unwrap(), Mock::start("200 OK", None).await);
+    let client = Client::builder(h.ensemble.endpoint(1)).connect().await.unwrap();
+    let mock = Mock::start("200 OK", None).await;
     let checks = json!([{ "http": "/", "port": mock.address.port(), "interval_ms": 1000 }]);
     h.http(sidecar).post(REGISTER, orders(checks)).await.ok();
     status_becomes(&h.http(1), "orders", "UP").await;
@@ -297,15 +303,18 @@ pub(crate) fn write_file(directory: &Path, name: &str, service: &str, rest: &str
 
 #[tokio::test]
 async fn service_files_are_reloaded_and_a_broken_file_keeps_its_last_definition() {
-    let (directory, mock) = (tempfile::tempdir().unwrap(), Mock::start("200 OK", None).await);
-    let (dir, port) = (directory.path(), mock.address.port());
+    let directory = tempfile::tempdir().unwrap();
+    let mock = Mock::start("200 OK", None).await;
+    let dir = directory.path();
+    let port = mock.address.port();
     let checked = format!("port = {port}\nchecks = [{{ http = '/', headers = {{ Host = 'shop.example' }} }}]");
     write_file(dir, "orders.toml", "orders", &checked);
     for name in ["changed", "deleted", "renamed"] {
         write_file(dir, &format!("{name}.toml"), name, "port = 1\nchecks = []");
     }
     let mut h = Harness::with(builder(1), |_, settings| settings.registrar.services_dir = Some(dir.into())).await;
-    let (http, client) = (h.http(1), h.client().await);
+    let http = h.http(1);
+    let client = h.client().await;
     for service in ["orders", "changed", "deleted", "renamed"] {
         status_becomes(&http, service, "UP").await;
     }

@@ -70,7 +70,8 @@ fn probed(mock: &Mock, path: &str) -> Value {
 
 #[tokio::test]
 async fn registering_again_after_the_loss_of_the_directory_leaves_no_gap() {
-    let ((mut h, client), mock) = (start().await, Mock::start("200 OK", None).await);
+    let (mut h, client) = start().await;
+    let mock = Mock::start("200 OK", None).await;
     h.http(OBSERVER).post(REGISTER, probed(&mock, "/")).await.ok();
     status_becomes(&h.http(1), "orders", "UP").await;
     let before = node(&client).await.unwrap();
@@ -150,7 +151,8 @@ async fn maintenance_mode_survives_a_restart_without_the_grant_for_overrides() {
 
 #[tokio::test]
 async fn an_edited_check_keeps_the_instance_up_until_it_fails() {
-    let (h, mock) = (Harness::start(1).await, Mock::start("200 OK", None).await);
+    let h = Harness::start(1).await;
+    let mock = Mock::start("200 OK", None).await;
     let http = h.http(1);
     http.post(REGISTER, probed(&mock, "/old")).await.ok();
     status_becomes(&http, "orders", "UP").await;
@@ -172,8 +174,8 @@ async fn an_instance_survives_the_rotation_of_its_token_but_not_the_last_revocat
     let new = with_token(&h, &client, "web").await;
     h.ensemble.agreed().await.unwrap();
     old.post(REGISTER, orders(json!([{ "ttl_ms": 600_000, "id": "beat" }]))).await.ok();
-    let (before, view) =
-        (node(&client).await.unwrap(), Discovery::spring(&client).service("orders").watch().await.unwrap());
+    let before = node(&client).await.unwrap();
+    let view = Discovery::spring(&client).service("orders").watch().await.unwrap();
     let revision = view.revision();
 
     admin.end_tokens("web", Some(&old_id)).await.unwrap();
@@ -198,7 +200,8 @@ async fn a_restart_keeps_the_state_of_each_check_and_revives_no_expired_ttl() {
     // Its reply follows the storing of the reports.
     put(&h.http(OBSERVER), "check/register", json!({ "Name": "d", "ServiceID": "web", "TTL": "10m" })).await.ok();
     h.http(OBSERVER).post(REGISTER, orders(json!([{ "ttl_ms": 3000 }]))).await.ok();
-    let (expired, session) = (sleep(Duration::from_secs(3)), node(&client).await.unwrap().ephemeral_owner);
+    let expired = sleep(Duration::from_secs(3));
+    let session = node(&client).await.unwrap().ephemeral_owner;
 
     h.ensemble.kill(OBSERVER);
     h.ensemble.expire_session(session.unwrap().0).await.unwrap();
@@ -236,7 +239,8 @@ async fn a_renewed_deadline_survives_a_restart() {
 async fn a_dead_instance_is_removed_when_another_program_registers_its_address() {
     let (h, client) = start().await;
     client.admin().finish_upgrade().await.unwrap();
-    let (web, pay) = (with_token(&h, &client, "web").await, with_token(&h, &client, "pay").await);
+    let web = with_token(&h, &client, "web").await;
+    let pay = with_token(&h, &client, "pay").await;
     h.ensemble.agreed().await.unwrap();
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
@@ -282,7 +286,8 @@ async fn an_instance_that_was_unreachable_before_a_restart_is_removed_when_its_a
 
 #[tokio::test]
 async fn a_restart_during_a_recovery_replaces_the_retained_copy_without_a_gap() {
-    let ((mut h, _), mock) = (start().await, Mock::start("200 OK", None).await);
+    let (mut h, _) = start().await;
+    let mock = Mock::start("200 OK", None).await;
     h.http(OBSERVER).post(REGISTER, probed(&mock, "/")).await.ok();
     status_becomes(&h.http(1), "orders", "UP").await;
     stores(&h, true).await;

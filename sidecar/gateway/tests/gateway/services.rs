@@ -46,7 +46,8 @@ async fn listing(http: &Http, expected: &[&str]) -> Value {
 #[tokio::test]
 async fn instances_are_filtered_and_paged() {
     let h = Harness::start(1).await;
-    let (client, http) = (h.client().await, h.http(1));
+    let client = h.client().await;
+    let http = h.http(1);
     let text = "<b>\"x\"\r\n\u{202e}";
     let _registered = [
         register(&client, instance("orders", "a").zone("z1").tag("canary").weight(3).meta("note", text)).await,
@@ -85,7 +86,8 @@ async fn instances_are_filtered_and_paged() {
 #[tokio::test]
 async fn blocked_readers_return_with_the_next_change_and_write_nothing() {
     let h = Harness::start(1).await;
-    let (client, http) = (h.client().await, h.http(1));
+    let client = h.client().await;
+    let http = h.http(1);
     let before = h.ensemble.status(1).unwrap();
     let empty = http.get(ORDERS).await.ok();
     let catalog = http.get("/api/v1/services").await.ok();

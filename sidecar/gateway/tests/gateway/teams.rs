@@ -47,7 +47,8 @@ fn instance(service: &str) -> quorate_recipes::discovery::InstanceBuilder {
 /// Starts a job that always fails, and waits for its first failure.
 async fn fail_job(client: &Client, path: &str) {
     let job = || Job::builder(client, path).every(Duration::from_millis(200)).build().unwrap();
-    let (running, job) = (job(), job());
+    let running = job();
+    let job = job();
     tokio::spawn(async move { running.run(CancellationToken::new(), |_| async { Err::<(), _>("disk full") }).await });
     eventually(path, async || job.history().await.unwrap().into_iter().find(|run| run.error.is_some())).await;
 }
@@ -69,7 +70,8 @@ async fn becomes(http: &Http, route: &str, (list, field): (&str, &str), expected
 #[tokio::test]
 async fn the_policy_of_the_security_guide_covers_every_recipe() {
     let h = start_with_policy().await;
-    let ((web, _), (rival, operator)) = (team(&h, "web").await, team(&h, "rival").await);
+    let (web, _) = team(&h, "web").await;
+    let (rival, operator) = team(&h, "rival").await;
 
     let mutexes = ["/locks/web/a", "/locks/web/b"].map(|path| Mutex::new(&web, path).unwrap());
     let guard = mutexes[0].lock().await.unwrap();
@@ -81,7 +83,8 @@ async fn the_policy_of_the_security_guide_covers_every_recipe() {
     Semaphore::new(&web, "/locks/web/exports", 3).unwrap().acquire(2).await.unwrap().release().await.unwrap();
     Election::builder(&web, "/web/leader").build().unwrap().campaign().await.unwrap().resign().await.unwrap();
 
-    let (partitions, done) = (Partitions::new(&web, "/web/partitions", ["eu"]).unwrap(), CancellationToken::new());
+    let partitions = Partitions::new(&web, "/web/partitions", ["eu"]).unwrap();
+    let done = CancellationToken::new();
     let work = |_| {
         done.cancel();
         async {}
@@ -115,7 +118,8 @@ async fn the_policy_of_the_security_guide_covers_every_recipe() {
 #[tokio::test]
 async fn a_team_sees_its_own_state_and_no_other_names() {
     let h = start_with_policy().await;
-    let ((web, http), (rival, _)) = (team(&h, "web").await, team(&h, "rival").await);
+    let (web, http) = team(&h, "web").await;
+    let (rival, _) = team(&h, "rival").await;
     // The views open before the team's nodes exist.
     assert_eq!(column(&get(&http, "overview").await["unchecked"], "area"), ["settings", "jobs", "services", "locks"]);
     // Otherwise, this node would appear whenever a failing job is first reported.
@@ -169,7 +173,8 @@ async fn fail_leader_task(client: &Client, service: &str) {
 #[tokio::test]
 async fn a_team_sees_only_its_own_failing_tasks() {
     let h = start_with_policy().await;
-    let ((web, http), (rival, operator)) = (team(&h, "web").await, team(&h, "rival").await);
+    let (web, http) = team(&h, "web").await;
+    let (rival, operator) = team(&h, "rival").await;
 
     let overview = async {
         eventually("both reports", async || {
@@ -201,7 +206,8 @@ async fn readable_subtrees_are_the_topmost_own_grants_relative_to_the_namespace(
 
     assert_eq!(client.readable("/a").await.unwrap().subtrees, ["/a/b/c", "/a/b2"]);
     let nested = client.namespace("/a").unwrap();
-    let (partial, whole) = (nested.readable("/b").await.unwrap(), nested.readable("/b/c/x").await.unwrap());
+    let partial = nested.readable("/b").await.unwrap();
+    let whole = nested.readable("/b/c/x").await.unwrap();
     assert_eq!((partial.subtrees, partial.all_nodes), (vec!["/b/c".to_owned()], false));
     assert_eq!((whole.subtrees, whole.all_nodes), (vec!["/b/c/x".to_owned()], true));
 }
@@ -210,7 +216,8 @@ async fn readable_subtrees_are_the_topmost_own_grants_relative_to_the_namespace(
 async fn the_overview_reports_what_acls_hide() {
     let h = start().await;
     let owner = Client::builder(h.ensemble.endpoints()).auth("digest", "u:p").connect().await.unwrap();
-    let (http, private) = (h.http(1), [Acl::creator(Permissions::ALL)]);
+    let http = h.http(1);
+    let private = [Acl::creator(Permissions::ALL)];
     owner.create("/secret").acl(private.clone()).await.unwrap();
     let _guard = Mutex::new(&owner, "/locks/a").unwrap().lock().await.unwrap();
     assert_eq!(get(&http, "overview").await["unchecked"], json!([]));
@@ -254,7 +261,8 @@ async fn an_observer_reports_that_it_has_not_checked_the_members() {
 #[tokio::test]
 async fn an_instance_is_named_by_its_path() {
     let h = start().await;
-    let (client, http) = (h.client().await, h.http(1));
+    let client = h.client().await;
+    let http = h.http(1);
     let data = json!({ "name": "pay", "id": "other", "address": "127.0.0.1", "port": 80 });
     client.create("/services/web/one").data(data.to_string()).parents().await.unwrap();
 
@@ -275,7 +283,8 @@ async fn an_instance_is_named_by_its_path() {
 #[tokio::test]
 async fn a_settings_report_belongs_to_the_application_in_its_path() {
     let h = start().await;
-    let (client, http) = (h.client().await, h.http(1));
+    let client = h.client().await;
+    let http = h.http(1);
     let report = json!({
         "application": "pay", "profiles": [], "contexts": [], "host": "h", "pid": 1, "revision": 1, "rejected": [],
     });
@@ -292,7 +301,8 @@ async fn a_settings_report_belongs_to_the_application_in_its_path() {
 #[tokio::test]
 async fn blocking_query_of_the_services_returns_when_a_grant_changes() {
     let h = start_with_policy().await;
-    let ((_, web), (rival, _)) = (team(&h, "web").await, team(&h, "rival").await);
+    let (_, web) = team(&h, "web").await;
+    let (rival, _) = team(&h, "rival").await;
     let registry = Registry::spring(&rival);
     let _registrations =
         (registry.register(instance("payments")).await.unwrap(), registry.register(instance("web")).await);

@@ -32,7 +32,9 @@ async fn is_listed(client: &Client, service: &str) -> bool {
 #[tokio::test]
 async fn only_the_last_worker_deregisters_and_a_late_duplicate_is_rejected() {
     let h = Harness::start(1).await;
-    let (http, client, definition) = (h.http(1), h.client().await, orders(json!([])));
+    let http = h.http(1);
+    let client = h.client().await;
+    let definition = orders(json!([]));
     for worker in ["1", "2"] {
         assert_eq!(join(&http, worker, &definition).await.ok()["worker_ttl_ms"], WORKER_TTL.as_millis() as u64);
     }
@@ -54,7 +56,9 @@ async fn only_the_last_worker_deregisters_and_a_late_duplicate_is_rejected() {
 #[tokio::test]
 async fn a_caller_without_a_worker_deregisters_all_workers() {
     let h = Harness::start(1).await;
-    let (http, client, definition) = (h.http(1), h.client().await, orders(json!([])));
+    let http = h.http(1);
+    let client = h.client().await;
+    let definition = orders(json!([]));
     join(&http, "1", &definition).await.ok();
 
     assert_eq!(http.post(REGISTER, definition).await.ok().get("worker_ttl_ms"), None);
@@ -65,8 +69,10 @@ async fn a_caller_without_a_worker_deregisters_all_workers() {
 
 #[tokio::test]
 async fn expired_leases_remove_an_instance_only_if_the_other_workers_have_left() {
-    let (h, mock) = (Harness::start(1).await, Mock::start("200 OK", None).await);
-    let (http, client) = (h.http(1), h.client().await);
+    let h = Harness::start(1).await;
+    let mock = Mock::start("200 OK", None).await;
+    let http = h.http(1);
+    let client = h.client().await;
     let named =
         |service: &str| with(orders(json!([{ "http": "/", "port": mock.address.port() }])), "service", service.into());
     for service in ["stalled", "recycled", "killed"] {
@@ -90,7 +96,8 @@ async fn expired_leases_remove_an_instance_only_if_the_other_workers_have_left()
 #[tokio::test]
 async fn after_a_restart_an_instance_waits_for_its_other_workers() {
     let outlasts_a_departure = async |is_wiped| {
-        let ((mut h, client), definition) = (start().await, orders(json!([])));
+        let (mut h, client) = start().await;
+        let definition = orders(json!([]));
         for worker in ["1", "2"] {
             join(&h.http(OBSERVER), worker, &definition).await.ok();
         }
@@ -114,7 +121,8 @@ async fn after_a_restart_an_instance_waits_for_its_other_workers() {
 #[tokio::test]
 async fn the_newest_definition_applies_and_repeats_keep_a_drain_without_writes() {
     let h = Harness::start(1).await;
-    let (http, client) = (h.http(1), h.client().await);
+    let http = h.http(1);
+    let client = h.client().await;
     let version = |version| with(orders(json!([])), "metadata", json!({ "version": version }));
     join(&http, "old", &version("1")).await.ok();
     join(&http, "new", &version("2")).await.ok();
@@ -173,12 +181,14 @@ async fn another_identity_cannot_remove_a_worker() {
 #[tokio::test]
 async fn workers_are_limited_in_number_and_length() {
     let h = Harness::start(1).await;
-    let (http, definition) = (h.http(1), orders(json!([])));
+    let http = h.http(1);
+    let definition = orders(json!([]));
     for worker in [String::new(), "x".repeat(65)] {
         assert_eq!(join(&http, &worker, &definition).await.json["field"], "worker");
     }
 
-    let (mut connection, mut admitted) = (http.connect().await.unwrap(), 0);
+    let mut connection = http.connect().await.unwrap();
+    let mut admitted = 0;
     let rejection = loop {
         let body = with(definition.clone(), "worker", admitted.to_string().into()).to_string();
         let reply = http.send_on(&mut connection, Method::POST, REGISTER, body).await.unwrap();

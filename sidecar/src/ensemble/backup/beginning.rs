@@ -105,7 +105,8 @@ pub(super) async fn begin(
     let ensemble_id = Lineage::of(&tree).successor_id();
     let longest_timeout_ms = tree.sessions().map(|session| session.timeout_ms).max().unwrap_or_default();
     let now_ms = next_second().await;
-    let (zxid, before) = (first_zxid(&tree, now_ms)?, last_entry(now_ms));
+    let zxid = first_zxid(&tree, now_ms)?;
+    let before = last_entry(now_ms);
     let copies = tree.copy_ephemerals(registration::retain_at);
     tree.begin(&Beginning { zxid, ensemble_id, member: *member, disk_id: dir.disk_id() });
     if !is_injected("forget-old-leases") {

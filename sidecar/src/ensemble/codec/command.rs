@@ -456,7 +456,8 @@ fn mode_to_proto(mode: CreateMode) -> (u32, u64) {
 }
 
 fn mode_from_proto(create: &peer::Create) -> Result<CreateMode, CommandError> {
-    let (mode, ttl_ms) = (create.mode, create.ttl_ms);
+    let mode = create.mode;
+    let ttl_ms = create.ttl_ms;
     Ok(match mode {
         0 => CreateMode::Persistent,
         1 => CreateMode::Ephemeral,

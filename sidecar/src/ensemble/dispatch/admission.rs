@@ -36,7 +36,8 @@ impl PeerService {
         handshake: &peer::Greeting,
         socket: Option<&PeerAtSocket>,
     ) -> Result<(), Status> {
-        let (me, link) = (self.identity.member(), self.links.get(peer));
+        let me = self.identity.member();
+        let link = self.links.get(peer);
         let link = link.ok_or_else(|| {
             let cause = if peer == me { "both have the same id" } else { "the caller is not in its member list" };
             Status::unauthenticated(format!(
@@ -67,7 +68,8 @@ impl PeerService {
             && self.identity.joined()
             && self.disks.registered(peer) != Some(handshake.disk_id)
         {
-            let (me, ours) = (self.identity.member(), self.identity.ensemble_id());
+            let me = self.identity.member();
+            let ours = self.identity.ensemble_id();
             return Err(Status::failed_precondition(format!(
                 "member {me} cannot accept member {peer} as a leader or candidate: member {me} belongs to ensemble \
                  {ours:016x}, which member {peer} has not joined; check the --data-dir of member {peer}, or restart \
@@ -145,7 +147,8 @@ fn check_certificate(peer: MemberId, addresses: &[String], socket: &PeerAtSocket
     if hosts.iter().any(|host| certificate.is_of_member(peer.0, host, socket.own_certificate())) {
         return Ok(());
     }
-    let (names, host) = (certificate.names(), handshake::truncate(hosts.first().unwrap_or(&"")));
+    let names = certificate.names();
+    let host = handshake::truncate(hosts.first().unwrap_or(&""));
     Err(Status::unauthenticated(format!(
         "peer authentication failed: the certificate for {names} is not valid for member {peer} at {host}; issue one \
          for that member and host"

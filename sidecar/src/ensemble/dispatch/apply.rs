@@ -86,7 +86,8 @@ impl ApplyDispatcher {
     }
 
     fn snapshot_installed(&self, snapshot: &StoredSnapshot) -> Option<FollowUp> {
-        let (member, membership) = (self.identity.member(), snapshot.meta.last_membership.membership());
+        let member = self.identity.member();
+        let membership = snapshot.meta.last_membership.membership();
         info!(%member, index = snapshot.index(), zxid = %snapshot.zxid, "installed snapshot from the leader");
         self.digests.forget_own();
         self.disks.set_voters(membership);
@@ -117,7 +118,8 @@ impl ApplyDispatcher {
             tree.ensemble_id()
         });
         let own = self.disks.registered(identity.member()) == Some(identity.disk_id());
-        let (ensemble_id, dir) = (ensemble_id.filter(|_| own && !identity.joined())?, self.dir.upgrade()?);
+        let ensemble_id = ensemble_id.filter(|_| own && !identity.joined())?;
+        let dir = self.dir.upgrade()?;
         Some(Box::pin(async move { identity.join(dir, ensemble_id).await }))
     }
 }

@@ -364,7 +364,8 @@ impl Peer for PeerService {
         let call_key_hash = link.map(|link| link.proof().own_key_hash()).unwrap_or_default();
         let own = self.identity.handshake(leader, theirs.disk_id);
         let established = self.disks.writes_open();
-        let (is_ready, leads) = (self.view.readiness.borrow().is_ready(), self.leadership.borrow().leads);
+        let is_ready = self.view.readiness.borrow().is_ready();
+        let leads = self.leadership.borrow().leads;
         let free_slot_depth = if is_ready { self.slots.free_slot_hops(!leads) } else { 0 };
         Ok(Response::new(peer::Greeting { report, call_key_hash, removed, established, free_slot_depth, ..own }))
     }
@@ -421,7 +422,8 @@ impl Peer for PeerService {
             .await
             .map_err(|error| Status::internal(format!("cannot receive the snapshot from member {peer}: {error}")))?;
         self.identity.received_snapshot(stored.index());
-        let (meta, snapshot) = (stored.meta.clone(), SnapshotFile { stored, tree: Some(Box::new(tree)) });
+        let meta = stored.meta.clone();
+        let snapshot = SnapshotFile { stored, tree: Some(Box::new(tree)) };
         let answer = self.raft.install_full_snapshot(vote, TypedSnapshot { meta, snapshot }).await.map_err(ended)?;
         self.stop.run_until_cancelled(self.votes_stored()).await.ok_or_else(shutting_down)?;
         Ok(Response::new(peer::SnapshotReply { vote: Some(codec::vote_to_proto(&answer.vote)) }))

@@ -69,7 +69,8 @@ impl FeedListener {
         });
         let parts = service.ensemble.parts.clone();
         loop {
-            let (connection, service) = (listener.accept().await, service.clone());
+            let connection = listener.accept().await;
+            let service = service.clone();
             let serving = async move {
                 let from = connection.peer();
                 if let Err(error) = service.serve(connection).await {
@@ -88,7 +89,8 @@ impl Service {
     async fn serve(&self, mut connection: Connection) -> io::Result<()> {
         let parts = &self.ensemble.parts;
         timeout(limits::CONNECTION_OPENING_MAX, connection.first_byte()).await??;
-        let (from, is_secured) = (connection.peer(), connection.is_secured());
+        let from = connection.peer();
+        let is_secured = connection.is_secured();
         let socket = parts.sockets.accepted(connection);
         let at_socket = socket.peer();
         let caller = Caller::read(socket, limits::CONNECTION_OPENING_MAX).await?;

@@ -77,7 +77,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn heartbeats_are_coalesced_when_idle_and_spread_under_load() {
-        let (pace, period) = (Pace::default(), Duration::from_millis(300));
+        let pace = Pace::default();
+        let period = Duration::from_millis(300);
         let moments = async |streams: usize| {
             let began = Instant::now();
             let signs = join_all((0..32).map(|_| pace.next_heartbeat(period).map(|()| began.elapsed())));
@@ -99,7 +100,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn other_tasks_run_between_frames_that_are_due_together() {
-        let (pace, order) = (Pace::default(), Mutex::new(String::new()));
+        let pace = Pace::default();
+        let order = Mutex::new(String::new());
         let due = (0..32).map(|_| async {
             pace.turn().await;
             order.lock().push('d');

@@ -58,7 +58,8 @@ impl<'a> Relay<'a> {
         down: impl Sink<peer::DownFrame, Error = io::Error> + Unpin,
         state_every: Duration,
     ) -> io::Result<()> {
-        let (pace, heartbeat_is_due) = (self.pace, Notify::new());
+        let pace = self.pace;
+        let heartbeat_is_due = Notify::new();
         // Pace heartbeats in a separate future, so an observer that stops reading cannot block the shared rate limiter.
         let heartbeats = async {
             loop {
@@ -80,14 +81,16 @@ impl<'a> Relay<'a> {
         heartbeat_is_due: &Notify,
     ) -> io::Result<()> {
         let ensemble = self.ensemble;
-        let (mut readiness, mut reached) = (ensemble.readiness(), ensemble.parts.source.reached());
+        let mut readiness = ensemble.readiness();
+        let mut reached = ensemble.parts.source.reached();
         let state = || peer::DownFrame { state: Some(ensemble.feed_state()), ..Default::default() };
         // Set when the observer exceeds its window, which can also happen if its replica is ahead of this one.
         let mut is_overfull = false;
         let mut missed_heartbeats = 0;
         let mut member_feeds = ensemble.parts.member_feeds.subscribe();
         member_feeds.mark_changed();
-        let (slot, mut last_request) = (self.slot, 0);
+        let slot = self.slot;
+        let mut last_request = 0;
         down.send(state()).await?;
         loop {
             is_overfull &= self.held_bytes >= WINDOW_BYTES;
@@ -134,7 +137,8 @@ impl<'a> Relay<'a> {
     fn take(&mut self, frame: peer::UpFrame) -> io::Result<()> {
         let peer::UpFrame { proposals, touch, barrier, enrol, observers, free_slot_hops } = frame;
         self.slot.heard(free_slot_hops, observers);
-        let (ensemble, slot) = (self.ensemble, self.slot);
+        let ensemble = self.ensemble;
+        let slot = self.slot;
         if !proposals.is_empty() {
             let mut reader = ProposalReader::default();
             let invalid = |error: CommandError| {
@@ -186,7 +190,8 @@ async fn renew_all(
     // The observer waits for its own replica to reach the index, so this server need not wait.
     let touch = |session| (session, ensemble.parts.keepalives.touch(SessionId(session)));
     let keepalives: Vec<_> = sessions.into_iter().map(touch).collect();
-    let (mut lapsed, mut touched_index) = (Vec::new(), 0);
+    let mut lapsed = Vec::new();
+    let mut touched_index = 0;
     for (session, touched) in keepalives {
         match touched.await {
             Ok(index) => touched_index = touched_index.max(index),

@@ -66,7 +66,9 @@ impl LogSender<'_> {
         let mut last =
             request.last.map(|last| EntryId { index: last.index, term: last.leader.unwrap_or_default().term });
         let source = &self.ensemble.parts.source;
-        let (log, mut reached, mut awaited) = (source.log(), source.reached(), self.slot.awaited.subscribe());
+        let log = source.log();
+        let mut reached = source.reached();
+        let mut awaited = self.slot.awaited.subscribe();
         loop {
             let Some(goal) = *reached.borrow_and_update() else { return Ok(()) };
             let has_snapshot = || source.snapshots().current().is_some();

@@ -245,7 +245,8 @@ impl Forwarder {
         stop: &CancellationToken,
     ) -> StreamEnd {
         let mut disputed = self.disputed.clone();
-        let (mut contact, mut low) = (self.contact.subscribe(), self.free_space.is_low());
+        let mut contact = self.contact.subscribe();
+        let mut low = self.free_space.is_low();
         let mut next_keepalive = Instant::now();
         // Send an empty keepalive on a new stream and when the leader is overdue. Otherwise its heartbeats suffice.
         let mut asks_for_leader = true;
@@ -317,7 +318,8 @@ impl Forwarder {
                         asks_for_leader = false;
                     }
                     let disk_low = *low.borrow_and_update();
-                    let (mut proposals, barrier) = (self.proposals.next_frame(), self.barriers.next());
+                    let mut proposals = self.proposals.next_frame();
+                    let barrier = self.barriers.next();
                     self.relayed.fill(&mut proposals);
                     room.send(peer::ForwardFrame { proposals, touch, barrier, disk_low });
                 }

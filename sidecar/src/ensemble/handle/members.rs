@@ -172,7 +172,8 @@ impl Ensemble {
     /// the current members, must therefore support it. A member that is being removed may be down or old, and one that
     /// is moving may be down.
     async fn prepare_first_change(&self, voter: &Voter, next: &Addresses) -> Result<(), UpgradeError> {
-        let (now, mut missing) = (voter.wanted(), 0);
+        let now = voter.wanted();
+        let mut missing = 0;
         for member in now.keys() {
             let Err(error) = voter.check_level(*member, LEVEL).await else { continue };
             let is_silent = matches!(error, UpgradeError::Silent { .. });
@@ -194,7 +195,8 @@ impl Ensemble {
     /// A warning if `--ensemble` differs from the actual membership.
     pub(crate) fn outdated_list(&self) -> Option<String> {
         let identity = &self.voter().ok()?.view.identity;
-        let (listed, known) = (identity.only_list()?, identity.known().now());
+        let listed = identity.only_list()?;
+        let known = identity.known().now();
         (identity.joined() && !list::still_matches(&known.members, listed)).then(|| {
             format!(
                 "--ensemble lists {}, but the members are {}; this member would use that list if it lost its \
@@ -261,7 +263,8 @@ impl Ensemble {
 
     /// The membership according to the applied log, which is all that an observer knows.
     fn applied_member_list(&self) -> MemberList {
-        let (desired, members) = (self.parts.replica.read(|tree| tree.roster().cloned()), self.status().members);
+        let desired = self.parts.replica.read(|tree| tree.roster().cloned());
+        let members = self.status().members;
         let mut all = desired.clone().unwrap_or_default().members;
         all.extend(members.iter().map(|member| (member.id, member.peer_address.clone())));
         let entry = |(member, address)| {
@@ -277,7 +280,8 @@ impl Ensemble {
 impl Voter {
     /// The desired members, at the addresses that others use. An initial member's own entry may be a wildcard address.
     fn wanted(&self) -> Addresses {
-        let (me, known) = (self.view.identity.member(), self.view.identity.known().now());
+        let me = self.view.identity.member();
+        let known = self.view.identity.known().now();
         let mut wanted = known.members.clone();
         if !known.is_agreed() {
             self.links.resolve_own_address(me, &mut wanted);
@@ -287,11 +291,12 @@ impl Voter {
 
     fn member_list(&self) -> MemberList {
         let view = &self.view;
-        let (known, wanted) = (view.identity.known().now(), self.wanted());
+        let known = view.identity.known().now();
+        let wanted = self.wanted();
         let applied = view.replica.read(|tree| tree.roster().map_or(Zxid(0), |desired| desired.zxid));
         let metrics = view.raft.metrics().borrow_watched().clone();
-        let (logged, committed) =
-            (metrics.membership_config.membership(), metrics.committed_membership_config.membership());
+        let logged = metrics.membership_config.membership();
+        let committed = metrics.committed_membership_config.membership();
         // A joint configuration has several sets. A member gains its vote when it is in all, and loses it when in none.
         let mut sets: Vec<_> = committed.get_joint_config().iter().chain(logged.get_joint_config()).collect();
         let mut in_raft = addresses_of(committed);
@@ -302,13 +307,15 @@ impl Voter {
             sets.drain(..sets.len().saturating_sub(1));
             in_raft.retain(|member, _| sets.iter().any(|voters| voters.contains(&member.0.into())));
         }
-        let (applicants, moving) = (view.identity.sightings().applicants(), known.moving(committed));
+        let applicants = view.identity.sightings().applicants();
+        let moving = known.moving(committed);
         let all: BTreeSet<MemberId> = wanted.keys().chain(in_raft.keys()).copied().collect();
         // The log may have a wildcard or loopback address for an initial member, which is useless on other hosts.
         let is_usable =
             |address: &str| !list::is_unroutable(address) || in_raft.values().all(|at| list::is_unroutable(at));
         let entry = |member: MemberId| {
-            let (is_wanted, takes_part) = (wanted.contains_key(&member), in_raft.contains_key(&member));
+            let is_wanted = wanted.contains_key(&member);
+            let takes_part = in_raft.contains_key(&member);
             let votes = sets.iter().filter(|voters| voters.contains(&member.0.into())).count();
             // After a restart, the committed membership is stale until a leader is heard, so use the logged one.
             let is_logged_voter = logged.voter_ids().any(|voter| voter == u64::from(member.0));

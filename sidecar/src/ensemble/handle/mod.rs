@@ -126,8 +126,8 @@ impl Ensemble {
             Kind::Voter(voter) => {
                 let Leadership { term, leader, leads } = *voter.view.leadership.borrow();
                 let own = if serves { parts.slots.free_slot_hops(!leads) } else { 0 };
-                let (leader, free_slot_depth) =
-                    (leader.map_or(0, |leader| leader.0.into()), parts.member_feeds.free_slot_depth(own));
+                let leader = leader.map_or(0, |leader| leader.0.into());
+                let free_slot_depth = parts.member_feeds.free_slot_depth(own);
                 peer::FeedState {
                     path: vec![parts.process],
                     leads,
@@ -143,7 +143,8 @@ impl Ensemble {
                 peer::FeedState { leads: false, ..state }
             }
         };
-        let (applied_index, downstream) = (parts.replica.applied().borrow().log_index, parts.slots.taken() as u32);
+        let applied_index = parts.replica.applied().borrow().log_index;
+        let downstream = parts.slots.taken() as u32;
         let memory_limit_bytes = self.tree_budget().limit();
         peer::FeedState {
             serves,
@@ -185,7 +186,8 @@ impl Ensemble {
         &self,
         session: SessionId,
     ) -> impl Future<Output = Result<(), KeepaliveError>> + Send + 'static + use<> {
-        let (renewed, parts) = (self.parts.keepalives.touch(session), self.parts.clone());
+        let renewed = self.parts.keepalives.touch(session);
+        let parts = self.parts.clone();
         async move {
             let index = renewed.await?;
             if !is_injected("heartbeat-from-stalled-replica") {
@@ -209,7 +211,8 @@ impl Ensemble {
     /// Resolves when the local replica has every write that was acknowledged before this call. Never resolves without
     /// a leader that has a quorum, so callers need a deadline.
     pub(crate) fn catch_up(&self) -> impl Future<Output = Result<(), Stopped>> + Send + 'static + use<> {
-        let (barrier, mut applied) = (self.barrier(), self.parts.replica.applied());
+        let barrier = self.barrier();
+        let mut applied = self.parts.replica.applied();
         async move {
             let index = if is_injected("read-without-the-leader") { 0 } else { barrier.await? };
             applied.wait_for(|applied| applied.log_index >= index).await.map(drop).map_err(|_ended| Stopped)
@@ -299,7 +302,8 @@ impl Ensemble {
     /// # Cancel safety
     /// Cancel safe: the snapshot is still written.
     pub(crate) async fn back_up(&self) -> Result<SnapshotCopy, SnapshotWriteError> {
-        let (snapshot, snapshots) = (self.write_snapshot().await?, self.parts.source.snapshots());
+        let snapshot = self.write_snapshot().await?;
+        let snapshots = self.parts.source.snapshots();
         let opening = spawn_blocking(move || snapshots.copy(&snapshot));
         Ok(opening.await.map_err(|panicked| SnapshotWriteError::Aborted(panicked.to_string()))??)
     }
@@ -345,7 +349,8 @@ impl Ensemble {
 }
 
 fn observer_status(view: &UpstreamView, parts: &Parts) -> Status {
-    let (log, applied_index) = (parts.source.log(), parts.replica.applied().borrow().log_index);
+    let log = parts.source.log();
+    let applied_index = parts.replica.applied().borrow().log_index;
     let has_leader = !parts.readiness.borrow().missing.contains(&NotReady::NoLeader);
     let space = parts.space.measure().ok();
     let link = view.link();

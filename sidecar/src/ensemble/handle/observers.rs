@@ -62,7 +62,8 @@ impl Ensemble {
     }
 
     async fn gather(&self, measurement: Option<&Measurement<'_>>) -> Result<ObserverList, IsObserver> {
-        let (voter, parts) = (self.voter()?, &self.parts);
+        let voter = self.voter()?;
+        let parts = &self.parts;
         let mut list = ObserverList { applied_index: parts.replica.applied().borrow().log_index, ..Default::default() };
         let links = voter.links.all();
         let theirs = join_all(links.values().map(|link| voter.observers_of(link, measurement)));
@@ -145,7 +146,8 @@ impl Voter {
 /// have moved to another one, or have restarted as another process with the same name and address.
 fn remove_duplicates(observers: &mut Vec<(MemberId, ObserverReport)>) {
     observers.sort_by_key(|(_, observer)| observer.silent_ms);
-    let (mut processes, mut hosts) = (HashSet::new(), HashSet::new());
+    let mut processes = HashSet::new();
+    let mut hosts = HashSet::new();
     observers.retain(|(_, observer)| {
         // Versions before 0.3.0 report no name or port, so several on one host look alike.
         let is_new_host =
@@ -167,7 +169,9 @@ mod tests {
                 ObserverReport { process, name: name.into(), version: "0.3.0".into(), silent_ms, ..Default::default() },
             )
         };
-        let (moved, restarted, paused) = (report(1, "a", None), report(3, "b", None), report(4, "c", Some(5)));
+        let moved = report(1, "a", None);
+        let restarted = report(3, "b", None);
+        let paused = report(4, "c", Some(5));
         let mut observers =
             vec![report(1, "a", Some(9)), report(2, "b", Some(9)), paused.clone(), restarted.clone(), moved.clone()];
 

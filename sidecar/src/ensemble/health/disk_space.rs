@@ -119,7 +119,9 @@ impl FreeSpaceMonitor {
     }
 
     fn log_level(&self, logged: &mut SpaceLevel, space: Space) {
-        let (member, dir, free_bytes) = (self.member, self.free_space.dir().display(), space.free_bytes);
+        let member = self.member;
+        let dir = self.free_space.dir().display();
+        let free_bytes = space.free_bytes;
         match logged.transition(space) {
             Some(SpaceLevel::Low) => {
                 error!(

@@ -311,7 +311,9 @@ mod tests {
 
     #[tokio::test]
     async fn conflict_reported_during_a_query_is_queried_again() {
-        let (marks, other, zxid) = (DigestMarks::new(MemberId(1)), MemberId(2), Zxid(4096));
+        let marks = DigestMarks::new(MemberId(1));
+        let other = MemberId(2);
+        let zxid = Zxid(4096);
         let not_there = peer::DigestMark { zxid: zxid.0, digest: 0, known: false };
         marks.reached(&[(zxid, 7)]);
 
@@ -331,7 +333,8 @@ mod tests {
     #[tokio::test]
     async fn conflicting_digest_in_a_request_counts_only_once_verified() {
         let marks = DigestMarks::new(MemberId(1));
-        let (disputed, zxid) = (marks.disputed(), Zxid(4096));
+        let disputed = marks.disputed();
+        let zxid = Zxid(4096);
         marks.reached(&[(zxid, 7)]);
 
         for member in [2, 3] {
@@ -368,7 +371,8 @@ mod tests {
 
     #[test]
     fn digest_tie_queries_the_members_that_have_not_reported() {
-        let (marks, zxid) = (DigestMarks::new(MemberId(1)), Zxid(8));
+        let marks = DigestMarks::new(MemberId(1));
+        let zxid = Zxid(8);
         let asked = || marks.to_ask_again([2, 3].map(MemberId).into_iter());
         marks.reached(&[(zxid, 7)]);
         assert_eq!(asked(), []);

@@ -127,7 +127,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn component_is_hung_from_the_missed_check_limit_until_it_responds() {
-        let (liveness, answer) = (Liveness::default(), Notify::new());
+        let liveness = Liveness::default();
+        let answer = Notify::new();
         let probe = liveness.probe(Part::Log, CHECK_EVERY, || answer.notified());
         let check = async {
             tokio::time::sleep(CHECK_EVERY * (MISSED_CHECKS_MAX - 1)).await;

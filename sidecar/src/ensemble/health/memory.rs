@@ -45,7 +45,9 @@ impl MemoryStatus {
         if self.tree_bytes < budget.tree_warning() {
             return None;
         }
-        let (used, allowed, limit) = ((self.tree_bytes + (1 << 19)) >> 20, budget.tree() >> 20, budget.limit() >> 20);
+        let used = (self.tree_bytes + (1 << 19)) >> 20;
+        let allowed = budget.tree() >> 20;
+        let limit = budget.limit() >> 20;
         Some(if self.own < self.ensemble {
             Diagnostic::new(format!(
                 "this observer's memory limit of {limit} MiB is too small for the tree, which uses {used} MiB (the \
@@ -66,7 +68,8 @@ impl MemoryStatus {
 
 /// Logs while the tree is near its budget. Never resolves.
 pub(crate) async fn monitor_memory(status: impl Fn() -> MemoryStatus) {
-    let (throttle, mut has_warned) = (LogThrottle::every(WARNING_INTERVAL), false);
+    let throttle = LogThrottle::every(WARNING_INTERVAL);
+    let mut has_warned = false;
     loop {
         match status().warning() {
             Some(reason) if throttle.is_due() => {

@@ -124,7 +124,8 @@ pub(crate) async fn monitor_peers(
     stop: CancellationToken,
 ) {
     let publish_own_feed = async {
-        let (identity, mut known) = (&view.identity, view.identity.known().subscribe());
+        let identity = &view.identity;
+        let mut known = view.identity.known().subscribe();
         loop {
             let me = identity.member();
             feeds.set(me, identity.feed_address(), known.borrow_and_update().address(me));
@@ -142,9 +143,12 @@ pub(crate) async fn monitor_peers(
 }
 
 async fn watch_peer(link: Arc<PeerLink>, view: &StatusView, feeds: &FeedDirectory, stop: &CancellationToken) {
-    let (peer, health) = (link.peer(), &view.peers);
+    let peer = link.peer();
+    let health = &view.peers;
     let _guard = ForgetOnDrop { peer, view, feeds, stop };
-    let (mut heard, mut unanswered, mut warned) = (Instant::now(), 0, false);
+    let mut heard = Instant::now();
+    let mut unanswered = 0;
+    let mut warned = false;
     loop {
         match link.handshake(None).await {
             Ok(handshake) => {
@@ -155,7 +159,8 @@ async fn watch_peer(link: Arc<PeerLink>, view: &StatusView, feeds: &FeedDirector
                 if std::mem::take(&mut warned) {
                     info!(%peer, silent_s = heard.elapsed().as_secs(), "peer is reachable again");
                 }
-                (heard, unanswered) = (Instant::now(), 0);
+                heard = Instant::now();
+                unanswered = 0;
             }
             Err(error) => {
                 unanswered += 1;

@@ -48,7 +48,8 @@ impl ReadinessWatcher {
         let mut waiting: Option<(u64, Instant)> = None;
         loop {
             let contact = *self.contact.borrow_and_update();
-            let (lost_at, connected) = (contact.lost_at(self.timing), contact.is_held(self.timing));
+            let lost_at = contact.lost_at(self.timing);
+            let connected = contact.is_held(self.timing);
             if current_until.is_some() && !connected {
                 current_until = None;
                 catching_up = Box::pin(self.catch_up(Duration::ZERO));
@@ -82,7 +83,8 @@ impl ReadinessWatcher {
 
     /// Waits for `after`, and then resolves when the replica has applied the leader's commit index.
     fn catch_up(&self, after: Duration) -> impl Future<Output = ()> + Send + use<> {
-        let (barriers, mut applied) = (self.barriers.clone(), self.replica.applied());
+        let barriers = self.barriers.clone();
+        let mut applied = self.replica.applied();
         let mut contact = self.contact.clone();
         async move {
             if !after.is_zero() {

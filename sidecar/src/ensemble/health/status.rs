@@ -224,7 +224,8 @@ impl StatusView {
     /// Computes the current status.
     pub(crate) fn status(&self) -> Status {
         let metrics = self.metrics();
-        let ((members, disks_low), leader) = (self.members(&metrics), self.leader());
+        let (members, disks_low) = self.members(&metrics);
+        let leader = self.leader();
         Status {
             role: self.role(metrics.state),
             ensemble_id: self.identity.ensemble_id(),
@@ -301,14 +302,16 @@ impl StatusView {
             let replication = metrics.replication.as_ref()?;
             replication.get(&id).and_then(|matched| matched.as_ref()).map(|matched| matched.index)
         };
-        let (mut disks_low, known) = (Vec::new(), self.identity.known().now());
+        let mut disks_low = Vec::new();
+        let known = self.identity.known().now();
         let members = metrics.membership_config.nodes().filter_map(|(id, node)| {
             let member = MemberId(u8::try_from(*id).ok()?);
             let listed = known.members.get(&member);
             let peer_address =
                 if known.is_agreed() { listed.unwrap_or(&node.addr) } else { display_address(&node.addr, listed) };
             let peer_address = peer_address.to_owned();
-            let (voter, matched_index) = (is_voter(id), matched(*id));
+            let voter = is_voter(id);
+            let matched_index = matched(*id);
             let (up, trouble, report) = if member == self.identity.member() {
                 (Some(true), None, Some(self.own_report(metrics.state)))
             } else {
@@ -395,7 +398,8 @@ mod tests {
             let members: Vec<_> = (1..).zip(members.iter().copied()).map(member).collect();
             assert_eq!(may_fail(&members), expected, "{members:?}");
         };
-        let (up, down) = ((true, Some(true)), (true, Some(false)));
+        let up = (true, Some(true));
+        let down = (true, Some(false));
         check(&[up], Some(0));
         check(&[up, up], Some(0));
         check(&[up, up, up], Some(1));

@@ -149,7 +149,8 @@ impl MemberIdentity {
     /// Processes a peer's handshake response: updates the member list, decides whether to accept the peer, and checks
     /// this disk against the peer's record of it.
     pub(crate) fn hear(&self, answer: &Greeting) -> Result<MemberId, PeerRefusal> {
-        let (ours, theirs) = (self.ensemble_id(), answer.ensemble_id);
+        let ours = self.ensemble_id();
+        let theirs = answer.ensemble_id;
         if answer.joined && ours == 0 {
             self.sightings.saw_ensemble(answer.into());
         }
@@ -185,7 +186,8 @@ impl MemberIdentity {
     fn accept(&self, handshake: &Greeting) -> Result<MemberId, PeerRefusal> {
         let me = self.member;
         if handshake.format != FORMAT {
-            let (peer, theirs) = (handshake.member_id, handshake.format);
+            let peer = handshake.member_id;
+            let theirs = handshake.format;
             return Err(PeerRefusal::OtherFormat { me, ours: FORMAT, peer, theirs });
         }
         let known = self.known.now();
@@ -198,10 +200,12 @@ impl MemberIdentity {
             return Err(PeerRefusal::SameId { id: me });
         }
         if handshake.list_hash != known.hash && !self.may_differ(peer, handshake, &known) {
-            let (ours, theirs) = (known.text.clone(), truncate(&handshake.list).to_owned());
+            let ours = known.text.clone();
+            let theirs = truncate(&handshake.list).to_owned();
             return Err(PeerRefusal::OtherList { me, ours, peer, theirs });
         }
-        let (ours, theirs) = (self.ensemble_id(), handshake.ensemble_id);
+        let ours = self.ensemble_id();
+        let theirs = handshake.ensemble_id;
         let own_successor = Some(self.lineage()).filter(|own| handshake.joined && own.supersedes(handshake.into()));
         if let Some(successor) = own_successor.or_else(|| self.successor_of(handshake)) {
             return Err(PeerRefusal::Predecessor { peer, theirs, successor: successor.ensemble_id });
@@ -226,7 +230,8 @@ impl MemberIdentity {
         if handshake.list_hash != config::list_hash(&handshake.list, self.limits) {
             return false;
         }
-        let (ours, theirs) = (&known.members, list::parse(&handshake.list).unwrap_or_default());
+        let ours = &known.members;
+        let theirs = list::parse(&handshake.list).unwrap_or_default();
         match (self.joined(), handshake.joined) {
             (true, true) => true,
             (false, false) if self.may_bootstrap() && !handshake.awaits_members => {
@@ -270,7 +275,8 @@ pub(crate) fn request<T>(message: T, handshake: &Greeting) -> tonic::Request<T> 
 
 /// Rejects an oversized handshake before any part of it is stored.
 pub(crate) fn check_size(handshake: &Greeting) -> Result<(), PeerRefusal> {
-    let (bytes, bytes_max) = (handshake.encoded_len(), HANDSHAKE_BYTES_MAX);
+    let bytes = handshake.encoded_len();
+    let bytes_max = HANDSHAKE_BYTES_MAX;
     if bytes <= bytes_max { Ok(()) } else { Err(PeerRefusal::TooLarge { bytes, bytes_max }) }
 }
 
@@ -330,7 +336,8 @@ pub(crate) mod tests {
 
     #[test]
     fn a_member_without_a_member_list_does_not_report_its_callers() {
-        let (ours, caller) = (identity(6, &[], 0), identity(1, &LIST, 7));
+        let ours = identity(6, &[], 0);
+        let caller = identity(1, &LIST, 7);
 
         assert!(ours.note(&Greeting { joined: true, ..caller.handshake(None, 0) }).is_err());
         assert_eq!(ours.refused_peers(), []);
@@ -358,9 +365,11 @@ pub(crate) mod tests {
         let ours = identity(1, &LIST, 7);
         let other_list = [(1, "a:1"), (2, "b:99"), (3, "c:3")];
         let fewer = [(2, "b:2"), (3, "c:3")];
-        let (me, peer) = (MemberId(1), MemberId(2));
+        let me = MemberId(1);
+        let peer = MemberId(2);
 
-        let (list, theirs) = (ours.known().now().text.clone(), "1=a:1,2=b:99,3=c:3".to_owned());
+        let list = ours.known().now().text.clone();
+        let theirs = "1=a:1,2=b:99,3=c:3".to_owned();
         let differs = PeerRefusal::OtherList { me, ours: list, peer, theirs };
         assert_eq!(refusal(&ours, &identity(2, &other_list, 7), 1001), Some(differs));
         let unknown = PeerRefusal::NotListed { me: MemberId(3), peer: 1, list: "2=b:2,3=c:3".to_owned() };

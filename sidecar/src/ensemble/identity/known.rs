@@ -71,7 +71,8 @@ impl Sources {
         if ![0, ensemble_id].contains(&std::mem::replace(&mut self.ensemble_id, ensemble_id))
             && !is_injected("trust-foreign-members")
         {
-            (self.members, self.version) = (self.initial.clone(), Zxid(0));
+            self.members = self.initial.clone();
+            self.version = Zxid(0);
             self.reported_leaving.clear();
         }
     }
@@ -79,7 +80,8 @@ impl Sources {
 
 impl Known {
     fn of(sources: &Sources, limits: Limits) -> Self {
-        let (members, version) = (sources.members.clone(), sources.version);
+        let members = sources.members.clone();
+        let version = sources.version;
         let mut in_raft = sources.applied.clone();
         in_raft.extend(sources.logged.clone());
         let heard_of = sources.reported_leaving.iter().map(|(member, (address, _))| (*member, address.clone()));
@@ -135,7 +137,8 @@ impl KnownMembers {
     pub(crate) fn agreed(&self, desired: &DesiredMembership) {
         self.change(|sources| {
             if sources.version <= desired.zxid {
-                (sources.members, sources.version) = (desired.members.clone(), desired.zxid);
+                sources.members = desired.members.clone();
+                sources.version = desired.zxid;
             }
         });
     }
@@ -158,7 +161,8 @@ impl KnownMembers {
             }
             sources.switch_to(ensemble_id);
             if sources.version < version {
-                (sources.members, sources.version) = (members, version);
+                sources.members = members;
+                sources.version = version;
             } else if !has_joined && sources.version == Zxid(0) {
                 if let Some((theirs, own)) = members.get_mut(&self.me).zip(sources.members.get(&self.me)) {
                     theirs.clone_from(own);

@@ -67,7 +67,8 @@ mod tests {
         let original = Lineage { ensemble_id: 0x1234_5678_9abc_def0, first_zxid: Zxid(0) };
         let stranger = Lineage { ensemble_id: 0x4321_5678_9abc_def0, ..original };
         let first = restored(original, 10);
-        let (second, grandchild) = (restored(original, 20), restored(first, 30));
+        let second = restored(original, 20);
+        let grandchild = restored(first, 30);
 
         for (later, earlier) in [(first, original), (second, first), (grandchild, original), (grandchild, second)] {
             assert!(later.supersedes(earlier) && !earlier.supersedes(later), "{later:?} {earlier:?}");

@@ -82,7 +82,8 @@ mod tests {
 
     #[track_caller]
     fn check(of_one: &str, of_two: &str, expected: bool) {
-        let (of_one, of_two) = (list(of_one), list(of_two));
+        let of_one = list(of_one);
+        let of_two = list(of_two);
 
         assert_eq!(agree((MemberId(1), &of_one), (MemberId(2), &of_two)), expected);
         assert_eq!(agree((MemberId(2), &of_two), (MemberId(1), &of_one)), expected);

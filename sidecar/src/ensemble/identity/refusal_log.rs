@@ -50,14 +50,16 @@ impl RefusalLog {
     }
 
     pub(super) fn refused(&self, peer: MemberId, side: Side, disk_id: u64, refusal: &PeerRefusal) {
-        let (now, mut refused_peers) = (Clock::now(), self.refused_peers.lock());
+        let now = Clock::now();
+        let mut refused_peers = self.refused_peers.lock();
         let is_same = |before: &&Refused| refusal.repeats(&before.refusal) && now.since(before.at) < FORGET_AFTER;
         let before = refused_peers.get(&(peer, side)).filter(is_same).map(|before| before.state);
         let state = if matches!(before, None | Some(State::Logged)) { State::Logged } else { State::Repeated };
         refused_peers.insert((peer, side), Refused { refusal: refusal.clone(), disk_id, at: now, state });
         drop(refused_peers);
         if before.is_none() {
-            let (member, reason) = (self.member, refusal.to_string());
+            let member = self.member;
+            let reason = refusal.to_string();
             match side {
                 Side::Us => warn!(%member, %peer, reason, "rejected handshake from peer"),
                 Side::Them if matches!(refusal, PeerRefusal::ByPeer { .. }) => {

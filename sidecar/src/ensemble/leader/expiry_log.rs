@@ -84,7 +84,8 @@ impl Owned {
             if !owned.charge(path.len()) {
                 break;
             }
-            let (parent, name) = (parent_of(&path), name_of(&path));
+            let parent = parent_of(&path);
+            let name = name_of(&path);
             if Label::LOCK.contender(name).or(Label::LEASE.contender(name)).is_some() {
                 let state = match owned.is_waiting(tree, parent, name) {
                     Some(false) => "held",

@@ -331,7 +331,9 @@ impl LeaderTask {
     /// Starts a quorum confirmation of leadership, if any request is waiting for one.
     fn confirm(&self, Leading { engine, confirmation, .. }: &mut Leading) {
         let Some(Confirmation { later, once_applied }) = engine.next_confirmation() else { return };
-        let (raft, followers, leader) = (self.raft.clone(), self.followers.clone(), self.member);
+        let raft = self.raft.clone();
+        let followers = self.followers.clone();
+        let leader = self.member;
         let timeout = self.timing.call_timeout();
         let mut applied = once_applied.then(|| self.replica.applied());
         let delay = later.then(|| self.timing.retry());

@@ -85,7 +85,8 @@ impl HeartbeatQuorum {
 
     /// The followers that responded to a heartbeat which was sent in `term`, at most `within` ago.
     pub(crate) fn responsive(&self, term: u64, within: Duration) -> BTreeSet<MemberId> {
-        let (answers, now) = (self.answers.borrow(), Clock::now());
+        let answers = self.answers.borrow();
+        let now = Clock::now();
         let recent = answers.iter().filter(|(_, last)| last.term == term && now.since(last.asked_at) <= within);
         recent.map(|(member, _)| *member).collect()
     }
@@ -216,7 +217,8 @@ mod tests {
     #[test]
     fn confirmation_counts_only_heartbeats_sent_after_the_request() {
         let followers = HeartbeatQuorum::default();
-        let (before, since) = (Clock::now(), Clock::now() + Duration::from_secs(1));
+        let before = Clock::now();
+        let since = Clock::now() + Duration::from_secs(1);
         let majority =
             |voters: &[&[u64]]| followers.majority_since(since, LEADER, &sets(voters)).now_or_never().is_some();
         assert!(majority(&[&[1]]));
@@ -234,8 +236,9 @@ mod tests {
     fn read_lease_lasts_as_long_as_a_quorums_vote_promises() {
         let followers = HeartbeatQuorum::default();
         let five = sets(&[&[1, 2, 3, 4, 5]]);
-        let (first, second, third) =
-            (Clock::now(), Clock::now() + Duration::from_millis(5), Clock::now() + Duration::from_millis(9));
+        let first = Clock::now();
+        let second = Clock::now() + Duration::from_millis(5);
+        let third = Clock::now() + Duration::from_millis(9);
         let lasts = PROMISE - PROMISE / MARGIN;
         answer(&followers, 2, third);
         assert_eq!(followers.lease_until(TERM, LEADER, &five), None);

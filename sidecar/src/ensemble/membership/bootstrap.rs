@@ -158,9 +158,11 @@ impl Bootstrap {
     }
 
     async fn poll_members(&self, known: &mut Evidence, began: Instant) -> Others {
-        let (leader, links) = (self.leadership.borrow().leader, self.links.all());
+        let leader = self.leadership.borrow().leader;
+        let links = self.links.all();
         let answers = join_all(links.values().map(|link| link.handshake(leader))).await;
-        let (mut present, mut silent) = (vec![self.identity.member()], Vec::new());
+        let mut present = vec![self.identity.member()];
+        let mut silent = Vec::new();
         for ((member, link), answer) in links.iter().zip(answers) {
             match answer {
                 Ok(handshake) => {

@@ -47,7 +47,8 @@ impl MemberFinder {
     }
 
     async fn find(&self) {
-        let (me, mut logged) = (self.identity.member(), None);
+        let me = self.identity.member();
+        let mut logged = None;
         let mut changes = self.identity.known().subscribe();
         loop {
             let known = changes.borrow_and_update().clone();

@@ -148,7 +148,8 @@ mod tests {
             let disks: BTreeMap<u64, u64> = (1..=9).map(|member| (member, member * 100)).collect();
             let mut registered = disks.clone();
             registered.retain(|member, _| all.contains(member));
-            let (learners, down) = (BTreeSet::new(), BTreeSet::new());
+            let learners = BTreeSet::new();
+            let down = BTreeSet::new();
             Self { leader: 1, wanted: all.clone(), voters: all, learners, registered, disks, down, next_disk: 1000 }
         }
 

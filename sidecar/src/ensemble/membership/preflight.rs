@@ -76,7 +76,8 @@ pub(crate) async fn refuse_foreign(
 /// # Cancel safety
 /// Cancel safe: the next start completes an interrupted quarantine.
 pub(crate) async fn replace_disk(config: &EnsembleConfig, dir: &Path, reason: &str) -> Result<bool, EnsembleError> {
-    let (settings, path) = (config.clone(), dir.to_owned());
+    let settings = config.clone();
+    let path = dir.to_owned();
     let Some((identity, was_removed)) = spawn_blocking(move || new_identity(&settings, &path)).await? else {
         return Ok(false);
     };
@@ -106,7 +107,8 @@ pub(crate) async fn replace_disk(config: &EnsembleConfig, dir: &Path, reason: &s
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let (dir, reason) = (dir.to_owned(), reason.to_owned());
+    let dir = dir.to_owned();
+    let reason = reason.to_owned();
     let kept = spawn_blocking(move || quarantine(&dir, &reason, true)).await??;
     warn!(%member, kept = %kept.display(), "quarantined the data directory; rejoining with an empty one");
     Ok(true)
@@ -125,7 +127,8 @@ fn new_identity(config: &EnsembleConfig, dir: &Path) -> Option<(MemberIdentity, 
     if let Some(desired) = saved_membership(dir, ensemble_id) {
         identity.known().agreed(&desired);
     }
-    let (members, joins) = (identity.known().now().members.len(), !config.join.is_empty());
+    let members = identity.known().now().members.len();
+    let joins = !config.join.is_empty();
     // With one or two members, there is no majority without this disk.
     let may = if was_removed || members == 0 { joins } else { members > 2 };
     may.then_some((identity, was_removed))
@@ -133,7 +136,8 @@ fn new_identity(config: &EnsembleConfig, dir: &Path) -> Option<(MemberIdentity, 
 
 /// The number of other members of this ensemble that are ready, under a leader other than this member.
 async fn serving(config: &EnsembleConfig, identity: &MemberIdentity, sockets: &PeerSockets) -> usize {
-    let (known, me) = (identity.known().now(), u32::from(config.member.0));
+    let known = identity.known().now();
+    let me = u32::from(config.member.0);
     let addresses: BTreeSet<&String> =
         known.members.values().chain(config.peers.values()).chain(&config.join).collect();
     let answers = ask_at(addresses, identity, sockets, config.timing()).await;

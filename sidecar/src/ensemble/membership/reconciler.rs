@@ -85,7 +85,8 @@ impl MembershipReconciler {
 
     /// Reconciles for as long as this member is the leader of `term`.
     async fn keep(&self, term: u64, stop: &CancellationToken) {
-        let (mut leadership, mut known) = (self.leadership.clone(), self.identity.known().subscribe());
+        let mut leadership = self.leadership.clone();
+        let mut known = self.identity.known().subscribe();
         let ended = leadership.wait_for(|leadership| !leadership.leads || leadership.term != term);
         let mut proposed = HashSet::new();
         let keep = async {
@@ -137,7 +138,9 @@ impl MembershipReconciler {
 
     /// Whether Raft's membership equals the desired one, and every member responds with its registered disk.
     fn is_settled(&self) -> bool {
-        let (membership, known, links) = (self.membership(), self.identity.known().now(), self.links.all());
+        let membership = self.membership();
+        let known = self.identity.known().now();
+        let links = self.links.all();
         let is_as_registered = |member: &MemberId| {
             *member == self.identity.member()
                 || links
@@ -174,7 +177,8 @@ impl MembershipReconciler {
     /// The members to publish, at the addresses that their peers use. A member that an operator has added appears only
     /// once it is a voter.
     fn published_members(&self) -> Addresses {
-        let (me, known) = (self.identity.member(), self.identity.known().now());
+        let me = self.identity.member();
+        let known = self.identity.known().now();
         let mut published_members = known.members.clone();
         if known.is_agreed() {
             let membership = self.membership();
@@ -240,7 +244,8 @@ impl MembershipReconciler {
     }
 
     fn view(&self, present: Vec<(MemberId, u64)>) -> View {
-        let (membership, known) = (self.membership(), self.identity.known().now());
+        let membership = self.membership();
+        let known = self.identity.known().now();
         let present = present.into_iter().map(|(member, disk_id)| {
             let disk = match self.disks.registered(member) {
                 Some(registered) if registered == disk_id => Disk::Registered,

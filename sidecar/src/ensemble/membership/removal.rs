@@ -40,7 +40,8 @@ impl Removal {
             Some(dismissal) = dismissed => dismissal,
             () = self.poll_while_leaving() => return,
         };
-        let (dir, member) = (self.dir, self.identity.member());
+        let dir = self.dir;
+        let member = self.identity.member();
         let marked = spawn_blocking(move || match dismissal {
             Dismissal::Removed => (dir.mark_removed(), EnsembleError::Removed { member }),
             Dismissal::Superseded { successor } => {
@@ -59,7 +60,8 @@ impl Removal {
     }
 
     async fn poll_while_leaving(&self) {
-        let (me, mut known) = (self.identity.member(), self.identity.known().subscribe());
+        let me = self.identity.member();
+        let mut known = self.identity.known().subscribe();
         while known.wait_for(|known| self.identity.joined() && !known.members.contains_key(&me)).await.is_ok() {
             // Poll all peers, because any of them may be the leader by now. The identity processes the responses.
             join_all(self.links.all().values().map(|link| link.handshake(None))).await;

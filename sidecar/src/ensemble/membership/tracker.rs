@@ -29,7 +29,8 @@ pub(crate) fn saved_membership(dir: &std::path::Path, ensemble_id: u64) -> Optio
 
 /// Runs until stopped.
 pub(crate) async fn track(raft: Raft, identity: Arc<MemberIdentity>, dir: Arc<DataDir>, stop: CancellationToken) {
-    let (mut metrics, mut changes) = (raft.server_metrics(), identity.known().subscribe());
+    let mut metrics = raft.server_metrics();
+    let mut changes = identity.known().subscribe();
     let mut saved = Zxid(0);
     loop {
         let logged = metrics.borrow_and_update().membership_config.clone();

@@ -43,7 +43,8 @@ impl Cache {
         limits: Limits,
         reason: &str,
     ) -> Result<(Self, PathBuf), EnsembleError> {
-        let (dir, reason) = (path.to_owned(), reason.to_owned());
+        let dir = path.to_owned();
+        let reason = reason.to_owned();
         let kept = spawn_blocking(move || storage::quarantine(&dir, &reason, true)).await??;
         Ok((Self::open(path, limits).await?, kept))
     }

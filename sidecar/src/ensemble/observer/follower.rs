@@ -182,7 +182,8 @@ impl Follower {
 
     /// Saves which ensemble this observer follows and where its members are, if that has changed.
     async fn save_upstreams(&mut self) {
-        let (Lineage { ensemble_id, first_zxid }, dir) = (*self.view.lineage.lock(), self.local.cache.dir.clone());
+        let Lineage { ensemble_id, first_zxid } = *self.view.lineage.lock();
+        let dir = self.local.cache.dir.clone();
         let list = list::text(&self.parts.member_feeds.current());
         let upstreams = SavedAddresses { ensemble_id, version: first_zxid.0, list };
         let save = move || {

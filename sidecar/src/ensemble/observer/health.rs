@@ -48,7 +48,8 @@ pub(super) async fn check_health(
 ///
 /// An observer is ready while its upstream serves and it keeps up with that upstream. The leader is not involved.
 async fn watch_readiness(view: &UpstreamView, parts: &Parts, readiness: &watch::Sender<Readiness>) {
-    let (mut link, mut applied) = (view.link(), parts.replica.applied());
+    let mut link = view.link();
+    let mut applied = parts.replica.applied();
     // An index that the upstream had applied, and when. The next one is sampled once the replica has reached it.
     let mut goal: Option<(u64, Instant)> = None;
     let mut current_until = None;
@@ -57,10 +58,12 @@ async fn watch_readiness(view: &UpstreamView, parts: &Parts, readiness: &watch::
             let link = link.borrow_and_update();
             (link.heard, link.is_verified, link.state.applied_index)
         };
-        let (now, ours) = (Instant::now(), applied.borrow_and_update().log_index);
+        let now = Instant::now();
+        let ours = applied.borrow_and_update().log_index;
         let lost_at = heard.map(|heard| heard + parts.timing.observer_contact_lost()).filter(|at| now < *at);
         if lost_at.is_none() || !is_verified {
-            (goal, current_until) = (None, None);
+            goal = None;
+            current_until = None;
         } else {
             let (index, since) = goal.take().filter(|_| ours < theirs).unwrap_or((theirs, now));
             if ours >= index || current_until.is_some_and(|until| now < until) {

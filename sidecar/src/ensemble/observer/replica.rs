@@ -69,7 +69,8 @@ impl ObserverReplica {
     }
 
     async fn load(&mut self) -> Result<(), EnsembleError> {
-        let (snapshots, log) = (self.cache.snapshots.clone(), self.cache.log.clone());
+        let snapshots = self.cache.snapshots.clone();
+        let log = self.cache.log.clone();
         if let Some((snapshot, tree)) = spawn_blocking(move || snapshots.load_newest(&log)).await?? {
             self.install(snapshot, tree).await?;
         }
@@ -153,7 +154,8 @@ impl ObserverReplica {
         if self.cache.log.term(id.index).is_none() {
             self.cache.log.purge(id);
         }
-        (self.last, self.membership) = (Some(id), snapshot.meta.last_membership.clone());
+        self.last = Some(id);
+        self.membership = snapshot.meta.last_membership.clone();
         self.cache.snapshots.install(snapshot);
         self.note_members().await
     }
@@ -201,8 +203,9 @@ impl ObserverReplica {
                 digest,
             }
         });
-        let (replica, snapshots, space) =
-            (self.replica.clone(), self.cache.snapshots.clone(), self.cache.space.clone());
+        let replica = self.replica.clone();
+        let snapshots = self.cache.snapshots.clone();
+        let space = self.cache.space.clone();
         spawn_blocking(move || {
             let point = point.ok_or(SnapshotWriteError::Nothing)?;
             // Do not throttle, because no client waits for this log to be flushed.

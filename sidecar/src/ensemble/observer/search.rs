@@ -89,7 +89,8 @@ impl Candidate {
 impl Search {
     /// Returns a sidecar that offers a slot, or why each one was unsuitable. Cancel safe.
     pub(super) async fn run(&self) -> Result<Candidate, String> {
-        let (mut asked, mut reasons) = (BTreeSet::new(), BTreeSet::new());
+        let mut asked = BTreeSet::new();
+        let mut reasons = BTreeSet::new();
         for names in [self.join.clone(), self.parts.member_feeds.current().into_values().collect()] {
             if let Some(candidate) = self.ask_all(names, &mut asked, &mut reasons).await {
                 return Ok(candidate);
@@ -106,7 +107,8 @@ impl Search {
         reasons: &mut BTreeSet<String>,
     ) -> Option<Candidate> {
         let mut open: FuturesUnordered<_> = names.into_iter().map(|name| self.resolve(name)).collect();
-        let (mut relays, mut leader) = (BTreeSet::new(), None);
+        let mut relays = BTreeSet::new();
+        let mut leader = None;
         while let Some(finding) = open.next().await {
             let mut candidate = match finding {
                 Ok(Finding::Candidate(candidate)) => *candidate,

@@ -45,13 +45,16 @@ impl Ensemble {
         if config.join.is_empty() {
             return Err(EnsembleError::NoJoin);
         }
-        let (timing, metrics) = (config.timing(), config.metrics);
-        let (proposals, view) =
-            (Arc::new(ProposalStream::for_observer().measured(metrics.clone())), Arc::<UpstreamView>::default());
+        let timing = config.timing();
+        let metrics = config.metrics;
+        let proposals = Arc::new(ProposalStream::for_observer().measured(metrics.clone()));
+        let view = Arc::<UpstreamView>::default();
         let local = ObserverReplica::open(data_dir, replica.clone(), proposals.clone(), view.clone()).await?;
         let readiness = watch::Sender::new(Readiness { missing: vec![NotReady::NoLeader, NotReady::NotJoined] });
         // When one of these channels is full, its sender waits for the follower task.
-        let (streams, snapshots, probes) = (mpsc::channel(1), mpsc::channel(1), mpsc::channel(1));
+        let streams = mpsc::channel(1);
+        let snapshots = mpsc::channel(1);
+        let probes = mpsc::channel(1);
         let hangup = CancellationToken::new();
         let parts = OpaqueArc::new(Parts {
             kind: Kind::Observer(view.clone()),

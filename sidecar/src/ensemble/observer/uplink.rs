@@ -76,7 +76,8 @@ impl Uplink {
     async fn stay_connected(&self) {
         let mut upstream = self.find().await;
         loop {
-            let (at, began) = (upstream.target.at, Instant::now());
+            let at = upstream.target.at;
+            let began = Instant::now();
             upstream = tokio::select! {
                 biased;
                 Err(reason) = self.exchange(upstream) => {
@@ -93,8 +94,9 @@ impl Uplink {
 
     async fn find(&self) -> Candidate {
         let timing = self.parts.timing;
-        let (mut backoff, began, log) =
-            (Backoff::new(timing.retry(), timing.upstream_lost()), Instant::now(), LogThrottle::default());
+        let mut backoff = Backoff::new(timing.retry(), timing.upstream_lost());
+        let began = Instant::now();
+        let log = LogThrottle::default();
         loop {
             let reasons = match self.search.run().await {
                 Ok(found) => return found,
@@ -116,7 +118,8 @@ impl Uplink {
     /// meanwhile: if the quorum is lost, there is no better one, and thousands of observers need not reconnect together.
     async fn find_better(&self) -> Candidate {
         let mut backoff = Backoff::new(self.parts.timing.lease(), IMPROVE_PAUSE_MAX);
-        let (mut link, mut served) = (self.view.link(), true);
+        let mut link = self.view.link();
+        let mut served = true;
         loop {
             // This cannot fail, because the view owns the sender.
             _ = link.wait_for(|link| link.upstream.is_some() && (!link.serves() || link.state.leads)).await;
@@ -207,8 +210,10 @@ impl Uplink {
             heartbeats: 0,
             next_keepalive: Instant::now(),
         };
-        let (mut listings, mut reports) = (FuturesUnordered::new(), None);
-        let (mut applied, mut silence) = (replica.applied(), pin!(sleep(timing.upstream_lost())));
+        let mut listings = FuturesUnordered::new();
+        let mut reports = None;
+        let mut applied = replica.applied();
+        let mut silence = pin!(sleep(timing.upstream_lost()));
         loop {
             // Wait until the logs match: stream numbers and log indexes are meaningless in another history.
             let may_send = *in_step.borrow_and_update();
@@ -240,7 +245,8 @@ impl Uplink {
                         room.send(frame);
                         continue;
                     }
-                    (frame.enrol, frame.barrier) = (enrol, barriers.next());
+                    frame.enrol = enrol;
+                    frame.barrier = barriers.next();
                     sent.is_enrolling |= enrol;
                     if keepalive_due {
                         frame.touch = keepalives.next();
@@ -266,7 +272,8 @@ impl Uplink {
     /// Reports the state of this observer and of those below it.
     async fn list(&self, request: peer::ObserversRequest) -> peer::ObserverReports {
         let parts = &self.parts;
-        let (ready, applied_index) = (parts.readiness.borrow().is_ready(), parts.replica.applied().borrow().log_index);
+        let ready = parts.readiness.borrow().is_ready();
+        let applied_index = parts.replica.applied().borrow().log_index;
         peer::ObserverReports { ready, applied_index, ..parts.slots.report(&parts.replica, request).await }
     }
 

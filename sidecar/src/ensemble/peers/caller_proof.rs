@@ -202,8 +202,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_the_key_of_the_peers_current_process_is_accepted() {
-        let (ours, first, second) = (proof(), proof(), proof());
-        let (there, asked) = (Mutex::new(&first), AtomicU32::new(0));
+        let ours = proof();
+        let first = proof();
+        let second = proof();
+        let there = Mutex::new(&first);
+        let asked = AtomicU32::new(0);
         let ask = || async {
             asked.fetch_add(1, Ordering::Relaxed);
             ours.learn(&there.lock().own_key_hash());
@@ -229,7 +232,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn forged_callers_share_lookups_and_do_not_delay_the_real_peer() {
-        let (ours, peer, asked) = (proof(), proof(), AtomicU32::new(0));
+        let ours = proof();
+        let peer = proof();
+        let asked = AtomicU32::new(0);
         let ask = || async {
             asked.fetch_add(1, Ordering::Relaxed);
             sleep(Duration::from_millis(1)).await;
@@ -255,7 +260,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn keyless_peer_is_accepted_only_after_it_has_responded() {
-        let (ours, there) = (proof(), Mutex::new(false));
+        let ours = proof();
+        let there = Mutex::new(false);
         let ask = || async {
             if !*there.lock() {
                 return Err("connection refused".to_owned());

@@ -79,12 +79,14 @@ mod tests {
     #[tokio::test]
     async fn fill_replaces_only_taken_or_closed_connections() {
         let long = Duration::from_secs(120);
-        let (listener, early) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), EarlyConnections::default());
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let early = EarlyConnections::default();
         let sockets = PeerSockets::new(Default::default(), None, Timing::of(long), None);
         let connector = sockets.connector(MemberId(2), &[listener.local_addr().unwrap().to_string()]);
         let nowhere = sockets.connector(MemberId(2), &["127.0.0.1:0".into()]);
         early.fill(&connector, 2, Duration::MAX);
-        let (_kept, closed) = (listener.accept().await.unwrap(), listener.accept().await.unwrap());
+        let _kept = listener.accept().await.unwrap();
+        let closed = listener.accept().await.unwrap();
 
         drop(closed);
         while early.0.lock().iter().all(|early| !early.connecting.is_finished()) {
@@ -101,7 +103,8 @@ mod tests {
     #[tokio::test]
     async fn unused_connection_is_closed_when_it_expires() {
         let long = Duration::from_secs(60);
-        let (listener, early) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), EarlyConnections::default());
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let early = EarlyConnections::default();
         let sockets = PeerSockets::new(Default::default(), None, Timing::of(long), None);
         let connector = sockets.connector(MemberId(2), &[listener.local_addr().unwrap().to_string()]);
 

@@ -135,7 +135,8 @@ impl PeerLink {
             .keep_alive_timeout(timing.ping_timeout());
         let connector = sockets.connector(peer, addresses);
         let calls = Mutex::new(Calls::new(&endpoint, &connector));
-        let (handshake, proof) = (Mutex::default(), CallerProof::new(peer));
+        let handshake = Mutex::default();
+        let proof = CallerProof::new(peer);
         Self {
             peer,
             identity,

@@ -161,7 +161,8 @@ impl PeerSockets {
 
     /// Wraps a socket that a listener accepted.
     pub(crate) fn accepted(&self, connection: Connection) -> PeerIo<Connection> {
-        let (admission, faults) = (connection.admission(), self.faults.clone());
+        let admission = connection.admission();
+        let faults = self.faults.clone();
         let certificate = connection.caller().certificate;
         let own = self.security.as_ref().map(PeerSecurity::current);
         let peer = PeerAtSocket { admission, faults, certificate, own, ..PeerAtSocket::default() };

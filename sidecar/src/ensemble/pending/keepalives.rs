@@ -170,7 +170,8 @@ mod tests {
         let pending = PendingKeepalives::default();
         let first = pending.touch(SessionId(1));
         let sent = pending.next().unwrap();
-        let (second, third) = (pending.touch(SessionId(2)), pending.touch(SessionId(3)));
+        let second = pending.touch(SessionId(2));
+        let third = pending.touch(SessionId(3));
 
         assert!(pending.next().is_none());
         pending.answered(sent.number, 7, &[]);

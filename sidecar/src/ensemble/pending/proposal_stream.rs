@@ -113,8 +113,11 @@ impl Open {
 
     fn restart_as(&mut self, number: u64) {
         self.stage = if number == NOT_ENROLLED { Stage::Silent } else { Stage::Open };
-        (self.incarnation, self.stream) = (number, number);
-        (self.first, self.unsent, self.sent_below) = (1, 1, 1);
+        self.incarnation = number;
+        self.stream = number;
+        self.first = 1;
+        self.unsent = 1;
+        self.sent_below = 1;
     }
 
     /// One more than the highest sequence number that may be sent.
@@ -289,8 +292,11 @@ impl ProposalStream {
                 renumber_proposal(&proposal.bytes, StreamPosition { member: self.member, incarnation, seq });
         }
         open.proposals.push_front(beginning(self.member, incarnation));
-        (open.incarnation, open.stage) = (incarnation, Stage::Beginning);
-        (open.first, open.unsent, open.sent_below) = (1, 1, 1);
+        open.incarnation = incarnation;
+        open.stage = Stage::Beginning;
+        open.first = 1;
+        open.unsent = 1;
+        open.sent_below = 1;
         drop(open);
         self.ended(ProposalEnd::SentAgain, count);
         self.wake.notify_one();
@@ -506,7 +512,8 @@ mod tests {
     #[test]
     fn applying_a_proposal_completes_only_that_proposal() {
         let stream = stream();
-        let (mut first, mut second) = (propose(&stream), propose(&stream));
+        let mut first = propose(&stream);
+        let mut second = propose(&stream);
 
         let Some(Completion::Ticket(ticket)) = stream.take(&of(1)) else { panic!() };
         ticket.send(Settled { zxid: Zxid(5), outcome: Ok(Reply::Done) }).unwrap();
@@ -529,7 +536,9 @@ mod tests {
     #[test]
     fn snapshot_drops_the_proposals_it_covers_and_keeps_the_rest() {
         let stream = stream();
-        let (mut first, mut second, mut third) = (propose(&stream), propose(&stream), propose(&stream));
+        let mut first = propose(&stream);
+        let mut second = propose(&stream);
+        let mut third = propose(&stream);
         stream.next_frame();
 
         stream.forget_below(3);

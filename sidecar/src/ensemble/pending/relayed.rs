@@ -178,7 +178,8 @@ mod tests {
     #[test]
     fn relays_round_robin_and_resends_only_for_open_connections() {
         let relayed = Arc::<RelayedProposals>::default();
-        let (busy, quiet) = (relayed.open(), relayed.open());
+        let busy = relayed.open();
+        let quiet = relayed.open();
         busy.add(proposals(b"abc", WINDOW_BYTES / 2));
         quiet.add(proposals(b"xy", 1));
 

@@ -187,9 +187,11 @@ impl Compactor {
             self.replica.with_tree_mut(quorate_tree::Tree::thaw);
             return Err(SnapshotWriteError::Stopped);
         }
-        let (snapshot_store, replica) = (self.snapshot_store.clone(), self.replica.clone());
+        let snapshot_store = self.snapshot_store.clone();
+        let replica = self.replica.clone();
         let bytes_max = self.bytes_expected();
-        let (space, log) = (self.space.clone(), self.log.clone());
+        let space = self.space.clone();
+        let log = self.log.clone();
         let pace = DiskRateLimiter::new(move || log.state().last.map(|last| last.index), stop.clone());
         let walk = move || {
             let is_same_tree = || snapshot_store.installs.load(Ordering::Acquire) == installs;
@@ -207,10 +209,12 @@ impl Compactor {
     async fn purge(&self, index: u64) {
         let snapshot_store = self.snapshot_store.clone();
         let before = spawn_blocking(move || snapshot_store.index_before(index)).await.ok().flatten();
-        let (allowance, after) = (self.allowance(), self.log.bytes_after(Some(index)));
+        let allowance = self.allowance();
+        let after = self.log.bytes_after(Some(index));
         let kept_behind = |from: u64| self.log.bytes_after(Some(from)).saturating_sub(after);
         // Binary search for the smallest purge index that retains at most one allowance.
-        let (mut low, mut high) = (self.log.state().purged.map_or(0, |purged| purged.index), index);
+        let mut low = self.log.state().purged.map_or(0, |purged| purged.index);
+        let mut high = index;
         while low < high {
             let middle = low + (high - low) / 2;
             if kept_behind(middle) <= allowance { high = middle } else { low = middle + 1 }

@@ -144,7 +144,8 @@ impl PeerNetwork {
         let gate = link.clone();
         // Check for every request, so replication to an unregistered disk stops before client writes are enabled.
         let requests = requests.take_while(move |_request| std::future::ready(gate.may_replicate_to(disk_id)));
-        let (snapshot_store, needs_snapshot) = (self.shared.snapshot_store.clone(), CancellationToken::new());
+        let snapshot_store = self.shared.snapshot_store.clone();
+        let needs_snapshot = CancellationToken::new();
         let lags = needs_snapshot.clone();
         let requests = requests.take_while(move |request: &AppendEntriesRequest<Types>| {
             // Check requests without entries too, or openraft would open a new stream for each of them.

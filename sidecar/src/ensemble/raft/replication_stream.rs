@@ -44,7 +44,8 @@ impl ReplicationStream {
         disk_id: u64,
         requests: S,
     ) -> Result<impl Stream<Item = Result<AppendReply, Status>> + use<S>, LinkError> {
-        let (sent, kept) = (Arc::<Mutex<Sent>>::default(), self.0.clone());
+        let sent = Arc::<Mutex<Sent>>::default();
+        let kept = self.0.clone();
         let requests = counted(requests, sent.clone()).boxed();
         let left = kept.lock().take().filter(|(_, leads_to)| *leads_to == disk_id);
         let mut connection = Some(match left {
@@ -126,7 +127,8 @@ mod tests {
                 tokio::spawn(follow(listener.accept().await.unwrap().0, number));
             }
         });
-        let (identity, timing) = (Arc::new(identity(1, &[(1, "a:1"), (2, &address)], 0)), Timing::of(TIMEOUT * 2));
+        let identity = Arc::new(identity(1, &[(1, "a:1"), (2, &address)], 0));
+        let timing = Timing::of(TIMEOUT * 2);
         let disks = Arc::new(RegisteredDisks::new(identity.known().clone()));
         let sockets = PeerSockets::new(Default::default(), None, timing, None);
         PeerLink::new(MemberId(2), &[address], identity, disks, &sockets, timing)
@@ -154,7 +156,8 @@ mod tests {
 
     #[tokio::test]
     async fn fully_acknowledged_stream_passes_its_connection_to_the_next() {
-        let (log, link) = (ReplicationStream::default(), link().await);
+        let log = ReplicationStream::default();
+        let link = link().await;
 
         assert_eq!(connections(&log, &link, 7).await, [1, 1]);
         assert_eq!(connections(&log, &link, 7).await, [1, 1]);
@@ -162,7 +165,8 @@ mod tests {
 
     #[tokio::test]
     async fn connection_is_not_reused_for_another_disk() {
-        let (log, link) = (ReplicationStream::default(), link().await);
+        let log = ReplicationStream::default();
+        let link = link().await;
 
         assert_eq!(connections(&log, &link, 7).await, [1, 1]);
         assert_eq!(connections(&log, &link, 8).await, [2, 2]);
@@ -170,7 +174,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_is_not_kept_after_a_conflict() {
-        let (log, link) = (ReplicationStream::default(), link().await);
+        let log = ReplicationStream::default();
+        let link = link().await;
         let request = AppendRequest { prev: Some(LogId::default()), ..Default::default() };
         let mut replies = log.exchange(&link, 7, stream::iter([request])).await.unwrap();
 

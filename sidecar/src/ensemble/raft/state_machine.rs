@@ -197,7 +197,8 @@ impl RaftStateMachine<Types> for StateMachine {
     async fn install_snapshot(&mut self, meta: &TypedSnapshotMeta, snapshot: SnapshotFile) -> io::Result<()> {
         let SnapshotFile { stored, tree } = snapshot;
         let index = stored.index();
-        let (replica, snapshot_store) = (self.replica.clone(), self.snapshots.clone());
+        let replica = self.replica.clone();
+        let snapshot_store = self.snapshots.clone();
         let install = move || -> io::Result<StoredSnapshot> {
             let tree = match tree {
                 Some(tree) => *tree,
@@ -210,7 +211,8 @@ impl RaftStateMachine<Types> for StateMachine {
         };
         let stored = spawn_blocking(install).await.map_err(io::Error::other)??;
         self.snapshots.install(stored.clone());
-        (self.applied, self.membership) = (meta.last_log_id, meta.last_membership.clone());
+        self.applied = meta.last_log_id;
+        self.membership = meta.last_membership.clone();
         self.notify_position().await?;
         self.notify(Applied::Snapshot(&stored)).await
     }

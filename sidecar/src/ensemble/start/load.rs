@@ -62,7 +62,8 @@ impl LoadedDisk {
         let logged_positions = logged_positions?;
         let known = identity.known().now();
         if identity.joined() && !list::still_matches(&known.members, &config.peers) && !config.peers.is_empty() {
-            let (settings, members) = (list::text(&config.peers), &known.text);
+            let settings = list::text(&config.peers);
+            let members = &known.text;
             info!(
                 settings,
                 members,
@@ -94,7 +95,9 @@ async fn load(
     saved: Option<DesiredMembership>,
 ) -> Result<BTreeMap<MemberId, StreamPosition>, EnsembleError> {
     let loading = {
-        let (snapshot_store, log, replica) = (snapshot_store.clone(), log.clone(), replica.clone());
+        let snapshot_store = snapshot_store.clone();
+        let log = log.clone();
+        let replica = replica.clone();
         move || -> Result<(), EnsembleError> {
             if let Some((snapshot, tree)) = snapshot_store.load_newest(&log)? {
                 replica.install(tree, snapshot.index());

@@ -144,7 +144,8 @@ impl Member {
             metrics: config.metrics.clone(),
         };
         let machine = StateMachine::new(replica.clone(), disk.snapshots.clone(), Box::new(dispatcher));
-        let (machine, raft_config) = (machine.await.map_err(EnsembleError::Log)?, Arc::new(config.raft().validate()?));
+        let machine = machine.await.map_err(EnsembleError::Log)?;
+        let raft_config = Arc::new(config.raft().validate()?);
         let raft = openraft::Raft::new(config.member.0.into(), raft_config, network, store, machine).await?;
         let raft = Raft::new(raft);
         // Use the voters in the log, applied or not, so that the first writes after a start wait for nothing else.
@@ -246,9 +247,12 @@ impl Member {
     }
 
     fn watch_leader(&self, leadership: watch::Sender<Leadership>) {
-        let (raft, contact, metrics) = (self.raft.clone(), self.view.contact.clone(), self.config.metrics.clone());
+        let raft = self.raft.clone();
+        let contact = self.view.contact.clone();
+        let metrics = self.config.metrics.clone();
         let followed = leader_watch::follow(raft, leadership, contact, self.timing, metrics, self.parts.stop.clone());
-        let (failure, log) = (self.parts.failure.clone(), self.disk.log.clone());
+        let failure = self.parts.failure.clone();
+        let log = self.disk.log.clone();
         let follow = async move {
             if let Some(error) = followed.await {
                 // A failed log also stops Raft. Report the cause, regardless of which task notices first.
@@ -399,7 +403,8 @@ impl Member {
         };
         self.spawn("membership", |stop| reconciler.run(stop));
         self.spawn("links", |stop| self.links.clone().follow(stop));
-        let (identity, dir) = (self.disk.identity.clone(), self.disk.dir.clone());
+        let identity = self.disk.identity.clone();
+        let dir = self.disk.dir.clone();
         self.spawn("member tracker", |stop| tracker::track(self.raft.clone(), identity, dir, stop));
         let removal = Removal {
             identity: self.disk.identity.clone(),
@@ -426,7 +431,9 @@ impl Member {
 
     /// Starts the tasks that detect a failed, full, stalled or stale disk.
     fn check_disk(&self) {
-        let (log, stop, failure) = (self.disk.log.clone(), self.parts.stop.clone(), self.parts.failure.clone());
+        let log = self.disk.log.clone();
+        let stop = self.parts.stop.clone();
+        let failure = self.parts.failure.clone();
         let watch_over_log = async move {
             tokio::select! {
                 biased;
@@ -461,7 +468,8 @@ impl Member {
             refreshing: Mutex::default(),
         });
         self.disk.identity.set_stale_disk_check(check.clone());
-        let (dir, failure) = (self.disk.dir.clone(), self.parts.failure.clone());
+        let dir = self.disk.dir.clone();
+        let failure = self.parts.failure.clone();
         self.spawn("stale disk", |stop| stale_disk::stop_if_stale(check, dir, failure, stop));
     }
 

@@ -66,7 +66,8 @@ impl EnsembleDisk {
         let DiskOptions { unsynced, from_backup, on_flush, segment_bytes, budget } = options;
         let deadline = Instant::now() + DIR_LOCK_TIMEOUT;
         loop {
-            let (path, backup) = (path.to_owned(), from_backup.clone());
+            let path = path.to_owned();
+            let backup = from_backup.clone();
             let opening = spawn_blocking(move || DataDir::open(&path, member, !unsynced, backup.as_deref()));
             let dir = match opening.await? {
                 // The previous process may be about to release the directory's lock.

@@ -180,7 +180,8 @@ impl RaftLogStorage<Types> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<LogEntry> = entries.into_iter().map(encode).collect();
-        let (last, stored) = (entries.last().map(|entry| entry.id), self.stored.clone());
+        let last = entries.last().map(|entry| entry.id);
+        let stored = self.stored.clone();
         let done = move |result: io::Result<()>| {
             let is_stored = result.is_ok();
             callback.io_completed(result);

@@ -67,7 +67,8 @@ pub(crate) async fn receive(
     let (sender, mut queue) = mpsc::channel::<Bytes>(PARTS_MAX);
     let writing = spawn_blocking(move || {
         store.make_room(bytes, &space)?;
-        let (mut draft, mut received) = (store.begin(point)?, 0);
+        let mut draft = store.begin(point)?;
+        let mut received = 0;
         while received <= bytes
             && let Some(chunk) = queue.blocking_recv()
         {
@@ -90,7 +91,8 @@ pub(crate) async fn receive(
         io::Result::Ok(())
     };
     // The writer is awaited in every case, so that its temporary file is gone before the next attempt.
-    let (read, written) = (reading.await, writing.await?);
+    let read = reading.await;
+    let written = writing.await?;
     read.and(written.map_err(io::Error::from)).inspect_err(|error| {
         warn!(%error, bytes, "failed to receive a snapshot");
     })

@@ -117,7 +117,8 @@ impl SnapshotPoint {
 
     /// Verifies that the loaded tree is at the zxid that the header states.
     pub(crate) fn check(&self, tree: &Tree, reader: &SnapshotReader) -> Result<(), SnapshotStoreError> {
-        let (head, content) = (self.zxid, tree.zxid());
+        let head = self.zxid;
+        let content = tree.zxid();
         let what = || format!("the header is at zxid {head}, but the content is at zxid {content}");
         if head == content { Ok(()) } else { Err(reader.damaged(&what()).into()) }
     }
@@ -197,7 +198,8 @@ impl SnapshotDraft {
 /// The methods that read or write snapshot files block on disk I/O.
 impl SnapshotStore {
     pub(crate) fn new(files: Snapshots, limits: Limits) -> Self {
-        let (log_kept_from, installs) = (AtomicU64::new(0), AtomicU64::new(0));
+        let log_kept_from = AtomicU64::new(0);
+        let installs = AtomicU64::new(0);
         Self { files, limits, current: Mutex::default(), prepared: Mutex::default(), log_kept_from, installs }
     }
 

@@ -14,7 +14,8 @@ async fn backed_up() -> (TempDir, PathBuf, Cluster) {
     timeout(PATIENCE, cluster.member(1).ensemble.catch_up()).await.unwrap().unwrap();
     let mut copy = timeout(PATIENCE, cluster.member(1).ensemble.back_up()).await.unwrap().unwrap();
     let dir = tempfile::tempdir().unwrap();
-    let (file, mut bytes) = (dir.path().join("backup"), Vec::new());
+    let file = dir.path().join("backup");
+    let mut bytes = Vec::new();
     copy.file.read_to_end(&mut bytes).unwrap();
     assert_eq!(bytes.len() as u64, copy.bytes);
     fs::write(&file, bytes).unwrap();
@@ -139,7 +140,8 @@ async fn corrupt_backup_is_detected_and_leaves_the_directory_empty() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_ensembles_from_one_backup_share_no_id_and_no_zxid() {
     let (_dir, file, cluster) = backed_up().await;
-    let (one, other) = (restore(&cluster, &file).await.unwrap(), Cluster::new(3));
+    let one = restore(&cluster, &file).await.unwrap();
+    let other = Cluster::new(3);
 
     tokio::time::sleep(Duration::from_millis(1_001)).await;
     let other = restore(&other, &file).await.unwrap();
@@ -152,7 +154,8 @@ async fn two_ensembles_from_one_backup_share_no_id_and_no_zxid() {
 async fn back_to_back_restores_get_increasing_zxids() {
     let (_folder, file, cluster) = backed_up().await;
     let first = FirstMember { member: MemberId(1), peers: cluster.peers.clone() };
-    let (dir, other) = (cluster.hosts[&1].data_dir.path(), cluster.hosts[&2].data_dir.path());
+    let dir = cluster.hosts[&1].data_dir.path();
+    let other = cluster.hosts[&2].data_dir.path();
 
     let restored = backup::restore(&file, other, &first).await.unwrap();
     let again = backup::restore(&file, dir, &first).await.unwrap();

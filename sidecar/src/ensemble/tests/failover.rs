@@ -87,7 +87,8 @@ async fn proposals_apply_once_and_in_order_across_a_leader_crash() {
     let followers = cluster.followers(leader);
     let running = cluster.hosts.get_mut(&leader).unwrap().running.take().unwrap();
 
-    let (first, second) = (cluster.member(followers[0]), cluster.member(followers[1]));
+    let first = cluster.member(followers[0]);
+    let second = cluster.member(followers[1]);
     let kill = async {
         made(&cluster, followers[0], 300).await;
         running.faults.kill();
@@ -159,7 +160,8 @@ async fn majority_elects_a_leader_although_one_voter_still_hears_the_old_one() {
     let mut cluster = Cluster::started(5).await;
     let leader = cluster.leader().await;
     let followers = cluster.followers(leader);
-    let (down, far) = (followers[0], [followers[2], followers[3]]);
+    let down = followers[0];
+    let far = [followers[2], followers[3]];
 
     cluster.kill(down).await;
     cluster.member(leader).faults.cut_off(far.map(MemberId));

@@ -101,8 +101,9 @@ async fn slow_follower_gets_a_snapshot_and_does_not_block_log_compaction() {
     fail::cfg_callback(&point, move || _ = passes.lock().recv()).unwrap();
     let status = || cluster.member(leader).status();
 
+    let mut written = 0;
     // Each log write is at most 4 MiB. The match index is no usable bound, because a snapshot can raise it at any time.
-    let (mut written, mut on_its_disk_max) = (0, status().last_log_index + 4);
+    let mut on_its_disk_max = status().last_log_index + 4;
     while status().purged_index <= on_its_disk_max {
         assert!(written < 300, "the log of the leader has {} bytes", status().log_bytes);
         let_one_pass.send(()).unwrap();

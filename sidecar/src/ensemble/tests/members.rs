@@ -53,7 +53,8 @@ async fn write(cluster: &Cluster, by: u8, session: SessionId, names: &mut Vec<St
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ensemble_grows_to_three_and_replaces_every_member_without_data_loss() {
     let mut cluster = Cluster::started(1).await;
-    let (mut session, mut names) = (cluster.member(1).open_session(40_000).await, Vec::new());
+    let mut session = cluster.member(1).open_session(40_000).await;
+    let mut names = Vec::new();
     write(&cluster, 1, session, &mut names).await;
 
     // Writes continue although the new members have not started yet.

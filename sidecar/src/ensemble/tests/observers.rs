@@ -111,8 +111,8 @@ async fn observer_with_a_forbidden_proposal_is_disconnected() {
         let me = peer::Observer { process: 7, level_max: LEVEL_MAX, ..Default::default() };
         let opening = peer::StreamOpening { greeting: None, kind: peer::StreamKind::Uplink.into(), observer: Some(me) };
         let frames = [peer::UpFrame::default(), peer::UpFrame { proposals: vec![proposal], ..Default::default() }];
-        let (socket, frames) =
-            (TcpStream::connect(&address).await.unwrap(), stream::iter(frames).chain(stream::pending()));
+        let socket = TcpStream::connect(&address).await.unwrap();
+        let frames = stream::iter(frames).chain(stream::pending());
         let answers = peers::stream::open::<_, _, peer::DownFrame>(socket, opening, frames).await.unwrap();
 
         let heard = timeout(PATIENCE, answers.take_while(|answer| std::future::ready(answer.is_ok())).count()).await;
@@ -265,8 +265,10 @@ async fn keepalives_and_barriers_are_pipelined_across_three_hops() {
 #[tokio::test]
 async fn relay_at_its_limit_batches_downstream_keepalives_and_barriers() {
     let (kit, top, deepest) = three_hops_without_answers().await;
-    let (barriers, keepalives) = (&top.parts.barriers, &top.parts.keepalives);
-    let (mut reads, mut heartbeats) = (Vec::new(), Vec::new());
+    let barriers = &top.parts.barriers;
+    let keepalives = &top.parts.keepalives;
+    let mut reads = Vec::new();
+    let mut heartbeats = Vec::new();
     // Fill the relay's limit of requests in flight.
     for nth in 1..=16 {
         reads.push(top.barrier().boxed());

@@ -73,7 +73,8 @@ async fn heartbeat_is_answered_while_the_response_of_raft_waits_for_the_disk() {
 async fn new_term_acknowledges_no_entry_that_waits_for_the_disk() {
     let cluster = Cluster::started(3).await;
     let first = cluster.leader().await;
-    let (leader, followers) = (cluster.member(first), cluster.followers(first));
+    let leader = cluster.member(first);
+    let followers = cluster.followers(first);
     let session = leader.open_session(40_000).await;
     let hung = HungDisks::of(&cluster, &followers);
     let last = |member| cluster.member(member).ensemble.parts.source.log().state().last.unwrap();

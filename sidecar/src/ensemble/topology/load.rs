@@ -122,7 +122,8 @@ fn measure(
 ) -> Vec<(Arc<SessionQueue>, SessionLoad)> {
     let elapsed_ms = (elapsed.as_millis() as u64).max(1);
     let measured = replica.connections().into_iter().map(|(conn, queue, watches)| {
-        let (before, now) = (before.get(&conn).copied().unwrap_or_default(), counters(&queue));
+        let before = before.get(&conn).copied().unwrap_or_default();
+        let now = counters(&queue);
         let rate = |before: u64, now: u64| (now.saturating_sub(before) * 1_000).div_ceil(elapsed_ms);
         let load = replica.read(|tree| SessionLoad {
             session_id: queue.session.0,

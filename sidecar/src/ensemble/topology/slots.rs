@@ -111,7 +111,8 @@ impl Slots {
 
     /// Gives an observer a slot, which is free again when its `end` is cancelled.
     pub(crate) fn take(&self, observer: ObserverReport, may_displace: bool) -> Option<Arc<Slot>> {
-        let (process, mut slots) = (observer.process, self.taken.lock());
+        let process = observer.process;
+        let mut slots = self.taken.lock();
         let vacated = self.slot_for(&mut slots, process, may_displace)?;
         if let Some(before) = slots.remove(&vacated) {
             before.end.cancel();
@@ -311,7 +312,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn measurement_waits_for_its_own_response_and_detects_an_old_observer() {
-        let (slots, replica) = (slots(1), Replica::empty(quorate_tree::MemberId(1)));
+        let slots = slots(1);
+        let replica = Replica::empty(quorate_tree::MemberId(1));
         let slot = slots.take(observer(1, ""), false).unwrap();
         let measurement = Measurement::start(&replica, Default::default()).await;
         // Version 0.3.0 responds without a load.

@@ -72,7 +72,8 @@ impl UpstreamView {
     /// Checks that this observer may follow a sidecar of the given ensemble.
     pub(crate) fn check_lineage(&self, theirs: Lineage) -> Result<(), String> {
         let ours = *self.lineage.lock();
-        let (our_id, their_id) = (ours.ensemble_id, theirs.ensemble_id);
+        let our_id = ours.ensemble_id;
+        let their_id = theirs.ensemble_id;
         if [0, their_id].contains(&our_id) || theirs.supersedes(ours) || is_injected("return-to-predecessor") {
             Ok(())
         } else if ours.supersedes(theirs) {
@@ -109,7 +110,8 @@ impl UpstreamView {
 
     pub(crate) fn lost(&self, trouble: String) {
         self.link.send_modify(|link| {
-            (link.upstream, link.trouble) = (None, trouble);
+            link.upstream = None;
+            link.trouble = trouble;
             link.state.path.clear();
         });
     }

@@ -118,7 +118,8 @@ async fn served(sessions: u64) -> Served {
     let bounds = ListenerLimits { connections_max: 8, connections_per_address_max: 0 };
     let listener =
         Listener::bind("admin", &Address::loopback(0), bounds, metrics.connections.of("admin")).await.unwrap();
-    let (address, stop) = (listener.address(), CancellationToken::new());
+    let address = listener.address();
+    let stop = CancellationToken::new();
     let member = Arc::new(Member { failed: Mutex::new(None), sessions });
     let task = tokio::spawn(serve(
         listener,

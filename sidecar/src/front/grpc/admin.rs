@@ -312,7 +312,8 @@ pub(super) fn check_ready(member: &Member, operation: impl std::fmt::Display) ->
     if member.ensemble().readiness().borrow().is_ready() {
         return Ok(());
     }
-    let (server, reasons) = (server_name(member.id()), member.not_ready().join(", "));
+    let server = server_name(member.id());
+    let reasons = member.not_ready().join(", ");
     Err(Diagnostic::new(format!("cannot {operation} on {server}: it is not ready ({reasons})"))
         .with_hint("retry later, or use another endpoint")
         .into_status(Code::Unavailable))

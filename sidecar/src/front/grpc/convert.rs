@@ -373,7 +373,8 @@ fn declined_reply(declined: Declined) -> proto::RefusedReply {
     let full;
     let (reason, message) = match declined {
         Declined::MemoryFull { budget, is_reserve } => {
-            let (tree, limit) = (budget.tree() >> 20, budget.limit() >> 20);
+            let tree = budget.tree() >> 20;
+            let limit = budget.limit() >> 20;
             let share = if is_reserve { ", and this session has no share of the reserve left" } else { "" };
             full = format!(
                 "the tree is full: a member's --memory-limit of {limit} MiB allows {tree} MiB of nodes{share}; delete \

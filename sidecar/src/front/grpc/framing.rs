@@ -82,8 +82,15 @@ pub(super) struct FrameReader {
 
 impl FrameReader {
     pub(super) fn new(body: Body, budget: ReceiveBudget) -> Self {
-        let (chunk, partial) = Default::default();
-        Self { body, budget, chunk, partial, length: None, reserving: None, memory: None }
+        Self {
+            body,
+            budget,
+            chunk: Default::default(),
+            partial: Default::default(),
+            length: None,
+            reserving: None,
+            memory: None,
+        }
     }
 
     /// Returns the next frame, or `None` after the client's last one. Cancel safe.
@@ -96,7 +103,8 @@ impl FrameReader {
             },
         };
         if let Some(reserving) = &mut self.reserving {
-            (self.memory, self.reserving) = (Some(reserving.await), None);
+            self.memory = Some(reserving.await);
+            self.reserving = None;
         }
         let message = self.read(bytes).await?.ok_or_else(|| malformed("the stream closed within it"))?;
         self.length = None;
@@ -112,7 +120,8 @@ impl FrameReader {
             let compressed = Diagnostic::new("compressed frames are not supported").with_hint("disable compression");
             return Err(compressed.into_status(Code::Unimplemented));
         };
-        let (length, limit) = (u32::from_be_bytes([a, b, c, d]) as usize, limits::FRAME_BYTES_MAX);
+        let length = u32::from_be_bytes([a, b, c, d]) as usize;
+        let limit = limits::FRAME_BYTES_MAX;
         if length > limit {
             return Err(Diagnostic::new(format!("frame of {length} bytes exceeds the limit of {limit} bytes"))
                 .with_hint("send smaller frames")
@@ -229,7 +238,8 @@ mod tests {
     async fn only_large_frames_wait_for_memory() {
         let budget = ReceiveBudget::new(WINDOW_BYTES);
         let stream = |name_bytes| reader(&[frame(name_bytes)], 1000, &budget);
-        let (first, mut second) = (stream(100_000).next().await.unwrap(), stream(100_000));
+        let first = stream(100_000).next().await.unwrap();
+        let mut second = stream(100_000);
 
         assert!(second.next().now_or_never().is_none());
         assert_eq!(stream(100_000).next().await.err().unwrap().code(), Code::ResourceExhausted);

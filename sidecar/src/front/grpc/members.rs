@@ -66,7 +66,8 @@ pub(super) async fn change(
     }
     let text: Vec<String> = members.iter().map(|(member, address)| format!("{member}={address}")).collect();
     audited.about(text.join(","));
-    let (ensemble, replaces) = (member.ensemble(), Zxid(request.version));
+    let ensemble = member.ensemble();
+    let replaces = Zxid(request.version);
     let changed = async {
         ensemble.check_pending_removals(&members, replaces, &request.confirmed_removals).await?;
         ensemble.change_members(members, replaces).await

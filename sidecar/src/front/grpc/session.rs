@@ -127,7 +127,8 @@ impl SessionService {
                     .with_hint("send `attach` first")
                     .into_status(Code::InvalidArgument)
             })?;
-        let (wanted, requests) = (first.frame.attach, first.frame.requests);
+        let wanted = first.frame.attach;
+        let requests = first.frame.requests;
         let wanted = wanted.ok_or_else(|| {
             Diagnostic::new("cannot attach a session: the first frame has no `attach`")
                 .with_hint("send one before any request")
@@ -145,7 +146,8 @@ impl SessionService {
             Some(InProcessCaller { disconnect, .. }) => self.sessions.attach_in_process(wanted, disconnect).await,
         };
         let mut attachment = attached.map_err(|error| status_of(error, resumed, MemberId(self.member_id)))?;
-        let (session, number) = (attachment.granted().session, attachment.granted().attachment);
+        let session = attachment.granted().session;
+        let number = attachment.granted().attachment;
         debug!(%session, "session attached");
         if detection.is_some() {
             attachment.report_crash_detection(delay);
@@ -170,7 +172,8 @@ impl SessionService {
             sessions: self.sessions.clone(),
         };
         // `run` borrows the stream, because an `async fn` that took it by value would store it twice in its future.
-        let (sessions, stop) = (self.sessions, self.stop_clients);
+        let sessions = self.sessions;
+        let stop = self.stop_clients;
         self.tracker.spawn(async move {
             stream.run(hello, requests).await;
             drop(stream);
@@ -465,7 +468,8 @@ impl SessionStream {
 
     async fn send_and_confirm(&mut self, bytes: Bytes) -> Result<(), End> {
         self.unconfirmed_bytes = 0;
-        let (Self { frames, patience, stop, .. }, (bytes, written)) = (self, framing::tracked(bytes));
+        let Self { frames, patience, stop, .. } = self;
+        let (bytes, written) = framing::tracked(bytes);
         let sent = async {
             frames.send(Ok(bytes)).await.map_err(|_gone| End::Client)?;
             _ = written.await;

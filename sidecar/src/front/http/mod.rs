@@ -128,7 +128,9 @@ impl Server {
         let connection = connection.with_write_timeout(limits::HTTP_WRITE_STALL_MAX);
         let peer = connection.peer();
         let caller = HttpCaller(Arc::new(CallerState { host, caller: connection.caller(), last: Mutex::default() }));
-        let (responses, idle, evicted) = (&responses, &idle, &CancellationToken::new());
+        let responses = &responses;
+        let idle = &idle;
+        let evicted = &CancellationToken::new();
         let idle_guard = &Mutex::new(Some(idle.insert(evicted)));
         let service = service_fn(|mut request: Request<Incoming>| {
             *idle_guard.lock() = None;

@@ -137,7 +137,8 @@ impl Host {
             SessionKind::ReadOnly if self.can_read() => self.0.availability.until_quorum_returns(),
             SessionKind::ReadOnly => return Err(std::io::Error::other(self.not_ready())),
         };
-        let (requester, is_read_only) = (principal.requester().clone(), kind == SessionKind::ReadOnly);
+        let requester = principal.requester().clone();
+        let is_read_only = kind == SessionKind::ReadOnly;
         self.0.transport.connect(InProcessCaller { requester, is_read_only, disconnect }).await
     }
 

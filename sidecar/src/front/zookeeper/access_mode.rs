@@ -103,7 +103,8 @@ mod tests {
     async fn read_only_mode_starts_after_the_grace_period_and_stops_when_quorum_returns() {
         let grace_period = Duration::from_secs(2);
         let (sender, receiver) = watch::channel(readiness(&[]));
-        let (quorum, stop) = (Quorum::default(), CancellationToken::new());
+        let quorum = Quorum::default();
+        let stop = CancellationToken::new();
         let script = async {
             sender.send_replace(readiness(&[NotReady::NoLeader]));
             tokio::time::sleep(grace_period - Duration::from_millis(1)).await;

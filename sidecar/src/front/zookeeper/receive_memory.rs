@@ -62,8 +62,9 @@ mod tests {
     #[test]
     fn connections_share_one_limit_and_small_ones_are_exempt() {
         let received = Received::new(RECEIVED_BYTES_MAX);
-        let (mut large, mut other, mut small) =
-            (received.of_connection(), received.of_connection(), received.of_connection());
+        let mut large = received.of_connection();
+        let mut other = received.of_connection();
+        let mut small = received.of_connection();
 
         assert!(large.set(FREE_BYTES + RECEIVED_BYTES_MAX));
         assert!(!other.set(FREE_BYTES + 1));

@@ -171,7 +171,8 @@ impl<'a> Serving<'a> {
         if reason == DetachReason::ClientGone {
             self.stats.lost();
         }
-        let (session, peer) = (self.attachment.granted().session, self.stream.peer());
+        let session = self.attachment.granted().session;
+        let peer = self.stream.peer();
         match &end {
             End::Client(error) => debug!(%session, %peer, ?end, %error, "ZooKeeper session detached"),
             _ => debug!(%session, %peer, ?end, "ZooKeeper session detached"),
@@ -261,7 +262,8 @@ impl<'a> Serving<'a> {
 
     fn next_batch(&mut self) -> Option<Vec<Request>> {
         let mut requests = Vec::new();
-        let (mut received, mut received_bytes) = (0, 0);
+        let mut received = 0;
+        let mut received_bytes = 0;
         let mut kinds = self.service.metrics.zookeeper.requests();
         let now = Instant::now();
         while self.accepts_requests()

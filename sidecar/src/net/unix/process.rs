@@ -138,7 +138,8 @@ mod tests {
     async fn connect(file: impl AsFd, permits: &Arc<Semaphore>) -> (UnixStream, ClientStream) {
         let (client, server) = UnixStream::pair().unwrap();
         let mut space = [std::mem::MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-        let (files, mut control) = ([file.as_fd()], SendAncillaryBuffer::new(&mut space));
+        let files = [file.as_fd()];
+        let mut control = SendAncillaryBuffer::new(&mut space);
         control.push(SendAncillaryMessage::ScmRights(&files));
         sendmsg(&client, &[io::IoSlice::new(b"P")], &mut control, SendFlags::empty()).unwrap();
         let mut server = ClientStream::new(server, permits.clone());
@@ -182,7 +183,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_pidfds_within_the_limit_identify_a_process() {
-        let ((mut child, pidfd), permits) = (spawn(), Arc::new(Semaphore::new(1)));
+        let (mut child, pidfd) = spawn();
+        let permits = Arc::new(Semaphore::new(1));
         let identify = async |file: &dyn AsFd| connect(file, &permits).await.1.process();
 
         assert!(!identify(&io::pipe().unwrap().0).await.is_identified());

@@ -123,7 +123,8 @@ mod tests {
         let issued = Authority::new("Acme").unwrap().issue(&request).unwrap();
         let who = |subject: &str, uris: &[&str]| {
             let mut certificate = Certificate::read(&issued.chain[0]).unwrap();
-            (certificate.subject, certificate.uris) = (subject.into(), uris.iter().map(|uri| (*uri).into()).collect());
+            certificate.subject = subject.into();
+            certificate.uris = uris.iter().map(|uri| (*uri).into()).collect();
             of_certificate(&certificate, &["x509:CN=ann".into()])
         };
         let named = |scheme: &str, id: &str| Identity { scheme: scheme.into(), id: id.into() };

@@ -270,7 +270,8 @@ impl StoredKey {
                 Kind::Rsa { n: number(&self.n)?, e: number(&self.e)? }
             }
             ("EC", Some("P-256")) => {
-                let (x, y) = (bytes(&self.x)?, bytes(&self.y)?);
+                let x = bytes(&self.x)?;
+                let y = bytes(&self.y)?;
                 let fits = x.len() == 32 && y.len() == 32;
                 fits.then(|| Kind::P256([&[4], x.as_slice(), y.as_slice()].concat()))?
             }
@@ -396,7 +397,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn client_is_disconnected_when_its_token_expires() {
-        let (signer, mut claims) = (Signer::new(), claims());
+        let signer = Signer::new();
+        let mut claims = claims();
         claims["exp"] = json!(UNIX_EPOCH.elapsed().unwrap().as_secs() + 3_600);
         let secret = signer.sign(&json!({"alg": "EdDSA"}), &claims).into_bytes();
         let replica = Arc::new(Replica::empty(quorate_tree::MemberId(1)));
@@ -416,7 +418,8 @@ mod tests {
 
     #[test]
     fn plaintext_token_is_accepted_only_from_loopback() {
-        let (signer, mut claims) = (Signer::new(), claims());
+        let signer = Signer::new();
+        let mut claims = claims();
         claims["exp"] = json!(UNIX_EPOCH.elapsed().unwrap().as_secs() + 3_600);
         let secret = signer.sign(&json!({"alg": "EdDSA"}), &claims).into_bytes();
         let token = Credential { scheme: "token".into(), secret };
@@ -433,7 +436,8 @@ mod tests {
 
     #[test]
     fn invalid_tokens_are_rejected() {
-        let (signer, other) = (Signer::new(), Signer::new());
+        let signer = Signer::new();
+        let other = Signer::new();
         let keys = signer.keys();
         let check = |token: &str| keys.check(token, UNIX_EPOCH + NOW).unwrap_err();
         let header = json!({"alg": "EdDSA"});

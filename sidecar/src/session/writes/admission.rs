@@ -38,7 +38,9 @@ pub(super) struct Admission<'a> {
 impl Admission<'_> {
     /// Returns the growth to count while `op` is in flight. A rejected `op` is replaced with a [`placeholder`].
     pub(super) fn check(&self, op: &mut Op, session: SessionId, charges: &Charges) -> Result<u64, Declined> {
-        let (budget, reserve, memory) = (self.budget.tree(), self.budget.reserve(), self.tree.memory());
+        let budget = self.budget.tree();
+        let reserve = self.budget.reserve();
+        let memory = self.tree.memory();
         let growth = self.tree.growth(op, session);
         let added = self.in_flight + growth.bytes;
         if growth.bytes == 0 {
@@ -80,7 +82,8 @@ impl Admission<'_> {
 
     /// Whether the persistent data is larger than this budget could have admitted, and has hardly grown since.
     fn predates_budget(&self, memory: MemoryUse) -> bool {
-        let (persistent, reserve) = (memory.total.saturating_sub(memory.transient), self.budget.reserve());
+        let persistent = memory.total.saturating_sub(memory.transient);
+        let reserve = self.budget.reserve();
         let least = self.persistent_min.fetch_min(persistent, Relaxed).min(persistent);
         least > self.budget.tree() + reserve / 8 * 5 && persistent - least <= reserve / 4
     }

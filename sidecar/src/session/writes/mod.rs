@@ -109,8 +109,14 @@ impl WriteScheduler {
     }
 
     pub(super) fn writer(&self, queue: Arc<SessionQueue>, first_write: u64) -> Arc<Writer> {
-        let (waiting, cost_in_flight, charges) = Default::default();
-        Arc::new(Writer { queue, first_write, waiting, cost_in_flight, charges, server: self.in_flight.clone() })
+        Arc::new(Writer {
+            queue,
+            first_write,
+            waiting: Default::default(),
+            cost_in_flight: Default::default(),
+            charges: Default::default(),
+            server: self.in_flight.clone(),
+        })
     }
 
     /// Proposes or queues writes, in order. The session's queue is woken when its last queued write is proposed.
@@ -210,7 +216,8 @@ impl WriteScheduler {
     }
 
     fn admit(&self, tree: &Tree, write: &mut Write, permit: &mut Permit, budget: MemoryBudget) -> Result<(), Declined> {
-        let (session, charges) = (write.author.session, &permit.writer.charges);
+        let session = write.author.session;
+        let charges = &permit.writer.charges;
         let in_flight = self.in_flight.growth.load(Relaxed);
         // Far below the budget, an upper bound saves looking up the write's nodes.
         let mut growth = (cost(&write.op) * BYTES_PER_COST) as u64;

@@ -105,7 +105,8 @@ mod tests {
 
     #[test]
     fn window_follows_the_round_trip_to_the_quorum() {
-        let (mut window, mut now) = (Window::new(8192), Instant::now());
+        let mut window = Window::new(8192);
+        let mut now = Instant::now();
 
         assert!(mean_size(&mut window, &mut now, 500) < 4 * SIZE_MIN);
         assert!(mean_size(&mut window, &mut now, 80_000) > 4000);

@@ -160,7 +160,8 @@ impl LogIndex {
         let Some(at) = index.checked_sub(self.first) else { return };
         let Some(slot) = self.slots.get_mut(at as usize) else { return };
         if slot.segment == 0 && slot.offset == ticket {
-            (slot.segment, slot.offset) = (segment, offset);
+            slot.segment = segment;
+            slot.offset = offset;
         }
     }
 

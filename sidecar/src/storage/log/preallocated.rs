@@ -249,7 +249,8 @@ mod tests {
             ready.lock().pop().unwrap()
         };
 
-        let (first, second) = (next(), next());
+        let first = next();
+        let second = next();
 
         assert_ne!(first.file.metadata().unwrap().ino(), second.file.metadata().unwrap().ino());
         assert_ne!(first.path, second.path);

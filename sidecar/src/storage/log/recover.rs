@@ -207,7 +207,8 @@ fn batch_at(image: &[u8], position: BlockPosition, number: u64) -> Option<&[u8]>
 /// Checks that any bytes after the last valid batch are harmless, and prepares the segment for the next append.
 fn end_of_log(dir: &Path, segment: &Segment, image: &[u8], scan: &Scan, purpose: OpenMode) -> Result<(), OpenError> {
     let salt = segment.head.salt;
-    let (end, last) = (scan.end, scan.last);
+    let end = scan.end;
+    let last = scan.last;
     let tail = &image[end as usize..];
     let behind = without_zeros(tail);
     // Search past the last nonzero byte, because a mark or header can itself end with zeros.

@@ -328,7 +328,8 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let segment = segment(dir.path(), segment_bytes);
             let mut expected = fs::read(&segment.path).unwrap();
-            let (mut end, mut on_disk) = (SEGMENT_HEADER_BYTES as usize, SEGMENT_HEADER_BYTES as usize);
+            let mut end = SEGMENT_HEADER_BYTES as usize;
+            let mut on_disk = SEGMENT_HEADER_BYTES as usize;
             let mut tail = Tail::of(&segment, SEGMENT_HEADER_BYTES, true).unwrap();
             for (number, step) in steps.into_iter().enumerate() {
                 let bytes = match step {
@@ -381,7 +382,8 @@ mod tests {
 
     impl PowerLossDisk {
         fn new(bytes: usize) -> Self {
-            let (zeros, none) = (vec![0; bytes], vec![false; bytes / BLOCK_BYTES]);
+            let zeros = vec![0; bytes];
+            let none = vec![false; bytes / BLOCK_BYTES];
             Self(Rc::new(RefCell::new(Stored {
                 bytes: zeros.clone(),
                 durable: zeros,

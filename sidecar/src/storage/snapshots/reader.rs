@@ -74,7 +74,8 @@ impl SnapshotReader {
         if u32::from_le_bytes(reader.take()?) != crc32fast::hash(&meta) {
             return Err(reader.damaged("metadata checksum mismatch"));
         }
-        (reader.info.id, reader.info.meta) = (head.id, meta.into());
+        reader.info.id = head.id;
+        reader.info.meta = meta.into();
         Ok(reader)
     }
 

@@ -99,7 +99,8 @@ fn events_are_counted_under_their_labels() {
 
 #[test]
 fn members_in_one_process_do_not_share_their_metrics() {
-    let (one, two) = (Metrics::new(MemberId(1)), Metrics::new(MemberId(2)));
+    let one = Metrics::new(MemberId(1));
+    let two = Metrics::new(MemberId(2));
 
     one.ensemble.leader_changed();
 

@@ -150,8 +150,10 @@ impl Nodes {
     /// Adds a node to its parent's child table. The caller must have checked that the name is not present.
     pub(crate) fn link(&mut self, id: NodeId) {
         let node = self.get(id);
-        let (parent, name) = (node.parent, node.name.as_bytes());
-        let (hash, bytes) = (self.name_hash(name), name.len());
+        let parent = node.parent;
+        let name = node.name.as_bytes();
+        let hash = self.name_hash(name);
+        let bytes = name.len();
         let directory = self.get_mut(parent).directory_mut();
         directory.children.insert(hash, id);
         directory.name_bytes += bytes;
@@ -160,8 +162,10 @@ impl Nodes {
     /// Like `link`, but reserves capacity for `count` children, and returns `false` if the name is already present.
     pub(crate) fn link_one_of(&mut self, id: NodeId, count: usize) -> bool {
         let node = self.get(id);
-        let (parent, name) = (node.parent, node.name.as_bytes());
-        let (hash, bytes) = (self.name_hash(name), name.len());
+        let parent = node.parent;
+        let name = node.name.as_bytes();
+        let hash = self.name_hash(name);
+        let bytes = name.len();
         let has_name = |id| self.get(id).name.as_bytes() == name;
         let directory = self.get(parent).directory.as_ref();
         if directory.is_some_and(|directory| directory.children.find(hash, has_name).is_some()) {
@@ -177,8 +181,10 @@ impl Nodes {
     /// Removes a node from its parent's child table.
     pub(crate) fn unlink(&mut self, id: NodeId) {
         let node = self.get(id);
-        let (parent, name) = (node.parent, node.name.as_bytes());
-        let (hash, bytes) = (self.name_hash(name), name.len());
+        let parent = node.parent;
+        let name = node.name.as_bytes();
+        let hash = self.name_hash(name);
+        let bytes = name.len();
         let directory = self.get_mut(parent).directory_mut();
         directory.children.remove(hash, id);
         directory.name_bytes -= bytes;

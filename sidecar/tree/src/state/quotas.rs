@@ -47,7 +47,8 @@ impl Limits {
         }
         for pair in data.split(|byte| matches!(byte, b',' | b';')) {
             let mut parts = pair.split(|byte| *byte == b'=');
-            let (key, value) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+            let key = parts.next().unwrap_or_default();
+            let value = parts.next().unwrap_or_default();
             // A negative number fails to parse as `u64`, and so means no limit.
             let limit = std::str::from_utf8(value).ok().and_then(|text| text.parse().ok());
             match key {
@@ -165,7 +166,8 @@ impl Tree {
             }
             passes_soft |= grows && hard.is_none() && soft.is_some_and(|soft| now > soft);
         }
-        let (nodes, bytes) = (after.nodes, after.bytes);
+        let nodes = after.nodes;
+        let bytes = after.bytes;
         Ok(passes_soft.then(|| Change::QuotaPassed { subtree: subtree.to_owned(), nodes, bytes }))
     }
 

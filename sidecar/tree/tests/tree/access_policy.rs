@@ -153,7 +153,8 @@ fn snapshots_keep_the_policy_and_only_password_hashes_from_level_2() {
 #[test]
 fn from_level_5_a_denied_session_may_delete_its_own_ephemeral_nodes_and_nothing_else() {
     let mut driver = Driver::new();
-    let (owner, other) = (driver.open(), driver.open());
+    let owner = driver.open();
+    let other = driver.open();
     for path in ["/a", "/b", "/c"] {
         driver.create(&owner, path, CreateMode::Ephemeral);
     }
@@ -178,7 +179,8 @@ fn from_level_5_a_denied_session_may_delete_its_own_ephemeral_nodes_and_nothing_
 #[test]
 fn from_level_5_a_numbered_write_may_delete_its_own_ephemeral_node_despite_the_parents_acl() {
     let mut driver = Driver::new();
-    let (owner, other) = (driver.open(), driver.open());
+    let owner = driver.open();
+    let other = driver.open();
     driver.create(&owner, "/lock", CreateMode::Persistent);
     driver.create(&owner, "/lock/own", CreateMode::Ephemeral);
     let read_only = vec![entry(Permissions::READ, "world", "anyone")];

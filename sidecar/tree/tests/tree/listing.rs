@@ -25,13 +25,16 @@ fn family(count: usize) -> (Driver, quorate_tree::Author) {
 fn pages_list_every_child_once_within_the_size_limit() {
     let (driver, _) = family(1000);
     for bytes_max in [1, 100, 5000, 1 << 20] {
-        let (mut listed, mut from, mut pieces) = (Vec::new(), 0, 0);
+        let mut listed = Vec::new();
+        let mut from = 0;
+        let mut pieces = 0;
         loop {
             let piece = driver.tree.child_piece("/p", &[], from, bytes_max).unwrap();
             assert_eq!((piece.from, piece.stat), (from, driver.stat("/p")));
             assert!(piece.names.bytes() < bytes_max + 104, "only the last name may exceed the limit");
             listed.extend(piece.names.into_sorted());
-            (from, pieces) = (piece.next, pieces + 1);
+            from = piece.next;
+            pieces += 1;
             if from == 0 {
                 break;
             }
@@ -47,7 +50,8 @@ fn pages_list_every_child_once_within_the_size_limit() {
 fn surviving_children_are_listed_once_despite_writes_between_pages() {
     let (mut driver, author) = family(600);
     let stays: BTreeSet<String> = (0..600).filter(|at| at % 3 == 0).map(name).collect();
-    let (mut listed, mut from) = (Vec::new(), 0);
+    let mut listed = Vec::new();
+    let mut from = 0;
     for round in 0.. {
         let piece = driver.tree.child_piece("/p", &[], from, 500).unwrap();
         listed.extend(piece.names.into_sorted());

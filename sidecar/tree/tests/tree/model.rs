@@ -82,7 +82,9 @@ impl Model {
             if path == "/zookeeper/config" {
                 acl[0].permissions = Permissions::READ;
             }
-            let (data, mode, owner) = (Some(Bytes::new()), CreateMode::Persistent, SessionId::NONE);
+            let data = Some(Bytes::new());
+            let mode = CreateMode::Persistent;
+            let owner = SessionId::NONE;
             let stat = Stat { aversion: if path == "/zookeeper/config" { -1 } else { 0 }, ..Stat::default() };
             nodes.insert(path.to_owned(), Node { data, acl, mode, owner, created: 0, is_kept: false, stat });
         }
@@ -168,7 +170,8 @@ impl Model {
     }
 
     fn run(&mut self, command: &Command, changes: &mut Vec<Change>) -> Outcome {
-        let (author, stamp_ms) = (&command.author, command.stamp_ms);
+        let author = &command.author;
+        let stamp_ms = command.stamp_ms;
         match &command.op {
             Op::Create(create) => self.create(create, author, stamp_ms, changes).map_err(Into::into),
             Op::SetData(set) => {
@@ -494,7 +497,8 @@ impl Model {
         let quotas = self.quotas().into_iter().filter(|(subtree, _)| encloses(subtree));
         let Some((subtree, limits)) = quotas.max_by_key(|(subtree, _)| subtree.len()) else { return Ok(None) };
         let (nodes, bytes) = self.usage(&subtree);
-        let (nodes, bytes) = (nodes as i64 + more_nodes, bytes as i64 + more_bytes);
+        let nodes = nodes as i64 + more_nodes;
+        let bytes = bytes as i64 + more_bytes;
         // The model recognizes only the limit strings that the tests generate.
         match &limits[..] {
             b"count=1,bytes=20" if more_nodes > 0 && nodes > 1 || more_bytes != 0 && bytes > 20 => {

@@ -26,7 +26,8 @@ fn each_operation_sees_those_before_it_and_all_share_one_zxid() {
         ]),
     );
 
-    let (zxid, time_ms) = (done.zxid, driver.now_ms);
+    let zxid = done.zxid;
+    let time_ms = driver.now_ms;
     let fresh = Stat { czxid: zxid, mzxid: zxid, pzxid: zxid, ctime_ms: time_ms, mtime_ms: time_ms, ..Stat::default() };
     let with_children = Stat { cversion: 2, num_children: 2, ..fresh };
     assert_eq!(
@@ -64,8 +65,9 @@ fn a_failed_multi_leaves_no_trace() {
     driver.create(&alice, "/c", CreateMode::Container);
     driver.create(&alice, "/c/child", CreateMode::Persistent);
     let stats = |driver: &Driver| ["/", "/p", "/p/old", "/t", "/c", "/c/child"].map(|path| driver.stat(path));
-    let (before, count, due) =
-        (stats(&driver), driver.tree.node_count(), driver.tree.due_for_reaping(i64::MAX, usize::MAX));
+    let before = stats(&driver);
+    let count = driver.tree.node_count();
+    let due = driver.tree.due_for_reaping(i64::MAX, usize::MAX);
 
     let done = driver.apply(
         &alice,

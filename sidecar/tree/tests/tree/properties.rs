@@ -343,7 +343,8 @@ impl World {
             }
             Step::Freeze => {
                 self.tree.freeze();
-                let (digest, dump) = (self.tree.digest(), self.model.dump());
+                let digest = self.tree.digest();
+                let dump = self.model.dump();
                 self.frozen = Some(Frozen { parts: Vec::new(), digest, dump, memory: memory(&self.tree) });
             }
             Step::Part { nodes_max } => self.part(nodes_max)?,

@@ -12,8 +12,11 @@ fn fixed_command_history_produces_the_pinned_digest() {
     let mut driver = Driver::new();
     driver.own(Op::RegisterMember { member: MemberId(1), disk_id: 7, ensemble_id: 42 });
     driver.own(Op::PublishConfig { servers: "server.1=a:1:2:participant;b:3".into() });
-    let (alice, bob, carol) = (driver.open(), driver.open(), driver.open());
-    let (user, quota) = (identity("digest", "u:p"), "/zookeeper/quota/q");
+    let alice = driver.open();
+    let bob = driver.open();
+    let carol = driver.open();
+    let user = identity("digest", "u:p");
+    let quota = "/zookeeper/quota/q";
     let guarded = || vec![entry(Permissions::ALL, "digest", "u:p"), entry(Permissions::READ, "world", "anyone")];
     let persistent = |path: &str| Op::Create(create(path, CreateMode::Persistent));
     let ops = [

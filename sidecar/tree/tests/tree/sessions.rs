@@ -233,7 +233,8 @@ fn write_above_the_outcome_size_limit_consumes_its_number() {
 #[test]
 fn write_numbers_are_per_session() {
     let mut driver = Driver::new();
-    let (alice, bob) = (driver.open(), driver.open());
+    let alice = driver.open();
+    let bob = driver.open();
 
     driver.accepted(&numbered(&alice, 1, 0), sequential("/a-"));
     driver.accepted(&numbered(&bob, 1, 0), sequential("/b-"));

@@ -14,7 +14,8 @@ pub(crate) fn populated() -> Driver {
     let mut driver = Driver::new();
     let register = Op::RegisterMember { member: MemberId(2), disk_id: u64::MAX, ensemble_id: 42 };
     driver.own(register);
-    let (alice, bob) = (driver.open(), driver.open());
+    let alice = driver.open();
+    let bob = driver.open();
     driver.create(&alice, "/a", CreateMode::Persistent);
     driver.create(&alice, "/a/gone", CreateMode::Persistent);
     driver.create(&bob, "/a/e-", CreateMode::EphemeralSequential);
@@ -194,7 +195,8 @@ fn inflict(bytes: &mut Vec<u8>, damage: &Damage) {
             bytes.remove(at.index(length));
         }
         Damage::Repeat { from, to } => {
-            let (from, to) = (from.index(length), to.index(length));
+            let from = from.index(length);
+            let to = to.index(length);
             bytes.extend_from_within(from.min(to)..from.max(to));
         }
     }

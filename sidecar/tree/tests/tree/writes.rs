@@ -52,13 +52,15 @@ fn stat_tracks_data_acl_and_child_changes() {
     ) else {
         panic!("expected `Created`")
     };
-    let (czxid, ctime_ms) = (driver.tree.zxid(), driver.now_ms);
+    let czxid = driver.tree.zxid();
+    let ctime_ms = driver.now_ms;
     let fresh =
         Stat { czxid, mzxid: czxid, pzxid: czxid, ctime_ms, mtime_ms: ctime_ms, data_length: 3, ..Stat::default() };
     assert_eq!((path.as_str(), stat), ("/a", fresh));
 
     let reply = driver.accepted(&alice, Op::SetData(set("/a", "abcd", 0)));
-    let (mzxid, mtime_ms) = (driver.tree.zxid(), driver.now_ms);
+    let mzxid = driver.tree.zxid();
+    let mtime_ms = driver.now_ms;
     let after_set = Stat { mzxid, mtime_ms, version: 1, data_length: 4, ..fresh };
     assert_eq!(reply, Reply::Stat(after_set));
 

@@ -171,7 +171,8 @@ unsafe extern "C" fn connect(fd: c_int, to: *const libc::sockaddr, length: libc:
     let Some(to) = (unsafe { address(to) }) else { return fail(libc::EAFNOSUPPORT) };
     let (theirs, ours) = pair();
     // Programs detect a completed connection by writability, so the buffer is filled until then.
-    let (nothing, mut filler_bytes) = (vec![0_u8; CHUNK_BYTES], 0);
+    let nothing = vec![0_u8; CHUNK_BYTES];
+    let mut filler_bytes = 0;
     loop {
         let arguments = [theirs as usize, nothing.as_ptr() as usize, nothing.len(), FLAGS, 0, 0];
         // SAFETY: the buffer is valid.
@@ -182,7 +183,8 @@ unsafe extern "C" fn connect(fd: c_int, to: *const libc::sockaddr, length: libc:
     }
     replace_descriptor(theirs, fd);
 
-    let (process, now) = (state.process(), state.now);
+    let process = state.process();
+    let now = state.now;
     let host = state.processes[process.0].host;
     let network = &mut state.network;
     network.made += 1;

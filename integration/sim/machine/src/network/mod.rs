@@ -220,7 +220,8 @@ impl Network {
         }
         for link in self.links.values_mut().filter(|link| link.is_silent) {
             if let Some(side) = link.side_of(host) {
-                (link.is_silent, link.blocked_since) = (false, None);
+                link.is_silent = false;
+                link.blocked_since = None;
                 link.flows[side] = VecDeque::from([(0, Packet::Reset)]);
             }
         }

@@ -152,8 +152,10 @@ impl Task {
 
     /// Runs the task. With `override_path`, it also synchronizes the status override with that node.
     pub(super) async fn run(mut self, override_path: Option<String>) {
-        let (released, shutdown) = (self.released.clone(), self.client.shutdown_token());
-        let (client, desired) = (self.client.clone(), self.desired.clone());
+        let released = self.released.clone();
+        let shutdown = self.client.shutdown_token();
+        let client = self.client.clone();
+        let desired = self.desired.clone();
         let follow_override = async move {
             match override_path {
                 Some(path) => overrides::synchronize(&client, &path, &desired).await,
@@ -183,7 +185,8 @@ impl Task {
     /// Registers the instance and maintains it until the client closes. Cancel safe, because `own` and `pending_create` record
     /// what it has started.
     async fn maintain(&mut self) {
-        let (path, client) = (self.path.clone(), self.client.clone());
+        let path = self.path.clone();
+        let client = self.client.clone();
         let mut node = client.watch(&path).data();
         let mut states = client.states();
         let mut last_error = None;
@@ -332,7 +335,8 @@ impl Task {
         if self.report.borrow().is_final(wanted.revision) {
             return Next::Wait(None);
         }
-        let (now, due) = (Instant::now(), self.written_at.map(|at| at + UPDATE_INTERVAL));
+        let now = Instant::now();
+        let due = self.written_at.map(|at| at + UPDATE_INTERVAL);
         if let Some(due) = due.filter(|due| now < *due && !wanted.urgent) {
             self.report_state(RegistrationState::Registered);
             return Next::Wait(Some(due));
@@ -482,7 +486,8 @@ impl Task {
             && let Some(stat) = ours
         {
             self.own = Some(OwnNode::new(&stat, pending_create.wanted.instance, pending_create.sent));
-            (self.established, self.was_created) = (true, true);
+            self.established = true;
+            self.was_created = true;
             self.done(pending_create.wanted.revision, RegistrationState::Registered);
         }
         self.observe(found);
@@ -492,7 +497,8 @@ impl Task {
     fn created(&mut self, wanted: &Desired, stat: Stat, data: Vec<u8>) -> Next {
         tracing::info!(path = %self.path, czxid = stat.czxid, "instance registered");
         self.own = Some(OwnNode::new(&stat, wanted.instance.clone(), data));
-        (self.established, self.was_created) = (true, true);
+        self.established = true;
+        self.was_created = true;
         self.recreate_at = None;
         self.conflict = None;
         self.done(wanted.revision, RegistrationState::Registered);
@@ -598,7 +604,8 @@ impl Task {
     /// Adopts changes by operators.
     fn adopt(&mut self, node: &Node) {
         let own = self.own.as_mut().expect("the caller checked that the node is ours");
-        (own.version, own.mzxid) = (node.stat.version, node.stat.mzxid);
+        own.version = node.stat.version;
+        own.mzxid = node.stat.mzxid;
         if own.data == node.data {
             return;
         }
@@ -637,7 +644,10 @@ impl Task {
 
     /// Forces the instance to be written again.
     fn write_again(&self) {
-        self.report.send_modify(|report| (report.written, report.failed) = (0, 0));
+        self.report.send_modify(|report| {
+            report.written = 0;
+            report.failed = 0;
+        });
     }
 }
 

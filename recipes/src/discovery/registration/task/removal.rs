@@ -19,7 +19,8 @@ impl Task {
             (None, None) => None,
         };
         let Some(session) = session else { return Ok(()) };
-        let (mut delays, shutdown) = (RetryPolicy::forever().delays(), self.client.shutdown_token());
+        let mut delays = RetryPolicy::forever().delays();
+        let shutdown = self.client.shutdown_token();
         loop {
             let error = match self.try_remove(session).await {
                 None => return self.removal_after_session_loss(session),

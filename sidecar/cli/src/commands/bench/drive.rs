@@ -33,7 +33,8 @@ pub(super) async fn run(target: &Arc<Target>, plan: &Plan, mix: Mix, live: &Arc<
     let window = Window::of(plan);
     let mut tasks = JoinSet::new();
     for (at, session) in sessions.into_iter().enumerate() {
-        let (in_flight, pace) = (plan.in_flight, plan.pace);
+        let in_flight = plan.in_flight;
+        let pace = plan.pace;
         let slots = if pace.is_some() { LATE_MAX } else { in_flight };
         let operations = Operations::new(mix, at, above(at), keys.clone(), plan.value_size, slots);
         let looping =

@@ -260,7 +260,8 @@ impl Bench {
     }
 
     async fn target(&self) -> Result<Target, Failure> {
-        let (auth, tls) = (self.ensemble.user().map(Into::into), self.ensemble.tls()?);
+        let auth = self.ensemble.user().map(Into::into);
+        let tls = self.ensemble.tls()?;
         if self.zookeeper.is_empty() {
             // Fail early, with a clear error, if no member is reachable.
             self.ensemble.within(self.ensemble.admin()?.status()).await??;
@@ -359,12 +360,14 @@ impl Bench {
 
     /// Shows live progress.
     fn live_line(&self, name: &'static str, live: &Arc<Live>) -> AbortOnDropHandle<()> {
-        let (watched, live) = (self.is_watched(), live.clone());
+        let watched = self.is_watched();
+        let live = live.clone();
         AbortOnDropHandle::new(tokio::spawn(async move {
             if !watched {
                 return;
             }
-            let (mut before, mut at) = (0, Instant::now());
+            let mut before = 0;
+            let mut at = Instant::now();
             loop {
                 tokio::time::sleep(Duration::from_millis(500)).await;
                 let done = live.done.load(Ordering::Relaxed);
@@ -374,7 +377,8 @@ impl Bench {
                     format!("p50 {p50:.2} ms, p99 {p99:.2} ms, p99.9 {p999:.2} ms, ")
                 });
                 output::show(format_args!("{name}: {per_second:.0} ops/s, {times}{errors} errors"));
-                (before, at) = (done, Instant::now());
+                before = done;
+                at = Instant::now();
             }
         }))
     }

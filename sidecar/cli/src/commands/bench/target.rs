@@ -99,7 +99,8 @@ impl Target {
     }
 
     pub(super) async fn connect_for(&self, session: usize, session_timeout: Duration) -> Result<Session, Failure> {
-        let (server, auth) = (&self.servers[session % self.servers.len()], self.auth.as_deref());
+        let server = &self.servers[session % self.servers.len()];
+        let auth = self.auth.as_deref();
         Ok(match self.protocol {
             Protocol::Grpc => Session::Grpc(GrpcSession::open(server, session_timeout, auth, self.tls.clone()).await?),
             Protocol::Zookeeper => {
@@ -230,7 +231,8 @@ impl Session {
         let folder: Arc<str> = folder.into();
         let data = Bytes::from(vec![b'x'; value_size]);
         let together = (TOGETHER_BYTES / (value_size + NODE_BYTES)).clamp(1, TOGETHER_MAX);
-        let (mut next, mut under_way) = (0, 0);
+        let mut next = 0;
+        let mut under_way = 0;
         let mut done = Vec::new();
         while next < keys || under_way > 0 {
             while next < keys && under_way < in_flight {

@@ -213,7 +213,10 @@ impl ZookeeperSession {
     /// Restores those existence watches with `SetWatches`, as a client does after reconnecting.
     pub(super) async fn watch_again(&mut self, folder: &str, keys: Range<usize>) -> Result<(), Failure> {
         let exist = keys.map(|at| key(folder, at).into()).collect();
-        let (data, child, persistent, recursive) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let data = Vec::new();
+        let child = Vec::new();
+        let persistent = Vec::new();
+        let recursive = Vec::new();
         let watches = SetWatches { relative_zxid: i64::MAX, data, exist, child, persistent, recursive };
         self.connection.ask(&Request::SetWatches(watches), Note::Call);
         self.answers(folder, |answer| matches!(answer, Ok(Response::Empty))).await

@@ -104,7 +104,8 @@ impl Wait {
         Change { edit, contexts, keys }: Change<impl Transaction>,
     ) -> Result<(), Failure> {
         let edit = self.message.as_deref().into_iter().fold(edit, Transaction::message);
-        let (changes, format) = (edit.preview()?, target.ensemble.output);
+        let changes = edit.preview()?;
+        let format = target.ensemble.output;
         // Fail before the change if its effect cannot be observed.
         let reports = if self.wait { replicas::read(target, client, Some(application)).await? } else { Vec::new() };
         let health = match self.rollback_on_failure && !changes.is_empty() {

@@ -164,7 +164,8 @@ impl Health {
 
     /// Starts the window again, because instances can lose their registrations in an outage and need time to return.
     pub(super) fn interrupt(&mut self) {
-        (self.started, self.had_outage) = (None, true);
+        self.started = None;
+        self.had_outage = true;
     }
 }
 
@@ -185,7 +186,8 @@ impl Service {
             if node.and_then(|node| node.ephemeral_owner).is_some_and(|owner| sessions.contains(&owner.0)) {
                 service.unaffected.insert(id);
             } else {
-                let (key, before) = ((id, latest.registered_at_ms()), Some(latest.effective_status()));
+                let key = (id, latest.registered_at_ms());
+                let before = Some(latest.effective_status());
                 service.instances.insert(key, Tracked { latest, before, presence: Presence::Registered });
             }
         }
@@ -225,9 +227,11 @@ impl Service {
     fn judge(&self, is_final: bool, had_outage: bool) -> Option<Unhealthy> {
         let all =
             |matches: &dyn Fn(&Tracked) -> bool| self.instances.values().filter(|one| matches(one)).collect::<Vec<_>>();
-        let (was_up, is_new) = (|one: &Tracked| one.before == Some(Status::Up), |one: &Tracked| one.before.is_none());
+        let was_up = |one: &Tracked| one.before == Some(Status::Up);
+        let is_new = |one: &Tracked| one.before.is_none();
         let is = |one: &Tracked, status| one.is_registered() && one.status() == status;
-        let (up, down) = (all(&|one| is(one, Status::Up)), all(&|one| is(one, Status::Down)));
+        let up = all(&|one| is(one, Status::Up));
+        let down = all(&|one| is(one, Status::Down));
         let vanished = all(&|one| was_up(one) && one.presence == Presence::Vanished);
         let unhealthy_before = all(&|one| matches!(one.before, Some(Status::Down | Status::Starting)));
         // A process that starts and vanishes again is crash-looping, which is only news if it was healthy before.

@@ -60,7 +60,8 @@ impl History {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let Self { scope, key, limit, purge, secrets, target } = &self;
         let command = async |client: &Client| {
-            let (history, format) = (scope.history(target, client), target.ensemble.output);
+            let history = scope.history(target, client);
+            let format = target.ensemble.output;
             if *purge {
                 let records = target.within(history.purge()).await?;
                 let text = |_| format!("records deleted from the history: {records}");

@@ -90,7 +90,8 @@ enum Syntax {
 
 impl Diff {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let (file, ensemble) = (self.source.read()?, &self.source.target.ensemble);
+        let file = self.source.read()?;
+        let ensemble = &self.source.target.ensemble;
         let preview = async |client: &Client| Ok(self.source.change(client, &file).await?.edit.preview()?);
         let changes = ensemble.with_client(preview).await?;
         Ok(output::print(ensemble.output, json!({ "changes": changes }), |_| differences(&changes, self.secrets))?)
@@ -99,7 +100,8 @@ impl Diff {
 
 impl Import {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let (file, Source { target, application, .. }) = (self.source.read()?, &self.source);
+        let file = self.source.read()?;
+        let Source { target, application, .. } = &self.source;
         let command = async |client: &Client| {
             self.wait.commit(target, client, application, self.source.change(client, &file).await?).await
         };
@@ -137,7 +139,8 @@ impl Source {
 
     /// Plans the import, and prints its warnings.
     async fn change(&self, client: &Client, file: &File) -> Result<Change, Failure> {
-        let (Self { target, application, .. }, profiles) = (self, file.profiles());
+        let Self { target, application, .. } = self;
+        let profiles = file.profiles();
         let config = target.editor(client, application, &profiles).await?;
         let Plan { edit, keys, unsupported, mut warnings } = file.plan(&config, self.prune)?;
         warnings.extend(self.check_name(client, file, &edit.preview()?).await?);
@@ -166,7 +169,8 @@ impl Source {
     /// Refuses to change one context with a file whose name suggests another, unless a flag has settled the question.
     /// Returns a warning instead if that context does not change.
     async fn check_name(&self, client: &Client, file: &File, changes: &[KeyChange]) -> Result<Option<String>, Failure> {
-        let (Self { target, application, .. }, profiles) = (self, file.profiles());
+        let Self { target, application, .. } = self;
+        let profiles = file.profiles();
         // Only documents without a condition are in doubt, or an export of one context, which may have been copied.
         let is_in_doubt = |own: &&Option<String>| if file.is_export() { profiles.len() == 1 } else { own.is_none() };
         let own = profiles.first().filter(is_in_doubt).filter(|_| self.profile.is_none() && !self.no_profile);

@@ -17,7 +17,8 @@ pub(super) async fn read(
     client: &Client,
     application: Option<&str>,
 ) -> Result<Vec<ReplicaReport>, Failure> {
-    let (application, path) = (application.filter(|name| *name != SHARED), format!("{}-status", target.root));
+    let application = application.filter(|name| *name != SHARED);
+    let path = format!("{}-status", target.root);
     if application.is_none() && !client.readable(&path).await?.subtrees.contains(&path) {
         return Err(Error::NoAuth { path }.into());
     }
@@ -30,7 +31,8 @@ pub(super) async fn read_permitted(
     client: &Client,
     application: Option<&str>,
 ) -> Result<Option<Vec<ReplicaReport>>, Failure> {
-    let (application, all) = (application.filter(|name| *name != SHARED), format!("{}-status", target.root));
+    let application = application.filter(|name| *name != SHARED);
+    let all = format!("{}-status", target.root);
     let path = application.map_or(all.clone(), |name| format!("{all}/{}", name.replace('/', "%2F")));
     if let Some(reason) = omission(client, Area::Settings, &[&path]).await {
         output::message(format_args!("warning: replicas may be missing: {}", output::plain(reason)));
@@ -57,14 +59,16 @@ pub(super) fn table(reports: &[ReplicaReport], display: impl Fn(&str) -> String)
     if reports.is_empty() {
         return "no running replica reports on these settings".into();
     }
-    let (mut counts, mut rows) = (Vec::new(), Vec::new());
+    let mut counts = Vec::new();
+    let mut rows = Vec::new();
     for (state, word) in
         [(ReplicaState::Rejected, "rejected"), (ReplicaState::Pending, "pending"), (ReplicaState::Applied, "applied")]
     {
         let before = rows.len();
         rows.extend(reports.iter().filter(|report| report.state == state).map(|report| {
             let reasons: Vec<_> = report.rejected.iter().map(|rejection| display(&rejection.reason)).collect();
-            let (replica, revision) = (format!("{}[{}]", report.host, report.pid), report.revision.to_string());
+            let replica = format!("{}[{}]", report.host, report.pid);
+            let revision = report.revision.to_string();
             [replica, report.application.clone(), report.profiles.join(","), word.into(), revision, reasons.join("; ")]
         }));
         counts.extend((rows.len() > before).then(|| format!("{} {word}", rows.len() - before)));

@@ -46,7 +46,8 @@ pub(crate) struct Rollback {
 
 impl Rollback {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let (application, target) = (&self.scope.application, &self.target);
+        let application = &self.scope.application;
+        let target = &self.target;
         let command = async |client: &Client| {
             let rollback = self.prepare(&self.scope.history(target, client)).await?.force(self.force);
             let checked = rollback.check().map_err(|error| self.explain(error));
@@ -59,7 +60,8 @@ impl Rollback {
             }
             let changes = rollback.changes();
             if self.dry_run {
-                let (conflicts, unavailable) = (rollback.conflicts(), rollback.unavailable());
+                let conflicts = rollback.conflicts();
+                let unavailable = rollback.unavailable();
                 let value = json!({ "changes": changes, "conflicts": conflicts, "unavailable": unavailable });
                 output::print(target.ensemble.output, value, |_| differences(changes, self.wait.secrets))?;
                 return checked;

@@ -69,14 +69,16 @@ impl<'a> Rollout<'a> {
         earlier: &[ReplicaReport],
     ) -> Self {
         let earlier = earlier.iter().map(|report| (report.session, report.revision)).collect();
-        let (reports, accepted) = (Vec::new(), BTreeSet::new());
+        let reports = Vec::new();
+        let accepted = BTreeSet::new();
         Self { target, client, application, committed, contexts, keys, reports, accepted, earlier }
     }
 
     /// Waits up to `timeout` for the replicas, and meanwhile for the window of `health` to pass. It outlasts an outage
     /// that is shorter than `timeout`. Cancel safe.
     pub(super) async fn observe(&mut self, timeout: Duration, mut health: Option<Health>) -> Verdict {
-        let (started, mut is_settled) = (Instant::now(), false);
+        let started = Instant::now();
+        let mut is_settled = false;
         let mut observed = started;
         loop {
             let check = async {
@@ -144,7 +146,8 @@ impl<'a> Rollout<'a> {
     async fn read_reports(&mut self) -> Result<Option<Verdict>, Failure> {
         self.reports = replicas::read(self.target, self.client, Some(self.application)).await?;
         self.reports.retain(|report| report.contexts.iter().any(|context| self.contexts.contains(context)));
-        let (mut rejections, mut others) = (Vec::new(), BTreeMap::new());
+        let mut rejections = Vec::new();
+        let mut others = BTreeMap::new();
         for report in self.reports.iter().filter(|one| self.has_read(one) && !self.accepted.contains(&one.session)) {
             if report.rejected.iter().any(|one| self.may_cause(one)) && !others.contains_key(&report.application) {
                 others.insert(report.application.clone(), self.other_changes(&report.application).await?);
@@ -194,7 +197,9 @@ impl<'a> Rollout<'a> {
     }
 
     fn timed_out(&self, started: Instant, timeout: Duration) -> Option<Verdict> {
-        let (waited, pending, total) = (humantime::format_duration(timeout), self.pending(), self.reports.len());
+        let waited = humantime::format_duration(timeout);
+        let pending = self.pending();
+        let total = self.reports.len();
         let message = format!("timed out after {waited} waiting for {pending} of {total} replicas to apply {self}");
         (started.elapsed() >= timeout).then_some(Verdict::Pending(message))
     }

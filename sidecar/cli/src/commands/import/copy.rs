@@ -267,7 +267,8 @@ fn refused_there(code: ErrorCode) -> Became {
 /// Creates the node, or compares it with the existing one.
 async fn put(client: &Client, path: &str, found: &Found, guarded: bool, options: Options) -> Result<Became, Error> {
     if found.data.len() > Limits::DEFAULT.node_bytes_max {
-        let (bytes, bytes_max) = (found.data.len(), Limits::DEFAULT.node_bytes_max);
+        let bytes = found.data.len();
+        let bytes_max = Limits::DEFAULT.node_bytes_max;
         let reason = format!("its data ({bytes} bytes) exceeds the limit of {bytes_max} bytes; shrink it in ZooKeeper");
         return Ok(Became::NotCarried(Obstacle { reason, permission: false }));
     }

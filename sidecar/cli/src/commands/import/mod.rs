@@ -79,7 +79,8 @@ impl Import {
 
     async fn connect(&self) -> Result<Zookeeper, Failure> {
         let tls = self.source.is_secured.then(|| self.ensemble.connector()).transpose()?;
-        let (servers, auth) = (&self.source.servers, &self.source_auth);
+        let servers = &self.source.servers;
+        let auth = &self.source_auth;
         let connected = Zookeeper::connect(servers, tls.as_deref(), auth, self.ensemble.timeout).await;
         connected.map_err(|error| unreachable(&error, &self.source.to_string()))
     }
@@ -113,7 +114,8 @@ impl Import {
         let path = self.source.path.as_str();
         // If the sync is rejected, the first read is too, and that error is reported.
         let _ = ends.zookeeper.ask(Request::Sync { path: Some(path.to_owned().into()) }).await?;
-        let (known, level) = (self.ensemble.has_credentials(), ends.client.admin().status().await?.level);
+        let known = self.ensemble.has_credentials();
+        let level = ends.client.admin().status().await?.level;
         let options = Options { dry_run: self.dry_run, overwrite: self.overwrite, known, level };
         let counters = copy::copy(ends, path, options, report, progress).await?;
         if !self.dry_run && !self.no_counters {

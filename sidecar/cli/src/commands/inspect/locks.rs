@@ -159,7 +159,8 @@ impl Show {
 
 impl Evict {
     async fn run(self) -> Result<(), Failure> {
-        let (path, token) = (absolute(PARENT, &self.path), self.token);
+        let path = absolute(PARENT, &self.path);
+        let token = self.token;
         let evict = async |client: &_| inspect::evict(client, &path, FencingToken(token)).await.map_err(failure);
         let entry = self.ensemble.with_client(evict).await?.ok_or_else(|| {
             Failure::new(

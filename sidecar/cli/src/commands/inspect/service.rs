@@ -179,7 +179,8 @@ impl Named {
 impl Watch {
     async fn print(&self, client: &Client) -> Result<(), Failure> {
         let view = self.named.view(client).await?;
-        let (mut known, mut left) = (BTreeMap::<String, Arc<Instance>>::new(), self.events.unwrap_or(u64::MAX));
+        let mut known = BTreeMap::<String, Arc<Instance>>::new();
+        let mut left = self.events.unwrap_or(u64::MAX);
         let mut was_fresh = true;
         loop {
             let snapshot = view.snapshot();
@@ -224,7 +225,8 @@ impl Watch {
         if self.named.source.ensemble.output == Format::Json {
             return output::json_line(&json!({ "time": time, "event": event, "instance": instance_json(instance) }));
         }
-        let (status, reason) = (instance.effective_status().as_str(), instance.failed_checks().unwrap_or_default());
+        let status = instance.effective_status().as_str();
+        let reason = instance.failed_checks().unwrap_or_default();
         let line = format!("{time}  {event:<7}  {}  {status}  {}  {reason}", instance.id(), instance.uri());
         output::line(output::plain(line).trim_end())
     }

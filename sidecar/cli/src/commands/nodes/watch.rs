@@ -81,7 +81,8 @@ impl Watch {
                 None => break,
                 Some(Ok(line)) => {
                     self.say(&line)?;
-                    (left, has_read) = (left - 1, true);
+                    left -= 1;
+                    has_read = true;
                 }
                 // The watch resumes after these errors, once the ensemble is reachable again.
                 Some(Err(error @ (Error::Timeout { .. } | Error::Unreachable { .. } | Error::SessionLost { .. }))) => {

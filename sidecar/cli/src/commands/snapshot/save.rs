@@ -58,7 +58,8 @@ impl Save {
         let progress = Progress::new("saving the backup", Unit::Bytes);
         let (zxid, bytes) = stop.or(progress.during(self.save(destination, &progress))).await?;
 
-        let (file, name) = (&self.file, destination::name(&self.file));
+        let file = &self.file;
+        let name = destination::name(&self.file);
         let summary = match self.ensemble.output {
             Format::Json => {
                 serde_json::to_string_pretty(&SaveOutput { file: file.to_string_lossy().into(), zxid, bytes })

@@ -33,7 +33,8 @@ pub(crate) struct Init {
 impl Init {
     pub(super) fn run(self) -> Result<(), Failure> {
         make(&self.dir, &self.name)?;
-        let (secret, public) = (self.dir.join(AUTHORITY), self.dir.join(CERTIFICATE));
+        let secret = self.dir.join(AUTHORITY);
+        let public = self.dir.join(CERTIFICATE);
         output::line(&format!("{}\n{}", secret.display(), public.display()))?;
         let secret = secret.display();
         output::message(format_args!(

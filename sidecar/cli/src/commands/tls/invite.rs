@@ -101,7 +101,8 @@ impl Join {
                 Ok(chain) => {
                     let issued = invitee.certified(chain);
                     let file = |end: &str| self.dir.join(format!("{name}{end}"));
-                    let (certificate, key) = (file(".pem"), file("-key.pem"));
+                    let certificate = file(".pem");
+                    let key = file("-key.pem");
                     write(&key, &issued.key_pem(), Readers::Owner)?;
                     write(&certificate, &issued.certificate_pem(), Readers::Everybody)?;
                     let endpoints: Vec<_> =
@@ -135,7 +136,8 @@ impl Join {
             )
             .next("create a new invitation, with the --authority and --endpoint of the same ensemble")
         })?;
-        let (ca, text) = (self.dir.join(CERTIFICATE), pem_of(authority));
+        let ca = self.dir.join(CERTIFICATE);
+        let text = pem_of(authority);
         // An earlier invitation may have written the same file.
         if fs::read_to_string(&ca).ok().as_ref() != Some(&text) {
             write(&ca, &text, Readers::Everybody)?;

@@ -65,9 +65,11 @@ impl Issue {
             ));
         }
         let authority = super::read_authority(&self.authority)?;
-        let (mut request, mut prefix) = (Request { hosts: self.host, ..request(&self.name, self.days) }, "QUORATE_TLS");
+        let mut request = Request { hosts: self.host, ..request(&self.name, self.days) };
+        let mut prefix = "QUORATE_TLS";
         if self.observer {
-            (request.member, prefix) = (Some(MemberId::OBSERVER.0), "QUORATE_SERVE_TLS");
+            request.member = Some(MemberId::OBSERVER.0);
+            prefix = "QUORATE_SERVE_TLS";
             request.hosts.extend(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
         }
         let (certificate, key) = write_files(&authority, &request, &self.dir)?;
@@ -92,7 +94,8 @@ pub(super) fn request(name: &str, days: u64) -> Request {
 pub(super) fn write_files(authority: &Authority, request: &Request, dir: &Path) -> Result<(PathBuf, PathBuf), Failure> {
     let name = &request.name;
     let issued = authority.issue(request).map_err(|error| Failure::new(Exit::Refused, error))?;
-    let (certificate, key) = (dir.join(format!("{name}.pem")), dir.join(format!("{name}-key.pem")));
+    let certificate = dir.join(format!("{name}.pem"));
+    let key = dir.join(format!("{name}-key.pem"));
     write(&key, &issued.key_pem(), Readers::Owner)?;
     write(&certificate, &issued.certificate_pem(), Readers::Everybody)?;
     Ok((certificate, key))

@@ -46,7 +46,9 @@ impl Tls {
 /// Creates a CA and an operator certificate in `dir`. Keeps an existing CA, and a certificate that is valid for another
 /// month.
 pub(crate) fn make(dir: &Path) -> Result<(), Failure> {
-    let (kept, certificate, key) = (dir.join(init::AUTHORITY), dir.join("operator.pem"), dir.join("operator-key.pem"));
+    let kept = dir.join(init::AUTHORITY);
+    let certificate = dir.join("operator.pem");
+    let key = dir.join("operator-key.pem");
     let authority = if kept.exists() {
         let own = Some(Own::Files { certificate: certificate.clone(), key: key.clone() });
         let loaded = Certificates::load(Sources { own, authorities: Some(kept.clone()), ..Sources::default() }).ok();

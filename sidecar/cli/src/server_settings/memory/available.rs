@@ -33,7 +33,8 @@ impl AvailableMemory {
 
     fn on_linux(root: &Path) -> Option<Self> {
         let machine = read_number(&root.join("proc/meminfo"), "MemTotal:").map(|kib| Self::of_machine(kib << 10));
-        let (cgroups, mounts) = (read(&root.join("proc/self/cgroup")), read(&root.join("proc/self/mountinfo")));
+        let cgroups = read(&root.join("proc/self/cgroup"));
+        let mounts = read(&root.join("proc/self/mountinfo"));
         let directories = mounts.lines().filter_map(|mount| cgroup_directories(root, mount, &cgroups)).flatten();
         let limits = directories.flat_map(|directory| {
             // The last two are those of cgroup v1, whose statistics include ancestors that a container cannot see.
@@ -65,7 +66,8 @@ fn cgroup_directories(root: &Path, mount: &str, cgroups: &str) -> Option<Vec<Pat
     let mut cgroups = cgroups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
     let (_, cgroup) = cgroups.find(|(controllers, _)| controllers.split(',').any(|name| name == controller))?;
     let mut paths = mount.split(' ').skip(3).map(|path| path.replace(r"\040", " ").replace(r"\134", r"\"));
-    let (mount_root, mount_point) = (paths.next()?, root.join(paths.next()?.trim_start_matches('/')));
+    let mount_root = paths.next()?;
+    let mount_point = root.join(paths.next()?.trim_start_matches('/'));
     let relative = Path::new(cgroup).strip_prefix(mount_root).ok()?;
     let is_inside = relative.components().all(|component| component != Component::ParentDir);
     is_inside.then(|| relative.ancestors().map(|ancestor| mount_point.join(ancestor)).collect())

@@ -16,7 +16,8 @@ impl File {
         let line = self.left.get("jute.maxbuffer").map(|property| property.line);
         let Some(given) = self.number("jute.maxbuffer")? else { return Ok(None) };
         if given < REQUEST_BYTES_MIN {
-            let (key, value) = ("jute.maxbuffer".into(), given.to_string());
+            let key = "jute.maxbuffer".into();
+            let value = given.to_string();
             return Err(self.refuse(line, Problem::Value { key, value, wanted: "a size of at least 1024 bytes" }));
         }
         let taken = usize::try_from(given).unwrap_or(usize::MAX).min(limits::FRAME_BYTES_MAX);
@@ -52,7 +53,8 @@ impl File {
                 self.left.remove(key);
             }
         }
-        let (floor, ceiling) = (limits::SESSION_TIMEOUT_MS_MIN, limits::SESSION_TIMEOUT_MS_MAX);
+        let floor = limits::SESSION_TIMEOUT_MS_MIN;
+        let ceiling = limits::SESSION_TIMEOUT_MS_MAX;
         let line = self.left.get("minSessionTimeout").map(|property| property.line);
         let min = self.number_within("minSessionTimeout", above.session_timeout_min_ms, (floor, ceiling))?;
         let ticks = |n: u64| tick_ms.saturating_mul(n);

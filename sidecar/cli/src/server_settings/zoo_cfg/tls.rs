@@ -125,7 +125,8 @@ impl Tls {
         let sources = Sources { own, authorities: trust_store.cloned(), revoked: None, found_at: host.map(Into::into) };
         let mut options = Options::default();
         options.passwords.clone_from(&self.stores.passwords);
-        (options.chain_check, options.no_system_roots) = (check, true);
+        options.chain_check = check;
+        options.no_system_roots = true;
         Certificates::load_with(sources, options).map(drop).map_err(|error| error.to_string())
     }
 }

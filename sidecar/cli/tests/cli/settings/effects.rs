@@ -31,7 +31,8 @@ impl Fixture {
 
     /// The data and the last change of each context and setting below `root`.
     fn nodes(&self, root: &str) -> BTreeMap<String, (Vec<u8>, u64)> {
-        let (mut nodes, mut paths) = (BTreeMap::new(), vec![root.to_owned()]);
+        let mut nodes = BTreeMap::new();
+        let mut paths = vec![root.to_owned()];
         while let Some(path) = paths.pop() {
             let children = self.runtime.block_on(self.client.children(&path).into_future()).unwrap();
             paths.extend(children.names.iter().map(|name| format!("{path}/{name}")));
@@ -66,7 +67,9 @@ fn an_export_followed_by_an_import_changes_nothing() {
     let files = ["APP.properties", "APP-prod.properties", "application-eu.properties", "backup", "prod.yml"];
     let fixture = Fixture::start();
     for seed in 0..env::var("QUORATE_EXPORT_SEEDS").map_or(5, |seeds| seeds.parse::<u64>().unwrap()) {
-        let (mut rng, application, root) = (fastrand::Rng::with_seed(seed), "app", format!("/config{seed}"));
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let application = "app";
+        let root = format!("/config{seed}");
         let run = |args: &[&str]| fixture.run(&[args, &["--root", &root]].concat());
         let contexts = [profiles[usize::from(seed % 4 == 0)], ",prod", rng.choice(profiles).unwrap()];
         for context in &contexts[..rng.usize(1..=3)] {

@@ -43,8 +43,8 @@ impl Fixture {
 
     /// Creates the node of an instance as Curator does. Deleting it looks like a crash.
     fn spring_instance(&self, id: &str) -> String {
-        let (path, data) =
-            (format!("/services/orders/{id}"), json!({"name": "orders", "id": id, "address": "a", "port": 1}));
+        let path = format!("/services/orders/{id}");
+        let data = json!({"name": "orders", "id": id, "address": "a", "port": 1});
         self.block_on(self.client.create(&path).data(data.to_string()).ephemeral().parents()).unwrap();
         path
     }
@@ -158,7 +158,8 @@ fn instances_that_fail_or_crash_cause_a_rollback() {
 fn deploys_earlier_failures_and_other_profiles_do_not_cause_a_rollback() {
     let fixture = Fixture::start();
     let [leaving, failing, other] = ["leaving", "failing", "other"].map(|id| fixture.instance(id));
-    let (replaced, _staying) = (fixture.spring_instance("replaced"), fixture.spring_instance("staying"));
+    let replaced = fixture.spring_instance("replaced");
+    let _staying = fixture.spring_instance("staying");
     fixture.block_on(failing.0.set_status(Status::Down)).unwrap();
     let _config = fixture.block_on(Config::spring(&other.1).application("orders").profiles(["test"])).unwrap();
     eventually_blocking("the replica reports", || fixture.json(&["show", "orders"])["replicas"].get(0).cloned());

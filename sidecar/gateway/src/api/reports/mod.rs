@@ -94,7 +94,9 @@ async fn locks(
     Caller(principal): Caller,
     Query(query): Query<ListQuery>,
 ) -> Result<Response, ApiError> {
-    let (blocking, page, text) = (query.blocking(), Page::new(query.after, query.limit)?, lower(query.q));
+    let blocking = query.blocking();
+    let page = Page::new(query.after, query.limit)?;
+    let text = lower(query.q);
     let (snapshot, entries_max) = match &query.at {
         Some(path) => (gateway.views().read::<LockAt>(&principal, check_path(path)?, blocking).await?, usize::MAX),
         None => (gateway.views().read::<LockList>(&principal, "", blocking).await?, LISTED_ENTRIES_MAX),
@@ -125,7 +127,9 @@ async fn jobs(
     Caller(principal): Caller,
     Query(query): Query<ListQuery>,
 ) -> Result<Response, ApiError> {
-    let (blocking, page, text) = (query.blocking(), Page::new(query.after, query.limit)?, lower(query.q));
+    let blocking = query.blocking();
+    let page = Page::new(query.after, query.limit)?;
+    let text = lower(query.q);
     let key = query.at.as_deref().map(check_path).transpose()?.unwrap_or_default();
     let snapshot = gateway.views().read::<JobList>(&principal, key, blocking).await?;
     let all = &snapshot.value.get()?.jobs;
@@ -152,7 +156,9 @@ async fn sessions(
     Caller(principal): Caller,
     Query(query): Query<SessionsQuery>,
 ) -> Result<Response, ApiError> {
-    let (blocking, page, text) = (query.blocking(), Page::new(query.after, query.limit)?, lower(query.q));
+    let blocking = query.blocking();
+    let page = Page::new(query.after, query.limit)?;
+    let text = lower(query.q);
     let snapshot = gateway.views().read::<SessionList>(&principal, "", blocking).await?;
     let all = snapshot.value.get()?;
     Ok(gateway.respond(&snapshot, ("list", &page, &text), || {
@@ -232,7 +238,8 @@ async fn replicas(
     Query(query): Query<ReplicasQuery>,
 ) -> Result<Response, ApiError> {
     check_name("at", &query.at)?;
-    let (blocking, page) = (query.blocking(), Page::new(query.after, query.limit)?);
+    let blocking = query.blocking();
+    let page = Page::new(query.after, query.limit)?;
     let snapshot = gateway.views().read::<Applications>(&principal, "", blocking).await?;
     let report = snapshot.value.get()?;
     check_reports_readable(&*gateway.pool().reader(&principal)?, &query.at).await?;

@@ -83,7 +83,8 @@ pub(super) async fn overview(
     Caller(principal): Caller,
     _: Query<NoParameters>,
 ) -> Result<axum::Json<Overview>, ApiError> {
-    let (views, admin) = (gateway.views(), gateway.pool().admin(&principal));
+    let views = gateway.views();
+    let admin = gateway.pool().admin(&principal);
     let (status, settings, jobs, catalog, locks) = tokio::join!(
         admin.status(),
         views.read::<Applications>(&principal, "", Blocking::NONE),
@@ -92,7 +93,9 @@ pub(super) async fn overview(
         views.read::<LockList>(&principal, "", Blocking::NONE),
     );
     let status = status?;
-    let (settings, jobs, locks) = (report(&settings), report(&jobs), report(&locks));
+    let settings = report(&settings);
+    let jobs = report(&jobs);
+    let locks = report(&locks);
     let is_job_list_partial = jobs.as_ref().is_ok_and(|found| found.is_partial);
     let jobs = jobs.map(|found| &found.jobs);
     let catalog = catalog.as_ref().map(|catalog| &catalog.value.services).map_err(ToString::to_string);

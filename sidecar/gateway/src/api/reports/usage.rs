@@ -30,7 +30,8 @@ pub(super) async fn load(
     Caller(principal): Caller,
     Query(query): Query<LoadQuery>,
 ) -> Result<Json<Load>, ApiError> {
-    let (key, limit) = (query.sort.as_deref().unwrap_or(SORT_KEYS[0]), check_limit(query.limit)?);
+    let key = query.sort.as_deref().unwrap_or(SORT_KEYS[0]);
+    let limit = check_limit(query.limit)?;
     if !SORT_KEYS.contains(&key) {
         return Err(ApiError::invalid("sort", format!("expected one of {}, not {key:?}", SORT_KEYS.join(", "))));
     }
@@ -54,7 +55,8 @@ pub(super) async fn space(
     Caller(principal): Caller,
     Query(query): Query<SpaceQuery>,
 ) -> Result<Json<Space>, ApiError> {
-    let (path, limit) = (query.at.as_deref().unwrap_or("/"), check_limit(query.limit)?);
+    let path = query.at.as_deref().unwrap_or("/");
+    let limit = check_limit(query.limit)?;
     if !gateway.host().can_read() {
         return Err(gateway.host().not_ready().into());
     }

@@ -170,7 +170,8 @@ impl Health {
         } else if state.ttl().is_some() {
             self.report(index, if is_passing { CheckStatus::Passing } else { CheckStatus::Critical }, "", now);
         }
-        (self.has_succeeded, self.absence) = (false, None);
+        self.has_succeeded = false;
+        self.absence = None;
     }
 
     pub(crate) fn status(&self) -> HealthStatus {

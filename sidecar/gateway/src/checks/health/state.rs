@@ -76,7 +76,8 @@ impl CheckState {
     }
 
     pub(super) fn renew(&mut self, now: Instant) {
-        (self.expires, self.grace_until) = (self.ttl().map(|ttl| now + ttl), None);
+        self.expires = self.ttl().map(|ttl| now + ttl);
+        self.grace_until = None;
     }
 
     pub(super) fn record(&mut self, outcome: Outcome, now: Instant) {
@@ -89,18 +90,21 @@ impl CheckState {
     }
 
     fn succeed(&mut self, status: HealthStatus) {
-        (self.successes, self.failures) = (self.successes.saturating_add(1), 0);
+        self.successes = self.successes.saturating_add(1);
+        self.failures = 0;
         if self.successes >= self.check.rise || self.check.consul.is_none() && self.failure().is_none() {
             self.status = status;
         }
     }
 
     fn fail(&mut self, reason: String, now: Instant) {
-        (self.successes, self.failures) = (0, self.failures.saturating_add(1));
+        self.successes = 0;
+        self.failures = self.failures.saturating_add(1);
         self.awaits_failure = false;
         let warn_after = self.check.consul.as_ref().and_then(|consul| consul.warn_after);
         if self.failure().is_none() && self.failures >= self.check.fall {
-            (self.status, self.failing_since) = (HealthStatus::Failing { reason }, now);
+            self.status = HealthStatus::Failing { reason };
+            self.failing_since = now;
         } else if self.status == HealthStatus::Passing && warn_after.is_some_and(|count| self.failures >= count) {
             self.status = HealthStatus::Warning { reason };
         }
@@ -114,7 +118,9 @@ impl CheckState {
     pub(super) fn expire(&mut self, now: Instant) -> bool {
         let is_expired = self.expires_at().is_some_and(|expires| expires <= now);
         if is_expired {
-            (self.expires, self.note, self.failures) = (None, None, self.check.fall);
+            self.expires = None;
+            self.note = None;
+            self.failures = self.check.fall;
         }
         is_expired
     }

@@ -194,7 +194,8 @@ impl Worker {
                 Ok(valid)
             }
         };
-        let (origin, is_request) = (record.origin.clone(), record.is_deferred());
+        let origin = record.origin.clone();
+        let is_request = record.is_deferred();
         let written = match principal {
             Ok(principal) => self.write(record, principal, is_request).await,
             Err(error) => Err(error),
@@ -232,7 +233,8 @@ impl Worker {
             self.remove_if_vacant().await;
         }
         if let Some(active) = &mut self.active {
-            let (host, now) = (self.shared.gateway.host(), Instant::now());
+            let host = self.shared.gateway.host();
+            let now = Instant::now();
             if !host.is_ready() {
                 active.record.health.excuse_absence();
             }
@@ -248,7 +250,8 @@ impl Worker {
                     self.forget(MOVED).await;
                 } else {
                     let newest = self.inherit(self.record().expect("it is active").clone());
-                    (self.active, self.pending) = (None, Some(Pending::new(newest, now + RETRY_INTERVAL)));
+                    self.active = None;
+                    self.pending = Some(Pending::new(newest, now + RETRY_INTERVAL));
                 }
             } else {
                 if active.client.is_lost() {
@@ -274,7 +277,8 @@ impl Worker {
         let Some(Active { record, registration, .. }) = &mut self.active else { return };
         let unsaved = registration.unsaved_override();
         if unsaved != record.unsaved_override {
-            (record.unsaved_override, self.saved) = (unsaved, None);
+            record.unsaved_override = unsaved;
+            self.saved = None;
         }
     }
 
@@ -296,13 +300,16 @@ impl Worker {
         let session = client.session().map(|session| session.id());
         if session != record.session && registration.state() == RegistrationState::Registered {
             record.resumable = saved_session(client).filter(|saved| Some(saved.id) == session);
-            (record.session, self.saved) = (session, None);
+            record.session = session;
+            self.saved = None;
         }
     }
 
     async fn save(&mut self) -> Result<(), String> {
         let Some(record) = self.current() else { return Ok(()) };
-        let (store, checks, absence) = (&self.shared.store, record.health.snapshot(), record.health.absence());
+        let store = &self.shared.store;
+        let checks = record.health.snapshot();
+        let absence = record.health.absence();
         let saved = match self.saved.as_ref().filter(|(_, saved)| *saved == absence) {
             Some((saved, _)) if *saved == checks => return Ok(()),
             Some((saved, _))
@@ -328,7 +335,9 @@ impl Worker {
 
     /// Drops the instance for good. Its node is deleted in the background.
     async fn forget(&mut self, reason: &str) {
-        (self.active, self.pending, self.leases) = (None, None, Leases::default());
+        self.active = None;
+        self.pending = None;
+        self.leases = Leases::default();
         let (service, id) = &self.key;
         tracing::info!(service, id, reason, "instance removed");
         if let Err(error) = self.shared.store.remove(&self.key).await {

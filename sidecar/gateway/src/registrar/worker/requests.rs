@@ -27,7 +27,8 @@ impl Worker {
         predecessor: Option<&Record>,
     ) -> Result<Instance, ApiError> {
         self.refuse_file()?;
-        let (earlier, trust) = (self.current().or(predecessor), Trust::Caller(caller.address()));
+        let earlier = self.current().or(predecessor);
+        let trust = Trust::Caller(caller.address());
         let (spec, sent) = change.apply(earlier, trust)?;
         self.shared.prober.admit(&spec.checks, trust)?;
         let mut record = Record::new(Origin::Caller(caller.clone()), spec.clone());
@@ -53,7 +54,8 @@ impl Worker {
             && self.shared.may_defer(&record, &caller).await
         {
             let record = Record { origin: Origin::Caller(caller.persistent()), ..record };
-            (self.pending, self.saved) = (Some(Pending::new(record, Instant::now())), None);
+            self.pending = Some(Pending::new(record, Instant::now()));
+            self.saved = None;
             self.save().await.map_err(ApiError::outcome_unknown)?;
             return Ok(Instance::clone(&spec.instance));
         }
@@ -79,7 +81,8 @@ impl Worker {
                 active.registration.instance()
             }
             (None, Some(Pending { record, .. })) if record.is_owned_by(caller) => {
-                (record.unsaved_override, self.saved) = (Some(Status::OutOfService), None);
+                record.unsaved_override = Some(Status::OutOfService);
+                self.saved = None;
                 record.instance().clone()
             }
             _ => return Err(ApiError::not_found("it is no longer registered; register it again").without_operation()),
@@ -92,7 +95,8 @@ impl Worker {
     pub(super) async fn deregister(&mut self, caller: &Principal) -> Result<(), ApiError> {
         self.refuse_file()?;
         let Some(record) = self.record() else { return Ok(()) };
-        let (is_owner, is_consul) = (record.is_owned_by(caller), record.spec.definition.consul.is_some());
+        let is_owner = record.is_owned_by(caller);
+        let is_consul = record.spec.definition.consul.is_some();
         // The owner may always deregister. The node is deleted later, or expires with its session.
         if is_owner && is_consul && !self.shared.gateway.host().is_ready() {
             self.forget("its caller deregistered it without a quorum").await;

@@ -82,7 +82,8 @@ impl Worker {
         let states = Box::new(stream::select(registration.states().map(drop), client.states().map(drop)));
         let principal = principal.persistent();
         self.active = Some(Active { record, principal, probes, registration, states, client });
-        (self.pending, self.saved) = (None, None);
+        self.pending = None;
+        self.saved = None;
         Ok(())
     }
 
@@ -181,7 +182,8 @@ impl Worker {
             Origin::Caller(caller) if is_remote(&record.origin) => caller.address().to_canonical().to_string(),
             _ => format!("{:?} {:?}", host.name(), host.addresses().first()),
         };
-        let (identity, (address, port)) = (record.origin.identity(), record.spec.endpoint());
+        let identity = record.origin.identity();
+        let (address, port) = record.spec.endpoint();
         format!("{:.16x}", Sha256::digest(format!("{identity} {location} {address} {port}")))
     }
 }

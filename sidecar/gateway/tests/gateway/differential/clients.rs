@@ -50,7 +50,8 @@ fn kratos(name: &str, address: SocketAddr) -> Vec<Step> {
 
 /// Registers the checks of a task separately.
 fn nomad(name: &str, address: SocketAddr) -> Vec<Step> {
-    let (id, check_id) = (format!("_nomad-task-{name}-http"), format!("_nomad-check-{name}"));
+    let id = format!("_nomad-task-{name}-http");
+    let check_id = format!("_nomad-check-{name}");
     let mut service = service(name, &id, address);
     service["Meta"] = json!({"external-source": "nomad"});
     let check = json!({

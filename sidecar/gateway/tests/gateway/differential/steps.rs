@@ -53,7 +53,8 @@ impl Sequence {
     pub(super) async fn new(name: &str, seed: u64, may_omit_address: bool) -> Self {
         let loopback = "127.0.0.1:0".parse().unwrap();
         let (reporter, service) = tonic_health::server::health_reporter();
-        let (incoming, closed) = (TcpIncoming::bind(loopback).unwrap(), TcpSocket::new_v4().unwrap());
+        let incoming = TcpIncoming::bind(loopback).unwrap();
+        let closed = TcpSocket::new_v4().unwrap();
         closed.bind(loopback).unwrap();
         Self {
             rng: StdRng::seed_from_u64(seed),
@@ -107,7 +108,8 @@ impl Sequence {
                 let (field, check_id) = self.pick(&[("Name", "separate"), ("ID", "named")]);
                 let check_id = format!("{id}-{check_id}");
                 let mut check = self.check(&checks[&check_id]);
-                (check["Name"], check["ServiceID"]) = (json!("separate"), json!(id));
+                check["Name"] = json!("separate");
+                check["ServiceID"] = json!(id);
                 check[field] = check_id.into();
                 ("check/register".into(), check)
             }
@@ -197,7 +199,9 @@ impl Sequence {
 
     /// A check keeps the type of the `existing` one, because Consul would otherwise run both.
     fn check(&mut self, existing: &Value) -> Value {
-        let (http, https, closed) = (self.http.address, self.https.address, self.closed.local_addr().unwrap());
+        let http = self.http.address;
+        let https = self.https.address;
+        let closed = self.closed.local_addr().unwrap();
         let mut checks = vec![json!({"TTL": "10m"}); 6];
         checks.extend([
             json!({"TTL": "1s", "Notes": "becomes critical"}),

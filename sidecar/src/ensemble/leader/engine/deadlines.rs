@@ -254,7 +254,8 @@ mod tests {
 
     #[test]
     fn ticks_are_infrequent_while_no_deadline_is_near() {
-        let (mut ticking, max) = (Ticking::new(), PERIOD * 5);
+        let mut ticking = Ticking::new();
+        let max = PERIOD * 5;
         assert_eq!(ticking.queue.next_tick(max), max);
         ticking.grant(1, TIMEOUT);
 

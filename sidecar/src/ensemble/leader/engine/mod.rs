@@ -306,7 +306,8 @@ impl LeaderEngine {
             Waiter::Leader => None,
             Waiter::Touch { stream, number, sessions: touched } => {
                 let lapsed = sessions.lapsed(touched, tree);
-                let (touched, touched_index) = (Some(number), read_index);
+                let touched = Some(number);
+                let touched_index = read_index;
                 Some((
                     stream,
                     peer::LeaderFrame { touched, touched_index, lapsed, writes_refused, ..Default::default() },

@@ -120,7 +120,8 @@ impl Proposals {
     /// handover. Entries are pipelined where the fixed cost matters little: next to large entries, which a single write
     /// should not wait for, and with a distant quorum.
     pub(super) fn may_propose(&self, is_far: bool) -> bool {
-        let (entries, waiting) = (self.entries_in_flight.len(), self.of_members.len());
+        let entries = self.entries_in_flight.len();
+        let waiting = self.of_members.len();
         let now = self.proposals_in_flight <= PROPOSALS_FEW
             || waiting >= PROPOSALS_MANY
             || self.proposals_in_flight + waiting >= (entries + 1) * PROPOSALS_MANY;
@@ -131,7 +132,9 @@ impl Proposals {
     /// that needs a timestamp ahead of the wall clock gets a separate entry, so other writes keep correct times.
     pub(super) fn next_entry(&mut self, now: Moment, wall_ms: i64, writes_open: bool) -> Option<Entry> {
         let mut batch: Option<(BatchWriter, i64)> = None;
-        let (mut spans, mut streams, mut contents) = (Vec::new(), Vec::new(), Vec::new());
+        let mut spans = Vec::new();
+        let mut streams = Vec::new();
+        let mut contents = Vec::new();
         let mut proposals = 0;
         loop {
             let own = self.own.next_unsent().map(|own| (&own.proposal, own.stamp_ms_min.max(wall_ms)));

@@ -175,7 +175,8 @@ mod tests {
     #[test]
     fn large_ending_session_does_not_starve_a_smaller_one() {
         let mut world = World::new();
-        let (large, small) = (world.session(9000), world.session(1500));
+        let large = world.session(9000);
+        let small = world.session(1500);
         [large, small].into_iter().for_each(|due| world.end(due));
         let mut session_ends = SessionEnds::default();
 
@@ -189,7 +190,8 @@ mod tests {
     #[test]
     fn resumed_session_is_left_out_of_the_expiry_batch() {
         let mut world = World::new();
-        let (back, gone) = (world.session(1), world.session(1));
+        let back = world.session(1);
+        let gone = world.session(1);
         let mut session_ends = SessionEnds::default();
         session_ends.add(&[back, gone]);
         assert_eq!(session_ends.decided(), [back.session, gone.session].into());

@@ -18,7 +18,8 @@ const LINES_MAX: usize = 20_000;
 pub(crate) fn clients(service: &ZookeeperService) -> String {
     let mut text = String::from("Clients:\n");
     for connection in service.connections.connections() {
-        let (received, sent) = (connection.received.load(Relaxed), connection.sent.load(Relaxed));
+        let received = connection.received.load(Relaxed);
+        let sent = connection.sent.load(Relaxed);
         let queued = connection.outstanding.load(Relaxed);
         let _ = writeln!(text, " /{}[1](queued={queued},recved={received},sent={sent})", connection.peer);
     }
@@ -30,7 +31,8 @@ pub(crate) fn clients(service: &ZookeeperService) -> String {
 pub(crate) fn connections(service: &ZookeeperService) -> String {
     let mut text = String::new();
     for connection in service.connections.connections() {
-        let (received, sent) = (connection.received.load(Relaxed), connection.sent.load(Relaxed));
+        let received = connection.received.load(Relaxed);
+        let sent = connection.sent.load(Relaxed);
         let queued = connection.outstanding.load(Relaxed);
         let _ = write!(text, " /{}[1](queued={queued},recved={received},sent={sent}", connection.peer);
         let session = connection.session.load(Relaxed);

@@ -25,7 +25,8 @@ pub(crate) fn all(service: &ZookeeperService) -> String {
     let status = service.member.status();
     let levels = service.member.levels();
     let totals = service.connections.totals();
-    let (received, sent) = (totals.received.load(Relaxed), totals.sent.load(Relaxed));
+    let received = totals.received.load(Relaxed);
+    let sent = totals.sent.load(Relaxed);
     let mut lines = Lines(String::new());
     lines.add("version", version());
     lines.add("server_state", mode(service, &status));
@@ -84,7 +85,8 @@ pub(crate) fn all(service: &ZookeeperService) -> String {
 
 /// `srst`: resets the summaries that `mntr` reports but other subsystems record.
 pub(crate) fn reset(service: &ZookeeperService) {
-    let (storage, ensemble) = (&service.metrics.storage, &service.metrics.ensemble);
+    let storage = &service.metrics.storage;
+    let ensemble = &service.metrics.ensemble;
     for durations in [&storage.fsync, &ensemble.snapshot, &ensemble.leaderless] {
         durations.summary().reset();
     }
@@ -120,7 +122,8 @@ fn add_traffic(lines: &mut Lines, service: &ZookeeperService) {
 
 fn add_durations(lines: &mut Lines, service: &ZookeeperService) {
     let totals = service.connections.totals();
-    let (storage, ensemble) = (&service.metrics.storage, &service.metrics.ensemble);
+    let storage = &service.metrics.storage;
+    let ensemble = &service.metrics.ensemble;
     for (name, summary) in [("readlatency", &totals.reads), ("updatelatency", &totals.updates)] {
         lines.summary(name, summary, MICROSECONDS);
         for (percentile, thousandths) in [("p50", 500), ("p95", 950), ("p99", 990), ("p999", 999)] {

@@ -47,7 +47,8 @@ pub(crate) fn summary(service: &ZookeeperService, clients: &str) -> String {
         None => "",
     };
     let mut text = format!("Zookeeper version: {}\n{only_reads}{clients}", version());
-    let (min, max) = (latency.min / 1000, latency.max / 1000);
+    let min = latency.min / 1000;
+    let max = latency.max / 1000;
     let average = trimmed(latency.average() / 1000.0);
     let outstanding = service.connections.outstanding();
     let _ = write!(
@@ -129,7 +130,8 @@ pub(crate) fn configuration(service: &ZookeeperService) -> String {
 /// `dirs`: the sizes of the snapshot and log directories.
 pub(crate) fn directories(service: &ZookeeperService) -> String {
     let dir = &service.settings.storage.data_dir;
-    let (snapshots, log) = (size_of(&dir.join("snapshots")), size_of(&dir.join("log")));
+    let snapshots = size_of(&dir.join("snapshots"));
+    let log = size_of(&dir.join("log"));
     format!("datadir_size: {snapshots}\nlogdir_size: {log}\n")
 }
 

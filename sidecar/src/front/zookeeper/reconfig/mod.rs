@@ -72,7 +72,9 @@ impl ReconfigRequest {
 
     /// Returns a lazy future that performs the change, and yields its response as a request for the session's queue.
     pub(super) fn execute<'a>(self, service: &'a ZookeeperService, by: &Attachment) -> BoxFuture<'a, Request> {
-        let (xid, requester, is_read_only) = (self.xid, by.requester(), by.is_read_only());
+        let xid = self.xid;
+        let requester = by.requester();
+        let is_read_only = by.is_read_only();
         let answer = async move {
             if is_read_only {
                 return Err(ErrorCode::NOT_READ_ONLY);
@@ -225,7 +227,8 @@ fn check(service: &ZookeeperService, MemberList { entries, .. }: &MemberList, me
 /// Waits until `members` are the voters and the config node lists them, then returns the node.
 async fn done(service: &ZookeeperService, members: &Members, version: Zxid) -> Result<RequestResult, Failed> {
     loop {
-        let (list, (data, stat)) = (service.member.ensemble().member_list(), config(service));
+        let list = service.member.ensemble().member_list();
+        let (data, stat) = config(service);
         let voters = list.entries.iter().filter(|entry| entry.voter).map(|entry| &entry.member);
         if voters.eq(members.keys()) && Published::parse(&data).shows(members) {
             return Ok(RequestResult::Get { data: Some(data), stat });

@@ -334,7 +334,8 @@ impl TreeLoader {
         let mut siblings = Siblings::default();
         for id in (0..self.ids.len()).map(|index| NodeId(index as u32)) {
             let node = nodes.get(id);
-            let (parent, bytes) = (node.parent, node.data.bytes());
+            let parent = node.parent;
+            let bytes = node.data.bytes();
             let path = if id == Nodes::ROOT {
                 "/"
             } else {

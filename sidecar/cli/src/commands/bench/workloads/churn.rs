@@ -25,7 +25,8 @@ pub(in crate::commands::bench) async fn run(
     let window = Window::of(plan);
     let mut tasks = JoinSet::new();
     for at in 0..plan.sessions {
-        let (target, live) = (target.clone(), live.clone());
+        let target = target.clone();
+        let live = live.clone();
         tasks.spawn(async move {
             let mut measured = Measured::new();
             while Instant::now() < window.to {

@@ -32,14 +32,18 @@ pub(in crate::commands::bench) async fn run(
     live: &Arc<Live>,
 ) -> Result<Measured, Failure> {
     let sessions = target.connect_all(plan.sessions, &plan.folder).await?;
+    let window = Window::of(plan);
     // Shared, because a histogram for each of thousands of callers would dominate the memory.
-    let (window, measured) = (Window::of(plan), Arc::new(std::sync::Mutex::new(Measured::new())));
+    let measured = Arc::new(std::sync::Mutex::new(Measured::new()));
     let mut callers = JoinSet::<quorate_recipes::Result<()>>::new();
     for session in &sessions {
         let client = client(session)?;
         let counter = Counter::new(client, &plan.folder).map_err(broken)?;
         for _ in 0..plan.in_flight {
-            let (client, counter, live, measured) = (client.clone(), counter.clone(), live.clone(), measured.clone());
+            let client = client.clone();
+            let counter = counter.clone();
+            let live = live.clone();
+            let measured = measured.clone();
             callers.spawn(async move {
                 loop {
                     let since = Instant::now();

@@ -42,7 +42,8 @@ impl Victim {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let client = Client::from_env().await?;
         let (lock, election) = recipes(&client, &self.folder)?;
-        let (guard, _leadership) = (lock.lock().await.map_err(broken)?, election.enter().await.map_err(broken)?);
+        let guard = lock.lock().await.map_err(broken)?;
+        let _leadership = election.enter().await.map_err(broken)?;
         let registry = Registry::curator(&client, &self.folder, PayloadProfile::Spring);
         let instance = Instance::builder(SERVICE).address("10.0.0.7").port(8080);
         let _registration = registry.register(instance).await.map_err(broken)?;

@@ -143,7 +143,8 @@ async fn said_by(flag: &str, command: &str) -> Result<String, Failure> {
 
 /// Parses the first word of `text` as nanoseconds since the Unix epoch.
 fn instant_of(text: &str) -> Result<Instant, Failure> {
-    let (now, since_1970) = (Instant::now(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
+    let now = Instant::now();
+    let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let said = text.split_ascii_whitespace().next().and_then(|word| word.parse().ok()).map(Duration::from_nanos);
     let ago = said.and_then(|said| since_1970.checked_sub(said));
     ago.and_then(|ago| now.checked_sub(ago)).ok_or_else(|| {

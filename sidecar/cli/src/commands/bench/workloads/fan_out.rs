@@ -46,8 +46,11 @@ pub(in crate::commands::bench) async fn run(
     let (told, mut tellings) = mpsc::channel(plan.sessions);
     let mut tasks = JoinSet::new();
     for session in sessions {
-        let (mut watcher, path) = (Watcher::new(session, &path), path.clone());
-        let (armed, told, over) = (armed.clone(), told.clone(), over.clone());
+        let mut watcher = Watcher::new(session, &path);
+        let path = path.clone();
+        let armed = armed.clone();
+        let told = told.clone();
+        let over = over.clone();
         tasks.spawn(async move {
             for _ in 0..rounds {
                 watcher.arm(&path).await?;

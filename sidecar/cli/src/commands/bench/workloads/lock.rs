@@ -89,7 +89,9 @@ pub(in crate::commands::bench) async fn run(
     });
     let mut tasks = JoinSet::new();
     for (at, mut session) in sessions.into_iter().enumerate() {
-        let (scene, folder, pace) = (scene.clone(), folder.to_owned(), plan.pace);
+        let scene = scene.clone();
+        let folder = folder.to_owned();
+        let pace = plan.pace;
         let offset = at as f64 / plan.sessions as f64;
         tasks.spawn(async move {
             let mut measured = Measured::new();

@@ -135,14 +135,16 @@ impl Stall<'_> {
     /// Opens a session and creates the ephemeral nodes in it.
     async fn owner(&self, folder: &str) -> Result<Session, Failure> {
         let mut owner = self.target.connect_for(0, SHORT_TIMEOUT).await?;
-        let (mut begun, mut under_way) = (0, 0);
+        let mut begun = 0;
+        let mut under_way = 0;
         let mut done = Vec::new();
         while begun < self.plan.keys || under_way > 0 {
             while begun < self.plan.keys && under_way < CREATING {
                 let path = key(folder, begun);
                 let op = Op::Create { path, data: Bytes::new(), ephemeral: true, sequential: false };
                 owner.start(op, 0, Instant::now());
-                (begun, under_way) = (begun + 1, under_way + 1);
+                begun += 1;
+                under_way += 1;
             }
             owner.next(&mut done).await?;
             under_way -= done.len();
@@ -188,7 +190,9 @@ impl Stall<'_> {
     async fn begin(&self, part: &'static str) -> Result<Others, Failure> {
         let end = CancellationToken::new();
         let (ready, begun) = oneshot::channel();
-        let (target, probed, ended) = (self.target.clone(), self.probed.clone(), end.clone());
+        let target = self.target.clone();
+        let probed = self.probed.clone();
+        let ended = end.clone();
         let task = spawn_blocking(move || {
             let runtime = runtime::Builder::new_current_thread().enable_all().build();
             let runtime = runtime.map_err(|error| {
@@ -217,7 +221,8 @@ impl Stall<'_> {
         let window = since.elapsed();
         let both = task.await??;
         for (mut measured, op) in both.into_iter().zip(["get", "set"]) {
-            (measured.part, measured.memory_bytes) = (Some((part.into(), op)), Some(memory.clone()));
+            measured.part = Some((part.into(), op));
+            measured.memory_bytes = Some(memory.clone());
             if let Some(took) = took {
                 measured.round(took);
             }
@@ -235,7 +240,8 @@ async fn probe(
     ready: oneshot::Sender<()>,
     end: CancellationToken,
 ) -> Result<[Measured; 2], Failure> {
-    let (getter, setter) = (target.connect(0).await?, target.connect(0).await?);
+    let getter = target.connect(0).await?;
+    let setter = target.connect(0).await?;
     // The send fails only if the caller has gone, which also cancels `end`.
     let _ = ready.send(());
     let get = Op::Get { path: path.into(), linearizable: false, bytes: 0 };

@@ -74,7 +74,8 @@ impl Run {
     }
 
     async fn request(&self, client: &Client, stop: &mut Stop) -> Result<(), Failure> {
-        let (path, format) = (absolute("/jobs", &self.job.path), self.job.ensemble.output);
+        let path = absolute("/jobs", &self.job.path);
+        let format = self.job.ensemble.output;
         let control = JobControl::new(client, &path).map_err(failure)?;
         if let Some(replica) = stop.or(running_replica(client, &path)).await? {
             self.progress(&format!("waiting for the run in progress on {replica}"));
