@@ -42,9 +42,9 @@ pub(crate) use policy::StopPolicy;
 pub use report::{TaskReport, reports};
 pub use supervisor::statuses;
 pub(crate) use supervisor::{Supervisor, Tasks};
+pub use watchdog::check_runtime;
 #[cfg(feature = "schedule")]
 pub(crate) use watchdog::if_some;
-pub use watchdog::until_blocked;
 
 /// The error of a task. Every error type converts into it, and so do `anyhow::Error` and strings.
 pub type TaskError = Box<dyn Error + Send + Sync>;

@@ -97,7 +97,8 @@ impl Supervisor {
     pub(super) async fn probe(self: Arc<Self>, runtime: Option<Handle>, policy: OnOverrun) -> Infallible {
         let Some(runtime) = runtime else { return pending().await };
         loop {
-            let (limit, probe) = until_blocked(&self.client, &runtime).await;
+            self.client.sleep(session_timeout(&self.client) / STEPS).await;
+            let Some((limit, probe)) = check_runtime(&self.client, &runtime).await else { continue };
             let _blocked =
                 self.blocked(None, policy, limit, "task cannot run because all threads of its runtime are blocked");
             _ = probe.await;
@@ -131,19 +132,16 @@ impl Supervisor {
     }
 }
 
-/// Waits until `runtime` has not run a new task for one session timeout. Returns that timeout, and a task that finishes
-/// when the runtime is no longer blocked.
+/// Checks that `runtime` runs a new task within one session timeout. If it does not, returns that timeout, and a task
+/// that finishes when the runtime is no longer blocked.
 #[doc(hidden)]
-pub async fn until_blocked(client: &Client, runtime: &Handle) -> (Duration, JoinHandle<()>) {
-    loop {
-        let limit = session_timeout(client);
-        client.sleep(limit / STEPS).await;
-        let mut probe = runtime.spawn(async {});
-        tokio::select! {
-            biased;
-            _ = &mut probe => {}
-            () = sleep_in_steps(client, limit) => return (limit, probe),
-        }
+pub async fn check_runtime(client: &Client, runtime: &Handle) -> Option<(Duration, JoinHandle<()>)> {
+    let limit = session_timeout(client);
+    let mut probe = runtime.spawn(async {});
+    tokio::select! {
+        biased;
+        _ = &mut probe => None,
+        () = sleep_in_steps(client, limit) => Some((limit, probe)),
     }
 }
 

@@ -10,7 +10,7 @@ use std::{
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     thread::{self, JoinHandle},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use axum::{
@@ -27,6 +27,8 @@ use quorate_recipes::{
 };
 use serde_json::{Value, json};
 use tokio::runtime::{self, Handle};
+
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The server of the management port. It stops when it is dropped.
 pub(crate) struct Management {
@@ -89,7 +91,8 @@ impl Drop for Management {
 /// Detects that `runtime` runs no new task for one session timeout. The recipes check that only for their own tasks.
 async fn watch_runtime(runtime: Handle, client: Client, shared: Arc<Shared>) {
     loop {
-        let (waited, probe) = task::until_blocked(&client, &runtime).await;
+        tokio::time::sleep(PROBE_INTERVAL).await;
+        let Some((waited, probe)) = task::check_runtime(&client, &runtime).await else { continue };
         let noticed = Instant::now();
         shared.is_blocked.store(true, Relaxed);
         tracing::error!(?waited, "the service's runtime is blocked; move blocking work to `spawn_blocking`");
