@@ -23,7 +23,7 @@ use quorate_recipes::{
 };
 use quorate_sidecar::testing::TestEnsemble;
 use serde::Deserialize;
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, time::timeout};
 
 /// What the service reads from the shared configuration.
 #[derive(Clone, Debug, Deserialize, PartialEq)]
@@ -106,12 +106,11 @@ async fn main() -> anyhow::Result<()> {
                 reported
             }
         };
-        tokio::spawn(async move { election.try_run(shutdown, lead).await });
-        anyhow::Ok(())
+        anyhow::Ok(tokio::spawn(async move { election.try_run(shutdown, lead).await }))
     };
     let stop_ada = CancellationToken::new();
-    campaign(&ada, "ada", stop_ada.clone())?;
-    let (_, term_token) = terms.recv().await.context("no leader was elected")?;
+    let ada_campaign = campaign(&ada, "ada", stop_ada.clone())?;
+    let (_, term_token) = timeout(PATIENCE, terms.recv()).await.ok().flatten().context("no leader was elected")?;
     campaign(&grace, "grace", CancellationToken::new())?;
     step(5, &format!("ada leads with token {term_token} after {}, grace waits", ms(begun)));
 
@@ -125,6 +124,7 @@ async fn main() -> anyhow::Result<()> {
     held.verify().await.context("the lock was lost")?;
     let leader = Election::builder(&caller, "/orders/leader").build()?.leader().await?;
     ensure!(leader.is_some_and(|leader| leader.token == term_token), "the leadership was lost");
+    ensure!(terms.is_empty(), "a second term has started");
     ensure!(payments.instances().len() == 2, "the registrations are gone: {:?}", payments.instances());
     let successor = ensemble.leader().await?;
     step(
@@ -136,7 +136,8 @@ async fn main() -> anyhow::Result<()> {
     );
     held.release().await?;
     stop_ada.cancel();
-    let (successor, token) = terms.recv().await.context("no leader was elected")?;
+    ada_campaign.await??;
+    let (successor, token) = timeout(PATIENCE, terms.recv()).await.ok().flatten().context("no leader was elected")?;
     ensure!(successor == "grace" && token > term_token, "grace should lead with a higher token");
     step(7, &format!("ada resigned, grace leads with token {token}"));
 
@@ -150,7 +151,7 @@ async fn main() -> anyhow::Result<()> {
     config.edit().set("db.pool.max", "0").commit().await?;
     config.edit().set("db.pool.max", "20").commit().await?;
     let newest = loop {
-        let pool = tokio::time::timeout(PATIENCE, changes.next()).await?.context("the change stream closed")?;
+        let pool = timeout(PATIENCE, changes.next()).await?.context("the change stream closed")?;
         ensure!(pool.max != 0, "an invalid value was delivered");
         if pool.max == 20 {
             break pool;
