@@ -3,7 +3,7 @@
 //! tonic compiles a whole HTTP server for each type of connection, so all listeners share [`GrpcConnection`].
 
 use std::{
-    io::{self},
+    io,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},

@@ -11,7 +11,7 @@ use std::{
         mpsc::{SyncSender, sync_channel},
     },
     thread,
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, SystemTime},
 };
 
 use parking_lot::Mutex;
@@ -27,11 +27,12 @@ use crate::config::{self, Audited};
 
 mod writer;
 
+use quorate_common::LogThrottle;
 use writer::{Output, Writer};
 
 const ENTRIES_WAITING_MAX: usize = 8_192;
 /// The maximum number of authentication failures logged per second, so that anonymous callers cannot fill the disk.
-const STRANGERS_A_SECOND: u32 = 20;
+const STRANGERS_A_SECOND: u64 = 20;
 /// Limits the `about` field, whose content comes from the caller. It fits seven members with their addresses.
 const ABOUT_CHARS_MAX: usize = 2_048;
 
@@ -47,7 +48,7 @@ struct Log {
     entries: OnceLock<SyncSender<(SystemTime, Entry)>>,
     output: Mutex<Option<Output>>,
     /// The start of the current rate limit window, and the number of authentication failures in it.
-    strangers: Mutex<(Instant, u32)>,
+    strangers: LogThrottle,
     metrics: AuditMetrics,
 }
 
@@ -148,7 +149,7 @@ impl Audit {
         };
         let output = if what == Level::Nothing { None } else { Some(Output::open(config.file.as_deref())?) };
         let output = Mutex::new(output);
-        let strangers = Mutex::new((Instant::now(), 0));
+        let strangers = LogThrottle::new(STRANGERS_A_SECOND, Duration::from_secs(1));
         Ok(Self(Some(Arc::new(Log { member, what, entries: OnceLock::new(), output, strangers, metrics }))))
     }
 
@@ -195,7 +196,7 @@ impl Audit {
     /// Records that a caller lacked the credentials that the listener requires. These entries are rate-limited.
     pub(crate) fn kept_out(&self, from: Option<IpAddr>, op: &'static str, reason: &str) {
         let Some(log) = self.0.as_ref().filter(|log| log.what >= Level::Access) else { return };
-        if !log.has_room_for_a_stranger(Instant::now()) {
+        if !log.strangers.is_due() {
             return log.metrics.dropped();
         }
         self.write(Level::Access, || Entry {
@@ -340,16 +341,6 @@ impl Audit {
 }
 
 impl Log {
-    fn has_room_for_a_stranger(&self, now: Instant) -> bool {
-        let (since, count) = &mut *self.strangers.lock();
-        if now.saturating_duration_since(*since) >= Duration::from_secs(1) {
-            *since = now;
-            *count = 0;
-        }
-        *count = count.saturating_add(1);
-        *count <= STRANGERS_A_SECOND
-    }
-
     /// Starts the writer thread. If it cannot be spawned, entries are dropped and counted.
     fn begin(&self) -> SyncSender<(SystemTime, Entry)> {
         let (entries, waiting) = sync_channel(ENTRIES_WAITING_MAX);
@@ -543,13 +534,14 @@ mod tests {
         assert_eq!(paths, ["/q/first", "/q/second"]);
     }
 
-    #[test]
-    fn authentication_failure_entries_are_rate_limited() {
+    #[tokio::test(start_paused = true)]
+    async fn authentication_failure_entries_are_rate_limited() {
         let log = held().0.0.unwrap();
-        let written = |at| (0..1_000).filter(|_| log.has_room_for_a_stranger(at)).count();
+        let written = || (0..1_000).filter(|_| log.strangers.is_due()).count() as u64;
 
-        let now = Instant::now();
-        assert_eq!([written(now), written(now + Duration::from_secs(1))], [STRANGERS_A_SECOND as usize; 2]);
+        assert_eq!(written(), STRANGERS_A_SECOND);
+        tokio::time::advance(Duration::from_secs(1)).await;
+        assert_eq!(written(), STRANGERS_A_SECOND);
     }
 
     #[test]

@@ -275,7 +275,7 @@ impl Tree {
     /// Returns a member's newest proposal stream, with the next expected sequence number.
     #[must_use]
     pub fn newest_lane(&self, member: MemberId) -> Option<StreamPosition> {
-        self.members.newest_lane(member)
+        self.members.newest_stream(member)
     }
 
     /// Returns up to `limit` container and TTL nodes that are due for deletion at `now_ms`, the most overdue first.

@@ -43,7 +43,7 @@ mod limits {
 /// One second, doubled for each earlier failure.
 #[cfg(any(feature = "grpc", feature = "http"))]
 pub(crate) fn backoff(earlier_failures: u32) -> Duration {
-    Duration::from_secs(1 << earlier_failures.min(5)).min(EJECT_FOR)
+    quorate_common::Backoff::new(Duration::from_secs(1), EJECT_FOR).delay(earlier_failures)
 }
 
 /// The instances of a view that have failed, so that building a pool does not visit the others.

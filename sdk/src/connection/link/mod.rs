@@ -134,7 +134,7 @@ struct Link {
     /// Whether the last stream closed before its first heartbeat reply. If so, the next attempt backs off.
     is_unconfirmed: bool,
     delays: Delays,
-    /// When the last warning about a failed connection attempt was logged.
+    /// Limits the warnings about failed connection attempts.
     failure_log: LogThrottle,
     /// The member whose denial is the client's last failure.
     denied_by: Option<String>,

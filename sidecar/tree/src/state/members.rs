@@ -92,7 +92,7 @@ impl Members {
     }
 
     /// A member's newest proposal stream, with the next expected sequence number.
-    pub(crate) fn newest_lane(&self, member: MemberId) -> Option<StreamPosition> {
+    pub(crate) fn newest_stream(&self, member: MemberId) -> Option<StreamPosition> {
         let StreamState { incarnation, next_seq } = *self.streams.get(&member)?;
         Some(StreamPosition { member, incarnation, seq: next_seq })
     }
