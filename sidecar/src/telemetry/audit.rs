@@ -442,9 +442,7 @@ mod tests {
     fn audit_lines_contain_caller_and_operation_but_no_secrets() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("audit");
-        let mut config = config::Audit::default();
-        config.what = Some(Audited::Writes);
-        config.file = Some(path.clone());
+        let config = config::Audit { what: Some(Audited::Writes), file: Some(path.clone()) };
         let audit = Audit::start(MemberId(3), &config, true, Metrics::new(MemberId(3)).audit).unwrap();
         let who = [identity("ip", "10.0.0.7"), identity("digest", "ann:c2VjcmV0")];
         let set = Op::SetData(SetData { path: "/a\n\"b\"".into(), data: Some("secret".into()), version: -1 });
