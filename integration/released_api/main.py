@@ -96,24 +96,38 @@ def extract(commit: str, source: Path) -> None:
         Path(target["src_path"]).write_text("pub fn main() {}\n")
 
 
-def document(source: Path) -> tuple[Build, dict[str, Json]]:
-    """Checks a release, and returns the rustdoc JSON of its published libraries."""
-    rustc, rustdoc = source.parent / "rustc", source.parent / "rustdoc"
-    # Cargo hashes this wrapper's path into file names, which separates workspaces that have the same version number.
-    rustc.write_text('#!/bin/sh\nexec "$@" --cap-lints=allow\n')
+def library_names(workspace: Path) -> list[str]:
+    stable = [package for package in packages(workspace) if has_stable_api(package)]
+    return [target["name"] for package in stable for target in package["targets"] if "lib" in target["kind"]]
+
+
+def script(name: str, text: str) -> str:
+    file = TARGET / "api" / name
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.write_text(f"#!/bin/sh\n{text}\n")
+    file.chmod(0o755)
+    return str(file)
+
+
+def rustdoc_json(workspace: Path, names: list[str], flags: str = "", **environment: str) -> dict[str, Json]:
+    """Returns the rustdoc JSON of these libraries, and deletes their index pages."""
     # Setting RUSTC_BOOTSTRAP for Cargo itself would rebuild dependencies.
-    rustdoc.write_text('#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec rustdoc "$@" --cap-lints=allow -Zunstable-options --output-format=json\n')
-    for script in (rustc, rustdoc):
-        script.chmod(0o755)
-    environment = {"RUSTC_WORKSPACE_WRAPPER": str(rustc), "RUSTDOC": str(rustdoc)}
-    release = build(source, **environment)
-    names = [it["name"] for package in packages(source) if has_stable_api(package) for it in package["targets"] if "lib" in it["kind"]]
+    command = f'RUSTC_BOOTSTRAP=1 exec rustdoc "$@" --cap-lints=allow -Zunstable-options --output-format=json {flags}'
+    # Cargo also calls it without a crate, for its version.
+    selected = "|".join(['""', *names])
+    rustdoc = script("rustdoc", f'case ${{CARGO_CRATE_NAME:-}} in {selected}) {command} ;; esac')
     for name in names:
         # Cargo skips a crate whose index page is up to date.
         (TARGET / f"doc/{name}/index.html").unlink(missing_ok=True)
-    cargo(source, "doc", *SELECTION, "--no-deps", "--quiet", **environment)
-    files = [(TARGET / f"doc/{name}.json").replace(source.parent / f"{name}.json") for name in names]
-    return release, {file.stem: json.loads(file.read_text()) for file in files}
+    cargo(workspace, "doc", *SELECTION, "--no-deps", "--quiet", RUSTDOC=rustdoc, **environment)
+    return {name: json.loads((TARGET / f"doc/{name}.json").read_text()) for name in names}
+
+
+def document(source: Path) -> tuple[Build, dict[str, Json]]:
+    """Checks a release, and returns the rustdoc JSON of its published libraries."""
+    # Cargo hashes this wrapper's path into file names, which separates workspaces that have the same version number.
+    environment = {"RUSTC_WORKSPACE_WRAPPER": script(f"rustc-{source.parent.name}", 'exec "$@" --cap-lints=allow')}
+    return build(source, **environment), rustdoc_json(source, library_names(source), **environment)
 
 
 def foreign_paths(crates: dict[str, Json], release: Build, file: Path) -> dict[str, str]:

@@ -10,7 +10,7 @@ pub(super) fn declarations(definitions: &Map<String, Value>) -> String {
     );
     for (name, schema) in definitions {
         text += &match schema["properties"].as_object() {
-            Some(fields) => format!("\nexport interface {name} {{\n{}}}\n", members(fields, &schema["required"])),
+            Some(fields) => format!("\nexport type {name} = {{\n{}}};\n", members(fields, &schema["required"])),
             None => format!("\nexport type {name} = {};\n", type_of(schema)),
         };
     }
