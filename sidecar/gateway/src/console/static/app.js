@@ -17,7 +17,7 @@ import { loadPage, spacePage } from './usage.js';
 
 /** @import { Context, Overview, Read, View } from './types.js' */
 
-/** @type {Map<string, { label: string, load: (context: Context) => Promise<View>, count?: string }>} */
+/** @type {Map<string, { label: string, load: (context: Context) => Promise<View>, count?: keyof Overview['counts'] }>} */
 const PAGES = new Map([
   ['overview', { label: 'Overview', load: overviewPage }],
   ['services', { label: 'Services', load: servicesPage, count: 'services' }],
@@ -230,7 +230,7 @@ function sidebar() {
  * The number of problems on a page, or else the number of its items.
  *
  * @param {string} page
- * @param {string | undefined} countName
+ * @param {keyof Overview['counts'] | undefined} countName
  */
 function indicator(page, countName) {
   const areas = page === 'overview' ? ['ensemble', 'tasks'] : [page];

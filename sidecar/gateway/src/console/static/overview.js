@@ -114,7 +114,7 @@ function memberTable({ members, member: local }) {
 
 /** @param {Overview} overview */
 function usage({ counts }) {
-  const total = (/** @type {string} */ count, page = count) =>
+  const total = (/** @type {keyof typeof counts} */ count, /** @type {string} */ page = count) =>
     counts[count] !== null && h('a.total', { href: href(page) }, number(counts[count]));
   return facts({
     Services: total('services'),
