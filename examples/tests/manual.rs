@@ -108,6 +108,7 @@ fn messages_quoted_for_troubleshooting_occur_in_the_code() {
         "sidecar/src",
         "sidecar/cli/src",
         "sidecar/gateway/src",
+        "sidecar/reports/src",
         "sdk/src",
         "recipes/src",
         "recipes/starter/src",
