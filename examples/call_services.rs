@@ -1,5 +1,7 @@
 //! Calls two services by name, one over gRPC and one over HTTP, while half of their instances crash.
 //!
+//! This shows the recipes that the starter uses. In a service, use `boot.http` and `boot.grpc`, as `shop/` does.
+//!
 //! `cargo run --example call_services`
 
 use std::time::Duration;

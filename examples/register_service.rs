@@ -1,5 +1,7 @@
 //! Two instances of a service register, and a caller discovers them and balances its calls.
 //!
+//! This shows the recipes that the starter uses. To write a service, start from `orders/main.rs` instead.
+//!
 //! `cargo run --example register_service`
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};

@@ -35,7 +35,7 @@ pub struct Lock {
     pub holders: usize,
     /// The number of waiters.
     pub waiters: usize,
-    /// The holders, followed by the waiters in order.
+    /// The holders or the leader, followed by the waiters in order.
     pub queue: Vec<Entry>,
 }
 

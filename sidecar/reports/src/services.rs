@@ -49,7 +49,7 @@ pub(crate) fn problems(services: &[ServiceSummary]) -> Vec<Problem> {
     services.iter().filter(|service| service.up == 0).filter_map(problem).collect()
 }
 
-/// An instance as the API shows it.
+/// A registered instance of a service.
 #[derive(Debug, Serialize)]
 #[cfg_attr(feature = "schema", derive(JsonSchema))]
 pub struct InstanceJson<'a> {

@@ -20,9 +20,10 @@ pub struct Session {
     pub client_name: String,
     /// The client's name in the audit log. Known only if it is connected to the server that responded.
     pub identity: Option<String>,
-    /// The client's IP address. Known under the same condition.
+    /// The client's IP address. Known only if it is connected to the server that responded.
     pub address: Option<String>,
-    /// Whether the session expires as soon as the client's process exits. Known under the same condition.
+    /// Whether the session expires as soon as the client's process exits. Known only if the client is connected to the
+    /// server that responded.
     pub crash_detection: Option<bool>,
     /// With crash detection, how long the session outlives the process.
     pub crash_delay_ms: Option<u128>,
@@ -32,13 +33,13 @@ pub struct Session {
     pub connected_here: bool,
     /// The session timeout.
     pub timeout_ms: u128,
-    /// How often the session has been attached.
+    /// The number of times that the client has connected with this session.
     pub attachment: u64,
     /// The number of its ephemeral nodes.
     pub ephemerals: u64,
     /// The number of locks and leaderships that it holds.
     pub held: usize,
-    /// The number that it waits for.
+    /// The number of locks and leaderships that it waits for.
     pub awaited: usize,
     /// The number of service instances that it has registered.
     pub instances: usize,

@@ -33,9 +33,9 @@ pub struct Application {
     pub profiles: Vec<String>,
     /// The number of replicas that report their revision.
     pub replicas: usize,
-    /// How many of them have not yet processed the current revision.
+    /// The number of replicas that have not yet processed the current revision.
     pub pending: usize,
-    /// How many of them have rejected it.
+    /// The number of replicas that have rejected the current revision.
     pub rejected: usize,
 }
 

@@ -47,7 +47,7 @@ struct Log {
     /// The queue to the writer thread, which starts with the first entry.
     entries: OnceLock<SyncSender<(SystemTime, Entry)>>,
     output: Mutex<Option<Output>>,
-    /// The start of the current rate limit window, and the number of authentication failures in it.
+    /// Limits the rate of entries for authentication failures.
     strangers: LogThrottle,
     metrics: AuditMetrics,
 }

@@ -58,7 +58,7 @@ pub(super) enum Kind {
     Election,
 }
 
-/// The promise that a caller holds the lock for `valid_for_ms` after its request arrived.
+/// The guarantee that a caller holds the lock for `valid_for_ms` after its request arrived.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(JsonSchema))]
 pub(super) struct Lease {

@@ -20,7 +20,7 @@ const CONSUL_CHECKS_BYTES_MAX: usize = 64 * 1024;
 pub(crate) const CONSUL_KEY: &str = "quorate.consul";
 const NAME_BYTES_MAX: usize = 255;
 
-/// The body of `services/register`, and the contents of a service file.
+/// An instance to register, and its health checks.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[cfg_attr(test, derive(JsonSchema))]
 #[serde(deny_unknown_fields, expecting = "an object with `service`, `port` and `checks`")]
