@@ -3,6 +3,9 @@
 mod backoff;
 mod forward;
 mod log_throttle;
+pub mod otel;
+#[cfg(all(feature = "process", unix))]
+pub mod process;
 
 use std::{error::Error, iter};
 

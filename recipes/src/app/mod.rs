@@ -68,7 +68,8 @@
 //!
 //! Run jobs and other background work with [`Running::spawn`], and elections with [`Running::spawn_while_ready`]. The work
 //! is asked to stop in the first step, and is awaited like a request in flight. So is the work of
-//! [`Locks::run`](crate::Locks::run) whose caller has disconnected.
+//! [`Locks::run`](crate::Locks::run) whose caller has disconnected. Work that the handlers depend on can
+//! [stop after them](Running::outlasting_requests), which adds up to [`App::stop_within`] to the shutdown.
 
 mod check;
 mod connectivity;
@@ -78,7 +79,7 @@ mod running;
 mod signals;
 mod state;
 
-use std::{fmt::Display, future::IntoFuture, io, pin::pin, time::Duration};
+use std::{fmt::Display, future::IntoFuture, io, time::Duration};
 
 pub use check::Check;
 pub use health::{Health, NotReady};
@@ -260,7 +261,7 @@ impl<'a> App<Check<'a>> {
         let running = Running::new(&client, state.clone(), stop_within);
         let abort_work = running.abort.clone().drop_guard();
         let health = running.health();
-        let mut server = pin!(serve(running.clone()).into_future());
+        let mut server = Box::pin(serve(running.clone()).into_future());
 
         let mut was_signalled = false;
         let mut result = tokio::select! {
@@ -296,14 +297,19 @@ impl<'a> App<Check<'a>> {
             };
         }
         running.stopping.cancel();
-        let deadline = client.sleep(stop_within);
+        let mut deadline = client.sleep(stop_within);
         let serve = async {
             if result.is_none() {
                 result = client.within(stop_within, &mut server).await;
             }
             if result.is_none() {
-                tracing::warn!(?stop_within, "requests are still in flight and are dropped; raise stop_within");
+                tracing::warn!(
+                    timeout = ?stop_within,
+                    "requests are still in flight and are dropped; close streams when the server stops, or raise \
+                     spring.lifecycle.timeout-per-shutdown-phase (`App::stop_within` without the starter)"
+                );
             }
+            drop(server);
             let id = running.id();
             match client.within(DEREGISTER_TIMEOUT, registrar.deregister(&client)).await {
                 Some(Ok(())) => {}
@@ -315,6 +321,12 @@ impl<'a> App<Check<'a>> {
         };
         running.work.close();
         tokio::join!(serve, client.within(stop_within, running.work.wait()));
+        running.late_work.close();
+        if !running.late_work.is_empty() {
+            deadline = client.sleep(stop_within);
+        }
+        running.drained.cancel();
+        client.within(stop_within, running.late_work.wait()).await;
         // Only now, because requests and background work may have needed further locks.
         locked_work(&client).close();
         tokio::select! {

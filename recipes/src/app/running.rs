@@ -24,6 +24,12 @@ pub struct Running {
     pub(super) work: TaskTracker,
     /// Aborts the background work that is still running.
     pub(super) abort: CancellationToken,
+    /// Cancelled when the requests and `work` have finished.
+    pub(super) drained: CancellationToken,
+    /// The background work that runs until then.
+    pub(super) late_work: TaskTracker,
+    /// Whether this handle spawns such work.
+    is_late: bool,
 }
 
 impl Running {
@@ -36,6 +42,9 @@ impl Running {
             stopping: CancellationToken::new(),
             work: TaskTracker::new(),
             abort: CancellationToken::new(),
+            drained: CancellationToken::new(),
+            late_work: TaskTracker::new(),
+            is_late: false,
         }
     }
 
@@ -93,6 +102,21 @@ impl Running {
         self.leaving.child_token()
     }
 
+    /// Returns a handle whose background work is asked to stop only after the requests and the other work have finished.
+    /// It then has its own [`Running::stop_within`]. Use it for work that the handlers depend on, such as the writer of
+    /// a queue. Restarting work that has failed gets one last run with a cancelled token, so that it can still flush.
+    ///
+    /// ```
+    /// # async fn write_queue(_: quorate_recipes::CancellationToken) -> std::io::Result<()> { Ok(()) }
+    /// # fn example(app: &quorate_recipes::app::Running) {
+    /// app.outlasting_requests().spawn_restarting("audit", write_queue);
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn outlasting_requests(&self) -> Self {
+        Self { leaving: self.drained.clone(), work: self.late_work.clone(), is_late: true, ..self.clone() }
+    }
+
     /// Returns how long background work may take to stop, as set with [`App::stop_within`](super::App::stop_within). An
     /// election gives leader code only one second unless you pass this on: `Election::builder(..).grace(app.stop_within())`.
     #[must_use]
@@ -102,8 +126,9 @@ impl Running {
 
     /// Runs background work, such as an election or a job, until the service shuts down.
     ///
-    /// The work receives [`Running::leaving`], and should return soon after that token is cancelled. It is dropped if it
-    /// is still running [`Running::stop_within`] after [`Running::stopping`]. If the work returns an error or panics,
+    /// The work receives [`Running::leaving`], and should return soon after that token is cancelled. The shutdown waits
+    /// for it for [`Running::stop_within`] after [`Running::stopping`], and drops it before closing the client.
+    /// If the work returns an error or panics,
     /// that is logged and the service keeps running, but [`Health::liveness`] fails. To restart the work instead, use
     /// [`Running::spawn_restarting`].
     ///
@@ -156,9 +181,13 @@ impl Running {
         self.spawn_loop(async move {
             let mut backoff = Backoff::new(&app.client, &RetryPolicy::forever());
             loop {
+                let may_flush = app.is_late && !app.leaving.is_cancelled();
                 let start = || work(app.leaving()).map_err(describe).boxed();
                 let ended = supervisor.run(app.attempt("is restarted"), (), start).await;
-                if ended.failure().is_none() || !backoff.pause(&app.leaving).await {
+                if ended.failure().is_none() {
+                    return;
+                }
+                if !backoff.pause(&app.leaving).await && !may_flush {
                     return;
                 }
                 supervisor.count_restart();

@@ -255,7 +255,11 @@ impl Active {
                 "{noun} was dropped because its lock was lost, and {consequence}; check for incomplete work"
             ),
             Ended::Aborted if kind == TaskKind::Background => {
-                log!(warn, "{noun} did not stop in time and is dropped; raise stop_within");
+                log!(
+                    warn,
+                    "{noun} did not stop in time and is dropped; raise spring.lifecycle.timeout-per-shutdown-phase \
+                     (`App::stop_within` without the starter)"
+                );
             }
             Ended::Aborted => {
                 log!(

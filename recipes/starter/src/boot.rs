@@ -8,9 +8,10 @@ use quorate_recipes::{Config, Discovery, Locks, ServiceView, discovery::LeastBus
 
 use crate::{
     HttpClient, Result,
-    calls::Services,
+    calls::{Services, tls::ClientTls},
     error::context,
     settings::{Settings, StartOffline, check::Names},
+    telemetry::Metrics,
 };
 
 const RESERVED_ROOTS: [&str; 7] = ["services", "config", "config-status", "tasks-status", "locks", "jobs", "zookeeper"];
@@ -36,6 +37,8 @@ const CALL_WAIT_DEFAULT: Duration = Duration::from_secs(1);
 pub struct Boot {
     client: Client,
     pub(crate) settings: Arc<Settings>,
+    #[cfg_attr(not(feature = "otlp"), expect(dead_code))]
+    metrics: Metrics,
     names: Arc<Mutex<Names>>,
 }
 
@@ -46,8 +49,8 @@ pub struct Boot {
 pub struct BootError(#[from] crate::Error);
 
 impl Boot {
-    pub(crate) fn new(client: &Client, settings: Settings) -> Self {
-        Self { client: client.clone(), settings: Arc::new(settings), names: Arc::default() }
+    pub(crate) fn new(client: &Client, settings: Settings, metrics: Metrics) -> Self {
+        Self { client: client.clone(), settings: Arc::new(settings), metrics, names: Arc::default() }
     }
 
     /// Returns the name of the service, `spring.application.name`.
@@ -63,6 +66,22 @@ impl Boot {
     /// Returns the live settings. The environment overrides the ensemble, which overrides the files.
     pub fn config(&self) -> &Config {
         &self.settings.config
+    }
+
+    /// Returns the OpenTelemetry meter of the service. Its metrics appear at `/metrics`, and are exported over OTLP if
+    /// [`Starter::telemetry`](crate::Starter::telemetry) has a collector.
+    ///
+    /// ```
+    /// # fn example(boot: quorate_starter::Boot) {
+    /// use quorate_starter::opentelemetry::KeyValue;
+    ///
+    /// let sold = boot.meter().u64_counter("orders.items").with_description("Items sold").build();
+    /// sold.add(3, &[KeyValue::new("region", "eu")]);
+    /// # }
+    /// ```
+    #[cfg(feature = "otlp")]
+    pub fn meter(&self) -> opentelemetry::metrics::Meter {
+        self.metrics.meter()
     }
 
     /// Declares a set of locks, configured by `quorate.locks.NAME`. Call it once for each name, and clone the result.
@@ -86,8 +105,8 @@ impl Boot {
     /// configured by `quorate.calls.SERVICE`. The services do not have to be running yet.
     ///
     /// A request for any other host without a dot or a port fails, except for `localhost`. Other URLs work as in
-    /// reqwest, and only they use the proxy of the environment. Requests time out after 10 s by default. For HTTPS,
-    /// enable a TLS feature of reqwest.
+    /// reqwest, and only they use the proxy of the environment. Requests time out after 10 s by default. HTTPS needs
+    /// the `https` feature. [`CalledService`](crate::CalledService) shows how to add middleware.
     ///
     /// ```
     /// # async fn example(boot: quorate_starter::Boot) -> anyhow::Result<()> {
@@ -103,13 +122,13 @@ impl Boot {
     /// This method is cancel safe.
     pub async fn http(&self, services: impl IntoIterator<Item = impl Into<String>>) -> Result<HttpClient, BootError> {
         let names: Vec<String> = services.into_iter().map(Into::into).collect();
-        let failed = |error: reqwest::Error| context("cannot create the HTTP client", error);
-        let mut services = Services::new().map_err(failed)?;
+        let mut services = Services::default();
         for name in names {
             let Callee { view, wait, timeout } = self.callee(&name).await?;
             services.add(&name, view.balancer(LeastBusy::default()).http().wait_up_to(wait), timeout);
         }
-        Ok(services.into_client().map_err(failed)?)
+        let client = ClientTls::of_settings(&self.settings.local).and_then(|tls| services.into_client(&tls));
+        Ok(client.map_err(|error| context("cannot create the HTTP client", error))?)
     }
 
     /// Returns a tonic channel that balances calls over the instances of a service, configured by
@@ -130,7 +149,12 @@ impl Boot {
     #[cfg(feature = "grpc")]
     pub async fn grpc(&self, service: &str) -> Result<quorate_recipes::calls::Grpc, BootError> {
         let Callee { view, wait, timeout } = self.callee(service).await?;
-        let mut channel = view.balancer(LeastBusy::default()).grpc().wait_up_to(wait);
+        let tls = ClientTls::of_settings(&self.settings.local)?.for_grpc();
+        let channel = view.balancer(LeastBusy::default()).grpc().wait_up_to(wait);
+        let mut channel = channel.endpoint(move |endpoint| match endpoint.uri().scheme_str() {
+            Some("https") => endpoint.tls_config(tls.clone()),
+            _ => Ok(endpoint),
+        });
         if let Some(timeout) = timeout {
             channel = channel.default_timeout(timeout);
         }

@@ -31,7 +31,8 @@
 //!
 //! # Crate features
 //!
-//! - `otlp` (default): exports traces with [`Starter::telemetry`].
+//! - `otlp` (default): adds `Boot::meter`, and exports traces and metrics with [`Starter::telemetry`].
+//! - `https`: calls HTTPS URLs with [`Boot::http`].
 //! - `grpc`: serves and calls tonic services.
 //! - `testing`: adds the `testing` module, which runs the wiring against an external server.
 //! - `embedded`: like `testing`, and also compiles a server into the tests.
@@ -49,19 +50,24 @@ mod problem;
 mod server;
 mod service;
 mod settings;
+mod shutdown;
 mod signals;
 mod starter;
 mod telemetry;
 #[cfg(feature = "testing")]
 pub mod testing;
 
+pub use async_trait::async_trait;
 pub use axum;
+#[cfg(feature = "otlp")]
+pub use opentelemetry;
 pub use quorate;
 pub use quorate_recipes as recipes;
 pub use quorate_recipes::{
     CancellationToken, Config, Hold, Leadership, Live, LockError, Locks, Partition, SharedGuard, job::Run,
 };
 pub use reqwest;
+pub use reqwest_middleware;
 pub use tokio;
 #[cfg(feature = "grpc")]
 pub use tonic;
@@ -69,10 +75,11 @@ pub use tracing;
 
 pub use crate::{
     boot::{Boot, BootError},
-    calls::HttpClient,
+    calls::{CalledService, HttpClient},
     error::{Error, Result},
     locked::locked,
     problem::Problem,
     service::Service,
+    shutdown::Shutdown,
     starter::Starter,
 };

@@ -3,6 +3,7 @@
 //! It has no authentication, so no response contains the text of an error.
 
 use std::{
+    future::pending,
     io,
     net::TcpListener,
     sync::{
@@ -20,13 +21,18 @@ use axum::{
     response::IntoResponse,
     routing::get,
 };
-use quorate::{CancellationToken, Client, metrics::PrometheusRecorder};
+use quorate::{CancellationToken, Client};
 use quorate_recipes::{
     app::{Health, NotReady, Running},
     task::{self, TaskStatus},
 };
 use serde_json::{Value, json};
 use tokio::runtime::{self, Handle};
+
+use crate::{
+    server::{Limits, Port},
+    telemetry::Metrics,
+};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -39,27 +45,27 @@ pub(crate) struct Management {
 }
 
 struct Shared {
-    metrics: PrometheusRecorder,
+    metrics: Metrics,
     service: OnceLock<(Client, Health)>,
     is_blocked: AtomicBool,
 }
 
 impl Management {
     /// Starts serving. The service is live but not ready until it is attached.
-    pub(crate) fn start(listener: TcpListener, metrics: PrometheusRecorder) -> io::Result<Self> {
+    pub(crate) fn start(listener: TcpListener, limits: Limits, metrics: Metrics) -> io::Result<Self> {
         listener.set_nonblocking(true)?;
         let shared = Arc::new(Shared { metrics, service: OnceLock::new(), is_blocked: AtomicBool::new(false) });
         let stop = CancellationToken::new();
         let (sender, started) = std::sync::mpsc::sync_channel(1);
         let stopped = stop.clone();
-        let router = router(shared.clone());
+        let port = Port::new(router(shared.clone()), limits, None);
         // The thread creates its own runtime, because dropping one in the caller's asynchronous context would panic.
         let thread = thread::Builder::new().name("quorate-management".into()).spawn(move || {
             let served = runtime::Builder::new_current_thread().enable_all().build().and_then(|runtime| {
                 runtime.block_on(async {
-                    let server = axum::serve(tokio::net::TcpListener::from_std(listener)?, router);
+                    let server = port.serve(tokio::net::TcpListener::from_std(listener)?, pending());
                     _ = sender.send(Ok(Handle::current()));
-                    stopped.run_until_cancelled(server.into_future()).await;
+                    stopped.run_until_cancelled(server).await;
                     io::Result::Ok(())
                 })
             });

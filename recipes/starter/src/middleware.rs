@@ -3,7 +3,7 @@
 mod observation;
 mod rejection;
 
-use std::{any::Any, panic::AssertUnwindSafe};
+use std::{any::Any, panic::AssertUnwindSafe, sync::Arc};
 
 use axum::{
     Router,
@@ -13,22 +13,21 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use futures_util::FutureExt;
-use observation::Observation;
-use quorate::metrics::PrometheusRecorder;
+use observation::{Observation, Observer};
 use tracing::Instrument;
 
-use crate::Problem;
+use crate::{Problem, telemetry::Metrics};
 
 const GRPC: &str = "application/grpc";
 const UNIMPLEMENTED: &str = "12";
 const INTERNAL: &str = "13";
 
 /// Applies the middleware to the routes and the fallback that `router` has now.
-pub(crate) fn wrap(router: Router, metrics: PrometheusRecorder) -> Router {
-    router.layer(from_fn_with_state(metrics, serve))
+pub(crate) fn wrap(router: Router, metrics: &Metrics) -> Router {
+    router.layer(from_fn_with_state(Arc::new(Observer::new(metrics.recorder())), serve))
 }
 
-async fn serve(State(metrics): State<PrometheusRecorder>, request: Request, next: Next) -> Response {
+async fn serve(State(observer): State<Arc<Observer>>, request: Request, next: Next) -> Response {
     let route = request.extensions().get::<MatchedPath>().cloned();
     let route = route.as_ref().map(MatchedPath::as_str);
     // The route of a gRPC service is `/NAME/{*rest}`.
@@ -36,9 +35,9 @@ async fn serve(State(metrics): State<PrometheusRecorder>, request: Request, next
     let is_grpc = (service.is_some() || route.is_none())
         && request.headers().get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(GRPC.as_bytes()));
     let mut observation = if is_grpc {
-        Observation::grpc(metrics, &request, service)
+        Observation::grpc(&observer, &request, service)
     } else {
-        Observation::http(metrics, &request, route)
+        Observation::http(&observer, &request, route)
     };
     #[cfg(feature = "otlp")]
     crate::telemetry::continue_trace(&observation.span, request.headers());

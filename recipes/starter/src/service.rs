@@ -8,19 +8,23 @@ use std::{
 };
 
 use axum::{Router, routing::MethodRouter};
-use futures_util::TryFutureExt;
+use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
 use quorate_recipes::{
-    Election, Job, Partitions,
+    Election, Job, Locks, Partitions,
     app::{Check, Running},
     election::Layout,
     task::describe,
 };
 use serde::Deserialize;
 
-use crate::{Boot, CancellationToken, Error, Leadership, Partition, Result, Run, error::context, settings};
+use crate::{
+    Boot, CancellationToken, Error, Leadership, Partition, Result, Run, SharedGuard, error::context, settings,
+};
 
 const LEADER_GRACE_DEFAULT: Duration = Duration::from_secs(1);
 const PARTITION_GRACE_DEFAULT: Duration = Duration::from_secs(5);
+/// Stands for no limit on a migration, and on the wait for it.
+const MIGRATION_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The routes, health checks and tasks of a service. Each of them receives a clone of the state `S`.
 ///
@@ -64,8 +68,15 @@ pub struct Service<S = ()> {
 impl Boot {
     /// Starts declaring the service, with the state that its handlers, checks and tasks receive.
     pub fn service<S: Clone + Send + Sync + 'static>(&self, state: S) -> Service<S> {
-        let parts =
-            Parts { boot: self.clone(), protocol: None, checks: Vec::new(), tasks: Vec::new(), paths: BTreeMap::new() };
+        let parts = Parts {
+            boot: self.clone(),
+            protocol: None,
+            checks: Vec::new(),
+            tasks: Vec::new(),
+            migrations: Vec::new(),
+            hooks: Vec::new(),
+            paths: BTreeMap::new(),
+        };
         Service { state, router: Router::new(), parts, error: None }
     }
 }
@@ -89,6 +100,22 @@ impl<S: Clone + Send + Sync + 'static> Service<S> {
         self.router = self.router.merge(router);
         self.parts.protocol = Some("http");
         self
+    }
+
+    /// Like [`Service::routes`], for a router that needs no state or already has its own.
+    ///
+    /// ```
+    /// # use quorate_starter::{Service, axum::Router};
+    /// # fn example(service: Service<u32>, existing: Router) -> Service<u32> {
+    /// service.router(existing)
+    /// # }
+    /// ```
+    ///
+    /// # Panics
+    /// Panics like [`Router::merge`], if a route or a fallback already exists.
+    #[track_caller]
+    pub fn router(self, router: Router) -> Self {
+        self.routes(router.with_state(()))
     }
 
     /// Adds a tonic service, on the same port as the HTTP routes. The caller's address is in the request's
@@ -216,7 +243,8 @@ impl<S: Clone + Send + Sync + 'static> Service<S> {
     }
 
     /// Adds a task that runs on every replica, ready or not, and is restarted after an error or a panic. Its token is
-    /// cancelled when the shutdown starts. See [`Running::spawn_restarting`].
+    /// cancelled when the requests, leaders, jobs and partitions have finished, so it can still flush what they produced.
+    /// See [`Running::spawn_restarting`].
     pub fn task<F, E>(self, name: &str, task: impl Fn(S, CancellationToken) -> F + Send + 'static) -> Self
     where
         F: Future<Output = Result<(), E>> + Send + 'static,
@@ -225,7 +253,66 @@ impl<S: Clone + Send + Sync + 'static> Service<S> {
         self.add("tasks", name, |parts, state, _| {
             let name = name.to_owned();
             let work = move |stop: CancellationToken| task(state.clone(), stop);
-            parts.tasks.push(Task(Box::new(move |app: &Running| app.spawn_restarting(&name, work))));
+            parts
+                .tasks
+                .push(Task(Box::new(move |app: &Running| app.outlasting_requests().spawn_restarting(&name, work))));
+            Ok(())
+        })
+    }
+
+    /// Adds work that every replica runs at startup, one replica at a time, such as a database migration.
+    ///
+    /// Migrations run in the order of their declaration, before the port opens and before any task. Neither the work nor
+    /// the wait for other replicas has a time limit, and a shutdown signal lets started work finish. The work must skip
+    /// what is already done. If it fails or loses its lock, the service fails to start.
+    ///
+    /// ```
+    /// # use quorate_starter::{Result, Service};
+    /// # #[derive(Clone)] struct Db;
+    /// # impl Db { async fn migrate(&self) -> Result<()> { Ok(()) } }
+    /// # fn example(service: Service<Db>) -> Service<Db> {
+    /// service.migration("schema", |db, _lock| async move { db.migrate().await })
+    /// # }
+    /// ```
+    pub fn migration<F, E>(self, name: &str, work: impl FnOnce(S, SharedGuard) -> F + Send + 'static) -> Self
+    where
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: Into<Error> + 'static,
+    {
+        self.add("migrations", name, |parts, state, prefix| {
+            let path = parts.claim_path(&prefix, "/locks", name)?;
+            let locks = Locks::new(parts.boot.client(), path)?;
+            let locks = locks.name(name).wait(MIGRATION_MAX).run_within(MIGRATION_MAX);
+            let locks = locks.on_overrun(parts.boot.settings.on_overrun);
+            let work =
+                async move { locks.run("migration", |lock| work(state, lock).map_err(Into::<Error>::into)).await };
+            parts.migrations.push(Step { name: name.to_owned(), work: work.boxed() });
+            Ok(())
+        })
+    }
+
+    /// Adds work that runs last in a shutdown, such as closing a connection pool. The tasks have stopped by then, and the
+    /// client of the ensemble is closed.
+    ///
+    /// Hooks run in the reverse order of their declaration, each within the shutdown timeout. If one fails, the others
+    /// still run, and the service exits with an error. They do not run if the service stops before its port opens.
+    ///
+    /// ```
+    /// # use quorate_starter::{Result, Service};
+    /// # #[derive(Clone)] struct Db;
+    /// # impl Db { async fn close(self) -> Result<()> { Ok(()) } }
+    /// # fn example(service: Service<Db>) -> Service<Db> {
+    /// service.on_shutdown("db", Db::close)
+    /// # }
+    /// ```
+    pub fn on_shutdown<F, E>(self, name: &str, hook: impl FnOnce(S) -> F + Send + 'static) -> Self
+    where
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: Into<Error> + 'static,
+    {
+        self.add("hooks", name, |parts, state, _| {
+            let work = async move { hook(state).await.map_err(Into::into) };
+            parts.hooks.push(Step { name: name.to_owned(), work: work.boxed() });
             Ok(())
         })
     }
@@ -263,8 +350,16 @@ pub(crate) struct Parts {
     pub(crate) protocol: Option<&'static str>,
     pub(crate) checks: Vec<Check<'static>>,
     pub(crate) tasks: Vec<Task>,
-    /// The path of each leader, job and partition group, with the prefix of its settings.
+    pub(crate) migrations: Vec<Step>,
+    pub(crate) hooks: Vec<Step>,
+    /// The path of each leader, job, partition group and migration, with the prefix of its settings.
     pub(crate) paths: BTreeMap<String, String>,
+}
+
+/// Work that runs once, during the startup or the shutdown.
+pub(crate) struct Step {
+    pub(crate) name: String,
+    pub(crate) work: BoxFuture<'static, Result<()>>,
 }
 
 /// Spawns a declared task.
@@ -278,6 +373,22 @@ enum LayoutSetting {
 }
 
 impl Parts {
+    pub(crate) async fn migrate(&mut self) -> Result<()> {
+        for Step { name, work } in std::mem::take(&mut self.migrations) {
+            tracing::info!(name, "waiting for the lock of a migration, and then running it");
+            work.await.map_err(|error| context(format!("migration {name} failed"), error))?;
+            tracing::info!(name, "migration has finished");
+        }
+        Ok(())
+    }
+
+    /// The time that the phases of a shutdown may take together: the drain, the requests, the tasks and each hook.
+    pub(crate) fn shutdown_limit(&self) -> Duration {
+        let settings = &self.boot.settings;
+        let phases = u32::try_from(self.hooks.len() + 2).unwrap_or(u32::MAX);
+        settings.drain.saturating_add(settings.stop_within.saturating_mul(phases))
+    }
+
     fn election(&mut self, prefix: &str, name: &str) -> Result<Election> {
         let path = self.claim_path(prefix, "", name)?;
         let settings = &self.boot.settings;

@@ -2,7 +2,7 @@
 //!
 //! A separate thread receives them, so that they also stop a process whose wiring or runtime is blocked.
 
-use std::{io, process, thread, time::Duration};
+use std::{future::pending, io, process, thread, time::Duration};
 
 use quorate_recipes::{CancellationToken, app};
 use tokio::{
@@ -12,7 +12,7 @@ use tokio::{
 };
 
 /// How long a service that is still starting may take to stop.
-const STARTUP_LIMIT: Duration = Duration::from_secs(5);
+pub(crate) const STARTUP_LIMIT: Duration = Duration::from_secs(5);
 
 /// Owns the thread, which exits when this is dropped.
 pub(crate) struct Signals {
@@ -38,7 +38,7 @@ impl Signals {
         Ok(Self { limit })
     }
 
-    /// Sets how long the shutdown after a later signal may take.
+    /// Sets how long the shutdown may take. One that has begun has this time from now.
     pub(crate) fn set_limit(&self, limit: Duration) {
         self.limit.send_replace(limit);
     }
@@ -49,10 +49,10 @@ async fn handle(mut signals: app::Signals, stop: CancellationToken, limit: watch
     let shutdown = async {
         signals.next().await;
         stop.cancel();
-        let limit = *limit.borrow();
-        match timeout(limit, signals.next()).await {
-            Ok(()) => tracing::warn!("received a second signal; exiting immediately"),
-            Err(_) => {
+        tokio::select! {
+            biased;
+            () = signals.next() => tracing::warn!("received a second signal; exiting immediately"),
+            limit = expire(limit) => {
                 tracing::error!(?limit, "timed out shutting down; exiting, so check for code that blocks its thread")
             }
         }
@@ -61,5 +61,18 @@ async fn handle(mut signals: app::Signals, stop: CancellationToken, limit: watch
         biased;
         _ = owner.wait_for(|_| false) => {}
         () = shutdown => process::exit(1),
+    }
+}
+
+/// Completes when the limit has passed without a change, and returns it.
+async fn expire(mut limit: watch::Receiver<Duration>) -> Duration {
+    loop {
+        let current = *limit.borrow_and_update();
+        match timeout(current, limit.changed()).await {
+            Ok(Ok(())) => {}
+            // The service has stopped.
+            Ok(Err(_)) => return pending().await,
+            Err(_) => return current,
+        }
     }
 }

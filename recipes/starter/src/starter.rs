@@ -1,7 +1,7 @@
 //! The startup sequence: signals, local settings, telemetry, the management port, the ensemble, the wiring, the server.
 //!
 //! The management port opens before the client connects, so that the liveness probe responds during the remaining
-//! steps. The service's port opens only after the wiring function has returned, and `server.rs` then passes the
+//! steps. The service's port opens only after the wiring function has returned, and `server` then passes the
 //! declared checks and tasks to an `App`. `TestService` runs the same sequence with its own client and ports.
 
 #[cfg(feature = "testing")]
@@ -13,21 +13,24 @@ use std::{
     time::Duration,
 };
 
-use quorate::{ClientBuilder, metrics::PrometheusRecorder};
+use quorate::{Client, ClientBuilder, internal::locked_work};
 use quorate_recipes::{CancellationToken, app::Running, task::describe};
-use tokio::runtime::Runtime;
 #[cfg(feature = "testing")]
 use tokio::sync::oneshot;
+use tokio::{
+    runtime::{Handle, Runtime},
+    task::block_in_place,
+};
 
 use crate::{
-    Boot, Error, Result, Service,
+    Boot, Error, Result, Service, calls,
     error::context,
     management::Management,
     middleware,
-    server::{ListenAddress, Server},
+    server::{Limits, ListenAddress, Server, ServerTls},
     settings::{self, LocalSettings, Settings, Sources},
-    signals::Signals,
-    telemetry::Telemetry,
+    signals::{STARTUP_LIMIT, Signals},
+    telemetry::{Metrics, Telemetry},
 };
 
 /// How long an abandoned start waits for its client, and `main` for the threads of its runtime.
@@ -58,7 +61,10 @@ pub struct Starter {
 impl Starter {
     /// Creates a starter that reads the environment and, if the working directory has one, `application.yml` with its
     /// profiles.
+    ///
+    /// With the `https` feature, it makes ring the default provider of rustls, unless the process already has one.
     pub fn new() -> Self {
+        calls::tls::install_provider();
         Self { sources: Sources::of_process(), telemetry: false, launcher: Launcher::default() }
     }
 
@@ -74,29 +80,32 @@ impl Starter {
         self
     }
 
-    /// Installs a global `tracing` subscriber that writes logs and exports traces, configured by `logging.level.*` and
+    /// Installs a global `tracing` subscriber that writes logs, and exports traces and metrics, configured by `logging.*` and
     /// the standard `OTEL_*` variables. Omit it if the program installs its own.
     pub fn telemetry(mut self) -> Self {
         self.telemetry = true;
         self
     }
 
-    /// Calls [`Starter::run`] on a new Tokio runtime. If that fails, prints the error with its causes and returns exit
-    /// code 1. It does not wait for threads that are still blocked after the shutdown.
+    /// Calls [`Starter::run`] on the current Tokio runtime, or else on a new one. If that fails, prints the error with its causes and returns exit
+    /// code 1. On a new runtime, it does not wait for threads that are still blocked after the shutdown.
     ///
     /// # Panics
-    /// Panics inside a runtime, such as that of `#[tokio::main]`. Use [`Starter::run`] there.
+    /// Panics inside a single-threaded runtime. Use [`Starter::run`] there.
     pub fn main<F, S, E>(self, wiring: impl FnOnce(Boot) -> F) -> ExitCode
     where
         F: Future<Output = Result<Service<S>, E>>,
         S: Clone + Send + Sync + 'static,
         E: Into<Error>,
     {
-        let result = Runtime::new().map_err(|error| context("cannot start the runtime", error)).and_then(|runtime| {
-            let result = runtime.block_on(self.run(wiring));
-            runtime.shutdown_timeout(CLEANUP_WITHIN);
-            result
-        });
+        let result = match Handle::try_current() {
+            Ok(runtime) => block_in_place(|| runtime.block_on(self.run(wiring))),
+            Err(_) => Runtime::new().map_err(|error| context("cannot start the runtime", error)).and_then(|runtime| {
+                let result = runtime.block_on(self.run(wiring));
+                runtime.shutdown_timeout(CLEANUP_WITHIN);
+                result
+            }),
+        };
         let Err(error) = result else { return ExitCode::SUCCESS };
         eprintln!("error: {}", describe(error));
         ExitCode::FAILURE
@@ -104,7 +113,8 @@ impl Starter {
 
     /// Runs the service until SIGTERM or Ctrl-C, and then shuts it down [gracefully](quorate_recipes::app#shutdown).
     ///
-    /// A signal during the startup drops the wiring, and is not an error. The process exits with code 1 after a second
+    /// A signal during the startup drops the wiring, lets a migration or the work of `Locks::run` finish, and is not an
+    /// error. The process exits with code 1 after a second
     /// signal, or if blocked code prevents the shutdown.
     ///
     /// # Errors
@@ -125,9 +135,9 @@ impl Starter {
             launcher.signals = Some(signals.map_err(|error| context("cannot install signal handlers", error))?);
         }
         let local = LocalSettings::load(sources).await?;
-        let telemetry = if telemetry { Some(Telemetry::init(&local.name, &local.config)?) } else { None };
+        let telemetry = if telemetry { Some(Telemetry::init(&local)?) } else { None };
         tracing::info!(service = local.name, profiles = ?local.profiles, "service is starting");
-        let result = Box::pin(launcher.run(local, wiring)).await;
+        let result = Box::pin(launcher.run(local, telemetry.as_ref(), wiring)).await;
         if let Some(telemetry) = telemetry {
             telemetry.shutdown().await;
         }
@@ -141,6 +151,7 @@ impl Starter {
         let isolation = [
             ("server.address", "127.0.0.1"),
             ("server.port", "0"),
+            ("server.ssl.enabled", "false"),
             ("management.server.address", "127.0.0.1"),
             ("management.server.port", "0"),
             ("spring.cloud.zookeeper.discovery.instance-host", "127.0.0.1"),
@@ -182,40 +193,52 @@ struct Launcher {
 }
 
 impl Launcher {
-    async fn run<F, S, E>(mut self, local: LocalSettings, wiring: impl FnOnce(Boot) -> F) -> Result<()>
+    async fn run<F, S, E>(
+        mut self,
+        local: LocalSettings,
+        telemetry: Option<&Telemetry>,
+        wiring: impl FnOnce(Boot) -> F,
+    ) -> Result<()>
     where
         F: Future<Output = Result<Service<S>, E>>,
         S: Clone + Send + Sync + 'static,
         E: Into<Error>,
     {
-        let recorder = PrometheusRecorder::default();
+        let metrics = telemetry.map_or_else(Metrics::local, Telemetry::metrics);
+        let limits = Limits::of_server(&local)?;
+        let tls = ServerTls::load(&local)?;
         let listen = ListenAddress::server(&local)?;
         let mut management = None;
         if let Some(listen) = ListenAddress::management(&local, &listen)? {
             let listener = listen.bind().await?.into_std()?;
             let address = listener.local_addr()?;
-            management = Some((Management::start(listener, recorder.clone())?, address));
+            management = Some((Management::start(listener, limits.for_management(), metrics.clone())?, address));
             tracing::info!(%address, "management port is listening");
         }
         let builder = self.test_client.take().map_or_else(|| settings::client::builder(&local), Ok)?;
-        let client = builder.recorder(recorder.clone()).build()?;
+        let client = builder.recorder(metrics.recorder()).build()?;
 
         let wire = async {
-            let boot = Boot::new(&client, Settings::load(local, &client).await?);
-            let (router, parts) = wiring(boot).await.map_err(Into::<Error>::into)?.finish()?;
+            let boot = Boot::new(&client, Settings::load(local, &client).await?, metrics.clone());
+            if let Some(telemetry) = telemetry {
+                telemetry.follow_levels(boot.config());
+            }
+            let (router, mut parts) = wiring(boot).await.map_err(Into::<Error>::into)?.finish()?;
+            if !parts.migrations.is_empty() {
+                // A migration can block this thread, which could then not lift the limit after a signal.
+                self.limit_shutdown(Duration::MAX);
+            }
+            parts.migrate().await?;
             // Only now, so that the callers of a previous process are refused and fail over instead of waiting.
             let listener = listen.bind().await?;
-            if let Some(signals) = &self.signals {
-                let settings = &parts.boot.settings;
-                signals.set_limit(settings.drain.saturating_add(settings.stop_within).saturating_add(SHUTDOWN_MARGIN));
-            }
-            Ok::<_, Error>(Server { listener, router: middleware::wrap(router, recorder), parts })
+            self.limit_shutdown(parts.shutdown_limit().saturating_add(SHUTDOWN_MARGIN));
+            Ok::<_, Error>(Server { listener, limits, tls, router: middleware::wrap(router, &metrics), parts })
         };
         let wired = self.stop.run_until_cancelled(wire).await;
         let server = match wired {
             Some(Ok(server)) if !self.stop.is_cancelled() => server,
             abandoned => {
-                drop(client.close(CLEANUP_WITHIN).await);
+                self.abandon(client).await;
                 return abandoned.transpose().map(drop);
             }
         };
@@ -249,6 +272,25 @@ impl Launcher {
         };
         server.run(self.stop.clone(), on_start).await
     }
+
+    /// Closes the client of a service that does not start, after the work that has started under a lock.
+    async fn abandon(&self, client: Client) {
+        let work = locked_work(&client);
+        work.close();
+        if !work.is_empty() {
+            tracing::info!("waiting for work under a lock before shutting down; a second signal exits immediately");
+            self.limit_shutdown(Duration::MAX);
+            work.wait().await;
+        }
+        self.limit_shutdown(STARTUP_LIMIT);
+        drop(client.close(CLEANUP_WITHIN).await);
+    }
+
+    fn limit_shutdown(&self, limit: Duration) {
+        if let Some(signals) = &self.signals {
+            signals.set_limit(limit);
+        }
+    }
 }
 
 /// What a test supplies instead of the process's environment.
@@ -266,7 +308,7 @@ pub(crate) struct TestSetup {
 pub(crate) struct Started {
     pub(crate) address: SocketAddr,
     pub(crate) management: SocketAddr,
-    pub(crate) client: quorate::Client,
+    pub(crate) client: Client,
     pub(crate) config: crate::Config,
     pub(crate) app: Running,
     pub(crate) names: settings::check::Names,

@@ -1,7 +1,9 @@
 //! The integration tests of the starter, in one binary.
 
+mod lifecycle;
 mod management;
 mod reference;
 mod released;
+mod serving;
 mod startup;
 mod testing;

@@ -16,6 +16,8 @@ use quorate_starter::{
 use quorate_testkit::{peers, wait::eventually};
 
 fn http() -> reqwest::Client {
+    // With the `https` feature, this installs the provider that reqwest needs.
+    drop(quorate_starter::Starter::new());
     reqwest::Client::builder().no_proxy().build().unwrap()
 }
 
@@ -69,7 +71,7 @@ async fn metrics_with_bounded_labels() -> String {
     }
 
     let text = wait_for_text(service.management_url("/metrics"), "quorate_task_restarts_total").await;
-    let series = r#"_count{http_request_method="GET",http_response_status_code="200",http_route="/orders/{id}"}"#;
+    let series = r#"_count{http_request_method="GET",http_response_status_code="200",http_route="/orders/{id}",url_scheme="http"}"#;
     assert!(text.contains(series) && !text.contains("secret"), "{text}");
     assert!(get(service.management_url("/actuator/prometheus")).await.1.contains(series));
     service.stop().await.unwrap();

@@ -1,8 +1,12 @@
 //! Settings, declarations, calls, signals and offline starts.
 
+mod https;
 mod process;
 
-use std::{net::SocketAddr, time::Duration};
+use std::{
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
 
 use axum::Router;
 use process::{Process, http};
@@ -34,6 +38,11 @@ async fn mistakes_fail_the_start_with_advice_and_without_secrets() {
         ("quorate.namespace: ${MISSING}", "cannot resolve a placeholder in quorate.namespace"),
         ("quorate.tls.cert: a.pem", "set both"),
         ("server.ssl.key-store-password: hunter2", "unsupported setting server.ssl.key-store-password"),
+        ("server.ssl.enabled: true", "set both"),
+        ("server.ssl: { certificate: a.pem, certificate-private-key: a.pem }", "cannot load server.ssl"),
+        ("server.ssl: { certificate: a, certificate-private-key: -----BEGIN hunter2 }", "is PEM text"),
+        ("server.tomcat.max-connections: 0", "expected -1, or at least 1"),
+        ("quorate.calls.tls.ca: application.yml", "cannot create the HTTP client"),
         ("spring.cloud.zookeeper.connect-string: a:2181", "set quorate.endpoint"),
         ("quorate.start-offline: cache", "set quorate.cache-dir"),
         ("quorate.jobs.nightly-report.cron: hunter2", "not a valid cron expression"),
@@ -193,6 +202,62 @@ async fn service_that_waits_for_the_ensemble_is_live_and_handles_sigterm() {
 
     // An exit code shows that there is a handler, which PID 1 needs.
     assert_eq!(orders.exit().await, Some(0));
+}
+
+#[tokio::test]
+async fn signal_lets_a_started_migration_finish() {
+    let (ensemble, client) = ensemble().await;
+    let mut orders = Process::spawn(&ensemble.endpoint(1), "variant: migration", &[]);
+    orders.logged("changing the schema").await;
+    assert_eq!((orders.probe("/livez").await, orders.probe("/readyz").await), (200, 503));
+
+    orders.signal(Signal::TERM);
+    orders.logged("waiting for work under a lock").await;
+    store(&client, "color", "blue").await;
+
+    assert_eq!(orders.exit().await, Some(0));
+    assert!(orders.log().contains("changed the schema") && !orders.log().contains("service is listening"));
+}
+
+#[tokio::test]
+async fn service_listens_on_every_loopback_address_by_default() {
+    let (ensemble, _client) = ensemble().await;
+    let orders = Process::spawn(&ensemble.endpoint(1), "server.address: ''", &[("POD_IP", "127.0.0.1")]);
+    let mut url = reqwest::Url::parse(&orders.url("service is listening", "/peer").await).unwrap();
+
+    for address in ["127.0.0.1", "::1"].map(|address| address.parse::<IpAddr>().unwrap()) {
+        // Some containers have no IPv6.
+        if TcpListener::bind((address, 0)).await.is_ok() {
+            url.set_ip_host(address).unwrap();
+            assert_eq!(http().get(url.clone()).send().await.unwrap().text().await.unwrap(), address.to_string());
+        }
+    }
+}
+
+#[tokio::test]
+async fn pod_address_that_the_listener_does_not_cover_fails_the_start() {
+    let (ensemble, _client) = ensemble().await;
+    for (file, pod) in [("server.address: 0.0.0.0", "::1"), ("server.address: 127.0.0.1", "127.0.0.2")] {
+        let mut orders = Process::spawn(&ensemble.endpoint(1), file, &[("POD_IP", pod)]);
+
+        assert_ne!(orders.exit().await, Some(0), "{file}");
+        assert!(orders.log().contains("remove server.address"), "{file}");
+    }
+}
+
+#[tokio::test]
+async fn log_levels_follow_the_ensemble() {
+    let (ensemble, client) = ensemble().await;
+    let orders = Process::spawn(&ensemble.endpoint(1), "logging.level.root: off", &[]);
+    let view = Discovery::spring(&client).service("orders").watch().await.unwrap();
+    view.wait_for(1, PATIENCE).await.unwrap();
+    assert!(!orders.log().contains("consume failed"));
+
+    store(&client, "logging.level.root", "info").await;
+    orders.logged("consume failed").await;
+
+    store(&client, "logging.level.root", "loud").await;
+    orders.logged("keeping the previous log levels").await;
 }
 
 #[tokio::test]

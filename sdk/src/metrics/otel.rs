@@ -50,7 +50,10 @@ impl Recorder for OtelRecorder {
     fn count(&self, name: &'static str, labels: Labels<'_>) {
         let mut counters = self.counters.lock();
         let counter = counters.entry(name).or_insert_with(|| {
-            self.meter.u64_counter(name).with_description(description(name).unwrap_or_default()).build()
+            self.meter
+                .u64_counter(instrument_name(name))
+                .with_description(description(name).unwrap_or_default())
+                .build()
         });
         counter.add(1, &attributes(labels));
     }
@@ -58,7 +61,7 @@ impl Recorder for OtelRecorder {
     fn gauge(&self, name: &'static str, value: u64, labels: Labels<'_>) {
         let mut gauges = self.gauges.lock();
         let gauge = gauges.entry(name).or_insert_with(|| {
-            self.meter.u64_gauge(name).with_description(description(name).unwrap_or_default()).build()
+            self.meter.u64_gauge(instrument_name(name)).with_description(description(name).unwrap_or_default()).build()
         });
         gauge.record(value, &attributes(labels));
     }
@@ -67,7 +70,7 @@ impl Recorder for OtelRecorder {
         let mut histograms = self.histograms.lock();
         let histogram = histograms.entry(name).or_insert_with(|| {
             self.meter
-                .f64_histogram(name)
+                .f64_histogram(instrument_name(name))
                 .with_description(description(name).unwrap_or_default())
                 .with_unit("s")
                 .with_boundaries(BOUNDARIES.into())
@@ -75,6 +78,11 @@ impl Recorder for OtelRecorder {
         });
         histogram.record(time.as_secs_f64(), &attributes(labels));
     }
+}
+
+/// Replaces the characters for which OpenTelemetry would discard the instrument.
+fn instrument_name(name: &str) -> String {
+    name.replace(|c: char| !c.is_ascii_alphanumeric() && !"_.-/".contains(c), "_")
 }
 
 fn attributes(labels: Labels<'_>) -> Vec<KeyValue> {

@@ -19,6 +19,7 @@ use opentelemetry::{
 use opentelemetry_sdk::{Resource, metrics::SdkMeterProvider};
 use parking_lot::Mutex;
 use prometheus::{Encoder, Registry, TextEncoder};
+use quorate_common::process;
 use quorate_tree::MemberId;
 
 use crate::{
@@ -27,12 +28,10 @@ use crate::{
 };
 
 mod connections;
-mod process;
 mod summary;
 mod zookeeper;
 
 pub(crate) use connections::{AuditMetrics, ConnectionMetrics, Handshake, ListenerMetrics, TlsMetrics};
-pub(crate) use process::open_files;
 pub(crate) use summary::{Figures, Summary, Tally};
 pub(crate) use zookeeper::ZookeeperMetrics;
 

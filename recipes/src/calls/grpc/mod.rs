@@ -15,6 +15,7 @@ use std::{
 use connection::{Channels, Settings};
 use futures_util::future::BoxFuture;
 use http::{Request, Response, StatusCode, request};
+use quorate_common::otel::grpc_status_name;
 use tls_guard::PlaintextRefused;
 use tokio::time::{Instant, timeout_at};
 use tonic::{
@@ -167,6 +168,7 @@ impl Call for GrpcCall {
         if let Some(deadline) = self.deadline {
             deadline::set(&mut head.headers, deadline.saturating_duration_since(Instant::now()));
         }
+        attempt.span.record("rpc.system.name", "grpc").record("rpc.method", self.operation());
         trace::inject(&mut head.headers);
         let (body, loan) = self.body.lend();
         let request = Request::from_parts(head, Body::new(body));
@@ -181,6 +183,7 @@ impl Call for GrpcCall {
                 let code = body.trailers().unwrap_or(&head.headers).get("grpc-status");
                 let code = code.map(|code| Code::from_bytes(code.as_bytes()));
                 attempt.span.record("rpc.grpc.status_code", code.map(i32::from));
+                attempt.span.record("rpc.response.status_code", code.map(|code| grpc_status_name(code as i64)));
                 let outcome = if body.has_failed() { Outcome::Lost } else { classify_response(head.status, code) };
                 (outcome, Ok(Response::from_parts(head, Body::new(body))))
             }

@@ -90,6 +90,14 @@ impl Http {
         self
     }
 
+    /// Declares that the client uses no proxy for instances, so that there is nothing to warn of.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bypasses_proxy(self) -> Self {
+        self.proxy_check.call_once(|| {});
+        self
+    }
+
     async fn serve(&self, mut request: Request, extensions: &mut Extensions, next: Next<'_>) -> Result<Response> {
         let by_method =
             [Method::GET, Method::HEAD, Method::OPTIONS, Method::PUT, Method::DELETE].contains(request.method());
@@ -184,6 +192,7 @@ impl HttpCall<'_> {
         if let Some(deadline) = self.deadline {
             *request.timeout_mut() = Some(deadline.saturating_duration_since(Instant::now()));
         }
+        trace::describe_http(attempt.span, &request);
         trace::inject(request.headers_mut());
         let mut delivery = Delivery::attach(&mut request, self.stream.as_ref(), instance, self.deadline);
         let response = match &self.http.client {

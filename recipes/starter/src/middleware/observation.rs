@@ -1,11 +1,14 @@
 //! The span and the duration of one request, named after OpenTelemetry's semantic conventions.
 //!
-//! No label contains text that the caller chooses. That excludes gRPC methods, because tonic does not list them.
+//! No label contains text that the caller chooses. tonic does not list its methods, so a gRPC method becomes a label once
+//! it has responded with a status that only its handler can produce.
 
-use std::time::Instant;
+use std::{collections::HashSet, sync::Arc, time::Instant};
 
-use axum::{extract::Request, response::Response};
-use quorate::metrics::{PrometheusRecorder, Recorder};
+use axum::{extract::Request, http::uri::Scheme, response::Response};
+use parking_lot::Mutex;
+use quorate::metrics::Recorder;
+use quorate_common::otel::grpc_status_name;
 use tracing::{Span, error_span, field::Empty};
 
 const METHODS: [&str; 9] = ["GET", "POST", "PUT", "DELETE", "PATCH", "HEAD", "OPTIONS", "CONNECT", "TRACE"];
@@ -15,54 +18,96 @@ const HTTP_CANCELLED: i64 = 499;
 const GRPC_CANCELLED: i64 = 1;
 /// UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE and DATA_LOSS.
 const GRPC_SERVER_ERRORS: [i64; 6] = [2, 4, 12, 13, 14, 15];
+/// CANCELLED, PERMISSION_DENIED, UNIMPLEMENTED and UNAUTHENTICATED, which do not show that the method exists.
+const GRPC_UNHANDLED: [i64; 4] = [1, 7, 12, 16];
+/// An interceptor can respond to any method with any status.
+const GRPC_METHODS_MAX: usize = 256;
+
+/// What the observations of one service share.
+pub(super) struct Observer {
+    recorder: Arc<dyn Recorder>,
+    grpc_methods: Mutex<HashSet<String>>,
+}
+
+impl Observer {
+    pub(super) fn new(recorder: Arc<dyn Recorder>) -> Self {
+        Self { recorder, grpc_methods: Mutex::default() }
+    }
+
+    fn method_label<'m>(&self, method: &'m str, status: i64) -> &'m str {
+        let mut known = self.grpc_methods.lock();
+        if !known.contains(method) {
+            if GRPC_UNHANDLED.contains(&status) || known.len() >= GRPC_METHODS_MAX {
+                return OTHER;
+            }
+            known.insert(method.to_owned());
+        }
+        method
+    }
+}
 
 /// Records a request when it is dropped, which includes a request whose caller disconnects.
 pub(super) struct Observation<'a> {
     /// It has the error level, so that a logged error names its route at any log level.
     pub(super) span: Span,
-    metrics: PrometheusRecorder,
+    observer: &'a Observer,
     target: Target<'a>,
     started: Instant,
     status: i64,
 }
 
 enum Target<'a> {
-    Http { method: &'static str, route: &'a str },
-    Grpc { service: &'a str },
+    Http { method: &'static str, route: &'a str, scheme: &'static str },
+    Grpc { service: &'a str, method: String },
 }
 
 impl<'a> Observation<'a> {
-    pub(super) fn http(metrics: PrometheusRecorder, request: &Request, route: Option<&'a str>) -> Self {
+    pub(super) fn http(observer: &'a Observer, request: &Request, route: Option<&'a str>) -> Self {
         let method = METHODS.into_iter().find(|known| *known == request.method().as_str()).unwrap_or(OTHER);
+        let scheme = if request.extensions().get() == Some(&Scheme::HTTPS) { "https" } else { "http" };
+        let verb = if method == OTHER { "HTTP" } else { method };
         let span = error_span!(
             parent: None,
             "request",
-            otel.name = route.map_or_else(|| method.to_owned(), |route| format!("{method} {route}")),
+            otel.name = route.map_or_else(|| verb.to_owned(), |route| format!("{verb} {route}")),
             otel.kind = "server",
             otel.status_code = Empty,
             http.request.method = method,
             http.route = route,
             http.response.status_code = Empty,
+            "error.type" = Empty,
             trace_id = Empty,
         );
-        let target = Target::Http { method, route: route.unwrap_or(OTHER) };
-        Self { span, metrics, target, started: Instant::now(), status: HTTP_CANCELLED }
+        // Not as fields, which every log line would repeat. A path can contain personal data.
+        #[cfg(feature = "otlp")]
+        {
+            use tracing_opentelemetry::OpenTelemetrySpanExt;
+            span.set_attribute("url.path", request.uri().path().to_owned());
+            span.set_attribute("url.scheme", scheme);
+        }
+        let target = Target::Http { method, route: route.unwrap_or(OTHER), scheme };
+        Self { span, observer, target, started: Instant::now(), status: HTTP_CANCELLED }
     }
 
-    pub(super) fn grpc(metrics: PrometheusRecorder, request: &Request, service: Option<&'a str>) -> Self {
+    pub(super) fn grpc(observer: &'a Observer, request: &Request, service: Option<&'a str>) -> Self {
+        let method = service.map(|_| request.uri().path().trim_start_matches('/'));
         let span = error_span!(
             parent: None,
             "request",
-            otel.name = service.map_or("grpc", |_| request.uri().path().trim_start_matches('/')),
+            otel.name = method.unwrap_or("grpc"),
             otel.kind = "server",
             otel.status_code = Empty,
             rpc.system = "grpc",
+            rpc.system.name = "grpc",
             rpc.service = service,
+            rpc.method = Empty,
             rpc.grpc.status_code = Empty,
+            rpc.response.status_code = Empty,
+            "error.type" = Empty,
             trace_id = Empty,
         );
-        let target = Target::Grpc { service: service.unwrap_or(OTHER) };
-        Self { span, metrics, target, started: Instant::now(), status: GRPC_CANCELLED }
+        let target = Target::Grpc { service: service.unwrap_or(OTHER), method: method.unwrap_or(OTHER).to_owned() };
+        Self { span, observer, target, started: Instant::now(), status: GRPC_CANCELLED }
     }
 
     pub(super) fn set_response(&mut self, response: &Response) {
@@ -81,20 +126,35 @@ impl Drop for Observation<'_> {
     fn drop(&mut self) {
         let time = self.started.elapsed();
         let status = self.status.to_string();
-        let (field, is_error) = match self.target {
-            Target::Http { method, route } => {
-                let field = "http.response.status_code";
-                let labels = [("http.request.method", method), ("http.route", route), (field, status.as_str())];
-                self.metrics.observe("http.server.request.duration", time, &labels);
-                (field, self.status >= 500)
+        let (metric, mut labels, error) = match &self.target {
+            Target::Http { method, route, scheme } => {
+                self.span.record("http.response.status_code", self.status);
+                let labels = vec![
+                    ("http.request.method", *method),
+                    ("http.route", *route),
+                    ("http.response.status_code", status.as_str()),
+                    ("url.scheme", *scheme),
+                ];
+                ("http.server.request.duration", labels, (self.status >= 500).then_some(status.as_str()))
             }
-            Target::Grpc { service } => {
-                let field = "rpc.grpc.status_code";
-                let labels = [("rpc.service", service), (field, status.as_str())];
-                self.metrics.observe("rpc.server.call.duration", time, &labels);
-                (field, GRPC_SERVER_ERRORS.contains(&self.status))
+            Target::Grpc { service, method } => {
+                let method = self.observer.method_label(method, self.status);
+                let name = grpc_status_name(self.status);
+                self.span.record("rpc.grpc.status_code", self.status);
+                self.span.record("rpc.method", method).record("rpc.response.status_code", name);
+                let labels = vec![
+                    ("rpc.system.name", "grpc"),
+                    ("rpc.method", method),
+                    ("rpc.response.status_code", name),
+                    // The conventions have deprecated these two, but released versions have them.
+                    ("rpc.service", *service),
+                    ("rpc.grpc.status_code", status.as_str()),
+                ];
+                ("rpc.server.call.duration", labels, GRPC_SERVER_ERRORS.contains(&self.status).then_some(name))
             }
         };
-        self.span.record(field, self.status).record("otel.status_code", is_error.then_some("error"));
+        labels.extend(error.map(|error| ("error.type", error)));
+        self.observer.recorder.observe(metric, time, &labels);
+        self.span.record("error.type", error).record("otel.status_code", error.map(|_| "error"));
     }
 }

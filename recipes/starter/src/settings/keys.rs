@@ -19,9 +19,18 @@ pub(super) const KEYS: &[(&str, Scope)] = &[
     ("spring.profiles.active", Local),
     ("server.address", Local),
     ("server.port", Local),
+    ("server.tomcat.max-connections", Local),
+    ("server.tomcat.connection-timeout", Local),
+    ("server.tomcat.keep-alive-timeout", Local),
+    ("server.ssl.enabled", Local),
+    ("server.ssl.certificate", Local),
+    ("server.ssl.certificate-private-key", Local),
+    ("server.ssl.client-auth", Local),
+    ("server.ssl.trust-certificate", Local),
     ("management.server.address", Local),
     ("management.server.port", Local),
-    ("logging.level.*", Local),
+    ("logging.level.*", Live),
+    ("logging.structured.format.console", Local),
     ("quorate.drain", Startup),
     ("spring.lifecycle.timeout-per-shutdown-phase", Startup),
     ("quorate.on-overrun", Startup),
@@ -59,8 +68,12 @@ pub(super) const KEYS: &[(&str, Scope)] = &[
     ("quorate.jobs.NAME.run-within", Live),
     ("quorate.jobs.NAME.missed", Startup),
     ("quorate.jobs.NAME.until-done", Startup),
+    ("quorate.migrations.NAME.path", Local),
     ("quorate.calls.NAME.timeout", Startup),
     ("quorate.calls.NAME.wait", Startup),
+    ("quorate.calls.tls.ca", Local),
+    ("quorate.calls.tls.cert", Local),
+    ("quorate.calls.tls.key", Local),
 ];
 const LISTS: [&str; 3] = ["spring.profiles.active", "quorate.endpoint", "quorate.fallback"];
 
@@ -88,12 +101,12 @@ pub(super) fn find(key: &str) -> Option<Known> {
 
 /// Returns advice for a key of Spring that would be dangerous to ignore, unless it has a harmless value.
 pub(super) fn unsupported(key: &str, value: Option<&str>) -> Option<&'static str> {
-    const TLS: &str = "terminate TLS in a proxy";
+    const PLAINTEXT: &str = "keep the management port private, because it serves plaintext";
     const ROOT: &str = "use the default root, below quorate.namespace if necessary";
     let key = key.split('[').next()?;
     let value = value.map(str::trim);
     let (harmless, advice): (&[&str], _) = match squeezed(key).as_str() {
-        "serversslenabled" | "managementserversslenabled" => (&["false", "False", "FALSE"], TLS),
+        "managementserversslenabled" => (&["false", "False", "FALSE"], PLAINTEXT),
         "serverservletcontextpath" => (&["/"], "add the prefix with `Router::nest`"),
         "springprofilesinclude" => (&[], "list the profiles in spring.profiles.active"),
         "springcloudzookeeperconnectstring" => (&[], "set quorate.endpoint to the ensemble's gRPC address"),
@@ -102,7 +115,10 @@ pub(super) fn unsupported(key: &str, value: Option<&str>) -> Option<&'static str
         }
         "springcloudzookeeperdiscoveryroot" => (&["/services", "services"], ROOT),
         "springcloudzookeeperconfigroot" => (&["/config", "config"], ROOT),
-        _ if relaxed(key).trim_start_matches("management.").starts_with("server.ssl.") => (&[], TLS),
+        _ if relaxed(key).starts_with("management.server.ssl.") => (&[], PLAINTEXT),
+        _ if relaxed(key).starts_with("server.ssl.") => {
+            (&[], "set server.ssl.certificate and server.ssl.certificate-private-key to PEM files")
+        }
         _ => return None,
     };
     value.is_none_or(|value| !value.is_empty() && !harmless.contains(&value)).then_some(advice)

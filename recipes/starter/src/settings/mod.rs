@@ -70,6 +70,10 @@ impl LocalSettings {
         read(&self.config, key)
     }
 
+    pub(crate) fn variable(&self, name: &str) -> Option<&str> {
+        self.sources.variables.get(name).map(String::as_str)
+    }
+
     pub(crate) fn has_variable(&self, name: &str) -> bool {
         self.sources.variables.contains_key(name)
     }

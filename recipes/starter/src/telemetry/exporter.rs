@@ -1,59 +1,144 @@
-//! Builds the OTLP exporter. It reads its endpoint, headers and timeout itself, but it would ignore the certificate
-//! variables and any value that it does not support.
+//! Configures an OTLP exporter. It reads its endpoint, headers, timeout and compression itself, but it would ignore the
+//! certificate variables.
+
+use std::{path::PathBuf, sync::LazyLock};
 
 use axum::http::Uri;
-use opentelemetry_otlp::{Protocol, SpanExporter, WithExportConfig, WithTonicConfig};
-use tonic::transport::{Certificate, ClientTlsConfig, Identity};
+use opentelemetry_otlp::{ExporterBuildError, Protocol, WithExportConfig, WithHttpConfig, WithTonicConfig};
+use opentelemetry_sdk::{Resource, resource::EnvResourceDetector};
+use quorate_common::otel::{Off, Variables, unsupported};
+use quorate_recipes::task::describe;
+use tonic::transport::ClientTlsConfig;
 
-use super::{exporter_variable, unsupported};
-use crate::Result;
+use super::variable;
+use crate::{Result, calls::tls::ClientTls};
 
-pub(super) fn build() -> Result<SpanExporter> {
-    if let Some((name, value)) = exporter_variable("COMPRESSION").filter(|(_, value)| value != "none") {
-        return Err(unsupported(&name, &value, "none"));
+/// How to reach the collector.
+pub(super) enum Transport {
+    Grpc(Grpc),
+    Http(Http),
+}
+
+/// Has a configuration if it uses TLS.
+pub(super) struct Grpc(Option<ClientTlsConfig>);
+
+impl Grpc {
+    pub(super) fn apply<B: WithTonicConfig>(self, builder: B) -> B {
+        self.0.into_iter().fold(builder, B::with_tls_config)
     }
+}
+
+/// Has its own client if it uses TLS.
+pub(super) struct Http(Option<reqwest::blocking::Client>);
+
+impl Http {
+    pub(super) fn apply<B: WithHttpConfig + WithExportConfig>(self, builder: B) -> B {
+        self.0.into_iter().fold(builder.with_protocol(Protocol::HttpBinary), B::with_http_client)
+    }
+}
+
+/// Builds the exporter of one signal. Returns `None` if the signal is not exported, or cannot be.
+pub(super) fn build<E>(
+    variables: &Variables<impl Fn(&str) -> Option<String>>,
+    warnings: &mut Vec<String>,
+    build: impl FnOnce(Transport) -> Result<E, ExporterBuildError>,
+) -> Option<E> {
+    if let Some(off) = variables.off() {
+        if let Off::Unsupported(reason) = off {
+            warnings.push(format!("{reason}; not exporting"));
+        }
+        return None;
+    }
+    if !variables.selects_exporter() {
+        return None;
+    }
+    warnings.extend(variables.warnings());
+    let exporter = transport(variables, warnings).and_then(|transport| Ok(build(transport)?));
+    exporter.map_err(|error| warnings.push(format!("{}; not exporting", describe(error)))).ok()
+}
+
+fn transport(variables: &Variables<impl Fn(&str) -> Option<String>>, warnings: &mut Vec<String>) -> Result<Transport> {
     // No message quotes the endpoint, which can contain credentials.
-    let (name, endpoint) = exporter_variable("ENDPOINT").unzip();
+    let (name, endpoint) = variables.of_exporter("ENDPOINT").unzip();
     let name = name.unwrap_or_default();
     let invalid = || format!("invalid value for {name}: expected a URL such as http://collector:4317");
     let endpoint = endpoint.map(|text| text.parse::<Uri>()).transpose().map_err(|_| invalid())?;
-    let is_http = match exporter_variable("PROTOCOL") {
-        None => endpoint.as_ref().is_some_and(|url| url.port_u16() == Some(4318) || url.path().ends_with("/v1/traces")),
-        Some((_, value)) if value.eq_ignore_ascii_case("grpc") => false,
-        Some((_, value)) if value.eq_ignore_ascii_case("http/protobuf") => true,
-        Some((name, value)) => return Err(unsupported(&name, &value, "grpc or http/protobuf")),
+    let seems_http = endpoint.as_ref().is_some_and(|url| url.port_u16() == Some(4318) || url.path().contains("/v1/"));
+    let is_http = match variables.keyword_of_exporter("PROTOCOL") {
+        None => seems_http,
+        Some((_, value)) if value == "grpc" => false,
+        Some((_, value)) if value == "http/protobuf" => true,
+        Some((name, value)) => {
+            // A collector accepts both encodings on its HTTP port.
+            let is_http = seems_http || value == "http/json";
+            let used = if is_http { "http/protobuf" } else { "grpc" };
+            warnings.push(unsupported(&name, &value, &format!("grpc or http/protobuf; using {used}")));
+            is_http
+        }
     };
+    if let Some((name, value)) = variables.keyword_of_exporter("COMPRESSION")
+        && value != "none"
+        && !(is_http && value == "gzip")
+    {
+        warnings.push(unsupported(&name, &value, "none, or gzip with http/protobuf"));
+    }
     let has_tls = match endpoint.as_ref().map_or(Some("http"), Uri::scheme_str) {
         Some("http") => false,
         Some("https") => true,
-        None if !is_http => exporter_variable("INSECURE").is_none_or(|(_, value)| !value.eq_ignore_ascii_case("true")),
+        None if !is_http => !variables.is_insecure(),
         _ => return Err(invalid().into()),
     };
-    let builder = SpanExporter::builder();
-    Ok(match (is_http, has_tls) {
-        (false, false) => builder.with_tonic().build()?,
-        (false, true) => builder.with_tonic().with_tls_config(tls()?).build()?,
-        (true, false) => builder.with_http().with_protocol(Protocol::HttpBinary).build()?,
-        (true, true) => {
-            let advice = "use the collector's gRPC endpoint, with OTEL_EXPORTER_OTLP_PROTOCOL=grpc";
-            return Err(format!("cannot export traces to {name}: TLS is supported only with gRPC; {advice}").into());
-        }
+    let tls = has_tls.then(|| read_tls(variables)).transpose()?;
+    Ok(match is_http {
+        true => Transport::Http(Http(tls.map(|tls| https_client(&tls, variables)).transpose()?)),
+        false => Transport::Grpc(Grpc(tls.map(|tls| tls.for_grpc()))),
     })
 }
 
-fn tls() -> Result<ClientTlsConfig> {
-    let config = match read("CERTIFICATE")? {
-        Some(ca) => ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca)),
-        None => ClientTlsConfig::new().with_native_roots(),
-    };
-    match (read("CLIENT_CERTIFICATE")?, read("CLIENT_KEY")?) {
-        (Some(certificate), Some(key)) => Ok(config.identity(Identity::from_pem(certificate, key))),
-        (None, None) => Ok(config),
-        _ => Err("only one of OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE and its CLIENT_KEY is set; set both".into()),
-    }
+fn read_tls(variables: &Variables<impl Fn(&str) -> Option<String>>) -> Result<ClientTls> {
+    let names =
+        ["OTEL_EXPORTER_OTLP_CERTIFICATE", "OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE", "OTEL_EXPORTER_OTLP_CLIENT_KEY"];
+    ClientTls::read(names, |name| {
+        let variable = variables.of_exporter(name.trim_start_matches("OTEL_EXPORTER_OTLP_"));
+        Ok(variable.map(|(_, path)| PathBuf::from(path)))
+    })
 }
 
-fn read(suffix: &str) -> Result<Option<Vec<u8>>> {
-    let Some((name, path)) = exporter_variable(suffix) else { return Ok(None) };
-    Ok(Some(std::fs::read(path).map_err(|error| format!("cannot read the file in {name}: {error}"))?))
+#[cfg(feature = "https")]
+fn https_client(
+    tls: &ClientTls,
+    variables: &Variables<impl Fn(&str) -> Option<String>>,
+) -> Result<reqwest::blocking::Client> {
+    use reqwest::blocking::{Client, ClientBuilder};
+
+    let timeout = variables.of_exporter("TIMEOUT").and_then(|(_, ms)| ms.parse().ok());
+    let timeout =
+        timeout.map_or(opentelemetry_otlp::OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT, std::time::Duration::from_millis);
+    let cas = tls.reqwest_cas()?;
+    let builder = if cas.is_empty() { Client::builder() } else { Client::builder().tls_certs_only(cas) };
+    let builder = tls.reqwest_identity()?.into_iter().fold(builder.timeout(timeout), ClientBuilder::identity);
+    // Building a blocking client panics inside a runtime.
+    Ok(std::thread::spawn(|| builder.build()).join().map_err(|_| "cannot create the exporter's HTTP client")??)
+}
+
+#[cfg(not(feature = "https"))]
+fn https_client(_: &ClientTls, _: &Variables<impl Fn(&str) -> Option<String>>) -> Result<reqwest::blocking::Client> {
+    Err("http/protobuf over TLS needs the `https` feature of quorate-starter; enable it, or set \
+         OTEL_EXPORTER_OTLP_PROTOCOL=grpc"
+        .into())
+}
+
+/// OTEL_RESOURCE_ATTRIBUTES overrides the service's name, and OTEL_SERVICE_NAME overrides both.
+///
+/// Without an instance id, a backend would merge the metrics of all replicas into one series.
+pub(super) fn resource(service: &str) -> Resource {
+    static INSTANCE: LazyLock<String> = LazyLock::new(|| uuid::Uuid::new_v4().to_string());
+    let resource = Resource::builder()
+        .with_service_name(service.to_owned())
+        .with_attribute(opentelemetry::KeyValue::new("service.instance.id", INSTANCE.as_str()))
+        .with_detector(Box::new(EnvResourceDetector::new()));
+    match variable("OTEL_SERVICE_NAME") {
+        Some(name) => resource.with_service_name(name).build(),
+        None => resource.build(),
+    }
 }

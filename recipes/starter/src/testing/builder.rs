@@ -83,6 +83,7 @@ impl TestServiceBuilder {
         W: Future<Output = Result<Service<S>, E>> + Send + 'static,
         E: Into<Error> + Send + 'static,
     {
+        crate::calls::tls::install_provider();
         let namespace = self.prepare_namespace().await?;
         let http = reqwest::Client::builder().no_proxy().build().map_err(io::Error::other)?;
         let stop = CancellationToken::new();

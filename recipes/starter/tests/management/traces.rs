@@ -2,9 +2,11 @@
 
 use std::{fs, iter::successors, time::Duration};
 
+use axum::{Router, body::Bytes, routing::post};
 use quorate_testkit::otlp::{Collector, Span, SpanKind, StatusCode, attribute};
 use quorate_tls::authority;
-use tokio::net::TcpListener;
+use serde_json::Value;
+use tokio::{net::TcpListener, sync::mpsc};
 use tonic::transport::{Certificate, Identity, Server, ServerTlsConfig};
 
 use super::{Process, ensemble, get, http};
@@ -60,6 +62,12 @@ async fn one_trace_continues_through_the_lock_to_the_called_service() {
         assert!(spans.iter().all(|span| span.trace_id == [0xab_u8; 16]));
         assert_eq!(spans[0].kind(), SpanKind::Server);
         assert_eq!(spans[3].parent_span_id, [0xcd_u8; 8]);
+        let has =
+            |span: &Span, keys: &[&str]| keys.iter().all(|key| span.attributes.iter().any(|pair| pair.key == *key));
+        let rpc = ["rpc.system.name", "rpc.method", "rpc.response.status_code"];
+        assert!(has(&spans[0], &["url.path", "url.scheme", "http.route"]) || has(&spans[0], &rpc), "{spans:?}");
+        assert!(has(&spans[1], &["url.full", "http.request.method"]) || has(&spans[1], &rpc[..2]), "{spans:?}");
+        assert!(has(&spans[1], &["server.address", "server.port"]), "{spans:?}");
     }
 }
 
@@ -112,23 +120,88 @@ async fn silent_collector_does_not_prevent_the_exit() {
 }
 
 #[tokio::test]
-async fn unsupported_telemetry_setting_fails_the_startup_and_is_named() {
+async fn unsupported_telemetry_setting_is_named_in_a_warning() {
     let ensemble = ensemble().await;
-    let (_silent, endpoint) = listen().await;
-    let with_tls = endpoint.replace("http://", "https://user:secret@");
+    let endpoint = Collector::default().serve_http().await;
     for variable in [
         ("OTEL_TRACES_EXPORTER", "zipkin"),
+        ("OTEL_TRACES_EXPORTER", "otlp,console"),
         ("OTEL_TRACES_SAMPLER", "xray"),
-        ("OTEL_PROPAGATORS", "b3"),
+        ("OTEL_PROPAGATORS", "TraceContext,b3"),
         ("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "http/json"),
-        ("OTEL_EXPORTER_OTLP_COMPRESSION", "gzip"),
+        ("OTEL_EXPORTER_OTLP_COMPRESSION", "zstd"),
         (ENDPOINT, "a secret"),
-        (ENDPOINT, with_tls.as_str()),
-        ("LOGGING_LEVEL_ROOT", "loud"),
-        ("RUST_LOG", "orders=loud"),
     ] {
         let stock = Process::spawn(&ensemble, "stock", &[(ENDPOINT, endpoint.as_str()), OVER_HTTP, variable]);
-        let log = stock.exit(false).await;
-        assert!(log.contains(variable.0) && !log.contains("secret"), "{variable:?}");
+        stock.ready().await;
+
+        let log = stock.stop().await;
+
+        let warnings: Vec<_> = log.lines().filter(|line| line.contains("ignoring a telemetry setting")).collect();
+        assert!(warnings.len() == 1 && warnings[0].contains(variable.0) && !log.contains("secret"), "{variable:?}");
+    }
+}
+
+#[tokio::test]
+async fn invalid_log_level_fails_the_startup_and_is_named() {
+    let ensemble = ensemble().await;
+    for variable in [("LOGGING_LEVEL_ROOT", "loud"), ("RUST_LOG", "orders=loud")] {
+        assert!(Process::spawn(&ensemble, "stock", &[variable]).exit(false).await.contains(variable.0));
+    }
+}
+
+#[tokio::test]
+async fn trace_continues_through_a_service_that_does_not_export() {
+    let ensemble = ensemble().await;
+    let collector = Collector::default();
+    let endpoint = collector.serve_http().await;
+    let stock = Process::spawn(&ensemble, "stock", &[(ENDPOINT, endpoint.as_str()), OVER_HTTP]);
+    let orders = Process::spawn(&ensemble, "orders", &[]);
+    tokio::join!(stock.ready(), orders.ready());
+
+    let parent = format!("00-{}-{}-01", "ab".repeat(16), "cd".repeat(8));
+    http().get(orders.url("/orders/7")).header("traceparent", parent).send().await.unwrap();
+    stock.stop().await;
+
+    let span = ancestry(&collector, "stock GET /items/{id}").remove(0);
+    assert_eq!((span.trace_id, span.parent_span_id), (vec![0xab; 16], vec![0xcd; 8]));
+}
+
+#[tokio::test]
+async fn metrics_are_exported_with_the_requested_compression() {
+    let ensemble = ensemble().await;
+    for (compression, expected) in [("none", &b"http.server.request.duration"[..]), ("GZIP", b"\x1f\x8b\x08")] {
+        let (listener, endpoint) = listen().await;
+        let (sender, mut bodies) = mpsc::channel(8);
+        let receive = async move |body: Bytes| sender.send(body).await.unwrap();
+        tokio::spawn(axum::serve(listener, Router::new().route("/v1/metrics", post(receive))).into_future());
+        let variables = [(ENDPOINT, endpoint.as_str()), OVER_HTTP, ("OTEL_EXPORTER_OTLP_COMPRESSION", compression)];
+        let stock = Process::spawn(&ensemble, "stock", &variables);
+        stock.ready().await;
+        get(stock.url("/items/7")).await;
+
+        stock.stop().await;
+
+        let body = bodies.try_recv().unwrap();
+        assert!(body.windows(expected.len()).any(|window| window == expected), "{compression}");
+    }
+}
+
+#[tokio::test]
+async fn structured_logs_have_the_trace_id() {
+    let ensemble = ensemble().await;
+    for (format, level) in [("ecs", "/log/level"), ("logstash", "/level")] {
+        let stock = Process::spawn(&ensemble, "stock", &[("LOGGING_STRUCTURED_FORMAT_CONSOLE", format)]);
+        stock.ready().await;
+
+        let parent = format!("00-{}-{}-01", "ab".repeat(16), "cd".repeat(8));
+        http().get(stock.url("/fail")).header("traceparent", parent).send().await.unwrap();
+
+        let log = stock.stop().await;
+        let lines: Vec<Value> = log.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        let line = lines.iter().find(|line| line["message"] == "quiet line").unwrap();
+        assert_eq!(line["traceId"], "ab".repeat(16));
+        assert_eq!(line["http.route"], "/fail");
+        assert_eq!(line.pointer(level).unwrap(), "WARN");
     }
 }

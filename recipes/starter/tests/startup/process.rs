@@ -12,6 +12,7 @@ use axum::{
     extract::{ConnectInfo, State},
     routing::{get, post},
 };
+use futures_util::StreamExt;
 use quorate_recipes::{calls::Grpc, task::describe};
 use quorate_starter::{Boot, Hold, HttpClient, Result, Service, Starter};
 use quorate_testkit::wait::{eventually, soon};
@@ -79,7 +80,7 @@ impl Process {
         soon("the exit", self.child.wait()).await.unwrap().code()
     }
 
-    async fn url(&self, message: &str, path: &str) -> String {
+    pub(super) async fn url(&self, message: &str, path: &str) -> String {
         format!("http://{}{path}", self.logged(message).await.rsplit_once("address=").unwrap().1.trim())
     }
 }
@@ -92,6 +93,8 @@ impl Drop for Process {
 }
 
 pub(super) fn http() -> reqwest::Client {
+    // With the `https` feature, this installs the provider that reqwest needs.
+    drop(Starter::new());
     reqwest::Client::builder().no_proxy().build().unwrap()
 }
 
@@ -138,6 +141,7 @@ async fn orders(boot: Boot) -> anyhow::Result<Service<Orders>> {
         Some("same-path") => return Ok(service.leader("shards", |_, _| pending::<Result<()>>())),
         Some("no-schedule") => return Ok(service.job("expire", |_, _| pending::<Result<()>>())),
         Some("failing-check") => return Ok(service.check("db", |_| async { Err::<(), _>("db is down") })),
+        Some("migration") => return Ok(service.migration("schema", |orders, _| migrate(orders))),
         Some("blocked-wiring") => block(),
         Some("blocked-thread") => drop(tokio::task::spawn_blocking(block)),
         Some("many-views") => drop(boot.http((0..30).map(|n| format!("service{n}"))).await?),
@@ -153,6 +157,15 @@ struct ReportError(#[source] io::Error);
 async fn idle(name: &str, hold: &Hold) -> Result<()> {
     tracing::info!("{name} is running at {}", hold.path());
     hold.cancellation().cancelled().await;
+    Ok(())
+}
+
+/// Finishes when a setting changes.
+async fn migrate(orders: Orders) -> Result<()> {
+    let mut changes = orders.boot.config().changes();
+    tracing::info!("changing the schema");
+    changes.next().await;
+    tracing::info!("changed the schema");
     Ok(())
 }
 

@@ -12,8 +12,8 @@ mod logging;
 mod standard;
 mod traces;
 
+use quorate_common::otel::{Off, Variables};
 use quorate_sidecar::internal::spawn_blocking;
-use standard::{Off, Standard};
 
 pub(crate) use logging::{LogFormat, json_line, log_level_of_env};
 pub(crate) use traces::otlp_endpoint_of_env;
@@ -73,16 +73,16 @@ pub(crate) struct Telemetry {
 /// Sets up logging, and tracing if a collector is configured. Must be called inside the runtime, which the exporter
 /// uses. Apart from an invalid endpoint, tracing problems such as missing CA certificates do not prevent startup.
 pub(crate) fn init(options: &Options) -> Result<Telemetry, TelemetryError> {
-    let standard = Standard(|name: &str| env::var(name).ok());
+    let variables = Variables::for_traces(|name: &str| env::var(name).ok());
     let named = options.otlp_endpoint.as_deref().filter(|endpoint| !endpoint.is_empty());
-    let off = named.and_then(|_| standard.off());
+    let off = named.and_then(|_| standard::off(&variables));
     let collector = named.filter(|_| off.is_none());
     if let Some(endpoint) = collector
         && let Err(source) = Endpoint::from_shared(endpoint.to_owned())
     {
         return Err(TelemetryError::Otlp { endpoint: without_credentials(endpoint), source });
     }
-    let started = collector.map(|endpoint| traces::start(endpoint, &standard)).transpose();
+    let started = collector.map(|endpoint| traces::start(endpoint, &variables)).transpose();
     let traces = started.as_ref().ok().and_then(Option::as_ref);
     let filter = logging::filter(&options.log_level)?;
     let (writer, logs) = logging::writer();
@@ -96,7 +96,7 @@ pub(crate) fn init(options: &Options) -> Result<Telemetry, TelemetryError> {
         Some(Off::Wanted(why)) => tracing::info!(target: TARGET, why, "trace export is disabled"),
         Some(Off::Unsupported(why)) => tracing::warn!(target: TARGET, why, "trace export is disabled"),
         None if collector.is_some() => {
-            standard.ignored().iter().for_each(|ignored| tracing::warn!(target: TARGET, "{ignored}"))
+            standard::ignored(&variables).iter().for_each(|ignored| tracing::warn!(target: TARGET, "{ignored}"))
         }
         None => {}
     }

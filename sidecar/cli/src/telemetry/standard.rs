@@ -1,5 +1,6 @@
-//! Reads the standard OpenTelemetry tracing variables that the OpenTelemetry crates ignore or interpret differently
-//! from the specification. An empty variable counts as unset.
+//! The values of the standard OpenTelemetry variables that the server does not support.
+
+use quorate_common::otel::{Off, Variables, unsupported};
 
 /// Unsupported standard variables, each with its alternative.
 const NOT_READ: [(&str, &str); 8] = [
@@ -13,148 +14,60 @@ const NOT_READ: [(&str, &str); 8] = [
     ("OTEL_LINK_ATTRIBUTE_COUNT_LIMIT", "unset it, because spans have no links"),
 ];
 
-/// The samplers that the OpenTelemetry SDK supports.
-const SAMPLERS: [&str; 6] = [
-    "always_on",
-    "always_off",
-    "traceidratio",
-    "parentbased_always_on",
-    "parentbased_always_off",
-    "parentbased_traceidratio",
-];
-
-/// The standard variables, read through a lookup function.
-pub(super) struct Standard<F>(pub(super) F);
-
-/// The reason why tracing is off although a collector is configured.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Off {
-    /// A variable disables tracing.
-    Wanted(&'static str),
-    /// A variable selects an unsupported exporter or protocol.
-    Unsupported(String),
+/// The reason why tracing is off, or `None` if it is on.
+pub(super) fn off(variables: &Variables<impl Fn(&str) -> Option<String>>) -> Option<Off> {
+    variables.off().or_else(|| {
+        let (name, protocol) = variables.keyword_of_exporter("PROTOCOL").filter(|(_, value)| value != "grpc")?;
+        Some(Off::Unsupported(unsupported(&name, &protocol, "grpc (usually port 4317)")))
+    })
 }
 
-impl<F: Fn(&str) -> Option<String>> Standard<F> {
-    pub(super) fn get(&self, name: &str) -> Option<String> {
-        (self.0)(name).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
-    }
-
-    /// The value and name of an exporter variable. The trace-specific variable overrides the general one.
-    pub(super) fn of_exporter(&self, what: &str) -> Option<(String, String)> {
-        let names = [format!("OTEL_EXPORTER_OTLP_TRACES_{what}"), format!("OTEL_EXPORTER_OTLP_{what}")];
-        names.into_iter().find_map(|name| Some((self.get(&name)?, name)))
-    }
-
-    /// Whether an endpoint without a scheme uses plaintext.
-    pub(super) fn is_insecure(&self) -> bool {
-        self.of_exporter("INSECURE").is_some_and(|(value, _)| is_true(&value))
-    }
-
-    /// The reason why tracing is off, or `None` if it is on.
-    pub(super) fn off(&self) -> Option<Off> {
-        if self.get("OTEL_SDK_DISABLED").is_some_and(|value| is_true(&value)) {
-            return Some(Off::Wanted("OTEL_SDK_DISABLED is true"));
-        }
-        if let Some(exporters) = self.get("OTEL_TRACES_EXPORTER") {
-            let mut exporters = exporters.split(',').map(str::trim);
-            match exporters.clone().any(|exporter| exporter == "otlp") {
-                true => {}
-                false if exporters.all(|exporter| exporter == "none") => {
-                    return Some(Off::Wanted("OTEL_TRACES_EXPORTER is none"));
-                }
-                false => return Some(self.unsupported("OTEL_TRACES_EXPORTER", "otlp or none")),
-            }
-        }
-        match self.of_exporter("PROTOCOL") {
-            Some((protocol, name)) if protocol != "grpc" => Some(self.unsupported(&name, "grpc (usually port 4317)")),
-            _ => None,
+/// One warning for each variable whose value is ignored.
+pub(super) fn ignored(variables: &Variables<impl Fn(&str) -> Option<String>>) -> Vec<String> {
+    let mut ignored = variables.warnings();
+    for (name, instead) in NOT_READ {
+        if variables.get(name).is_some() {
+            ignored.push(format!("ignoring {name}: it is not supported; {instead}"));
         }
     }
-
-    fn unsupported(&self, name: &str, can_be: &str) -> Off {
-        let value = self.get(name).unwrap_or_default();
-        Off::Unsupported(format!("unsupported value `{value}` for {name}: expected {can_be}"))
+    if let Some((name, value)) = variables.keyword_of_exporter("COMPRESSION").filter(|(_, value)| value != "none") {
+        ignored.push(unsupported(&name, &value, "none; sending spans uncompressed"));
     }
-
-    /// One warning for each variable whose value is ignored.
-    pub(super) fn ignored(&self) -> Vec<String> {
-        let mut ignored = Vec::new();
-        for (name, instead) in NOT_READ {
-            if self.get(name).is_some() {
-                ignored.push(format!("ignoring {name}: it is not supported; {instead}"));
-            }
-        }
-        if let Some(sampler) = self.get("OTEL_TRACES_SAMPLER").filter(|sampler| !SAMPLERS.contains(&sampler.as_str())) {
-            let known = SAMPLERS.join(", ");
-            ignored.push(format!(
-                "unsupported value `{sampler}` for OTEL_TRACES_SAMPLER: expected one of {known}; using \
-                 parentbased_always_on"
-            ));
-        }
-        if let Some((compression, name)) = self.of_exporter("COMPRESSION").filter(|(value, _)| value != "none") {
-            ignored.push(format!(
-                "unsupported value `{compression}` for {name}: expected none; sending spans uncompressed"
-            ));
-        }
-        if let Some(propagators) = self.get("OTEL_PROPAGATORS") {
-            // Quorate uses no baggage, so that propagator can be ignored without a warning.
-            let is_ours = |name: &str| ["tracecontext", "baggage"].contains(&name.trim());
-            if !propagators.split(',').all(is_ours) || !propagators.contains("tracecontext") {
-                ignored.push(format!("unsupported value `{propagators}` for OTEL_PROPAGATORS: expected tracecontext, which is used instead"));
-            }
-        }
-        ignored
+    // Quorate uses no baggage, so that propagator can be ignored without a warning.
+    let mut propagators = variables.propagators();
+    propagators.retain(|name| name != "baggage");
+    if propagators != ["tracecontext"] {
+        let value = variables.propagators().join(",");
+        ignored.push(unsupported("OTEL_PROPAGATORS", &value, "tracecontext, which is used instead"));
     }
-}
-
-/// The specification treats every other value as false.
-fn is_true(value: &str) -> bool {
-    value.eq_ignore_ascii_case("true")
+    ignored
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn standard(variables: &[(&'static str, &'static str)]) -> Standard<impl Fn(&str) -> Option<String>> {
+    fn standard(variables: &[(&'static str, &'static str)]) -> Variables<impl Fn(&str) -> Option<String>> {
         let variables = variables.to_vec();
-        Standard(move |name: &str| {
+        Variables::for_traces(move |name: &str| {
             variables.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
         })
     }
 
     #[test]
-    fn traces_are_off_if_disabled_or_the_exporter_is_unsupported() {
-        let check = |variables: &[_], expected: Option<&str>| {
-            let reason = standard(variables).off().map(|off| match off {
-                Off::Wanted(why) => why.to_owned(),
-                Off::Unsupported(why) => why,
-            });
-
-            assert_eq!(reason.as_deref(), expected, "{variables:?}");
-        };
-        check(&[], None);
-        check(&[("OTEL_SDK_DISABLED", "TRUE")], Some("OTEL_SDK_DISABLED is true"));
-        check(&[("OTEL_SDK_DISABLED", "1")], None);
-        check(&[("OTEL_TRACES_EXPORTER", "none")], Some("OTEL_TRACES_EXPORTER is none"));
-        check(&[("OTEL_TRACES_EXPORTER", "console, otlp")], None);
-        check(&[("OTEL_TRACES_EXPORTER", "")], None);
-        check(
-            &[("OTEL_TRACES_EXPORTER", "zipkin")],
-            Some("unsupported value `zipkin` for OTEL_TRACES_EXPORTER: expected otlp or none"),
-        );
-        let told =
+    fn traces_are_off_if_the_protocol_is_unsupported() {
+        let general = ("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf");
+        let reason =
             "unsupported value `http/protobuf` for OTEL_EXPORTER_OTLP_PROTOCOL: expected grpc (usually port 4317)";
-        check(&[("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf")], Some(told));
-        let of_traces =
-            [("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf"), ("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "grpc")];
-        check(&of_traces, None);
+
+        assert_eq!(off(&standard(&[])), None);
+        assert_eq!(off(&standard(&[general])), Some(Off::Unsupported(reason.into())));
+        assert_eq!(off(&standard(&[general, ("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "GRPC")])), None);
     }
 
     #[test]
     fn unsupported_otel_variables_are_reported() {
-        let ignored = |variables: &[_]| standard(variables).ignored().join("; ");
+        let ignored = |variables: &[_]| ignored(&standard(variables)).join("; ");
 
         assert_eq!(ignored(&[("OTEL_PROPAGATORS", "tracecontext,baggage"), ("OTEL_TRACES_SAMPLER", "always_on")]), "");
         assert_eq!(

@@ -13,14 +13,15 @@ use opentelemetry_sdk::{
     Resource,
     error::OTelSdkResult,
     resource::{EnvResourceDetector, TelemetryResourceDetector},
-    trace::{BatchConfigBuilder, BatchSpanProcessor, SdkTracerProvider},
+    trace::{BatchConfigBuilder, BatchSpanProcessor, Sampler, SdkTracerProvider},
 };
+use quorate_common::otel::Variables;
 use quorate_tls::{Certificates, LoadError, Own, Sources};
 use tonic::transport::Channel;
 use tracing::{Subscriber, level_filters::LevelFilter};
 use tracing_subscriber::{Layer, filter::Targets, registry::LookupSpan};
 
-use super::{collector, standard::Standard};
+use super::collector;
 
 /// Spans that wait for the exporter; further ones are dropped and counted by the exporter.
 const SPANS_QUEUED_MAX: usize = 4_096;
@@ -44,54 +45,56 @@ pub(super) enum StartError {
 
 /// The collector endpoint from the standard variables, if any.
 pub(crate) fn otlp_endpoint_of_env() -> Option<String> {
-    let named = ["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT"];
-    named.into_iter().find_map(|name| env::var(name).ok().filter(|url| !url.is_empty()))
+    Variables::for_traces(|name: &str| env::var(name).ok()).of_exporter("ENDPOINT").map(|(_, url)| url)
 }
 
 /// Starts the exporter for the collector at `endpoint`. It connects lazily.
-pub(super) fn start<F>(endpoint: &str, standard: &Standard<F>) -> Result<Traces, StartError>
+pub(super) fn start<F>(endpoint: &str, variables: &Variables<F>) -> Result<Traces, StartError>
 where
     F: Fn(&str) -> Option<String>,
 {
     let exporter = SpanExporter::builder().with_tonic().with_endpoint(endpoint);
     // The specification also enables TLS by default for an endpoint without a scheme.
-    let has_tls = endpoint.starts_with("https://") || !endpoint.contains("://") && !standard.is_insecure();
-    let exporter = if has_tls { exporter.with_channel(secured(endpoint, standard)?) } else { exporter };
+    let has_tls = endpoint.starts_with("https://") || !endpoint.contains("://") && !variables.is_insecure();
+    let exporter = if has_tls { exporter.with_channel(secured(endpoint, variables)?) } else { exporter };
     let exporter = exporter.build()?;
     let bounds = BatchConfigBuilder::default();
-    let bounds = match standard.get("OTEL_BSP_MAX_QUEUE_SIZE") {
+    let bounds = match variables.get("OTEL_BSP_MAX_QUEUE_SIZE") {
         // The default configuration has already read the variable.
         Some(_) => bounds,
         None => bounds.with_max_queue_size(SPANS_QUEUED_MAX),
     };
+    let sampling = variables.sampling();
+    let root = Sampler::TraceIdRatioBased(sampling.ratio);
     let provider = SdkTracerProvider::builder()
-        .with_resource(resource(standard))
+        .with_sampler(if sampling.follows_parent { Sampler::ParentBased(Box::new(root)) } else { root })
+        .with_resource(resource(variables))
         .with_span_processor(BatchSpanProcessor::builder(exporter).with_batch_config(bounds.build()).build())
         .build();
     Ok(Traces { provider })
 }
 
 /// Builds a TLS channel from the standard certificate variables, which the exporter does not read.
-fn secured<F>(endpoint: &str, standard: &Standard<F>) -> Result<Channel, StartError>
+fn secured<F>(endpoint: &str, variables: &Variables<F>) -> Result<Channel, StartError>
 where
     F: Fn(&str) -> Option<String>,
 {
-    let file = |what| standard.of_exporter(what).map(|(path, _)| PathBuf::from(path));
+    let file = |what| variables.of_exporter(what).map(|(_, path)| PathBuf::from(path));
     let own =
         file("CLIENT_CERTIFICATE").zip(file("CLIENT_KEY")).map(|(certificate, key)| Own::Files { certificate, key });
     let certificates = Certificates::load(Sources { own, authorities: file("CERTIFICATE"), ..Sources::default() })?;
-    let timeout = standard.of_exporter("TIMEOUT").and_then(|(ms, _)| ms.parse().ok()).map(Duration::from_millis);
+    let timeout = variables.of_exporter("TIMEOUT").and_then(|(_, ms)| ms.parse().ok()).map(Duration::from_millis);
     let timeout = timeout.unwrap_or(OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT);
     Ok(collector::channel(endpoint.trim_start_matches("https://"), certificates, timeout)?)
 }
 
 /// The resource attributes. OTEL_RESOURCE_ATTRIBUTES overrides the defaults, and OTEL_SERVICE_NAME overrides both.
-fn resource<F: Fn(&str) -> Option<String>>(standard: &Standard<F>) -> Resource {
+fn resource<F: Fn(&str) -> Option<String>>(variables: &Variables<F>) -> Resource {
     let ours = [("service.name", "quorate"), ("service.version", super::VERSION)];
     let resource = Resource::builder_empty()
         .with_attributes(ours.map(|(name, value)| opentelemetry::KeyValue::new(name, value)))
         .with_detectors(&[Box::new(TelemetryResourceDetector), Box::new(EnvResourceDetector::new())]);
-    match standard.get("OTEL_SERVICE_NAME") {
+    match variables.get("OTEL_SERVICE_NAME") {
         Some(name) => resource.with_service_name(name).build(),
         None => resource.build(),
     }
@@ -128,7 +131,7 @@ mod tests {
         let collector = Collector::default();
         let endpoint = collector.serve_grpc(Server::builder(), "http");
 
-        let traces = start(&endpoint, &Standard(|_: &str| None)).unwrap();
+        let traces = start(&endpoint, &Variables::for_traces(|_: &str| None)).unwrap();
         let subscriber = tracing_subscriber::registry().with(traces.layer());
         tracing::subscriber::with_default(subscriber, || {
             drop(tracing::info_span!(target: "quorate", "write"));
@@ -161,7 +164,8 @@ mod tests {
         let file = |name: &str| Some(dir.path().join(name)).filter(|path| path.exists())?.to_str().map(String::from);
         let incoming = TcpIncoming::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         issue();
-        let traces = start(&format!("https://{}", incoming.local_addr().unwrap()), &Standard(file)).unwrap();
+        let traces =
+            start(&format!("https://{}", incoming.local_addr().unwrap()), &Variables::for_traces(file)).unwrap();
 
         let [ca, certificate, key] = issue();
         let tls = ServerTlsConfig::new()
@@ -178,12 +182,12 @@ mod tests {
 
     #[tokio::test]
     async fn invalid_endpoint_is_rejected_and_flush_to_a_silent_collector_times_out() {
-        assert!(start("not an address", &Standard(|_: &str| None)).is_err());
+        assert!(start("not an address", &Variables::for_traces(|_: &str| None)).is_err());
 
         // Listens and never answers.
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let endpoint = format!("http://{}", silent.local_addr().unwrap());
-        let traces = start(&endpoint, &Standard(|_: &str| None)).unwrap();
+        let traces = start(&endpoint, &Variables::for_traces(|_: &str| None)).unwrap();
         let subscriber = tracing_subscriber::registry().with(traces.layer());
         tracing::subscriber::with_default(subscriber, || drop(tracing::info_span!(target: "quorate", "write")));
 

@@ -53,7 +53,7 @@ pub(crate) fn all(service: &ZookeeperService) -> String {
     lines.add("approximate_data_size", levels.node_bytes);
     lines.add("global_sessions", status.sessions);
     lines.add("local_sessions", service.member.replica().local_session_count());
-    if let Some(open) = crate::telemetry::metrics::open_files() {
+    if let Some(open) = quorate_common::process::open_files() {
         lines.add("open_file_descriptor_count", open);
     }
     if let Some(max) = net::open_files_max() {

@@ -1,6 +1,6 @@
 //! The resource usage of the process, under the standard Prometheus metric names.
 
-use std::{fs, sync::LazyLock};
+use std::{fs, sync::LazyLock, time::UNIX_EPOCH};
 
 use opentelemetry::metrics::Meter;
 use rustix::{
@@ -8,13 +8,11 @@ use rustix::{
     time::{ClockId, clock_gettime},
 };
 
-use crate::clock::Clock;
-
-/// Approximates the start time of the process: it is initialized when the first member is built.
-static STARTED_AT: LazyLock<f64> = LazyLock::new(|| Clock::wall_ms() as f64 / 1e3);
+/// Approximates the start time of the process: it is initialized when the first instruments are registered.
+static STARTED_AT: LazyLock<f64> = LazyLock::new(|| UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64());
 
 /// Registers the instruments, which are sampled on each scrape.
-pub(super) fn observe(meter: &Meter) {
+pub fn observe(meter: &Meter) {
     let started_at = *STARTED_AT;
     let start = meter
         .f64_observable_gauge("process_start_time_seconds")
@@ -58,6 +56,7 @@ fn resident_bytes() -> Option<u64> {
     Some(pages * page_size() as u64)
 }
 
-pub(crate) fn open_files() -> Option<u64> {
+/// Counts the open file descriptors. Returns `None` on systems without /proc.
+pub fn open_files() -> Option<u64> {
     Some(fs::read_dir("/proc/self/fd").ok()?.count() as u64)
 }

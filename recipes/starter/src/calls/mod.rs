@@ -1,0 +1,129 @@
+//! One HTTP client for all services that the wiring declares.
+
+mod routing;
+pub(crate) mod tls;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use axum::http::Extensions;
+use quorate_recipes::calls::Http;
+use reqwest::{Client, Request, Response};
+use reqwest_middleware::{ClientBuilder, ClientWithMiddleware, Error, Middleware, Next};
+
+use self::tls::ClientTls;
+use crate::Result;
+
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
+/// Below the server's default, so that no request is sent on a connection that the server is closing.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(50);
+
+/// A reqwest client that calls services by name. See [`Boot::http`](crate::Boot::http) for an example.
+pub type HttpClient = ClientWithMiddleware;
+
+/// The request extension that names the declared service which a request is for.
+///
+/// A middleware that you add to an [`HttpClient`] runs for every request. For a declared service, it runs for each
+/// attempt, and the URL has the address of the instance. Use this extension to keep credentials from other hosts:
+///
+/// ```
+/// use quorate_starter::axum::http::{Extensions, HeaderValue};
+/// use quorate_starter::reqwest::{Request, Response};
+/// use quorate_starter::reqwest_middleware::{self, ClientBuilder, Middleware, Next};
+/// use quorate_starter::{Boot, CalledService, HttpClient, Result, async_trait};
+///
+/// struct Token(HeaderValue);
+///
+/// #[async_trait]
+/// impl Middleware for Token {
+///     async fn handle(
+///         &self,
+///         mut request: Request,
+///         extensions: &mut Extensions,
+///         next: Next<'_>,
+///     ) -> reqwest_middleware::Result<Response> {
+///         if extensions.get::<CalledService>().is_some_and(|service| service.name() == "stock") {
+///             request.headers_mut().insert("authorization", self.0.clone());
+///         }
+///         next.run(request, extensions).await
+///     }
+/// }
+///
+/// async fn client(boot: &Boot, token: Token) -> Result<HttpClient> {
+///     Ok(ClientBuilder::from_client(boot.http(["stock"]).await?).with(token).build())
+/// }
+/// ```
+#[derive(Clone, Debug)]
+pub struct CalledService(Arc<str>);
+
+impl CalledService {
+    /// Returns the name that was passed to [`Boot::http`](crate::Boot::http).
+    pub fn name(&self) -> &str {
+        &self.0
+    }
+}
+
+/// Passes each request to the balancer of the service that its host names.
+#[derive(Default)]
+pub(crate) struct Services {
+    by_host: BTreeMap<String, Route>,
+}
+
+struct Route {
+    service: CalledService,
+    balancer: Http,
+    timeout: Duration,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("cannot call service {0}: it is not declared; add it to `Boot::http`, or use a full domain name for DNS")]
+pub(crate) struct UndeclaredService(String);
+
+impl Services {
+    pub(crate) fn add(&mut self, service: &str, balancer: Http, timeout: Option<Duration>) {
+        let route = Route {
+            service: CalledService(service.into()),
+            balancer: balancer.bypasses_proxy(),
+            timeout: timeout.unwrap_or(TIMEOUT_DEFAULT),
+        };
+        self.by_host.insert(service.to_ascii_lowercase(), route);
+    }
+
+    pub(crate) fn into_client(self, tls: &ClientTls) -> Result<HttpClient> {
+        let builder = Client::builder().timeout(TIMEOUT_DEFAULT).pool_idle_timeout(IDLE_TIMEOUT);
+        let client = tls.configure_http(routing::configure(builder))?.build()?;
+        Ok(ClientBuilder::new(client).with(self).build())
+    }
+
+    fn route(&self, request: &Request) -> Result<Option<&Route>, UndeclaredService> {
+        let (Some(host), None) = (request.url().domain(), request.url().port()) else { return Ok(None) };
+        match self.by_host.get(host) {
+            None if !host.contains('.') && host != "localhost" => Err(UndeclaredService(host.to_owned())),
+            route => Ok(route),
+        }
+    }
+}
+
+#[async_trait]
+impl Middleware for Services {
+    async fn handle(
+        &self,
+        mut request: Request,
+        extensions: &mut Extensions,
+        next: Next<'_>,
+    ) -> Result<Response, Error> {
+        let response = match self.route(&request).map_err(Error::middleware)? {
+            Some(route) => {
+                request.timeout_mut().get_or_insert(route.timeout);
+                extensions.insert(route.service.clone());
+                routing::TO_INSTANCE.scope(true, route.balancer.handle(request, extensions, next)).await
+            }
+            None => {
+                // A middleware can pass on the extensions of another request.
+                extensions.remove::<CalledService>();
+                routing::TO_INSTANCE.scope(false, next.run(request, extensions)).await
+            }
+        };
+        response.map_err(tls::explain_missing_feature)
+    }
+}

@@ -1,0 +1,244 @@
+//! Accepts and serves the connections of one port, within limits.
+//!
+//! At its connection limit, the port closes connections without a recent request, so that idle peers cannot lock callers
+//! out. Otherwise, an idle HTTP/2 connection stays open while its peer responds to pings, because closing it can fail a
+//! gRPC client's next call.
+
+use std::{net::SocketAddr, pin::pin, sync::Arc, time::Duration};
+
+use axum::{
+    Router,
+    extract::ConnectInfo,
+    http::{Request, uri::Scheme},
+    serve::Listener,
+};
+use hyper::{
+    body::Incoming,
+    service::{Service, service_fn},
+};
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo, TokioTimer},
+    server::conn::auto::Builder,
+    service::TowerToHyperService,
+};
+use parking_lot::Mutex;
+use quorate_common::LogThrottle;
+use quorate_recipes::CancellationToken;
+use quorate_tls::Acceptor;
+use socket2::{SockRef, TcpKeepalive};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    sync::Notify,
+    task::JoinSet,
+    time::{Instant, sleep, timeout},
+};
+
+use crate::{Result, Shutdown, settings::LocalSettings};
+
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
+/// Stands for no timeout. hyper panics if a deadline overflows.
+const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+/// A connection that is newer, or has had a request since, is not closed to admit another.
+const IDLE_MIN: Duration = Duration::from_secs(1);
+
+/// The limits of one port.
+#[derive(Clone, Copy)]
+pub(crate) struct Limits {
+    connections: usize,
+    /// For the handshake and the headers of the first request.
+    first_request: Duration,
+    keep_alive: Duration,
+}
+
+impl Limits {
+    /// The defaults leave a quarter of the file descriptors for calls, files and the management port.
+    pub(crate) fn of_server(local: &LocalSettings) -> Result<Self> {
+        let connections = match local.get::<i64>("server.tomcat.max-connections")? {
+            None => open_files_max() / 4 * 3,
+            Some(-1) => usize::MAX,
+            Some(limit @ 1..) => usize::try_from(limit)?,
+            Some(limit) => {
+                return Err(format!("invalid server.tomcat.max-connections {limit}: expected -1, or at least 1").into());
+            }
+        };
+        let first_request = read_timeout(local, "server.tomcat.connection-timeout")?.unwrap_or(TIMEOUT_DEFAULT);
+        let keep_alive = read_timeout(local, "server.tomcat.keep-alive-timeout")?.unwrap_or(first_request);
+        Ok(Self { connections, first_request, keep_alive })
+    }
+
+    pub(crate) fn for_management(self) -> Self {
+        Self { connections: open_files_max() / 16, ..self }
+    }
+}
+
+/// As in Tomcat, -1 and zero disable a timeout.
+fn read_timeout(local: &LocalSettings, key: &str) -> Result<Option<Duration>> {
+    if local.get::<String>(key)?.is_some_and(|text| text.starts_with("-1")) {
+        return Ok(Some(TIMEOUT_MAX));
+    }
+    Ok(local.get::<Duration>(key)?.map(|limit| if limit.is_zero() { TIMEOUT_MAX } else { limit.min(TIMEOUT_MAX) }))
+}
+
+fn open_files_max() -> usize {
+    #[cfg(unix)]
+    if let Some(limit) = rustix::process::getrlimit(rustix::process::Resource::Nofile).current {
+        return limit.try_into().unwrap_or(usize::MAX);
+    }
+    usize::MAX
+}
+
+/// What the connections of one port share.
+pub(crate) struct Port {
+    router: Router,
+    limits: Limits,
+    tls: Option<Acceptor>,
+    http: Builder<TokioExecutor>,
+    /// Notified while the port is at its connection limit.
+    full: Notify,
+    stop: CancellationToken,
+    handshake_log: LogThrottle,
+}
+
+impl Port {
+    pub(crate) fn new(router: Router, limits: Limits, tls: Option<Acceptor>) -> Self {
+        let mut http = Builder::new(TokioExecutor::new());
+        http.http1().timer(TokioTimer::new()).header_read_timeout(limits.keep_alive);
+        // As in tonic's server, because a call beyond the limit would wait for as long as the open streams last.
+        http.http2().timer(TokioTimer::new()).keep_alive_interval(limits.keep_alive).max_concurrent_streams(None);
+        if tls.is_none() {
+            // With TLS, browsers would use this for WebSockets, which a `get` route does not accept.
+            http.http2().enable_connect_protocol();
+        }
+        Self {
+            // Converts the handlers once, instead of for each request.
+            router: router.with_state(()),
+            limits,
+            tls,
+            http,
+            full: Notify::new(),
+            stop: CancellationToken::new(),
+            handshake_log: LogThrottle::every(Duration::from_secs(10)),
+        }
+    }
+
+    /// Serves until `stopping` completes and the requests in flight have finished. Dropping the future closes all
+    /// connections, except for upgraded ones.
+    pub(crate) async fn serve(self, listener: TcpListener, stopping: impl Future<Output = ()>) {
+        let _stop = self.stop.clone().drop_guard();
+        let port = Arc::new(self);
+        let mut connections = JoinSet::new();
+        tokio::select! {
+            biased;
+            () = stopping => {}
+            () = port.accept(listener, &mut connections) => {}
+        }
+        port.stop.cancel();
+        while connections.join_next().await.is_some() {}
+    }
+
+    async fn accept(self: &Arc<Self>, mut listener: TcpListener, connections: &mut JoinSet<()>) {
+        let full_log = LogThrottle::every(Duration::from_secs(60));
+        loop {
+            // axum logs a failure, and retries.
+            let (socket, peer) = Listener::accept(&mut listener).await;
+            while connections.try_join_next().is_some() {}
+            while connections.len() >= self.limits.connections.max(1) {
+                if full_log.is_due() {
+                    tracing::warn!(
+                        port = socket.local_addr().ok().map(|address| address.port()),
+                        limit = self.limits.connections,
+                        "connection limit reached; closing idle connections, so raise the open file limit, and \
+                         server.tomcat.max-connections if it is set"
+                    );
+                }
+                self.full.notify_waiters();
+                drop(timeout(IDLE_MIN / 4, connections.join_next()).await);
+            }
+            let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
+            connections.spawn(self.clone().serve_connection(socket, peer));
+        }
+    }
+
+    async fn serve_connection(self: Arc<Self>, socket: TcpStream, peer: SocketAddr) {
+        let usage = Usage { first: CancellationToken::new(), last: Mutex::new(Instant::now()) };
+        let stop = self.stop.child_token();
+        let displaced = async {
+            sleep(IDLE_MIN).await;
+            stop.run_until_cancelled(self.full.notified()).await
+        };
+        let is_unused = async {
+            _ = timeout(self.limits.first_request, displaced).await;
+            !usage.first.is_cancelled()
+        };
+        tokio::select! {
+            biased;
+            result = self.exchange(socket, peer, &usage, &stop) => if let Err(error) = result {
+                tracing::debug!(%peer, %error, "connection failed");
+            },
+            true = is_unused => {}
+        }
+    }
+
+    async fn exchange(
+        &self,
+        socket: TcpStream,
+        peer: SocketAddr,
+        usage: &Usage,
+        stop: &CancellationToken,
+    ) -> Result<()> {
+        // Nagle's algorithm delays a response that takes several writes, as in gRPC.
+        socket.set_nodelay(true)?;
+        // Detects a peer that has vanished during a request or a stream.
+        SockRef::from(&socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(TIMEOUT_DEFAULT))?;
+        let stream = match &self.tls {
+            Some(tls) => tls.accept(socket).await.inspect_err(|error| self.log_handshake(peer, error))?,
+            None => socket.into(),
+        };
+        let router = TowerToHyperService::new(self.router.clone());
+        let shutdown = Shutdown::new(stop.clone());
+        let scheme = if stream.is_secured() { Scheme::HTTPS } else { Scheme::HTTP };
+        let service = service_fn(move |mut request: Request<Incoming>| {
+            usage.first.cancel();
+            *usage.last.lock() = Instant::now();
+            request.extensions_mut().insert(ConnectInfo(peer));
+            request.extensions_mut().insert(shutdown.clone());
+            request.extensions_mut().insert(scheme.clone());
+            router.call(request)
+        });
+        let mut connection = pin!(self.http.serve_connection_with_upgrades(TokioIo::new(stream), service));
+        let closing = async {
+            usage.first.cancelled().await;
+            stop.run_until_cancelled(self.until_displaced(usage)).await
+        };
+        tokio::select! {
+            biased;
+            result = &mut connection => return result,
+            _ = closing => {}
+        }
+        connection.as_mut().graceful_shutdown();
+        connection.await
+    }
+
+    async fn until_displaced(&self, usage: &Usage) {
+        loop {
+            self.full.notified().await;
+            if usage.last.lock().elapsed() >= IDLE_MIN {
+                return;
+            }
+        }
+    }
+
+    fn log_handshake(&self, peer: SocketAddr, error: &std::io::Error) {
+        // TCP health checks close the connection before the handshake.
+        if error.kind() == std::io::ErrorKind::InvalidData && self.handshake_log.is_due() {
+            tracing::warn!(%peer, %error, "TLS handshake with a caller failed; check its certificates and server.ssl");
+        }
+    }
+}
+
+/// When a connection has had requests.
+struct Usage {
+    /// Cancelled by the first request.
+    first: CancellationToken,
+    last: Mutex<Instant>,
+}

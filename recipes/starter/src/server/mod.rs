@@ -1,0 +1,129 @@
+//! Serves a declared service on its port, under the control of an [`App`].
+
+mod address;
+mod connections;
+mod tls;
+
+use std::{collections::BTreeMap, convert::Infallible, net::IpAddr, panic::AssertUnwindSafe, time::Duration};
+
+use axum::Router;
+use futures_util::FutureExt;
+use quorate_recipes::{App, CancellationToken, Instance, app::Running, discovery::InstanceBuilder, task::describe};
+use tokio::{net::TcpListener, time::timeout};
+
+pub(crate) use self::{
+    address::ListenAddress,
+    connections::{Limits, Port},
+    tls::ServerTls,
+};
+use crate::{
+    Result,
+    error::context,
+    service::{Parts, Step, Task},
+    settings::{StartOffline, check},
+};
+
+const DISCOVERY: &str = "spring.cloud.zookeeper.discovery";
+
+/// A service that is wired and has its port, but is not registered yet.
+pub(crate) struct Server {
+    pub(crate) listener: TcpListener,
+    pub(crate) limits: Limits,
+    pub(crate) tls: Option<ServerTls>,
+    pub(crate) router: Router,
+    pub(crate) parts: Parts,
+}
+
+impl Server {
+    /// Runs the service until it has shut down after `stop`.
+    pub(crate) async fn run(self, stop: CancellationToken, on_start: impl FnOnce(Running)) -> Result<()> {
+        let instance = self.instance()?;
+        let Self { listener, limits, tls, router, parts: Parts { boot, checks, tasks, hooks, .. } } = self;
+        let port = Port::new(router, limits, tls.as_ref().map(ServerTls::acceptor));
+        let mut app = App::new(boot.client(), instance)
+            .handle_signals(false)
+            .stop_on(&stop)
+            .drain_for(boot.settings.drain)
+            .stop_within(boot.settings.stop_within);
+        for check in checks {
+            app = app.check_with(check);
+        }
+        if boot.settings.local.start_offline != StartOffline::Never {
+            // Loading the settings has already waited for the ensemble.
+            app = app.ready_offline_after(Duration::ZERO);
+        }
+        let running = app.run(move |app| {
+            for Task(spawn) in tasks {
+                spawn(&app);
+            }
+            on_start(app.clone());
+            async move {
+                port.serve(listener, app.stopping()).await;
+                Ok::<_, Infallible>(())
+            }
+        });
+        let result = tokio::select! {
+            biased;
+            never = check::warn_of_mistakes(boot.config().clone(), boot.names()) => match never {},
+            never = tls::reload(tls) => match never {},
+            result = running => result,
+        };
+        run_hooks(hooks, boot.settings.stop_within, result.map_err(Into::into)).await
+    }
+
+    fn instance(&self) -> Result<InstanceBuilder> {
+        let local = &self.parts.boot.settings.local;
+        let protocol = self.parts.protocol.unwrap_or("http");
+        let mut instance = Instance::builder(&local.name).listener(&self.listener).protocol(protocol);
+        let mut port = self.listener.local_addr()?.port();
+        if !local.has_variable("QUORATE_ADVERTISE") {
+            match local.get::<String>(&format!("{DISCOVERY}.instance-host"))? {
+                Some(host) => instance = instance.address(host),
+                None => self.check_pod_address()?,
+            }
+            if let Some(published) = local.get(&format!("{DISCOVERY}.instance-port"))? {
+                port = published;
+                instance = instance.port(port);
+            }
+        }
+        if self.tls.is_some() {
+            instance = instance.tls_port(port);
+        }
+        if let Some(id) = local.get::<String>(&format!("{DISCOVERY}.instance-id"))? {
+            instance = instance.id(id);
+        }
+        let metadata: BTreeMap<String, String> = local.config.bind(&format!("{DISCOVERY}.metadata"))?;
+        Ok(metadata.into_iter().fold(instance, |instance, (key, value)| instance.meta(key, value)))
+    }
+
+    /// An address that the user sets is not checked, because it can be translated on the way.
+    fn check_pod_address(&self) -> Result<()> {
+        let listening = self.listener.local_addr()?.ip();
+        match self.parts.boot.settings.local.variable("POD_IP").and_then(|text| text.trim().parse::<IpAddr>().ok()) {
+            Some(pod) if !address::covers(listening, pod) => Err(format!(
+                "cannot register POD_IP {pod}, because the service listens only on {listening}; remove server.address, \
+                 or set {DISCOVERY}.instance-host if a proxy forwards the calls"
+            )
+            .into()),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Runs all hooks, the last one first. Returns the first failure, starting with `result`, and logs the others.
+async fn run_hooks(hooks: Vec<Step>, limit: Duration, mut result: Result<()>) -> Result<()> {
+    for Step { name, work } in hooks.into_iter().rev() {
+        let error = match timeout(limit, AssertUnwindSafe(work).catch_unwind()).await {
+            Ok(Ok(Ok(()))) => continue,
+            Ok(Ok(Err(error))) => error,
+            Ok(Err(_)) => "it panicked".into(),
+            Err(_) => format!("timed out after {limit:?}; raise spring.lifecycle.timeout-per-shutdown-phase").into(),
+        };
+        if result.is_ok() {
+            result = Err(context(format!("shutdown hook {name} failed"), error));
+        } else {
+            tracing::error!(name, error = describe(error), "shutdown hook failed");
+        }
+    }
+    result
+}

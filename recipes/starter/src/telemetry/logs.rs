@@ -1,0 +1,114 @@
+//! Writes logs to standard error, at levels that follow the settings.
+
+use std::io::{self, IsTerminal};
+
+use futures_util::StreamExt;
+use quorate_common::otel::unsupported;
+use quorate_recipes::{Config, config::Origin};
+use tracing_subscriber::{
+    EnvFilter, Layer, Registry,
+    fmt::{self, format::JsonFields},
+    reload,
+};
+
+use super::{json::Json, variable};
+use crate::{Result, settings::LocalSettings};
+
+const FORMAT: &str = "logging.structured.format.console";
+
+/// Changes the log levels.
+#[derive(Clone)]
+pub(super) struct Levels {
+    filter: reload::Handle<EnvFilter, Registry>,
+    current: String,
+}
+
+pub(super) fn layer(
+    local: &LocalSettings,
+    warnings: &mut Vec<String>,
+) -> Result<(impl Layer<Registry> + use<>, Levels)> {
+    let format = match local.get::<String>(FORMAT)?.map(|name| name.to_lowercase()).as_deref() {
+        None => None,
+        Some("ecs") => Some(Json::Ecs { service: local.name.clone() }),
+        Some("logstash") => Some(Json::Logstash),
+        Some(other) => {
+            warnings.push(unsupported(FORMAT, other, "ecs or logstash; writing text"));
+            None
+        }
+    };
+    let writer = fmt::layer().with_writer(io::stderr);
+    let writer = match format {
+        Some(format) => writer.with_ansi(false).fmt_fields(JsonFields::new()).event_format(format).boxed(),
+        None => writer.with_ansi(io::stderr().is_terminal() && variable("NO_COLOR").is_none()).boxed(),
+    };
+    let current = directives(&local.config)?;
+    let (filter, handle) = reload::Layer::new(parse(&current)?);
+    Ok((writer.with_filter(filter), Levels { filter: handle, current }))
+}
+
+impl Levels {
+    /// Applies the levels of `config` now, and returns a future that applies their changes.
+    pub(super) fn follow(&self, config: &Config) -> impl Future<Output = ()> + Send + use<> {
+        let mut levels = self.clone();
+        let config = config.clone();
+        let mut changes = config.changes();
+        levels.update(&config);
+        async move {
+            while changes.next().await.is_some() {
+                levels.update(&config);
+            }
+        }
+    }
+
+    fn update(&mut self, config: &Config) {
+        let result = directives(config).and_then(|next| {
+            if next != self.current {
+                self.filter.reload(parse(&next)?)?;
+                tracing::info!(levels = next, "log levels changed");
+                self.current = next;
+            }
+            Ok(())
+        });
+        if let Err(error) = result {
+            tracing::warn!(%error, "keeping the previous log levels");
+        }
+    }
+}
+
+/// Combines `logging.level.*` and RUST_LOG. A later directive replaces an earlier one for the same target.
+fn directives(config: &Config) -> Result<String> {
+    let mut directives = vec!["info".to_owned()];
+    let snapshot = config.snapshot();
+    for setting in snapshot.settings() {
+        let key = setting.key.to_lowercase().replace('-', "_").replace('[', ".").replace(']', "");
+        let Some(target) = key.strip_prefix("logging.level.").map(|target| target.trim_matches('.')) else { continue };
+        let value = setting.value.unwrap_or_default().to_lowercase();
+        let level = match value.as_str() {
+            level @ ("trace" | "debug" | "info" | "warn" | "error" | "off") => level,
+            // Spring also accepts these two.
+            "fatal" => "error",
+            "false" => "off",
+            "" => continue,
+            _ => {
+                let name = format!("{} ({})", setting.key, setting.origin);
+                return Err(unsupported(&name, &value, "trace, debug, info, warn, error or off").into());
+            }
+        };
+        if target == "root" {
+            directives.push(level.to_owned());
+            continue;
+        }
+        directives.push(format!("{}={level}", target.replace('.', "::")));
+        // An underscore in a variable's name has become a dot, but it can also be part of a crate's name.
+        if matches!(setting.origin, Origin::Environment { .. }) {
+            directives.push(format!("{}={level}", target.replace('.', "_")));
+        }
+    }
+    directives.extend(variable("RUST_LOG"));
+    Ok(directives.join(","))
+}
+
+fn parse(directives: &str) -> Result<EnvFilter> {
+    let invalid = |_| unsupported("RUST_LOG and logging.level", directives, "filters such as warn,orders=debug").into();
+    EnvFilter::builder().parse(directives).map_err(invalid)
+}

@@ -1,0 +1,81 @@
+//! One meter provider for the metrics of the application, the client and the process.
+
+use std::sync::Arc;
+
+use opentelemetry::metrics::{Meter, MeterProvider};
+use opentelemetry_otlp::MetricExporter;
+use opentelemetry_sdk::metrics::{MeterProviderBuilder, SdkMeterProvider};
+use prometheus::{Registry, TextEncoder};
+use quorate::metrics::{OtelRecorder, Recorder};
+use quorate_common::otel::Variables;
+
+use super::{
+    exporter::{self, Transport},
+    variable,
+};
+
+#[derive(Clone)]
+pub(crate) struct Metrics {
+    provider: SdkMeterProvider,
+    registry: Registry,
+    recorder: Arc<OtelRecorder>,
+}
+
+impl Metrics {
+    /// Metrics that are only served on the management port.
+    pub(crate) fn local() -> Self {
+        Self::new(SdkMeterProvider::builder())
+    }
+
+    /// Metrics that also go to the collector, if there is one. The global meter provider is left to the application.
+    pub(super) fn exported(service: &str, warnings: &mut Vec<String>) -> Self {
+        let mut builder = SdkMeterProvider::builder().with_resource(exporter::resource(service));
+        let exporter = exporter::build(&Variables::for_metrics(variable), warnings, |transport| match transport {
+            Transport::Grpc(grpc) => grpc.apply(MetricExporter::builder().with_tonic()).build(),
+            Transport::Http(http) => http.apply(MetricExporter::builder().with_http()).build(),
+        });
+        if let Some(exporter) = exporter {
+            builder = builder.with_periodic_exporter(exporter);
+        }
+        Self::new(builder)
+    }
+
+    fn new(builder: MeterProviderBuilder) -> Self {
+        let registry = Registry::new();
+        let reader = opentelemetry_prometheus::exporter().with_registry(registry.clone());
+        let reader = reader.scope_info_enabled(false).without_target_info().build();
+        let provider = builder.with_reader(reader.expect("a new registry has no collector yet")).build();
+        let meter = provider.meter("quorate");
+        #[cfg(unix)]
+        quorate_common::process::observe(&meter);
+        Self { provider, registry, recorder: Arc::new(OtelRecorder::new(&meter)) }
+    }
+
+    pub(crate) fn meter(&self) -> Meter {
+        self.provider.meter("application")
+    }
+
+    pub(crate) fn recorder(&self) -> Arc<dyn Recorder> {
+        self.recorder.clone()
+    }
+
+    /// Returns the metrics in the Prometheus text format.
+    pub(crate) fn render(&self) -> String {
+        let mut families = self.registry.gather();
+        for family in &mut families {
+            // The exporter also appends a suffix to a name that already has it.
+            family.set_name(family.name().replace("_total_total", "_total").replace("_seconds_seconds", "_seconds"));
+            // Prometheus's linter requires a description.
+            if family.help().is_empty() {
+                family.set_help("Recorded by the application".into());
+            }
+        }
+        TextEncoder::new().encode_to_string(&families).expect("gathered families have names and samples")
+    }
+
+    pub(super) async fn flush(self) {
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || self.provider.shutdown()).await {
+            tracing::warn!(%error, "failed to export the last metrics; check the collector, or set OTEL_METRICS_EXPORTER=none");
+        }
+    }
+}

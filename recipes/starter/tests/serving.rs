@@ -1,0 +1,131 @@
+//! The limits of the server, and the client's middleware.
+
+use axum::{
+    Router,
+    extract::State,
+    http::{Extensions, HeaderMap},
+    routing::get,
+};
+use futures_util::future::BoxFuture;
+use quorate_starter::{
+    Boot, CalledService, HttpClient, Result, Service,
+    opentelemetry::KeyValue,
+    reqwest::{Request, Response},
+    reqwest_middleware::{self, ClientBuilder, Next},
+    testing::{TestService, TestServiceBuilder},
+};
+use quorate_testkit::wait::soon;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+};
+use tonic::transport::Endpoint;
+use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
+
+const SILENT: &str = "";
+const HALF_A_REQUEST: &str = "GET / HTTP/1.1\r\nhost: a\r\n";
+const ONE_REQUEST: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
+
+fn builder() -> TestServiceBuilder {
+    TestService::builder().set("spring.application.name", "orders")
+}
+
+async fn wiring(boot: Boot) -> Result<Service<u32>> {
+    boot.meter().u64_counter("orders.items").build().add(3, &[KeyValue::new("region", "eu")]);
+    boot.client().metrics().count("orders:paid_total", &[]);
+    let existing: Router = Router::new().route("/", get(async || "ok"));
+    Ok(boot.service(7).router(existing).grpc(tonic_health::server::health_reporter().1))
+}
+
+async fn open(url: &str, text: &str) -> TcpStream {
+    let mut socket = TcpStream::connect(url.trim_start_matches("http://")).await.unwrap();
+    socket.write_all(text.as_bytes()).await.unwrap();
+    socket
+}
+
+#[tokio::test]
+async fn open_grpc_streams_do_not_block_further_calls() {
+    let (reporter, health) = tonic_health::server::health_reporter();
+    let service = builder().start(async |boot: Boot| -> Result<_> { Ok(boot.service(()).grpc(health)) }).await.unwrap();
+    let mut client = HealthClient::new(Endpoint::from_shared(service.url("/")).unwrap().connect().await.unwrap());
+
+    let mut streams = Vec::new();
+    for _ in 0..250 {
+        streams.push(soon("a stream", client.watch(HealthCheckRequest::default())).await.unwrap());
+    }
+
+    soon("a call", client.check(HealthCheckRequest::default())).await.unwrap();
+    drop(reporter);
+}
+
+#[tokio::test]
+async fn idle_connections_are_closed_on_both_ports() {
+    let service = builder().set("server.tomcat.connection-timeout", "200ms").start(wiring).await.unwrap();
+
+    for url in [service.url(""), service.management_url("")] {
+        for text in [SILENT, HALF_A_REQUEST, ONE_REQUEST] {
+            // A reset also closes it.
+            drop(soon("the server to close", open(&url, text).await.read_to_end(&mut Vec::new())).await);
+        }
+    }
+}
+
+#[tokio::test]
+async fn idle_connections_yield_to_a_caller_at_the_limit() {
+    for text in [SILENT, HALF_A_REQUEST, ONE_REQUEST] {
+        let builder = builder().set("server.tomcat.max-connections", 1).set("server.tomcat.connection-timeout", -1);
+        let service = builder.start(wiring).await.unwrap();
+        let mut idle = open(&service.url(""), text).await;
+
+        let response = soon("the response", service.http().get(service.url("/")).send()).await.unwrap();
+
+        assert_eq!(response.text().await.unwrap(), "ok");
+        drop(soon("the server to close", idle.read_to_end(&mut Vec::new())).await);
+    }
+}
+
+#[tokio::test]
+async fn metrics_include_those_of_the_application_and_the_process() {
+    let service = builder().start(wiring).await.unwrap();
+
+    let text = service.http().get(service.management_url("/metrics")).send().await.unwrap().text().await.unwrap();
+
+    for series in [
+        r#"orders_items_total{region="eu"} 3"#,
+        "orders_paid_total 1",
+        "process_cpu_seconds_total ",
+        "quorate_connected 1",
+    ] {
+        assert!(text.contains(series), "no {series} in {text}");
+    }
+}
+
+fn name_the_callee<'a>(
+    mut request: Request,
+    extensions: &'a mut Extensions,
+    next: Next<'a>,
+) -> BoxFuture<'a, reqwest_middleware::Result<Response>> {
+    let callee = extensions.get::<CalledService>().map_or("outside", CalledService::name);
+    request.headers_mut().insert("callee", callee.parse().unwrap());
+    next.run(request, extensions)
+}
+
+#[tokio::test]
+async fn middleware_runs_for_declared_services_and_other_hosts() {
+    let echo = get(async |headers: HeaderMap| format!("{:?}", headers.get("callee")));
+    let stock = Router::new().route("/echo", echo.clone());
+    let wiring = async |boot: Boot| -> Result<_> {
+        let http = ClientBuilder::from_client(boot.http(["stock"]).await?).with(name_the_callee).build();
+        let call = async |State(http): State<HttpClient>, url: String| {
+            http.get(url).send().await.unwrap().text().await.unwrap()
+        };
+        Ok(boot.service(http).route("/call", get(call)).router(Router::new().route("/echo", echo)))
+    };
+    let service = builder().stub("stock", stock).start(wiring).await.unwrap();
+
+    for (url, callee) in [("http://stock/echo".to_owned(), "stock"), (service.url("/echo"), "outside")] {
+        let response = service.http().get(service.url("/call")).body(url).send().await.unwrap();
+
+        assert_eq!(response.text().await.unwrap(), format!("Some({callee:?})"));
+    }
+}

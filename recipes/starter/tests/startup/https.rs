@@ -1,0 +1,70 @@
+//! Serving and calling over TLS.
+
+use std::{fs, time::Duration};
+
+use quorate_recipes::Discovery;
+use quorate_testkit::wait::{PATIENCE, eventually};
+use quorate_tls::authority::{Authority, Request};
+use tempfile::TempDir;
+
+use super::{Process, ensemble};
+
+/// A new CA and a certificate from it, in the same files each time.
+fn issue(directory: &TempDir) {
+    let ca = Authority::new("Acme").unwrap();
+    let hosts = vec!["127.0.0.1".into()];
+    let issued =
+        ca.issue(&Request { name: "both".into(), hosts, member: None, lasts: Duration::from_secs(3600) }).unwrap();
+    for (name, pem) in [("ca", ca.certificate_pem()), ("cert", issued.certificate_pem()), ("key", issued.key_pem())] {
+        fs::write(directory.path().join(name), pem).unwrap();
+    }
+}
+
+fn server_settings(directory: &TempDir) -> String {
+    let at = directory.path().display();
+    format!(
+        "spring.application.name: stock\nserver.ssl:\n  certificate: file:{at}/cert\n  certificate-private-key: {at}/key\n  \
+         trust-certificate: {at}/ca\n  client-auth: need"
+    )
+}
+
+fn caller_settings(directory: &TempDir) -> String {
+    let at = directory.path().display();
+    format!("quorate.calls.tls: {{ ca: {at}/ca, cert: {at}/cert, key: {at}/key }}")
+}
+
+#[tokio::test]
+async fn service_is_called_over_mutual_tls() {
+    let (ensemble, client) = ensemble().await;
+    let directory = TempDir::new().unwrap();
+    issue(&directory);
+    let stock = Process::spawn(&ensemble.endpoint(1), &server_settings(&directory), &[]);
+    let view = Discovery::spring(&client).service("stock").watch().await.unwrap();
+    view.wait_for(1, PATIENCE).await.unwrap();
+    assert!(view.instances()[0].uri().starts_with("https://127.0.0.1:"));
+    let orders = Process::spawn(&ensemble.endpoint(1), &caller_settings(&directory), &[]);
+    let only_ca = format!("quorate.calls.tls.ca: {}/ca", directory.path().display());
+    let anonymous = Process::spawn(&ensemble.endpoint(1), &only_ca, &[]);
+
+    assert!(orders.post("/grpc", "").await.starts_with("Ok("));
+    let response = orders.post("/http", "http://stock/peer").await;
+    let expected =
+        if cfg!(feature = "https") { "127.0.0.1" } else { "cannot call over TLS; enable the `https` feature" };
+    assert!(response.starts_with(expected), "{response}");
+    assert!(anonymous.post("/grpc", "").await.starts_with("Err("));
+    stock.logged("TLS handshake with a caller failed").await;
+}
+
+#[tokio::test]
+async fn server_reloads_its_certificates() {
+    let (ensemble, _client) = ensemble().await;
+    let directory = TempDir::new().unwrap();
+    issue(&directory);
+    let stock = Process::spawn(&ensemble.endpoint(1), &server_settings(&directory), &[]);
+    stock.ready().await;
+
+    issue(&directory);
+
+    let orders = Process::spawn(&ensemble.endpoint(1), &caller_settings(&directory), &[]);
+    eventually("a call", async || orders.post("/grpc", "").await.starts_with("Ok(")).await;
+}
