@@ -39,7 +39,7 @@ async fn mistakes_fail_the_start_with_advice_and_without_secrets() {
         ("quorate.tls.cert: a.pem", "set both"),
         ("server.ssl.key-store-password: hunter2", "unsupported setting server.ssl.key-store-password"),
         ("server.ssl.enabled: true", "set both"),
-        ("server.ssl: { certificate: a.pem, certificate-private-key: a.pem }", "cannot load server.ssl"),
+        ("server.ssl: { certificate: a.pem, certificate-private-key: a.pem }", "invalid server.ssl"),
         ("server.ssl: { certificate: a, certificate-private-key: -----BEGIN hunter2 }", "is PEM text"),
         ("server.tomcat.max-connections: 0", "expected -1, or at least 1"),
         ("quorate.calls.tls.ca: application.yml", "cannot create the HTTP client"),
@@ -205,6 +205,20 @@ async fn service_that_waits_for_the_ensemble_is_live_and_handles_sigterm() {
 }
 
 #[tokio::test]
+async fn responses_close_their_connections_during_the_drain() {
+    let (ensemble, _client) = ensemble().await;
+    let orders = Process::spawn(&ensemble.endpoint(1), "quorate.drain: 1h", &[]);
+    let url = orders.url("service is listening", "/peer").await;
+    let closes = async || http().get(&url).send().await.unwrap().headers().contains_key("connection");
+    assert!(!closes().await);
+
+    orders.signal(Signal::TERM);
+    orders.logged("draining callers").await;
+
+    assert!(closes().await);
+}
+
+#[tokio::test]
 async fn signal_lets_a_started_migration_finish() {
     let (ensemble, client) = ensemble().await;
     let mut orders = Process::spawn(&ensemble.endpoint(1), "variant: migration", &[]);
@@ -256,8 +270,14 @@ async fn log_levels_follow_the_ensemble() {
     store(&client, "logging.level.root", "info").await;
     orders.logged("consume failed").await;
 
-    store(&client, "logging.level.root", "loud").await;
+    store(&client, "logging.level.orders", "debug").await;
+    store(&client, "logging.level.orders.db", "loud").await;
     orders.logged("keeping the previous log levels").await;
+    eventually("the report", async || {
+        let reports = replica_reports(&client, "/config", None).await.unwrap();
+        reports.iter().flat_map(|report| &report.rejected).any(|rejection| rejection.reason.contains("log level"))
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -9,9 +9,10 @@ use std::{net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 use axum::{
     Router,
     extract::ConnectInfo,
-    http::{Request, uri::Scheme},
+    http::{HeaderValue, Request, Version, header::CONNECTION, uri::Scheme},
     serve::Listener,
 };
+use futures_util::TryFutureExt;
 use hyper::{
     body::Incoming,
     service::{Service, service_fn},
@@ -38,8 +39,9 @@ use crate::{Result, Shutdown, settings::LocalSettings};
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
 /// Stands for no timeout. hyper panics if a deadline overflows.
 const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
-/// A connection that is newer, or has had a request since, is not closed to admit another.
 const IDLE_MIN: Duration = Duration::from_secs(1);
+/// Short, so that a probe behind hundreds of idle connections still gets its response within a second.
+const MANAGEMENT_IDLE_MIN: Duration = Duration::from_millis(40);
 
 /// The limits of one port.
 #[derive(Clone, Copy)]
@@ -48,6 +50,8 @@ pub(crate) struct Limits {
     /// For the handshake and the headers of the first request.
     first_request: Duration,
     keep_alive: Duration,
+    /// A connection that is newer, or has had a request since, is not closed to admit another.
+    idle_min: Duration,
 }
 
 impl Limits {
@@ -63,11 +67,11 @@ impl Limits {
         };
         let first_request = read_timeout(local, "server.tomcat.connection-timeout")?.unwrap_or(TIMEOUT_DEFAULT);
         let keep_alive = read_timeout(local, "server.tomcat.keep-alive-timeout")?.unwrap_or(first_request);
-        Ok(Self { connections, first_request, keep_alive })
+        Ok(Self { connections, first_request, keep_alive, idle_min: IDLE_MIN })
     }
 
     pub(crate) fn for_management(self) -> Self {
-        Self { connections: open_files_max() / 16, ..self }
+        Self { connections: open_files_max() / 16, idle_min: MANAGEMENT_IDLE_MIN, ..self }
     }
 }
 
@@ -95,6 +99,8 @@ pub(crate) struct Port {
     http: Builder<TokioExecutor>,
     /// Notified while the port is at its connection limit.
     full: Notify,
+    /// Cancelled some time before `stop`.
+    draining: CancellationToken,
     stop: CancellationToken,
     handshake_log: LogThrottle,
 }
@@ -116,9 +122,17 @@ impl Port {
             tls,
             http,
             full: Notify::new(),
+            draining: CancellationToken::new(),
             stop: CancellationToken::new(),
             handshake_log: LogThrottle::every(Duration::from_secs(10)),
         }
+    }
+
+    /// After this token is cancelled, each HTTP/1 response closes its connection. A caller would otherwise reuse the
+    /// connection just as the server closes it, and could not tell whether its request was processed.
+    pub(crate) fn drain_on(mut self, token: CancellationToken) -> Self {
+        self.draining = token;
+        self
     }
 
     /// Serves until `stopping` completes and the requests in flight have finished. Dropping the future closes all
@@ -147,12 +161,12 @@ impl Port {
                     tracing::warn!(
                         port = socket.local_addr().ok().map(|address| address.port()),
                         limit = self.limits.connections,
-                        "connection limit reached; closing idle connections, so raise the open file limit, and \
-                         server.tomcat.max-connections if it is set"
+                        "connection limit reached; closing idle connections to admit new ones; raise the open file limit, \
+                         or server.tomcat.max-connections for the service's port"
                     );
                 }
                 self.full.notify_waiters();
-                drop(timeout(IDLE_MIN / 4, connections.join_next()).await);
+                drop(timeout(self.limits.idle_min / 4, connections.join_next()).await);
             }
             let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
             connections.spawn(self.clone().serve_connection(socket, peer));
@@ -163,7 +177,7 @@ impl Port {
         let usage = Usage { first: CancellationToken::new(), last: Mutex::new(Instant::now()) };
         let stop = self.stop.child_token();
         let displaced = async {
-            sleep(IDLE_MIN).await;
+            sleep(self.limits.idle_min).await;
             stop.run_until_cancelled(self.full.notified()).await
         };
         let is_unused = async {
@@ -196,6 +210,7 @@ impl Port {
         };
         let router = TowerToHyperService::new(self.router.clone());
         let shutdown = Shutdown::new(stop.clone());
+        let draining = self.draining.child_token();
         let scheme = if stream.is_secured() { Scheme::HTTPS } else { Scheme::HTTP };
         let service = service_fn(move |mut request: Request<Incoming>| {
             usage.first.cancel();
@@ -203,7 +218,14 @@ impl Port {
             request.extensions_mut().insert(ConnectInfo(peer));
             request.extensions_mut().insert(shutdown.clone());
             request.extensions_mut().insert(scheme.clone());
-            router.call(request)
+            let is_last = request.version() == Version::HTTP_11 && draining.is_cancelled();
+            router.call(request).map_ok(move |mut response| {
+                // An upgrade has its own value.
+                if is_last {
+                    response.headers_mut().entry(CONNECTION).or_insert(HeaderValue::from_static("close"));
+                }
+                response
+            })
         });
         let mut connection = pin!(self.http.serve_connection_with_upgrades(TokioIo::new(stream), service));
         let closing = async {
@@ -222,7 +244,7 @@ impl Port {
     async fn until_displaced(&self, usage: &Usage) {
         loop {
             self.full.notified().await;
-            if usage.last.lock().elapsed() >= IDLE_MIN {
+            if usage.last.lock().elapsed() >= self.limits.idle_min {
                 return;
             }
         }

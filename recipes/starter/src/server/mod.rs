@@ -58,7 +58,7 @@ impl Server {
             }
             on_start(app.clone());
             async move {
-                port.serve(listener, app.stopping()).await;
+                port.drain_on(app.leaving()).serve(listener, app.stopping()).await;
                 Ok::<_, Infallible>(())
             }
         });

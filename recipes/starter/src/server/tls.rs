@@ -53,7 +53,7 @@ impl ServerTls {
         let mut options = Options::default();
         options.no_system_roots = true;
         let certificates =
-            Certificates::load_with(sources, options).map_err(|error| context("cannot load server.ssl", error))?;
+            Certificates::load_with(sources, options).map_err(|error| context("invalid server.ssl", error))?;
         let clients = if auth == ClientAuth::Need { Clients::HaveCertificates } else { Clients::MayHaveCertificates };
         Ok(Some(Self { certificates: Arc::new(certificates), clients }))
     }

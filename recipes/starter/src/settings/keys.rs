@@ -117,7 +117,7 @@ pub(super) fn unsupported(key: &str, value: Option<&str>) -> Option<&'static str
         "springcloudzookeeperconfigroot" => (&["/config", "config"], ROOT),
         _ if relaxed(key).starts_with("management.server.ssl.") => (&[], PLAINTEXT),
         _ if relaxed(key).starts_with("server.ssl.") => {
-            (&[], "set server.ssl.certificate and server.ssl.certificate-private-key to PEM files")
+            (&[], "configure TLS only with server.ssl.certificate and the other keys for PEM files")
         }
         _ => return None,
     };

@@ -1,6 +1,9 @@
 //! Writes logs to standard error, at levels that follow the settings.
 
-use std::io::{self, IsTerminal};
+use std::{
+    collections::BTreeMap,
+    io::{self, IsTerminal},
+};
 
 use futures_util::StreamExt;
 use quorate_common::otel::unsupported;
@@ -14,6 +17,7 @@ use tracing_subscriber::{
 use super::{json::Json, variable};
 use crate::{Result, settings::LocalSettings};
 
+const LEVELS: &str = "trace, debug, info, warn, error or off";
 const FORMAT: &str = "logging.structured.format.console";
 
 /// Changes the log levels.
@@ -53,7 +57,11 @@ impl Levels {
         let config = config.clone();
         let mut changes = config.changes();
         levels.update(&config);
+        let reports = config.live::<Option<BTreeMap<String, String>>>("logging.level").validate(check_levels);
+        // It only reports to operators whether a change was accepted. If this fails, `update` has logged the reason.
+        let reports = reports.into_future().into_inner();
         async move {
+            let _reports = reports;
             while changes.next().await.is_some() {
                 levels.update(&config);
             }
@@ -82,20 +90,15 @@ fn directives(config: &Config) -> Result<String> {
     for setting in snapshot.settings() {
         let key = setting.key.to_lowercase().replace('-', "_").replace('[', ".").replace(']', "");
         let Some(target) = key.strip_prefix("logging.level.").map(|target| target.trim_matches('.')) else { continue };
-        let value = setting.value.unwrap_or_default().to_lowercase();
-        let level = match value.as_str() {
-            level @ ("trace" | "debug" | "info" | "warn" | "error" | "off") => level,
-            // Spring also accepts these two.
-            "fatal" => "error",
-            "false" => "off",
-            "" => continue,
-            _ => {
-                let name = format!("{} ({})", setting.key, setting.origin);
-                return Err(unsupported(&name, &value, "trace, debug, info, warn, error or off").into());
-            }
+        let value = setting.value.unwrap_or_default();
+        if value.is_empty() {
+            continue;
+        }
+        let Some(level) = level(value) else {
+            return Err(unsupported(&format!("{} ({})", setting.key, setting.origin), value, LEVELS).into());
         };
         if target == "root" {
-            directives.push(level.to_owned());
+            directives[0] = level;
             continue;
         }
         directives.push(format!("{}={level}", target.replace('.', "::")));
@@ -106,6 +109,21 @@ fn directives(config: &Config) -> Result<String> {
     }
     directives.extend(variable("RUST_LOG"));
     Ok(directives.join(","))
+}
+
+fn level(value: &str) -> Option<String> {
+    match value.to_lowercase().as_str() {
+        level @ ("trace" | "debug" | "info" | "warn" | "error" | "off") => Some(level.into()),
+        // Spring also accepts these two.
+        "fatal" => Some("error".into()),
+        "false" => Some("off".into()),
+        _ => None,
+    }
+}
+
+fn check_levels(levels: &Option<BTreeMap<String, String>>) -> Result<(), &'static str> {
+    let is_valid = levels.iter().flatten().all(|(_, value)| value.is_empty() || level(value).is_some());
+    if is_valid { Ok(()) } else { Err("a log level is invalid; use trace, debug, info, warn, error or off") }
 }
 
 fn parse(directives: &str) -> Result<EnvFilter> {
