@@ -5,6 +5,7 @@ use std::{fs, time::Duration};
 use quorate_recipes::Discovery;
 use quorate_testkit::wait::{PATIENCE, eventually};
 use quorate_tls::authority::{Authority, Request};
+use rustix::process::Signal;
 use tempfile::TempDir;
 
 use super::{Process, ensemble};
@@ -67,4 +68,29 @@ async fn server_reloads_its_certificates() {
 
     let orders = Process::spawn(&ensemble.endpoint(1), &caller_settings(&directory), &[]);
     eventually("a call", async || orders.post("/grpc", "").await.starts_with("Ok(")).await;
+}
+
+#[tokio::test]
+async fn exporter_reaches_an_https_collector_or_names_the_feature() {
+    let (ensemble, _client) = ensemble().await;
+    let directory = TempDir::new().unwrap();
+    issue(&directory);
+    let collector = Process::spawn(&ensemble.endpoint(1), &server_settings(&directory), &[]);
+    let endpoint = collector.url("service is listening", "").await.replace("http://", "https://");
+    let [ca, cert, key] = ["ca", "cert", "key"].map(|name| directory.path().join(name).display().to_string());
+    let variables = [
+        ("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint.as_str()),
+        ("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf"),
+        ("OTEL_EXPORTER_OTLP_CERTIFICATE", ca.as_str()),
+        ("OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE", cert.as_str()),
+        ("OTEL_EXPORTER_OTLP_CLIENT_KEY", key.as_str()),
+        ("OTEL_METRIC_EXPORT_INTERVAL", "100"),
+    ];
+
+    let mut orders = Process::spawn(&ensemble.endpoint(1), "", &variables);
+
+    // The server has no such route, so this status shows that the request has arrived.
+    orders.logged(if cfg!(feature = "https") { "status code: 404" } else { "needs the `https` feature" }).await;
+    orders.signal(Signal::TERM);
+    assert_eq!(orders.exit().await, Some(0));
 }
