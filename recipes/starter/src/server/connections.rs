@@ -129,7 +129,7 @@ impl Port {
     }
 
     /// After this token is cancelled, each HTTP/1 response closes its connection. A caller would otherwise reuse the
-    /// connection just as the server closes it, and could not tell whether its request was processed.
+    /// connection just as the server closes it, and could not know whether its request was processed.
     pub(crate) fn drain_on(mut self, token: CancellationToken) -> Self {
         self.draining = token;
         self
