@@ -74,8 +74,9 @@ pub(super) async fn reload(tls: Option<ServerTls>) -> Infallible {
             Ok(Change::Refused(error)) => {
                 tracing::error!(%error, "failed to reload the certificates of server.ssl; keeping the previous ones");
             }
-            // The task fails only while the runtime shuts down.
-            Ok(Change::Nothing) | Err(_) => {}
+            Ok(Change::Nothing) => {}
+            Err(error) if error.is_cancelled() => {}
+            Err(error) => tracing::error!(%error, "failed to reload the certificates of server.ssl; retrying"),
         }
     }
 }
