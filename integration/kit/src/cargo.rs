@@ -12,6 +12,11 @@ pub fn example(name: &str) -> Result<PathBuf> {
     Ok(build(&["--example", name])?.join("examples").join(name))
 }
 
+/// Like [`example`], for one that needs features. The test must have the same ones, or Cargo builds its dependencies again.
+pub fn example_with_features(name: &str, features: &str) -> Result<PathBuf> {
+    Ok(build(&["--example", name, "--features", features])?.join("examples").join(name))
+}
+
 /// Builds the `quorate` binary and returns its path.
 pub(crate) fn binary() -> Result<PathBuf> {
     Ok(build(&["--bin", "quorate", "--example", "socket_proxy"])?.join("quorate"))
