@@ -67,7 +67,7 @@ pub enum LoadError {
     /// The system's CA certificates cannot be loaded.
     #[error(
         "cannot load the system's CA certificates: {reason}; install the ca-certificates package, or specify a CA \
-         file with --tls-ca or SSL_CERT_FILE"
+         file, for example with SSL_CERT_FILE"
     )]
     System {
         /// The cause.

@@ -52,8 +52,9 @@ pub(crate) fn verify_chain(chain: &[Certificate], trust: &Trust, ca: &Path, is_m
         Ok(()) => return Ok(()),
         Err(Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)) => format!(
             "its chain ends at the issuer {:?}, whose certificate is not in that file; append the missing intermediate \
-             to the certificate file, or add the CA to the CA file (or to --tls-peer-ca, if only members should trust it)",
-            rest.last().unwrap_or(leaf).issuer
+             to the certificate file, or add the CA to the CA file{}",
+            rest.last().unwrap_or(leaf).issuer,
+            if is_member { " (or to --tls-peer-ca, if only members should trust it)" } else { "" }
         ),
         Err(Error::InvalidCertificate(error)) => format!("a certificate in its chain {}", problem::describe(&error)),
         Err(other) => format!("{other}; inspect the chain with `openssl verify`"),

@@ -234,8 +234,8 @@ pub(crate) fn wrong_name(host: &str, names: &[&str]) -> String {
         format!("lists the address {host} as a DNS name; reissue it with the subject alternative name {entry}")
     } else {
         format!(
-            "is valid for {}, not for {host}; use one of those names, or reissue it with {entry} (with --tls-authority, \
-             pass --tls-names)",
+            "is valid for {}, not for {host}; use one of those names, or reissue it with {entry} (on a Quorate server \
+             with --tls-authority, pass --tls-names)",
             names.join(", ")
         )
     }

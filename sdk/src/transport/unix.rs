@@ -43,9 +43,9 @@ pub fn socket_endpoint(path: &Path) -> String {
 #[cfg(unix)]
 pub(super) async fn connect(path: &Path, identify: bool) -> io::Result<Box<dyn Io>> {
     let socket = tokio::net::UnixStream::connect(path).await.map_err(|error| match error.kind() {
-        io::ErrorKind::PermissionDenied => {
-            io::Error::other(format!("{error}; this user needs write access to the socket, see --client-socket-mode"))
-        }
+        io::ErrorKind::PermissionDenied => io::Error::other(format!(
+            "{error}; this user needs write access to the socket, see the server's --client-socket-mode"
+        )),
         _ => error,
     })?;
     #[cfg(target_os = "linux")]

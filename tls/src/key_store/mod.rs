@@ -42,14 +42,13 @@ pub(crate) fn keys(bytes: &[u8], password: &str) -> Result<Vec<Vec<u8>>, String>
     if bytes[0] == der::SEQUENCE { pkcs12::keys(bytes, password) } else { jks::keys(bytes, password) }
 }
 
+/// Only zoo.cfg can set a password, so the message for a missing one must also suit programs without that file.
 #[cfg(feature = "key-stores")]
 fn wrong_password(password: &str) -> String {
-    let (problem, step) = if password.is_empty() {
-        ("the file needs a password", "set")
-    } else {
-        ("the password is wrong or the file is corrupt", "check")
-    };
-    format!("{problem}; {step} the store's password or passwordPath in zoo.cfg, or convert it to unencrypted PEM")
+    if password.is_empty() {
+        return "the file needs a password, but none is set; convert it to unencrypted PEM".into();
+    }
+    "the password is wrong or the file is corrupt; check the store's password or passwordPath in zoo.cfg".into()
 }
 
 #[cfg(not(feature = "key-stores"))]

@@ -94,3 +94,21 @@ async fn exporter_reaches_an_https_collector_or_names_the_feature() {
     orders.signal(Signal::TERM);
     assert_eq!(orders.exit().await, Some(0));
 }
+
+#[tokio::test]
+async fn encrypted_key_fails_the_start_with_a_hint_that_applies() {
+    let (ensemble, _client) = ensemble().await;
+    let directory = TempDir::new().unwrap();
+    issue(&directory);
+    fs::copy(
+        concat!(env!("CARGO_MANIFEST_DIR"), "/../../tls/tests/stores/encrypted.pem"),
+        directory.path().join("key"),
+    )
+    .unwrap();
+
+    let mut stock = Process::spawn(&ensemble.endpoint(1), &server_settings(&directory), &[]);
+
+    assert_ne!(stock.exit().await, Some(0));
+    let error = stock.logged("invalid server.ssl").await;
+    assert!(error.contains("encrypted") && !error.contains("zoo.cfg"), "{error}");
+}
