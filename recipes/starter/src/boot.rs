@@ -127,7 +127,8 @@ impl Boot {
             let Callee { view, wait, timeout } = self.callee(&name).await?;
             services.add(&name, view.balancer(LeastBusy::default()).http().wait_up_to(wait), timeout);
         }
-        let client = ClientTls::of_settings(&self.settings.local).and_then(|tls| services.into_client(&tls));
+        let client = ClientTls::of_settings(&self.settings.local)
+            .and_then(|tls| services.into_client(&tls, self.client.metrics().clone()));
         Ok(client.map_err(|error| context("cannot create the HTTP client", error))?)
     }
 

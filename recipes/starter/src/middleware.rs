@@ -1,6 +1,6 @@
 //! Traces and measures every request, and turns panics and axum's rejections into problems.
 
-mod observation;
+pub(crate) mod observation;
 mod rejection;
 
 use std::{any::Any, panic::AssertUnwindSafe, sync::Arc};

@@ -13,7 +13,11 @@ use quorate_starter::{
     reqwest::{self, Method},
     testing::TestService,
 };
-use quorate_testkit::{peers, wait::eventually};
+use quorate_testkit::{
+    peers,
+    wait::{eventually, soon},
+};
+use tokio::net::TcpStream;
 
 fn http() -> reqwest::Client {
     // With the `https` feature, this installs the provider that reqwest needs.
@@ -143,5 +147,50 @@ async fn log_follows_its_levels_and_has_each_cause_once() {
     let log = stock.stop().await;
     for (text, count) in [("outer: inner", 1), ("loud line", 1), ("quiet line", 0), ("INFO", 0), ("\x1b", 0)] {
         assert_eq!(log.matches(text).count(), count, "{text:?} in {log}");
+    }
+}
+
+#[tokio::test]
+async fn liveness_probe_responds_behind_more_idle_connections_than_the_limit() {
+    let ensemble = ensemble().await;
+    // The management port then has a limit of 16 connections, and none of them times out.
+    let variables = [("CHILD_OPEN_FILES", "256"), ("SERVER_TOMCAT_CONNECTION_TIMEOUT", "-1")];
+    let stock = Process::spawn(&ensemble, "stock", &variables);
+    stock.ready().await;
+    let mut idle = Vec::new();
+    for _ in 0..260 {
+        idle.push(soon("a connection", TcpStream::connect(("127.0.0.1", stock.management_port))).await.unwrap());
+    }
+
+    assert_eq!(soon("the probe", stock.probe("/livez")).await.0, 200);
+
+    assert!(stock.stop().await.contains("connection limit reached"));
+}
+
+#[tokio::test]
+async fn http_calls_are_measured_by_service_and_outcome() {
+    async fn wiring(boot: Boot) -> Result<Service<()>> {
+        let http = boot.http(["stock", "billing"]).await?;
+        let call = async move || {
+            assert_eq!(http.get("http://stock/items").send().await.unwrap().status(), 200);
+            assert_eq!(http.get("http://stock/missing").send().await.unwrap().status(), 404);
+            assert!(http.post("http://billing/bills").send().await.is_err());
+        };
+        Ok(boot.service(()).route("/call", routing::get(call)))
+    }
+    let stock = axum::Router::new().route("/items", routing::get(async || "[]"));
+    let builder = TestService::builder().set("spring.application.name", "orders").stub("stock", stock);
+    let service = builder.set("quorate.calls.billing.wait", "0s").start(wiring).await.unwrap();
+
+    assert_eq!(get(service.url("/call")).await.0, 200);
+
+    let text = get(service.management_url("/metrics")).await.1;
+    for labels in [
+        r#"http_request_method="GET",http_response_status_code="200",server_address="stock""#,
+        r#"error_type="404",http_request_method="GET",http_response_status_code="404",server_address="stock""#,
+        r#"error_type="_OTHER",http_request_method="POST",server_address="billing""#,
+    ] {
+        let series = format!(r#"http_client_request_duration_seconds_count{{{labels},server_port="80"}} 1"#);
+        assert!(text.contains(&series), "no {series} in {text}");
     }
 }

@@ -25,6 +25,7 @@ pub(super) fn description(name: &str) -> Option<&'static str> {
         "quorate.calls.repeated" => "Service calls that were retried on another instance",
         "quorate.instances.left_out" => "Ejections of unreachable, unresponsive or failing instances",
         "quorate.config.rejected" => "Configuration changes that failed validation",
+        "http.client.request.duration" => "Time from sending an HTTP request to receiving its response, with retries",
         "http.server.request.duration" => "Time from receiving an HTTP request to sending its response headers",
         "rpc.server.call.duration" => "Time from receiving a gRPC call to sending its response headers",
         _ => return None,

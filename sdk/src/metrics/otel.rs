@@ -13,6 +13,9 @@ use super::{
     metadata::{BOUNDARIES, description},
 };
 
+/// The labels that the semantic conventions define as integers.
+const INTEGER_ATTRIBUTES: [&str; 3] = ["http.response.status_code", "rpc.grpc.status_code", "server.port"];
+
 /// A [`Recorder`] that exports through an OpenTelemetry meter. Requires the `otel` feature. Durations are in seconds.
 ///
 /// The meter must come from the same version of the `opentelemetry` crate that this crate depends on.
@@ -86,5 +89,9 @@ fn instrument_name(name: &str) -> String {
 }
 
 fn attributes(labels: Labels<'_>) -> Vec<KeyValue> {
-    labels.iter().map(|(name, value)| KeyValue::new(*name, (*value).to_owned())).collect()
+    let attribute = |&(name, value): &(&'static str, &str)| match value.parse::<i64>() {
+        Ok(number) if INTEGER_ATTRIBUTES.contains(&name) => KeyValue::new(name, number),
+        _ => KeyValue::new(name, value.to_owned()),
+    };
+    labels.iter().map(attribute).collect()
 }

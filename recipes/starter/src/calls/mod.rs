@@ -1,5 +1,6 @@
 //! One HTTP client for all services that the wiring declares.
 
+mod duration;
 mod routing;
 pub(crate) mod tls;
 
@@ -7,11 +8,12 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use axum::http::Extensions;
+use quorate::metrics::Metrics;
 use quorate_recipes::calls::Http;
 use reqwest::{Client, Request, Response};
 use reqwest_middleware::{ClientBuilder, ClientWithMiddleware, Error, Middleware, Next};
 
-use self::tls::ClientTls;
+use self::{duration::RecordDuration, tls::ClientTls};
 use crate::Result;
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
@@ -89,10 +91,10 @@ impl Services {
         self.by_host.insert(service.to_ascii_lowercase(), route);
     }
 
-    pub(crate) fn into_client(self, tls: &ClientTls) -> Result<HttpClient> {
+    pub(crate) fn into_client(self, tls: &ClientTls, metrics: Metrics) -> Result<HttpClient> {
         let builder = Client::builder().timeout(TIMEOUT_DEFAULT).pool_idle_timeout(IDLE_TIMEOUT);
         let client = tls.configure_http(routing::configure(builder))?.build()?;
-        Ok(ClientBuilder::new(client).with(self).build())
+        Ok(ClientBuilder::new(client).with(RecordDuration(metrics)).with(self).build())
     }
 
     fn route(&self, request: &Request) -> Result<Option<&Route>, UndeclaredService> {

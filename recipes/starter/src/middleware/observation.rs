@@ -5,14 +5,18 @@
 
 use std::{collections::HashSet, sync::Arc, time::Instant};
 
-use axum::{extract::Request, http::uri::Scheme, response::Response};
+use axum::{
+    extract::Request,
+    http::{Method, uri::Scheme},
+    response::Response,
+};
 use parking_lot::Mutex;
 use quorate::metrics::Recorder;
 use quorate_common::otel::grpc_status_name;
 use tracing::{Span, error_span, field::Empty};
 
 const METHODS: [&str; 9] = ["GET", "POST", "PUT", "DELETE", "PATCH", "HEAD", "OPTIONS", "CONNECT", "TRACE"];
-const OTHER: &str = "_OTHER";
+pub(crate) const OTHER: &str = "_OTHER";
 /// nginx's status for a caller that left before the response.
 const HTTP_CANCELLED: i64 = 499;
 const GRPC_CANCELLED: i64 = 1;
@@ -63,7 +67,7 @@ enum Target<'a> {
 
 impl<'a> Observation<'a> {
     pub(super) fn http(observer: &'a Observer, request: &Request, route: Option<&'a str>) -> Self {
-        let method = METHODS.into_iter().find(|known| *known == request.method().as_str()).unwrap_or(OTHER);
+        let method = method_label(request.method());
         let scheme = if request.extensions().get() == Some(&Scheme::HTTPS) { "https" } else { "http" };
         let verb = if method == OTHER { "HTTP" } else { method };
         let span = error_span!(
@@ -157,4 +161,8 @@ impl Drop for Observation<'_> {
         self.observer.recorder.observe(metric, time, &labels);
         self.span.record("error.type", error).record("otel.status_code", error.map(|_| "error"));
     }
+}
+
+pub(crate) fn method_label(method: &Method) -> &'static str {
+    METHODS.into_iter().find(|known| *known == method.as_str()).unwrap_or(OTHER)
 }

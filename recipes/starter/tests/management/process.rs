@@ -13,7 +13,7 @@ use quorate_starter::{
     recipes::calls::Grpc,
 };
 use quorate_testkit::wait::{eventually, soon};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, setrlimit};
 use tempfile::NamedTempFile;
 use tokio::process::{Child, Command};
 use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
@@ -26,7 +26,7 @@ pub(super) struct Process {
     child: Child,
     log: NamedTempFile,
     port: u16,
-    management_port: u16,
+    pub(super) management_port: u16,
 }
 
 impl Process {
@@ -94,6 +94,10 @@ impl Drop for Process {
 #[ignore = "run as a child process by another test"]
 fn child_entry_point() -> ExitCode {
     let name = env::var("CHILD_SERVICE").expect("this runs only as the child process of a test");
+    if let Ok(limit) = env::var("CHILD_OPEN_FILES") {
+        let limit = Some(limit.parse().unwrap());
+        setrlimit(Resource::Nofile, Rlimit { current: limit, maximum: limit }).unwrap();
+    }
     let starter = Starter::new()
         .set("server.address", "127.0.0.1")
         .set("management.server.address", "127.0.0.1")
