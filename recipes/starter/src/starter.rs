@@ -30,7 +30,7 @@ use crate::{
     server::{Limits, ListenAddress, Server, ServerTls},
     settings::{self, LocalSettings, Settings, Sources},
     signals::{STARTUP_LIMIT, Signals},
-    telemetry::{Metrics, Telemetry},
+    telemetry::{Metrics, Telemetry, report_failure},
 };
 
 /// How long an abandoned start waits for its client, and `main` for the threads of its runtime.
@@ -107,7 +107,7 @@ impl Starter {
             }),
         };
         let Err(error) = result else { return ExitCode::SUCCESS };
-        eprintln!("error: {}", describe(error));
+        report_failure(&describe(error));
         ExitCode::FAILURE
     }
 
@@ -243,8 +243,8 @@ impl Launcher {
             }
         };
 
+        #[cfg(feature = "testing")]
         let address = server.listener.local_addr()?;
-        tracing::info!(service = server.parts.boot.name(), %address, "service is listening");
         #[cfg(feature = "testing")]
         let started = self.started.take();
         #[cfg(feature = "testing")]

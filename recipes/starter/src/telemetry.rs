@@ -14,13 +14,14 @@ mod traces;
 
 use std::{env, sync::OnceLock};
 
+use quorate_common::otel::unsupported;
 use quorate_recipes::Config;
 use tokio_util::task::AbortOnDropHandle;
 use tracing_subscriber::{layer::SubscriberExt, util::SubscriberInitExt};
 
-pub(crate) use self::metrics::Metrics;
 #[cfg(feature = "otlp")]
 pub(crate) use self::traces::continue_trace;
+pub(crate) use self::{logs::report_failure, metrics::Metrics};
 use crate::{Result, settings::LocalSettings};
 
 /// The logs, traces and metrics of this process.
@@ -35,23 +36,22 @@ pub(crate) struct Telemetry {
 impl Telemetry {
     /// Must be called inside the runtime, which the gRPC exporter uses. It does not wait for the collector.
     pub(crate) fn init(local: &LocalSettings) -> Result<Self> {
-        // There is no subscriber yet.
-        let mut warnings = Vec::new();
-        let (logs, levels) = logs::layer(local, &mut warnings)?;
+        let mut warnings = Warnings::default();
+        let (logs, levels) = logs::layer(local, &mut warnings.ignored)?;
         let subscriber = tracing_subscriber::registry().with(logs);
         #[cfg(feature = "otlp")]
         let traces = traces::Traces::start(&local.name, &mut warnings);
         #[cfg(feature = "otlp")]
         let subscriber = subscriber.with(traces.layer());
         let metrics = Metrics::exported(&local.name, &mut warnings);
+        if let Some(value) = variable("OTEL_LOGS_EXPORTER").filter(|value| !value.eq_ignore_ascii_case("none")) {
+            let reason = unsupported("OTEL_LOGS_EXPORTER", &value, "none; logs go only to standard error");
+            warnings.not_exported.push(("logs", reason));
+        }
         subscriber.try_init().map_err(
             |_| "cannot set up telemetry: the process already has a subscriber or logger; remove it, or `.telemetry()`",
         )?;
-        warnings.sort();
-        warnings.dedup();
-        for reason in warnings {
-            tracing::warn!(reason, "ignoring a telemetry setting");
-        }
+        warnings.log();
         Ok(Self {
             levels,
             follower: OnceLock::new(),
@@ -74,6 +74,27 @@ impl Telemetry {
     pub(crate) async fn shutdown(self) {
         #[cfg(feature = "otlp")]
         tokio::join!(self.traces.flush(), self.metrics.flush());
+    }
+}
+
+/// The problems that are found before there is a subscriber to log them.
+#[derive(Default)]
+struct Warnings {
+    ignored: Vec<String>,
+    /// Each signal that is not exported although the variables ask for it, with the reason.
+    not_exported: Vec<(&'static str, String)>,
+}
+
+impl Warnings {
+    fn log(mut self) {
+        self.ignored.sort();
+        self.ignored.dedup();
+        for reason in self.ignored {
+            tracing::warn!(reason, "ignoring a telemetry setting");
+        }
+        for (signal, reason) in self.not_exported {
+            tracing::warn!(signal, reason, "not exporting a telemetry signal");
+        }
     }
 }
 

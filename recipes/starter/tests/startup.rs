@@ -256,6 +256,7 @@ async fn pod_address_that_the_listener_does_not_cover_fails_the_start() {
 
         assert_ne!(orders.exit().await, Some(0), "{file}");
         assert!(orders.log().contains("remove server.address"), "{file}");
+        assert!(!orders.log().contains("service is listening"), "{file}");
     }
 }
 

@@ -38,6 +38,8 @@ impl Server {
     /// Runs the service until it has shut down after `stop`.
     pub(crate) async fn run(self, stop: CancellationToken, on_start: impl FnOnce(Running)) -> Result<()> {
         let instance = self.instance()?;
+        let address = self.listener.local_addr()?;
+        tracing::info!(service = self.parts.boot.name(), %address, "service is listening");
         let Self { listener, limits, tls, router, parts: Parts { boot, checks, tasks, hooks, .. } } = self;
         let port = Port::new(router, limits, tls.as_ref().map(ServerTls::acceptor));
         let mut app = App::new(boot.client(), instance)

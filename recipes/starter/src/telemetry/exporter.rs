@@ -10,7 +10,7 @@ use quorate_common::otel::{Off, Variables, unsupported};
 use quorate_recipes::task::describe;
 use tonic::transport::ClientTlsConfig;
 
-use super::variable;
+use super::{Warnings, variable};
 use crate::{Result, calls::tls::ClientTls};
 
 /// How to reach the collector.
@@ -39,22 +39,23 @@ impl Http {
 
 /// Builds the exporter of one signal. Returns `None` if the signal is not exported, or cannot be.
 pub(super) fn build<E>(
+    signal: &'static str,
     variables: &Variables<impl Fn(&str) -> Option<String>>,
-    warnings: &mut Vec<String>,
+    warnings: &mut Warnings,
     build: impl FnOnce(Transport) -> Result<E, ExporterBuildError>,
 ) -> Option<E> {
     if let Some(off) = variables.off() {
         if let Off::Unsupported(reason) = off {
-            warnings.push(format!("{reason}; not exporting"));
+            warnings.not_exported.push((signal, reason));
         }
         return None;
     }
     if !variables.selects_exporter() {
         return None;
     }
-    warnings.extend(variables.warnings());
-    let exporter = transport(variables, warnings).and_then(|transport| Ok(build(transport)?));
-    exporter.map_err(|error| warnings.push(format!("{}; not exporting", describe(error)))).ok()
+    warnings.ignored.extend(variables.warnings());
+    let exporter = transport(variables, &mut warnings.ignored).and_then(|transport| Ok(build(transport)?));
+    exporter.map_err(|error| warnings.not_exported.push((signal, describe(error)))).ok()
 }
 
 fn transport(variables: &Variables<impl Fn(&str) -> Option<String>>, warnings: &mut Vec<String>) -> Result<Transport> {

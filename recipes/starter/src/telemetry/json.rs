@@ -13,6 +13,7 @@ use tracing_subscriber::{
     registry::LookupSpan,
 };
 
+#[derive(Clone)]
 pub(super) enum Json {
     /// The Elastic Common Schema.
     Ecs {

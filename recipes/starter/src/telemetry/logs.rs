@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     io::{self, IsTerminal},
+    sync::OnceLock,
 };
 
 use futures_util::StreamExt;
@@ -11,6 +12,7 @@ use quorate_recipes::{Config, config::Origin};
 use tracing_subscriber::{
     EnvFilter, Layer, Registry,
     fmt::{self, format::JsonFields},
+    layer::SubscriberExt,
     reload,
 };
 
@@ -19,6 +21,9 @@ use crate::{Result, settings::LocalSettings};
 
 const LEVELS: &str = "trace, debug, info, warn, error or off";
 const FORMAT: &str = "logging.structured.format.console";
+
+/// The format of the process's logs, unless it is text.
+static JSON: OnceLock<Json> = OnceLock::new();
 
 /// Changes the log levels.
 #[derive(Clone)]
@@ -40,14 +45,27 @@ pub(super) fn layer(
             None
         }
     };
-    let writer = fmt::layer().with_writer(io::stderr);
     let writer = match format {
-        Some(format) => writer.with_ansi(false).fmt_fields(JsonFields::new()).event_format(format).boxed(),
-        None => writer.with_ansi(io::stderr().is_terminal() && variable("NO_COLOR").is_none()).boxed(),
+        Some(format) => json_writer(JSON.get_or_init(|| format)).boxed(),
+        None => {
+            let has_colors = io::stderr().is_terminal() && variable("NO_COLOR").is_none();
+            fmt::layer().with_writer(io::stderr).with_ansi(has_colors).boxed()
+        }
     };
     let current = directives(&local.config)?;
     let (filter, handle) = reload::Layer::new(parse(&current)?);
     Ok((writer.with_filter(filter), Levels { filter: handle, current }))
+}
+
+/// Prints the error that stops the process, in the format of the logs and at any log level.
+pub(crate) fn report_failure(error: &str) {
+    let Some(format) = JSON.get() else { return eprintln!("error: {error}") };
+    let unfiltered = tracing_subscriber::registry().with(json_writer(format));
+    tracing::subscriber::with_default(unfiltered, || tracing::error!(error, "service failed"));
+}
+
+fn json_writer(format: &Json) -> impl Layer<Registry> + use<> {
+    fmt::layer().with_writer(io::stderr).with_ansi(false).fmt_fields(JsonFields::new()).event_format(format.clone())
 }
 
 impl Levels {

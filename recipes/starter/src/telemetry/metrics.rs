@@ -1,18 +1,21 @@
 //! One meter provider for the metrics of the application, the client and the process.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use opentelemetry::metrics::{Meter, MeterProvider};
 use opentelemetry_otlp::MetricExporter;
-use opentelemetry_sdk::metrics::{MeterProviderBuilder, SdkMeterProvider};
+use opentelemetry_sdk::metrics::{MeterProviderBuilder, PeriodicReader, SdkMeterProvider};
 use prometheus::{Registry, TextEncoder};
 use quorate::metrics::{OtelRecorder, Recorder};
-use quorate_common::otel::Variables;
+use quorate_common::otel::{Variables, unsupported};
 
 use super::{
+    Warnings,
     exporter::{self, Transport},
     variable,
 };
+
+const INTERVAL_DEFAULT: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
 pub(crate) struct Metrics {
@@ -28,14 +31,20 @@ impl Metrics {
     }
 
     /// Metrics that also go to the collector, if there is one. The global meter provider is left to the application.
-    pub(super) fn exported(service: &str, warnings: &mut Vec<String>) -> Self {
+    pub(super) fn exported(service: &str, warnings: &mut Warnings) -> Self {
         let mut builder = SdkMeterProvider::builder().with_resource(exporter::resource(service));
-        let exporter = exporter::build(&Variables::for_metrics(variable), warnings, |transport| match transport {
+        let variables = Variables::for_metrics(variable);
+        let exporter = exporter::build("metrics", &variables, warnings, |transport| match transport {
             Transport::Grpc(grpc) => grpc.apply(MetricExporter::builder().with_tonic()).build(),
             Transport::Http(http) => http.apply(MetricExporter::builder().with_http()).build(),
         });
         if let Some(exporter) = exporter {
-            builder = builder.with_periodic_exporter(exporter);
+            let interval = export_interval(&mut warnings.ignored);
+            builder = builder.with_reader(PeriodicReader::builder(exporter).with_interval(interval).build());
+            if variable("OTEL_METRIC_EXPORT_TIMEOUT").is_some() {
+                let reason = "OTEL_METRIC_EXPORT_TIMEOUT is not supported; set OTEL_EXPORTER_OTLP_METRICS_TIMEOUT";
+                warnings.ignored.push(reason.into());
+            }
         }
         Self::new(builder)
     }
@@ -78,4 +87,15 @@ impl Metrics {
             tracing::warn!(%error, "failed to export the last metrics; check the collector, or set OTEL_METRICS_EXPORTER=none");
         }
     }
+}
+
+/// The SDK would silently ignore an invalid value, and export without a pause for zero.
+fn export_interval(warnings: &mut Vec<String>) -> Duration {
+    const NAME: &str = "OTEL_METRIC_EXPORT_INTERVAL";
+    let Some(value) = variable(NAME) else { return INTERVAL_DEFAULT };
+    if let Ok(milliseconds @ 1..) = value.parse() {
+        return Duration::from_millis(milliseconds);
+    }
+    warnings.push(unsupported(NAME, &value, "a positive number of milliseconds; using 60000"));
+    INTERVAL_DEFAULT
 }

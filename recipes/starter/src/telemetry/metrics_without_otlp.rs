@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quorate::metrics::{PrometheusRecorder, Recorder};
 use quorate_common::otel::Variables;
 
-use super::variable;
+use super::{Warnings, variable};
 
 #[derive(Clone)]
 pub(crate) struct Metrics(PrometheusRecorder);
@@ -15,10 +15,12 @@ impl Metrics {
         Self(PrometheusRecorder::default())
     }
 
-    pub(super) fn exported(_service: &str, warnings: &mut Vec<String>) -> Self {
-        let signals = [Variables::for_traces(variable), Variables::for_metrics(variable)];
-        if signals.iter().any(|variables| variables.selects_exporter() && variables.off().is_none()) {
-            warnings.push("nothing is exported over OTLP; enable the `otlp` feature of quorate-starter".into());
+    pub(super) fn exported(_service: &str, warnings: &mut Warnings) -> Self {
+        let signals = [("traces", Variables::for_traces(variable)), ("metrics", Variables::for_metrics(variable))];
+        for (signal, variables) in signals {
+            if variables.selects_exporter() && variables.off().is_none() {
+                warnings.not_exported.push((signal, "enable the `otlp` feature of quorate-starter".into()));
+            }
         }
         Self::local()
     }

@@ -20,6 +20,7 @@ use tracing_opentelemetry::OpenTelemetrySpanExt;
 use tracing_subscriber::{Layer, registry::LookupSpan};
 
 use super::{
+    Warnings,
     exporter::{self, Transport},
     variable,
 };
@@ -30,15 +31,15 @@ const FLUSH_MAX: Duration = Duration::from_secs(5);
 pub(super) struct Traces(Option<SdkTracerProvider>);
 
 impl Traces {
-    pub(super) fn start(service: &str, warnings: &mut Vec<String>) -> Self {
+    pub(super) fn start(service: &str, warnings: &mut Warnings) -> Self {
         let variables = Variables::for_traces(variable);
-        let exporter = exporter::build(&variables, warnings, |transport| match transport {
+        let exporter = exporter::build("traces", &variables, warnings, |transport| match transport {
             Transport::Grpc(grpc) => grpc.apply(SpanExporter::builder().with_tonic()).build(),
             Transport::Http(http) => http.apply(SpanExporter::builder().with_http()).build(),
         });
         // An application that exports no traces through the starter may have installed its own.
         if exporter.is_some() || global::get_text_map_propagator(|current| current.fields().next().is_none()) {
-            global::set_text_map_propagator(propagator(&variables.propagators(), warnings));
+            global::set_text_map_propagator(propagator(&variables.propagators(), &mut warnings.ignored));
         }
         let sampling = variables.sampling();
         let root = Sampler::TraceIdRatioBased(sampling.ratio);

@@ -124,13 +124,14 @@ async fn unsupported_telemetry_setting_is_named_in_a_warning() {
     let ensemble = ensemble().await;
     let endpoint = Collector::default().serve_http().await;
     for variable in [
-        ("OTEL_TRACES_EXPORTER", "zipkin"),
         ("OTEL_TRACES_EXPORTER", "otlp,console"),
         ("OTEL_TRACES_SAMPLER", "xray"),
         ("OTEL_PROPAGATORS", "TraceContext,b3"),
         ("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "http/json"),
         ("OTEL_EXPORTER_OTLP_COMPRESSION", "zstd"),
-        (ENDPOINT, "a secret"),
+        ("OTEL_METRIC_EXPORT_INTERVAL", "5s"),
+        ("OTEL_METRIC_EXPORT_INTERVAL", "0"),
+        ("OTEL_METRIC_EXPORT_TIMEOUT", "soon"),
     ] {
         let stock = Process::spawn(&ensemble, "stock", &[(ENDPOINT, endpoint.as_str()), OVER_HTTP, variable]);
         stock.ready().await;
@@ -138,8 +139,52 @@ async fn unsupported_telemetry_setting_is_named_in_a_warning() {
         let log = stock.stop().await;
 
         let warnings: Vec<_> = log.lines().filter(|line| line.contains("ignoring a telemetry setting")).collect();
-        assert!(warnings.len() == 1 && warnings[0].contains(variable.0) && !log.contains("secret"), "{variable:?}");
+        assert!(warnings.len() == 1 && warnings[0].contains(variable.0), "{variable:?}");
+        assert!(!log.contains("not exporting"), "{variable:?}");
     }
+}
+
+#[tokio::test]
+async fn signal_that_is_not_exported_is_named_in_a_warning() {
+    let ensemble = ensemble().await;
+    let endpoint = Collector::default().serve_http().await;
+    for (variable, signals) in [
+        (("OTEL_TRACES_EXPORTER", "zipkin"), &["traces"][..]),
+        (("OTEL_LOGS_EXPORTER", "otlp"), &["logs"]),
+        (("OTEL_LOGS_EXPORTER", "None"), &[]),
+        ((ENDPOINT, "a secret"), &["traces", "metrics"]),
+    ] {
+        let stock = Process::spawn(&ensemble, "stock", &[(ENDPOINT, endpoint.as_str()), OVER_HTTP, variable]);
+        stock.ready().await;
+
+        let log = stock.stop().await;
+
+        let warnings: Vec<_> = log.lines().filter(|line| line.contains("not exporting a telemetry signal")).collect();
+        assert!(warnings.len() == signals.len() && !log.contains("secret"), "{variable:?}");
+        for (warning, signal) in warnings.iter().zip(signals) {
+            assert!(warning.contains(&format!("signal={signal:?}")) && warning.contains(variable.0), "{warning}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn exported_status_code_is_an_integer() {
+    let ensemble = ensemble().await;
+    let (listener, endpoint) = listen().await;
+    let (sender, mut bodies) = tokio::sync::mpsc::channel(1);
+    let export = async move |body: axum::body::Bytes| sender.send(body).await.unwrap();
+    let router: axum::Router = axum::Router::new().route("/v1/metrics", axum::routing::post(export));
+    tokio::spawn(axum::serve(listener, router).into_future());
+    let variables = [(ENDPOINT, endpoint.as_str()), OVER_HTTP, ("OTEL_TRACES_EXPORTER", "none")];
+    let stock = Process::spawn(&ensemble, "stock", &variables);
+    stock.ready().await;
+
+    assert_eq!(get(stock.url("/items/7")).await.0, 200);
+    stock.stop().await;
+
+    // The key, and then a value of three bytes whose field `int_value` is 200.
+    let expected = b"http.response.status_code\x12\x03\x18\xc8\x01";
+    assert!(bodies.try_recv().unwrap().windows(expected.len()).any(|window| window == expected));
 }
 
 #[tokio::test]
@@ -203,5 +248,21 @@ async fn structured_logs_have_the_trace_id() {
         assert_eq!(line["traceId"], "ab".repeat(16));
         assert_eq!(line["http.route"], "/fail");
         assert_eq!(line.pointer(level).unwrap(), "WARN");
+    }
+}
+
+#[tokio::test]
+async fn fatal_error_is_structured_at_any_log_level() {
+    let ensemble = ensemble().await;
+    for level in ["info", "off"] {
+        let format = ("LOGGING_STRUCTURED_FORMAT_CONSOLE", "ecs");
+        let variables = [format, ("LOGGING_LEVEL_ROOT", level), ("SERVER_TOMCAT_MAX_CONNECTIONS", "0")];
+
+        let log = Process::spawn(&ensemble, "stock", &variables).exit(false).await;
+
+        let lines: Vec<Value> = log.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        let last = lines.last().unwrap();
+        assert_eq!(last["log"]["level"], "ERROR");
+        assert!(last["error"]["message"].as_str().unwrap().contains("server.tomcat.max-connections"), "{last}");
     }
 }
