@@ -85,6 +85,16 @@ fn top_level_modules_of_the_sdk_and_the_recipes_have_no_import_cycle() {
     assert!(found.concat().is_empty(), "in the SDK:\n{}\nin the recipes:\n{}", found[0], found[1]);
 }
 
+#[test]
+fn modules_that_read_settings_do_not_import_those_that_edit_them() {
+    let imports = Sources::read("../recipes/src").children_of("config");
+    assert!(imports["editing"].contains_key("snapshot"));
+
+    let upward: Vec<_> = imports.values().filter_map(|imported| imported.get("editing")).collect();
+
+    assert!(upward.is_empty(), "{upward:?}");
+}
+
 /// Files that import each other, directly or not, can only be understood together.
 #[test]
 fn no_import_cycle_has_more_than_two_files() {

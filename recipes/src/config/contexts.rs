@@ -33,6 +33,14 @@ pub fn check_profile(name: &str) -> Result<(), ConfigError> {
     Ok(())
 }
 
+/// Follows the path of the settings' root. The server's state machine knows it too.
+pub(super) const HISTORY_SUFFIX: &str = ".quorate-history";
+
+/// Whether a node with this name is the [`root`] of a history.
+pub(super) fn is_history_root(name: &str) -> bool {
+    name.ends_with(HISTORY_SUFFIX)
+}
+
 /// How contexts are named; the defaults are Spring Cloud Zookeeper Config's.
 #[derive(Debug, Clone)]
 pub(super) struct Contexts {

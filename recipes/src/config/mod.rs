@@ -64,43 +64,45 @@ mod bind;
 mod builder;
 mod contexts;
 mod defaults;
-mod edit;
+mod editing;
 mod env;
 mod error;
 #[cfg(feature = "config-files")]
 pub mod files;
 mod handle;
-mod history;
+mod history_error;
 mod key;
 mod layers;
 mod live;
 mod merger;
 mod nodes;
 mod placeholders;
-mod plan;
 mod report;
 mod reporter;
-mod secrets;
 mod service_links;
 mod snapshot;
-mod spelling;
 mod unbound;
 mod updater;
 mod usage;
 mod values;
-mod warnings;
 
 pub use builder::ConfigBuilder;
 pub use contexts::{Precedence, check_profile};
-pub use edit::{Edit, KeyChange};
+pub use editing::{
+    edit::{Edit, KeyChange},
+    history::{Committed, History, HistoryEntry, Rollback},
+    secrets::{MASK, mask},
+    warnings::EditWarning,
+};
+#[cfg(feature = "config-files")]
+#[doc(hidden)]
+pub use editing::{export, import};
 pub use env::Env;
 pub use error::{BindError, ConfigError};
 pub use handle::Config;
-pub use history::{Committed, History, HistoryEntry, HistoryError, HistoryWarning, Rollback};
+pub use history_error::{HistoryError, HistoryWarning};
 pub use live::{ConfigEvent, Live, LiveBuilder, Validation};
 pub use report::{Rejection, ReplicaReport, ReplicaState, UnboundKeys, applications, replica_reports, report_changes};
-pub use secrets::{MASK, mask};
 pub use snapshot::{ConfigChange, ConfigSnapshot, Origin, Setting};
-pub use warnings::EditWarning;
 
 pub use crate::mirror::Freshness;

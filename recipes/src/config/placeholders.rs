@@ -9,7 +9,6 @@ use std::{
 use super::{
     ConfigSnapshot, Origin,
     key::{Key, is_too_deep, with_ancestors},
-    secrets::{MASK, mask},
     snapshot::{Entry, Unusable},
 };
 
@@ -99,23 +98,13 @@ impl Placeholders {
     }
 }
 
-impl ConfigSnapshot {
-    /// Like [`text`](Self::text), but with [likely secrets masked](mask), including those that placeholders have taken
-    /// from other settings. A value whose placeholders read an environment variable or a default is masked as a whole.
-    pub fn masked(&self, key: &str) -> Option<Cow<'_, str>> {
-        let entry = self.entry(key)?;
-        let raw = entry.raw.as_deref().ok()?;
-        let value = entry.value.as_deref().ok()?;
-        if raw == value {
-            return Some(mask(&entry.written, value));
-        }
-        // The limit keeps the cost proportional to the size of the value.
-        let work = 4 * (OWN_WORK + raw.len() + value.len());
-        let mut resolver = Resolver { masks: true, ..Resolver::new(self, |_| None, work) };
-        let expanded = resolver.expand(raw, 0).ok().filter(|_| entry.local_reference.is_none());
-        let masked = expanded.as_deref().map_or(MASK.into(), |expanded| mask(&entry.written, expanded));
-        Some(if masked == value { value.into() } else { masked.into_owned().into() })
-    }
+/// Replaces the likely secrets in the value of a key.
+pub(super) type Mask = for<'a> fn(&str, &'a str) -> Cow<'a, str>;
+
+/// Expands `raw` again with each replacement masked. `resolved_len` keeps the cost proportional to the size of the value.
+pub(super) fn expand_masked(snapshot: &ConfigSnapshot, raw: &str, resolved_len: usize, mask: Mask) -> Option<String> {
+    let work = 4 * (OWN_WORK + raw.len() + resolved_len);
+    Resolver { mask: Some(mask), ..Resolver::new(snapshot, |_| None, work) }.expand(raw, 0).ok()
 }
 
 struct Resolver<'a> {
@@ -128,21 +117,13 @@ struct Resolver<'a> {
     /// The names whose values are being expanded.
     visiting: Vec<String>,
     work_left: usize,
-    /// Whether likely secrets are masked in the replacements.
-    masks: bool,
+    /// Applied to the replacements.
+    mask: Option<Mask>,
 }
 
 impl<'a> Resolver<'a> {
     fn new(snapshot: &'a ConfigSnapshot, variables: Variables, work_left: usize) -> Self {
-        Self {
-            snapshot,
-            variables,
-            scopes: BTreeSet::new(),
-            local: None,
-            visiting: Vec::new(),
-            work_left,
-            masks: false,
-        }
+        Self { snapshot, variables, scopes: BTreeSet::new(), local: None, visiting: Vec::new(), work_left, mask: None }
     }
 
     fn expand(&mut self, mut text: &str, depth: usize) -> Result<String, Unusable> {
@@ -186,7 +167,10 @@ impl<'a> Resolver<'a> {
             (None, Some(default)) => self.expand(default, depth),
             (None, None) => Ok(format!("${{{name}}}")),
         }?;
-        Ok(if self.masks { mask(&name, &value).into_owned() } else { value })
+        Ok(match self.mask {
+            Some(mask) => mask(&name, &value).into_owned(),
+            None => value,
+        })
     }
 
     fn look_up(&mut self, name: &str) -> Result<Option<Arc<str>>, Unusable> {
@@ -255,31 +239,6 @@ mod tests {
             let entries = [("db.host", "db1"), ("part", "host"), ("port", text)];
             assert_eq!(resolved(&entries, "port").as_deref(), Ok(expected));
         }
-    }
-
-    #[test]
-    fn secrets_stay_masked_through_placeholders() {
-        for (key, text, expected) in [
-            ("a", "${user}/${db.password}", "app/******"),
-            ("a", "${alias}", "******"),
-            ("a", "${url}", "redis://app:******@cache"),
-            ("a", "${API_TOKEN:hunter2}", "******"),
-            ("a", "${PORT}", "******"),
-            ("secret", "${user}", "******"),
-            ("secret", "${MISSING}", "${MISSING}"),
-        ] {
-            let url = ("url", "redis://${user}:${word}@cache");
-            let entries = [
-                ("user", "app"),
-                ("word", "x"),
-                ("db.password", "${word}"),
-                ("alias", "${db.password}"),
-                url,
-                (key, text),
-            ];
-            assert_eq!(snapshot(&entries).masked(key).as_deref(), Some(expected), "{text}");
-        }
-        assert!(matches!(snapshot(&[("a", "${b}"), ("b", "1")]).masked("a"), Some(Cow::Borrowed("1"))));
     }
 
     #[test]

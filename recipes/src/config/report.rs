@@ -9,7 +9,7 @@ use futures_util::{Stream, StreamExt as _, future::ready, stream};
 use quorate::{Client, Error};
 use serde::{Deserialize, Serialize};
 
-use super::{ConfigError, history::is_history_root, key::Key};
+use super::{ConfigError, contexts::is_history_root, key::Key};
 use crate::{
     mirror::read::{latest_zxid, walk},
     paths::{join, name, parent, readable_subtrees},

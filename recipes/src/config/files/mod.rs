@@ -12,12 +12,7 @@
 //! # Ok::<_, files::FileError>(())
 //! ```
 
-#[doc(hidden)]
-pub mod export;
-#[doc(hidden)]
-pub mod import;
-mod map_keys;
-mod profiles;
+pub(super) mod profiles;
 #[doc(hidden)]
 pub mod properties;
 #[doc(hidden)]
@@ -41,8 +36,8 @@ const FILE_BYTES_MAX: usize = 4 << 20;
 const EXPANDED_BYTES_MAX: usize = 16 << 20;
 const SETTINGS_MAX: usize = 100_000;
 /// How deeply values and profile expressions can be nested.
-const DEPTH_MAX: usize = 64;
-const ON_PROFILE: &str = "spring.config.activate.on-profile";
+pub(super) const DEPTH_MAX: usize = 64;
+pub(super) const ON_PROFILE: &str = "spring.config.activate.on-profile";
 
 /// The syntax of a settings file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -125,9 +120,9 @@ impl FileError {
 }
 
 /// A problem in a line of a file.
-struct Problem {
-    line: usize,
-    message: String,
+pub(super) struct Problem {
+    pub(super) line: usize,
+    pub(super) message: String,
 }
 
 fn problem<T>(line: usize, message: impl Into<String>) -> Result<T, Problem> {
@@ -180,12 +175,12 @@ pub fn read(path: &Path, format: Option<Format>) -> Result<Vec<Document>, FileEr
     parse(path, &read_bytes(path)?, format)
 }
 
-fn format_of(path: &Path, format: Option<Format>) -> Result<Format, FileError> {
+pub(super) fn format_of(path: &Path, format: Option<Format>) -> Result<Format, FileError> {
     let unknown = "unknown format; use the extension .toml, .yml, .yaml or .properties";
     format.or_else(|| Format::of(path)).ok_or_else(|| FileError::new(path, None, unknown))
 }
 
-fn read_bytes(path: &Path) -> Result<Vec<u8>, FileError> {
+pub(super) fn read_bytes(path: &Path) -> Result<Vec<u8>, FileError> {
     let mut bytes = Vec::new();
     fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)).map_err(
         |error| {
@@ -209,7 +204,7 @@ pub fn parse(path: &Path, bytes: &[u8], format: Format) -> Result<Vec<Document>,
 }
 
 /// Parses a file, and converts the entries of each document that has any.
-fn parse_with<T>(
+pub(super) fn parse_with<T>(
     path: &Path,
     bytes: &[u8],
     format: Format,
@@ -246,7 +241,7 @@ fn decode(bytes: &[u8], allow_latin1: bool) -> Result<String, Problem> {
 }
 
 /// Separates the activation from the settings. Of a repeated key, the last value is kept.
-fn document(path: &Path, all: Vec<FileSetting>) -> Result<Document, Problem> {
+pub(super) fn document(path: &Path, all: Vec<FileSetting>) -> Result<Document, Problem> {
     let on_profile = Key::parse(ON_PROFILE);
     let last: BTreeMap<_, _> = all.iter().enumerate().map(|(at, setting)| (setting.key.clone(), at)).collect();
     let mut document = Document { path: path.to_owned(), on_profile: Vec::new(), settings: Vec::new() };

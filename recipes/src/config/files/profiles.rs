@@ -7,7 +7,7 @@ use super::DEPTH_MAX;
 const OPERATORS: [char; 5] = ['(', ')', '&', '|', '!'];
 
 /// Whether an expression matches the active profiles. `None` if it is invalid.
-pub(super) fn matches(expression: &str, active: &[String]) -> Option<bool> {
+pub(in crate::config) fn matches(expression: &str, active: &[String]) -> Option<bool> {
     let tokens = expression.split_inclusive(OPERATORS).flat_map(|piece| {
         let (name, operator) = piece.split_at(piece.strip_suffix(OPERATORS).unwrap_or(piece).len());
         [name.trim(), operator]
@@ -17,7 +17,7 @@ pub(super) fn matches(expression: &str, active: &[String]) -> Option<bool> {
 }
 
 /// The profiles of a valid expression that any one of them satisfies, such as `a` or `a | b`.
-pub(super) fn alternatives(expression: &str) -> Option<impl Iterator<Item = &str>> {
+pub(in crate::config) fn alternatives(expression: &str) -> Option<impl Iterator<Item = &str>> {
     let names = expression.split(OPERATORS).map(str::trim).filter(|name| !name.is_empty());
     (!expression.contains(['!', '&'])).then_some(names)
 }

@@ -125,7 +125,7 @@ fn property(line: usize, text: &str) -> Result<Property, BadEscape> {
 }
 
 /// Java also trims control characters, such as the end-of-file mark that some editors append.
-pub(super) fn trimmed(text: &str) -> &str {
+pub(in crate::config) fn trimmed(text: &str) -> &str {
     text.trim_matches(|c: char| c <= ' ' || c.is_whitespace())
 }
 

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use quorate::Client;
-use quorate_recipes::config::files;
+use quorate_recipes::config::export;
 use serde_json::json;
 
 use super::target::Target;
@@ -54,7 +54,7 @@ impl Export {
             };
             return Ok(output::json(&contexts.into_iter().map(context).collect::<Vec<_>>())?);
         }
-        let mut file = files::export::Export::default();
+        let mut file = export::Export::default();
         for (profile, settings) in &contexts {
             file.add(&self.target.context(&self.application, profile.as_deref()), profile.as_deref(), settings);
         }

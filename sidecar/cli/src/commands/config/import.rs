@@ -5,11 +5,8 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 use quorate::Client;
 use quorate_recipes::config::{
-    ConfigError, KeyChange, check_profile,
-    files::{
-        self,
-        import::{Import as File, Plan},
-    },
+    ConfigError, KeyChange, check_profile, files,
+    import::{Import as File, Plan},
 };
 use serde_json::json;
 

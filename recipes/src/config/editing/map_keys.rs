@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::FileSetting;
+use super::spelling::meaning;
 use crate::config::{
+    files::FileSetting,
     key::{Key, Part, append, spell, without_brackets},
-    spelling::meaning,
 };
 
 /// The last words of names under which the order of entries usually matters.

@@ -1,8 +1,8 @@
 //! Writes stored settings as a properties file, which an [import](super::import) returns to the same contexts.
 
-use super::{DEPTH_MAX, ON_PROFILE, properties::trimmed};
 use crate::config::{
     check_profile,
+    files::{DEPTH_MAX, ON_PROFILE, properties::trimmed},
     key::{Key, is_activation},
 };
 

@@ -6,17 +6,19 @@ use std::{
 };
 
 use super::{
-    FileError, FileSetting, Format, ON_PROFILE, Problem, document,
+    edit::Edit,
     export::{HEADER, is_expressible},
-    format_of,
     map_keys::{Meanings, reordered},
-    parse_with, profiles, read_bytes, text,
-};
-use crate::config::{
-    Config, ConfigError, Edit,
-    key::{Key, is_activation},
     plan::check_writable,
     spelling::is_same,
+};
+use crate::config::{
+    Config, ConfigError,
+    files::{
+        FileError, FileSetting, Format, ON_PROFILE, Problem, document, format_of, parse_with, profiles, read_bytes,
+        text,
+    },
+    key::{Key, is_activation},
 };
 
 /// A context of an application: that of a profile, or the one without a profile.

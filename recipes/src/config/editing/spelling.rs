@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate::{Acl, Client, Error, Permissions};
 
-use super::{
+use super::{history::is_masked, plan::Values};
+use crate::config::{
     ConfigError,
-    history::is_masked,
     key::{Key, spell, without_brackets},
     nodes::{Context, KeyIndex},
-    plan::Values,
 };
 use crate::paths::join;
 

@@ -5,7 +5,6 @@
 //! direct changes ([`timeline`]).
 
 mod directory;
-mod error;
 mod record;
 mod recorder;
 mod rollback;
@@ -18,17 +17,13 @@ use std::{
 
 use quorate::{Client, Error};
 
+pub use self::rollback::Rollback;
 use self::timeline::{Stored, Timeline};
 pub(super) use self::{
-    directory::is_history_root,
     record::Note,
     recorder::{Touched, audit_conflict, commit, is_masked},
 };
-pub use self::{
-    error::{HistoryError, HistoryWarning},
-    rollback::Rollback,
-};
-use super::{ConfigError, KeyChange, contexts::Contexts, key::Key};
+use crate::config::{ConfigError, HistoryError, HistoryWarning, KeyChange, contexts::Contexts, key::Key};
 use crate::paths::{join, name, parent};
 
 /// The maximum number of requests in flight.
@@ -75,9 +70,9 @@ pub struct HistoryEntry {
     pub time: Option<SystemTime>,
     /// The [identity](Client::identity) of the client that made the edit, if it had authenticated.
     pub author: Option<String>,
-    /// The author's [message](super::Edit::message). It may contain control characters.
+    /// The author's [message](crate::config::Edit::message). It may contain control characters.
     pub message: Option<String>,
-    /// Whether the change has no record, because it was not made with an [`Edit`](super::Edit) of 0.4.0 or later, or
+    /// Whether the change has no record, because it was not made with an [`Edit`](crate::config::Edit) of 0.4.0 or later, or
     /// because recording it failed. Consecutive direct changes to a node appear as one.
     pub direct: bool,
     /// The changed keys. A value that is not available is [`HistoryEntry::UNKNOWN_VALUE`].
@@ -131,7 +126,7 @@ impl History {
         self
     }
 
-    /// Sets the [separator](super::ConfigBuilder::profile_separator) between the application and a profile.
+    /// Sets the [separator](crate::config::ConfigBuilder::profile_separator) between the application and a profile.
     #[must_use]
     pub fn profile_separator(mut self, separator: impl Into<String>) -> Self {
         self.contexts.separator = separator.into();

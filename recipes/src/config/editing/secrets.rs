@@ -84,7 +84,7 @@ const TOKEN_BYTES_MIN: usize = 20;
 /// `classpath:` and `file:` locations, and the names in placeholders stay visible.
 ///
 /// This is a heuristic against accidental disclosure, and not access control. It takes linear time. For a value whose
-/// placeholders are resolved, use [`ConfigSnapshot::masked`](super::ConfigSnapshot::masked).
+/// placeholders are resolved, use [`ConfigSnapshot::masked`](crate::config::ConfigSnapshot::masked).
 ///
 /// ```
 /// use quorate_recipes::config::mask;

@@ -5,13 +5,11 @@ use std::{
     fmt,
 };
 
-use super::{
+use super::{plan::Values, secrets::mask, spelling::is_same};
+use crate::config::{
     contexts::NO_PROFILE,
     key::{Key, Part, append, is_activation, spell},
     nodes::{Context, KeyIndex},
-    plan::Values,
-    secrets::mask,
-    spelling::is_same,
 };
 
 /// Why a change may not have its intended effect. Returned by [`Edit::warnings`](super::Edit::warnings).

@@ -9,13 +9,15 @@ use std::{
 use quorate::Error;
 
 use super::{
-    Committed, Config, ConfigError, HistoryWarning,
-    history::{self, Note, Touched},
-    key::Key,
-    nodes::{Context, KeyIndex},
+    history::{self, Committed, Note, Touched},
     plan::{Action, Step, Values, check, guard, plan, removed_elements},
     spelling::{Acls, Spellings, kept_acls},
     warnings::{EditWarning, Review, warnings},
+};
+use crate::config::{
+    Config, ConfigError, HistoryWarning,
+    key::Key,
+    nodes::{Context, KeyIndex},
 };
 use crate::paths::or_exists;
 
@@ -157,7 +159,7 @@ impl Edit {
         self
     }
 
-    /// Sets the message that the [history](super::History) shows for this edit. It may have up to 1,024 bytes.
+    /// Sets the message that the [history](crate::config::History) shows for this edit. It may have up to 1,024 bytes.
     pub fn message(mut self, message: impl Into<String>) -> Self {
         self.note.message = Some(message.into());
         self
@@ -201,7 +203,7 @@ impl Edit {
     }
 
     /// Makes all changes in one transaction and returns the new revision. By then, this [`Config`] and its live values
-    /// show the changes. The transaction also records the edit in the [history](super::History). If that is not
+    /// show the changes. The transaction also records the edit in the [history](crate::config::History). If that is not
     /// possible, the edit succeeds and logs a warning.
     ///
     /// # Errors

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate::TxnOp;
 
-use super::{
+use super::spelling::{Acls, is_same};
+use crate::config::{
     ConfigError,
     key::{Key, Part, is_too_deep, spell},
     nodes::{Context, KeyIndex},
-    spelling::{Acls, is_same},
 };
 use crate::paths::{join, parent, validate};
 
@@ -200,7 +200,8 @@ pub(super) fn check_writable(key: &str) -> Result<(), ConfigError> {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::snapshot::tests::nodes, *};
+    use super::*;
+    use crate::config::snapshot::tests::nodes;
 
     fn planned(
         entries: &[(&str, &str)],

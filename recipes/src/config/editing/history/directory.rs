@@ -11,12 +11,10 @@ use quorate::{
 
 use super::REQUESTS_MAX;
 use crate::{
-    paths::or_exists,
-    paths::{join, name, parent},
+    config::contexts::HISTORY_SUFFIX,
+    paths::{join, name, or_exists, parent},
 };
 
-/// Follows the path of the settings' root. The server's state machine knows it too.
-const SUFFIX: &str = ".quorate-history";
 /// The number of edits that a context keeps.
 const EDITS_MAX: usize = 100;
 /// The total size of the records that a context keeps in addition to those of the latest edit.
@@ -43,12 +41,7 @@ struct Listed {
 
 /// The parent of the directories of a context and its siblings.
 pub(super) fn root(context: &str) -> String {
-    format!("{}{SUFFIX}", parent(context))
-}
-
-/// Whether a node with this name is the [`root`] of a history.
-pub(in crate::config) fn is_history_root(name: &str) -> bool {
-    name.ends_with(SUFFIX)
+    format!("{}{HISTORY_SUFFIX}", parent(context))
 }
 
 pub(super) fn path(context: &str) -> String {
