@@ -97,6 +97,12 @@ impl JobInfo {
         })
     }
 
+    /// Returns the reason if the schedule may not mean what its author intended.
+    #[doc(hidden)]
+    pub fn schedule_warning(&self) -> Option<String> {
+        self.spec.as_ref()?.warning()
+    }
+
     /// Returns the first due time after `after`, or `None` if there is none, the schedule is unknown or the job is
     /// paused.
     pub fn next_due(&self, after: SystemTime) -> Option<SystemTime> {

@@ -100,7 +100,10 @@ impl LiveTiming {
         let settings = (self.load)();
         if settings != last.0 {
             match settings.parse() {
-                Ok(timing) => last.1 = timing,
+                Ok(timing) => {
+                    timing.schedule.log_warning(&self.path);
+                    last.1 = timing;
+                }
                 Err(error) => tracing::warn!(
                     path = self.path.as_str(), %error,
                     "rejected new job settings; keeping the previous schedule until they are corrected"

@@ -340,6 +340,7 @@ impl JobBuilder {
             schedule: String::new(),
             reason: format!("no schedule is set for {}; call `cron` or `every` before `build`", queue.path()),
         })??;
+        schedule.log_warning(queue.path());
         Ok(Job {
             was_permitted: Arc::default(),
             health: None,

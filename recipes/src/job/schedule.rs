@@ -86,6 +86,12 @@ impl Schedule {
         &self.spec
     }
 
+    pub(super) fn log_warning(&self, path: &str) {
+        if let Some(reason) = self.spec.warning() {
+            tracing::warn!(path, reason, "schedule may run one day later than intended");
+        }
+    }
+
     /// The first due time after `after`, if there is one.
     pub(super) fn next(&self, after: Timestamp) -> Option<Timestamp> {
         match &self.rule {
@@ -118,6 +124,33 @@ impl Schedule {
     pub(super) fn is_due(&self, at: Timestamp) -> bool {
         at.checked_sub(SignedDuration::from_millis(1)).is_ok_and(|before| self.next(before) == Some(at))
     }
+}
+
+impl Spec {
+    /// Describes the difference if the expression looks like one for Quartz, where the week starts with Sunday as 1.
+    pub(super) fn warning(&self) -> Option<String> {
+        let Self::Cron { cron, .. } = self else { return None };
+        let [.., weekdays, _] = <[&str; 7]>::try_from(cron.split_whitespace().collect::<Vec<_>>()).ok()?;
+        let here = with_day_names(weekdays, 0)?;
+        let quartz = with_day_names(weekdays, 1).filter(|quartz| *quartz != here)?;
+        Some(format!(
+            "the day of the week {weekdays} means {here}, but {quartz} in Quartz; write {here} to keep the schedule, or \
+             {quartz} for that of Quartz"
+        ))
+    }
+}
+
+/// Replaces the numbers of days in a field. Returns `None` if one is less than the number of Sunday.
+fn with_day_names(field: &str, sunday: u32) -> Option<String> {
+    const DAYS: [&str; 7] = ["SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT"];
+    let mut named = String::new();
+    for character in field.chars() {
+        match character.to_digit(8).filter(|_| named.is_empty() || named.ends_with([',', '-'])) {
+            Some(day) => named.push_str(DAYS[day.checked_sub(sunday)? as usize % 7]),
+            None => named.push(character),
+        }
+    }
+    Some(named)
 }
 
 /// Prefers the system's database, which receives updates without a rebuild, to the bundled one.
@@ -239,6 +272,28 @@ mod tests {
         let expected = ["1970-01-01T00:01:30Z", "1970-01-01T00:03:00Z"];
         assert_eq!(due(&every, "1970-01-01T00:00:00Z", "1970-01-01T00:04:29Z"), expected);
         assert_eq!(due(&every, "1970-01-01T00:00:01Z", "1970-01-01T00:03:00Z"), expected);
+    }
+
+    #[test]
+    fn numbered_weekday_in_seven_fields_keeps_its_meaning_and_warns() {
+        let schedule = |days: &str| Schedule::cron(&format!("0 0 3 ? * {days} *"), "UTC").unwrap();
+        let month = |days: &str| due(&schedule(days), "2026-03-01T00:00:00Z", "2026-04-01T00:00:00Z");
+        for (days, here, quartz) in [
+            ("2", "TUE", "MON"),
+            ("7", "SUN", "SAT"),
+            ("6L", "SATL", "FRIL"),
+            ("2-4,6", "TUE-THU,SAT", "MON-WED,FRI"),
+            ("3#2", "WED#2", "TUE#2"),
+        ] {
+            let warning = schedule(days).spec().warning().unwrap();
+
+            assert!(warning.contains(&format!("means {here}, but {quartz} in Quartz")), "{warning}");
+            assert_eq!(month(days), month(here));
+            assert_ne!(month(days), month(quartz));
+        }
+        for days in ["*", "MON", "MON#2", "*/2", "0"] {
+            assert_eq!(schedule(days).spec().warning(), None, "{days}");
+        }
     }
 
     #[test]

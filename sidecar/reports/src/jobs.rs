@@ -29,6 +29,9 @@ pub struct Job {
     pub path: String,
     /// The schedule as text. Version 0.2.0 does not store it.
     pub schedule: Option<String>,
+    /// Why the schedule may not mean what its author intended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schedule_warning: Option<String>,
     /// `idle`, `running` or `paused`; with a problem, `failing`, `overdue` or `stuck`.
     pub state: &'static str,
     /// What is wrong with the job.
@@ -99,6 +102,7 @@ impl Job {
         Self {
             path: info.path.clone(),
             schedule: info.schedule(),
+            schedule_warning: info.schedule_warning(),
             state: state.unwrap_or(if running.is_some() { "running" } else { "idle" }),
             problem,
             paused_since_ms: info.paused_since.map(unix_ms),

@@ -152,6 +152,7 @@ export type Job = {
   problem: Problem | null;
   runs: Array<Run>;
   schedule: string | null;
+  schedule_warning?: string | null;
   state: "idle" | "running" | "paused" | "failing" | "overdue" | "stuck";
 };
 

@@ -102,6 +102,9 @@ impl Show {
             Failure::new(Exit::NotFound, format_args!("cannot show job {path}: there is no job at this path"))
                 .next("run `quorate job list` to see the jobs")
         })?;
+        if let Some(warning) = &job.schedule_warning {
+            output::message(output::plain(format!("warning: {warning}")));
+        }
         if self.ensemble.output == Format::Json {
             return Ok(output::json(&job)?);
         }
