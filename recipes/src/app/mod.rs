@@ -90,10 +90,8 @@ pub use running::Running;
 pub use signals::Signals;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
-#[cfg(doc)]
-use crate::discovery::Status;
 use crate::{
-    discovery::{DiscoveryError, InstanceBuilder, OnConflict, Registry},
+    discovery::{DiscoveryError, InstanceBuilder, OnConflict, Registry, Status},
     task::Tasks,
 };
 
@@ -115,6 +113,8 @@ pub struct App<C = Check<'static>> {
     stop_on: CancellationToken,
     handle_signals: bool,
     ready_offline_after: Option<Duration>,
+    register: bool,
+    initial_status: Status,
 }
 
 /// The reason why a service failed to start or stopped with an error.
@@ -150,6 +150,8 @@ impl<'a> App<Check<'a>> {
             stop_on: CancellationToken::new(),
             handle_signals: true,
             ready_offline_after: None,
+            register: true,
+            initial_status: Status::Up,
         }
     }
 
@@ -158,6 +160,32 @@ impl<'a> App<Check<'a>> {
     /// is ignored.
     pub fn registry(mut self, registry: Registry) -> Self {
         self.registry = registry;
+        self
+    }
+
+    /// Sets whether the instance is registered. The default is `true`. Without a registration, callers cannot discover
+    /// the service, and its readiness depends only on its own status and checks.
+    ///
+    /// ```
+    /// # fn example(app: quorate_recipes::App, is_laptop: bool) {
+    /// let app = app.register(!is_laptop);
+    /// # }
+    /// ```
+    pub fn register(mut self, register: bool) -> Self {
+        self.register = register;
+        self
+    }
+
+    /// Starts with this status as if an operator had set it, until `quorate service enable` or another override. Unlike an
+    /// operator's status, it is not stored, and applies again after each start.
+    ///
+    /// ```
+    /// # fn example(app: quorate_recipes::App) {
+    /// let app = app.initial_status(quorate_recipes::discovery::Status::OutOfService);
+    /// # }
+    /// ```
+    pub fn initial_status(mut self, status: Status) -> Self {
+        self.initial_status = status;
         self
     }
 
@@ -257,6 +285,10 @@ impl<'a> App<Check<'a>> {
         let names = checks.iter().map(|check| check.name().to_owned()).collect();
         let (mut registrar, state) =
             Registrar::new(registry.on_conflict(OnConflict::Steal), instance.with_host_port_id(), names)?;
+        state.update(|state| {
+            state.initial = self.initial_status;
+            state.was_registered = !self.register;
+        });
         Tasks::of(&client).service.get_or_init(|| state.read(|state| state.service.clone()));
         let running = Running::new(&client, state.clone(), stop_within);
         let abort_work = running.abort.clone().drop_guard();
@@ -273,7 +305,7 @@ impl<'a> App<Check<'a>> {
             }
             () = stop_on.cancelled() => None,
             never = check::monitor(&checks, &client, &state) => match never {},
-            never = registrar.run(&client) => match never {},
+            never = registrar.run(&client), if self.register => match never {},
             never = connectivity::monitor(&client, &state, ready_offline_after) => match never {},
             never = health.log_changes() => match never {},
         };

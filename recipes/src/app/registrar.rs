@@ -146,6 +146,9 @@ async fn maintain(registration: &Registration, state: &SharedState) -> Interrupt
 fn apply_status(state: &SharedState, instance: &mut Instance, edit: Option<Status>) {
     state.update(|state| {
         state.overridden.adopt(edit);
+        if edit.is_some() {
+            state.initial = Status::Up;
+        }
         // Without metadata, `enabled` stores the status itself.
         state.is_switched_off = instance.status().is_some() && instance.is_switched_off();
         let (status, reason) = state.status();

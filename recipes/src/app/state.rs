@@ -23,7 +23,8 @@ pub(super) enum CheckState {
 pub(super) struct State {
     pub(super) service: String,
     pub(super) id: String,
-    /// Whether the instance has ever been registered. Losing the registration later does not affect readiness.
+    /// Whether the instance has ever been registered. Losing the registration later does not affect readiness. A service
+    /// that does not register counts as registered.
     pub(super) was_registered: bool,
     pub(super) registration_error: Option<String>,
     pub(super) is_shutting_down: bool,
@@ -32,6 +33,8 @@ pub(super) struct State {
     /// Whether the instance is disabled or has weight 0.
     pub(super) is_switched_off: bool,
     pub(super) overridden: Override,
+    /// Stands in for an override until an operator sets a status.
+    pub(super) initial: Status,
     /// Since when the client has been disconnected.
     pub(super) stale_since: Option<Instant>,
     /// Whether the service may be ready without a registration, because the ensemble was unreachable at startup.
@@ -50,6 +53,7 @@ impl State {
             own,
             is_switched_off: false,
             overridden: Override::default(),
+            initial: Status::Up,
             stale_since: Some(Instant::now()),
             started_offline: false,
             checks: checks.into_iter().map(|name| (name, CheckState::Pending)).collect(),
@@ -61,7 +65,8 @@ impl State {
         if self.is_shutting_down {
             return (Status::OutOfService, Some(NotReady::Leaving));
         }
-        if let Some(status) = self.overridden.status.filter(|status| *status != Status::Up) {
+        let status = self.overridden.status.unwrap_or(self.initial);
+        if status != Status::Up {
             let service = self.service.clone();
             let id = self.id.clone();
             return (status, Some(NotReady::Overridden { status, service, id }));

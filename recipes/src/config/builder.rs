@@ -12,7 +12,7 @@ use super::{
     defaults::{self, Defaults},
     handle::{Inner, Remote},
     merger::Merger,
-    placeholders::{Placeholders, Variables},
+    placeholders::{Placeholders, Variables, of_process},
     reporter::Reporter,
     updater::{Refreshed, State, Subscribers, Updater},
 };
@@ -59,6 +59,8 @@ pub struct ConfigBuilder {
     defaults: Vec<Defaults>,
     env: Vec<Env>,
     resolve_placeholders: bool,
+    keep_unresolved: bool,
+    places_contexts: bool,
     variables: Variables,
     debounce: Duration,
     cache_directory: Option<PathBuf>,
@@ -75,7 +77,9 @@ impl ConfigBuilder {
             defaults: Vec::new(),
             env: Vec::new(),
             resolve_placeholders: true,
-            variables: |name| std::env::var(name).ok(),
+            keep_unresolved: false,
+            places_contexts: false,
+            variables: of_process,
             debounce: DEBOUNCE,
             cache_directory: None,
             is_optional: false,
@@ -138,6 +142,23 @@ impl ConfigBuilder {
         self
     }
 
+    /// Adds a document as [defaults](ConfigBuilder::defaults), whatever its condition.
+    #[cfg(feature = "config-files")]
+    #[doc(hidden)]
+    pub fn document(mut self, document: super::files::Document) -> Self {
+        self.defaults.push(Defaults::Document(document));
+        self
+    }
+
+    /// Reads these contexts, the last with the highest precedence, instead of those that follow from the application and
+    /// the profiles. Defaults that are added later override them.
+    #[doc(hidden)]
+    pub fn contexts(mut self, paths: impl IntoIterator<Item = String>) -> Self {
+        self.defaults.extend(paths.into_iter().map(Defaults::Context));
+        self.places_contexts = true;
+        self
+    }
+
     /// Adds environment variables that override all contexts and any variables added earlier.
     pub fn override_with(mut self, env: Env) -> Self {
         self.env.push(env);
@@ -146,10 +167,29 @@ impl ConfigBuilder {
 
     /// Sets whether `${key}` and `${key:default}` in values are resolved. Default: `true`.
     ///
-    /// A placeholder names another setting or, if there is none, an environment variable of this process. One that
-    /// cannot be resolved is kept as written. Write `\${key}` to keep a single placeholder literal.
+    /// A placeholder names another setting or, if there is none, an environment variable of this process. As in Spring,
+    /// `${random.value}`, `${random.uuid}`, `${random.int}` and `${random.int[1024,65536]}` are random, and `long` can
+    /// replace `int`. Each keeps its value until the process exits. Write `\${key}` to keep a single placeholder literal.
+    ///
+    /// A value that consists of one unresolved placeholder cannot be bound, so that a forgotten `${API_KEY}` does not
+    /// become the key. Inside a longer value, an unresolved placeholder is kept as written, and logged.
     pub fn resolve_placeholders(mut self, resolve: bool) -> Self {
         self.resolve_placeholders = resolve;
+        self
+    }
+
+    /// Sets whether every [unresolved placeholder](ConfigBuilder::resolve_placeholders) is kept as written, without an
+    /// error or a warning. Default: `false`.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> anyhow::Result<()> {
+    /// let builder = quorate_recipes::Config::local().defaults(serde_json::json!({"template": "${customer}"}));
+    /// assert_eq!(builder.keep_unresolved(true).await?.get::<String>("template")?, "${customer}");
+    /// # Ok(()) }
+    /// ```
+    pub fn keep_unresolved(mut self, keep: bool) -> Self {
+        self.keep_unresolved = keep;
         self
     }
 
@@ -197,10 +237,11 @@ impl ConfigBuilder {
     }
 
     /// Reads the settings on behalf of others, as a tool or a proxy does. This process publishes no
-    /// [report](ConfigBuilder::report), and placeholders cannot read its environment variables. Once the placeholders of
+    /// [report](ConfigBuilder::report), and placeholders cannot read its environment variables or
+    /// random values, and [stay as written](ConfigBuilder::keep_unresolved) instead. Once the placeholders of
     /// all settings have expanded to 4 MiB, further settings that grow by more than 2 KiB have no value.
     pub fn viewer(mut self) -> Self {
-        self.variables = |_| None;
+        self.variables = |_, _| None;
         self.is_viewer = true;
         self.report(false)
     }
@@ -214,15 +255,20 @@ impl ConfigBuilder {
     ///
     /// # Cancel safety
     /// This method is cancel safe.
-    pub async fn build(self) -> Result<Config, ConfigError> {
-        let defaults = defaults::load(&self.defaults, &self.contexts.profiles)?;
-        let placeholders =
-            self.resolve_placeholders.then(|| Placeholders::new(self.variables).with_shared_limit(self.is_viewer));
-        let Some(owner) = self.client else {
-            let snapshot = Merger::new(defaults, Vec::new(), self.env, placeholders).apply(Vec::new(), 0);
+    pub async fn build(mut self) -> Result<Config, ConfigError> {
+        if !self.places_contexts {
+            self.defaults.extend(self.contexts.paths().into_iter().rev().map(Defaults::Context));
+        }
+        let mut sources = defaults::load(&self.defaults, &self.contexts.profiles)?;
+        let placeholders = Placeholders::new(self.variables).with_shared_limit(self.is_viewer);
+        let placeholders = placeholders.strict(!self.keep_unresolved && !self.is_viewer);
+        let placeholders = self.resolve_placeholders.then_some(placeholders);
+        let paths: Vec<_> = sources.contexts.iter().map(|(path, _)| path.clone()).collect();
+        let Some(owner) = self.client.filter(|_| !paths.is_empty()) else {
+            sources.contexts.clear();
+            let snapshot = Merger::new(sources, self.env, placeholders).apply(Vec::new(), 0);
             return Ok(Config::fixed(self.contexts, snapshot));
         };
-        let paths = self.contexts.paths();
         // The background task must not keep the client open; only `Config` handles do.
         let client = owner.unowned();
         // Omitting a setting would apply its default. A viewer must not keep serving a value that its caller may not read.
@@ -232,7 +278,7 @@ impl ConfigBuilder {
             .optional(self.is_optional);
         mirror.fill().await?;
         let declared = client.declare("config", &paths.join(","), format!("revision {}", mirror.zxid()));
-        let mut merger = Merger::new(defaults, paths, self.env, placeholders);
+        let mut merger = Merger::new(sources, self.env, placeholders);
         let usage = self.report.then(|| merger.track_usage());
         // A watch channel holds only the latest value, so it cannot fill up.
         let (publish, state) = watch::channel(State::next(&mut mirror, &mut merger));

@@ -1,4 +1,4 @@
-//! The layers below the contexts: values from the program and from files.
+//! The layers below the environment: values from the program and from files, and the positions of the contexts.
 
 use std::fmt;
 #[cfg(feature = "config-files")]
@@ -6,6 +6,8 @@ use std::path::PathBuf;
 
 use serde_json::Value;
 
+#[cfg(feature = "config-files")]
+use super::files::{self, Document};
 use super::{ConfigError, Origin, key::append, snapshot::Entry};
 
 /// One source of defaults.
@@ -15,6 +17,10 @@ pub(super) enum Defaults {
     Value(Option<Value>),
     #[cfg(feature = "config-files")]
     File(PathBuf),
+    #[cfg(feature = "config-files")]
+    Document(Document),
+    /// The path of a context, which overrides only the earlier sources.
+    Context(String),
 }
 
 // Values may be secret.
@@ -24,14 +30,25 @@ impl fmt::Debug for Defaults {
             Self::Value(_) => f.write_str("Value"),
             #[cfg(feature = "config-files")]
             Self::File(path) => path.fmt(f),
+            #[cfg(feature = "config-files")]
+            Self::Document(document) => document.path.fmt(f),
+            Self::Context(path) => path.fmt(f),
         }
     }
 }
 
+/// The settings of all sources.
+pub(super) struct Loaded {
+    pub(super) entries: Vec<Entry>,
+    /// The path and the layer of each context, with the highest precedence first.
+    pub(super) contexts: Vec<(String, usize)>,
+}
+
 /// Reads all sources. Each source, and each active document of a file, is a layer above the earlier ones.
 #[cfg_attr(not(feature = "config-files"), allow(unused_variables))]
-pub(super) fn load(sources: &[Defaults], profiles: &[String]) -> Result<Vec<Entry>, ConfigError> {
+pub(super) fn load(sources: &[Defaults], profiles: &[String]) -> Result<Loaded, ConfigError> {
     let mut layers = Vec::new();
+    let mut contexts = Vec::new();
     for source in sources {
         match source {
             Defaults::Value(Some(value @ Value::Object(_))) => {
@@ -46,19 +63,25 @@ pub(super) fn load(sources: &[Defaults], profiles: &[String]) -> Result<Vec<Entr
                 return Err(ConfigError::Invalid { prefix: String::new(), message });
             }
             #[cfg(feature = "config-files")]
-            Defaults::File(path) => {
-                for document in super::files::read_active(path, profiles)? {
-                    let origin = |line| Origin::File { path: document.path.clone(), line };
-                    let settings = document.settings.iter();
-                    layers.push(settings.map(|one| (one.key.clone(), one.value.clone(), origin(one.line))).collect());
-                }
+            Defaults::File(path) => layers.extend(files::read_active(path, profiles)?.iter().map(settings_of)),
+            #[cfg(feature = "config-files")]
+            Defaults::Document(document) => layers.push(settings_of(document)),
+            Defaults::Context(path) => {
+                contexts.insert(0, (path.clone(), layers.len()));
+                layers.push(Vec::new());
             }
         }
     }
     let entries = layers.into_iter().enumerate().flat_map(|(layer, settings)| {
         settings.into_iter().map(move |(key, value, origin)| Entry::new(key, Ok(value.into()), origin, layer))
     });
-    Ok(entries.collect())
+    Ok(Loaded { entries: entries.collect(), contexts })
+}
+
+#[cfg(feature = "config-files")]
+fn settings_of(document: &Document) -> Vec<(String, String, Origin)> {
+    let origin = |line| Origin::File { path: document.path.clone(), line };
+    document.settings.iter().map(|one| (one.key.clone(), one.value.clone(), origin(one.line))).collect()
 }
 
 fn flatten(key: String, value: &Value, settings: &mut Vec<(String, String, Origin)>) {

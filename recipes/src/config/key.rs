@@ -47,6 +47,12 @@ pub(super) struct Key {
     pub(super) parts: Vec<Part>,
 }
 
+impl fmt::Display for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.parts.iter().fold(String::new(), |key, part| append(&key, &part.to_string())))
+    }
+}
+
 impl Key {
     /// Parses `db.hosts[0].max-size`, or `limits[bar.key]`, where the brackets keep a name intact. Never fails: an
     /// unclosed bracket is part of a name.

@@ -75,6 +75,7 @@ pub struct LiveBuilder<T> {
     config: Config,
     prefix: String,
     checks: Vec<Check<T>>,
+    is_used: bool,
 }
 
 impl<T> fmt::Debug for LiveBuilder<T> {
@@ -85,7 +86,14 @@ impl<T> fmt::Debug for LiveBuilder<T> {
 
 impl<T> LiveBuilder<T> {
     fn new(config: Config, prefix: &str) -> Self {
-        Self { config, prefix: prefix.to_owned(), checks: Vec::new() }
+        Self { config, prefix: prefix.to_owned(), checks: Vec::new(), is_used: true }
+    }
+
+    /// Only validates changes for the next start, so that the replica's report does not count them as in use.
+    #[doc(hidden)]
+    pub fn for_next_start(mut self) -> Self {
+        self.is_used = false;
+        self
     }
 
     /// Accepts only values for which `check` returns true or `Ok`. The error of a `Result<(), E>` is reported. `check`
@@ -108,8 +116,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> IntoFuture for LiveBuilder<T> 
     type IntoFuture = Ready<Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let LiveBuilder { config, prefix, checks } = self;
-        let rules = Rules { prefix, checks };
+        let LiveBuilder { config, prefix, checks, is_used } = self;
+        let rules = Rules { prefix, checks, is_used };
         ready(Live::start(config, rules))
     }
 }
@@ -118,10 +126,12 @@ impl<T: DeserializeOwned + Send + Sync + 'static> IntoFuture for LiveBuilder<T> 
 struct Rules<T> {
     prefix: String,
     checks: Vec<Check<T>>,
+    is_used: bool,
 }
 
 impl<T: DeserializeOwned> Rules<T> {
     fn value(&self, snapshot: &ConfigSnapshot) -> Result<T, ConfigError> {
+        let snapshot = ConfigSnapshot { usage: snapshot.usage.clone().filter(|_| self.is_used), ..snapshot.clone() };
         let made = catch_unwind(AssertUnwindSafe(|| {
             let value: T = snapshot.bind(&self.prefix)?;
             for check in &self.checks {

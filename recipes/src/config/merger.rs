@@ -12,6 +12,7 @@ use std::{
 
 use super::{
     ConfigSnapshot, Env, Origin,
+    defaults::Loaded,
     key::{Key, is_too_deep, with_ancestors},
     layers::{Ignored, Layers},
     nodes::{Context, Nodes},
@@ -28,8 +29,10 @@ const LOGGED_MAX: usize = 256;
 pub(super) struct Merger {
     /// With the highest precedence first.
     contexts: Vec<Context>,
+    /// The layer of each context.
+    context_layers: Vec<usize>,
     env: Vec<Env>,
-    /// The layer of the first environment. The contexts are directly below it.
+    /// The layer of the first environment, which is above all others.
     env_layer: usize,
     /// The squeezed keys that environment variables override.
     env_keys: BTreeSet<String>,
@@ -58,17 +61,15 @@ fn group_of(key: &Key) -> Key {
 }
 
 impl Merger {
-    /// `defaults` have their layers, and `contexts` are paths with the highest precedence first.
-    pub(super) fn new(
-        defaults: Vec<Entry>,
-        contexts: Vec<String>,
-        env: Vec<Env>,
-        placeholders: Option<Placeholders>,
-    ) -> Self {
+    pub(super) fn new(sources: Loaded, env: Vec<Env>, placeholders: Option<Placeholders>) -> Self {
+        let Loaded { entries: defaults, contexts } = sources;
+        let (contexts, context_layers): (Vec<_>, Vec<_>) = contexts.into_iter().unzip();
+        let layers = defaults.iter().map(|entry| entry.layer).chain(context_layers.iter().copied());
         let (env_keys, env_groups): (_, BTreeSet<_>) =
             env.iter().flat_map(Env::targets).map(|(squeezed, key)| (squeezed, group_of(&key))).unzip();
         let mut merger = Self {
-            env_layer: defaults.iter().map(|entry| entry.layer + 1).max().unwrap_or(0) + contexts.len(),
+            env_layer: layers.max().map_or(0, |top| top + 1),
+            context_layers,
             contexts: contexts.into_iter().map(|path| Context { path, nodes: Nodes::default() }).collect(),
             env,
             env_keys,
@@ -123,7 +124,7 @@ impl Merger {
 
     fn define_node(&mut self, root: usize, path: String) {
         let context = &self.contexts[root];
-        let layer = self.env_layer - 1 - root;
+        let layer = self.context_layers[root];
         let node = context.nodes.get(path.as_str()).filter(|node| context.has_value(&path, node));
         let text = node.map(|node| std::str::from_utf8(&node.data).map_err(|_| Unusable::NotText));
         match context.key_of(&path) {
@@ -190,13 +191,19 @@ impl Merger {
             self.snapshot.entries.remove(&**key);
             changed.push(Key::clone(key));
         }
-        for (key, entry) in layers.entries {
+        for (key, mut entry) in layers.entries {
             let key = Arc::new(key);
-            self.groups.entry(group_of(&key)).or_default().effective.push(key.clone());
+            let group = self.groups.entry(group_of(&key)).or_default();
+            group.effective.push(key.clone());
+            if entry.origin.if_local().is_some() {
+                let nodes = group.definitions.iter().filter(|(_, other)| other.origin.if_local().is_none());
+                entry.overrides_node = nodes.map(|(_, node)| node.layer).any(|layer| layer < entry.layer);
+            }
             let is_same = |old: &Entry| {
                 old.raw == entry.raw
                     && old.origin == entry.origin
                     && old.layer == entry.layer
+                    && old.overrides_node == entry.overrides_node
                     && old.written == entry.written
             };
             if !self.snapshot.at(&key).is_some_and(is_same) {
@@ -232,14 +239,14 @@ impl Merger {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mirror::Mirrored;
+    use crate::{config::snapshot::tests::only_contexts, mirror::Mirrored};
 
     const CONTEXTS: [&str; 2] = ["/config/a", "/config/z"];
 
     fn merger() -> Merger {
         let variables = [("X_MAX_SIZE", "e"), ("X_M_0", "e"), ("X_N_L", "e")];
         let env = Env::of("X_", variables.map(|(name, value)| (name.to_owned(), value.to_owned())));
-        Merger::new(Vec::new(), CONTEXTS.map(str::to_owned).into(), vec![env], Some(Placeholders::new(|_| None)))
+        Merger::new(only_contexts(&CONTEXTS), vec![env], Some(Placeholders::new(|_, _| None)))
     }
 
     fn change(root: usize, name: &str, value: Option<&str>) -> NodeChange {
@@ -305,8 +312,8 @@ mod tests {
 
     #[test]
     fn shared_expansion_limit_spares_small_values_and_clears() {
-        let placeholders = Placeholders::new(|_| None).with_shared_limit(true);
-        let mut merger = Merger::new(Vec::new(), vec![CONTEXTS[0].to_owned()], Vec::new(), Some(placeholders));
+        let placeholders = Placeholders::new(|_, _| None).with_shared_limit(true);
+        let mut merger = Merger::new(only_contexts(&CONTEXTS[..1]), Vec::new(), Some(placeholders));
         let mut changes: Vec<_> = (0..5).map(|n| change(0, &format!("k{n}"), Some("${a}"))).collect();
         changes.extend([change(0, "a", Some(&"x".repeat(1_000_000))), change(0, "z", Some("${y:1}"))]);
 

@@ -77,6 +77,7 @@ mod live;
 mod merger;
 mod nodes;
 mod placeholders;
+mod random;
 mod report;
 mod reporter;
 mod service_links;
@@ -102,7 +103,9 @@ pub use error::{BindError, ConfigError};
 pub use handle::Config;
 pub use history_error::{HistoryError, HistoryWarning};
 pub use live::{ConfigEvent, Live, LiveBuilder, Validation};
-pub use report::{Rejection, ReplicaReport, ReplicaState, UnboundKeys, applications, replica_reports, report_changes};
+pub use report::{
+    Effect, Rejection, ReplicaReport, ReplicaState, UnboundKeys, applications, replica_reports, report_changes,
+};
 pub use snapshot::{ConfigChange, ConfigSnapshot, Origin, Setting};
 
 pub use crate::mirror::Freshness;

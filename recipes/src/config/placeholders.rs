@@ -8,7 +8,9 @@ use std::{
 
 use super::{
     ConfigSnapshot, Origin,
+    env::is_unprefixed,
     key::{Key, is_too_deep, with_ancestors},
+    random,
     snapshot::{Entry, Unusable},
 };
 
@@ -24,8 +26,18 @@ const OWN_WORK: usize = 2 * 1024;
 const PART_BYTES: usize = 128;
 const DEPTH_MAX: usize = 64;
 
-/// Looks up an environment variable.
-pub(super) type Variables = fn(&str) -> Option<String>;
+/// Looks up a name that is not a setting.
+pub(super) type Variables = fn(&str, &Occurrence) -> Option<String>;
+/// The key whose value contains a placeholder, and the number of names that the value has looked up before it.
+pub(super) type Occurrence = (Key, usize);
+
+/// Returns a random value or an environment variable.
+pub(super) fn of_process(name: &str, occurrence: &Occurrence) -> Option<String> {
+    match name.strip_prefix("random.") {
+        Some(kind) => random::value(kind, occurrence),
+        None => std::env::var(name).ok(),
+    }
+}
 
 /// Keeps the placeholders of a changing snapshot resolved.
 pub(super) struct Placeholders {
@@ -38,6 +50,8 @@ pub(super) struct Placeholders {
     shared_work_left: usize,
     /// The values that exceeded the shared limit. Each update retries them.
     postponed: Vec<Key>,
+    /// Whether unresolved placeholders are reported.
+    is_strict: bool,
 }
 
 impl Placeholders {
@@ -48,6 +62,7 @@ impl Placeholders {
             dependents: BTreeSet::new(),
             shared_work_left: usize::MAX,
             postponed: Vec::new(),
+            is_strict: false,
         }
     }
 
@@ -55,6 +70,10 @@ impl Placeholders {
     /// so the replicas of an application do not use this.
     pub(super) fn with_shared_limit(self, is_limited: bool) -> Self {
         Self { shared_work_left: if is_limited { SHARED_WORK_MAX } else { usize::MAX }, ..self }
+    }
+
+    pub(super) fn strict(self, is_strict: bool) -> Self {
+        Self { is_strict, ..self }
     }
 
     /// Resolves the changed values and those that refer to them. A value that cannot be expanded fails only when it is
@@ -78,7 +97,10 @@ impl Placeholders {
             let own_work = OWN_WORK + text.len();
             let allowed = own_work.saturating_add(self.shared_work_left).min(WORK_MAX);
             let mut resolver = Resolver::new(snapshot, self.variables, allowed);
-            let value = match resolver.expand(text, 0) {
+            resolver.occurrence.0 = key.clone();
+            let expanded = resolver.expand(text, 0);
+            let unresolved = resolver.unresolved.take().filter(|_| self.is_strict);
+            let value = match expanded.and_then(|value| check_resolved(value, unresolved, &key, entry)) {
                 Err(Unusable::ExpansionTooLarge) if allowed < WORK_MAX => {
                     self.postponed.push(key.clone());
                     Err(Unusable::TotalExpansionTooLarge)
@@ -98,13 +120,34 @@ impl Placeholders {
     }
 }
 
+/// A placeholder without a value.
+struct Unresolved {
+    /// With the placeholders inside it resolved.
+    kept: String,
+    written: String,
+}
+
+/// Rejects a value that consists of an unresolved placeholder, and warns of one that contains it.
+fn check_resolved(value: String, unresolved: Option<Unresolved>, key: &Key, entry: &Entry) -> Result<String, Unusable> {
+    match unresolved {
+        Some(Unresolved { kept, written }) if value == kept => return Err(Unusable::Unresolved(written.into())),
+        // The variables of a shell often contain its own placeholders.
+        Some(_) if !is_unprefixed(key, entry) => tracing::warn!(
+            key = entry.written, origin = %entry.origin,
+            "setting has a placeholder without a value, which is kept as text; set what it refers to"
+        ),
+        _ => {}
+    }
+    Ok(value)
+}
+
 /// Replaces the likely secrets in the value of a key.
 pub(super) type Mask = for<'a> fn(&str, &'a str) -> Cow<'a, str>;
 
 /// Expands `raw` again with each replacement masked. `resolved_len` keeps the cost proportional to the size of the value.
 pub(super) fn expand_masked(snapshot: &ConfigSnapshot, raw: &str, resolved_len: usize, mask: Mask) -> Option<String> {
     let work = 4 * (OWN_WORK + raw.len() + resolved_len);
-    Resolver { mask: Some(mask), ..Resolver::new(snapshot, |_| None, work) }.expand(raw, 0).ok()
+    Resolver { mask: Some(mask), ..Resolver::new(snapshot, |_, _| None, work) }.expand(raw, 0).ok()
 }
 
 struct Resolver<'a> {
@@ -116,6 +159,9 @@ struct Resolver<'a> {
     local: Option<Origin>,
     /// The names whose values are being expanded.
     visiting: Vec<String>,
+    occurrence: Occurrence,
+    /// The first one.
+    unresolved: Option<Unresolved>,
     work_left: usize,
     /// Applied to the replacements.
     mask: Option<Mask>,
@@ -123,7 +169,17 @@ struct Resolver<'a> {
 
 impl<'a> Resolver<'a> {
     fn new(snapshot: &'a ConfigSnapshot, variables: Variables, work_left: usize) -> Self {
-        Self { snapshot, variables, scopes: BTreeSet::new(), local: None, visiting: Vec::new(), work_left, mask: None }
+        Self {
+            snapshot,
+            variables,
+            scopes: BTreeSet::new(),
+            local: None,
+            visiting: Vec::new(),
+            occurrence: Occurrence::default(),
+            unresolved: None,
+            work_left,
+            mask: None,
+        }
     }
 
     fn expand(&mut self, mut text: &str, depth: usize) -> Result<String, Unusable> {
@@ -160,12 +216,19 @@ impl<'a> Resolver<'a> {
             (Some(_), _) if self.visiting.contains(&name) => Err(Unusable::CircularPlaceholder(name.as_str().into())),
             (Some(value), _) => {
                 self.visiting.push(name.clone());
+                let outer = std::mem::replace(&mut self.occurrence, (Key::parse(&name), 0));
                 let value = self.expand(&value, depth);
+                self.occurrence = outer;
                 self.visiting.pop();
                 value
             }
             (None, Some(default)) => self.expand(default, depth),
-            (None, None) => Ok(format!("${{{name}}}")),
+            (None, None) => {
+                let kept = format!("${{{name}}}");
+                self.unresolved
+                    .get_or_insert_with(|| Unresolved { kept: kept.clone(), written: format!("${{{content}}}") });
+                Ok(kept)
+            }
         }?;
         Ok(match self.mask {
             Some(mask) => mask(&name, &value).into_owned(),
@@ -182,6 +245,7 @@ impl<'a> Resolver<'a> {
             self.charge(scope.parts.len() * PART_BYTES)?;
             self.scopes.insert(scope);
         }
+        self.occurrence.1 += 1;
         // In the value of `port`, `${PORT}` means the environment variable and not the setting itself.
         let is_variable = !name.contains(char::is_lowercase);
         let (value, local) = match self.snapshot.entry(name).filter(|entry| !is_variable || entry.written == name) {
@@ -189,7 +253,7 @@ impl<'a> Resolver<'a> {
                 let value = entry.raw.clone().map_err(|_| Unusable::ReferenceNotText(name.into()))?;
                 (value, entry.origin.if_local().cloned())
             }
-            None => match (self.variables)(name) {
+            None => match (self.variables)(name, &self.occurrence) {
                 Some(value) => (value.into(), Some(Origin::Environment { variable: name.to_owned() })),
                 None => return Ok(None),
             },
@@ -202,6 +266,19 @@ impl<'a> Resolver<'a> {
         self.work_left = self.work_left.checked_sub(work).ok_or(Unusable::ExpansionTooLarge)?;
         Ok(())
     }
+}
+
+/// Escapes the placeholders in `text`, so that it resolves to itself.
+#[cfg(feature = "config-files")]
+pub(super) fn escape(text: &str) -> String {
+    let mut escaped = String::new();
+    let mut rest = text;
+    while let Some((before, after)) = rest.split_once("${") {
+        escaped.push_str(before);
+        escaped.push_str(if find_outside_braces(after, '}').is_some() { "\\${" } else { "${" });
+        rest = after;
+    }
+    escaped + rest
 }
 
 /// The position of the first `wanted` that is not inside nested braces. A colon can be escaped with a backslash.
@@ -238,6 +315,13 @@ mod tests {
         ] {
             let entries = [("db.host", "db1"), ("part", "host"), ("port", text)];
             assert_eq!(resolved(&entries, "port").as_deref(), Ok(expected));
+        }
+    }
+
+    #[test]
+    fn escaped_text_resolves_to_itself() {
+        for text in ["${a}", "x${a:${b}}", "\\${a}", "${", "${a${b}", "$"] {
+            assert_eq!(resolved(&[("a", "1"), ("b", "2"), ("c", &escape(text))], "c").as_deref(), Ok(text));
         }
     }
 

@@ -59,17 +59,55 @@ impl ReplicaReport {
         }
         (unbound.since < revision && revision <= self.revision).then_some(true)
     }
+
+    /// What the stored value of a key does in this replica, once it has applied the edit with this revision. Returns
+    /// `None` if it has not reported that.
+    #[doc(hidden)]
+    pub fn effect(&self, key: &str, revision: u64) -> Option<Effect> {
+        let UnboundKeys { unread, overridden, .. } = self.unbound.as_ref()?;
+        let scope = Key::parse(key).scope();
+        let is_in = |keys: &[String]| keys.iter().any(|listed| Key::parse(listed).scope() == scope);
+        if is_in(overridden) {
+            Some(Effect::Overridden)
+        } else if is_in(unread) {
+            Some(Effect::NeedsRestart)
+        } else {
+            self.binds(key, revision).map(|binds| if binds { Effect::InUse } else { Effect::Unused })
+        }
+    }
 }
 
-/// Keys that have changed while a replica was running, and that it has not read with `live`, `bind`, `get` or `text`,
+/// What a stored value does in a replica. A later variant needs more attention.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Effect {
+    /// The replica does not bind the key.
+    Unused,
+    /// It has read the value.
+    InUse,
+    /// It has read only an earlier value.
+    NeedsRestart,
+    /// A local source hides the value.
+    Overridden,
+}
+
+/// The keys whose stored values have no effect in a replica. It reads a key with `live`, `bind`, `get` or `text`,
 /// directly or through a placeholder.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct UnboundKeys {
     /// The list is complete for the keys that have changed after this revision.
     pub since: u64,
-    /// The keys, starting with the most recently changed.
+    /// The changed keys that it has never read, starting with the most recently changed.
     pub keys: Vec<String>,
+    /// The changed keys that it has read only before the change. Replicas before version 0.5.0 do not report them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unread: Vec<String>,
+    /// The keys whose stored values an environment variable or a file overrides. Replicas before version 0.5.0 do not
+    /// report them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub overridden: Vec<String>,
 }
 
 /// Whether a replica uses the current settings.

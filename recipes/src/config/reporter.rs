@@ -109,7 +109,7 @@ impl Reporter {
     }
 
     fn report(&mut self, revision: u64) -> String {
-        let snapshot = self.state.borrow().snapshot.clone();
+        let State { snapshot, contexts, .. } = self.state.borrow().clone();
         // The live values have not yet bound a later snapshot.
         if snapshot.revision() == revision {
             self.unbound.advance(snapshot);
@@ -120,7 +120,7 @@ impl Reporter {
             "v": 1,
             "application": self.contexts.application,
             "profiles": self.contexts.profiles,
-            "contexts": self.contexts.paths(),
+            "contexts": contexts.iter().map(|context| &context.path).collect::<Vec<_>>(),
             "host": process::host().unwrap_or_default(),
             "pid": std::process::id(),
             "revision": revision,

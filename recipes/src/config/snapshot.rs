@@ -27,7 +27,7 @@ pub enum Origin {
     File {
         /// The file.
         path: PathBuf,
-        /// The line, counted from 1.
+        /// The line, counted from 1. It is 0 for a directory with one file for each setting.
         line: usize,
     },
     /// The value that was passed to [`ConfigBuilder::defaults`](super::ConfigBuilder::defaults).
@@ -45,6 +45,7 @@ impl fmt::Display for Origin {
         match self {
             Self::Node { path } => f.write_str(path),
             Self::Environment { variable } => write!(f, "${variable}"),
+            Self::File { path, line: 0 } => path.display().fmt(f),
             Self::File { path, line } => write!(f, "{}:{line}", path.display()),
             Self::Default => f.write_str("the defaults"),
         }
@@ -78,7 +79,7 @@ pub(super) struct History {
 pub struct Setting<'a> {
     /// The key, as its source spells it.
     pub key: &'a str,
-    /// The value with its placeholders resolved. `None` if it is not UTF-8, or has circular or oversized placeholders.
+    /// The value with its placeholders resolved. `None` if it is not UTF-8, or its placeholders cannot be resolved.
     pub value: Option<&'a str>,
     /// The value as it is stored. `None` if it is not UTF-8.
     pub raw: Option<&'a str>,
@@ -106,6 +107,8 @@ pub(super) enum Unusable {
     ExpansionTooLarge,
     #[error("the placeholders of all settings together expand to more than 4 MiB; refer to fewer large values")]
     TotalExpansionTooLarge,
+    #[error("its placeholder {0} has no value; set it, or write `\\{0}` for that literal text")]
+    Unresolved(Arc<str>),
 }
 
 pub(super) type Text = Result<Arc<str>, Unusable>;
@@ -126,6 +129,8 @@ pub(super) struct Entry {
     pub(super) references: Option<Arc<BTreeSet<Key>>>,
     /// The precedence of its context or environment. Higher layers override lower ones.
     pub(super) layer: usize,
+    /// Whether it comes from a local source, and hides the value of a node.
+    pub(super) overrides_node: bool,
 }
 
 // Values may be secret.
@@ -137,7 +142,16 @@ impl fmt::Debug for Entry {
 
 impl Entry {
     pub(super) fn new(written: String, value: Text, origin: Origin, layer: usize) -> Self {
-        Self { written, raw: value.clone(), value, origin, local_reference: None, references: None, layer }
+        Self {
+            written,
+            raw: value.clone(),
+            value,
+            origin,
+            local_reference: None,
+            references: None,
+            layer,
+            overrides_node: false,
+        }
     }
 
     /// The source in this process that the value is derived from, if any. Such a value must not appear in an error.
@@ -191,7 +205,7 @@ impl ConfigSnapshot {
     /// Records that the application has bound `prefix` to `T`.
     pub(super) fn record_binding<T: ?Sized>(&self, prefix: &str, shape: Shape) {
         if let Some(usage) = &self.usage {
-            usage.record(prefix, std::any::type_name::<T>(), shape);
+            usage.record(prefix, std::any::type_name::<T>(), shape, self.history.sequence);
         }
     }
 
@@ -218,8 +232,8 @@ impl ConfigSnapshot {
         self.revision > revision || (self.revision < revision && self.history.abandoned.contains(&revision))
     }
 
-    /// The value of a key with its placeholders resolved. `None` if the key is not set, is not UTF-8, or has circular
-    /// or oversized placeholders.
+    /// The value of a key with its placeholders resolved. `None` if the key is not set, is not UTF-8, or its
+    /// placeholders cannot be resolved.
     pub fn text(&self, key: &str) -> Option<&str> {
         self.record_binding::<str>(key, Shape::new());
         self.entry(key)?.value.as_deref().ok()
@@ -360,7 +374,7 @@ impl ConfigSnapshot {
 pub(super) mod tests {
     use super::*;
     use crate::{
-        config::{Env, merger::Merger, nodes::Nodes, placeholders::Placeholders},
+        config::{Env, defaults::Loaded, merger::Merger, nodes::Nodes, placeholders::Placeholders},
         mirror::{Mirrored, NodeChange},
     };
 
@@ -374,13 +388,20 @@ pub(super) mod tests {
             let mut paths = Vec::new();
             let mut changes = Vec::new();
             for (root, (path, nodes)) in contexts.enumerate() {
-                paths.push(path.to_owned());
+                paths.push(path);
                 let nodes = nodes.iter().map(|(path, node)| (path.to_string(), Some(node.clone())));
                 changes.extend(nodes.map(|(path, node)| NodeChange { root, path, node }));
             }
-            let variables = |name: &str| (name == "PORT").then(|| "80".to_owned());
-            Merger::new(Vec::new(), paths, env.to_vec(), Some(Placeholders::new(variables))).apply(changes, revision)
+            let variables = |name: &str, _: &_| (name == "PORT").then(|| "80".to_owned());
+            Merger::new(only_contexts(&paths), env.to_vec(), Some(Placeholders::new(variables)))
+                .apply(changes, revision)
         }
+    }
+
+    /// `paths` have the highest precedence first.
+    pub(in crate::config) fn only_contexts(paths: &[&str]) -> Loaded {
+        let contexts = paths.iter().map(|path| (*path).to_owned()).zip((0..paths.len()).rev());
+        Loaded { entries: Vec::new(), contexts: contexts.collect() }
     }
 
     /// Builds mirrored nodes from pairs of path and data.

@@ -1,22 +1,35 @@
-//! Finds the changed keys that no [binding](super::usage) reads, for the replica's report.
+//! Finds the keys whose values in the ensemble have no effect, for the replica's report.
+//!
+//! A changed key has no effect if no [binding](super::usage) reads it, or if none has read it since the change. A live
+//! value reads every change, so the latter means that the application has read the key only at startup.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+use std::{collections::BTreeMap, sync::Arc};
+
+use super::{
+    ConfigSnapshot,
+    key::Key,
+    report::UnboundKeys,
+    snapshot::{Entry, Text},
 };
 
-use super::{ConfigSnapshot, key::Key, report::UnboundKeys};
-
-/// The total size of the unbound keys in a report.
+/// The total size of the changed keys in a report, and separately of the overridden ones.
 const UNBOUND_BYTES_MAX: usize = 2048;
 
-/// Follows the keys that have changed since the replica started, and that it does not bind.
+/// Follows the keys that have changed since the replica started, and that it has not read since.
 pub(super) struct UnboundTracker {
     snapshot: Arc<ConfigSnapshot>,
-    /// Each key with the revision at which it was seen to change.
-    keys: BTreeMap<Key, u64>,
+    keys: BTreeMap<Key, Change>,
     /// Keys that changed up to this revision may be missing.
     since: u64,
+}
+
+struct Change {
+    /// The revision at which the key was seen to change.
+    revision: u64,
+    /// The sequence number of the last snapshot that was seen to have an earlier value.
+    after: u64,
+    /// The value before the first change that was not read.
+    in_use: Option<Text>,
 }
 
 impl UnboundTracker {
@@ -26,44 +39,74 @@ impl UnboundTracker {
 
     /// Takes in a snapshot that all live values have processed.
     pub(super) fn advance(&mut self, snapshot: Arc<ConfigSnapshot>) {
-        let changed = snapshot.entries.diff(&self.snapshot.entries).map(|(key, ..)| Key::clone(key));
-        self.keys.extend(changed.map(|key| (key, snapshot.revision())));
+        let revision = snapshot.revision();
+        let after = self.snapshot.history.sequence;
+        for (key, earlier, _) in snapshot.entries.diff(&self.snapshot.entries) {
+            let in_use = match self.keys.remove(&**key) {
+                Some(unread) => unread.in_use,
+                None => earlier.map(|entry| entry.value.clone()),
+            };
+            self.keys.insert(Key::clone(key), Change { revision, after, in_use });
+        }
         // The revision decreases if the client moves to another ensemble.
-        self.since = self.since.min(snapshot.revision());
+        self.since = self.since.min(revision);
         self.snapshot = snapshot;
     }
 
-    /// Returns the most recently changed unbound keys that fit into a report, and forgets all other keys.
+    /// Returns the most recently changed keys that have no effect and fit into a report, and forgets all other keys.
     pub(super) fn report(&mut self) -> Option<UnboundKeys> {
         let snapshot = &*self.snapshot;
-        let mut keys = std::mem::take(&mut self.keys);
+        let mut changes: Vec<_> = std::mem::take(&mut self.keys).into_iter().collect();
         let usage = snapshot.usage.as_deref().filter(|usage| usage.is_complete())?;
-        keys.retain(|key, _| {
-            snapshot.at(key).is_some_and(|entry| entry.origin.if_local().is_none()) && !usage.binds(key)
-        });
-        if !keys.is_empty() {
-            let referrers =
-                snapshot.entries.iter().filter_map(|(key, entry)| Some((key, entry.references.as_deref()?)));
-            let referenced: BTreeSet<_> =
-                referrers.filter(|(key, _)| usage.binds(key)).flat_map(|(_, references)| references).collect();
-            keys.retain(|key, _| !key.prefixes().any(|scope| referenced.contains(&scope)));
+        // The latest read of each scope through a placeholder.
+        let mut referenced = BTreeMap::new();
+        for (key, entry) in snapshot.entries.iter().take_while(|_| !changes.is_empty()) {
+            let Some(references) = &entry.references else { continue };
+            let read = usage.last_read(key);
+            for scope in references.iter() {
+                let latest = referenced.entry(scope).or_insert(read);
+                *latest = read.max(*latest);
+            }
         }
-        let mut keys: Vec<_> = keys.into_iter().collect();
-        keys.sort_by_key(|(_, revision)| std::cmp::Reverse(*revision));
-        let mut listed = Vec::new();
+        changes.sort_by_key(|(_, change)| std::cmp::Reverse(change.revision));
+        let mut report =
+            UnboundKeys { since: 0, keys: Vec::new(), unread: Vec::new(), overridden: overridden(snapshot) };
         let mut bytes = 0;
-        for (key, revision) in keys {
-            let written = &snapshot.at(&key).expect("removed keys were dropped").written;
-            bytes += written.len() + r#""","#.len();
+        for (key, change) in changes {
+            let entry = snapshot.at(&key);
+            let indirect = key.prefixes().filter_map(|scope| *referenced.get(&scope)?);
+            let list = match indirect.chain(usage.last_read(&key)).max() {
+                None if entry.is_some_and(|entry| entry.origin.if_local().is_none()) => &mut report.keys,
+                Some(read) if read <= change.after && entry.map(|entry| &entry.value) != change.in_use.as_ref() => {
+                    &mut report.unread
+                }
+                _ => continue,
+            };
+            let written = entry.map_or_else(|| key.to_string(), |entry| entry.written.clone());
+            bytes += size(&written);
             if bytes > UNBOUND_BYTES_MAX {
-                self.since = self.since.max(revision);
+                self.since = self.since.max(change.revision);
                 break;
             }
-            listed.push(written.clone());
-            self.keys.insert(key, revision);
+            list.push(written);
+            self.keys.insert(key, change);
         }
-        Some(UnboundKeys { since: self.since, keys: listed })
+        Some(UnboundKeys { since: self.since, ..report })
     }
+}
+
+fn overridden(snapshot: &ConfigSnapshot) -> Vec<String> {
+    let mut bytes = 0;
+    let fits = |entry: &&Arc<Entry>| {
+        bytes += size(&entry.written);
+        bytes <= UNBOUND_BYTES_MAX
+    };
+    let entries = snapshot.entries.values().filter(|entry| entry.overrides_node);
+    entries.take_while(fits).map(|entry| entry.written.clone()).collect()
+}
+
+fn size(key: &str) -> usize {
+    key.len() + r#""","#.len()
 }
 
 #[cfg(test)]

@@ -21,17 +21,25 @@ pub(super) type Shape = BTreeMap<Key, Vec<Key>>;
 /// The bindings of one `Config`, which all of its snapshots share.
 #[derive(Debug, Default)]
 pub(super) struct Usage {
-    /// The latest shape of each type, by prefix. Unlike that of `parking_lot`, this lock keeps snapshots unwind safe.
-    bindings: RwLock<BTreeMap<Key, BTreeMap<&'static str, Shape>>>,
+    /// The latest binding of each type, by prefix. Unlike that of `parking_lot`, this lock keeps snapshots unwind safe.
+    bindings: RwLock<BTreeMap<Key, BTreeMap<&'static str, Binding>>>,
     pub(super) changed: Notify,
 }
 
+#[derive(Debug, PartialEq)]
+struct Binding {
+    shape: Shape,
+    /// The sequence number of the snapshot that it has read.
+    sequence: u64,
+}
+
 impl Usage {
-    pub(super) fn record(&self, prefix: &str, type_name: &'static str, shape: Shape) {
+    pub(super) fn record(&self, prefix: &str, type_name: &'static str, shape: Shape, sequence: u64) {
+        let binding = Binding { shape, sequence };
         let prefix = with_indexes(&Key::parse(prefix));
         let bindings = self.bindings.read().unwrap_or_else(PoisonError::into_inner);
-        if bindings.len() > PREFIXES_MAX || bindings.get(&prefix).and_then(|types| types.get(type_name)) == Some(&shape)
-        {
+        let known = bindings.get(&prefix).and_then(|types| types.get(type_name));
+        if bindings.len() > PREFIXES_MAX || known.is_some_and(|known| *known == binding || known.sequence > sequence) {
             return;
         }
         drop(bindings);
@@ -40,7 +48,7 @@ impl Usage {
             .unwrap_or_else(PoisonError::into_inner)
             .entry(prefix)
             .or_default()
-            .insert(type_name, shape);
+            .insert(type_name, binding);
         self.changed.notify_one();
     }
 
@@ -48,13 +56,16 @@ impl Usage {
         self.bindings.read().unwrap_or_else(PoisonError::into_inner).len() <= PREFIXES_MAX
     }
 
-    pub(super) fn binds(&self, key: &Key) -> bool {
-        let reads = |shape: &Shape| {
+    /// The sequence number of the latest snapshot from which a binding has read the key.
+    pub(super) fn last_read(&self, key: &Key) -> Option<u64> {
+        let reads = |Binding { shape, .. }: &&Binding| {
             let mut enclosing = key.prefixes().take(key.parts.len()).filter_map(|above| shape.get(&above));
             enclosing.all(|fields| fields.iter().any(|field| key.starts_with(field)))
         };
         let bindings = self.bindings.read().unwrap_or_else(PoisonError::into_inner);
-        with_indexes(key).prefixes().filter_map(|prefix| bindings.get(&prefix)).flat_map(BTreeMap::values).any(reads)
+        let key = with_indexes(key);
+        let covering = key.prefixes().filter_map(|prefix| bindings.get(&prefix)).flat_map(BTreeMap::values);
+        covering.filter(reads).map(|binding| binding.sequence).max()
     }
 }
 

@@ -169,7 +169,7 @@ impl Boot {
         self.names.lock().insert("calls", service);
         let wait = self.settings.get(&format!("quorate.calls.{service}.wait"))?.unwrap_or(CALL_WAIT_DEFAULT);
         let timeout = self.settings.timeout(&format!("quorate.calls.{service}.timeout"))?;
-        let mut builder = Discovery::spring(&self.client).service(service);
+        let mut builder = Discovery::curator(&self.client, &self.settings.local.discovery_root).service(service);
         if let Some(directory) = &self.settings.local.cache_dir {
             builder = builder.cache_in(directory);
         }

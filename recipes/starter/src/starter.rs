@@ -59,8 +59,8 @@ pub struct Starter {
 }
 
 impl Starter {
-    /// Creates a starter that reads the environment and, if the working directory has one, `application.yml` with its
-    /// profiles.
+    /// Creates a starter that reads the environment and the files that Spring Boot reads, such as `application.yml` in the
+    /// working directory or in `config/`.
     ///
     /// With the `https` feature, it makes ring the default provider of rustls, unless the process already has one.
     pub fn new() -> Self {
@@ -68,7 +68,8 @@ impl Starter {
         Self { sources: Sources::of_process(), telemetry: false, launcher: Launcher::default() }
     }
 
-    /// Reads this YAML, TOML or properties file instead of `application.yml`. The file must exist.
+    /// Reads this YAML, TOML or properties file instead of `application.yml`, unless `spring.config.location` is set. The
+    /// file must exist.
     pub fn file(mut self, path: impl Into<PathBuf>) -> Self {
         self.sources.file = Some(path.into());
         self
@@ -134,9 +135,10 @@ impl Starter {
             let signals = Signals::listen(launcher.stop.clone()).await;
             launcher.signals = Some(signals.map_err(|error| context("cannot install signal handlers", error))?);
         }
-        let local = LocalSettings::load(sources).await?;
+        let local = LocalSettings::load(sources)?;
         let telemetry = if telemetry { Some(Telemetry::init(&local)?) } else { None };
         tracing::info!(service = local.name, profiles = ?local.profiles, "service is starting");
+        local.warn_of_ignored_keys();
         let result = Box::pin(launcher.run(local, telemetry.as_ref(), wiring)).await;
         if let Some(telemetry) = telemetry {
             telemetry.shutdown().await;
@@ -154,9 +156,12 @@ impl Starter {
             ("server.ssl.enabled", "false"),
             ("management.server.address", "127.0.0.1"),
             ("management.server.port", "0"),
+            ("spring.cloud.zookeeper.discovery.root", ""),
+            ("spring.cloud.zookeeper.discovery.initial-status", ""),
             ("spring.cloud.zookeeper.discovery.instance-host", "127.0.0.1"),
             ("spring.cloud.zookeeper.discovery.instance-port", ""),
             ("spring.cloud.zookeeper.discovery.instance-id", ""),
+            ("spring.cloud.zookeeper.connect-string", ""),
             ("quorate.cache-dir", ""),
             ("quorate.start-offline", "never"),
             ("quorate.drain", "0s"),

@@ -2,6 +2,7 @@
 
 mod https;
 mod process;
+mod spring;
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -35,7 +36,16 @@ async fn mistakes_fail_the_start_with_advice_and_without_secrets() {
         ("quorate.session-timeout: hunter2", "quorate.session-timeout (from application.yml:1)"),
         ("quorate.crash-delay: 1m", "must be less than the session timeout"),
         ("quorate.crash-detection: hunter2", "quorate.crash-detection (from application.yml:1)"),
-        ("quorate.namespace: ${MISSING}", "cannot resolve a placeholder in quorate.namespace"),
+        ("quorate.namespace: ${MISSING}", "quorate.namespace (from application.yml:1): its placeholder ${MISSING}"),
+        ("quorate.namespace: a-${MISSING}", "cannot resolve a placeholder in quorate.namespace"),
+        ("variant: ${MISSING}", "variant (from application.yml:1): its placeholder ${MISSING} has no value"),
+        ("info.version: @project.version@", "Maven property"),
+        ("spring.profiles.active: '@env@'", "Maven property"),
+        ("spring.config.import: missing.yml", "missing.yml: the file does not exist"),
+        ("spring.config.import: configtree:secrets/", "cannot read settings from secrets/"),
+        ("spring.config.import: vault://root:hunter2@vault", "starts with `vault:`"),
+        ("spring.cloud.zookeeper.discovery.initial-status: hunter2", "initial-status (from application.yml:1)"),
+        ("spring.config.activate.on-profile: default\nspring.profiles.include: a", "not allowed under a profile"),
         ("quorate.tls.cert: a.pem", "set both"),
         ("server.ssl.key-store-password: hunter2", "unsupported setting server.ssl.key-store-password"),
         ("server.ssl.enabled: true", "set both"),
@@ -43,18 +53,15 @@ async fn mistakes_fail_the_start_with_advice_and_without_secrets() {
         ("server.ssl: { certificate: a, certificate-private-key: -----BEGIN hunter2 }", "is PEM text"),
         ("server.tomcat.max-connections: 0", "expected -1, or at least 1"),
         ("quorate.calls.tls.ca: application.yml", "cannot create the HTTP client"),
-        ("spring.cloud.zookeeper.connect-string: a:2181", "set quorate.endpoint"),
+        ("spring.cloud.zookeeper.connect-string: a:2181\nquorate.endpoint: ''", "set quorate.endpoint"),
+        ("spring.config.import: zookeeper:a:2181\nquorate.endpoint: ''", "set quorate.endpoint"),
         ("quorate.start-offline: cache", "set quorate.cache-dir"),
         ("quorate.jobs.nightly-report.cron: hunter2", "not a valid cron expression"),
         ("quorate.jobs.nightly-report.zone: hunter2", "not a known time zone"),
         ("spring.application.name: ''", "spring.application.name is not set"),
         ("spring.application.name: a/../b", "spring.application.name is not valid in a path"),
         ("spring.application.name: config", "/config/relay is in a reserved subtree"),
-        ("spring.cloud.zookeeper.discovery.register: false", "unsupported setting"),
-        ("spring.cloud.zookeeper.discovery.root: /a", "unsupported setting"),
-        ("spring.cloud.zookeeper.config.root: a", "unsupported setting"),
         ("server.servlet.context-path: /a", "unsupported setting"),
-        ("spring.profiles.include: [a]", "unsupported setting"),
         ("variant: no-schedule", "\"quorate.jobs.expire\": no schedule is set"),
         ("variant: no-schedule\nquorate.jobs.expier.every: 1s", "did you mean quorate.jobs.expire.every?"),
         ("variant: same-name", "\"Relay\" to the leaders: the name is declared twice"),

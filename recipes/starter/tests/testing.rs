@@ -190,16 +190,16 @@ async fn set_rejects_keys_that_would_have_no_effect() -> Result<()> {
 }
 
 #[tokio::test]
-async fn file_that_only_spring_would_read_fails_the_start() -> Result<()> {
+async fn other_formats_next_to_the_file_are_read() -> Result<()> {
     for other in ["application-prod.yaml", "application-prod.properties", "application.properties"] {
         let directory = tempfile::tempdir()?;
         let file = directory.path().join("application.yml");
         std::fs::write(&file, "spring.profiles.active: prod")?;
-        std::fs::write(directory.path().join(other), "")?;
+        std::fs::write(directory.path().join(other), "quorate.drian: 1s")?;
 
         let error = builder().file(file).start(shop).await.unwrap_err();
 
-        assert!(format!("{error:?}").contains(&format!("{other} would not be read")), "{error:?}");
+        assert!(format!("{error:?}").contains(&format!("{other}:1); did you mean quorate.drain?")), "{error:?}");
     }
     Ok(())
 }

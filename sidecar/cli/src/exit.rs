@@ -25,6 +25,8 @@ Exit codes:
   10 corrupt data
   11 a change of settings failed and was rolled back
   12 a change of settings failed, and so did its rollback
+  13 a change of settings is stored, but a replica needs a restart to use it
+  14 a change of settings is stored, but a local source of a replica overrides it
   128+N  terminated by signal N";
 
 /// The running command without its arguments, such as `quorate member list`.
@@ -51,6 +53,8 @@ pub(super) enum Exit {
     Damaged,
     RolledBack,
     NotRolledBack,
+    NeedsRestart,
+    Overridden,
     /// Standard output was closed. Nothing is printed, and the code is that of SIGPIPE.
     BrokenPipe,
     /// Terminated by the signal with this number. Nothing is printed.
@@ -80,6 +84,8 @@ impl Exit {
             Self::Damaged => 10,
             Self::RolledBack => 11,
             Self::NotRolledBack => 12,
+            Self::NeedsRestart => 13,
+            Self::Overridden => 14,
             Self::BrokenPipe => 128 + 13,
             Self::Interrupted(signal) => 128 + signal,
         }

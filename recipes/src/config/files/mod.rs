@@ -18,6 +18,7 @@ pub mod properties;
 #[doc(hidden)]
 pub mod text;
 mod toml;
+mod tree;
 mod yaml;
 
 use std::{
@@ -28,6 +29,8 @@ use std::{
     sync::Arc,
 };
 
+#[doc(hidden)]
+pub use self::tree::read_tree;
 use super::key::{Key, is_activation};
 
 /// The maximum size of a file.
@@ -76,6 +79,15 @@ pub struct Document {
     pub settings: Vec<FileSetting>,
 }
 
+impl Document {
+    /// Whether the document applies with these profiles.
+    #[doc(hidden)]
+    pub fn is_active(&self, profiles: &[String]) -> bool {
+        let matches = |expression: &FileSetting| profiles::matches(&expression.value, profiles) == Some(true);
+        self.on_profile.is_empty() || self.on_profile.iter().any(matches)
+    }
+}
+
 /// A key and its value in a file.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -114,7 +126,17 @@ impl FileError {
         Self { path: path.to_owned(), line, message: message.into(), source: None }
     }
 
-    fn is_not_found(&self) -> bool {
+    fn io(path: &Path, error: io::Error) -> Self {
+        let message = match error.kind() {
+            io::ErrorKind::NotFound => "the file does not exist; check the path".to_owned(),
+            kind => format!("{kind}; check the path and its permissions"),
+        };
+        Self { source: Some(Arc::new(error)), ..Self::new(path, None, message) }
+    }
+
+    /// Whether the file does not exist.
+    #[doc(hidden)]
+    pub fn is_not_found(&self) -> bool {
         self.source.as_ref().is_some_and(|error| error.kind() == io::ErrorKind::NotFound)
     }
 }
@@ -182,15 +204,8 @@ pub(super) fn format_of(path: &Path, format: Option<Format>) -> Result<Format, F
 
 pub(super) fn read_bytes(path: &Path) -> Result<Vec<u8>, FileError> {
     let mut bytes = Vec::new();
-    fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)).map_err(
-        |error| {
-            let message = match error.kind() {
-                io::ErrorKind::NotFound => "the file does not exist; check the path".to_owned(),
-                kind => format!("{kind}; check the path and its permissions"),
-            };
-            FileError { source: Some(Arc::new(error)), ..FileError::new(path, None, message) }
-        },
-    )?;
+    let read = fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
+    read.map_err(|error| FileError::io(path, error))?;
     Ok(bytes)
 }
 
@@ -283,8 +298,7 @@ pub(super) fn read_active(path: &Path, profiles: &[String]) -> Result<Vec<Docume
             sibling => documents.extend(sibling?),
         }
     }
-    let matches = |expression: &FileSetting| profiles::matches(&expression.value, profiles) == Some(true);
-    documents.retain(|document| document.on_profile.is_empty() || document.on_profile.iter().any(matches));
+    documents.retain(|document| document.is_active(profiles));
     Ok(documents)
 }
 

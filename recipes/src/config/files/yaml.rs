@@ -81,7 +81,10 @@ impl<'a> Reader<'a> {
         match self.parser.next_event() {
             Some(Ok((event, span))) => Ok((event, span.start.line())),
             Some(Err(error)) => {
-                let next = "correct the syntax, and indent with spaces";
+                let next = match error.info().ends_with("`@'") {
+                    true => "if this is a Maven property such as @name@, replace it, because only Maven's build does",
+                    false => "correct the syntax, and indent with spaces",
+                };
                 // What follows a colon is quoted from the file, and may be a part of a secret.
                 let fault = error.info().split(": ").next().unwrap_or_default();
                 problem(error.marker().line(), format!("invalid YAML: {fault}; {next}"))

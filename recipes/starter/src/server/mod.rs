@@ -8,7 +8,13 @@ use std::{collections::BTreeMap, convert::Infallible, net::IpAddr, panic::Assert
 
 use axum::Router;
 use futures_util::FutureExt;
-use quorate_recipes::{App, CancellationToken, Instance, app::Running, discovery::InstanceBuilder, task::describe};
+use quorate_recipes::{
+    App, CancellationToken, Instance, Registry,
+    app::Running,
+    discovery::{InstanceBuilder, PayloadProfile, Status},
+    task::describe,
+};
+use serde::Deserialize;
 use tokio::{net::TcpListener, time::timeout};
 
 pub(crate) use self::{
@@ -34,15 +40,23 @@ pub(crate) struct Server {
     pub(crate) parts: Parts,
 }
 
+#[derive(Deserialize)]
+enum StatusSetting {
+    Up,
+    OutOfService,
+    Down,
+    Starting,
+}
+
 impl Server {
     /// Runs the service until it has shut down after `stop`.
     pub(crate) async fn run(self, stop: CancellationToken, on_start: impl FnOnce(Running)) -> Result<()> {
-        let instance = self.instance()?;
+        let mut app = self.app()?;
         let address = self.listener.local_addr()?;
         tracing::info!(service = self.parts.boot.name(), %address, "service is listening");
         let Self { listener, limits, tls, router, parts: Parts { boot, checks, tasks, hooks, .. } } = self;
         let port = Port::new(router, limits, tls.as_ref().map(ServerTls::acceptor));
-        let mut app = App::new(boot.client(), instance)
+        app = app
             .handle_signals(false)
             .stop_on(&stop)
             .drain_for(boot.settings.drain)
@@ -73,6 +87,25 @@ impl Server {
         run_hooks(hooks, boot.settings.stop_within, result.map_err(Into::into)).await
     }
 
+    /// Decides whether and how the service registers.
+    fn app(&self) -> Result<App> {
+        let client = self.parts.boot.client();
+        let local = &self.parts.boot.settings.local;
+        if let Some(key) = local.registration_disabled_by()? {
+            tracing::info!(key, "registration is switched off, so callers cannot discover this instance");
+            let instance = Instance::builder(&local.name).listener(&self.listener).address("localhost");
+            return Ok(App::new(client, instance).register(false));
+        }
+        let status = match local.get(&format!("{DISCOVERY}.initial-status"))? {
+            Some(StatusSetting::Up) | None => Status::Up,
+            Some(StatusSetting::OutOfService) => Status::OutOfService,
+            Some(StatusSetting::Down) => Status::Down,
+            Some(StatusSetting::Starting) => Status::Starting,
+        };
+        let registry = Registry::curator(client, &local.discovery_root, PayloadProfile::Spring);
+        Ok(App::new(client, self.instance()?).registry(registry).initial_status(status))
+    }
+
     fn instance(&self) -> Result<InstanceBuilder> {
         let local = &self.parts.boot.settings.local;
         let protocol = self.parts.protocol.unwrap_or("http");
@@ -94,7 +127,8 @@ impl Server {
         if let Some(id) = local.get::<String>(&format!("{DISCOVERY}.instance-id"))? {
             instance = instance.id(id);
         }
-        let metadata: BTreeMap<String, String> = local.config.bind(&format!("{DISCOVERY}.metadata"))?;
+        let mut metadata: BTreeMap<String, String> = local.config.bind(&format!("{DISCOVERY}.metadata"))?;
+        metadata.retain(|_, value| !value.is_empty());
         Ok(metadata.into_iter().fold(instance, |instance, (key, value)| instance.meta(key, value)))
     }
 

@@ -11,7 +11,10 @@ use quorate_recipes::{
     config::{Origin, Setting},
 };
 
-use super::keys::{self, Scope};
+use super::{
+    keys::{self, Scope},
+    value::read,
+};
 use crate::Result;
 
 /// The names that the wiring has declared, by group and relaxed spelling.
@@ -34,8 +37,34 @@ impl Names {
 pub(crate) fn reject_mistakes(local: &Config, names: Option<&Names>) -> Result<()> {
     let snapshot = local.snapshot();
     let settings = snapshot.settings().filter(|setting| !is_tolerated(setting));
-    let mistakes: Vec<_> = settings.filter_map(|setting| mistake(&setting, names)).collect();
+    // Spring ignores the other keys of TLS that is switched off.
+    let is_off = |key: &str| {
+        let switch = key.split_once(".ssl.").map(|(port, _)| format!("{port}.ssl.enabled"));
+        switch.is_some_and(|switch| matches!(read(local, &switch), Ok(Some(false))))
+    };
+    let mistakes: Vec<_> =
+        settings.filter(|setting| !is_off(setting.key)).filter_map(|setting| mistake(&setting, names)).collect();
     if mistakes.is_empty() { Ok(()) } else { Err(mistakes.join("\n").into()) }
+}
+
+/// Fails if the settings give only the address for ZooKeeper clients, because the default endpoint may be another ensemble.
+pub(super) fn reject_only_zookeeper_address(local: &Config, is_in_import: bool) -> Result<()> {
+    let is_set = |key| read::<Vec<String>>(local, key).map_or(true, |value| value.is_some());
+    if !is_set("quorate.endpoint") && (is_in_import || is_set("spring.cloud.zookeeper.connect-string")) {
+        return Err(
+            "the ZooKeeper address in spring.cloud.zookeeper.connect-string or spring.config.import is only for Java \
+            clients; also set quorate.endpoint to the ensemble's gRPC address"
+                .into(),
+        );
+    }
+    Ok(())
+}
+
+/// The keys that Spring would interpret, and the starter does not.
+pub(super) fn ignored_keys(local: &Config) -> Vec<String> {
+    let snapshot = local.snapshot();
+    let ignored = snapshot.settings().filter(|setting| keys::is_ignored(setting.key) && setting.value != Some(""));
+    ignored.map(|setting| without_value(setting.key).to_owned()).collect()
 }
 
 /// Logs the other settings that have no effect, now and whenever they change.
@@ -81,6 +110,8 @@ fn is_tolerated(setting: &Setting<'_>) -> bool {
 fn warn(setting: &Setting<'_>, names: &Names) {
     if let Some(reason) = mistake(setting, Some(names)) {
         tracing::warn!(reason, "ignoring a setting");
+    } else if keys::is_ignored(setting.key) && matches!(setting.origin, Origin::Node { .. }) {
+        tracing::warn!(keys = setting.key, "the starter ignores these Spring settings");
     } else if keys::find(setting.key).is_some_and(|known| known.scope == Scope::Local) {
         let key = setting.key;
         let origin = setting.origin;
@@ -89,8 +120,7 @@ fn warn(setting: &Setting<'_>, names: &Names) {
 }
 
 fn mistake(setting: &Setting<'_>, names: Option<&Names>) -> Option<String> {
-    // A missing space, as in `{ token:secret }`, makes the value a part of the key.
-    let key = setting.key.split_inclusive([':', '=', ' ']).next()?;
+    let key = without_value(setting.key);
     let origin = setting.origin;
     let Some(known) = keys::find(setting.key) else {
         if let Some(advice) = keys::unsupported(key, setting.value) {
@@ -100,13 +130,18 @@ fn mistake(setting: &Setting<'_>, names: Option<&Names>) -> Option<String> {
         return (is_ours(key) && !is_empty_section)
             .then(|| format!("unknown setting {key} (from {origin}); did you mean {}?", keys::nearest(key)));
     };
-    let names = names?;
+    let names = names.filter(|_| setting.value != Some(""))?;
     let (group, name) = known.owner.filter(|owner| !names.0.contains_key(owner))?;
     let advice = match names.nearest(group, &name) {
         Some(nearest) => format!("did you mean quorate.{group}.{nearest}.{}?", key.rsplit('.').next()?),
         None => "declare it, or remove the setting".to_owned(),
     };
     Some(format!("unused setting {key} (from {origin}): the service does not declare this name; {advice}"))
+}
+
+/// A missing space, as in `{ token:secret }`, makes the value a part of the key.
+fn without_value(key: &str) -> &str {
+    key.split_inclusive([':', '=', ' ']).next().unwrap_or(key)
 }
 
 fn is_ours(key: &str) -> bool {

@@ -15,8 +15,22 @@ pub(super) enum Scope {
 
 const NAME: &str = "NAME";
 pub(super) const KEYS: &[(&str, Scope)] = &[
-    ("spring.application.name", Local),
+    ("spring.config.location", Local),
+    ("spring.config.additional-location", Local),
+    ("spring.config.name", Local),
+    ("spring.config.on-not-found", Local),
+    ("spring.config.import", Local),
     ("spring.profiles.active", Local),
+    ("spring.profiles.default", Local),
+    ("spring.profiles.include", Local),
+    ("spring.profiles.group.*", Local),
+    ("spring.cloud.zookeeper.config.enabled", Local),
+    ("spring.cloud.zookeeper.config.root", Local),
+    ("spring.cloud.zookeeper.config.name", Local),
+    ("spring.cloud.zookeeper.config.default-context", Local),
+    ("spring.cloud.zookeeper.config.profile-separator", Local),
+    ("quorate.keep-unresolved", Local),
+    ("spring.application.name", Local),
     ("server.address", Local),
     ("server.port", Local),
     ("server.tomcat.max-connections", Local),
@@ -34,6 +48,14 @@ pub(super) const KEYS: &[(&str, Scope)] = &[
     ("quorate.drain", Startup),
     ("spring.lifecycle.timeout-per-shutdown-phase", Startup),
     ("quorate.on-overrun", Startup),
+    ("spring.cloud.zookeeper.discovery.register", Local),
+    ("spring.cloud.zookeeper.discovery.enabled", Local),
+    ("spring.cloud.zookeeper.enabled", Local),
+    ("spring.cloud.discovery.enabled", Local),
+    ("spring.cloud.service-registry.enabled", Local),
+    ("spring.cloud.service-registry.auto-registration.enabled", Local),
+    ("spring.cloud.zookeeper.discovery.root", Local),
+    ("spring.cloud.zookeeper.discovery.initial-status", Local),
     ("spring.cloud.zookeeper.discovery.instance-host", Local),
     ("spring.cloud.zookeeper.discovery.instance-port", Local),
     ("spring.cloud.zookeeper.discovery.instance-id", Local),
@@ -75,7 +97,8 @@ pub(super) const KEYS: &[(&str, Scope)] = &[
     ("quorate.calls.tls.cert", Local),
     ("quorate.calls.tls.key", Local),
 ];
-const LISTS: [&str; 3] = ["spring.profiles.active", "quorate.endpoint", "quorate.fallback"];
+/// A key below one of these is either in the list, or is reported.
+const SPRING: [&str; 5] = ["spring.config.", "spring.profiles.", "spring.cloud.zookeeper.", "server.", "management."];
 
 /// A key that is in the list.
 pub(super) struct Known {
@@ -87,11 +110,11 @@ pub(super) struct Known {
 /// Looks up a key in any spelling.
 pub(super) fn find(key: &str) -> Option<Known> {
     let key = relaxed(key);
-    let list = key.split_once('[').map(|(list, _)| list).filter(|list| LISTS.contains(list));
-    let key = list.unwrap_or(&key);
+    let is_index = |rest: &str| rest.strip_suffix(']').is_some_and(|index| index.parse::<usize>().is_ok());
+    let key = key.split_once('[').filter(|(_, rest)| is_index(rest)).map_or(&*key, |(list, _)| list);
     KEYS.iter().find_map(|&(pattern, scope)| {
         if let Some(map) = pattern.strip_suffix('*') {
-            return key.starts_with(map).then_some(Known { scope, owner: None });
+            return key.replace('[', ".").starts_with(map).then_some(Known { scope, owner: None });
         }
         let name = capture(pattern, key, relaxed)?;
         let group = pattern.split('.').nth(1).filter(|_| !name.is_empty());
@@ -99,29 +122,26 @@ pub(super) fn find(key: &str) -> Option<Known> {
     })
 }
 
-/// Returns advice for a key of Spring that would be dangerous to ignore, unless it has a harmless value.
+/// Whether Spring would interpret the key, and the starter does not.
+pub(super) fn is_ignored(key: &str) -> bool {
+    SPRING.iter().any(|prefix| relaxed(key).starts_with(prefix)) && find(key).is_none()
+}
+
+/// Returns advice for an ignored key without which the service would serve in plaintext, or at other paths.
 pub(super) fn unsupported(key: &str, value: Option<&str>) -> Option<&'static str> {
     const PLAINTEXT: &str = "keep the management port private, because it serves plaintext";
-    const ROOT: &str = "use the default root, below quorate.namespace if necessary";
-    let key = key.split('[').next()?;
-    let value = value.map(str::trim);
-    let (harmless, advice): (&[&str], _) = match squeezed(key).as_str() {
-        "managementserversslenabled" => (&["false", "False", "FALSE"], PLAINTEXT),
+    let key = squeezed(key);
+    let (harmless, advice): (&[&str], _) = match key.as_str() {
+        "managementserversslenabled" => (&["false"], PLAINTEXT),
         "serverservletcontextpath" => (&["/"], "add the prefix with `Router::nest`"),
-        "springprofilesinclude" => (&[], "list the profiles in spring.profiles.active"),
-        "springcloudzookeeperconnectstring" => (&[], "set quorate.endpoint to the ensemble's gRPC address"),
-        "springcloudzookeeperdiscoveryregister" => {
-            (&["true", "True", "TRUE"], "use the recipes without the starter to stay unregistered")
-        }
-        "springcloudzookeeperdiscoveryroot" => (&["/services", "services"], ROOT),
-        "springcloudzookeeperconfigroot" => (&["/config", "config"], ROOT),
-        _ if relaxed(key).starts_with("management.server.ssl.") => (&[], PLAINTEXT),
-        _ if relaxed(key).starts_with("server.ssl.") => {
+        _ if key.starts_with("managementserverssl") => (&[], PLAINTEXT),
+        _ if key.starts_with("serverssl") => {
             (&[], "configure TLS only with server.ssl.certificate and the other keys for PEM files")
         }
         _ => return None,
     };
-    value.is_none_or(|value| !value.is_empty() && !harmless.contains(&value)).then_some(advice)
+    let value = value.map(|value| value.trim().to_lowercase());
+    value.is_none_or(|value| !value.is_empty() && !harmless.contains(&value.as_str())).then_some(advice)
 }
 
 /// The key that an environment variable sets. An underscore can stand for a dot or a hyphen.
@@ -165,6 +185,7 @@ pub(super) fn relaxed(key: &str) -> String {
     key.replace(['-', '_'], "").to_lowercase()
 }
 
-fn squeezed(key: &str) -> String {
-    relaxed(key).replace('.', "")
+/// The form in which a key is compared with a variable.
+pub(super) fn squeezed(key: &str) -> String {
+    relaxed(key).replace(['.', '[', ']'], "")
 }

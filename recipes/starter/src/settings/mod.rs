@@ -4,19 +4,45 @@ pub(crate) mod check;
 pub(crate) mod client;
 pub(crate) mod job;
 mod keys;
+mod loader;
+mod location;
+mod profiles;
 mod sources;
+mod value;
 
-use std::{any::Any, collections::BTreeMap, path::PathBuf, time::Duration};
+use std::{
+    any::Any,
+    collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use quorate::Client;
-use quorate_recipes::{Config, task::OnOverrun};
+use quorate_recipes::{Config, config::ConfigBuilder, task::OnOverrun};
 use serde::{Deserialize, de::DeserializeOwned};
 
-use self::keys::Scope;
 pub(crate) use self::sources::Sources;
+use self::{
+    keys::Scope,
+    loader::{Loaded, Loader},
+    location::{Kind, Location},
+    profiles::Profiles,
+    sources::Layer,
+    value::read,
+};
 use crate::{Result, error::context};
 
+const ZOOKEEPER: &str = "spring.cloud.zookeeper";
+/// Each of these switches the registration off.
+const REGISTRATION: [&str; 6] = [
+    "spring.cloud.discovery.enabled",
+    "spring.cloud.service-registry.enabled",
+    "spring.cloud.service-registry.auto-registration.enabled",
+    "spring.cloud.zookeeper.enabled",
+    "spring.cloud.zookeeper.discovery.enabled",
+    "spring.cloud.zookeeper.discovery.register",
+];
 const CONNECT_WITHIN: Duration = Duration::from_secs(60);
 const DRAIN_DEFAULT: Duration = Duration::from_secs(5);
 const STOP_WITHIN_DEFAULT: Duration = Duration::from_secs(15);
@@ -28,7 +54,12 @@ pub(crate) struct LocalSettings {
     pub(crate) start_offline: StartOffline,
     pub(crate) cache_dir: Option<PathBuf>,
     pub(crate) profiles: Vec<String>,
+    /// The node below which services register.
+    pub(crate) discovery_root: String,
     sources: Sources,
+    layers: Vec<Layer>,
+    /// Spring's keys that have no effect.
+    ignored: Vec<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -40,15 +71,28 @@ pub(crate) enum StartOffline {
 }
 
 impl LocalSettings {
-    pub(crate) async fn load(sources: Sources) -> Result<Self> {
-        let without_profiles = sources.add_to(Config::local()).build().await?;
-        let mut profiles: Vec<String> = read(&without_profiles, "spring.profiles.active")?.unwrap_or_default();
-        profiles.retain(|profile| !profile.is_empty());
-        sources.reject_unread_files(&profiles)?;
-        let config = sources.add_to(Config::local()).profiles(profiles.clone()).build().await?;
+    pub(crate) fn load(sources: Sources) -> Result<Self> {
+        let first = Loader::load(&sources, None)?;
+        let Profiles { active, accepted } = Profiles::select(&sources.local(&first.layers, false)?, first.included)?;
+        let Loaded { mut layers, ensemble, mut ignored, .. } = Loader::load(&sources, Some(&accepted))?;
+        if ensemble.is_none() {
+            // As with Spring's bootstrap context.
+            layers.extend(Layer::contexts(&active));
+        }
+        let keep_unresolved = read(&sources.local(&layers, true)?, "quorate.keep-unresolved")?.unwrap_or(false);
+        let config = sources.local(&layers, keep_unresolved)?;
         check::reject_mistakes(&config, None)?;
+        let has_address =
+            matches!(&ensemble, Some(Location { kind: Kind::Ensemble(address), .. }) if !address.is_empty());
+        check::reject_only_zookeeper_address(&config, has_address)?;
+        ignored.extend(check::ignored_keys(&config));
+        let bootstrap = ["bootstrap.yml", "bootstrap.yaml", "bootstrap.properties"];
+        ignored.extend(bootstrap.iter().filter(|file| Path::new(file).exists()).map(|file| format!("all in {file}")));
         let name: String = read(&config, "spring.application.name")?.ok_or_else(|| {
-            let file = sources.file.as_ref().map(|file| file.display().to_string());
+            let file = layers.iter().find_map(|layer| match layer {
+                Layer::Document(document) => Some(document.path.display().to_string()),
+                _ => None,
+            });
             let file = file.as_deref().unwrap_or("application.yml, which is missing from the working directory");
             format!("spring.application.name is not set; set it in {file}")
         })?;
@@ -56,13 +100,73 @@ impl LocalSettings {
             .map_err(|error| context("spring.application.name is not valid in a path", error))?;
         let cache_dir: Option<PathBuf> = read(&config, "quorate.cache-dir")?;
         let (start_offline, cache_dir) = match (read(&config, "quorate.start-offline")?, cache_dir) {
+            (None, directory) if ensemble.is_some_and(|import| import.is_optional) => {
+                (StartOffline::Defaults, directory)
+            }
             (Some(StartOffline::Never), _) | (None, None) => (StartOffline::Never, None),
             (Some(StartOffline::Cache), None) => {
                 return Err("quorate.start-offline is `cache`, but there is no cache; set quorate.cache-dir".into());
             }
             (mode, directory) => (mode.unwrap_or(StartOffline::Cache), directory),
         };
-        Ok(Self { name, config, start_offline, cache_dir, profiles, sources })
+        let discovery_root = root(&config, "discovery", "services")?;
+        Ok(Self {
+            name,
+            config,
+            start_offline,
+            cache_dir,
+            profiles: accepted,
+            discovery_root,
+            sources,
+            layers,
+            ignored,
+        })
+    }
+
+    pub(crate) fn warn_of_ignored_keys(&self) {
+        if !self.ignored.is_empty() {
+            tracing::warn!(keys = self.ignored.join(", "), "the starter ignores these Spring settings");
+        }
+    }
+
+    /// The key that switches the registration off, if there is one.
+    pub(crate) fn registration_disabled_by(&self) -> Result<Option<&'static str>> {
+        for key in REGISTRATION {
+            if self.get(key)? == Some(false) {
+                return Ok(Some(key));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Configures the settings from all sources.
+    fn with_contexts(&self, client: &Client) -> Result<ConfigBuilder> {
+        let text = |key: &str, default: &str| {
+            self.get(&format!("{ZOOKEEPER}.config.{key}")).map(|value| value.unwrap_or_else(|| default.to_owned()))
+        };
+        let root = root(&self.config, "config", "config")?;
+        let name = text("name", &self.name)?.trim_start_matches('/').to_owned();
+        let shared = text("default-context", "application")?;
+        let separator = text("profile-separator", ",")?;
+        let mut is_enabled = true;
+        for key in ["enabled", "config.enabled"] {
+            is_enabled &= self.get(&format!("{ZOOKEEPER}.{key}"))? != Some(false);
+        }
+        let builder = Config::spring(client).root(&root).application(&name).default_context(&shared);
+        let builder = builder.profile_separator(&separator).profiles(self.profiles.iter().cloned());
+        let builder = builder.keep_unresolved(self.get("quorate.keep-unresolved")?.unwrap_or(false));
+        let mut paths = BTreeSet::new();
+        self.sources.add_to(builder, &self.layers, |layer| {
+            let path = match layer {
+                Layer::Context { is_shared, profile } => {
+                    let suffix = profile.as_ref().map_or_else(String::new, |profile| format!("{separator}{profile}"));
+                    format!("{}/{}{suffix}", root.trim_end_matches('/'), if *is_shared { &shared } else { &name })
+                }
+                Layer::Path(path) => path.clone(),
+                Layer::Document(_) => return None,
+            };
+            (is_enabled && paths.insert(path.clone())).then_some(path)
+        })
     }
 
     pub(crate) fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>> {
@@ -99,8 +203,7 @@ enum OverrunSetting {
 
 impl Settings {
     pub(crate) async fn load(local: LocalSettings, client: &Client) -> Result<Self> {
-        let builder = Config::spring(client).application(&local.name).profiles(local.profiles.clone());
-        let mut builder = local.sources.add_to(builder);
+        let mut builder = local.with_contexts(client)?;
         if let Some(directory) = &local.cache_dir {
             builder = builder.cache_in(directory);
         }
@@ -150,7 +253,8 @@ impl Settings {
         check: fn(&Option<T>) -> Result<(), &'static str>,
     ) -> Result<Option<T>> {
         let value = read(&self.config, key)?;
-        let live = self.config.live::<Option<T>>(key).validate(check).into_future().into_inner()?;
+        let live = self.config.live::<Option<T>>(key).validate(check).for_next_start();
+        let live = live.into_future().into_inner()?;
         self.validators.lock().insert(key.to_owned(), Box::new(live));
         Ok(value)
     }
@@ -177,15 +281,10 @@ fn scope(key: &str) -> Scope {
     keys::find(key).expect("the starter reads only listed keys").scope
 }
 
-/// Reads a key. An empty value counts as unset.
-fn read<T: DeserializeOwned>(config: &Config, key: &str) -> Result<Option<T>> {
-    let snapshot = config.snapshot();
-    match snapshot.setting(key).map(|setting| (setting.value, setting.origin)) {
-        Some((Some(value), _)) if value.trim().is_empty() => Ok(None),
-        // It would be valid in a path or a namespace, and separate this replica from the others.
-        Some((Some(value), origin)) if value.contains("${") => {
-            Err(format!("cannot resolve a placeholder in {key} (from {origin}); set what it refers to").into())
-        }
-        _ => Ok(snapshot.get::<Option<T>>(key)?),
-    }
+/// Reads the root of Spring's `config` or `discovery`, which may lack its leading slash.
+fn root(config: &Config, of: &str, default: &str) -> Result<String> {
+    let key = format!("{ZOOKEEPER}.{of}.root");
+    let root = format!("/{}", read::<String>(config, &key)?.as_deref().unwrap_or(default).trim_matches('/'));
+    quorate::internal::path::check(&root).map_err(|error| context(format!("{key} is not a valid path"), error))?;
+    Ok(root)
 }

@@ -2,19 +2,48 @@
 
 use std::{collections::BTreeMap, env, path::PathBuf};
 
-use quorate_recipes::config::{ConfigBuilder, Env};
+use futures_util::FutureExt;
+use quorate_recipes::config::{
+    Config, ConfigBuilder, Env,
+    files::{self, Document, Format},
+};
 
 use super::keys;
-use crate::Result;
+use crate::{Result, error::context};
 
-const FILES: [&str; 3] = ["application.yml", "application.yaml", "application.properties"];
+const JSON: &str = "SPRING_APPLICATION_JSON";
 
 /// The local sources, from the lowest precedence to the highest. Not `Debug`, because values may be secret.
 pub(crate) struct Sources {
     pub(crate) defaults: Vec<(String, String)>,
+    /// Replaces the default locations.
     pub(crate) file: Option<PathBuf>,
+    /// Those of a test, which are above all files and below all contexts.
     pub(crate) overrides: Vec<(String, String)>,
     pub(crate) variables: BTreeMap<String, String>,
+}
+
+/// A source that is above the defaults and below the environment.
+#[derive(Clone)]
+pub(super) enum Layer {
+    Document(Document),
+    /// A context of the application, or one that all applications share.
+    Context {
+        is_shared: bool,
+        profile: Option<String>,
+    },
+    /// A context that an import names.
+    Path(String),
+}
+
+impl Layer {
+    /// The usual contexts, from the lowest precedence to the highest.
+    pub(super) fn contexts(profiles: &[String]) -> impl Iterator<Item = Self> {
+        [true, false].into_iter().flat_map(move |is_shared| {
+            let profiles = [None].into_iter().chain(profiles.iter().cloned().map(Some));
+            profiles.map(move |profile| Self::Context { is_shared, profile })
+        })
+    }
 }
 
 impl Sources {
@@ -23,41 +52,52 @@ impl Sources {
             .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
             // As in the SDK.
             .filter(|(name, value)| !name.starts_with("QUORATE_") || !value.trim().is_empty());
-        let file = FILES.into_iter().map(PathBuf::from).find(|file| file.exists());
-        Self { defaults: Vec::new(), file, overrides: Vec::new(), variables: variables.collect() }
+        Self { defaults: Vec::new(), file: None, overrides: Vec::new(), variables: variables.collect() }
     }
 
-    /// Fails if Spring would also read a file in another format, such as `application-prod.yaml` for `application.yml`.
-    pub(super) fn reject_unread_files(&self, profiles: &[String]) -> Result<()> {
-        let base = self.file.clone().unwrap_or_else(|| FILES[0].into());
-        let stem = base.file_stem().unwrap_or_default().to_string_lossy();
-        let profiles = profiles.iter().map(String::as_str).chain(profiles.is_empty().then_some("default"));
-        for stem in profiles.map(|profile| format!("{stem}-{profile}")).chain([stem.to_string()]) {
-            let files = ["yml", "yaml", "properties"].map(|format| base.with_file_name(format!("{stem}.{format}")));
-            for file in files.iter().filter(|file| file.exists()) {
-                let advice = match &self.file {
-                    Some(base) if base.extension() == file.extension() => continue,
-                    Some(base) => format!("use only files with the extension of {}", base.display()),
-                    None => format!("create {}", base.with_extension(file.extension().unwrap_or_default()).display()),
-                };
-                return Err(format!("{} would not be read; {advice}", file.display()).into());
-            }
-        }
-        Ok(())
+    /// The settings of these sources and of the documents in `layers`.
+    pub(super) fn local(&self, layers: &[Layer], keep_unresolved: bool) -> Result<Config> {
+        let builder = self.add_to(Config::local().keep_unresolved(keep_unresolved), layers, |_| None)?;
+        Ok(builder.build().now_or_never().expect("local settings are built at the first poll")?)
     }
 
-    pub(super) fn add_to(&self, builder: ConfigBuilder) -> ConfigBuilder {
+    /// `path` returns the path of a layer that is a context, if it is to be read.
+    pub(super) fn add_to(
+        &self,
+        builder: ConfigBuilder,
+        layers: &[Layer],
+        mut path: impl FnMut(&Layer) -> Option<String>,
+    ) -> Result<ConfigBuilder> {
         let add =
             |builder: ConfigBuilder, (key, value): &(String, String)| builder.defaults(BTreeMap::from([(key, value)]));
+        let json = self.json()?;
+        let in_json = |name: &str| {
+            let mut settings = json.iter().flat_map(|document| &document.settings);
+            settings.any(|setting| keys::squeezed(&setting.key) == keys::squeezed(name))
+        };
         let mut variables = self.variables.clone();
-        variables.retain(|name, _| is_setting(name));
+        variables.retain(|name, _| is_setting(name) && !in_json(name));
         // A variable takes the spelling of a key in a lower layer. Otherwise, the checks would see `run.within`.
         let targets = variables.keys().filter_map(|name| Some((keys::of_variable(name)?, "")));
         let mut builder = self.defaults.iter().fold(builder.defaults(targets.collect::<BTreeMap<_, _>>()), add);
-        if let Some(file) = &self.file {
-            builder = builder.defaults_file(file);
+        let mut above_overrides = Vec::new();
+        for layer in layers {
+            match layer {
+                Layer::Document(document) => builder = builder.document(document.clone()),
+                context if self.overrides.is_empty() => builder = builder.contexts(path(context)),
+                context => above_overrides.extend(path(context)),
+            }
         }
-        self.overrides.iter().fold(builder, add).override_with(Env::of("", variables))
+        let builder = self.overrides.iter().fold(builder, add).contexts(above_overrides);
+        Ok(json.into_iter().fold(builder, ConfigBuilder::document).override_with(Env::of("", variables)))
+    }
+
+    fn json(&self) -> Result<Vec<Document>> {
+        let Some(text) = self.variables.get(JSON).filter(|text| !text.trim().is_empty()) else { return Ok(Vec::new()) };
+        let value: serde_json::Value =
+            serde_json::from_str(text).map_err(|error| context(format!("{JSON} is not valid JSON"), error))?;
+        // Compact JSON is valid YAML.
+        Ok(files::parse(format!("${JSON}").as_ref(), value.to_string().as_bytes(), Format::Yaml)?)
     }
 }
 

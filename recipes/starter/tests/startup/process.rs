@@ -29,8 +29,16 @@ pub(super) struct Process {
 impl Process {
     /// `file` is the content of application.yml.
     pub(super) fn spawn(endpoint: &str, file: &str, variables: &[(&str, &str)]) -> Self {
+        Self::with_files(endpoint, &[("application.yml", file)], variables)
+    }
+
+    pub(super) fn with_files(endpoint: &str, files: &[(&str, &str)], variables: &[(&str, &str)]) -> Self {
         let directory = TempDir::new().unwrap();
-        fs::write(directory.path().join("application.yml"), file).unwrap();
+        for (name, text) in files {
+            let path = directory.path().join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+        }
         let child = Command::new(env::current_exe().unwrap())
             .args(["--exact", "--ignored", "--nocapture", "startup::process::child_entry_point"])
             .current_dir(directory.path())

@@ -33,7 +33,8 @@ pub(super) struct Wait {
     #[command(flatten)]
     pub(super) secrets: Secrets,
 
-    /// Wait until the running replicas have applied the change, and fail if one rejects it
+    /// Wait until the running replicas have applied the change; exit with code 1 if one rejects it, 13 if one needs a
+    /// restart, or 14 if one overrides it locally
     #[arg(long)]
     wait: bool,
 
@@ -148,7 +149,16 @@ impl Wait {
         let stored = format!("the change is stored; run `quorate config show {application}` to follow it");
         let mut rollback = None;
         let result = match verdict {
-            Verdict::Applied => Ok(()),
+            Verdict::Applied => {
+                let untested = rollout.untested();
+                if self.rollback_on_failure && !untested.is_empty() {
+                    warn(format_args!(
+                        "no running replica has tested {}, so a mistake appears only at the next start; restart one first",
+                        untested.join(", ")
+                    ));
+                }
+                rollout.check_effects()
+            }
             Verdict::Pending(message) => Err(Failure::new(Exit::TimedOut, message).next(stored)),
             Verdict::Unobserved(failure) => {
                 Err(failure.context(format_args!("cannot observe the effect of revision {revision}")).next(stored))
@@ -189,15 +199,17 @@ impl Wait {
             Format::Json => output::json(&json!({
                 "revision": revision,
                 "changes": changes,
-                "replicas": replicas::json(&rollout.reports),
+                "replicas": replicas::json(&rollout.reports, |report| rollout.effect(report)),
                 "unbound": unbound.iter().map(|unbound| unbound.key).collect::<Vec<_>>(),
                 "rollback_revision": rollback,
             })),
             Format::Table => {
                 unbound.iter().for_each(warn);
-                output::line(&replicas::table(&rollout.reports, |reason| {
-                    self.secrets.display_quoting(reason, values())
-                }))
+                output::line(&replicas::table(
+                    &rollout.reports,
+                    |report| rollout.effect(report),
+                    |reason| self.secrets.display_quoting(reason, values()),
+                ))
             }
         };
         result.and(printed.map_err(Failure::from))

@@ -91,7 +91,7 @@ impl History {
     }
 }
 
-fn text(entry: &HistoryEntry, secrets: Secrets) -> String {
+pub(super) fn heading(entry: &HistoryEntry) -> String {
     let author = if entry.direct { "direct change" } else { entry.author.as_deref().unwrap_or("anonymous") };
     let heading = [
         Some(format!("revision {}", entry.revision)),
@@ -101,7 +101,11 @@ fn text(entry: &HistoryEntry, secrets: Secrets) -> String {
         entry.restores.map(|revision| format!("(restores revision {revision})")),
         (!entry.complete).then(|| "(incomplete)".to_owned()),
     ];
-    let mut lines = vec![output::plain(heading.into_iter().flatten().collect::<Vec<_>>().join("  "))];
+    output::plain(heading.into_iter().flatten().collect::<Vec<_>>().join("  "))
+}
+
+fn text(entry: &HistoryEntry, secrets: Secrets) -> String {
+    let mut lines = vec![heading(entry)];
     // The indentation keeps a message from passing as a heading or a change.
     lines.extend(
         entry.message.iter().flat_map(|message| message.lines()).map(|line| output::plain(format!("    {line}"))),

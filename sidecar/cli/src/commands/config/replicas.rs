@@ -1,7 +1,7 @@
 //! Reads and prints what replicas report about their settings.
 
 use quorate::{Client, Error, SessionId};
-use quorate_recipes::config::{ReplicaReport, ReplicaState, replica_reports};
+use quorate_recipes::config::{Effect, ReplicaReport, ReplicaState, replica_reports};
 use quorate_reports::{Area, omission};
 use serde_json::{Value, json};
 
@@ -44,10 +44,13 @@ pub(super) async fn read_permitted(
 }
 
 /// Session IDs are strings, as in the other commands, because JavaScript would round them.
-pub(super) fn json(reports: &[ReplicaReport]) -> Vec<Value> {
+pub(super) fn json(reports: &[ReplicaReport], effect: impl Fn(&ReplicaReport) -> Option<Effect>) -> Vec<Value> {
     let one = |report: &ReplicaReport| {
         let mut value = json!(report);
         value["session"] = SessionId(report.session).to_string().into();
+        if let Some(effect) = effect(report) {
+            value["effect"] = json!(effect);
+        }
         value
     };
     reports.iter().map(one).collect()
@@ -55,17 +58,27 @@ pub(super) fn json(reports: &[ReplicaReport]) -> Vec<Value> {
 
 /// A summary line and a table, with the replicas that need attention first. `display` masks the reason of a
 /// rejection.
-pub(super) fn table(reports: &[ReplicaReport], display: impl Fn(&str) -> String) -> String {
+pub(super) fn table(
+    reports: &[ReplicaReport],
+    effect: impl Fn(&ReplicaReport) -> Option<Effect>,
+    display: impl Fn(&str) -> String,
+) -> String {
     if reports.is_empty() {
         return "no running replica reports on these settings".into();
     }
     let mut counts = Vec::new();
     let mut rows = Vec::new();
-    for (state, word) in
-        [(ReplicaState::Rejected, "rejected"), (ReplicaState::Pending, "pending"), (ReplicaState::Applied, "applied")]
-    {
+    let state = |report: &ReplicaReport| match (report.state, effect(report)) {
+        (ReplicaState::Rejected, _) => "rejected",
+        (ReplicaState::Pending, _) => "pending",
+        (_, Some(Effect::Overridden)) => "overridden",
+        (_, Some(Effect::NeedsRestart)) => "needs restart",
+        (_, Some(Effect::Unused)) => "unused",
+        _ => "applied",
+    };
+    for word in ["rejected", "pending", "overridden", "needs restart", "unused", "applied"] {
         let before = rows.len();
-        rows.extend(reports.iter().filter(|report| report.state == state).map(|report| {
+        rows.extend(reports.iter().filter(|report| state(report) == word).map(|report| {
             let reasons: Vec<_> = report.rejected.iter().map(|rejection| display(&rejection.reason)).collect();
             let replica = format!("{}[{}]", report.host, report.pid);
             let revision = report.revision.to_string();

@@ -2,14 +2,14 @@
 
 use clap::Args;
 use quorate::Client;
-use quorate_recipes::config::{self, ConfigError, History, HistoryError};
+use quorate_recipes::config::{self, ConfigError, History, HistoryError, KeyChange};
 use serde_json::json;
 
 use super::{
     commit::{Change, Wait},
     differences::differences,
-    history::Scope,
-    target::Target,
+    history::{Scope, heading},
+    target::{SHARED, Target},
 };
 use crate::{
     exit::{Exit, Failure},
@@ -22,7 +22,8 @@ pub(crate) struct Rollback {
     #[command(flatten)]
     scope: Scope,
 
-    /// The change to undo, as `quorate config history` shows it [default: the latest]
+    /// The change to undo, as `quorate config history` shows it [default: the latest, unless that would delete all
+    /// settings of a context]
     revision: Option<u64>,
 
     /// Undo all changes after this revision
@@ -49,7 +50,7 @@ impl Rollback {
         let application = &self.scope.application;
         let target = &self.target;
         let command = async |client: &Client| {
-            let rollback = self.prepare(&self.scope.history(target, client)).await?.force(self.force);
+            let rollback = self.prepare(client, &self.scope.history(target, client)).await?.force(self.force);
             let checked = rollback.check().map_err(|error| self.explain(error));
             if checked.is_ok() {
                 for key in rollback.unavailable() {
@@ -59,6 +60,10 @@ impl Rollback {
                 }
             }
             let changes = rollback.changes();
+            let is_implicit = self.revision.or(self.to).is_none();
+            if is_implicit && checked.is_ok() {
+                self.refuse_to_empty(client, changes).await?;
+            }
             if self.dry_run {
                 let conflicts = rollback.conflicts();
                 let unavailable = rollback.unavailable();
@@ -78,10 +83,10 @@ impl Rollback {
         target.ensemble.with_client(command).await
     }
 
-    async fn prepare(&self, history: &History) -> Result<config::Rollback, Failure> {
+    async fn prepare(&self, client: &Client, history: &History) -> Result<config::Rollback, Failure> {
         let revision = match (self.to, self.revision) {
             (Some(revision), _) | (_, Some(revision)) => revision,
-            (None, None) => self.latest(history).await?,
+            (None, None) => self.latest(client, history).await?,
         };
         let rollback =
             async { if self.to.is_some() { history.restore(revision).await } else { history.undo(revision).await } };
@@ -89,7 +94,7 @@ impl Rollback {
     }
 
     /// A rollback is not undone implicitly, because a retry after a lost response would bring the bad value back.
-    async fn latest(&self, history: &History) -> Result<u64, Failure> {
+    async fn latest(&self, client: &Client, history: &History) -> Result<u64, Failure> {
         let application = &self.scope.application;
         let entries = self.target.within(history.entries()).await?;
         let latest = entries.first().ok_or_else(|| {
@@ -103,10 +108,48 @@ impl Rollback {
         } else if latest.time.is_none() {
             format!("revision {} is a direct deletion, which may be older than other changes", latest.revision)
         } else {
+            output::message(format_args!("the latest change is {}", heading(latest)));
+            self.mention_shared(client, latest.revision).await;
             return Ok(latest.revision);
         };
         Err(Failure::new(Exit::Refused, format_args!("cannot roll back: {reason}"))
             .next(format!("to undo it or another change, pass a revision from `quorate config history {application}`")))
+    }
+
+    /// The application also reads the shared settings, so a later change to them is the more likely cause of a failure.
+    async fn mention_shared(&self, client: &Client, revision: u64) {
+        match self.target.within(History::new(client, &self.target.root, SHARED).entries()).await {
+            Ok(entries) => {
+                if let Some(later) = entries.first().filter(|later| later.revision > revision) {
+                    output::message(format_args!(
+                        "warning: the shared settings changed later, in {}; to undo that, run `quorate config rollback \
+                         {SHARED} {}`",
+                        heading(later),
+                        later.revision
+                    ));
+                }
+            }
+            Err(failure) if failure.is(Exit::NotPermitted) => {}
+            Err(failure) => {
+                output::message(format_args!("warning: cannot check the shared settings: {}", failure.line()))
+            }
+        }
+    }
+
+    async fn refuse_to_empty(&self, client: &Client, changes: &[KeyChange]) -> Result<(), Failure> {
+        let application = &self.scope.application;
+        let prefix = self.target.context(application, Some(""));
+        for section in changes.chunk_by(|a, b| a.context == b.context) {
+            let context = &section[0].context;
+            let profile = context.strip_prefix(&prefix).map(str::to_owned);
+            let config = self.target.within(self.target.viewer(client, application, &profile)).await?;
+            if section.iter().all(|change| change.after.is_none()) && config.stored(context).len() <= section.len() {
+                output::message(differences(changes, self.wait.secrets));
+                let message = output::plain(format!("cannot roll back: that would delete all settings in {context}"));
+                return Err(Failure::new(Exit::Refused, message).next("to do that anyway, pass the revision"));
+            }
+        }
+        Ok(())
     }
 
     fn explain(&self, error: ConfigError) -> Failure {

@@ -8,7 +8,7 @@ use std::{
 
 use quorate::Client;
 use quorate_recipes::config::{
-    Committed, ConfigError, History, HistoryEntry, KeyChange, Rejection, ReplicaReport, ReplicaState,
+    Committed, ConfigError, Effect, History, HistoryEntry, KeyChange, Rejection, ReplicaReport, ReplicaState,
 };
 use tokio::time::{Instant, sleep};
 
@@ -17,9 +17,14 @@ use super::{
     replicas,
     target::{SHARED, Target},
 };
-use crate::exit::Failure;
+use crate::{
+    exit::{Exit, Failure},
+    output,
+};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a replica that reads a key on demand has to read the new value, and to report that.
+const READ_WITHIN: Duration = Duration::from_secs(2);
 
 /// A committed edit, and how the replicas have responded so far.
 pub(super) struct Rollout<'a> {
@@ -79,6 +84,7 @@ impl<'a> Rollout<'a> {
     pub(super) async fn observe(&mut self, timeout: Duration, mut health: Option<Health>) -> Verdict {
         let started = Instant::now();
         let mut is_settled = false;
+        let mut all_read = None;
         let mut observed = started;
         loop {
             let check = async {
@@ -86,7 +92,9 @@ impl<'a> Rollout<'a> {
                     if let Some(rejected) = self.read_reports().await? {
                         return Ok(Some(rejected));
                     }
-                    is_settled = self.pending() == 0;
+                    let may_read = self.count(Effect::NeedsRestart) > 0 && started.elapsed() < timeout;
+                    is_settled = self.pending() == 0
+                        && (!may_read || all_read.get_or_insert_with(Instant::now).elapsed() >= READ_WITHIN);
                 }
                 if let Some(health) = health.as_mut().filter(|health| !health.has_passed()) {
                     if let Some(Unhealthy { summary, detail }) = health.check(self.target, self.client).await? {
@@ -107,6 +115,53 @@ impl<'a> Rollout<'a> {
             }
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// What the keys of the edit do in a replica, if it has applied them and says so.
+    pub(super) fn effect(&self, report: &ReplicaReport) -> Option<Effect> {
+        let effects = self.keys.iter().filter_map(|key| report.effect(key, self.committed.revision));
+        effects.max().filter(|_| report.state == ReplicaState::Applied)
+    }
+
+    /// Fails if a replica has accepted the edit, but does not use it.
+    pub(super) fn check_effects(&self) -> Result<(), Failure> {
+        let total = self.reports.len();
+        let keys = |effect| {
+            let has =
+                |key: &&String| self.reports.iter().any(|one| one.effect(key, self.committed.revision) == Some(effect));
+            output::plain(self.keys.iter().filter(has).cloned().collect::<Vec<_>>().join(", "))
+        };
+        match (self.count(Effect::Overridden), self.count(Effect::NeedsRestart)) {
+            (0, 0) => Ok(()),
+            (0, count) => Err(Failure::new(
+                Exit::NeedsRestart,
+                format_args!(
+                    "{count} of {total} replicas have not read {} since the change",
+                    keys(Effect::NeedsRestart)
+                ),
+            )
+            .next("the change is stored; restart them, unless they read it on demand")),
+            (count, _) => Err(Failure::new(
+                Exit::Overridden,
+                format_args!("a local source overrides {} in {count} of {total} replicas", keys(Effect::Overridden)),
+            )
+            .next(
+                "the change is stored; remove the environment variable or the entry in their file, and restart them",
+            )),
+        }
+    }
+
+    fn count(&self, effect: Effect) -> usize {
+        self.reports.iter().filter(|report| self.effect(report) == Some(effect)).count()
+    }
+
+    /// The changed keys that no running replica uses, or may use.
+    pub(super) fn untested(&self) -> Vec<&'a str> {
+        let is_tested = |KeyChange { context, key, .. }: &KeyChange| {
+            let mut readers = self.reports.iter().filter(|report| report.contexts.contains(context));
+            readers.any(|report| matches!(report.effect(key, self.committed.revision), None | Some(Effect::InUse)))
+        };
+        self.committed.changes.iter().filter(|change| !is_tested(change)).map(|change| &*change.key).collect()
     }
 
     /// The keys that at least one replica ignores, and that none binds.

@@ -126,7 +126,7 @@ impl Show {
                 "contexts": config.contexts(),
                 "revision": snapshot.revision(),
                 "settings": rows,
-                "replicas": replicas::json(reports.as_deref().unwrap_or_default()),
+                "replicas": replicas::json(reports.as_deref().unwrap_or_default(), |_| None),
             }))?);
         }
         if rows.is_empty() {
@@ -139,8 +139,9 @@ impl Show {
             output::line(&output::table(["KEY", "VALUE", "FROM"], [false; 3], rows.into_iter().map(cells).collect()))?;
         }
         let values = || snapshot.settings().filter_map(|setting| Some((setting.key, setting.value?)));
-        let table =
-            |reports: Vec<_>| replicas::table(&reports, |reason| self.secrets.display_quoting(reason, values()));
+        let table = |reports: Vec<_>| {
+            replicas::table(&reports, |_| None, |reason| self.secrets.display_quoting(reason, values()))
+        };
         let replicas = reports.map_or_else(|| "the replicas were not checked".into(), table);
         output::line(&format!("\nrevision {}: {replicas}", snapshot.revision()))?;
         Ok(())

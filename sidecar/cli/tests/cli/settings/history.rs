@@ -51,7 +51,9 @@ fn rollback_detects_conflicts_and_is_safe_to_repeat() {
     assert_eq!(fixture.out(&["rollback", "orders", "--to", &first, "--dry-run"]), "/config/orders\n- max=3\n+ max=1\n");
     assert_eq!(max(), "3\n");
 
-    assert!(fixture.out(&["rollback", "orders", "-m", "too high"]).starts_with("/config/orders\n- max=3\n+ max=2\n"));
+    let undone = fixture.run(&["rollback", "orders", "-m", "too high"]);
+    assert!(undone.out.starts_with("/config/orders\n- max=3\n+ max=2\n"), "{undone:?}");
+    assert!(undone.err.starts_with(&format!("the latest change is revision {third} ")), "{undone:?}");
     fixture.run(&["rollback", "orders"]).refused(1, "is a rollback");
     assert_eq!(fixture.out(&["rollback", "orders", &third]), "no changes\n");
     assert!(fixture.out(&["history", "orders"]).contains(&format!("(undoes revision {third})\n    too high\n")));
@@ -64,4 +66,22 @@ fn rollback_detects_conflicts_and_is_safe_to_repeat() {
 
     fixture.runtime.block_on(fixture.client.delete("/config/orders/max").into_future()).unwrap();
     fixture.run(&["rollback", "orders"]).refused(1, "is a direct deletion");
+}
+
+#[test]
+fn rollback_without_a_revision_does_not_empty_a_context() {
+    let fixture = Fixture::start();
+    fixture.out(&["set", "orders", "max=1"]);
+    let import = revision(&fixture, &["set", "orders", "--profile", "prod", "db.host=one", "db.port=5432"]);
+    let shared = revision(&fixture, &["set", "application", "timeout=0"]);
+
+    let refused = fixture.run(&["rollback", "orders"]);
+
+    assert_eq!(refused.code, Some(1));
+    let hint = format!("`quorate config rollback application {shared}`");
+    for expected in ["would delete all settings in /config/orders,prod", "- db.host=one", &hint] {
+        assert!(refused.err.contains(expected), "{refused:?}");
+    }
+    assert_eq!(fixture.out(&["get", "orders", "--profile", "prod", "db.host"]), "one\n");
+    fixture.out(&["rollback", "orders", &import]);
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate::{Acl, Client, Permissions};
 use quorate_recipes::{
     Config, Instance, Registry,
-    config::History,
+    config::{Env, History},
     discovery::{Registration, Status},
 };
 use rustix::process::Signal;
@@ -208,9 +208,8 @@ fn waiting_warns_of_keys_that_no_replica_binds() {
     let fixture = Fixture::start();
     fixture.out(&["set", "orders", "pool.max=${size:1}"]);
     let pool = fixture.replica("prod", Duration::ZERO, 1);
-    pool.config().get::<Option<String>>("greeting").unwrap();
 
-    let warned = fixture.run_line("set orders size=2 greeting=hi pool.maks=3 --wait");
+    let warned = fixture.run_line("set orders size=2 pool.maks=3 --wait");
     assert_eq!(warned.err, "warning: no replica binds the key \"pool.maks\"; check its spelling\n");
     assert_eq!(fixture.json(&["set", "orders", "pool.maks=4", "--wait"])["unbound"], json!(["pool.maks"]));
     fixture.out(&["unset", "orders", "pool.maks", "--wait"]);
@@ -226,4 +225,34 @@ fn waiting_warns_of_keys_that_no_replica_binds() {
         fixture.json(&["show", "orders"])["replicas"].get(1).is_none().then_some(())
     });
     fixture.out(&["set", "orders", "typo=2", "--wait"]);
+}
+
+#[test]
+fn waiting_says_whether_a_value_is_in_use_needs_a_restart_or_is_overridden() {
+    let fixture = Fixture::start();
+    fixture.out(&["set", "orders", "pool.max=1", "db.url=${db.host}/orders", "db.host=one", "color=red"]);
+    let env = Env::of("", [("LIMIT".to_owned(), "7".to_owned())]);
+    let config = fixture.block_on(Config::spring(&fixture.client).application("orders").override_with(env)).unwrap();
+    let _pool = fixture.block_on(config.live::<u32>("pool.max")).unwrap();
+    for key in ["db.url", "color", "limit"] {
+        config.get::<String>(key).unwrap();
+    }
+    eventually_blocking("the replica reports", || fixture.json(&["show", "orders"])["replicas"].get(0).map(drop));
+
+    assert!(fixture.out(&["set", "orders", "pool.max=2", "--wait"]).contains("1 applied"));
+
+    let restart = fixture.run_line("set orders db.host=tow --wait --rollback-on-failure --health-window 0s");
+    assert_exit(&restart, 13, "1 of 1 replicas have not read db.host");
+    assert!(restart.out.contains("1 needs restart") && restart.err.contains("has tested db.host"), "{restart:?}");
+    // The replica still uses this value.
+    fixture.out(&["set", "orders", "db.host=one", "--wait"]);
+
+    let overridden = fixture.run_line("set orders limit=9 pool.max=3 --wait -o json");
+    assert_exit(&overridden, 14, "a local source overrides limit");
+    assert!(overridden.out.contains(r#""effect": "overridden""#), "{overridden:?}");
+
+    // A replica that reads a key on demand needs no restart.
+    let running = fixture.roll_out("set orders color=blue --health-window 0s");
+    eventually_blocking("the new value", || (config.get::<String>("color").unwrap() == "blue").then_some(()));
+    assert_exit(&running.end(), 0, "");
 }

@@ -1,0 +1,46 @@
+//! Reads a directory with one file for each setting, such as a mounted Kubernetes Secret.
+
+use std::{fs, io, path::Path};
+
+use super::{DEPTH_MAX, Document, FILE_BYTES_MAX, FileError, FileSetting, SETTINGS_MAX, read_bytes};
+use crate::config::{key::append, placeholders::escape};
+
+/// Reads a directory as Spring's `configtree:` does. The path of each file is a key, and its content is the literal
+/// value. Files that are not text, such as key stores, are skipped.
+///
+/// # Errors
+/// Returns an error if the directory or one of its files cannot be read, or if they exceed a limit.
+pub fn read_tree(directory: &Path) -> Result<Document, FileError> {
+    let mut settings = Vec::new();
+    collect(directory, "", &mut settings)?;
+    Ok(Document { path: directory.to_owned(), on_profile: Vec::new(), settings })
+}
+
+fn collect(directory: &Path, parent: &str, settings: &mut Vec<FileSetting>) -> Result<(), FileError> {
+    let entries = fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+    for entry in entries.map_err(|error| FileError::io(directory, error))? {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let path = entry.path();
+        let key = append(parent, &name);
+        if settings.len() >= SETTINGS_MAX || key.matches('.').count() > DEPTH_MAX {
+            return Err(FileError::new(&path, None, "there are too many files or levels; import a smaller directory"));
+        }
+        // Kubernetes keeps the real files in such directories, and links to them.
+        if name.starts_with("..") {
+            continue;
+        }
+        if path.is_dir() {
+            collect(&path, &key, settings)?;
+        } else if path.is_file()
+            && let Ok(text) = String::from_utf8(read_bytes(&path)?)
+        {
+            if text.len() > FILE_BYTES_MAX {
+                return Err(FileError::new(&path, None, "it is too large for a setting; move it out of the directory"));
+            }
+            let line = text.strip_suffix('\n').filter(|line| !line.contains('\n'));
+            let value = line.map_or(&*text, |line| line.strip_suffix('\r').unwrap_or(line));
+            settings.push(FileSetting { key, value: escape(value), line: 0 });
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,162 @@
+//! Spring's sources and keys.
+
+use quorate::Client;
+use quorate_recipes::{
+    Discovery, Registry,
+    config::{Effect, replica_reports},
+    discovery::{PayloadProfile, Status},
+};
+use quorate_testkit::wait::{PATIENCE, eventually};
+
+use super::{ensemble, process::Process, store};
+
+#[tokio::test]
+async fn each_of_springs_sources_overrides_the_base_file() {
+    let (ensemble, _client) = ensemble().await;
+    let none = ("UNUSED", "");
+    for (line, file, variable) in [
+        ("spring.profiles.group.live: [prod]", "application-prod.yml", ("SPRING_PROFILES_ACTIVE", "live")),
+        ("spring.profiles.default: prod", "application-prod.yaml", none),
+        ("spring.profiles.include: prod", "application-prod.properties", ("SPRING_PROFILES_INCLUDE", "other")),
+        ("spring.config.import: [optional:missing.yml, '${DIR}/extra[.yml]']", "etc/extra", ("DIR", "etc")),
+        ("spring.config.import: extra.yml", "extra-default.yml", ("SPRING_CONFIG_ON_NOT_FOUND", "ignore")),
+        ("", "config/application.yml", none),
+        ("", "config/db/application.yml", none),
+        ("", "etc/application.yml", ("SPRING_CONFIG_ADDITIONAL_LOCATION", "file:./etc/")),
+        ("", "etc/orders.yml", ("SPRING_CONFIG_LOCATION", "etc/orders.yml")),
+        ("", "orders.yml", ("SPRING_CONFIG_NAME", "orders")),
+    ] {
+        let base = format!("shop.mode: base\n{line}");
+        let files = [("application.yml", base.as_str()), (file, "shop.mode: prod")];
+
+        let orders = Process::with_files(&ensemble.endpoint(1), &files, &[variable]);
+
+        assert_eq!(orders.post("/setting", "shop.mode").await, "prod", "{line} {file}");
+    }
+}
+
+#[tokio::test]
+async fn secrets_are_literal_and_json_overrides_variables() {
+    let (ensemble, _client) = ensemble().await;
+    let files = [
+        (
+            "application.yml",
+            "spring.config.import: configtree:secrets/*/\nurl: db://${db.password}@${HOST}\nid: x${NONE}",
+        ),
+        ("secrets/one/db/password", "a${b}c\n"),
+        ("secrets/one/..data/url", "hidden"),
+    ];
+    let variables =
+        [("SPRING_APPLICATION_JSON", r#"{"shop": {"mode": "json"}}"#), ("SHOP_MODE", "variable"), ("HOST", "h")];
+
+    let orders = Process::with_files(&ensemble.endpoint(1), &files, &variables);
+
+    assert_eq!(orders.post("/setting", "url").await, "db://a${b}c@h");
+    assert_eq!(orders.post("/setting", "shop.mode").await, "json");
+    assert!(orders.logged("placeholder without a value").await.contains("application.yml:3"));
+}
+
+#[tokio::test]
+async fn unresolved_placeholder_can_stay_literal() {
+    let (ensemble, _client) = ensemble().await;
+
+    let orders = Process::spawn(&ensemble.endpoint(1), "template: ${name}\nquorate.keep-unresolved: true", &[]);
+
+    assert_eq!(orders.post("/setting", "template").await, "${name}");
+}
+
+#[tokio::test]
+async fn import_of_the_ensemble_places_its_contexts_as_spring_does() {
+    let (ensemble, client) = ensemble().await;
+    let base = "spring.config.import: 'zookeeper:'\nc: base\n\
+        spring.cloud.zookeeper.config: { root: settings, name: shop, default-context: common, profile-separator: '::' }";
+    let files = [("application.yml", base), ("application-prod.yml", "a: file\nb: file")];
+    for (path, value) in
+        [("common::prod/a", "shared profile"), ("shop/a", "own"), ("shop/b", "own"), ("common/c", "shared")]
+    {
+        client.set(&format!("/settings/{path}"), value).or_create().await.unwrap();
+    }
+
+    let orders = Process::with_files(&ensemble.endpoint(1), &files, &[("SPRING_PROFILES_ACTIVE", "prod")]);
+
+    for (key, expected) in [("a", "shared profile"), ("b", "file"), ("c", "shared")] {
+        assert_eq!(orders.post("/setting", key).await, expected);
+    }
+    eventually("the report", async || effect(&client, "/settings", "b").await == Some(Effect::Overridden)).await;
+}
+
+#[tokio::test]
+async fn each_switch_keeps_a_ready_service_unregistered() {
+    let (ensemble, client) = ensemble().await;
+    for key in [
+        "discovery.enabled",
+        "service-registry.enabled",
+        "service-registry.auto-registration.enabled",
+        "zookeeper.enabled",
+        "zookeeper.discovery.enabled",
+        "zookeeper.discovery.register",
+    ] {
+        let orders = Process::spawn(&ensemble.endpoint(1), &format!("spring.cloud.{key}: false"), &[]);
+
+        orders.ready().await;
+
+        assert!(client.exists("/services").await.unwrap().is_none(), "{key}");
+    }
+}
+
+#[tokio::test]
+async fn instance_starts_with_its_initial_status_until_an_operator_enables_it() {
+    let (ensemble, client) = ensemble().await;
+    let file = "spring.cloud.zookeeper.discovery:\n  root: apps\n  initial-status: OUT_OF_SERVICE\n  \
+        instance-id: orders-${random.int[10,20]}-${random.uuid}\nid: ${spring.cloud.zookeeper.discovery.instance-id}";
+    let orders = Process::spawn(&ensemble.endpoint(1), file, &[]);
+    let view = Discovery::curator(&client, "/apps").service("orders").watch().await.unwrap();
+    let instance = eventually("the instance", async || view.all().pop()).await;
+    assert_eq!(instance.effective_status(), Status::OutOfService);
+    assert!(instance.id().starts_with("orders-1") && instance.id().len() == "orders-10-".len() + 36);
+    assert_eq!(orders.post("/setting", "id").await, instance.id());
+
+    let registry = Registry::curator(&client, "/apps", PayloadProfile::Spring);
+    registry.set_status("orders", instance.id(), Status::Up).await.unwrap();
+
+    orders.ready().await;
+    view.wait_for(1, PATIENCE).await.unwrap();
+}
+
+#[tokio::test]
+async fn one_warning_names_all_ignored_keys() {
+    let (ensemble, _client) = ensemble().await;
+    let file = "server: { compression.enabled: true, ssl: { enabled: false, key-store-password: hunter2 } }\n\
+        management.endpoints.web.exposure.include: health\n\
+        spring: { cloud.zookeeper.connect-string: 'a:2181', config: { location: a.yml, import: 'optional:vault://hunter2' } }";
+
+    let orders = Process::spawn(&ensemble.endpoint(1), file, &[("SERVER_SHUTDOWN", "graceful")]);
+
+    orders.ready().await;
+    let warning = orders.logged("ignores these Spring settings").await;
+    for key in ["compression", "key-store", "exposure", "connect-string", "location in", "vault:", "server.shutdown"] {
+        assert!(warning.contains(key), "{key}");
+    }
+    assert!(orders.log().matches("ignores these").count() == 1 && !orders.log().contains("hunter2"));
+}
+
+#[tokio::test]
+async fn changed_startup_key_is_reported_as_needing_a_restart() {
+    let (ensemble, client) = ensemble().await;
+    let orders = Process::spawn(&ensemble.endpoint(1), "", &[]);
+    orders.ready().await;
+
+    store(&client, "quorate.calls.stock.timeout", "8s").await;
+    store(&client, "quorate.jobs.nightly-report.zone", "Europe/Berlin").await;
+
+    for (key, expected) in
+        [("quorate.calls.stock.timeout", Effect::NeedsRestart), ("quorate.jobs.nightly-report.zone", Effect::InUse)]
+    {
+        eventually(key, async || effect(&client, "/config", key).await == Some(expected)).await;
+    }
+}
+
+async fn effect(client: &Client, root: &str, key: &str) -> Option<Effect> {
+    let report = replica_reports(client, root, None).await.unwrap().pop()?;
+    report.effect(key, report.revision)
+}
