@@ -330,6 +330,7 @@ impl<'a> App<Check<'a>> {
         }
         running.stopping.cancel();
         let mut deadline = client.sleep(stop_within);
+        let served = CancellationToken::new();
         let serve = async {
             if result.is_none() {
                 result = client.within(stop_within, &mut server).await;
@@ -342,6 +343,7 @@ impl<'a> App<Check<'a>> {
                 );
             }
             drop(server);
+            served.cancel();
             let id = running.id();
             match client.within(DEREGISTER_TIMEOUT, registrar.deregister(&client)).await {
                 Some(Ok(())) => {}
@@ -351,14 +353,17 @@ impl<'a> App<Check<'a>> {
                 None => tracing::warn!(id, "timed out deregistering; the instance expires with its session"),
             }
         };
-        running.work.close();
-        tokio::join!(serve, client.within(stop_within, running.work.wait()));
-        running.late_work.close();
-        if !running.late_work.is_empty() {
-            deadline = client.sleep(stop_within);
-        }
-        running.drained.cancel();
-        client.within(stop_within, running.late_work.wait()).await;
+        let stop_work = async {
+            running.work.close();
+            tokio::join!(served.cancelled(), client.within(stop_within, running.work.wait()));
+            running.late_work.close();
+            if !running.late_work.is_empty() {
+                deadline = client.sleep(stop_within);
+            }
+            running.drained.cancel();
+            client.within(stop_within, running.late_work.wait()).await;
+        };
+        tokio::join!(serve, stop_work);
         // Only now, because requests and background work may have needed further locks.
         locked_work(&client).close();
         tokio::select! {

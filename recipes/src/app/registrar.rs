@@ -97,6 +97,7 @@ impl Registrar {
                     "failed to mark the instance out of service; callers may use it until it is deregistered"
                 );
             }
+            None if time.is_zero() => {}
             None => {
                 tracing::warn!(
                     path = registration.path(), timeout = ?time,

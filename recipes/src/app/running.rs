@@ -183,7 +183,7 @@ impl Running {
             loop {
                 let may_flush = app.is_late && !app.leaving.is_cancelled();
                 let start = || work(app.leaving()).map_err(describe).boxed();
-                let ended = supervisor.run(app.attempt("is restarted"), (), start).await;
+                let ended = supervisor.run(app.attempt("is restarted unless the service stops"), (), start).await;
                 if ended.failure().is_none() {
                     return;
                 }

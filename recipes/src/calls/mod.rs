@@ -49,6 +49,9 @@ use std::{error::Error, iter::successors};
 pub use grpc::Grpc;
 #[cfg(feature = "http")]
 pub use http::Http;
+#[cfg(feature = "http")]
+#[doc(hidden)]
+pub use trace::send_traced;
 
 /// Marks a call as safe to process more than once, so that it can be retried on another instance when its outcome is
 /// unknown. Insert it into the extensions of the request.

@@ -6,15 +6,47 @@ use crate::discovery::Instance;
 
 /// Creates the span of one attempt. The fields follow the OpenTelemetry semantic conventions.
 pub(super) fn attempt_span(operation: &str, service: &str, instance: &Instance) -> Span {
+    let span = client_span(operation);
+    if !span.is_disabled() {
+        span.record("peer.service", service).record("quorate.instance.id", instance.id());
+        span.record("server.address", instance.address());
+        span.record("server.port", instance.destination().map(|(_, port)| i64::from(port)));
+    }
+    span
+}
+
+/// Sends a request that no balancer handles in a client span, and with its trace context.
+#[cfg(feature = "http")]
+pub async fn send_traced(
+    mut request: reqwest::Request,
+    extensions: &mut http::Extensions,
+    next: reqwest_middleware::Next<'_>,
+) -> reqwest_middleware::Result<reqwest::Response> {
+    let span = client_span(request.method().as_str());
+    span.record("server.address", request.url().host_str());
+    span.record("server.port", request.url().port_or_known_default().map(i64::from));
+    describe_http(&span, &request);
+    span.in_scope(|| inject(request.headers_mut()));
+    let response = tracing::Instrument::instrument(next.run(request, extensions), span.clone()).await;
+    let status = response.as_ref().ok().map(reqwest::Response::status);
+    span.record("http.response.status_code", status.map(|status| i64::from(status.as_u16())));
+    if status.is_none_or(|status| status.is_server_error()) {
+        let error_type = if status.is_some() { "server_error" } else { "request" };
+        span.record("error.type", error_type).record("otel.status_code", "error");
+    }
+    response
+}
+
+fn client_span(operation: &str) -> Span {
     tracing::info_span!(
         "quorate.call",
         otel.name = operation,
         otel.kind = "client",
         otel.status_code = Empty,
-        peer.service = service,
-        server.address = instance.address(),
-        server.port = instance.destination().map(|(_, port)| i64::from(port)),
-        quorate.instance.id = instance.id(),
+        peer.service = Empty,
+        server.address = Empty,
+        server.port = Empty,
+        quorate.instance.id = Empty,
         http.request.method = Empty,
         url.full = Empty,
         http.response.status_code = Empty,

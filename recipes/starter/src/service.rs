@@ -3,12 +3,16 @@
 use std::{
     collections::BTreeMap,
     fmt::{self, Display},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
 use axum::{Router, routing::MethodRouter};
 use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
+use quorate::internal::shared_state;
 use quorate_recipes::{
     Election, Job, Locks, Partitions,
     app::{Check, Running},
@@ -284,8 +288,14 @@ impl<S: Clone + Send + Sync + 'static> Service<S> {
             let locks = Locks::new(parts.boot.client(), path)?;
             let locks = locks.name(name).wait(MIGRATION_MAX).run_within(MIGRATION_MAX);
             let locks = locks.on_overrun(parts.boot.settings.on_overrun);
-            let work =
-                async move { locks.run("migration", |lock| work(state, lock).map_err(Into::<Error>::into)).await };
+            let outcome = shared_state::<MigrationOutcome>(parts.boot.client());
+            let work = move |lock| async move {
+                outcome.is_incomplete.store(true, Relaxed);
+                work(state, lock).await.map_err(Into::<Error>::into)?;
+                outcome.is_incomplete.store(false, Relaxed);
+                Ok(())
+            };
+            let work = async move { locks.run("migration", work).await };
             parts.migrations.push(Step { name: name.to_owned(), work: work.boxed() });
             Ok(())
         })
@@ -360,6 +370,12 @@ pub(crate) struct Parts {
 pub(crate) struct Step {
     pub(crate) name: String,
     pub(crate) work: BoxFuture<'static, Result<()>>,
+}
+
+/// Outlives a start that a signal has abandoned.
+#[derive(Default)]
+pub(crate) struct MigrationOutcome {
+    pub(crate) is_incomplete: AtomicBool,
 }
 
 /// Spawns a declared task.

@@ -10,10 +10,14 @@ use std::{
     fmt::{self, Display},
     path::PathBuf,
     process::ExitCode,
+    sync::atomic::Ordering::Relaxed,
     time::Duration,
 };
 
-use quorate::{Client, ClientBuilder, internal::locked_work};
+use quorate::{
+    Client, ClientBuilder,
+    internal::{locked_work, shared_state},
+};
 use quorate_recipes::{CancellationToken, app::Running, task::describe};
 #[cfg(feature = "testing")]
 use tokio::sync::oneshot;
@@ -28,6 +32,7 @@ use crate::{
     management::Management,
     middleware,
     server::{Limits, ListenAddress, Server, ServerTls},
+    service::MigrationOutcome,
     settings::{self, LocalSettings, Settings, Sources},
     signals::{STARTUP_LIMIT, Signals},
     telemetry::{Metrics, Telemetry, report_failure},
@@ -243,8 +248,13 @@ impl Launcher {
         let server = match wired {
             Some(Ok(server)) if !self.stop.is_cancelled() => server,
             abandoned => {
+                let migration = shared_state::<MigrationOutcome>(&client);
                 self.abandon(client).await;
-                return abandoned.transpose().map(drop);
+                abandoned.transpose()?;
+                if migration.is_incomplete.load(Relaxed) {
+                    return Err("a migration failed during the shutdown; see the log".into());
+                }
+                return Ok(());
             }
         };
 

@@ -25,6 +25,7 @@ use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 const SILENT: &str = "";
 const HALF_A_REQUEST: &str = "GET / HTTP/1.1\r\nhost: a\r\n";
 const ONE_REQUEST: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
+const HALF_AN_UPLOAD: &str = "POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 2\r\n\r\na";
 
 fn builder() -> TestServiceBuilder {
     TestService::builder().set("spring.application.name", "orders")
@@ -33,7 +34,10 @@ fn builder() -> TestServiceBuilder {
 async fn wiring(boot: Boot) -> Result<Service<u32>> {
     boot.meter().u64_counter("orders.items").build().add(3, &[KeyValue::new("region", "eu")]);
     boot.client().metrics().count("orders:paid_total", &[]);
-    let existing: Router = Router::new().route("/", get(async || "ok"));
+    for name in ["twice", "twice_total"] {
+        boot.meter().u64_counter(name).build().add(1, &[KeyValue::new("1st:try", "yes")]);
+    }
+    let existing: Router = Router::new().route("/", get(async || "ok").post(async |body: String| body));
     Ok(boot.service(7).router(existing).grpc(tonic_health::server::health_reporter().1))
 }
 
@@ -63,7 +67,7 @@ async fn idle_connections_are_closed_on_both_ports() {
     let service = builder().set("server.tomcat.connection-timeout", "200ms").start(wiring).await.unwrap();
 
     for url in [service.url(""), service.management_url("")] {
-        for text in [SILENT, HALF_A_REQUEST, ONE_REQUEST] {
+        for text in [SILENT, HALF_A_REQUEST, ONE_REQUEST, HALF_AN_UPLOAD] {
             // A reset also closes it.
             drop(soon("the server to close", open(&url, text).await.read_to_end(&mut Vec::new())).await);
         }
@@ -98,6 +102,7 @@ async fn metrics_include_those_of_the_application_and_the_process() {
     ] {
         assert!(text.contains(series), "no {series} in {text}");
     }
+    assert_eq!(text.matches(r#"twice_total{key_1st_try="yes"} 1"#).count(), 1, "{text}");
 }
 
 fn name_the_callee<'a>(

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use axum::http::Extensions;
 use quorate::metrics::Metrics;
-use quorate_recipes::calls::Http;
+use quorate_recipes::calls::{Http, send_traced};
 use reqwest::{Client, Request, Response};
 use reqwest_middleware::{ClientBuilder, ClientWithMiddleware, Error, Middleware, Next};
 
@@ -123,7 +123,7 @@ impl Middleware for Services {
             None => {
                 // A middleware can pass on the extensions of another request.
                 extensions.remove::<CalledService>();
-                routing::TO_INSTANCE.scope(false, next.run(request, extensions)).await
+                routing::TO_INSTANCE.scope(false, send_traced(request, extensions, next)).await
             }
         };
         response.map_err(tls::explain_missing_feature)

@@ -34,11 +34,12 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
+use super::upload::Upload;
 use crate::{Result, Shutdown, settings::LocalSettings};
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
-/// Stands for no timeout. hyper panics if a deadline overflows.
-const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+/// Stands for no timeout. hyper panics if a deadline overflows, and Linux accepts at most 2^31 ms.
+const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 24 * 3600);
 const IDLE_MIN: Duration = Duration::from_secs(1);
 /// Short, so that a probe behind hundreds of idle connections still gets its response within a second.
 const MANAGEMENT_IDLE_MIN: Duration = Duration::from_millis(40);
@@ -47,7 +48,7 @@ const MANAGEMENT_IDLE_MIN: Duration = Duration::from_millis(40);
 #[derive(Clone, Copy)]
 pub(crate) struct Limits {
     connections: usize,
-    /// For the handshake and the headers of the first request.
+    /// For the handshake and the headers of the first request, and for an upload or a download that makes no progress.
     first_request: Duration,
     keep_alive: Duration,
     /// A connection that is newer, or has had a request since, is not closed to admit another.
@@ -77,7 +78,7 @@ impl Limits {
 
 /// As in Tomcat, -1 and zero disable a timeout.
 fn read_timeout(local: &LocalSettings, key: &str) -> Result<Option<Duration>> {
-    if local.get::<String>(key)?.is_some_and(|text| text.starts_with("-1")) {
+    if local.get::<String>(key)?.is_some_and(|text| text.trim_end_matches(char::is_alphabetic) == "-1") {
         return Ok(Some(TIMEOUT_MAX));
     }
     Ok(local.get::<Duration>(key)?.map(|limit| if limit.is_zero() { TIMEOUT_MAX } else { limit.min(TIMEOUT_MAX) }))
@@ -204,6 +205,9 @@ impl Port {
         socket.set_nodelay(true)?;
         // Detects a peer that has vanished during a request or a stream.
         SockRef::from(&socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(TIMEOUT_DEFAULT))?;
+        // Detects a peer that has stopped reading.
+        #[cfg(target_os = "linux")]
+        SockRef::from(&socket).set_tcp_user_timeout(Some(self.limits.first_request))?;
         let stream = match &self.tls {
             Some(tls) => tls.accept(socket).await.inspect_err(|error| self.log_handshake(peer, error))?,
             None => socket.into(),
@@ -219,7 +223,9 @@ impl Port {
             request.extensions_mut().insert(shutdown.clone());
             request.extensions_mut().insert(scheme.clone());
             let is_last = request.version() == Version::HTTP_11 && draining.is_cancelled();
-            router.call(request).map_ok(move |mut response| {
+            // A gRPC stream can pause for any time, and does not occupy a connection of its own.
+            let limit = if request.version() == Version::HTTP_2 { TIMEOUT_MAX } else { self.limits.first_request };
+            router.call(request.map(|body| Upload::new(body, limit))).map_ok(move |mut response| {
                 // An upgrade has its own value.
                 if is_last {
                     response.headers_mut().entry(CONNECTION).or_insert(HeaderValue::from_static("close"));

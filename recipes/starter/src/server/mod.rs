@@ -3,6 +3,7 @@
 mod address;
 mod connections;
 mod tls;
+mod upload;
 
 use std::{collections::BTreeMap, convert::Infallible, net::IpAddr, panic::AssertUnwindSafe, time::Duration};
 

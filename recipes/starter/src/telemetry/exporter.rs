@@ -83,6 +83,11 @@ fn transport(variables: &Variables<impl Fn(&str) -> Option<String>>, warnings: &
     {
         warnings.push(unsupported(&name, &value, "none, or gzip with http/protobuf"));
     }
+    if let Some((name, value)) = variables.of_exporter("TIMEOUT")
+        && !matches!(value.parse::<u64>(), Ok(1..))
+    {
+        warnings.push(unsupported(&name, &value, "a positive number of milliseconds"));
+    }
     let has_tls = match endpoint.as_ref().map_or(Some("http"), Uri::scheme_str) {
         Some("http") => false,
         Some("https") => true,

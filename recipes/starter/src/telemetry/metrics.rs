@@ -1,11 +1,11 @@
 //! One meter provider for the metrics of the application, the client and the process.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use opentelemetry::metrics::{Meter, MeterProvider};
 use opentelemetry_otlp::MetricExporter;
 use opentelemetry_sdk::metrics::{MeterProviderBuilder, PeriodicReader, SdkMeterProvider};
-use prometheus::{Registry, TextEncoder};
+use prometheus::{Registry, TextEncoder, proto::MetricType};
 use quorate::metrics::{OtelRecorder, Recorder};
 use quorate_common::otel::{Variables, unsupported};
 
@@ -78,7 +78,26 @@ impl Metrics {
             if family.help().is_empty() {
                 family.set_help("Recorded by the application".into());
             }
+            // One invalid line would make Prometheus reject the whole page.
+            let reserved = if family.get_field_type() == MetricType::HISTOGRAM { "le" } else { "" };
+            for metric in family.mut_metric() {
+                let mut labels = metric.take_label();
+                for label in &mut labels {
+                    let name = label.name().replace(':', "_");
+                    let is_valid = name != reserved && !name.starts_with(|first: char| first.is_ascii_digit());
+                    label.set_name(if is_valid { name } else { format!("key_{name}") });
+                }
+                metric.set_label(labels);
+            }
         }
+        let mut names = BTreeSet::new();
+        families.retain(|family| {
+            let is_new = names.insert(family.name().to_owned());
+            if !is_new {
+                tracing::warn!(name = family.name(), "omitting one of two metrics with the same name; rename it");
+            }
+            is_new
+        });
         TextEncoder::new().encode_to_string(&families).expect("gathered families have names and samples")
     }
 

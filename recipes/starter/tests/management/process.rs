@@ -131,7 +131,12 @@ type Orders = (Locks, HttpClient, Grpc);
 
 async fn orders(boot: Boot) -> Result<Service<Orders>> {
     let state = (boot.locks("orders")?, boot.http(["stock"]).await?, boot.grpc("stock").await?);
-    Ok(boot.service(state).route("/orders/{id}", get(pay)))
+    Ok(boot.service(state).route("/orders/{id}", get(pay)).route("/outside", get(call_outside)))
+}
+
+async fn call_outside(State((_, http, _)): State<Orders>, url: String) -> Result<(), Problem> {
+    http.get(url).send().await?.error_for_status()?;
+    Ok(())
 }
 
 async fn pay(State((locks, http, grpc)): State<Orders>) -> Result<(), Problem> {

@@ -49,9 +49,12 @@ async fn one_trace_continues_through_the_lock_to_the_called_service() {
     let parent = format!("00-{}-{}-01", "ab".repeat(16), "cd".repeat(8));
     let status = http().get(orders.url("/orders/7")).header("traceparent", parent).send().await.unwrap().status();
     assert_eq!(status, 200);
+    http().get(orders.url("/outside")).body(stock.url("/fail")).send().await.unwrap();
     orders.stop().await;
     stock.stop().await;
 
+    let outside: Vec<_> = ancestry(&collector, "stock GET /fail").into_iter().map(|span| span.name).collect();
+    assert_eq!(outside, ["stock GET /fail", "orders GET", "orders GET /outside"]);
     for (server, client) in [
         ("stock GET /items/{id}", "orders GET"),
         ("stock grpc.health.v1.Health/Check", "orders grpc.health.v1.Health/Check"),
