@@ -130,7 +130,7 @@ struct Unresolved {
 /// Rejects a value that consists of an unresolved placeholder, and warns of one that contains it.
 fn check_resolved(value: String, unresolved: Option<Unresolved>, key: &Key, entry: &Entry) -> Result<String, Unusable> {
     match unresolved {
-        Some(Unresolved { kept, written }) if value == kept => return Err(Unusable::Unresolved(written.into())),
+        Some(Unresolved { kept, written }) if value.trim() == kept => return Err(Unusable::Unresolved(written.into())),
         // The variables of a shell often contain its own placeholders.
         Some(_) if !is_unprefixed(key, entry) => tracing::warn!(
             key = entry.written, origin = %entry.origin,

@@ -39,6 +39,8 @@ async fn mistakes_fail_the_start_with_advice_and_without_secrets() {
         ("quorate.namespace: ${MISSING}", "quorate.namespace (from application.yml:1): its placeholder ${MISSING}"),
         ("quorate.namespace: a-${MISSING}", "cannot resolve a placeholder in quorate.namespace"),
         ("variant: ${MISSING}", "variant (from application.yml:1): its placeholder ${MISSING} has no value"),
+        ("variant: |\n  ${MISSING}\n", "its placeholder ${MISSING} has no value"),
+        ("variant: '${MISSING} '", "its placeholder ${MISSING} has no value"),
         ("info.version: @project.version@", "Maven property"),
         ("spring.profiles.active: '@env@'", "Maven property"),
         ("spring.config.import: missing.yml", "missing.yml: the file does not exist"),
