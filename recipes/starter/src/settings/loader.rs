@@ -1,7 +1,8 @@
 //! Finds the documents and contexts that Spring Boot would read, in its order of precedence.
 //!
 //! The files decide which profiles are active, and the profiles decide which files are read. So there are two passes,
-//! and the first one reads only what does not depend on a profile.
+//! and the first one reads only what does not depend on a profile. Each pass starts at the highest precedence,
+//! because a file that several locations name belongs to the first one that reads it.
 
 use std::{
     collections::BTreeSet,
@@ -35,6 +36,8 @@ pub(super) struct Loaded {
     pub(super) ensemble: Option<Location>,
     /// Keys that have no effect where they are.
     pub(super) ignored: Vec<String>,
+    /// Each file is read once, which also breaks a cycle of imports.
+    visited: BTreeSet<PathBuf>,
 }
 
 /// A layer, and whether it is there because of a profile.
@@ -46,15 +49,15 @@ pub(super) struct Loader<'a> {
     profiles: Option<&'a [String]>,
     names: Vec<String>,
     ignores_missing: bool,
-    /// Each file is read once, which also breaks a cycle of imports.
-    visited: BTreeSet<PathBuf>,
-    /// The documents so far, for the placeholders in imports.
+    /// The result of the first pass, whose files a profile does not move.
+    first: Loaded,
+    /// The documents of the current location so far, for the placeholders in imports.
     seen: Vec<Layer>,
     loaded: Loaded,
 }
 
 impl<'a> Loader<'a> {
-    pub(super) fn load(sources: &'a Sources, profiles: Option<&'a [String]>) -> Result<Loaded> {
+    pub(super) fn load(sources: &'a Sources, profiles: Option<&'a [String]>, first: Loaded) -> Result<Loaded> {
         let initial = sources.local(&[], false)?;
         let list = |key| read::<Vec<String>>(&initial, key);
         let on_not_found: Option<String> = read(&initial, "spring.config.on-not-found")?;
@@ -63,7 +66,7 @@ impl<'a> Loader<'a> {
             profiles,
             names: list("spring.config.name")?.unwrap_or_else(|| vec!["application".into()]),
             ignores_missing: on_not_found.is_some_and(|action| action.eq_ignore_ascii_case("ignore")),
-            visited: BTreeSet::new(),
+            first,
             seen: Vec::new(),
             loaded: Loaded::default(),
         };
@@ -75,9 +78,10 @@ impl<'a> Loader<'a> {
         for key in ["spring.config.additional-location", "spring.config.import"] {
             groups.extend(loader.parse(&list(key)?.unwrap_or_default(), Path::new("")));
         }
-        for group in groups {
+        for group in groups.into_iter().rev() {
             let found = loader.import(&[group], false)?;
-            loader.loaded.layers.extend(found.into_iter().map(|(layer, _)| layer));
+            loader.loaded.layers.splice(..0, found.into_iter().map(|(layer, _)| layer));
+            loader.seen.clear();
         }
         loader.loaded.included.splice(..0, list("spring.profiles.include")?.unwrap_or_default());
         Ok(loader.loaded)
@@ -99,35 +103,39 @@ impl<'a> Loader<'a> {
 
     /// Reads the locations with all that they import, from the lowest precedence to the highest.
     fn import(&mut self, groups: &[Vec<Location>], is_conditional: bool) -> Result<Vec<Found>> {
-        let mut found = Vec::new();
-        let mut raised = Vec::new();
-        for location in groups.iter().flatten() {
-            for (layer, is_of_profile) in self.read(location, None, is_conditional)? {
-                if is_of_profile { raised.push((layer, false)) } else { found.push((layer, false)) }
-            }
+        let mut level = Vec::new();
+        for location in groups.iter().flatten().rev() {
+            level.splice(..0, self.read(location, None, is_conditional)?);
         }
+        let (raised, mut found): (Vec<_>, _) =
+            self.with_imports(level, is_conditional)?.into_iter().partition(|(_, is_of_profile)| *is_of_profile);
         let Some(profiles) = self.profiles else { return Ok(found) };
-        for group in groups {
+        let mut level = Vec::new();
+        for group in groups.iter().rev() {
             if let [location @ Location { kind: Kind::Ensemble(address), .. }] = &group[..] {
-                found.extend(self.contexts(location, address));
+                level.splice(..0, self.contexts(location, address));
             }
-            for profile in profiles {
-                for location in group {
-                    found.extend(self.read(location, Some(profile), true)?.into_iter().map(|(layer, _)| (layer, true)));
+            for profile in profiles.iter().rev() {
+                for location in group.iter().rev() {
+                    level.splice(..0, self.read(location, Some(profile), true)?);
                 }
             }
         }
+        found.extend(self.with_imports(level, true)?);
         // Spring raises what these files import for a profile above the files of the profiles, by one level only.
-        found.append(&mut raised);
+        found.extend(raised.into_iter().map(|(layer, _)| (layer, false)));
         Ok(found)
     }
 
+    /// Reads a location without its imports.
     fn read(&mut self, location: &Location, profile: Option<&str>, is_conditional: bool) -> Result<Vec<Found>> {
         let mut documents = Vec::new();
         match &location.kind {
             Kind::Tree(pattern) if profile.is_none() => {
                 for directory in location.directories(pattern)? {
-                    documents.push(files::read_tree(&directory)?);
+                    if self.visit(&directory, is_conditional) {
+                        documents.push(files::read_tree(&directory)?);
+                    }
                 }
             }
             Kind::Unsupported(prefix) if profile.is_none() => {
@@ -149,7 +157,7 @@ impl<'a> Loader<'a> {
             if !is_required && !path.try_exists().unwrap_or(true) {
                 continue;
             }
-            if self.visited.insert(fs::canonicalize(&path).unwrap_or_else(|_| path.clone())) {
+            if self.visit(&path, is_conditional) {
                 documents.extend(files::read(&path, format)?);
             }
         }
@@ -157,14 +165,41 @@ impl<'a> Loader<'a> {
             Some(profiles) => document.is_active(profiles),
             None => document.on_profile.is_empty(),
         });
+        if is_conditional && self.loaded.ensemble.is_some() {
+            documents.iter_mut().for_each(|document| self.ignore_context_keys(document));
+        }
+        Ok(documents.into_iter().map(|document| (Layer::Document(document), profile.is_some())).collect())
+    }
+
+    /// Returns whether the path is to be read here.
+    fn visit(&mut self, path: &Path, is_conditional: bool) -> bool {
+        let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+        !(is_conditional && self.first.visited.contains(&path)) && self.loaded.visited.insert(path)
+    }
+
+    /// Spring has selected its contexts before it reads this document, and both must read the same nodes.
+    fn ignore_context_keys(&mut self, document: &mut Document) {
+        let late =
+            document.settings.extract_if(.., |one| relaxed(&one.key).starts_with("spring.cloud.zookeeper.config."));
+        let path = document.path.display();
+        self.loaded.ignored.extend(late.map(|one| format!("{} in {path} (after the `zookeeper:` import)", one.key)));
+    }
+
+    /// Adds after each document what it imports.
+    fn with_imports(&mut self, level: Vec<Found>, is_conditional: bool) -> Result<Vec<Found>> {
+        self.seen.extend(level.iter().map(|(layer, _)| layer.clone()));
         let mut found = Vec::new();
-        for document in documents {
-            found.extend(self.with_imports(document, is_conditional)?);
+        for (layer, is_of_profile) in level.into_iter().rev() {
+            if let Layer::Document(document) = &layer {
+                let imported = self.imports_of(document, is_conditional)?.into_iter();
+                found.splice(..0, imported.map(|(layer, is_raised)| (layer, is_raised || is_of_profile)));
+            }
+            found.insert(0, (layer, is_of_profile));
         }
         Ok(found)
     }
 
-    fn with_imports(&mut self, document: Document, is_conditional: bool) -> Result<Vec<Found>> {
+    fn imports_of(&mut self, document: &Document, is_conditional: bool) -> Result<Vec<Found>> {
         let is_conditional = is_conditional || !document.on_profile.is_empty();
         let path = document.path.display();
         for setting in &document.settings {
@@ -182,20 +217,16 @@ impl<'a> Loader<'a> {
                 self.loaded.ignored.push(format!("{} in {path}", setting.key));
             }
         }
-        self.seen.push(Layer::Document(document.clone()));
-        let included = self.own_list(&document, "spring.profiles.include")?;
-        self.loaded.included.splice(..0, included);
+        let included = self.own_list(document, "spring.profiles.include", is_conditional)?;
         let directory = document.path.parent().unwrap_or(Path::new(""));
-        let imports = self.parse(&self.own_list(&document, "spring.config.import")?, directory);
+        let imports = self.parse(&self.own_list(document, "spring.config.import", is_conditional)?, directory);
         let imported = self.import(&imports, is_conditional);
-        let mut found =
-            imported.map_err(|error| context(format!("cannot import the settings that {path} lists"), error))?;
-        found.insert(0, (Layer::Document(document), false));
-        Ok(found)
+        self.loaded.included.extend(included);
+        imported.map_err(|error| context(format!("cannot import the settings that {path} lists"), error))
     }
 
     /// The list that this document sets, with its placeholders resolved. Other sources add to it, and do not override it.
-    fn own_list(&self, document: &Document, key: &str) -> Result<Vec<String>> {
+    fn own_list(&self, document: &Document, key: &str, is_conditional: bool) -> Result<Vec<String>> {
         let mut own = document.clone();
         own.settings.retain(|setting| relaxed(setting.key.split('[').next().unwrap_or_default()) == key);
         if own.settings.is_empty() {
@@ -203,11 +234,13 @@ impl<'a> Loader<'a> {
         }
         // No variable overrides this spelling.
         own.settings.iter_mut().for_each(|setting| setting.key.insert_str(0, "own."));
-        let config = self.sources.local(&[&self.seen[..], &[Layer::Document(own)]].concat(), false)?;
+        let earlier = if is_conditional { &self.first.layers[..] } else { &[] };
+        let layers = [earlier, &self.seen, &self.loaded.layers, &[Layer::Document(own)]].concat();
+        let config = self.sources.local(&layers, false)?;
         Ok(read(&config, &format!("own.{key}"))?.unwrap_or_default())
     }
 
-    /// The contexts of a `zookeeper:` import. Their names depend on keys that later files can set.
+    /// The contexts of a `zookeeper:` import. Their names are resolved once all files are read.
     fn contexts(&mut self, location: &Location, address: &str) -> Vec<Found> {
         if self.loaded.ensemble.replace(location.clone()).is_some() {
             return Vec::new();

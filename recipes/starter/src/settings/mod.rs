@@ -72,9 +72,10 @@ pub(crate) enum StartOffline {
 
 impl LocalSettings {
     pub(crate) fn load(sources: Sources) -> Result<Self> {
-        let first = Loader::load(&sources, None)?;
-        let Profiles { active, accepted } = Profiles::select(&sources.local(&first.layers, false)?, first.included)?;
-        let Loaded { mut layers, ensemble, mut ignored, .. } = Loader::load(&sources, Some(&accepted))?;
+        let first = Loader::load(&sources, None, Loaded::default())?;
+        let Profiles { active, accepted } =
+            Profiles::select(&sources.local(&first.layers, false)?, first.included.clone())?;
+        let Loaded { mut layers, ensemble, mut ignored, .. } = Loader::load(&sources, Some(&accepted), first)?;
         if ensemble.is_none() {
             // As with Spring's bootstrap context.
             layers.extend(Layer::contexts(&active));

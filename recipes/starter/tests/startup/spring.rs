@@ -86,6 +86,32 @@ async fn import_of_the_ensemble_places_its_contexts_as_spring_does() {
 }
 
 #[tokio::test]
+async fn file_that_two_locations_name_has_the_higher_precedence() {
+    let (ensemble, _client) = ensemble().await;
+    let files = [("application.yml", "a: twice"), ("config/application.yml", "a: once")];
+
+    let orders =
+        Process::with_files(&ensemble.endpoint(1), &files, &[("SPRING_CONFIG_ADDITIONAL_LOCATION", "file:./")]);
+
+    assert_eq!(orders.post("/setting", "a").await, "twice");
+}
+
+#[tokio::test]
+async fn file_of_a_profile_cannot_move_contexts_that_are_already_imported() {
+    let (ensemble, client) = ensemble().await;
+    let files = [
+        ("application.yml", "spring.config.import: 'zookeeper:'"),
+        ("application-default.yml", "spring.cloud.zookeeper.config.root: settings"),
+    ];
+    store(&client, "a", "stored").await;
+
+    let orders = Process::with_files(&ensemble.endpoint(1), &files, &[]);
+
+    assert_eq!(orders.post("/setting", "a").await, "stored");
+    assert!(orders.logged("ignores these Spring settings").await.contains("config.root in application-default.yml"));
+}
+
+#[tokio::test]
 async fn each_switch_keeps_a_ready_service_unregistered() {
     let (ensemble, client) = ensemble().await;
     for key in [
