@@ -1,5 +1,6 @@
 //! Settings, declarations, calls, signals and offline starts.
 
+mod differential;
 mod https;
 mod process;
 mod spring;

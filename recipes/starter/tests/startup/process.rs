@@ -1,6 +1,7 @@
 //! Runs a service in a child process, with its own working directory, environment and signals.
 
 use std::{
+    collections::BTreeMap,
     env, fs,
     future::pending,
     io,
@@ -24,6 +25,7 @@ use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 pub(super) struct Process {
     child: Child,
     directory: TempDir,
+    shows_log: bool,
 }
 
 impl Process {
@@ -51,7 +53,21 @@ impl Process {
             .kill_on_drop(true)
             .spawn()
             .unwrap();
-        Self { child, directory }
+        Self { child, directory, shows_log: true }
+    }
+
+    /// For a test that starts too many processes to show all of their logs.
+    pub(super) fn hide_log(&mut self) {
+        self.shows_log = false;
+    }
+
+    /// Waits until the service listens or exits.
+    pub(super) async fn has_started(&mut self) -> bool {
+        eventually("the start or the exit", async || match self.child.try_wait().unwrap() {
+            Some(_) => Some(false),
+            None => self.log().contains("service is listening").then_some(true),
+        })
+        .await
     }
 
     pub(super) fn log(&self) -> String {
@@ -96,7 +112,9 @@ impl Process {
 impl Drop for Process {
     fn drop(&mut self) {
         // The test harness shows this if the test fails.
-        eprintln!("{}", self.log());
+        if self.shows_log || std::thread::panicking() {
+            eprintln!("{}", self.log());
+        }
     }
 }
 
@@ -141,6 +159,7 @@ async fn orders(boot: Boot) -> anyhow::Result<Service<Orders>> {
         .job("nightly-report", |_, _| async { Err::<(), _>(ReportError(io::Error::other("disk is full"))) })
         .route("/peer", get(|ConnectInfo(peer): ConnectInfo<SocketAddr>| async move { peer.ip().to_string() }))
         .route("/setting", post(setting))
+        .route("/settings", post(settings))
         .route("/http", post(call_http))
         .route("/grpc", post(call_grpc))
         .grpc(tonic_health::server::health_reporter().1);
@@ -184,6 +203,11 @@ fn block() {
 
 async fn setting(State(orders): State<Orders>, key: String) -> String {
     orders.boot.config().get::<String>(&key).unwrap_or_else(describe)
+}
+
+/// Returns the settings below a prefix in JSON.
+async fn settings(State(orders): State<Orders>, prefix: String) -> String {
+    serde_json::to_string(&orders.boot.config().bind::<BTreeMap<String, String>>(&prefix).unwrap()).unwrap()
 }
 
 async fn call_http(State(orders): State<Orders>, url: String) -> String {
