@@ -95,7 +95,7 @@ def generate() -> None:
 def check() -> None:
     check_generated_files()
     check_released_fields(kustomize(PLAIN) + parse((PLAIN / "observers/daemonset.yaml").read_text()))
-    documents = kustomize(PLAIN) + ordered_manifests()
+    documents = kustomize(PLAIN) + ordered_manifests() + parse((DEPLOY / "embedded/statefulset.yaml").read_text())
     for values in VALUE_SETS:
         output(BIN / "helm", "lint", "--strict", CHART, f"--set={values}")
         documents += render(values)

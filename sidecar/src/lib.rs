@@ -40,8 +40,10 @@ pub use sidecar::{Addresses, Running, ServerError, Sidecar, SidecarError};
 #[doc(hidden)]
 pub mod internal {
     pub use crate::blocking::{BlockingTask, spawn_blocking};
+    pub use crate::config::memory_limit::{AvailableMemory, MemoryLimit, MemoryLimitError};
     pub use crate::config::{IncompleteJwt, MemoryBudget, limits, server_line};
     pub use crate::injection::{CommittedEntry, ON_COMMIT, ON_MEMBERSHIP, is_injected};
+    pub use crate::sidecar::Monitor;
     pub use crate::telemetry::error_chain;
 
     /// Backup, restore and recovery.

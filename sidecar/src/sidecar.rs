@@ -33,11 +33,13 @@ mod consensus;
 mod error;
 mod gateway;
 mod listeners;
+mod monitor;
 mod running;
 
 pub use error::{ServerError, SidecarError};
 pub use listeners::Addresses;
 pub(crate) use listeners::Listeners;
+pub use monitor::Monitor;
 pub use running::Running;
 
 /// The entry point for starting a member or an observer. See [`Sidecar::start`].
@@ -238,8 +240,15 @@ async fn build_subsystems(
         ("zookeeper", zookeeper::build(listeners.zookeeper, listeners.zookeeper_tls, settings, &context).map(spawn)),
     ];
     let admin_server = listeners.admin.map(|listener| spawn(admin::build(listener, &context)));
-    let mut running =
-        Running { addresses, feed_address, context, client_servers, admin_server, gateway: Default::default() };
+    let mut running = Running {
+        addresses,
+        feed_address,
+        data_dir: settings.storage.data_dir.clone(),
+        context,
+        client_servers,
+        admin_server,
+        gateway: Default::default(),
+    };
     let Some(plugin) = plugin else { return Ok(running) };
     match gateway::start(&*plugin, listeners.http, bound, settings, &running.context).await {
         Ok((shutdown, server)) => {

@@ -35,7 +35,8 @@
 //! - `https`: calls HTTPS URLs with [`Boot::http`].
 //! - `grpc`: serves and calls tonic services.
 //! - `testing`: adds the `testing` module, which runs the wiring against an external server.
-//! - `embedded`: like `testing`, and also compiles a server into the tests.
+//! - `embedded`: compiles the server, to run a member inside the service (`quorate.member.*`) or its tests. It includes
+//!   `testing`.
 
 #![deny(missing_docs)]
 #![warn(unnameable_types)]
@@ -45,6 +46,8 @@ mod calls;
 mod error;
 mod locked;
 mod management;
+#[cfg_attr(not(feature = "embedded"), path = "member/absent.rs")]
+mod member;
 mod middleware;
 mod problem;
 mod server;

@@ -30,6 +30,7 @@ use serde_json::{Value, json};
 use tokio::runtime::{self, Handle};
 
 use crate::{
+    member,
     server::{Limits, Port},
     telemetry::Metrics,
 };
@@ -46,15 +47,21 @@ pub(crate) struct Management {
 
 struct Shared {
     metrics: Metrics,
+    member: Option<member::Health>,
     service: OnceLock<(Client, Health)>,
     is_blocked: AtomicBool,
 }
 
 impl Management {
     /// Starts serving. The service is live but not ready until it is attached.
-    pub(crate) fn start(listener: TcpListener, limits: Limits, metrics: Metrics) -> io::Result<Self> {
+    pub(crate) fn start(
+        listener: TcpListener,
+        limits: Limits,
+        metrics: Metrics,
+        member: Option<member::Health>,
+    ) -> io::Result<Self> {
         listener.set_nonblocking(true)?;
-        let shared = Arc::new(Shared { metrics, service: OnceLock::new(), is_blocked: AtomicBool::new(false) });
+        let shared = Arc::new(Shared { metrics, member, service: OnceLock::new(), is_blocked: AtomicBool::new(false) });
         let stop = CancellationToken::new();
         let (sender, started) = std::sync::mpsc::sync_channel(1);
         let stopped = stop.clone();
@@ -109,6 +116,7 @@ async fn watch_runtime(runtime: Handle, client: Client, shared: Arc<Shared>) {
 }
 
 fn router(shared: Arc<Shared>) -> Router {
+    let of_member = shared.member.as_ref().map(member::Health::routes).unwrap_or_default();
     Router::new()
         .route("/livez", get(liveness))
         .route("/readyz", get(readiness))
@@ -119,10 +127,14 @@ fn router(shared: Arc<Shared>) -> Router {
         .route("/actuator/health/readiness", get(actuator_readiness))
         .route("/actuator/prometheus", get(metrics))
         .with_state(shared)
+        .merge(of_member)
 }
 
 async fn liveness(shared: State<Arc<Shared>>) -> (StatusCode, String) {
     match shared.service.get() {
+        _ if shared.member.as_ref().is_some_and(|member| !member.is_live()) => {
+            failure("liveness", "the member is stalled")
+        }
         None => (StatusCode::OK, "live".into()),
         Some(_) if shared.is_blocked.load(Relaxed) => failure("liveness", "the runtime is blocked"),
         Some((_, health)) => health.liveness(),
@@ -131,6 +143,10 @@ async fn liveness(shared: State<Arc<Shared>>) -> (StatusCode, String) {
 
 async fn readiness(shared: State<Arc<Shared>>) -> (StatusCode, String) {
     match shared.service.get().map(|(_, health)| health.check()) {
+        // A StatefulSet with ordered startup creates the next replica only after this one is ready.
+        None if shared.member.as_ref().is_some_and(member::Health::awaits_bootstrap) => {
+            (StatusCode::OK, "not serving yet: waiting for the other members of a new ensemble".into())
+        }
         None => failure("readiness", "the service is starting"),
         Some(_) if shared.is_blocked.load(Relaxed) => failure("readiness", "the runtime is blocked"),
         // The message of this variant quotes the registration's error.

@@ -1,4 +1,4 @@
-//! The startup sequence: signals, local settings, telemetry, the management port, the ensemble, the wiring, the server.
+//! The startup sequence: signals, local settings, telemetry, an embedded member, the management port, the ensemble, the wiring, the server.
 //!
 //! The management port opens before the client connects, so that the liveness probe responds during the remaining
 //! steps. The service's port opens only after the wiring function has returned, and `server` then passes the
@@ -30,6 +30,7 @@ use crate::{
     Boot, Error, Result, Service, calls,
     error::context,
     management::Management,
+    member::Member,
     middleware,
     server::{Limits, ListenAddress, Server, ServerTls},
     service::MigrationOutcome,
@@ -42,6 +43,8 @@ use crate::{
 const CLEANUP_WITHIN: Duration = Duration::from_secs(1);
 /// More than `App` needs to deregister and to close the client.
 const SHUTDOWN_MARGIN: Duration = Duration::from_secs(15);
+/// More than a member needs to move its clients and to shut down.
+const MEMBER_STOP_WITHIN: Duration = Duration::from_secs(25);
 
 /// Loads the settings, calls the wiring function, and runs the [`Service`] that it returns.
 ///
@@ -121,7 +124,8 @@ impl Starter {
     ///
     /// A signal during the startup drops the wiring, lets a migration or the work of `Locks::run` finish, and is not an
     /// error. The process exits with code 1 after a second
-    /// signal, or if blocked code prevents the shutdown.
+    /// signal, or if blocked code prevents the shutdown. After a fatal error of an embedded member, it exits with the
+    /// code of `quorate serve`.
     ///
     /// # Errors
     /// Fails if a setting is invalid, a port is in use, or the wiring fails. Also fails if the ensemble rejects the
@@ -145,6 +149,10 @@ impl Starter {
         tracing::info!(service = local.name, profiles = ?local.profiles, "service is starting");
         local.warn_of_ignored_keys();
         let result = Box::pin(launcher.run(local, telemetry.as_ref(), wiring)).await;
+        if let Some(member) = launcher.member.take() {
+            launcher.limit_shutdown(MEMBER_STOP_WITHIN);
+            member.stop().await;
+        }
         if let Some(telemetry) = telemetry {
             telemetry.shutdown().await;
         }
@@ -175,7 +183,8 @@ impl Starter {
         self.sources.overrides = overrides;
         self.sources.overrides.extend(isolation.map(|(key, value)| (key.to_owned(), value.to_owned())));
         self.sources.variables.clear();
-        self.launcher = Launcher { stop, signals: None, test_client: Some(client), started: Some(started) };
+        self.launcher =
+            Launcher { stop, signals: None, member: None, test_client: Some(client), started: Some(started) };
         self
     }
 }
@@ -197,6 +206,7 @@ impl fmt::Debug for Starter {
 struct Launcher {
     stop: CancellationToken,
     signals: Option<Signals>,
+    member: Option<Member>,
     test_client: Option<ClientBuilder>,
     #[cfg(feature = "testing")]
     started: Option<oneshot::Sender<Started>>,
@@ -204,7 +214,7 @@ struct Launcher {
 
 impl Launcher {
     async fn run<F, S, E>(
-        mut self,
+        &mut self,
         local: LocalSettings,
         telemetry: Option<&Telemetry>,
         wiring: impl FnOnce(Boot) -> F,
@@ -215,6 +225,14 @@ impl Launcher {
         E: Into<Error>,
     {
         let metrics = telemetry.map_or_else(Metrics::local, Telemetry::metrics);
+        let builder = match self.test_client.take() {
+            Some(builder) => builder,
+            None => {
+                let (member, endpoints) = Member::start(&local)?;
+                self.member = member;
+                settings::client::builder(&local, endpoints)?
+            }
+        };
         let limits = Limits::of_server(&local)?;
         let tls = ServerTls::load(&local)?;
         let listen = ListenAddress::server(&local)?;
@@ -222,10 +240,16 @@ impl Launcher {
         if let Some(listen) = ListenAddress::management(&local, &listen)? {
             let listener = listen.bind().await?.into_std()?;
             let address = listener.local_addr()?;
-            management = Some((Management::start(listener, limits.for_management(), metrics.clone())?, address));
+            let member = self.member.as_ref().map(Member::health);
+            management =
+                Some((Management::start(listener, limits.for_management(), metrics.clone(), member)?, address));
             tracing::info!(%address, "management port is listening");
         }
-        let builder = self.test_client.take().map_or_else(|| settings::client::builder(&local), Ok)?;
+        if let Some(member) = &self.member
+            && self.stop.run_until_cancelled(member.settled()).await.is_none()
+        {
+            return Ok(());
+        }
         let client = builder.recorder(metrics.recorder()).build()?;
 
         let wire = async {

@@ -2,6 +2,7 @@
 
 mod differential;
 mod https;
+mod member;
 mod process;
 mod spring;
 
@@ -65,6 +66,14 @@ async fn mistakes_fail_the_start_with_advice_and_without_secrets() {
         ("spring.application.name: a/../b", "spring.application.name is not valid in a path"),
         ("spring.application.name: config", "/config/relay is in a reserved subtree"),
         ("server.servlet.context-path: /a", "unsupported setting"),
+        ("quorate.member.dev: true", "quorate.member.dev and quorate.endpoint are both set"),
+        ("quorate.member: { dev: true, ensemble: '1=a:1' }", "are both set"),
+        ("quorate.member: { id: 1, ensemble: '1=a:1' }", "quorate.member.data-dir is not set"),
+        (
+            "quorate.member: { id: 1, ensemble: '1=a:1', data-dir: data }",
+            "enable TLS with quorate.member.tls-authority",
+        ),
+        ("quorate.member.ensemble: a", "invalid quorate.member.ensemble"),
         ("variant: no-schedule", "\"quorate.jobs.expire\": no schedule is set"),
         ("variant: no-schedule\nquorate.jobs.expier.every: 1s", "did you mean quorate.jobs.expire.every?"),
         ("variant: same-name", "\"Relay\" to the leaders: the name is declared twice"),

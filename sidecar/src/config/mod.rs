@@ -8,6 +8,7 @@ mod flat;
 mod four_letter_words;
 pub mod limits;
 mod memory;
+pub(crate) mod memory_limit;
 pub mod server_line;
 mod settings;
 mod super_digest;

@@ -180,7 +180,11 @@ impl DataDir {
 
     /// Whether [`Self::mark_met_ensemble`] was called, in this run or an earlier one.
     pub(crate) fn has_met_ensemble(&self) -> bool {
-        self.path.join(MET_ENSEMBLE).exists()
+        Self::has_met_ensemble_at(&self.path)
+    }
+
+    pub(crate) fn has_met_ensemble_at(path: &Path) -> bool {
+        path.join(MET_ENSEMBLE).exists()
     }
 
     /// Durably increments the incarnation without a restart, and returns it, so that new proposals can be distinguished

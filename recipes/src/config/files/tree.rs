@@ -2,7 +2,7 @@
 
 use std::{fs, io, path::Path};
 
-use super::{DEPTH_MAX, Document, FILE_BYTES_MAX, FileError, FileSetting, SETTINGS_MAX, read_bytes};
+use super::{DEPTH_MAX, Document, FILE_BYTES_MAX, FileError, FileSetting, SETTINGS_MAX, read_bytes, text};
 use crate::config::{key::append, placeholders::escape};
 
 /// Reads a directory as Spring's `configtree:` does. The path of each file is a key, and its content is the literal
@@ -32,7 +32,7 @@ fn collect(directory: &Path, parent: &str, settings: &mut Vec<FileSetting>) -> R
         if path.is_dir() {
             collect(&path, &key, settings)?;
         } else if path.is_file()
-            && let Ok(text) = String::from_utf8(read_bytes(&path)?)
+            && let Some(text) = text::decode(&read_bytes(&path)?)
         {
             if text.len() > FILE_BYTES_MAX {
                 return Err(FileError::new(&path, None, "it is too large for a setting; move it out of the directory"));

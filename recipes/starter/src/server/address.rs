@@ -25,7 +25,7 @@ impl ListenAddress {
     pub(crate) fn server(local: &LocalSettings) -> Result<Self> {
         Ok(Self {
             prefix: "server",
-            host: local.get("server.address")?,
+            host: local.get("server.address")?.or(local.is_dev()?.then(|| "127.0.0.1".to_owned())),
             port: local.get("server.port")?.unwrap_or(8080),
         })
     }

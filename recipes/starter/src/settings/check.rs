@@ -50,7 +50,8 @@ pub(crate) fn reject_mistakes(local: &Config, names: Option<&Names>) -> Result<(
 /// Fails if the settings give only the address for ZooKeeper clients, because the default endpoint may be another ensemble.
 pub(super) fn reject_only_zookeeper_address(local: &Config, is_in_import: bool) -> Result<()> {
     let is_set = |key| read::<Vec<String>>(local, key).map_or(true, |value| value.is_some());
-    if !is_set("quorate.endpoint") && (is_in_import || is_set("spring.cloud.zookeeper.connect-string")) {
+    let endpoints = ["quorate.endpoint", "quorate.member.dev", "quorate.member.ensemble"];
+    if !endpoints.into_iter().any(is_set) && (is_in_import || is_set("spring.cloud.zookeeper.connect-string")) {
         return Err(
             "the ZooKeeper address in spring.cloud.zookeeper.connect-string or spring.config.import is only for Java \
             clients; also set quorate.endpoint to the ensemble's gRPC address"

@@ -7,7 +7,16 @@ use quorate::{ClientBuilder, Tls};
 use super::LocalSettings;
 use crate::Result;
 
-pub(crate) fn builder(local: &LocalSettings) -> Result<ClientBuilder> {
+/// The endpoints that follow from `quorate.member.*`.
+#[derive(Default)]
+pub(crate) struct Endpoints {
+    /// That of the member in this process. All others become its fallback.
+    pub(crate) own: Option<String>,
+    /// The default of `quorate.endpoint`.
+    pub(crate) members: Vec<String>,
+}
+
+pub(crate) fn builder(local: &LocalSettings, embedded: Endpoints) -> Result<ClientBuilder> {
     let mut variables = local.sources.variables.clone();
     for (variable, key) in [
         ("QUORATE_ENDPOINT", "quorate.endpoint"),
@@ -19,6 +28,15 @@ pub(crate) fn builder(local: &LocalSettings) -> Result<ClientBuilder> {
         {
             variables.insert(variable.to_owned(), items.join(","));
         }
+    }
+    if !embedded.members.is_empty() {
+        variables.entry("QUORATE_ENDPOINT".into()).or_insert_with(|| embedded.members.join(","));
+    }
+    if let Some(own) = embedded.own
+        && let Some(members) = variables.insert("QUORATE_ENDPOINT".into(), own).filter(|_| !embedded.members.is_empty())
+    {
+        let fallback = variables.remove("QUORATE_FALLBACK").into_iter().chain([members]);
+        variables.insert("QUORATE_FALLBACK".into(), fallback.collect::<Vec<_>>().join(","));
     }
     let endpoints = ["QUORATE_ENDPOINT", "QUORATE_FALLBACK"].map(|name| variables.get(name));
     if !endpoints.into_iter().flatten().any(|list| list.to_ascii_lowercase().contains("https://"))
@@ -36,7 +54,8 @@ pub(crate) fn builder(local: &LocalSettings) -> Result<ClientBuilder> {
     }
     let mut builder = quorate::internal::from_variables(|name| variables.get(name).cloned()).tls(tls(local)?);
     if !local.has_variable("QUORATE_FOLLOW_MEMBERS")
-        && let Some(follow) = local.get("quorate.follow-members")?
+        && let Some(follow) =
+            local.get("quorate.follow-members")?.or(Some(true).filter(|_| !embedded.members.is_empty()))
     {
         builder = builder.follow_members(follow);
     }

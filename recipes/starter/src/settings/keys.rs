@@ -75,6 +75,22 @@ pub(super) const KEYS: &[(&str, Scope)] = &[
     ("quorate.request-timeout", Local),
     ("quorate.cache-dir", Local),
     ("quorate.start-offline", Local),
+    ("quorate.member.dev", Local),
+    ("quorate.member.ensemble", Local),
+    ("quorate.member.id", Local),
+    ("quorate.member.data-dir", Local),
+    ("quorate.member.peer-addr", Local),
+    ("quorate.member.client-addr", Local),
+    ("quorate.member.admin-addr", Local),
+    ("quorate.member.zookeeper-addr", Local),
+    ("quorate.member.memory-limit", Local),
+    ("quorate.member.insecure", Local),
+    ("quorate.member.tls-authority", Local),
+    ("quorate.member.tls-cert", Local),
+    ("quorate.member.tls-key", Local),
+    ("quorate.member.tls-ca", Local),
+    ("quorate.member.tls-names", Local),
+    ("quorate.member.operators", Local),
     ("quorate.locks.NAME.path", Local),
     ("quorate.locks.NAME.wait", Live),
     ("quorate.locks.NAME.run-within", Startup),
@@ -153,7 +169,8 @@ pub(super) fn of_variable(variable: &str) -> Option<String> {
 /// Whether a variable starts like the keys with a name, as `QUORATE_JOBS_` does.
 pub(super) fn is_in_group(variable: &str) -> bool {
     let key = variable.to_lowercase().replace('_', ".");
-    KEYS.iter().filter_map(|(pattern, _)| pattern.split_once(NAME)).any(|(group, _)| key.starts_with(group))
+    let mut groups = KEYS.iter().filter_map(|(pattern, _)| pattern.split_once(NAME));
+    key.starts_with("quorate.member.") || groups.any(|(group, _)| key.starts_with(group))
 }
 
 /// Whether there are valid keys below `key`.

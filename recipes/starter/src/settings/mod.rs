@@ -70,6 +70,15 @@ pub(crate) enum StartOffline {
     Defaults,
 }
 
+/// The value of `quorate.member.dev`.
+#[derive(PartialEq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Dev {
+    False,
+    True,
+    Force,
+}
+
 impl LocalSettings {
     pub(crate) fn load(sources: Sources) -> Result<Self> {
         let first = Loader::load(&sources, None, Loaded::default())?;
@@ -173,6 +182,10 @@ impl LocalSettings {
     pub(crate) fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>> {
         assert_eq!(scope(key), Scope::Local, "{key}");
         read(&self.config, key)
+    }
+
+    pub(crate) fn is_dev(&self) -> Result<bool> {
+        Ok(self.get("quorate.member.dev")?.is_some_and(|dev: Dev| dev != Dev::False))
     }
 
     pub(crate) fn variable(&self, name: &str) -> Option<&str> {

@@ -20,6 +20,8 @@ use super::{json::Json, variable};
 use crate::{Result, settings::LocalSettings};
 
 const LEVELS: &str = "trace, debug, info, warn, error or off";
+/// An embedded member logs the consequences of these events itself.
+const QUIET: &str = "openraft=error";
 const FORMAT: &str = "logging.structured.format.console";
 
 /// The format of the process's logs, unless it is text.
@@ -103,7 +105,7 @@ impl Levels {
 
 /// Combines `logging.level.*` and RUST_LOG. A later directive replaces an earlier one for the same target.
 fn directives(config: &Config) -> Result<String> {
-    let mut directives = vec!["info".to_owned()];
+    let mut directives = vec!["info".to_owned(), QUIET.to_owned()];
     let snapshot = config.snapshot();
     for setting in snapshot.settings() {
         let key = setting.key.to_lowercase().replace('-', "_").replace('[', ".").replace(']', "");

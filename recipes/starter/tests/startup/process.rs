@@ -93,6 +93,11 @@ impl Process {
         soon(path, request.send()).await.unwrap().text().await.unwrap()
     }
 
+    /// Lets code that `block` has blocked continue.
+    pub(super) fn unblock(&mut self) {
+        self.child.stdin.take();
+    }
+
     pub(super) fn signal(&self, signal: Signal) {
         kill_process(Pid::from_raw(self.child.id().unwrap().try_into().unwrap()).unwrap(), signal).unwrap();
     }
@@ -150,7 +155,7 @@ struct Orders {
 
 /// The setting `variant` adds a mistake or a difficulty.
 async fn orders(boot: Boot) -> anyhow::Result<Service<Orders>> {
-    boot.locks("orders")?;
+    let locks = boot.locks("orders")?;
     let service = boot
         .service(Orders { boot: boot.clone(), http: boot.http(["stock"]).await?, stock: boot.grpc("stock").await? })
         .leader("relay", |_, leadership| async move { idle("relay", &leadership).await })
@@ -169,6 +174,7 @@ async fn orders(boot: Boot) -> anyhow::Result<Service<Orders>> {
         Some("no-schedule") => return Ok(service.job("expire", |_, _| pending::<Result<()>>())),
         Some("failing-check") => return Ok(service.check("db", |_| async { Err::<(), _>("db is down") })),
         Some("migration") => return Ok(service.migration("schema", |orders, _| migrate(orders))),
+        Some("journal") => return Ok(super::member::keep_journal(service, locks)),
         Some("blocked-wiring") => block(),
         Some("blocked-thread") => drop(tokio::task::spawn_blocking(block)),
         Some("many-views") => drop(boot.http((0..30).map(|n| format!("service{n}"))).await?),
@@ -196,7 +202,7 @@ async fn migrate(orders: Orders) -> Result<()> {
     Ok(())
 }
 
-fn block() {
+pub(super) fn block() {
     tracing::info!("blocking a thread");
     io::read_to_string(io::stdin()).unwrap();
 }

@@ -9,7 +9,9 @@ use std::{
 use clap::{Args, value_parser};
 use futures_util::future;
 use quorate_sidecar::{
-    Address, BindError, Feed, Running, ServerError, Settings, Tls, internal::limits, raise_open_files,
+    Address, BindError, Feed, Running, ServerError, Settings, Tls,
+    internal::{AvailableMemory, MemoryLimit, limits},
+    raise_open_files,
 };
 use quorate_tree::MemberId;
 use tempfile::TempDir;
@@ -20,7 +22,7 @@ use super::{demo, serve, tls};
 use crate::{
     exit::{Exit, Failure},
     output,
-    server_settings::{AvailableMemory, MemoryLimit, typed},
+    server_settings::typed,
     signals::Stop,
     telemetry,
 };

@@ -7,13 +7,12 @@ use clap::{
     builder::{BoolishValueParser, EnumValueParser},
     value_parser,
 };
-use quorate_sidecar::{Address, Audited, ClientAuth, FourLetterWords, SuperDigest, Voters};
+use quorate_sidecar::{Address, Audited, ClientAuth, FourLetterWords, SuperDigest, Voters, internal::MemoryLimit};
 use serde::Deserialize;
 
 use super::{
     environment::{bare, path, typed},
     file_mode::FileMode,
-    memory::MemoryLimit,
     printable::Printable,
     secret::secret,
 };

@@ -5,7 +5,10 @@
 
 use std::{path::Path, time::Duration};
 
-use quorate_sidecar::{CheckError, CheckWarning, Feed, Jwt, Settings, Voters, internal::IncompleteJwt};
+use quorate_sidecar::{
+    CheckError, CheckWarning, Feed, Jwt, Settings, Voters,
+    internal::{AvailableMemory, IncompleteJwt, MemoryLimit},
+};
 use quorate_tree::MemberId;
 
 use crate::telemetry::{self, LogFormat};
@@ -16,7 +19,6 @@ mod file;
 mod file_mode;
 mod gateway;
 mod layer;
-mod memory;
 mod network;
 mod printable;
 mod secret;
@@ -27,7 +29,6 @@ pub(crate) use effective::{Effective, Variables};
 pub(crate) use environment::{bare, path, typed};
 use file::FileError;
 pub(crate) use layer::Layer;
-pub(crate) use memory::{AvailableMemory, MemoryLimit};
 pub(crate) use secret::secret;
 use zoo_cfg::ZooCfgError;
 

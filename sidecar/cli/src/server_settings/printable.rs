@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use quorate_sidecar::{Address, Audited, ClientAuth, FourLetterWords, SuperDigest, Voters};
+use quorate_sidecar::{Address, Audited, ClientAuth, FourLetterWords, SuperDigest, Voters, internal::MemoryLimit};
 
-use super::{file_mode::FileMode, memory::MemoryLimit, network::Network};
+use super::{file_mode::FileMode, network::Network};
 use crate::telemetry::LogFormat;
 
 pub(super) trait Printable {

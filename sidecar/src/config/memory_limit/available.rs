@@ -13,15 +13,15 @@ use super::MemoryLimit;
 
 /// The smallest of the machine's memory and the limits of this process's cgroup and its ancestors.
 #[derive(Debug)]
-pub(crate) struct AvailableMemory {
-    pub(crate) limit: MemoryLimit,
+pub struct AvailableMemory {
+    pub limit: MemoryLimit,
     /// `machine`, or `cgroup` and the file that has the limit.
-    pub(crate) source: String,
+    pub source: String,
 }
 
 impl AvailableMemory {
     /// Returns `None` if the system reports nothing, for example because `/proc` is not mounted.
-    pub(crate) fn detect() -> Option<Self> {
+    pub fn detect() -> Option<Self> {
         if cfg!(target_os = "macos") { Self::on_macos() } else { Self::on_linux(Path::new("/")) }
     }
 

@@ -2,12 +2,12 @@
 
 use std::{fmt, str::FromStr};
 
-use quorate_sidecar::internal::MemoryBudget;
+use super::MemoryBudget;
 use serde::{Deserialize, Deserializer, de::Error as _};
 
 mod available;
 
-pub(crate) use available::AvailableMemory;
+pub use available::AvailableMemory;
 
 /// The units of Kubernetes quantities. Each may be followed by `B`.
 const UNITS: [(&str, u64); 9] = [
@@ -24,11 +24,11 @@ const UNITS: [(&str, u64); 9] = [
 
 /// A memory limit in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct MemoryLimit(pub(crate) u64);
+pub struct MemoryLimit(pub u64);
 
 /// Why a text is not a valid [`MemoryLimit`].
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum MemoryLimitError {
+pub enum MemoryLimitError {
     #[error("expected a number of bytes, or a size such as 256MiB, 1.5GiB or 2G")]
     Syntax,
     #[error("a memory limit of {0} is below the minimum of {min}", min = MemoryLimit::MIN)]
@@ -36,7 +36,7 @@ pub(crate) enum MemoryLimitError {
 }
 
 impl MemoryLimit {
-    pub(crate) const MIN: Self = Self(MemoryBudget::LIMIT_MIN);
+    pub const MIN: Self = Self(MemoryBudget::LIMIT_MIN);
 }
 
 impl FromStr for MemoryLimit {

@@ -1,0 +1,103 @@
+# A service whose first three replicas form the ensemble. See docs/guides/embedded-member.md. Create its Secret first:
+#
+#   quorate tls init && quorate tls issue orders
+#   kubectl create secret generic orders-quorate --from-file=authority.pem --from-file=ca.pem \
+#     --from-file=orders.pem --from-file=orders-key.pem
+apiVersion: v1
+kind: Service
+metadata:
+  name: orders-members
+spec:
+  clusterIP: None
+  # Members must resolve each other before they are ready.
+  publishNotReadyAddresses: true
+  selector: { app.kubernetes.io/name: orders }
+  ports:
+    - { name: client, port: 7101 }
+    - { name: peer, port: 7201 }
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: orders
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: { app.kubernetes.io/name: orders }
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: orders
+spec:
+  serviceName: orders-members
+  # At least the three that QUORATE_MEMBER_ENSEMBLE lists. Further replicas are clients.
+  replicas: 3
+  # After all pods have stopped, none is ready until two are running.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: { app.kubernetes.io/name: orders }
+  template:
+    metadata:
+      labels: { app.kubernetes.io/name: orders }
+    spec:
+      terminationGracePeriodSeconds: 60
+      enableServiceLinks: false
+      securityContext: { runAsNonRoot: true, runAsUser: 65532, fsGroup: 65532 }
+      # Two members on one node would fail together.
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: { app.kubernetes.io/name: orders }
+      containers:
+        - name: orders
+          image: orders:1.0.0
+          env:
+            - name: POD_IP
+              valueFrom:
+                fieldRef: { fieldPath: status.podIP }
+            - name: QUORATE_MEMBER_ENSEMBLE
+              value: 1=orders-0.orders-members:7201,2=orders-1.orders-members:7201,3=orders-2.orders-members:7201
+            - { name: QUORATE_MEMBER_DATA_DIR, value: /var/lib/orders/member }
+            - { name: QUORATE_MEMBER_TLS_AUTHORITY, value: /etc/quorate/authority.pem }
+            - { name: QUORATE_TLS_CA, value: /etc/quorate/ca.pem }
+            - { name: QUORATE_TLS_CERT, value: /etc/quorate/orders.pem }
+            - { name: QUORATE_TLS_KEY, value: /etc/quorate/orders-key.pem }
+          ports:
+            - { name: http, containerPort: 8080 }
+            - { name: management, containerPort: 8081 }
+            - { name: client, containerPort: 7101 }
+            - { name: peer, containerPort: 7201 }
+          livenessProbe:
+            httpGet: { path: /livez, port: management }
+            timeoutSeconds: 5
+          readinessProbe:
+            httpGet: { path: /readyz, port: management }
+            periodSeconds: 2
+          resources:
+            # The member uses a quarter of the memory limit.
+            limits: { memory: 1Gi }
+            requests: { cpu: 500m, memory: 1Gi }
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/orders }
+            - { name: certificates, mountPath: /etc/quorate, readOnly: true }
+            # For the socket between the service and its member.
+            - { name: tmp, mountPath: /tmp }
+      volumes:
+        - name: certificates
+          secret: { secretName: orders-quorate, defaultMode: 0440 }
+        - name: tmp
+          emptyDir: {}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: { storage: 10Gi }

@@ -1,0 +1,44 @@
+//! Stands in for the member in a service that is built without the server.
+
+use axum::Router;
+
+use crate::{
+    Result,
+    settings::{LocalSettings, client::Endpoints},
+};
+
+pub(crate) enum Member {}
+
+#[derive(Clone)]
+pub(crate) enum Health {}
+
+impl Member {
+    pub(crate) fn start(local: &LocalSettings) -> Result<(Option<Self>, Endpoints)> {
+        if local.is_dev()? || local.get::<Vec<String>>("quorate.member.ensemble")?.is_some() {
+            return Err("quorate.member needs the server; enable the `embedded` feature of quorate-starter".into());
+        }
+        Ok((None, Endpoints::default()))
+    }
+
+    pub(crate) fn health(&self) -> Health {
+        match *self {}
+    }
+
+    pub(crate) async fn settled(&self) {}
+
+    pub(crate) async fn stop(self) {}
+}
+
+impl Health {
+    pub(crate) fn routes(&self) -> Router {
+        match *self {}
+    }
+
+    pub(crate) fn is_live(&self) -> bool {
+        match *self {}
+    }
+
+    pub(crate) fn awaits_bootstrap(&self) -> bool {
+        match *self {}
+    }
+}
