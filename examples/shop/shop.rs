@@ -6,7 +6,7 @@ use api::{Order, stock_client::StockClient};
 use quorate_starter::axum::extract::{Path, State};
 use quorate_starter::axum::routing::put;
 use quorate_starter::recipes::calls::{Grpc, Idempotent};
-use quorate_starter::{Boot, Live, Problem, Result, Run, Service, Starter};
+use quorate_starter::{Boot, HttpClient, Live, Problem, Result, Run, Service, Starter, Target, ToTarget};
 use uuid::Uuid;
 
 pub mod api {
@@ -20,12 +20,14 @@ fn main() -> ExitCode {
 async fn shop(boot: Boot) -> Result<Service<Shop>> {
     let stock = StockClient::new(boot.grpc("stock").await?);
     let price = boot.config().live::<u32>("price").await?;
-    Ok(boot.service(Shop { stock, price }).job("newsletter", send_newsletter).route("/orders/{id}", put(order)))
+    let service = boot.service(Shop { stock, http: boot.http(["stock"]).await?, price });
+    Ok(service.job("newsletter", send_newsletter).job("inventory", take_inventory).route("/orders/{id}", put(order)))
 }
 
 #[derive(Clone)]
 struct Shop {
     stock: StockClient<Grpc>,
+    http: HttpClient,
     price: Live<u32>,
 }
 
@@ -39,5 +41,12 @@ async fn order(State(mut shop): State<Shop>, Path(id): Path<Uuid>) -> Result<Str
 /// The scheduled job, which runs on one instance.
 async fn send_newsletter(shop: Shop, _: Run) -> Result<()> {
     println!("newsletter: apples for {}!", shop.price.load());
+    Ok(())
+}
+
+/// Calls whichever instance of `stock` is the leader.
+async fn take_inventory(shop: Shop, _: Run) -> Result<()> {
+    let response = shop.http.get("http://stock/parcels").to(Target::leader("packer")).send().await?;
+    println!("inventory: the leader has packed {} parcels", response.error_for_status()?.text().await?);
     Ok(())
 }

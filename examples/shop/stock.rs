@@ -3,8 +3,9 @@
 use std::{fs, io::Write, process::ExitCode, time::Duration};
 
 use api::{Booked, Order, stock_server};
+use quorate_starter::axum::{extract::State, routing::get};
 use quorate_starter::tokio::time::sleep;
-use quorate_starter::{Boot, Locks, Problem, Result, Service, Starter};
+use quorate_starter::{Boot, Locks, Problem, Result, Roles, Service, Starter};
 use tonic::{Request, Response, Status};
 
 pub mod api {
@@ -15,9 +16,15 @@ fn main() -> ExitCode {
     Starter::new().file("stock.yml").telemetry().main(stock)
 }
 
-async fn stock(boot: Boot) -> Result<Service> {
+async fn stock(boot: Boot) -> Result<Service<Roles>> {
     let server = stock_server::StockServer::new(Stock { orders: boot.locks("orders")? });
-    Ok(boot.service(()).leader("packer", |(), _| pack()).grpc(server))
+    let service = boot.service(boot.roles()).leader("packer", |_, _| pack());
+    Ok(service.route("/parcels", get(count_parcels)).grpc(server))
+}
+
+/// Only the leader responds. Another instance refuses, and the caller then asks the leader.
+async fn count_parcels(State(roles): State<Roles>) -> Result<String, Problem> {
+    roles.as_leader("packer", async |_| Ok(lines("parcels.txt").len().to_string())).await
 }
 
 struct Stock {

@@ -84,7 +84,7 @@ pub mod task;
 pub use app::App;
 pub use cache::Cache;
 pub use config::{Config, Live};
-pub use discovery::{Discovery, Instance, Registration, Registry, ServiceView};
+pub use discovery::{Discovery, Instance, Registration, Registry, ServiceView, Target};
 pub use election::{Election, Leadership};
 pub use error::{Error, Result};
 pub use fence::{FencedClient, FencingToken};

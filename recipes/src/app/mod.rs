@@ -92,6 +92,7 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::{
     discovery::{DiscoveryError, InstanceBuilder, OnConflict, Registry, Status},
+    election::Roles,
     task::Tasks,
 };
 
@@ -295,6 +296,7 @@ impl<'a> App<Check<'a>> {
         let health = running.health();
         let mut server = Box::pin(serve(running.clone()).into_future());
 
+        let roles = Roles::of(&client);
         let mut was_signalled = false;
         let mut result = tokio::select! {
             biased;
@@ -307,6 +309,7 @@ impl<'a> App<Check<'a>> {
             never = check::monitor(&checks, &client, &state) => match never {},
             never = registrar.run(&client), if self.register => match never {},
             never = connectivity::monitor(&client, &state, ready_offline_after) => match never {},
+            never = roles.follow(|lists| state.update(|state| state.roles = Some(lists.into()))) => match never {},
             never = health.log_changes() => match never {},
         };
         registrar.begin_shutdown();

@@ -1,6 +1,6 @@
 //! Keeps a service registered with its current status, through outages and id conflicts.
 
-use std::{convert::Infallible, future::pending, time::Duration};
+use std::{collections::BTreeMap, convert::Infallible, future::pending, time::Duration};
 
 use futures_util::StreamExt;
 use quorate::Client;
@@ -67,9 +67,9 @@ impl Registrar {
         self.state.wait_until(|state| state.overridden.is_loaded).await;
         while !client.shutdown_token().is_cancelled() {
             let mut instance = self.instance.clone();
-            apply_status(&self.state, &mut instance, None);
+            apply_state(&self.state, &mut instance, &self.instance, None);
             let registration = self.registration.insert(self.registry.start(instance));
-            match maintain(registration, &self.state).await {
+            match maintain(registration, &self.instance, &self.state).await {
                 Interruption::IdTaken => return,
                 Interruption::Failed => client.sleep(RETRY_INTERVAL).await,
             }
@@ -80,7 +80,12 @@ impl Registrar {
     /// Marks the service as not ready for good.
     pub(super) fn begin_shutdown(&self) {
         if let Some(registration) = &self.registration {
-            registration.reconcile(|_, edit| self.state.update(|state| state.overridden.adopt(edit)));
+            registration.reconcile(|instance, edit| {
+                self.state.update(|state| state.overridden.adopt(edit));
+                if self.state.read(|state| state.roles.is_some()) {
+                    instance.set_roles(&BTreeMap::new(), &self.instance);
+                }
+            });
         }
         self.state.update(|state| state.is_shutting_down = true);
     }
@@ -120,11 +125,11 @@ impl Registrar {
 }
 
 /// Keeps the status in the registration current.
-async fn maintain(registration: &Registration, state: &SharedState) -> Interruption {
+async fn maintain(registration: &Registration, original: &Instance, state: &SharedState) -> Interruption {
     let mut states = registration.states();
     let mut changes = state.subscribe();
     loop {
-        registration.reconcile(|instance, edit| apply_status(state, instance, edit));
+        registration.reconcile(|instance, edit| apply_state(state, instance, original, edit));
         let next = tokio::select! {
             next = states.next() => next,
             _ = changes.changed() => continue,
@@ -143,8 +148,8 @@ async fn maintain(registration: &Registration, state: &SharedState) -> Interrupt
     }
 }
 
-/// Takes an operator's edit into the state, and writes the resulting status to `instance`.
-fn apply_status(state: &SharedState, instance: &mut Instance, edit: Option<Status>) {
+/// Takes an operator's edit into the state, and writes the resulting status and the roles to `instance`.
+fn apply_state(state: &SharedState, instance: &mut Instance, original: &Instance, edit: Option<Status>) {
     state.update(|state| {
         state.overridden.adopt(edit);
         if edit.is_some() {
@@ -154,6 +159,9 @@ fn apply_status(state: &SharedState, instance: &mut Instance, edit: Option<Statu
         state.is_switched_off = instance.status().is_some() && instance.is_switched_off();
         let (status, reason) = state.status();
         instance.set_status(status);
+        if let Some(roles) = &state.roles {
+            instance.set_roles(roles, original);
+        }
         instance.set_failed_checks(match &reason {
             Some(NotReady::ChecksFailing { checks }) => Some(checks.as_slice()),
             _ => None,

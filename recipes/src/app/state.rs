@@ -1,6 +1,6 @@
 //! The inputs that decide the status and the readiness of a service, and their order of precedence.
 
-use std::time::Instant;
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use tokio::sync::watch;
 
@@ -40,6 +40,8 @@ pub(super) struct State {
     /// Whether the service may be ready without a registration, because the ensemble was unreachable at startup.
     pub(super) started_offline: bool,
     pub(super) checks: Vec<(String, CheckState)>,
+    /// The lists of roles by their metadata keys, if the service has declared a role.
+    pub(super) roles: Option<Arc<BTreeMap<String, String>>>,
 }
 
 impl State {
@@ -56,6 +58,7 @@ impl State {
             initial: Status::Up,
             stale_since: Some(Instant::now()),
             started_offline: false,
+            roles: None,
             checks: checks.into_iter().map(|name| (name, CheckState::Pending)).collect(),
         }
     }

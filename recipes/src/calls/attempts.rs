@@ -19,12 +19,14 @@ use tokio::{
 use tracing::{Instrument, Span};
 
 use super::{ejection, trace};
-use crate::discovery::{Balancer, NoInstances, Pick, ServiceView, Strategy};
+use crate::discovery::{Balancer, NoInstances, Pick, Route, ServiceView, Strategy, Target};
 
 /// Retries of a call that reached an instance.
 const RETRIES_MAX: u32 = 2;
 /// Unreachable instances that one call tries.
 const UNREACHABLE_MAX: u32 = 64;
+/// How long a call without a deadline waits for the holder of a role.
+const ROLE_WAIT_DEFAULT: Duration = Duration::from_secs(15);
 /// How often a waiting call checks for an available instance.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the response to a retryable call is buffered.
@@ -50,6 +52,8 @@ pub(super) enum Outcome {
     Disappeared,
     /// The instance certainly did not process the call.
     NotProcessed,
+    /// The instance does not have the role that the handler requires, and has not processed the call.
+    Misdirected,
     /// The connection failed, and the instance may have processed the call.
     Lost,
     /// The instance did not respond in time, and may have processed the call.
@@ -68,6 +72,7 @@ impl Outcome {
             #[cfg(feature = "http")]
             Self::Disappeared => "connect",
             Self::NotProcessed => "refused",
+            Self::Misdirected => "misdirected",
             Self::Lost => "connection_lost",
             Self::TimedOut => "timeout",
             Self::Unrelated => "request",
@@ -89,6 +94,8 @@ pub(super) trait Call: Sync {
 
     /// The name of the operation in traces.
     fn operation(&self) -> &str;
+
+    fn route(&self) -> Route<'_>;
 
     /// Sends the call and waits for the response.
     fn send(&self, attempt: Attempt<'_>) -> impl Future<Output = (Outcome, Self::Response)> + Send;
@@ -170,13 +177,17 @@ impl Calls {
         limits: Limits,
     ) -> Result<(C::Response, Arc<Pick>), NoInstances> {
         self.view().budget().deposit();
+        let route = call.route();
+        if route.target.is_some_and(Target::is_role) {
+            return self.make_to_role(call, limits).await;
+        }
         // The limit keeps the addition from overflowing.
         let wait = self.wait_up_to.min(limits.remaining()).min(Duration::from_secs(u32::MAX.into()));
         let wait_until = Instant::now() + wait;
         let is_retryable = limits.is_idempotent && call.is_buffered();
         let mut attempts = FuturesUnordered::new();
 
-        let mut trial = self.balancer.pick_trial(is_retryable);
+        let mut trial = self.balancer.pick_trial(route, is_retryable);
         if let Some(trial) = trial.take_if(|_| is_retryable) {
             attempts.push(self.attempt(call, Arc::new(trial), limits, true));
             let head_start = TRIAL_HEAD_START.min(limits.remaining() / 10);
@@ -186,7 +197,7 @@ impl Calls {
         }
         let mut next = match trial {
             Some(trial) => trial,
-            None => self.pick(wait_until).await?,
+            None => self.pick(route, wait_until).await?,
         };
 
         let mut retries = 0;
@@ -195,7 +206,7 @@ impl Calls {
             let latest = Arc::new(next);
             let may_retry = is_retryable && retries < RETRIES_MAX;
             attempts.push(self.attempt(call, latest.clone(), limits, may_retry));
-            let mut hedge = pin!(self.hedge(&latest, limits));
+            let mut hedge = pin!(self.hedge(route, &latest, limits));
             next = loop {
                 let (outcome, response, pick) = select! {
                     biased;
@@ -209,18 +220,19 @@ impl Calls {
                     Outcome::Success => None,
                     // An earlier attempt matters only if it succeeds.
                     _ if !Arc::ptr_eq(&pick, &latest) => continue,
-                    Outcome::Unrelated => None,
+                    Outcome::Unrelated | Outcome::Misdirected => None,
                     _ if !call.can_resend() || limits.remaining().is_zero() => None,
                     Outcome::NotConnected => {
                         unreachable += 1;
-                        match self.balancer.pick_other(&pick).ok().filter(|_| unreachable < UNREACHABLE_MAX) {
+                        match self.balancer.pick_next(route, Some(&pick)).ok().filter(|_| unreachable < UNREACHABLE_MAX)
+                        {
                             Some(other) => Some(other),
-                            None => self.pick_after_pause(wait_until).await,
+                            None => self.pick_after_pause(route, wait_until).await,
                         }
                     }
                     _ if may_retry || outcome == Outcome::NotProcessed && retries < RETRIES_MAX => {
                         retries += 1;
-                        self.pick_for_retry(&pick, limits)
+                        self.pick_for_retry(route, &pick, limits)
                     }
                     _ => None,
                 };
@@ -229,6 +241,36 @@ impl Calls {
                     None => return Ok((response, pick)),
                 }
             };
+        }
+    }
+
+    /// Sends a call to each instance that claims the role, and again whenever the view changes, until one accepts it.
+    async fn make_to_role<C: Call>(&self, call: &C, limits: Limits) -> Result<(C::Response, Arc<Pick>), NoInstances> {
+        // Ends before the deadline, so that the caller receives the reason instead of a timeout.
+        let wait = limits.deadline.map_or(ROLE_WAIT_DEFAULT, |_| limits.remaining() / 20 * 19);
+        let wait_until = Instant::now() + wait;
+        let mut retries = if limits.is_idempotent && call.is_buffered() { RETRIES_MAX } else { 0 };
+        loop {
+            let changed = self.view().changed();
+            let mut failed = None;
+            let none = loop {
+                let pick = match self.balancer.pick_next(call.route(), failed.as_deref()) {
+                    Ok(pick) => Arc::new(pick),
+                    Err(none) => break none,
+                };
+                let (outcome, response, pick) = self.attempt(call, pick, limits, false).await;
+                match outcome {
+                    Outcome::Misdirected | Outcome::NotConnected | Outcome::NotProcessed if call.can_resend() => {}
+                    Outcome::Lost if retries > 0 => retries -= 1,
+                    _ => return Ok((response, pick)),
+                }
+                failed = Some(pick);
+            };
+            drop(failed);
+            if Instant::now() >= wait_until {
+                return Err(none);
+            }
+            _ = timeout_at(wait_until.min(Instant::now() + POLL_INTERVAL), changed).await;
         }
     }
 
@@ -262,13 +304,13 @@ impl Calls {
     }
 
     /// Waits until an attempt is overdue and another instance can take the call.
-    async fn hedge(&self, pick: &Pick, limits: Limits) -> Pick {
+    async fn hedge(&self, route: Route<'_>, pick: &Pick, limits: Limits) -> Pick {
         let started = Instant::now();
         sleep(self.attempt_within.map_or(ejection::PROBE_AFTER, |within| within.min(ejection::PROBE_AFTER))).await;
         loop {
             let is_late = self.attempt_within.is_some_and(|within| started.elapsed() >= within);
             if (is_late || !pick.stats().is_responsive())
-                && let Some(next) = self.pick_for_retry(pick, limits)
+                && let Some(next) = self.pick_for_retry(route, pick, limits)
             {
                 return next;
             }
@@ -278,16 +320,16 @@ impl Calls {
 
     /// Picks another instance if the deadline and the retry budget allow it. The current response or attempt is
     /// preferable to an instance that does not respond.
-    fn pick_for_retry(&self, failed: &Pick, limits: Limits) -> Option<Pick> {
-        let next = self.balancer.pick_other(failed).ok().filter(|next| next.stats().is_responsive());
+    fn pick_for_retry(&self, route: Route<'_>, failed: &Pick, limits: Limits) -> Option<Pick> {
+        let next = self.balancer.pick_next(route, Some(failed)).ok().filter(|next| next.stats().is_responsive());
         let next = next.filter(|_| !limits.remaining().is_zero() && self.view().budget().withdraw())?;
         self.view().count("quorate.calls.repeated");
         Some(next)
     }
 
-    async fn pick(&self, wait_until: Instant) -> Result<Pick, NoInstances> {
+    async fn pick(&self, route: Route<'_>, wait_until: Instant) -> Result<Pick, NoInstances> {
         loop {
-            match self.balancer.pick() {
+            match self.balancer.pick_next(route, None) {
                 Err(_) if Instant::now() < wait_until => self.pause(wait_until).await,
                 picked => return picked,
             }
@@ -295,12 +337,12 @@ impl Calls {
     }
 
     /// Picks again after no instance accepted a connection, if the call may still wait.
-    async fn pick_after_pause(&self, wait_until: Instant) -> Option<Pick> {
+    async fn pick_after_pause(&self, route: Route<'_>, wait_until: Instant) -> Option<Pick> {
         if wait_until <= Instant::now() {
             return None;
         }
         self.pause(wait_until).await;
-        self.pick(wait_until).await.ok()
+        self.pick(route, wait_until).await.ok()
     }
 
     /// Waits until the view changes, or for one poll interval.
@@ -354,7 +396,7 @@ impl<'a> AttemptGuard<'a> {
         if let Some(error_type) = outcome.error_type() {
             self.mark_span(error_type);
         }
-        if matches!(outcome, Outcome::Success | Outcome::ServerError) {
+        if matches!(outcome, Outcome::Success | Outcome::ServerError | Outcome::Misdirected) {
             self.pick.stats().count_response();
         }
         match outcome {
@@ -364,7 +406,7 @@ impl<'a> AttemptGuard<'a> {
             #[cfg(feature = "http")]
             Outcome::Disappeared => ejection::record_unreachable(self.view, self.pick, Duration::ZERO),
             Outcome::TimedOut => self.count_unanswered(),
-            Outcome::NotProcessed | Outcome::Unrelated => {}
+            Outcome::NotProcessed | Outcome::Unrelated | Outcome::Misdirected => {}
         }
     }
 
@@ -421,6 +463,10 @@ mod tests {
                 sleep(Duration::from_secs(3600)).await;
             }
             (self.outcomes.iter().find(|(of, _)| *of == id).map_or(Success, |(_, outcome)| *outcome), id.to_owned())
+        }
+
+        fn route(&self) -> Route<'_> {
+            Route::default()
         }
 
         fn can_resend(&self) -> bool {

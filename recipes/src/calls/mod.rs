@@ -61,6 +61,25 @@ pub use trace::send_traced;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Idempotent;
 
+/// Adds `to` to a request of reqwest or tonic.
+///
+/// ```
+/// # #[cfg(feature = "http")]
+/// # async fn example(http: reqwest_middleware::ClientWithMiddleware) -> reqwest_middleware::Result<()> {
+/// use quorate_recipes::{Target, calls::ToTarget};
+///
+/// http.post("http://orders/flush").to(Target::leader("relay")).send().await?;
+/// # Ok(()) }
+/// ```
+pub trait ToTarget {
+    /// Sends the request to the instance that `target` names, instead of the one that the strategy chooses.
+    ///
+    /// A call for a role waits for its holder until shortly before its deadline, or for 15 s if it has none. If an
+    /// instance [refuses](crate::election::Roles) it, it is sent again even if it is not idempotent.
+    #[must_use]
+    fn to(self, target: crate::Target) -> Self;
+}
+
 type BoxError = Box<dyn Error + Send + Sync>;
 
 /// Iterates over an error and its sources.

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use quorate::SessionId;
 
-use super::InstanceError;
+use super::{InstanceError, Target};
 
 /// An error from service registration or discovery.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -130,11 +130,7 @@ fn held_by(owner: &Option<SessionId>) -> String {
 
 /// The error returned when a balancer has no instance to pick.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "cannot call service {service}: no {}instance is usable ({listed} registered, {tried} tried); check that an \
-     instance is up, has a valid address and is not filtered out",
-    if *.tried == 0 { "" } else { "other " }
-)]
+#[error("cannot call service {service}: {}", self.reason())]
 #[non_exhaustive]
 pub struct NoInstances {
     /// The service.
@@ -144,4 +140,26 @@ pub struct NoInstances {
     /// How many instances were tried before for the same request
     /// ([`Balancer::pick_other`](super::Balancer::pick_other)).
     pub tried: usize,
+    /// The role that the call was for, and how many usable instances do not publish their roles.
+    pub(super) role: Option<(Target, usize)>,
+}
+
+impl NoInstances {
+    fn reason(&self) -> String {
+        let Self { listed, tried, .. } = self;
+        match &self.role {
+            None => format!(
+                "no {}instance is usable ({listed} registered, {tried} tried); check that an instance is up, has a valid \
+                 address and is not filtered out",
+                if *tried == 0 { "" } else { "other " }
+            ),
+            Some((target, 0)) => {
+                format!("no reachable instance is {target}; check the name, and that an instance is ready")
+            }
+            Some((target, silent)) => format!(
+                "no reachable instance is known to be {target}, but {silent} of {listed} do not publish their roles, as \
+                 versions before 0.5.0 do not; upgrade them"
+            ),
+        }
+    }
 }

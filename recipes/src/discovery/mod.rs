@@ -45,18 +45,21 @@
 //! This module does not connect to instances or check their health. [`App`](crate::App) runs health checks in the
 //! service, and the `calls` module (features `grpc` and `http`) calls a service by name and ejects failing instances.
 
-// Each module imports only those before it: instance, error, deletion, endpoints, registration and view, balancing.
+// Each module imports only those before it: instance, target, error, deletion, endpoints, registration and view, balancing.
 mod balancing;
 mod deletion;
 mod endpoints;
 mod error;
 mod instance;
 mod registration;
+mod target;
 mod view;
 
 use std::sync::Arc;
 
-pub use balancing::{Balancer, Candidates, LeastBusy, Pick, Random, RoundRobin, Strategy};
+#[cfg(any(feature = "grpc", feature = "http"))]
+pub(crate) use balancing::Route;
+pub use balancing::{Balancer, Candidates, LeastBusy, Pick, Random, RequestHead, RoundRobin, Strategy};
 #[cfg(any(feature = "grpc", feature = "http"))]
 pub(crate) use endpoints::stats::{EndpointStats, backoff};
 pub use error::{DiscoveryError, NoInstances};
@@ -67,6 +70,8 @@ pub use instance::{
 use quorate::Client;
 pub(crate) use registration::overrides;
 pub use registration::{HealthStatus, OnConflict, Registration, RegistrationState, Registry};
+pub use target::Target;
+pub(crate) use target::{Role, priority};
 pub use view::{Change, ServiceBuilder, ServiceList, ServiceSnapshot, ServiceSummary, ServiceView};
 
 pub use crate::mirror::Freshness;

@@ -57,6 +57,7 @@ mod enter;
 mod leadership;
 mod observe;
 mod options;
+mod roles;
 mod run;
 
 use std::sync::{Arc, atomic::AtomicBool};
@@ -69,12 +70,14 @@ pub use observe::{LeaderEvent, LeaderStream};
 pub use options::{ElectionBuilder, Layout};
 use parking_lot::Mutex;
 use quorate::{Client, retry::RetryPolicy};
+pub use roles::{RoleError, Roles};
 pub(crate) use run::PartitionTerms;
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 
 use crate::{
     Result,
+    discovery::Role,
     queue::{FencingToken, Hold, Participant, WaitQueue},
     task::StopPolicy,
 };
@@ -91,6 +94,7 @@ pub struct Election {
 struct Shared {
     queue: WaitQueue,
     name: String,
+    role: Option<Role>,
     stop_policy: StopPolicy,
     pause: RetryPolicy,
     /// Whether an earlier call of `run` had the permission, so that a denial is probably temporary.

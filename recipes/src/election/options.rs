@@ -8,7 +8,9 @@ use tokio::sync::watch;
 
 use super::{CandidateState, Election, Shared};
 use crate::{
-    Result, process,
+    Result,
+    discovery::Role,
+    process,
     queue::{Label, WaitQueue},
     task::{OnOverrun, StopPolicy},
 };
@@ -37,6 +39,7 @@ pub struct ElectionBuilder {
     layout: Layout,
     id: Option<Bytes>,
     name: Option<String>,
+    role: Option<Role>,
     stop_policy: StopPolicy,
     pause: RetryPolicy,
 }
@@ -49,6 +52,7 @@ impl ElectionBuilder {
             layout: Layout::default(),
             id: None,
             name: None,
+            role: None,
             stop_policy: StopPolicy { grace: Duration::from_secs(1), ..StopPolicy::default() },
             pause: RetryPolicy::forever(),
         }
@@ -70,6 +74,18 @@ impl ElectionBuilder {
     /// unlimited value, such as a tenant's ID.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = Some(name.into());
+        self
+    }
+
+    /// Sets the name under which an [`App`](crate::App) publishes that it runs the leader task of [`Election::try_run`],
+    /// for [`Target::leader`](crate::Target::leader) and [`Roles::as_leader`](super::Roles::as_leader). It also becomes a tag of
+    /// the instance, so use each name for one election of a service.
+    pub fn role(self, name: &str) -> Self {
+        self.with_role(Some(Role::leader(name)))
+    }
+
+    pub(crate) fn with_role(mut self, role: Option<Role>) -> Self {
+        self.role = role;
         self
     }
 
@@ -114,6 +130,7 @@ impl ElectionBuilder {
             shared: Arc::new(Shared {
                 name: self.name.unwrap_or_else(|| self.path.clone()),
                 queue: WaitQueue::new(&self.client, self.path, label, "leader")?.with_id(id),
+                role: self.role,
                 stop_policy: self.stop_policy,
                 pause: self.pause,
                 was_permitted: Arc::default(),

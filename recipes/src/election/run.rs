@@ -7,9 +7,9 @@ use std::{
 };
 
 use futures_util::{FutureExt, TryFutureExt};
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{CandidateState, Election, Leadership};
+use super::{CandidateState, Election, Leadership, Roles, roles::Term};
 use crate::{
     Result,
     retry::{is_denied, is_over_limit, is_transient},
@@ -66,6 +66,9 @@ impl Election {
     {
         let supervisor = Supervisor::new(self.shared.queue.client(), TaskKind::Leader, &self.shared.name);
         let lead = move |leadership| lead(leadership).map_err(describe).boxed();
+        if self.shared.role.is_some() {
+            self.roles().declare();
+        }
         supervisor.run_loop(self.shared.stop_policy.on_overrun, self.run_terms(&supervisor, None, shutdown, lead)).await
     }
 
@@ -123,6 +126,10 @@ impl Election {
         }
     }
 
+    fn roles(&self) -> Roles {
+        Roles::of(self.shared.queue.client())
+    }
+
     /// Runs one term, until the leader task has finished.
     async fn term(
         &self,
@@ -147,7 +154,19 @@ impl Election {
             partition: partition.map(|partition| partition.name.to_owned()),
             ..Attempt::default()
         };
-        let message = match supervisor.run(attempt, ResignOnDrop(leadership.clone_guard()), || lead(leadership)).await {
+        let guard = Arc::new(ResignOnDrop(leadership.clone_guard()));
+        let role = self.shared.role.clone().map(|role| {
+            let abort = attempt.abort.clone();
+            (
+                role,
+                Term { leadership: leadership.clone_guard(), _guard: guard.clone(), abort, work: TaskTracker::new() },
+            )
+        });
+        let start = || match role {
+            Some((role, term)) => self.roles().hold(role, term, self.shared.stop_policy.grace, || lead(leadership)),
+            None => lead(leadership),
+        };
+        let message = match supervisor.run(attempt, guard, start).await {
             Ended::Succeeded => return tracing::info!(path, %token, "leader task finished"),
             Ended::Failed(error) => format!("leader task failed: {error}"),
             Ended::Panicked(message) => format!("leader task panicked: {message}"),
@@ -163,6 +182,7 @@ impl Election {
 
 /// Keeps the term for as long as the leader task exists. Dropping it resigns, even if the task has stored its own guard
 /// elsewhere.
+#[derive(Debug)]
 struct ResignOnDrop(Leadership);
 
 impl Drop for ResignOnDrop {

@@ -56,7 +56,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Election, Error, Hold, Leadership, Result,
+    discovery::Role,
     election::{OnOverrun, PartitionTerms},
+    election::{RoleError, Roles},
     task::{Code, FAILURES_MAX, Supervisor, TaskError, TaskKind, describe, warn_if_fallible},
 };
 
@@ -70,6 +72,7 @@ pub struct Partitions {
     client: Client,
     path: String,
     name: Option<String>,
+    role: Option<String>,
     names: Arc<BTreeSet<String>>,
     /// Whether an earlier call of `run` had the permission, so that a denial is probably temporary.
     was_permitted: Arc<AtomicBool>,
@@ -100,6 +103,30 @@ impl Deref for Partition {
     }
 }
 
+impl Roles {
+    /// Like [`Roles::as_leader`], for a partition of the group with this [role](Partitions::role).
+    ///
+    /// # Errors
+    /// Returns the error of the work, or a [`RoleError`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped after its first poll, the work continues.
+    pub fn as_owner<'a, F, T, E>(
+        &self,
+        group: &str,
+        partition: impl std::fmt::Display,
+        work: impl FnOnce(Partition) -> F + Send + 'a,
+    ) -> futures_util::future::BoxFuture<'a, Result<T, E>>
+    where
+        F: Future<Output = Result<T, E>> + Send + 'static,
+        T: Send + 'static,
+        E: From<RoleError> + Send + 'static,
+    {
+        let name = partition.to_string();
+        self.run(Role::partition(group, &name), |leadership| work(Partition { name, leadership }))
+    }
+}
+
 impl Partitions {
     /// Creates a handle to the partitions at `path`, of which this replica can run those in `names`. It sends no request.
     ///
@@ -119,6 +146,7 @@ impl Partitions {
             client: client.clone(),
             path: path.into(),
             name: None,
+            role: None,
             names: Arc::default(),
             was_permitted: Arc::default(),
             grace: Duration::from_secs(5),
@@ -157,6 +185,14 @@ impl Partitions {
     #[must_use]
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = Some(name.into());
+        self
+    }
+
+    /// Sets the name under which an [`App`](crate::App) publishes the partitions that it owns, for
+    /// [`Target::partition`](crate::Target::partition) and [`Roles::as_owner`].
+    #[must_use]
+    pub fn role(mut self, name: impl Into<String>) -> Self {
+        self.role = Some(name.into());
         self
     }
 
@@ -214,6 +250,9 @@ impl Partitions {
     {
         let supervisor = Supervisor::new(&self.client, TaskKind::Partition, self.name.as_deref().unwrap_or(&self.path));
         let work = move |partition| work(partition).map_err(describe).boxed();
+        if self.role.is_some() {
+            Roles::of(&self.client).declare();
+        }
         supervisor.run_loop(self.on_overrun, self.run_share(&supervisor, shutdown, work)).await
     }
 
@@ -290,6 +329,7 @@ impl Partitions {
 
     fn election(&self, name: &str) -> Result<Election> {
         let path = format!("{}/owners/{name}", self.path);
-        Election::builder(&self.client, path).grace(self.grace).on_overrun(self.on_overrun).build()
+        let role = self.role.as_deref().map(|group| Role::partition(group, name));
+        Election::builder(&self.client, path).with_role(role).grace(self.grace).on_overrun(self.on_overrun).build()
     }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, HashMap};
 use serde::{Deserialize, Serialize};
 
 use super::{assignment::ByReplica, nodes::Nodes};
-use crate::HolderInfo;
+use crate::{HolderInfo, discovery::priority};
 
 /// The data of a member node, which never changes.
 #[derive(Serialize, Deserialize)]
@@ -99,13 +99,6 @@ impl Share {
 /// Returns the member's partitions, and whether it declines each.
 fn offers<'a>(member: &'a Member, declined: Option<&'a BTreeSet<usize>>) -> impl Iterator<Item = (&'a String, bool)> {
     member.partitions.iter().enumerate().map(move |(n, name)| (name, declined.is_some_and(|set| set.contains(&n))))
-}
-
-/// Ranks the substitutes for a partition by rendezvous hashing. All versions must compute the same value.
-fn priority<'a>(member: &'a str, partition: &str) -> (u64, &'a str) {
-    let [high, low] = [member, partition].map(|name| u64::from(crc32fast::hash(name.as_bytes())));
-    let mix = |hash: u64| (hash ^ (hash >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    (mix(mix((high << 32) | low)), member)
 }
 
 #[cfg(test)]

@@ -4,11 +4,12 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use quorate::Client;
-use quorate_recipes::{Config, Discovery, Locks, ServiceView, discovery::LeastBusy};
+use quorate_recipes::{Config, Discovery, Locks, discovery::Balancer, election::Roles};
+use reqwest::redirect::Policy;
 
 use crate::{
     HttpClient, Result,
-    calls::{Services, tls::ClientTls},
+    calls::{Services, strategy::Configured, tls::ClientTls},
     error::context,
     settings::{Settings, StartOffline, check::Names},
     telemetry::Metrics,
@@ -101,6 +102,11 @@ impl Boot {
         Ok(locks.map_err(|error| context(format!("cannot add {name:?} to the locks"), error))?)
     }
 
+    /// Returns the handle with which a handler requires one of the service's leaders or partitions. See [`Roles`].
+    pub fn roles(&self) -> Roles {
+        Roles::of(&self.client)
+    }
+
     /// Returns a client that balances requests for `http://SERVICE/...` over the instances of these services,
     /// configured by `quorate.calls.SERVICE`. The services do not have to be running yet.
     ///
@@ -121,14 +127,17 @@ impl Boot {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn http(&self, services: impl IntoIterator<Item = impl Into<String>>) -> Result<HttpClient, BootError> {
-        let names: Vec<String> = services.into_iter().map(Into::into).collect();
+        self.http_with(services.into_iter().map(Into::into).collect(), Policy::default()).await
+    }
+
+    pub(crate) async fn http_with(&self, names: Vec<String>, redirects: Policy) -> Result<HttpClient, BootError> {
         let mut services = Services::default();
         for name in names {
-            let Callee { view, wait, timeout } = self.callee(&name).await?;
-            services.add(&name, view.balancer(LeastBusy::default()).http().wait_up_to(wait), timeout);
+            let Callee { balancer, wait, timeout } = self.callee(&name).await?;
+            services.add(&name, balancer.http().wait_up_to(wait), timeout);
         }
         let client = ClientTls::of_settings(&self.settings.local)
-            .and_then(|tls| services.into_client(&tls, self.client.metrics().clone()));
+            .and_then(|tls| services.into_client(redirects, &tls, self.client.metrics().clone()));
         Ok(client.map_err(|error| context("cannot create the HTTP client", error))?)
     }
 
@@ -149,9 +158,9 @@ impl Boot {
     /// This method is cancel safe.
     #[cfg(feature = "grpc")]
     pub async fn grpc(&self, service: &str) -> Result<quorate_recipes::calls::Grpc, BootError> {
-        let Callee { view, wait, timeout } = self.callee(service).await?;
+        let Callee { balancer, wait, timeout } = self.callee(service).await?;
         let tls = ClientTls::of_settings(&self.settings.local)?.for_grpc();
-        let channel = view.balancer(LeastBusy::default()).grpc().wait_up_to(wait);
+        let channel = balancer.grpc().wait_up_to(wait);
         let mut channel = channel.endpoint(move |endpoint| match endpoint.uri().scheme_str() {
             Some("https") => endpoint.tls_config(tls.clone()),
             _ => Ok(endpoint),
@@ -169,6 +178,7 @@ impl Boot {
         self.names.lock().insert("calls", service);
         let wait = self.settings.get(&format!("quorate.calls.{service}.wait"))?.unwrap_or(CALL_WAIT_DEFAULT);
         let timeout = self.settings.timeout(&format!("quorate.calls.{service}.timeout"))?;
+        let strategy = Configured::read(&self.settings, service)?;
         let mut builder = Discovery::curator(&self.client, &self.settings.local.discovery_root).service(service);
         if let Some(directory) = &self.settings.local.cache_dir {
             builder = builder.cache_in(directory);
@@ -177,7 +187,7 @@ impl Boot {
             builder = builder.optional();
         }
         let view = builder.watch().await.map_err(|error| context(format!("cannot watch service {service}"), error))?;
-        Ok(Callee { view, wait, timeout })
+        Ok(Callee { balancer: view.balancer(strategy), wait, timeout })
     }
 
     /// Records a name, and returns the prefix of its settings.
@@ -216,7 +226,7 @@ impl fmt::Debug for Boot {
 
 /// A service that this one calls.
 struct Callee {
-    view: ServiceView,
+    balancer: Balancer<Configured>,
     wait: Duration,
     timeout: Option<Duration>,
 }

@@ -44,6 +44,7 @@
 mod boot;
 mod calls;
 mod error;
+mod forwarding;
 mod locked;
 mod management;
 #[cfg_attr(not(feature = "embedded"), path = "member/absent.rs")]
@@ -67,7 +68,10 @@ pub use opentelemetry;
 pub use quorate;
 pub use quorate_recipes as recipes;
 pub use quorate_recipes::{
-    CancellationToken, Config, Hold, Leadership, Live, LockError, Locks, Partition, SharedGuard, job::Run,
+    CancellationToken, Config, Hold, Leadership, Live, LockError, Locks, Partition, SharedGuard, Target,
+    calls::ToTarget,
+    election::{RoleError, Roles},
+    job::Run,
 };
 pub use reqwest;
 pub use reqwest_middleware;
@@ -80,6 +84,7 @@ pub use crate::{
     boot::{Boot, BootError},
     calls::{CalledService, HttpClient},
     error::{Error, Result},
+    forwarding::Forwarding,
     locked::locked,
     problem::Problem,
     service::Service,

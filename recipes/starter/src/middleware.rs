@@ -8,7 +8,7 @@ use std::{any::Any, panic::AssertUnwindSafe, sync::Arc};
 use axum::{
     Router,
     extract::{MatchedPath, Request, State},
-    http::{StatusCode, header::CONTENT_TYPE},
+    http::{StatusCode, Uri, header::CONTENT_TYPE},
     middleware::{Next, from_fn_with_state},
     response::{IntoResponse, Response},
 };
@@ -22,12 +22,18 @@ const GRPC: &str = "application/grpc";
 const UNIMPLEMENTED: &str = "12";
 const INTERNAL: &str = "13";
 
+/// The URI of a request, including the prefix that a nested router removes.
+#[derive(Clone)]
+pub(crate) struct FullUri(pub(crate) Uri);
+
 /// Applies the middleware to the routes and the fallback that `router` has now.
 pub(crate) fn wrap(router: Router, metrics: &Metrics) -> Router {
     router.layer(from_fn_with_state(Arc::new(Observer::new(metrics.recorder())), serve))
 }
 
-async fn serve(State(observer): State<Arc<Observer>>, request: Request, next: Next) -> Response {
+async fn serve(State(observer): State<Arc<Observer>>, mut request: Request, next: Next) -> Response {
+    let uri = FullUri(request.uri().clone());
+    request.extensions_mut().insert(uri);
     let route = request.extensions().get::<MatchedPath>().cloned();
     let route = route.as_ref().map(MatchedPath::as_str);
     // The route of a gRPC service is `/NAME/{*rest}`.

@@ -3,13 +3,15 @@
 use std::{any::Any, error::Error as StdError, fmt, iter::successors};
 
 use axum::{
+    Extension,
     http::{StatusCode, header::CONTENT_TYPE},
     response::{IntoResponse, Response},
 };
 use quorate_recipes::{
-    Error as RecipeError, LockError,
+    Error as RecipeError, LockError, Target,
     config::ConfigError,
     discovery::{DiscoveryError, NoInstances},
+    election::RoleError,
     task::describe,
 };
 #[cfg(feature = "grpc")]
@@ -21,6 +23,7 @@ use crate::Error;
 type Class = (StatusCode, &'static str);
 
 const CONFLICT: Class = (StatusCode::CONFLICT, "another request for this resource is in progress; retry later");
+const MISDIRECTED: Class = (StatusCode::MISDIRECTED_REQUEST, "another instance is responsible for this request");
 const INTERNAL: Class = (StatusCode::INTERNAL_SERVER_ERROR, "internal error; see the service's log");
 const CALL_FAILED: Class =
     (StatusCode::BAD_GATEWAY, "a call to another service failed; check the request's outcome before you retry");
@@ -61,12 +64,14 @@ pub struct Problem {
     detail: String,
     /// The error and its sources, with redacted URLs.
     cause: Option<String>,
+    /// The role that the handler requires, if this instance does not have it.
+    misdirected: Option<Box<Target>>,
 }
 
 impl Problem {
     /// Creates a problem whose `detail` is sent to the caller. It is not logged.
     pub fn new(status: StatusCode, detail: impl Into<String>) -> Self {
-        Self { status, detail: detail.into(), cause: None }
+        Self { status, detail: detail.into(), cause: None, misdirected: None }
     }
 
     /// Returns the HTTP status.
@@ -91,12 +96,18 @@ impl<E: Into<Error> + 'static> From<E> for Problem {
     fn from(error: E) -> Self {
         // Boxing an `anyhow::Error` hides the type of its outermost error.
         let class = (&error as &dyn Any).downcast_ref::<anyhow::Error>().and_then(|e| e.chain().find_map(classify));
+        // Only the handler's own refusal proves that the request had no effect, and not one that is wrapped.
+        let misdirected = match (&error as &dyn Any).downcast_ref() {
+            Some(RoleError::NotHeld(target)) => Some(Box::new(target.clone())),
+            _ => None,
+        };
         let cause: Error = error.into();
         let mut chain = successors(Some(&*cause as &(dyn StdError + 'static)), |&error| error.source());
         let (status, detail) = class.or_else(|| chain.find_map(classify)).unwrap_or(INTERNAL);
         Self {
             status,
             detail: detail.into(),
+            misdirected,
             cause: Some(describe(cause).split_inclusive(char::is_whitespace).map(redact_url).collect()),
         }
     }
@@ -110,18 +121,22 @@ impl fmt::Display for Problem {
 }
 
 impl IntoResponse for Problem {
-    fn into_response(self) -> Response {
+    fn into_response(mut self) -> Response {
+        let refusal = self.misdirected.take().map(|target| ([(RoleError::HEADER, "1")], Extension(*target)));
         let (status, detail) = self.report();
         let title = status.canonical_reason().unwrap_or("Error");
         let body =
             serde_json::json!({ "type": "about:blank", "title": title, "status": status.as_u16(), "detail": detail });
-        (status, [(CONTENT_TYPE, "application/problem+json")], body.to_string()).into_response()
+        (status, refusal, [(CONTENT_TYPE, "application/problem+json")], body.to_string()).into_response()
     }
 }
 
 #[cfg(feature = "grpc")]
 impl From<Problem> for tonic::Status {
     fn from(problem: Problem) -> Self {
+        if let Some(target) = problem.misdirected {
+            return RoleError::NotHeld(*target).into();
+        }
         let (status, detail) = problem.report();
         let code = match status.as_u16() {
             400 | 422 => Code::InvalidArgument,
@@ -158,6 +173,9 @@ fn classify(error: &(dyn StdError + 'static)) -> Option<Class> {
 fn classify_coordination(error: &(dyn StdError + 'static)) -> Option<Class> {
     if let Some(error) = error.downcast_ref::<LockError>() {
         return Some((error.status(), error.public_message()));
+    }
+    if let Some(error) = error.downcast_ref::<RoleError>() {
+        return Some(if matches!(error, RoleError::NotHeld(_)) { MISDIRECTED } else { INTERRUPTED });
     }
     let (is_unknown_outcome, is_retryable) = if let Some(error) = error.downcast_ref::<RecipeError>() {
         match error {

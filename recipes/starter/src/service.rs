@@ -413,7 +413,7 @@ impl Parts {
             Some(LayoutSetting::Latch) | None => Layout::Latch,
         };
         let grace = settings.limit(&format!("{prefix}.grace"), LEADER_GRACE_DEFAULT)?;
-        let election = Election::builder(self.boot.client(), path).name(name).layout(layout);
+        let election = Election::builder(self.boot.client(), path).name(name).role(name).layout(layout);
         Ok(election.grace(grace).on_overrun(settings.on_overrun).build()?)
     }
 
@@ -426,7 +426,11 @@ impl Parts {
         let path = self.claim_path(prefix, "", name)?;
         let settings = &self.boot.settings;
         let grace = settings.limit(&format!("{prefix}.grace"), PARTITION_GRACE_DEFAULT)?;
-        Ok(Partitions::new(self.boot.client(), path, items)?.name(name).grace(grace).on_overrun(settings.on_overrun))
+        Ok(Partitions::new(self.boot.client(), path, items)?
+            .name(name)
+            .role(name)
+            .grace(grace)
+            .on_overrun(settings.on_overrun))
     }
 
     fn claim_path(&mut self, prefix: &str, root: &str, name: &str) -> Result<String> {

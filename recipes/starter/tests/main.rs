@@ -4,6 +4,7 @@ mod lifecycle;
 mod management;
 mod reference;
 mod released;
+mod roles;
 mod serving;
 mod startup;
 mod testing;

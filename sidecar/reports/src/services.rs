@@ -66,6 +66,10 @@ pub struct InstanceJson<'a> {
     zone: Option<&'a str>,
     weight: u32,
     tags: Vec<&'a str>,
+    /// Its leaderships and partitions as text. The metadata has their names.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(feature = "schema", schemars(default))]
+    roles: Vec<String>,
     metadata: BTreeMap<&'a str, &'a str>,
 }
 
@@ -86,6 +90,7 @@ impl<'a> InstanceJson<'a> {
             zone: instance.zone(),
             weight: instance.weight(),
             tags: instance.tags().collect(),
+            roles: instance.roles(),
             metadata: instance.custom_metadata().collect(),
         }
     }

@@ -1,6 +1,7 @@
 //! One contender of each team for every recipe that grants a hold. It checks that:
 //!
 //! - holds do not overlap, unless the operator has evicted one;
+//! - that includes the requests that require a role;
 //! - an evicted holder is never confirmed, and notices its loss within a bound;
 //! - a release that succeeds has deleted the node;
 //! - a job's run is not stopped by a failed health check;
@@ -10,17 +11,19 @@
 use std::{
     collections::BTreeMap,
     convert::Infallible,
-    future::pending,
+    future::{pending, ready},
     sync::{Arc, Mutex as StdMutex, atomic::Ordering},
     time::Duration,
 };
 
 use anyhow::{Context, Result, anyhow, ensure};
+use futures_util::FutureExt;
 use quorate::Client;
 use quorate_integration::{checkers::holds::Holds, eventually::SOON};
 use quorate_recipes::{
-    App, CancellationToken, Election, Hold, Instance, Job, Leadership, Mutex, Partitions, RwLock, Semaphore,
+    App, CancellationToken, Election, Hold, Instance, Job, Leadership, Mutex, Partition, Partitions, RwLock, Semaphore,
     app::{Check, Health, Running},
+    election::{RoleError, Roles},
     inspect, job,
 };
 use tokio::{
@@ -169,9 +172,15 @@ impl Contender {
                 self.release(guard.path().to_owned(), guard.release()).await
             }
             Recipe::Election => {
-                let election = Election::builder(client, super::views::ELECTION).build()?;
+                let election = Election::builder(client, super::views::ELECTION).role("leader").build()?;
                 let lead = |leadership: Leadership| {
-                    let work = self.work(leadership);
+                    let work = if machine::random().bool() {
+                        self.work(leadership).boxed()
+                    } else {
+                        // The caller disconnects and the task finishes, so only the request keeps the term.
+                        _ = Roles::of(client).as_leader("leader", |leadership| self.request(leadership)).now_or_never();
+                        ready(Ok(())).boxed()
+                    };
                     async move {
                         work.await?;
                         ensure!(machine::random().bool(), "injected task failure");
@@ -199,7 +208,15 @@ impl Contender {
             }
             Recipe::Partitions => {
                 let partitions = Partitions::new(client, "/shop/partitions", ["a", "b"])?;
-                partitions.try_run(stop, |partition| self.work(partition)).await
+                let roles = Roles::of(client);
+                let own = |partition: Partition| {
+                    if machine::random().bool() {
+                        return self.work(partition).boxed();
+                    }
+                    _ = roles.as_owner("shards", partition.name(), |partition| self.request(partition)).now_or_never();
+                    ready(Ok(())).boxed()
+                };
+                partitions.role("shards").try_run(stop, own).await
             }
         }
     }
@@ -214,6 +231,14 @@ impl Contender {
             contender.hold(&hold, 1, 1).await;
             Ok(())
         }
+    }
+
+    /// The work of a request that requires a role.
+    fn request<H>(&self, hold: H) -> impl Future<Output = Result<(), RoleError>> + use<H>
+    where
+        H: std::ops::Deref<Target = Hold> + Send,
+    {
+        self.work(hold).map(|_| Ok(()))
     }
 
     /// Holds for a while. An evicted holder continues until it notices the loss, as one with long work would.

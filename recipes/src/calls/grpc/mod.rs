@@ -26,12 +26,15 @@ use tonic::{
 };
 
 use super::{
-    Idempotent,
+    Idempotent, ToTarget,
     attempts::{Attempt, Call, Calls, Limits, Outcome, call_options},
     body::{InFlightBody, PrefetchedBody, ReplayableBody},
     chain, trace,
 };
-use crate::discovery::{Balancer, Strategy};
+use crate::{
+    discovery::{Balancer, RequestHead, Route, Strategy, Target},
+    election::RoleError,
+};
 
 /// A channel for tonic clients that balances calls over the instances of a service. Created by [`Balancer::grpc`].
 ///
@@ -145,6 +148,22 @@ impl Service<Request<Body>> for Grpc {
     }
 }
 
+impl<T> ToTarget for tonic::Request<T> {
+    fn to(mut self, target: Target) -> Self {
+        self.extensions_mut().insert(target);
+        self
+    }
+}
+
+impl From<RoleError> for Status {
+    fn from(error: RoleError) -> Self {
+        let RoleError::NotHeld(_) = error else { return Self::deadline_exceeded(error.to_string()) };
+        let mut status = Self::failed_precondition(error.to_string());
+        status.metadata_mut().insert(RoleError::HEADER, 1.into());
+        status
+    }
+}
+
 struct GrpcCall {
     head: request::Parts,
     body: ReplayableBody<Body>,
@@ -157,6 +176,11 @@ impl Call for GrpcCall {
 
     fn operation(&self) -> &str {
         self.head.uri.path().trim_start_matches('/')
+    }
+
+    fn route(&self) -> Route<'_> {
+        let request::Parts { uri, headers, extensions, .. } = &self.head;
+        Route { target: extensions.get(), request: Some(RequestHead { path: uri.path(), headers, extensions }) }
     }
 
     async fn send(&self, attempt: Attempt<'_>) -> (Outcome, Self::Response) {
@@ -184,7 +208,13 @@ impl Call for GrpcCall {
                 let code = code.map(|code| Code::from_bytes(code.as_bytes()));
                 attempt.span.record("rpc.grpc.status_code", code.map(i32::from));
                 attempt.span.record("rpc.response.status_code", code.map(|code| grpc_status_name(code as i64)));
-                let outcome = if body.has_failed() { Outcome::Lost } else { classify_response(head.status, code) };
+                let outcome = if head.headers.contains_key(RoleError::HEADER) {
+                    Outcome::Misdirected
+                } else if body.has_failed() {
+                    Outcome::Lost
+                } else {
+                    classify_response(head.status, code)
+                };
                 (outcome, Ok(Response::from_parts(head, Body::new(body))))
             }
             Err(error) => {

@@ -17,12 +17,15 @@ use reqwest_middleware::{Error, Middleware, Next, Result};
 use tokio::time::Instant;
 
 use super::{
-    Idempotent,
+    Idempotent, ToTarget,
     attempts::{Attempt, Call, Calls, Limits, Outcome, call_options},
     body::{InFlightBody, PrefetchedBody, ReplayableBody},
     trace,
 };
-use crate::discovery::{Balancer, Instance, Strategy};
+use crate::{
+    discovery::{Balancer, Instance, RequestHead, Route, Strategy, Target},
+    election::RoleError,
+};
 
 /// A reqwest middleware that balances requests over the instances of a service. Created by [`Balancer::http`].
 ///
@@ -144,6 +147,12 @@ impl Middleware for Http {
     }
 }
 
+impl ToTarget for reqwest_middleware::RequestBuilder {
+    fn to(self, target: Target) -> Self {
+        self.with_extension(target)
+    }
+}
+
 struct HttpCall<'a> {
     http: &'a Http,
     /// The request, without its body if that is a stream.
@@ -160,6 +169,12 @@ impl Call for HttpCall<'_> {
 
     fn operation(&self) -> &str {
         self.request.method().as_str()
+    }
+
+    fn route(&self) -> Route<'_> {
+        let extensions = self.extensions;
+        let request = RequestHead { path: self.request.url().path(), headers: self.request.headers(), extensions };
+        Route { target: extensions.get(), request: Some(request) }
     }
 
     async fn send(&self, attempt: Attempt<'_>) -> (Outcome, Self::Response) {
@@ -209,7 +224,9 @@ impl HttpCall<'_> {
         attempt.span.record("http.response.status_code", i64::from(response.status().as_u16()));
         let (head, body) = split(response);
         let body = PrefetchedBody::read(body, attempt.buffer_for).await;
-        let outcome = if body.has_failed() {
+        let outcome = if head.headers.contains_key(RoleError::HEADER) {
+            Outcome::Misdirected
+        } else if body.has_failed() {
             Outcome::Lost
         } else if is_server_error(head.status) {
             Outcome::ServerError

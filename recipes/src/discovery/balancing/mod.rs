@@ -11,14 +11,24 @@ use std::sync::{
 
 use tokio::time::Instant;
 
-pub use self::strategy::{Candidates, LeastBusy, Random, RoundRobin, Strategy};
+pub use self::strategy::{Candidates, LeastBusy, Random, RequestHead, RoundRobin, Strategy};
 use super::{
-    Instance, NoInstances, ServiceView,
+    Instance, NoInstances, ServiceView, Target,
     endpoints::{Endpoint, list::EndpointList, pool::Pool},
+    instance::key,
+    priority,
+    target::Kind,
 };
 
 /// Draws from the whole pool before the untried instances are put into a pool of their own.
 const DRAWS_MAX: usize = 4;
+
+/// What is known of the request that an instance is picked for.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Route<'a> {
+    pub(crate) target: Option<&'a Target>,
+    pub(crate) request: Option<RequestHead<'a>>,
+}
 
 /// Picks instances from a view. Created by [`ServiceView::balancer`]. It is cheap to clone, and clones share one
 /// rotation.
@@ -60,7 +70,15 @@ impl<S: Strategy + ?Sized> Balancer<S> {
     /// # Errors
     /// Fails if no instance is available.
     pub fn pick(&self) -> Result<Pick, NoInstances> {
-        self.pick_untried(Vec::new())
+        self.pick_next(Route::default(), None)
+    }
+
+    /// Picks the instance that `target` names, as far as the view knows. It does not use the strategy.
+    ///
+    /// # Errors
+    /// Fails if no instance is available, or if none has published the role.
+    pub fn pick_target(&self, target: &Target) -> Result<Pick, NoInstances> {
+        self.pick_next(Route { target: Some(target), request: None }, None)
     }
 
     /// Picks another instance to retry a request. It excludes `failed` and every instance that was picked earlier for
@@ -83,16 +101,21 @@ impl<S: Strategy + ?Sized> Balancer<S> {
     /// # Errors
     /// Fails if every available instance has been tried.
     pub fn pick_other(&self, failed: &Pick) -> Result<Pick, NoInstances> {
-        self.pick_untried(failed.tried.iter().chain([&failed.endpoint]).cloned().collect())
+        self.pick_next(Route::default(), Some(failed))
     }
 
     /// Picks an instance that is ejected for unanswered calls and due for a trial call. `is_hedged` is true if a healthy
     /// instance will back the call up.
     #[cfg(any(feature = "grpc", feature = "http"))]
-    pub(crate) fn pick_trial(&self, is_hedged: bool) -> Option<Pick> {
-        let pool = self.view.listing().pool();
-        let endpoint =
-            pool.unresponsive.iter().find(|endpoint| endpoint.stats.begin_trial(Instant::now(), is_hedged))?;
+    pub(crate) fn pick_trial(&self, route: Route<'_>, is_hedged: bool) -> Option<Pick> {
+        let listing = self.view.listing();
+        let pool = listing.pool();
+        let is_eligible = |endpoint: &&Arc<Endpoint>| {
+            let best = |target| best_for(target, listing.endpoints.iter());
+            route.target.is_none_or(|target| best(target).is_some_and(|best| Arc::ptr_eq(best, endpoint)))
+        };
+        let mut eligible = pool.unresponsive.iter().filter(is_eligible);
+        let endpoint = eligible.find(|endpoint| endpoint.stats.begin_trial(Instant::now(), is_hedged))?;
         Some(Pick::new(endpoint, Vec::new()))
     }
 
@@ -102,13 +125,22 @@ impl<S: Strategy + ?Sized> Balancer<S> {
         self.view.listing().endpoints.len() > 1
     }
 
-    fn pick_untried(&self, tried: Vec<Arc<Endpoint>>) -> Result<Pick, NoInstances> {
+    /// Picks an instance other than `failed` and those that were tried before it.
+    pub(crate) fn pick_next(&self, route: Route<'_>, failed: Option<&Pick>) -> Result<Pick, NoInstances> {
+        let tried: Vec<_> =
+            failed.iter().flat_map(|failed| failed.tried.iter().chain([&failed.endpoint])).cloned().collect();
         let listing = self.view.listing();
         let pool = listing.pool();
         let is_tried = |endpoint: &Arc<Endpoint>| tried.iter().any(|tried| Arc::ptr_eq(&tried.stats, &endpoint.stats));
+        if let Some(target) = route.target {
+            let best = |list: &EndpointList| best_for(target, list.iter().filter(|one| !is_tried(one))).cloned();
+            // An ejected instance is better than none.
+            let endpoint = best(&pool.among).or_else(|| best(&listing.endpoints));
+            return Ok(Pick::new(&endpoint.ok_or_else(|| self.no_instances(route, tried.len()))?, tried));
+        }
         if !pool.among.is_empty() {
             for _ in 0..DRAWS_MAX {
-                let endpoint = self.choose(&pool);
+                let endpoint = self.choose(&pool, route);
                 if !is_tried(endpoint) {
                     return Ok(Pick::new(endpoint, tried));
                 }
@@ -127,20 +159,39 @@ impl<S: Strategy + ?Sized> Balancer<S> {
             untried = Pool::new(without_tried(&listing.endpoints), Arc::default());
         }
         if untried.among.is_empty() {
-            let service = self.view.service().to_owned();
-            let listed = self.view.snapshot().total_count();
-            return Err(NoInstances { service, listed, tried: tried.len() });
+            return Err(self.no_instances(route, tried.len()));
         }
-        Ok(Pick::new(self.choose(&untried), tried))
+        Ok(Pick::new(self.choose(&untried, route), tried))
     }
 
-    fn choose<'a>(&self, pool: &'a Pool) -> &'a Arc<Endpoint> {
-        pool.among.at(self.strategy.choose_among(self.turn.fetch_add(1, Ordering::Relaxed), &Candidates { pool }))
+    fn choose<'a>(&self, pool: &'a Pool, route: Route<'_>) -> &'a Arc<Endpoint> {
+        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+        let candidates = Candidates { pool };
+        pool.among.at(match route.request {
+            Some(request) => self.strategy.choose_for(turn, &candidates, request),
+            None => self.strategy.choose_among(turn, &candidates),
+        })
+    }
+
+    fn no_instances(&self, route: Route<'_>, tried: usize) -> NoInstances {
+        let snapshot = self.view.snapshot();
+        let silent = || snapshot.instances().filter(|instance| instance.metadata(key::ROLES).is_none()).count();
+        let role = route.target.filter(|target| matches!(target.0, Kind::Role(_))).map(|role| (role.clone(), silent()));
+        // An instance without the role has processed nothing.
+        let tried = if role.is_some() { 0 } else { tried };
+        NoInstances { service: self.view.service().to_owned(), listed: snapshot.total_count(), tried, role }
     }
 
     /// Returns the view that this balancer picks from.
     pub fn view(&self) -> &ServiceView {
         &self.view
+    }
+}
+
+fn best_for<'a>(target: &Target, mut among: impl Iterator<Item = &'a Arc<Endpoint>>) -> Option<&'a Arc<Endpoint>> {
+    match &target.0 {
+        Kind::Role(role) => among.find(|endpoint| endpoint.has_role(role)),
+        Kind::Key(key) => among.max_by_key(|endpoint| priority(endpoint.node(), key)),
     }
 }
 

@@ -19,6 +19,43 @@ pub trait Strategy: Send + Sync + 'static {
     fn choose_among(&self, turn: usize, candidates: &Candidates<'_>) -> usize {
         self.choose(turn, candidates.instances())
     }
+
+    /// Like [`Strategy::choose_among`], for strategies that also need the request. HTTP and gRPC calls use this method.
+    ///
+    /// ```
+    /// use std::sync::Arc;
+    ///
+    /// use quorate_recipes::discovery::{Candidates, Instance, RequestHead, Strategy};
+    ///
+    /// struct Canary;
+    ///
+    /// impl Strategy for Canary {
+    ///     fn choose(&self, turn: usize, candidates: &[Arc<Instance>]) -> usize {
+    ///         turn % candidates.len()
+    ///     }
+    ///
+    ///     fn choose_for(&self, turn: usize, candidates: &Candidates<'_>, request: RequestHead<'_>) -> usize {
+    ///         let is_canary = request.headers.contains_key("x-canary");
+    ///         let matching = candidates.instances().iter().position(|one| one.has_tag("canary") == is_canary);
+    ///         matching.unwrap_or(turn % candidates.count())
+    ///     }
+    /// }
+    /// ```
+    fn choose_for(&self, turn: usize, candidates: &Candidates<'_>, _request: RequestHead<'_>) -> usize {
+        self.choose_among(turn, candidates)
+    }
+}
+
+/// The request for which a [`Strategy`] chooses an instance.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct RequestHead<'a> {
+    /// The path, without the query. For gRPC, it is `/SERVICE/METHOD`.
+    pub path: &'a str,
+    /// The headers, or the metadata of a gRPC call.
+    pub headers: &'a http::HeaderMap,
+    /// The extensions that the caller has added.
+    pub extensions: &'a http::Extensions,
 }
 
 /// The instances that a [`Strategy`] chooses from, with the statistics of this process's calls to them.

@@ -5,10 +5,13 @@ pub(super) mod pool;
 pub(super) mod stats;
 pub(super) mod weights;
 
-use std::sync::Arc;
+use std::{
+    collections::HashSet,
+    sync::{Arc, OnceLock},
+};
 
 use self::stats::EndpointStats;
-use super::Instance;
+use super::{Instance, Role};
 
 /// One version of an instance in a view. Later versions share its statistics until the instance moves or restarts.
 #[derive(Debug)]
@@ -17,11 +20,17 @@ pub(super) struct Endpoint {
     pub(super) stats: Arc<EndpointStats>,
     /// The parsed weight. Balancers never see an instance with weight 0, so it is at least 1.
     weight: u32,
+    /// Parsed by the first call for a role, so that a change costs other callers nothing.
+    roles: OnceLock<HashSet<Role>>,
 }
 
 impl Endpoint {
     pub(super) fn new(instance: Instance, stats: Arc<EndpointStats>) -> Arc<Self> {
-        Arc::new(Self { weight: instance.weight().max(1), instance: Arc::new(instance), stats })
+        Arc::new(Self { weight: instance.weight().max(1), instance: Arc::new(instance), stats, roles: OnceLock::new() })
+    }
+
+    pub(super) fn has_role(&self, role: &Role) -> bool {
+        self.roles.get_or_init(|| Role::all_of(&self.instance)).contains(role)
     }
 
     /// The name of the instance's node.

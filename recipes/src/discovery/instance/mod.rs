@@ -9,7 +9,7 @@ mod packed;
 mod payload;
 mod uri;
 
-use std::borrow::Cow;
+use std::{borrow::Cow, collections::BTreeMap};
 
 pub use advertise::Listener;
 pub use builder::InstanceBuilder;
@@ -35,6 +35,17 @@ pub(crate) mod key {
     pub(crate) const REGISTRANT: &str = "quorate.registrant";
     /// The fields of a registration that only Consul has.
     pub(crate) const CONSUL: &str = "quorate.consul";
+
+    /// The roles whose leader task the instance runs, separated by commas.
+    pub(crate) const LEADS: &str = "quorate.leads";
+    /// Followed by the role of a partition group. Each such key lists the partitions that the instance owns.
+    pub(crate) const OWNS_PREFIX: &str = "quorate.owns.";
+    /// Present if the instance publishes its roles, even if it has none at the moment.
+    pub(crate) const ROLES: &str = "quorate.roles";
+
+    pub(crate) fn is_role(key: &str) -> bool {
+        key == LEADS || key.starts_with(OWNS_PREFIX)
+    }
 
     pub(super) fn is_tag(key: &str) -> bool {
         key.strip_prefix(TAG_PREFIX).is_some_and(|n| !n.is_empty() && n.bytes().all(|digit| digit.is_ascii_digit()))
@@ -195,6 +206,7 @@ impl Instance {
             key::WEIGHT,
             key::REGISTRANT,
             key::CONSUL,
+            key::ROLES,
         ];
         self.metadata_entries().filter(move |(key, value)| !reserved.contains(key) && !is_comma_tag(key, value))
     }
@@ -275,6 +287,19 @@ impl Instance {
     /// The version of the instance.
     pub fn version(&self) -> Option<&str> {
         self.metadata(key::VERSION)
+    }
+
+    /// Replaces the lists of roles. Each leader's role also becomes a tag, next to those of `original`.
+    pub(crate) fn set_roles(&mut self, lists: &BTreeMap<String, String>, original: &Self) {
+        let mut payload = self.payload.unpack().into_owned();
+        let Payload::Spring { metadata, .. } = &mut payload else { return };
+        metadata.retain(|key, _| !key::is_role(key) && key != key::TAGS);
+        metadata.extend(lists.clone());
+        metadata.insert(key::ROLES.to_owned(), "1".to_owned());
+        let tags: Vec<_> =
+            original.metadata(key::TAGS).into_iter().chain(lists.get(key::LEADS).map(String::as_str)).collect();
+        metadata.extend((!tags.is_empty()).then(|| (key::TAGS.to_owned(), tags.join(","))));
+        self.payload = payload.into();
     }
 
     /// The tags of the instance.

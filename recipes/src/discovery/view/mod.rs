@@ -444,13 +444,15 @@ impl ServiceView {
         });
     }
 
-    /// Waits for the next change. Never completes for a view that no longer changes.
+    /// Waits for the first change after this call. Never completes for a view that no longer changes.
     #[cfg(any(feature = "grpc", feature = "http"))]
-    pub(crate) async fn changed(&self) {
+    pub(crate) fn changed(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut state = self.inner.state.clone();
         state.mark_unchanged();
-        if state.changed().await.is_err() {
-            std::future::pending().await
+        async move {
+            if state.changed().await.is_err() {
+                std::future::pending().await
+            }
         }
     }
 

@@ -2,6 +2,7 @@
 
 mod duration;
 mod routing;
+pub(crate) mod strategy;
 pub(crate) mod tls;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -10,7 +11,7 @@ use async_trait::async_trait;
 use axum::http::Extensions;
 use quorate::metrics::Metrics;
 use quorate_recipes::calls::{Http, send_traced};
-use reqwest::{Client, Request, Response};
+use reqwest::{Client, Request, Response, redirect::Policy};
 use reqwest_middleware::{ClientBuilder, ClientWithMiddleware, Error, Middleware, Next};
 
 use self::{duration::RecordDuration, tls::ClientTls};
@@ -91,8 +92,8 @@ impl Services {
         self.by_host.insert(service.to_ascii_lowercase(), route);
     }
 
-    pub(crate) fn into_client(self, tls: &ClientTls, metrics: Metrics) -> Result<HttpClient> {
-        let builder = Client::builder().timeout(TIMEOUT_DEFAULT).pool_idle_timeout(IDLE_TIMEOUT);
+    pub(crate) fn into_client(self, redirects: Policy, tls: &ClientTls, metrics: Metrics) -> Result<HttpClient> {
+        let builder = Client::builder().redirect(redirects).timeout(TIMEOUT_DEFAULT).pool_idle_timeout(IDLE_TIMEOUT);
         let client = tls.configure_http(routing::configure(builder))?.build()?;
         Ok(ClientBuilder::new(client).with(RecordDuration(metrics)).with(self).build())
     }

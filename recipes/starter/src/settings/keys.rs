@@ -109,6 +109,8 @@ pub(super) const KEYS: &[(&str, Scope)] = &[
     ("quorate.migrations.NAME.path", Local),
     ("quorate.calls.NAME.timeout", Startup),
     ("quorate.calls.NAME.wait", Startup),
+    ("quorate.calls.NAME.strategy", Startup),
+    ("quorate.calls.NAME.zone", Startup),
     ("quorate.calls.tls.ca", Local),
     ("quorate.calls.tls.cert", Local),
     ("quorate.calls.tls.key", Local),

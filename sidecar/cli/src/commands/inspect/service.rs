@@ -172,7 +172,13 @@ impl Named {
         };
         let head = ["INSTANCE", "STATUS", "URI", "ZONE", "WEIGHT", "VERSION", "AGE", "REASON"];
         let right = [false, false, false, false, true, false, true, false];
-        Ok(output::line(&output::table(head, right, instances.iter().map(row).collect()))?)
+        output::line(&output::table(head, right, instances.iter().map(row).collect()))?;
+        let mut roles: Vec<_> = instances.iter().map(|one| [one.id().into(), one.roles().join(", ")]).collect();
+        roles.retain(|[_, roles]| !roles.is_empty());
+        if !roles.is_empty() {
+            output::line(&format!("\n{}", output::table(["INSTANCE", "ROLES"], [false; 2], roles)))?;
+        }
+        Ok(())
     }
 }
 

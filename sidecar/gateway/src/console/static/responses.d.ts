@@ -131,6 +131,7 @@ export type InstanceJson = {
   metadata: Record<string, string>;
   port: number | null;
   reason: string | null;
+  roles?: Array<string>;
   service: string;
   status: "UP" | "STARTING" | "DOWN" | "OUT_OF_SERVICE";
   tags: Array<string>;
@@ -292,6 +293,7 @@ export type Registered = {
   metadata: Record<string, string>;
   port: number | null;
   reason: string | null;
+  roles?: Array<string>;
   service: string;
   status: "UP" | "STARTING" | "DOWN" | "OUT_OF_SERVICE";
   tags: Array<string>;

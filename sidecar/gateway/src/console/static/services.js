@@ -133,7 +133,10 @@ function instanceTable(service, instances) {
   return table('Instances', instances, (instance) => instance.id, [
     [
       'Instance',
-      ({ id, tags }) => [link('nodes', `/services/${service.name}/${id}`, id), tags.length > 0 && h('small', name(tags.join(', ')))],
+      ({ id, tags, roles = [] }) => [
+        link('nodes', `/services/${service.name}/${id}`, id),
+        tags.length + roles.length > 0 && h('small', name([...tags, ...roles].join(', '))),
+      ],
     ],
     ['Address', (instance) => h('code', name(endpoint(instance)))],
     ['Status', ({ status, reason }) => [badge(...(STATUSES[status] ?? ['warning', name(status)])), reason && h('small', name(reason))]],

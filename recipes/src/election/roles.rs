@@ -1,0 +1,213 @@
+//! The leaderships and partitions that a process holds, for the handlers that require one and for its registration.
+//!
+//! A term accepts work from its start until its task is asked to stop or finishes. Work keeps the term's guard, so the
+//! next holder starts only after it has finished or was dropped.
+
+use std::{collections::BTreeMap, fmt::Debug, panic::resume_unwind, sync::Arc, time::Duration};
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use quorate::{Client, internal::shared_state};
+use tokio::sync::Notify;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tracing::Instrument;
+
+use super::Leadership;
+use crate::{
+    discovery::{Role, Target},
+    task::Code,
+};
+
+/// The size above which a list of roles is not published.
+const LIST_BYTES_MAX: usize = 64 * 1024;
+/// The pause after a publication, for each of its bytes. Every caller reads each publication.
+const PAUSE_PER_BYTE: Duration = Duration::from_micros(10);
+
+/// Runs a request's work only if this process is the leader, or owns a partition.
+///
+/// It knows the elections and partitions of a client that have a [role](super::ElectionBuilder::role).
+///
+/// ```
+/// use quorate_recipes::election::{RoleError, Roles};
+///
+/// async fn flush(roles: &Roles) -> Result<u64, RoleError> {
+///     roles.as_leader("relay", async |leadership| Ok(leadership.token().get())).await
+/// }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Roles {
+    /// Does not keep the session open.
+    client: Client,
+    table: Arc<Table>,
+}
+
+/// Why work that requires a role did not finish.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RoleError {
+    /// This process does not have the role, or is giving it up. The work has not started. Respond with 421 and the header
+    /// [`RoleError::HEADER`], so that the caller sends the request to the holder.
+    #[error("this instance is not {0}; send the request there")]
+    NotHeld(Target),
+    /// The work was dropped, because the role was lost or its grace period had passed.
+    #[error("the work was interrupted, because this instance is no longer {0}; check its outcome before you retry")]
+    Interrupted(Target),
+}
+
+impl RoleError {
+    /// The response header, with any value, which states that a request was refused before any work started.
+    pub const HEADER: &str = "quorate-misdirected";
+}
+
+#[derive(Debug, Default)]
+struct Table {
+    terms: Mutex<BTreeMap<Role, Arc<Term>>>,
+    changed: Notify,
+}
+
+#[derive(Debug)]
+pub(super) struct Term {
+    pub(super) leadership: Leadership,
+    /// Resigns when it is dropped.
+    pub(super) _guard: Arc<dyn Debug + Send + Sync>,
+    /// Cancelled when the leader task has finished or is aborted.
+    pub(super) abort: CancellationToken,
+    pub(super) work: TaskTracker,
+}
+
+impl Roles {
+    /// Returns the roles of this client and its clones.
+    pub fn of(client: &Client) -> Self {
+        Self { client: client.unowned(), table: shared_state(client) }
+    }
+
+    /// Runs `work` if this process is the leader with this role. Call it before a request has any other effect, because a
+    /// refusal tells the caller to send the request again.
+    ///
+    /// The work is a task, which finishes even if the caller disconnects. It is dropped if the leadership is lost, and a
+    /// handover waits for it within the election's grace period.
+    ///
+    /// # Errors
+    /// Returns the error of the work, or a [`RoleError`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped after its first poll, the work continues.
+    pub fn as_leader<'a, F, T, E>(
+        &self,
+        name: &str,
+        work: impl FnOnce(Leadership) -> F + Send + 'a,
+    ) -> BoxFuture<'a, Result<T, E>>
+    where
+        F: Future<Output = Result<T, E>> + Send + 'static,
+        T: Send + 'static,
+        E: From<RoleError> + Send + 'static,
+    {
+        self.run(Role::leader(name), work)
+    }
+
+    pub(crate) fn run<'a, F, T, E>(
+        &self,
+        role: Role,
+        work: impl FnOnce(Leadership) -> F + Send + 'a,
+    ) -> BoxFuture<'a, Result<T, E>>
+    where
+        F: Future<Output = Result<T, E>> + Send + 'static,
+        T: Send + 'static,
+        E: From<RoleError> + Send + 'static,
+    {
+        let Self { client, table } = self.clone();
+        Box::pin(async move {
+            // Counted under the lock, so that a term that has closed its entry sees all of its work.
+            let admitted = table.terms.lock().get(&role).map(|term| (term.clone(), term.work.token()));
+            let admitted = admitted.filter(|(term, _)| term.leadership.is_held() && !term.leadership.is_stopping());
+            let Some((term, counted)) = admitted else { return Err(RoleError::NotHeld(role.into()).into()) };
+            let work = work(term.leadership.clone_guard());
+            let task = async move {
+                let result = term.abort.run_until_cancelled(term.leadership.scope(work)).await;
+                drop((term, counted));
+                result?.ok()
+            };
+            match client.spawn(task.in_current_span()).await {
+                Ok(Some(result)) => result,
+                Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
+                Ok(None) | Err(_) => Err(RoleError::Interrupted(role.into()).into()),
+            }
+        })
+    }
+
+    /// Makes the registration say that this process publishes its roles.
+    pub(crate) fn declare(&self) {
+        self.table.changed.notify_one();
+    }
+
+    /// Holds the role while the leader task runs, and then waits up to `grace` for the work under it.
+    pub(super) fn hold(&self, role: Role, term: Term, grace: Duration, task: impl FnOnce() -> Code) -> Code {
+        let client = self.client.clone();
+        let work = term.work.clone();
+        let stopping = term.leadership.cancellation();
+        let entry = Entry::new(self.table.clone(), role, term);
+        let mut task = task();
+        Box::pin(async move {
+            let finished = tokio::select! {
+                biased;
+                result = &mut task => Some(result),
+                () = stopping.cancelled() => None,
+            };
+            drop(entry);
+            let result = match finished {
+                Some(result) => result,
+                None => task.await,
+            };
+            if work.close() && !work.is_empty() {
+                client.within(grace, work.wait()).await;
+            }
+            result
+        })
+    }
+
+    /// Passes the lists of roles to `publish` by their metadata keys, whenever they have changed.
+    pub(crate) async fn follow(&self, publish: impl Fn(BTreeMap<String, String>)) -> std::convert::Infallible {
+        loop {
+            self.table.changed.notified().await;
+            let mut lists = BTreeMap::<String, String>::new();
+            for Role { key, item } in self.table.terms.lock().keys() {
+                let list = lists.entry(key.clone()).or_default();
+                list.extend([if list.is_empty() { "" } else { "," }, item]);
+            }
+            let bytes: usize = lists.values().map(String::len).sum();
+            lists.retain(|key, list| {
+                if list.len() > LIST_BYTES_MAX {
+                    tracing::warn!(
+                        key,
+                        "the names of the owned partitions exceed 64 KiB, so callers cannot find them; shorten them"
+                    );
+                }
+                list.len() <= LIST_BYTES_MAX
+            });
+            publish(lists);
+            self.client.sleep(PAUSE_PER_BYTE.saturating_mul(bytes.try_into().unwrap_or(u32::MAX))).await;
+        }
+    }
+}
+
+/// Keeps a term in the table.
+struct Entry {
+    table: Arc<Table>,
+    role: Role,
+}
+
+impl Entry {
+    fn new(table: Arc<Table>, role: Role, term: Term) -> Self {
+        table.terms.lock().insert(role.clone(), Arc::new(term));
+        table.changed.notify_one();
+        Self { table, role }
+    }
+}
+
+impl Drop for Entry {
+    fn drop(&mut self) {
+        // The term is dropped after the lock is released.
+        let _term = self.table.terms.lock().remove(&self.role);
+        self.table.changed.notify_one();
+    }
+}

@@ -1,0 +1,278 @@
+//! Calls to a leader, to the owner of a partition and to the instance of a key.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use axum::{
+    extract::{Path, State},
+    routing::{get, post},
+};
+use parking_lot::Mutex;
+use quorate_recipes::{Discovery, Instance, Registry, ServiceView, discovery::RoundRobin, task::describe};
+use quorate_starter::{
+    Boot, CancellationToken, Hold, HttpClient, Problem, Result, Roles, Service, Starter, Target, ToTarget,
+    testing::{TestService, TestServiceBuilder},
+};
+use quorate_testkit::wait::{PATIENCE, eventually, soon};
+use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
+
+const PARTITIONS: usize = 64;
+
+/// What all replicas have processed.
+#[derive(Default)]
+struct Record {
+    requests: Mutex<Vec<String>>,
+    /// The fencing token of each request, by role.
+    tokens: Mutex<BTreeMap<String, Vec<u64>>>,
+    slow_has_started: CancellationToken,
+    slow_may_finish: CancellationToken,
+    replicas: AtomicUsize,
+}
+
+#[derive(Clone)]
+struct Orders {
+    roles: Roles,
+    record: Arc<Record>,
+    replica: usize,
+}
+
+impl Orders {
+    async fn process(self, role: String, hold: &Hold, request: String) -> Result<String, Problem> {
+        if request == "slow" {
+            self.record.slow_has_started.cancel();
+            self.record.slow_may_finish.cancelled().await;
+        }
+        hold.verify().await?;
+        self.record.tokens.lock().entry(role).or_default().push(hold.token().get());
+        self.record.requests.lock().push(request);
+        Ok(self.replica.to_string())
+    }
+}
+
+async fn lead(State(orders): State<Orders>, request: String) -> Result<String, Problem> {
+    orders.roles.clone().as_leader("relay", async |hold| orders.process("relay".into(), &hold, request).await).await
+}
+
+async fn own(State(orders): State<Orders>, Path(shard): Path<String>, request: String) -> Result<String, Problem> {
+    orders
+        .roles
+        .clone()
+        .as_owner("shards", shard.clone(), async |hold| orders.process(shard, &hold, request).await)
+        .await
+}
+
+async fn idle(hold: &Hold) -> Result<()> {
+    hold.cancellation().cancelled().await;
+    Ok(())
+}
+
+async fn start(builder: TestServiceBuilder, record: &Arc<Record>) -> TestService {
+    let record = record.clone();
+    let wiring = async move |boot: Boot| -> Result<Service<Orders>> {
+        let replica = record.replicas.fetch_add(1, Relaxed);
+        let roles = boot.roles();
+        let check = async move || {
+            roles
+                .as_leader("relay", async |_| Ok(()))
+                .await
+                .map_err(|status: tonic::Status| status.into_http::<String>())
+        };
+        Ok(boot
+            .service(Orders { roles: boot.roles(), record, replica })
+            .leader("relay", async |_, hold| idle(&hold).await)
+            .partitions("shards", 0..PARTITIONS, async |_, hold| idle(&hold).await)
+            .route("/leader", post(lead))
+            .routes(
+                axum::Router::new()
+                    .nest("/v1", axum::Router::new().route("/any", boot.forwarding().await?.route(post(lead)))),
+            )
+            .route("/shards/{shard}", post(own))
+            .route("/replica", get(async move || replica.to_string()))
+            .route(
+                "/grpc.health.v1.Health/Check",
+                post(async move || {
+                    check().await.map(|()| tonic::Status::already_exists(replica.to_string()).into_http::<String>())
+                }),
+            ))
+    };
+    builder
+        .set("spring.application.name", "orders")
+        .set("quorate.leaders.relay.grace", "10s")
+        .start(wiring)
+        .await
+        .unwrap()
+}
+
+/// The first replica is the leader.
+async fn replicas(count: usize, record: &Arc<Record>) -> (Vec<TestService>, ServiceView) {
+    let mut replicas = vec![start(TestService::builder(), record).await];
+    let view = view_of(&replicas[0]).await;
+    eventually("a leader", async || view.all().iter().any(|instance| instance.has_tag("relay"))).await;
+    while replicas.len() < count {
+        replicas.push(start(replicas[0].replica(), record).await);
+    }
+    view.wait_for(count, PATIENCE).await.unwrap();
+    (replicas, view)
+}
+
+async fn view_of(service: &TestService) -> ServiceView {
+    Discovery::spring(service.client()).service("orders").watch().await.unwrap()
+}
+
+fn caller(view: &ServiceView) -> HttpClient {
+    // With the `https` feature, this installs the provider that reqwest needs.
+    drop(Starter::new());
+    let client = reqwest::Client::builder().no_proxy().build().unwrap();
+    reqwest_middleware::ClientBuilder::new(client).with(view.balancer(RoundRobin).http()).build()
+}
+
+async fn send(caller: &HttpClient, path: &str, target: Target, body: &str) -> Result<String> {
+    let request = caller.post(format!("http://orders{path}")).timeout(PATIENCE).body(body.to_owned()).to(target);
+    Ok(request.send().await?.error_for_status()?.text().await?)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rolling_restart_fails_no_request_and_processes_each_once_under_its_role() {
+    let record = Arc::default();
+    let (mut replicas, _) = replicas(3, &record).await;
+    let bystander = replicas[0].replica().set("spring.application.name", "shop").set("quorate.leaders.relay.grace", "");
+    let bystander = bystander.start(async |boot: Boot| -> Result<_> { Ok(boot.service(())) }).await.unwrap();
+    let caller = caller(&view_of(&bystander).await);
+    let sent = AtomicUsize::new(0);
+    let is_done = AtomicBool::new(false);
+    let load = async || {
+        while !is_done.load(Relaxed) {
+            let number = sent.fetch_add(1, Relaxed);
+            let (path, target) = match number % (2 * PARTITIONS) {
+                shard @ ..PARTITIONS => (format!("/shards/{shard}"), Target::partition("shards", shard)),
+                _ => ("/leader".into(), Target::leader("relay")),
+            };
+            send(&caller, &path, target, &number.to_string()).await.unwrap();
+        }
+    };
+    let restart = async {
+        for _ in 0..3 {
+            let builder = replicas[0].replica();
+            replicas.remove(0).stop().await.unwrap();
+            replicas.push(start(builder, &record).await);
+            let before = sent.load(Relaxed);
+            eventually("calls to every role", async || sent.load(Relaxed) > before + 2 * PARTITIONS).await;
+        }
+        is_done.store(true, Relaxed);
+    };
+
+    tokio::join!(restart, load(), load(), load(), load());
+
+    let requests = record.requests.lock();
+    assert_eq!((requests.len(), BTreeSet::from_iter(&*requests).len()), (sent.load(Relaxed), sent.load(Relaxed)));
+    let tokens = record.tokens.lock();
+    assert!(tokens.len() == PARTITIONS + 1 && tokens.values().all(|tokens| tokens.is_sorted()));
+    assert!(BTreeSet::from_iter(&tokens["relay"]).len() > 1);
+}
+
+#[tokio::test]
+async fn instance_without_the_role_refuses_or_forwards() {
+    let record = Arc::default();
+    let (replicas, view) = replicas(2, &record).await;
+    let follower = &replicas[1];
+
+    let refused = follower.http().post(follower.url("/leader")).body("refused").send().await.unwrap();
+    let forwarded = follower.http().post(follower.url("/v1/any")).body("forwarded").send().await.unwrap();
+    let twice = follower.http().post(follower.url("/v1/any")).header("quorate-forwarded", 1).send().await.unwrap();
+
+    assert_eq!((refused.status().as_u16(), twice.status().as_u16()), (421, 421));
+    assert_eq!(forwarded.text().await.unwrap(), "0");
+    assert_eq!(*record.requests.lock(), ["forwarded"]);
+    assert!(view.all().iter().any(|instance| instance.roles().contains(&"leader of relay".into())));
+}
+
+#[tokio::test]
+async fn stale_view_does_not_misdirect_an_http_or_grpc_call() {
+    let record = Arc::default();
+    let (replicas, _view) = replicas(2, &record).await;
+    // Both claim the role, and the follower comes first.
+    let claim = |id: &str, replica: &TestService| {
+        let address: std::net::SocketAddr = replica.url("").trim_start_matches("http://").parse().unwrap();
+        Instance::builder("orders").id(id).http(address).meta("quorate.leads", "relay").build().unwrap()
+    };
+    let stale = ServiceView::fixed("orders", [claim("a", &replicas[1]), claim("b", &replicas[0])]);
+
+    assert_eq!(send(&caller(&stale), "/leader", Target::leader("relay"), "once").await.unwrap(), "0");
+    let request = tonic::Request::new(HealthCheckRequest::default()).to(Target::leader("relay"));
+    let status = HealthClient::new(stale.balancer(RoundRobin).grpc()).check(request).await.unwrap_err();
+
+    assert_eq!(status.message(), "0");
+    assert_eq!(*record.requests.lock(), ["once"]);
+}
+
+#[tokio::test]
+async fn handover_waits_for_a_request_whose_caller_has_left() {
+    let record: Arc<Record> = Arc::default();
+    let (replicas, view) = replicas(2, &record).await;
+    let caller = caller(&view);
+    record.slow_has_started.run_until_cancelled(send(&caller, "/leader", Target::leader("relay"), "slow")).await;
+    let leader = view.all().into_iter().find(|instance| instance.has_tag("relay")).unwrap();
+
+    let registry = Registry::spring(replicas[0].client());
+    registry.set_status("orders", leader.id(), quorate_recipes::discovery::Status::OutOfService).await.unwrap();
+    eventually("the role to be withdrawn", async || !view.all().iter().any(|one| one.has_tag("relay"))).await;
+    let next = send(&caller, "/leader", Target::leader("relay"), "next");
+    let finish = async {
+        // The partitions move meanwhile, so the leadership would have too.
+        let owned = |one: &Arc<Instance>| one.roles().contains(&format!("{PARTITIONS} partitions of shards"));
+        eventually("the partitions", async || view.instances().iter().any(owned)).await;
+        record.slow_may_finish.cancel();
+    };
+
+    assert_eq!(tokio::join!(next, finish).0.unwrap(), "1");
+    assert_eq!(*record.requests.lock(), ["slow", "next"]);
+}
+
+#[tokio::test]
+async fn lost_role_interrupts_the_request() {
+    let record: Arc<Record> = Arc::default();
+    let (replicas, _view) = replicas(1, &record).await;
+    let request = tokio::spawn(replicas[0].http().post(replicas[0].url("/leader")).body("slow").send());
+    record.slow_has_started.cancelled().await;
+
+    replicas[0].expire_session().await.unwrap();
+
+    assert_eq!(soon("the response", request).await.unwrap().unwrap().status(), 504);
+}
+
+#[tokio::test]
+async fn key_stays_with_its_instance_until_that_one_is_gone() {
+    let (mut replicas, view) = replicas(3, &Arc::default()).await;
+    let caller = caller(&view);
+    let owners = async || {
+        let mut owners = Vec::new();
+        for key in 0..60 {
+            let response = caller.get("http://orders/replica").to(Target::key(key)).send().await.unwrap();
+            owners.push(response.text().await.unwrap());
+        }
+        owners
+    };
+    let before = owners().await;
+
+    replicas.pop().unwrap().stop().await.unwrap();
+
+    assert_eq!(BTreeSet::from_iter(&before).len(), 3);
+    assert!(before.iter().zip(owners().await).all(|(before, after)| (*before == after) == (before != "2")));
+}
+
+#[tokio::test]
+async fn error_names_the_role_and_the_replicas_that_cannot_publish_it() {
+    let old = Instance::builder("orders").id("old").address("127.0.0.1").port(1).build().unwrap();
+    let caller = caller(&ServiceView::fixed("orders", [old]));
+
+    let request = caller.post("http://orders/").timeout(Duration::from_millis(100)).to(Target::leader("relay"));
+    let error = describe(request.send().await.unwrap_err());
+
+    assert!(error.contains(r#"the leader of "relay""#) && error.contains("versions before 0.5.0"), "{error}");
+}
