@@ -7,7 +7,7 @@
 mod health;
 mod plan;
 
-use std::{num::NonZero, process, thread, time::Duration};
+use std::{io::ErrorKind, net::TcpListener, num::NonZero, process, thread, time::Duration};
 
 use quorate_recipes::CancellationToken;
 use quorate_sidecar::{
@@ -31,6 +31,8 @@ use crate::{
 const QUARANTINES_MAX: u32 = 3;
 /// How often a replica in development mode checks whether the process with the member has exited.
 const TAKEOVER_INTERVAL: Duration = Duration::from_millis(250);
+/// The file with which the server marks the data directory of a removed member.
+const REMOVED_MARKER: &str = "removed";
 
 /// Owns the member's thread. Dropping it shuts the member down in the background.
 pub(crate) struct Member {
@@ -134,9 +136,9 @@ impl Supervisor {
                         tracing::info!(%address, "another process has the member's port; connecting as a client");
                     }
                     self.settled.cancel();
-                    self.stop.run_until_cancelled(sleep(TAKEOVER_INTERVAL)).await;
+                    self.stop.run_until_cancelled(wait_until_free(&address.to_string())).await;
                 }
-                Err(ServerError::Removed(_)) => {
+                Err(error) if self.is_removal(&error) => {
                     tracing::warn!("the embedded member was removed from the ensemble; running as a client");
                     self.settled.cancel();
                     break;
@@ -153,6 +155,12 @@ impl Supervisor {
             }
         }
         Ok(())
+    }
+
+    /// After a restart, the server reports a removal as damage. A quarantine would then erase the marker, and the
+    /// service would wait forever for its member to be added again.
+    fn is_removal(&self, error: &ServerError) -> bool {
+        matches!(error, ServerError::Removed(_)) || self.settings.storage.data_dir.join(REMOVED_MARKER).exists()
     }
 
     async fn serve(&self, running: Running) -> Result<(), ServerError> {
@@ -180,5 +188,15 @@ impl Supervisor {
             Some(_) => {}
         }
         failure.map_or(Ok(()), Err)
+    }
+}
+
+/// Polls the port, because each failed start of the server is logged.
+async fn wait_until_free(address: &str) {
+    loop {
+        sleep(TAKEOVER_INTERVAL).await;
+        if !TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse) {
+            return;
+        }
     }
 }

@@ -39,6 +39,10 @@ impl Replicas {
 
     /// The replica with index 3 is not in the member list.
     fn spawn(&self, index: usize) -> Process {
+        self.spawn_with_endpoints(index, &self.endpoints())
+    }
+
+    fn spawn_with_endpoints(&self, index: usize, endpoints: &str) -> Process {
         let [one, two, three] = self.peers;
         let file = format!(
             "variant: journal\nquorate:\n  session-timeout: 10s\n  drain: 1s\n  locks.orders.wait: 30s\n  jobs.tick.every: 200ms\n  \
@@ -49,11 +53,7 @@ impl Replicas {
             self.clients[index % 3],
         );
         let journal = self.directory.path().join("journal");
-        Process::spawn(
-            &self.endpoints(),
-            &file,
-            &[("JOURNAL", journal.to_str().unwrap()), ("TOKIO_WORKER_THREADS", "1")],
-        )
+        Process::spawn(endpoints, &file, &[("JOURNAL", journal.to_str().unwrap()), ("TOKIO_WORKER_THREADS", "1")])
     }
 
     fn endpoints(&self) -> String {
@@ -149,6 +149,22 @@ async fn second_replica_in_development_shares_the_member_and_takes_it_over() {
     second.logged("embedded member is ready").await;
     let client = Client::builder(format!("http://127.0.0.1:{}", ports[0])).connect().await.unwrap();
     Discovery::spring(&client).service("orders").watch().await.unwrap().wait_for(1, PATIENCE).await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "second tier: idles for several takeover intervals"]
+async fn replica_in_development_logs_nothing_while_another_has_the_member() {
+    let ports = [(); 3].map(|()| free_port());
+    let first = development(ports, &[]);
+    first.logged("relay is running").await;
+    let second = development(ports, &[]);
+    serving(&second).await;
+    let failed_starts = || second.log().matches("MeterProvider").count();
+    let before = failed_starts();
+
+    tokio::time::sleep(Duration::from_secs(1)).await;
+
+    assert_eq!(failed_starts(), before);
 }
 
 #[tokio::test]
@@ -249,9 +265,9 @@ async fn replicas_with_members_keep_their_guarantees_through_restarts_and_faults
 }
 
 #[tokio::test]
-async fn move_to_separate_members_loses_no_lock() {
+async fn move_to_separate_members_loses_no_lock_and_lets_replicas_restart() {
     let group = Replicas::new();
-    let replicas = [0, 1, 2].map(|index| group.spawn(index));
+    let mut replicas = [0, 1, 2].map(|index| group.spawn(index));
     let admin =
         Client::builder(group.endpoints()).follow_members(true).session_timeout(PATIENCE).connect_within(PATIENCE);
     let admin = admin.connect().await.unwrap();
@@ -281,4 +297,14 @@ async fn move_to_separate_members_loses_no_lock() {
     soon("the check", guard.verify()).await.unwrap();
     group.continues("leader").await;
     assert!(group.journal()["leader"].iter().all(|token| *token == leader));
+
+    let endpoints = format!("{},http://{}", group.endpoints(), separate[0].1.addresses().client.unwrap());
+    for (index, replica) in replicas.iter_mut().enumerate() {
+        replica.signal(Signal::TERM);
+        assert_eq!(replica.exit().await, Some(0));
+        *replica = group.spawn_with_endpoints(index, &endpoints);
+        serving(replica).await;
+        assert!(replica.log().contains("was removed from the ensemble; running as a client"));
+        assert_eq!(replica.post("/locked", "").await, "");
+    }
 }
