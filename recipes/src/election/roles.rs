@@ -82,7 +82,7 @@ impl Roles {
     }
 
     /// Runs `work` if this process is the leader with this role. Call it before a request has any other effect, because a
-    /// refusal tells the caller to send the request again.
+    /// refusal makes the caller send the request again.
     ///
     /// The work is a task, which finishes even if the caller disconnects. It is dropped if the leadership is lost, and a
     /// handover waits for it within the election's grace period.

@@ -140,10 +140,15 @@ async fn send(caller: &HttpClient, path: &str, target: Target, body: &str) -> Re
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolling_restart_fails_no_request_and_processes_each_once_under_its_role() {
     let record = Arc::default();
-    let (mut replicas, _) = replicas(3, &record).await;
-    let bystander = replicas[0].replica().set("spring.application.name", "shop").set("quorate.leaders.relay.grace", "");
-    let bystander = bystander.start(async |boot: Boot| -> Result<_> { Ok(boot.service(())) }).await.unwrap();
-    let caller = caller(&view_of(&bystander).await);
+    let shop = TestService::builder().set("spring.application.name", "shop");
+    let shop = shop.start(async |boot: Boot| -> Result<_> { Ok(boot.service(())) }).await.unwrap();
+    // Without a drain, a server can close a connection just as a caller reuses it.
+    shop.client().set("/config/orders/quorate.drain", "2s").or_create().await.unwrap();
+    let mut replicas = Vec::new();
+    for _ in 0..3 {
+        replicas.push(start(shop.replica(), &record).await);
+    }
+    let caller = caller(&view_of(&shop).await);
     let sent = AtomicUsize::new(0);
     let is_done = AtomicBool::new(false);
     let load = async || {
@@ -158,9 +163,8 @@ async fn rolling_restart_fails_no_request_and_processes_each_once_under_its_role
     };
     let restart = async {
         for _ in 0..3 {
-            let builder = replicas[0].replica();
             replicas.remove(0).stop().await.unwrap();
-            replicas.push(start(builder, &record).await);
+            replicas.push(start(shop.replica(), &record).await);
             let before = sent.load(Relaxed);
             eventually("calls to every role", async || sent.load(Relaxed) > before + 2 * PARTITIONS).await;
         }
