@@ -107,6 +107,7 @@ impl Sidecar {
         JwtKeys::load(settings)?;
         Audit::check(&settings.audit).map_err(|source| audit_error(settings, source))?;
         let dir = settings.storage.data_dir.clone();
+        crate::storage::DiskSpace::check_start(&dir).map_err(|full| ServerError::Ensemble(Arc::new(full)))?;
         let id = settings.id;
         let inspect = move || {
             if DataDir::check(&dir, id)? {
@@ -209,15 +210,9 @@ async fn build_subsystems(
     let leaving = sessions.leaving().clone();
     let member =
         Member::new(id, ensemble, replica.clone(), leaving, occupancies, security.clone(), metrics.storage.clone());
-    let context = Context {
-        sessions,
-        member: Arc::new(member),
-        access,
-        metrics,
-        tracker: TaskTracker::new(),
-        stop_clients,
-        stop_admin,
-    };
+    let member = Arc::new(member);
+    member.ensemble().report_warnings_of(Arc::<Member>::downgrade(&member));
+    let context = Context { sessions, member, access, metrics, tracker: TaskTracker::new(), stop_clients, stop_admin };
 
     let sweep = async move { replica.sweep().await };
     context.tracker.spawn(context.stop_clients.clone().run_until_cancelled_owned(sweep).map(drop).boxed());

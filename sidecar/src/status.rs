@@ -76,6 +76,8 @@ pub struct Status {
     pub tree_budget_bytes: Option<u64>,
     /// The memory limit of this server, if it has one.
     pub memory_limit_bytes: Option<u64>,
+    /// The last leader changes that this member has seen since it started, oldest first.
+    pub leader_changes: Vec<String>,
 }
 
 /// The connection count and limit of a listener.

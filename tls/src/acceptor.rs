@@ -142,7 +142,12 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        self.trust.verify(certificate, intermediates, Purpose::Client, now).map(|()| ClientCertVerified::assertion())
+        let verified = self.trust.verify(certificate, intermediates, Purpose::Client, now);
+        if verified.is_err() {
+            let subject = Certificate::read(certificate).map(|rejected| format!("{:.200}", rejected.subject));
+            _ = REJECTED.try_with(|rejected| rejected.set(subject));
+        }
+        verified.map(|()| ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -175,6 +180,17 @@ impl ClientCertVerifier for ClientVerifier {
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.trust.algorithms.supported_schemes()
     }
+}
+
+tokio::task_local! {
+    /// The verifier cannot put the subject into its error, whose variant selects the alert for the client.
+    static REJECTED: std::cell::Cell<Option<String>>;
+}
+
+/// Runs a handshake of an [`Acceptor`], and also returns the unverified subject of a certificate that it rejected.
+#[doc(hidden)]
+pub async fn with_rejected_subject<T>(handshake: impl Future<Output = T>) -> (T, Option<String>) {
+    REJECTED.scope(None.into(), async { (handshake.await, REJECTED.with(std::cell::Cell::take)) }).await
 }
 
 /// Returns the public key of a version 1 certificate, which rustls cannot parse.

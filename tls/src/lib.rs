@@ -38,7 +38,7 @@ mod trust;
 
 use std::sync::Arc;
 
-pub use acceptor::{Acceptor, Clients};
+pub use acceptor::{Acceptor, Clients, with_rejected_subject};
 pub use certificate::Certificate;
 pub use certificates::{Certificates, ChainCheck, Change, Loaded, Options, Own, Sources};
 pub use connector::{Connector, connect_unverified, look, unverified_config};

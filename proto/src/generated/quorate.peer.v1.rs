@@ -491,6 +491,9 @@ pub struct ObserverReports {
     /// is older than 0.4.0, or is at its limit of concurrent measurements.
     #[prost(bytes = "bytes", optional, tag = "5")]
     pub load: ::core::option::Option<::prost::bytes::Bytes>,
+    /// The first of the warnings in the status of the sender, if it is an observer.
+    #[prost(string, repeated, tag = "6")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ObserverReport {
@@ -527,6 +530,8 @@ pub struct ObserverReport {
     /// Whether `ObserverReports.load` includes it.
     #[prost(bool, tag = "13")]
     pub measured: bool,
+    #[prost(string, repeated, tag = "14")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StreamAnswer {

@@ -1450,6 +1450,9 @@ pub struct SessionLoad {
     /// The member that the client is connected to, or 255 for an observer.
     #[prost(uint32, tag = "11")]
     pub member_id: u32,
+    /// The host name and address of that observer. Empty if it measured itself for the caller. Added in version 0.5.0.
+    #[prost(string, tag = "12")]
+    pub observer: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MeasureSpaceRequest {
@@ -1640,6 +1643,9 @@ pub struct ObserverInfo {
     /// Whether it has less memory than the members, and the tree has nearly outgrown it. Added in version 0.4.0.
     #[prost(bool, tag = "11")]
     pub low_memory: bool,
+    /// The first of the warnings in its own status. Added in version 0.5.0.
+    #[prost(string, repeated, tag = "12")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetMembersRequest {}
@@ -1784,6 +1790,9 @@ pub struct StatusReply {
     /// The memory limit of this server, if it has one.
     #[prost(uint64, optional, tag = "43")]
     pub memory_limit_bytes: ::core::option::Option<u64>,
+    /// The last leader changes that this member has seen since it started, as text, oldest first. Added in version 0.5.0.
+    #[prost(string, repeated, tag = "44")]
+    pub leader_changes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Connection statistics of one listener.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

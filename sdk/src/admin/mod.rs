@@ -196,10 +196,14 @@ impl Admin {
     }
 
     async fn status_of(&self, seed: Seed) -> Result<MemberStatus> {
-        let one = Self { endpoints: Endpoints::one(seed), ..self.clone() };
-        one.call("status", |mut admin| async move { admin.status(v1::StatusRequest {}).await })
-            .await
-            .map(MemberStatus::from)
+        let one = Self { endpoints: Endpoints::one(seed.clone()), ..self.clone() };
+        let reply = one.call("status", |mut admin| async move { admin.status(v1::StatusRequest {}).await }).await?;
+        let endpoints: Vec<_> = reply.members.iter().map(|member| seed.of_member(member, seed.is_loopback())).collect();
+        let mut status = MemberStatus::from(reply);
+        for (member, endpoint) in status.members.iter_mut().zip(endpoints) {
+            member.endpoint = endpoint.map(|endpoint| endpoint.to_string());
+        }
+        Ok(status)
     }
 
     /// Queries all endpoints concurrently and returns the status or error of each, in the configured order.

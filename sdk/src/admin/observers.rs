@@ -51,6 +51,8 @@ pub struct ObserverInfo {
     pub silent_for: Option<Duration>,
     /// Whether it has less memory than the members, and the tree has nearly outgrown it.
     pub low_memory: bool,
+    /// The first of the [warnings](crate::MemberStatus::warnings) in its own status.
+    pub warnings: Vec<String>,
 }
 
 /// Whether an observer is serving clients.
@@ -127,5 +129,6 @@ fn observer_info(observer: v1::ObserverInfo) -> ObserverInfo {
         level_max: observer.level_max,
         silent_for: observer.silent_ms.map(Duration::from_millis),
         low_memory: observer.low_memory,
+        warnings: observer.warnings,
     }
 }

@@ -96,6 +96,8 @@ pub struct MemberStatus {
     pub tree_budget_bytes: Option<u64>,
     /// The memory limit of this server, if it has one.
     pub memory_limit_bytes: Option<u64>,
+    /// The last leader changes that this member has seen since it started, each with its time and reason, oldest first.
+    pub leader_changes: Vec<String>,
 }
 
 /// Connection statistics for one listener of a member.
@@ -142,6 +144,8 @@ pub struct MemberInfo {
     pub version: Option<String>,
     /// The available disk space, in bytes, that the member last reported.
     pub disk_free_bytes: Option<u64>,
+    /// The member's client endpoint, unless that is a loopback address of another machine.
+    pub endpoint: Option<String>,
 }
 
 impl From<v1::Role> for Role {
@@ -188,6 +192,7 @@ impl From<v1::StatusReply> for MemberStatus {
             tree_bytes: reply.tree_bytes,
             tree_budget_bytes: reply.tree_budget_bytes,
             memory_limit_bytes: reply.memory_limit_bytes,
+            leader_changes: reply.leader_changes,
         }
     }
 }
@@ -213,6 +218,7 @@ impl From<v1::Member> for MemberInfo {
             ready: member.ready,
             version: Some(member.version).filter(|version| !version.is_empty()),
             disk_free_bytes: member.disk_free_bytes,
+            endpoint: None,
         }
     }
 }

@@ -38,6 +38,8 @@ pub struct SessionLoad {
     pub id: SessionId,
     /// The member that the client is connected to, or 255 for an observer.
     pub member: u32,
+    /// The host name and address of that observer, if it was measured through another server.
+    pub observer: Option<String>,
     /// The name set with [`ClientBuilder::client_name`](crate::ClientBuilder::client_name).
     pub client_name: String,
     /// The client's identity as it appears in the audit log.
@@ -202,6 +204,7 @@ fn session_load(load: v1::SessionLoad) -> SessionLoad {
     SessionLoad {
         id: SessionId(load.session_id),
         member: load.member_id,
+        observer: Some(load.observer).filter(|observer| !observer.is_empty()),
         client_name: load.client_name,
         identity: load.identity,
         address: load.address.parse().ok(),

@@ -190,7 +190,7 @@ impl Seed {
     ///
     /// Returns `None` if the endpoint would not lead to the member. A loopback address does so only if the member list
     /// came from this machine (`is_local`) and the member runs on it too.
-    fn of_member(&self, member: &v1::Member, is_local: bool) -> Option<Self> {
+    pub(crate) fn of_member(&self, member: &v1::Member, is_local: bool) -> Option<Self> {
         let peer = Self::parse(&member.peer_address).ok()?;
         let listener = Self::parse(&member.client_address).ok();
         let port = listener.as_ref().map_or(self.port, |listener| listener.port);
@@ -204,7 +204,7 @@ impl Seed {
         self.host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified())
     }
 
-    fn is_loopback(&self) -> bool {
+    pub(crate) fn is_loopback(&self) -> bool {
         self.host == "localhost" || self.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
     }
 

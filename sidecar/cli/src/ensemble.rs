@@ -12,7 +12,7 @@ use std::{
 
 use clap::Args;
 use futures_util::future::BoxFuture;
-use quorate::{Admin, Client, ClientBuilder, Error, MemberStatus, Tls};
+use quorate::{Admin, Client, ClientBuilder, Error, MemberStatus, Role, Tls};
 use quorate_tls::{Certificates, Connector, Own, Sources};
 
 use super::{
@@ -200,6 +200,35 @@ impl Ensemble {
             }
             tokio::time::sleep(PEER_POLL_MAX / 20).await;
         }
+    }
+
+    /// Adds the status of each running member that is not among the `answers`. Returns those that cannot be asked,
+    /// each with the reason.
+    pub(super) async fn add_other_members(
+        &self,
+        answers: &mut Vec<(String, Result<MemberStatus, Error>)>,
+    ) -> Vec<(u32, String)> {
+        let statuses = || answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
+        let Some(best) = statuses().max_by_key(|status| (status.role == Role::Leader, status.members.len())) else {
+            return Vec::new();
+        };
+        let others = best.members.iter().filter(|member| member.up != Some(false));
+        let others = others.filter(|member| statuses().all(|status| status.id != member.id));
+        let asked = others.map(async |member| {
+            let skipped = |reason| (member.id, reason);
+            let endpoint = member.endpoint.clone().ok_or_else(|| skipped("it accepts only local clients".into()))?;
+            let admin = self.with_endpoints(vec![endpoint.clone()]).admin().map_err(|error| skipped(error.line()))?;
+            match admin.timeout(self.timeout.min(PEER_POLL_MAX)).status().await {
+                Ok(status) if status.id == member.id => Ok((endpoint, Ok(status))),
+                Ok(_) => Err(skipped(format!("another server responds at {endpoint}"))),
+                Err(error) => Err(skipped(error.summary().to_string())),
+            }
+        });
+        let mut skipped = Vec::new();
+        for result in futures_util::future::join_all(asked).await {
+            result.map_or_else(|member| skipped.push(member), |answer| answers.push(answer));
+        }
+        skipped
     }
 
     /// A TLS connector for ZooKeeper servers that uses the same certificates.

@@ -20,6 +20,12 @@ impl Inputs {
         Self { host: host.clone(), subtrees, has_ephemerals: false }
     }
 
+    /// What a check of all applications reads.
+    pub(crate) fn of_applications(host: &Host) -> Self {
+        let subtrees = ["/services", "/jobs", "/config", "/config-status"].map(String::from).into();
+        Self { host: host.clone(), subtrees, has_ephemerals: true }
+    }
+
     /// Omits what the access policy hides from `client`, so that another team's data cannot make its view too large.
     pub(crate) async fn of<S: Source>(host: &Host, client: &Client, key: &str) -> Result<Self, ApiError> {
         let mut subtrees = Vec::new();

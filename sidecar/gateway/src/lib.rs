@@ -28,6 +28,7 @@ mod limits;
 mod local_token;
 mod openapi;
 mod pool;
+mod problem_gauge;
 mod registrar;
 mod settings;
 mod sources;

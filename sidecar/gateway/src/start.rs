@@ -16,6 +16,7 @@ use crate::{
     gateway::Gateway,
     holds::{self, Holds},
     local_token, openapi,
+    problem_gauge::{self, OnlyProblemGauge},
     registrar::{self, Registrar},
     settings::Settings,
 };
@@ -29,7 +30,7 @@ use crate::{
 /// Not cancel safe: components that have already started keep running.
 pub async fn start(sidecar: quorate_sidecar::Settings, gateway: Settings) -> Result<Running, ServerError> {
     if !is_needed(&sidecar, &gateway) {
-        return Sidecar::start(sidecar).await;
+        return Sidecar::start_with_gateway(sidecar, Arc::new(OnlyProblemGauge)).await;
     }
     Sidecar::start_with_gateway(sidecar, Arc::new(gateway)).await
 }
@@ -84,6 +85,7 @@ impl Plugin for Settings {
 async fn start_features(gateway: Gateway, settings: &Settings) -> Result<axum::Router, StartError> {
     let registrar = Registrar::start(&gateway, &settings.registrar)?;
     dns::start(&gateway, &settings.dns).await?;
+    gateway.spawn(problem_gauge::export(gateway.host().clone()));
     let routes = api::routes(&gateway)
         .merge(openapi::routes())
         .merge(holds::routes(Holds::start(&gateway, settings)))

@@ -17,6 +17,8 @@ const FLUSH_SLOW: Duration = Duration::from_millis(100);
 /// A lag of more changes than this cannot be explained by replication in flight.
 const LAG_MAX: u64 = 10_000;
 const DISK_FREE_MIN: u64 = 1 << 30;
+/// A member with less free space counts as unable to write.
+const DISK_RESERVE: u64 = 64 << 20;
 
 /// The next step for warnings that a server reports as plain text.
 const SEE_LOG: &str = "see its log, and docs/operations/troubleshooting.md";
@@ -40,7 +42,7 @@ pub fn problems(answers: &[(String, Result<MemberStatus, Error>)]) -> Vec<Proble
             Err(error) => {
                 let cause = error.to_string();
                 let what = format!("{endpoint} is unreachable: {}", cause.trim_start_matches(&format!("{endpoint}: ")));
-                report(Severity::Warning, what, "check that the member is running and that the endpoint is correct");
+                report(Severity::Fault, what, "check that the member is running and that the endpoint is correct");
             }
             Ok(observer) if is_observer(observer) => of_observer(endpoint, observer, &mut report),
             Ok(member) => of_member(member, &mut report),
@@ -68,10 +70,18 @@ pub fn problems(answers: &[(String, Result<MemberStatus, Error>)]) -> Vec<Proble
         ),
         _ => {}
     }
+    // The last eighth is reserved for sessions and their nodes.
+    if best.tree_bytes.zip(best.tree_budget_bytes).is_some_and(|(used, budget)| used >= budget / 8 * 7) {
+        report(
+            Severity::Fault,
+            "the tree is full, so writes that add data are rejected".into(),
+            "delete data (see `quorate du`) or give the members more memory",
+        );
+    }
     for other in best.members.iter().filter(|member| member.up == Some(false)) {
         let trouble = other.trouble.as_deref().unwrap_or("no response");
         report(
-            Severity::Warning,
+            if other.voter { Severity::Fault } else { Severity::Warning },
             format!("member {} at {} is down: {trouble}", other.id, other.peer_address),
             "check its log; run `quorate check serve` with its settings to see whether it would start",
         );
@@ -168,7 +178,7 @@ fn of_member(member: &MemberStatus, report: &mut impl FnMut(Severity, String, &s
     let own = member.members.iter().find(|own| own.id == id);
     if let Some(free) = own.and_then(|own| own.disk_free_bytes).filter(|free| *free < DISK_FREE_MIN) {
         report(
-            Severity::Warning,
+            if free < DISK_RESERVE { Severity::Fault } else { Severity::Warning },
             format!("member {id} has only {} MiB of free disk space", free >> 20),
             "free up disk space: below 64 MiB the member gives up leadership, and then writes are rejected",
         );
@@ -237,12 +247,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unreachable_endpoint_is_a_warning() {
+    fn an_unreachable_endpoint_is_a_fault() {
         let away = ("http://q1:7101".to_owned(), Err(Error::Unreachable { message: "refused".into() }));
 
         let found = problems(&[away]);
 
-        assert_eq!((found.len(), found[0].kind), (1, Severity::Warning));
+        assert_eq!((found.len(), found[0].kind), (1, Severity::Fault));
         assert!(found[0].what.starts_with("http://q1:7101 is unreachable"), "{found:?}");
     }
 }

@@ -28,7 +28,7 @@ pub struct Problem {
 #[cfg_attr(feature = "schema", derive(JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// The ensemble fails to serve some or all clients.
+    /// A server is down, or the ensemble fails to serve some or all clients.
     Fault,
     /// Everything else. Problems of applications are always warnings, because scripts take a fault as a reason to stop
     /// the maintenance of the ensemble.

@@ -47,6 +47,8 @@ struct LoadJson {
     id: String,
     /// 255 for an observer.
     member: u32,
+    /// The host name and address of that observer, if it was measured through another server.
+    observer: Option<String>,
     client_name: String,
     identity: String,
     address: Option<String>,
@@ -67,6 +69,7 @@ impl From<LoadReport> for Load {
         let session = |load: SessionLoad| LoadJson {
             id: load.id.to_string(),
             member: load.member,
+            observer: load.observer,
             client_name: load.client_name,
             identity: load.identity,
             address: load.address.map(|address| address.to_string()),

@@ -114,7 +114,7 @@ impl Member {
                  unused connections, or raise the open file limit if it is low"
             )
         });
-        let ends = self.security.iter().filter_map(|security| security.warning());
+        let ends = self.security.iter().flat_map(|security| security.warnings());
         let kept = self.ensemble.quarantine_dir().map(|kept| {
             let kept = kept.display();
             format!(
@@ -203,6 +203,7 @@ impl StatusSource for Member {
             tree_bytes: Some(memory.tree_bytes),
             tree_budget_bytes: memory.tree_budget_bytes(),
             memory_limit_bytes: memory.limit_bytes(),
+            leader_changes: ensemble.leader_changes,
             doors: self.listeners.iter().map(listener_status).collect(),
         }
     }

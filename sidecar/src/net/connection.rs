@@ -60,6 +60,7 @@ pub(crate) struct Connection<S = Stream> {
     slot: ConnectionSlot,
     _counted: Counted,
     _address_slot: Option<AddressSlot>,
+    _certificate: Option<Box<super::client_certificates::InUse>>,
 }
 
 /// Counts an open connection in the metrics of its listener.
@@ -106,8 +107,11 @@ impl Accepted {
         if let Some(provisional) = slot.provisional().filter(|_| !needs_authentication) {
             provisional.mark_authenticated();
         }
+        let certificate = stream.certificate().and_then(Certificate::read);
+        let in_use =
+            security.certificates.as_ref().zip(certificate).and_then(|(all, one)| all.track(&one)).map(Box::new);
         let connection = Connection::plaintext(stream, peer, counted, slot, address_slot);
-        Some(Connection { needs_authentication, may_speak_tls: false, ..connection })
+        Some(Connection { needs_authentication, may_speak_tls: false, _certificate: in_use, ..connection })
     }
 }
 
@@ -131,6 +135,7 @@ impl<S: Unpin> Connection<S> {
             slot,
             _counted: counted,
             _address_slot: address_slot,
+            _certificate: None,
         }
     }
 

@@ -5,14 +5,14 @@
 
 use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
-use quorate_tls::{Acceptor, Stream, http2_refusal, refused_caller};
+use quorate_tls::{Acceptor, Stream, http2_refusal, refused_caller, with_rejected_subject};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
 };
 use tracing::{debug, warn};
 
-use super::handshakes::Handshakes;
+use super::{client_certificates::ClientCertificates, handshakes::Handshakes};
 use crate::telemetry::{
     LogThrottle,
     audit::Audit,
@@ -45,6 +45,8 @@ pub(crate) struct ListenerTls {
     pub(crate) requires_authentication: bool,
     pub(crate) warning: LogThrottle,
     pub(crate) audit: Audit,
+    /// `None` for members, which report their own certificates.
+    pub(crate) certificates: Option<ClientCertificates>,
 }
 
 impl PlaintextFrom {
@@ -76,8 +78,10 @@ impl ListenerTls {
             return None;
         }
         let acceptor = self.acceptor.clone();
-        let accepted = self.handshakes.run(caller, async move { acceptor.accept_or_give_back(socket).await }).await;
-        match accepted.unwrap_or_else(|error| Err((error, None))) {
+        let accepting = async move { with_rejected_subject(acceptor.accept_or_give_back(socket)).await };
+        let accepted = self.handshakes.run(caller, accepting).await;
+        let (accepted, subject) = accepted.unwrap_or_else(|error| (Err((error, None)), None));
+        match accepted {
             Ok(stream) => {
                 metrics.handshake_finished(Handshake::Made);
                 Some(stream)
@@ -92,7 +96,8 @@ impl ListenerTls {
                     debug!(%caller, %error, "client disconnected during the TLS handshake");
                 } else {
                     self.handshakes.note_refusal(caller);
-                    let reason = refused_caller(&error);
+                    let subject = subject.map(|subject| format!(" (subject {subject:?})")).unwrap_or_default();
+                    let reason = refused_caller(&error) + &subject;
                     self.audit.kept_out(Some(caller), "handshake", &reason);
                     self.log_failure(caller, &reason);
                 }

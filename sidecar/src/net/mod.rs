@@ -2,6 +2,7 @@
 
 mod address_limit;
 mod bind;
+mod client_certificates;
 mod connection;
 mod files;
 mod grpc;

@@ -15,6 +15,7 @@ use quorate_tls::{
 use tracing::{info, warn};
 
 use super::{
+    client_certificates::ClientCertificates,
     handshakes::{HandshakeThreads, Handshakes},
     listener_tls::{ListenerTls, PlaintextFrom},
 };
@@ -92,6 +93,7 @@ pub(crate) struct Security {
     peers_plain: bool,
     peers_use_tls: bool,
     handshakes: Arc<HandshakeThreads>,
+    in_use: ClientCertificates,
 }
 
 /// The TLS settings for connections to other members.
@@ -183,6 +185,7 @@ impl Security {
             peers_plain,
             peers_use_tls: !tls.plaintext_peers,
             handshakes,
+            in_use: ClientCertificates::default(),
         })))
     }
 
@@ -198,6 +201,7 @@ impl Security {
             requires_authentication: false,
             warning: Default::default(),
             audit: Audit::default(),
+            certificates: Some(self.in_use.clone()),
         }
     }
 
@@ -236,8 +240,13 @@ impl Security {
         ListenerTls { requires_authentication, ..self.listener(Clients::MayHaveCertificates, &[HTTP1], self.plain) }
     }
 
-    /// The settings of the listeners for members and observers.
+    /// The settings of the listener for members.
     pub(crate) fn peer_listener(&self) -> ListenerTls {
+        ListenerTls { certificates: None, ..self.feed_listener() }
+    }
+
+    /// The settings of the listener for observers.
+    pub(crate) fn feed_listener(&self) -> ListenerTls {
         let plain = if self.peers_plain { PlaintextFrom::Everywhere } else { PlaintextFrom::Nowhere };
         let acceptor = Acceptor::new(self.peers.clone(), Clients::HaveCertificates, &[PEERS]).for_members();
         self.accepting(acceptor, plain)
@@ -280,8 +289,9 @@ impl Security {
                 }
             }
             metrics.reload_failing(sets.iter().any(|(_, certificates)| certificates.is_reload_failing()));
-            if let Some(warning) = self.warning().filter(|_| expiry_warning.is_due()) {
-                warn!("{warning}");
+            let warnings = self.warnings();
+            if !warnings.is_empty() && expiry_warning.is_due() {
+                warnings.iter().for_each(|warning| warn!("{warning}"));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -298,6 +308,11 @@ impl Security {
         let has_expired =
             |set: &Certificates| set.current().certificate().is_some_and(|own| own.valid_until <= SystemTime::now());
         has_expired(&self.clients) || has_expired(&self.peers)
+    }
+
+    /// The warning about this member's certificates, followed by those about the certificates of its clients.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        self.warning().into_iter().chain(self.in_use.warnings()).collect()
     }
 
     /// A warning if a certificate has expired or expires soon.

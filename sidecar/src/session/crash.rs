@@ -45,6 +45,7 @@ impl Sessions {
                     client = view.client_name,
                     instances = owned.instances.join(", "),
                     locks = owned.locks.join(", "),
+                    holders = owned.holders.join("; "),
                     ephemerals = view.ephemerals,
                     ?delay,
                     "client process exited; expiring its session"

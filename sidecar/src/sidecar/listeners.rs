@@ -129,7 +129,7 @@ impl Listeners {
         Self {
             client: secured(self.client, security.client_listener()),
             peer: if security.for_peers().is_some() { secured(self.peer, security.peer_listener()) } else { self.peer },
-            feed: secured(self.feed, security.peer_listener()),
+            feed: secured(self.feed, security.feed_listener()),
             admin: secured(self.admin, security.admin_listener()),
             http: secured(self.http, security.http_listener()),
             zookeeper: secured(self.zookeeper, security.zookeeper_listener(false)),

@@ -92,6 +92,18 @@ impl DiskSpace {
         })
     }
 
+    /// Fails if the disk on which `dir` is or would be created is too full for a server to write.
+    pub(crate) fn check_start(dir: &Path) -> io::Result<()> {
+        let measure = |dir| Self::new(dir, Self::RESERVE_BYTES_DEFAULT).measure().ok();
+        let Some(space) = dir.ancestors().chain([Path::new(".")]).find_map(measure).filter(|space| space.exhausted)
+        else {
+            return Ok(());
+        };
+        let (dir, free_mib) = (dir.display(), space.free_bytes >> 20);
+        let message = format!("the disk of {dir} is full: {free_mib} MiB are free; free up at least 64 MiB");
+        Err(io::Error::new(io::ErrorKind::StorageFull, message))
+    }
+
     /// Rejects a snapshot of `bytes` that would leave less than half of the reserve free. A failed measurement is
     /// ignored, because the write will report the disk's error.
     pub(crate) fn check_room(&self, bytes: u64) -> Result<(), InsufficientSpace> {

@@ -25,6 +25,7 @@ use serde::Serialize;
 use super::metrics::AuditMetrics;
 use crate::config::{self, Audited};
 
+mod policy_changes;
 mod writer;
 
 use quorate_common::LogThrottle;
@@ -78,6 +79,9 @@ pub(crate) struct Entry {
     /// The affected session, member, token or access policy mode, or the reason why the caller was rejected.
     #[serde(skip_serializing_if = "Option::is_none")]
     about: Option<String>,
+    /// The lines that a change of the access policy removed and added.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    changes: Vec<String>,
     result: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     zxid: Option<u64>,
@@ -110,6 +114,11 @@ impl AuditedOperation {
     pub(crate) fn about(&mut self, about: impl ToString) {
         let about = about.to_string();
         self.entry.about = Some(about.chars().take(ABOUT_CHARS_MAX).collect());
+    }
+
+    /// Records how the access policy has changed.
+    pub(crate) fn changed(&mut self, before: &str, after: &str) {
+        self.entry.changes = policy_changes::between(before, after);
     }
 
     /// Marks the operation as an access policy change, which is logged at every level unless auditing is off.
@@ -362,7 +371,17 @@ impl Entry {
     ) -> Self {
         let from = identities.iter().find(|identity| identity.scheme == "ip").and_then(|ip| ip.id.parse().ok());
         let who = name_of(identities).unwrap_or_else(|| "anyone".into());
-        Self { who, from, session, op, path: path.map(str::to_owned), about: None, result, zxid: None }
+        Self {
+            who,
+            from,
+            session,
+            op,
+            path: path.map(str::to_owned),
+            about: None,
+            changes: Vec::new(),
+            result,
+            zxid: None,
+        }
     }
 
     /// Whether the entries are equal apart from their zxids.

@@ -21,7 +21,7 @@ use crate::{Result, settings::LocalSettings};
 
 const LEVELS: &str = "trace, debug, info, warn, error or off";
 /// An embedded member logs the consequences of these events itself.
-const QUIET: &str = "openraft=error";
+const QUIET: &str = "openraft=off";
 const FORMAT: &str = "logging.structured.format.console";
 
 /// The format of the process's logs, unless it is text.

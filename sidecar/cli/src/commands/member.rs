@@ -31,7 +31,7 @@ const CONTINUES: &str = "the membership change continues in the background; run 
 const MAYBE_SUBMITTED: &str = "the membership change may have been submitted, and then it continues; run `quorate \
                                member list` to check, and `quorate member cancel` to cancel it";
 
-/// List, add, remove, replace and move members
+/// List, add, remove, replace and move members, or transfer leadership
 #[derive(Debug, Subcommand)]
 pub(crate) enum Member {
     /// List the members, pending changes, and servers that are waiting to be added
@@ -46,6 +46,7 @@ pub(crate) enum Member {
     /// Members that are waiting to be removed stay, members that do not have a vote yet are dropped, and members that have
     /// not been reached at a new address keep their old one. Steps that have already completed are not undone.
     Cancel(Ensemble),
+    TransferLeadership(super::transfer::TransferLeadership),
 }
 
 /// Add members, and wait until they are voters
@@ -156,6 +157,7 @@ type Members = BTreeMap<u32, String>;
 impl Member {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         match self {
+            Self::TransferLeadership(transfer) => transfer.run().await,
             Self::List(ensemble) => show(&ensemble.within(ensemble.admin()?.members()).await??, ensemble.output),
             Self::Add(Add { members, change }) => {
                 let mut new = members.iter().flat_map(Voters::iter);

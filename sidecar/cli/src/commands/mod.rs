@@ -21,4 +21,5 @@ pub(crate) mod session;
 pub(crate) mod snapshot;
 pub(crate) mod status;
 pub(crate) mod tls;
+mod transfer;
 pub(crate) mod upgrade;

@@ -138,7 +138,13 @@ pub(crate) fn problems(listed: &Result<ObserverList, Error>, members: &[&MemberS
     let incomplete = list.incomplete.iter().map(|reason| {
         (output::plain(format!("some observers may not have been checked: {reason}")), "start or upgrade that server")
     });
-    groups.into_iter().flatten().chain(incomplete).collect()
+    // Observers that share a certificate have the same warning.
+    let warnings: std::collections::BTreeSet<_> = list.observers.iter().flat_map(|one| &one.warnings).collect();
+    let warnings = warnings.into_iter().filter_map(|warning| {
+        let names = names(list, &|one: &ObserverInfo| one.warnings.contains(warning))?;
+        Some((output::plain(format!("observer {names}: {warning}")), "see its log and `quorate status` on its host"))
+    });
+    groups.into_iter().flatten().chain(warnings).chain(incomplete).collect()
 }
 
 /// Names the first few affected observers and counts the others. Returns `None` if there are none.

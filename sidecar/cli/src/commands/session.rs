@@ -43,12 +43,17 @@ pub(crate) struct One {
     ensemble: Ensemble,
 }
 
+/// The highest limit of a measurement.
+const MEASURED_MAX: u32 = 1_000;
+
 /// A session, in the schema of the admin HTTP API.
 #[derive(Serialize)]
 struct Row {
     id: String,
     timeout_ms: u128,
     member: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    observer: Option<String>,
     attachment: u64,
     ephemerals: u64,
     client_name: String,
@@ -63,7 +68,9 @@ impl Session {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         match self {
             Self::List(ensemble) => {
-                output::print(ensemble.output, list(&ensemble).await?.into_iter().map(row).collect(), table)?;
+                let mut rows: Vec<_> = list(&ensemble).await?.into_iter().map(row).collect();
+                name_observers(&ensemble.admin()?, &mut rows).await;
+                output::print(ensemble.output, rows, table)?;
             }
             Self::Show(one) => one.show().await?,
             Self::Expire(one) => one.expire().await?,
@@ -156,6 +163,22 @@ async fn list(ensemble: &Ensemble) -> Result<Vec<SessionInfo>, Failure> {
     Ok(sessions)
 }
 
+/// The replica records only that a session uses an observer, so the observers are asked with a short measurement.
+async fn name_observers(admin: &quorate::Admin, rows: &mut [Row]) {
+    let observer = u32::from(quorate_tree::MemberId::OBSERVER.0);
+    if !rows.iter().any(|row| row.member == observer && !row.connected_here) {
+        return;
+    }
+    let loads = match admin.ensemble_load(std::time::Duration::ZERO, MEASURED_MAX).await {
+        Ok(report) => report.sessions,
+        Err(error) => return output::message(format_args!("warning: the observers are not named: {error}")),
+    };
+    let mut loads: BTreeMap<_, _> = loads.into_iter().map(|load| (load.id.to_string(), load)).collect();
+    for row in rows {
+        row.observer = loads.remove(&row.id).and_then(|load| load.observer);
+    }
+}
+
 fn row(session: SessionInfo) -> Row {
     Row {
         crash_detection: sessions::has_crash_detection(&session),
@@ -163,6 +186,7 @@ fn row(session: SessionInfo) -> Row {
         id: session.id.to_string(),
         timeout_ms: session.timeout.as_millis(),
         member: session.member,
+        observer: None,
         attachment: session.attachment,
         ephemerals: session.ephemerals,
         client_name: session.client_name,
@@ -176,7 +200,7 @@ fn table(rows: Vec<Row>) -> String {
     let cells = rows.into_iter().map(|row| {
         [
             row.id,
-            row.member.to_string(),
+            row.observer.unwrap_or_else(|| row.member.to_string()),
             format!("{} ms", row.timeout_ms),
             row.attachment.to_string(),
             row.ephemerals.to_string(),

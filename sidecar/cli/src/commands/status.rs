@@ -138,6 +138,7 @@ fn report(status: MemberStatus) -> Option<StatusReport> {
         tree_bytes: status.tree_bytes,
         tree_budget_bytes: status.tree_budget_bytes,
         memory_limit_bytes: status.memory_limit_bytes,
+        leader_changes: status.leader_changes,
         doors: status
             .doors
             .into_iter()
@@ -274,6 +275,7 @@ fn notes(rows: &[Row]) -> Vec<String> {
         .map(|may_fail| format!("failure tolerance: {may_fail} of {voters} voters"))
         .into_iter()
         .collect();
+    said.extend(best.status.leader_changes.iter().map(|change| format!("leader change at {change}")));
     if best.status.id == MemberId::OBSERVER {
         said.push("observers do not report the status of members; pass a member as --endpoint to see it".into());
     }

@@ -39,10 +39,10 @@ pub(crate) fn log_level_of_env() -> Option<String> {
     env::var(EnvFilter::DEFAULT_ENV).ok().filter(|filter| !filter.is_empty())
 }
 
-/// Limits these crates to warnings or errors, because the member logs the consequences of their events itself. A
+/// Silences these crates or limits them to warnings or errors, because the member logs the consequences of their events itself. A
 /// user's filter that names them takes precedence.
 const QUIET: &str =
-    "openraft=error,quorate::connection=error,opentelemetry=warn,opentelemetry_sdk=warn,opentelemetry-otlp=warn";
+    "openraft=off,quorate::connection=error,opentelemetry=warn,opentelemetry_sdk=warn,opentelemetry-otlp=warn";
 
 /// Parses a level or a list of filters. One invalid filter rejects the whole list.
 pub(super) fn filter(text: &str) -> Result<EnvFilter, TelemetryError> {

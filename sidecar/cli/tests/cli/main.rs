@@ -3,6 +3,7 @@
 mod backups;
 mod bench;
 mod crashes;
+mod evidence;
 mod http;
 mod import;
 mod inspect;

@@ -35,7 +35,9 @@ async fn check_warns_of_a_small_observer_and_a_full_tree_until_data_is_deleted()
     for at in 20..50 {
         _ = write(at).await;
     }
-    let checked = command("check").out;
+    let checked = command("check");
+    assert!(checked.code == Some(5) && checked.out.contains("FAULT: the tree is full"), "{checked:?}");
+    let checked = checked.out;
     assert!(checked.contains("member 1: the tree uses") && checked.contains("64 MiB, on member 1"), "{checked}");
     assert!(command("du").err.contains("of its budget of 12.0MiB"));
     let through_observer = run(&mut quorate(["du", "--endpoint", &format!("http://{at_observer}")])).err;

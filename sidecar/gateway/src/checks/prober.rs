@@ -155,10 +155,12 @@ impl Prober {
         trust: Trust,
         is_reached: &mut bool,
     ) -> Result<(), ProbeError> {
+        // A body that never ends must not make the probe time out.
+        let until = Instant::now() + (probe.timeout / 2).min(std::time::Duration::from_secs(1));
         for _ in 0..REQUESTS_MAX {
             let stream = self.connect(&probe.target, trust).await?;
             *is_reached = true;
-            let (status, location) = match protocols::exchange(stream, &probe).await {
+            let (status, location) = match protocols::exchange(stream, &probe, until).await {
                 Ok(()) => return Ok(()),
                 Err(Failure::Other(class)) => return Err(ProbeError::Failed(class)),
                 Err(Failure::Status { status, location }) => (status, location),

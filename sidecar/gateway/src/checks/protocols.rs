@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::{BufMut as _, Bytes};
-use http_body_util::Full;
+use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::{
     HeaderMap, Request, StatusCode,
     client::conn::http1,
@@ -21,6 +21,7 @@ use rustls::pki_types::ServerName;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
+    time::{Instant, timeout_at},
 };
 use tokio_rustls::TlsConnector;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus};
@@ -28,7 +29,7 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse, health_check_res
 use super::definition::{HttpRequest, Probe, Protocol, Target, escape_url};
 
 const AGENT: &str = "quorate-health-check";
-/// The limit of a response's header, and of a gRPC response.
+/// The limit of a response's header, of the part of its body that is read, and of a gRPC response.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 const RESPONSE_HEADERS_MAX: usize = 1_000;
 /// A gRPC message starts with a compression flag and its length.
@@ -53,9 +54,10 @@ impl From<&str> for Failure {
     }
 }
 
-pub(super) async fn exchange(stream: TcpStream, probe: &Probe) -> Result<(), Failure> {
+/// The body of an HTTP response is read no later than `until`.
+pub(super) async fn exchange(stream: TcpStream, probe: &Probe, until: Instant) -> Result<(), Failure> {
     if !probe.target.tls {
-        return request(stream, probe).await;
+        return request(stream, probe, until).await;
     }
     static HTTP1: LazyLock<TlsConnector> = LazyLock::new(|| connector(None));
     static HTTP2: LazyLock<TlsConnector> = LazyLock::new(|| connector(Some(b"h2")));
@@ -63,13 +65,13 @@ pub(super) async fn exchange(stream: TcpStream, probe: &Probe) -> Result<(), Fai
     let name = probe.server_name.as_ref().unwrap_or(&probe.target.host);
     let name = ServerName::try_from(name.clone()).map_err(|_| BAD_HOST)?;
     let failed = |_| "TLS handshake failed; verify that the port serves TLS";
-    request(connector.connect(name, stream).await.map_err(failed)?, probe).await
+    request(connector.connect(name, stream).await.map_err(failed)?, probe, until).await
 }
 
-async fn request(stream: impl AsyncRead + AsyncWrite + Unpin, probe: &Probe) -> Result<(), Failure> {
+async fn request(stream: impl AsyncRead + AsyncWrite + Unpin, probe: &Probe, until: Instant) -> Result<(), Failure> {
     match &probe.protocol {
         Protocol::Tcp => Ok(()),
-        Protocol::Http(request) => http(stream, &probe.target, request).await,
+        Protocol::Http(request) => http(stream, &probe.target, request, until).await,
         Protocol::Grpc { service, headers } => {
             grpc(stream, &probe.target, service, headers).await.map_err(Failure::Other)
         }
@@ -80,6 +82,7 @@ async fn http(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     target: &Target,
     HttpRequest { method, path, headers, body }: &HttpRequest,
+    until: Instant,
 ) -> Result<(), Failure> {
     let request = Request::builder().method(method).uri(path.as_str());
     let request = request.header(HOST, authority(target)).header(USER_AGENT, AGENT).header(CONNECTION, "close");
@@ -95,9 +98,16 @@ async fn http(
         .max_buf_size(RESPONSE_BYTES_MAX)
         .handshake(TokioIo::new(stream));
     let (mut sender, connection) = handshake.await.map_err(|_| NO_RESPONSE)?;
-    let response = drive(connection, sender.send_request(request)).await.map_err(|_| NO_RESPONSE)?;
-    let status = response.status();
-    let location = response.headers().get(LOCATION).map(|location| escape_url(location.as_bytes()));
+    let exchange = async {
+        let (head, body) = sender.send_request(request).await?.into_parts();
+        // An instance that is still writing would get an error if the connection closed. The content is ignored.
+        let mut body = Limited::new(body, RESPONSE_BYTES_MAX);
+        _ = timeout_at(until, async { while let Some(Ok(_)) = body.frame().await {} }).await;
+        hyper::Result::Ok(head)
+    };
+    let response = drive(connection, exchange).await.map_err(|_| NO_RESPONSE)?;
+    let status = response.status;
+    let location = response.headers.get(LOCATION).map(|location| escape_url(location.as_bytes()));
     if status.is_success() { Ok(()) } else { Err(Failure::Status { status, location }) }
 }
 

@@ -15,7 +15,7 @@ use quorate::{
     clock::BootInstant,
     internal::{Deletions, track_deletions},
 };
-use quorate_recipes::{Error, FencingToken, LockGuard, lock::WaitEvent};
+use quorate_recipes::{Error, FencingToken, HolderInfo, LockGuard, lock::WaitEvent};
 use quorate_sidecar::internal::is_injected;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -79,6 +79,7 @@ pub(super) struct Context {
     pub(super) gateway: Gateway,
     /// Whether no restart is expected after a shutdown, so that waiters should leave their queues.
     pub(super) stops_for_good: bool,
+    pub(super) losses: opentelemetry::metrics::Counter<u64>,
 }
 
 pub(super) struct Hold {
@@ -229,6 +230,7 @@ impl Hold {
 
     /// Waits for the lock, holds it until it is released, expired or lost, and calls `finish` before reporting that.
     pub(super) async fn run(&self, contender: Contender, finish: impl FnOnce(Option<LossReason>)) {
+        let holder = if let Contender::New { holder, .. } = &contender { Some(holder.info.clone()) } else { None };
         let granted = if let Contender::Holder(guard) = contender {
             // The caller may be working, so nothing may interrupt this.
             Ok(guard)
@@ -247,7 +249,12 @@ impl Hold {
         };
         let session = granted.as_ref().map(|guard| guard.session().clone()).ok().or_else(|| self.client.session());
         let ending = match granted {
-            Ok(guard) => Ok(self.hold(guard).await),
+            Ok(guard) => {
+                let token = guard.token();
+                let reason = self.hold(guard).await;
+                self.report_loss(reason, token, holder.as_ref());
+                Ok(reason)
+            }
             Err(ending) => ending,
         };
         self.state.send_replace(State::Releasing(ending.clone()));
@@ -261,6 +268,27 @@ impl Hold {
         let released = self.release.is_cancelled().then_some(LossReason::Released { held: false });
         finish(result.as_ref().ok().copied().or(released));
         self.state.send_replace(State::Finished(result));
+    }
+
+    /// Logs and counts the end of a hold, unless the caller released it in time or it survives this sidecar's restart.
+    fn report_loss(&self, reason: LossReason, token: FencingToken, holder: Option<&HolderInfo>) {
+        let (reason, _) = match reason {
+            LossReason::Released { held: true } => return,
+            LossReason::SessionLost if self.context.gateway.leaving().is_cancelled() => return,
+            LossReason::Released { held: false } => LossReason::Expired.describe(),
+            reason => reason.describe(),
+        };
+        self.context.losses.add(1, &[opentelemetry::KeyValue::new("reason", reason)]);
+        tracing::warn!(
+            path = self.target.path,
+            %token,
+            holder = holder.and_then(|holder| holder.service.as_deref()),
+            host = holder.and_then(|holder| holder.host.as_deref()),
+            pid = holder.and_then(|holder| holder.pid),
+            from = %self.principal.address(),
+            reason,
+            "an HTTP caller lost its lock or leadership"
+        );
     }
 
     /// Waits until a restart would not find the nodes. Returns `false` if the caller may not delete them.

@@ -42,9 +42,9 @@ impl LossReason {
         Ok(self == Self::Released { held: true })
     }
 
-    /// `operation` is the verb, and the lock by its path or by the id of the request.
-    pub(super) fn error(self, operation: &str) -> ApiError {
-        let (reason, cause) = match self {
+    /// The name in responses, logs and metrics, and the explanation.
+    pub(super) fn describe(self) -> (&'static str, &'static str) {
+        match self {
             Self::Expired => ("expired", "it was not renewed within its TTL"),
             Self::Evicted => ("evicted", "another client has evicted its holder"),
             Self::SessionLost => ("session_lost", "this sidecar has lost its session with the ensemble"),
@@ -56,7 +56,12 @@ impl LossReason {
                 "unknown",
                 "this sidecar does not know that id for this caller, for example because it expired during a restart",
             ),
-        };
+        }
+    }
+
+    /// `operation` is the verb, and the lock by its path or by the id of the request.
+    pub(super) fn error(self, operation: &str) -> ApiError {
+        let (reason, cause) = self.describe();
         let message = format!("cannot {operation}: {cause}; stop the work that it protects, and acquire with a new id");
         ApiError::new(StatusCode::GONE, "lock_lost", message).with("reason", reason)
     }

@@ -68,10 +68,12 @@ impl Holds {
         let table = Arc::new(Mutex::new(Table { finished_max: limit * REMEMBERED_PER_HOLD, ..Table::default() }));
         let store = Store::new(gateway);
         let stops_for_good = settings.registrar.deregister_on_stop;
+        let losses = gateway.host().meter().u64_counter("quorate_http_locks_lost");
+        let losses = losses.with_description("Locks and leaderships that HTTP callers lost, by reason.").build();
         let mut holds = Self {
             gateway: gateway.clone(),
             recovering: Recovering::default(),
-            context: Arc::new(Context { store, gateway: gateway.clone(), stops_for_good }),
+            context: Arc::new(Context { store, gateway: gateway.clone(), stops_for_good, losses }),
             table,
             tasks: TaskTracker::new(),
             max: settings.holds_max.unwrap_or(limit),

@@ -31,7 +31,7 @@ use crate::{
         health::{divergence::DigestMarks, status::StatusView},
         identity::{MemberIdentity, handshake, registered_disks::RegisteredDisks},
         leader::queue::{LeaderGone, LeaderHandle, Sender},
-        leadership::{Contact, Leadership, vote_promise::VotePromise},
+        leadership::{Contact, Leadership, changes::LeaderChanges, vote_promise::VotePromise},
         peers::{
             links::Links,
             socket::{PeerAtSocket, PeerIo},
@@ -70,6 +70,7 @@ pub(crate) struct PeerService {
     pub(crate) view: Arc<StatusView>,
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) contact: watch::Sender<Contact>,
+    pub(crate) leader_changes: LeaderChanges,
     /// The term of the latest heartbeat, and the index up to which that leader's log is committed.
     pub(crate) committed: Mutex<(u64, u64)>,
     pub(crate) promise: Arc<VotePromise>,
@@ -438,6 +439,7 @@ impl Peer for PeerService {
         let from = request.from.ok_or_else(|| missing("leadership transfer request", "vote"))?;
         let from = codec::vote_from_proto(&from).map_err(malformed)?;
         let last_log_id = codec::optional_log_id_from_proto(request.last_log_id.as_ref()).map_err(malformed)?;
+        self.leader_changes.note_transfer(from.leader_id.term);
         let request = TransferLeaderRequest::new(from, request.to, last_log_id);
         let refused = match self.raft.handle_transfer_leader(request).await.map_err(ended)? {
             Ok(()) => String::new(),

@@ -36,6 +36,13 @@ pub(crate) struct ObserverList {
 }
 
 impl Ensemble {
+    /// Makes an observer include the warnings of `status` in its reports to the members.
+    pub(crate) fn report_warnings_of(&self, status: std::sync::Weak<dyn crate::status::StatusSource>) {
+        if self.voter().is_err() {
+            _ = self.parts.slots.status.set(status);
+        }
+    }
+
     /// Queries all members and observers.
     ///
     /// # Cancel safety
@@ -129,7 +136,7 @@ impl Voter {
             let request = ObserversRequest { number: 0, within_ms: LIST_TIMEOUT.as_millis() as u32, load };
             let mut client = link.bulk().max_decoding_message_size(MESSAGE_BYTES_MAX);
             let reports = client.list_observers(link.request(request, disk_id)).await?.into_inner();
-            if measurement.is_some_and(|measurement| !measurement.add(reports.load)) {
+            if measurement.is_some_and(|measurement| !measurement.add(reports.load, "")) {
                 return Err(Status::unavailable(format!("it {NOT_MEASURED}")));
             }
             Ok(reports.observers)

@@ -15,7 +15,7 @@ use crate::{
         codec::types::Types,
         config::Timing,
         identity::{MemberIdentity, list, refusal::PeerRefusal},
-        leadership::{Contact, Leadership},
+        leadership::{Contact, Leadership, changes::LeaderChanges},
         raft::state_machine::Raft,
         store::free_space::FreeSpace,
     },
@@ -68,6 +68,7 @@ pub(crate) struct Status {
     pub(crate) hops: usize,
     /// The number of observers that replicate directly from this server.
     pub(crate) fed: usize,
+    pub(crate) leader_changes: Vec<String>,
 }
 
 /// A member's report of its own state, which it includes in handshake responses.
@@ -216,6 +217,7 @@ pub(crate) struct StatusView {
     pub(crate) free_space: Arc<FreeSpace>,
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) contact: watch::Receiver<Contact>,
+    pub(crate) leader_changes: LeaderChanges,
     pub(crate) readiness: watch::Receiver<Readiness>,
     pub(crate) timing: Timing,
 }
@@ -244,6 +246,7 @@ impl StatusView {
             members,
             disks_low,
             refused_peers: self.identity.refused_peers(),
+            leader_changes: self.leader_changes.recent(),
             ..Status::default()
         }
     }

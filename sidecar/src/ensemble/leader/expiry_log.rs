@@ -40,6 +40,7 @@ impl ExpiryLog {
                 timeout_ms = view.timeout_ms,
                 instances = owned.instances.join(", "),
                 locks = owned.locks.join(", "),
+                holders = owned.holders.join("; "),
                 ephemerals = view.ephemerals,
                 unexamined = view.ephemerals - owned.examined,
                 "expiring session: no keepalive within its timeout"
@@ -72,6 +73,8 @@ fn log_omitted(omitted: u64) {
 pub(crate) struct Owned {
     pub(crate) instances: Vec<String>,
     pub(crate) locks: Vec<String>,
+    /// For each lock that may be held, its path, its fencing token and what the holder says about itself.
+    pub(crate) holders: Vec<String>,
     examined: usize,
     examined_bytes: usize,
 }
@@ -79,7 +82,9 @@ pub(crate) struct Owned {
 impl Owned {
     pub(crate) fn of(tree: &Tree, session: SessionId) -> Self {
         let mut owned = Self::default();
-        for (_, path) in tree.ephemerals_after((session, Zxid(0))).take(tree.ephemeral_count(session).min(NODES_MAX)) {
+        for ((_, token), path) in
+            tree.ephemerals_after((session, Zxid(0))).take(tree.ephemeral_count(session).min(NODES_MAX))
+        {
             let data = tree.get(&path, &[Identity::superuser()]).ok().and_then(|(data, _)| data).unwrap_or_default();
             if !owned.charge(path.len()) {
                 break;
@@ -93,6 +98,10 @@ impl Owned {
                     None => "held or waiting",
                 };
                 owned.locks.push(format!("{} ({state})", shorten(parent)));
+                if state != "waiting" {
+                    let holder = if owned.charge(data.len()) { describe_holder(&data) } else { String::new() };
+                    owned.holders.push(format!("{} token={}{holder}", shorten(parent), token.0));
+                }
             } else if !owned.charge(data.len()) {
                 continue;
             } else if is_registration(&path, &data) {
@@ -123,6 +132,13 @@ impl Owned {
         }
         fits
     }
+}
+
+/// Only the known fields are logged, because other clients can store anything in a lock's node.
+fn describe_holder(data: &[u8]) -> String {
+    let holder: serde_json::Value = serde_json::from_slice(data).unwrap_or_default();
+    let field = |name| Some(format!(" {name}={}", shorten(&holder.get(name)?.to_string()).trim_matches('"')));
+    ["service", "instance", "host", "pid"].into_iter().filter_map(field).collect()
 }
 
 fn shorten(path: &str) -> String {
@@ -156,14 +172,17 @@ mod tests {
     fn instances_and_locks_are_named_with_limited_work() {
         let mut tree = Tree::new(Limits::DEFAULT);
         let instance = r#"{"id":"web-1","registrationTimeUTC":1,"serviceType":"DYNAMIC"}"#;
-        let contender = ("/build/a-lock-", CreateMode::EphemeralSequential, "");
+        let contender =
+            ("/build/a-lock-", CreateMode::EphemeralSequential, r#"{"host":"web-7","pid":71,"x":"secret"}"#);
         let nodes = [("/build", CreateMode::Persistent, ""), contender, ("/web-1", CreateMode::Ephemeral, instance)];
         let holder = session_with(&mut tree, &nodes);
         let waiter = session_with(&mut tree, &[contender]);
 
         assert_eq!(Owned::of(&tree, holder).instances, ["/web-1"]);
         assert_eq!(Owned::of(&tree, holder).locks, ["/build (held)"]);
+        assert_eq!(Owned::of(&tree, holder).holders, ["/build token=3 host=web-7 pid=71"]);
         assert_eq!(Owned::of(&tree, waiter).locks, ["/build (waiting)"]);
+        assert_eq!(Owned::of(&tree, waiter).holders, [""; 0]);
 
         let large = session_with(&mut tree, &[contender; 600]);
         assert_eq!(Owned::of(&tree, large).locks, ["/build (held or waiting)"; NODES_MAX]);

@@ -13,7 +13,7 @@ use crate::{
     ensemble::{
         config::Timing,
         identity::MemberIdentity,
-        leadership::{Leadership, heartbeat_quorum::HeartbeatQuorum},
+        leadership::{Leadership, changes::LeaderChanges, heartbeat_quorum::HeartbeatQuorum},
         raft::state_machine::Raft,
     },
 };
@@ -26,6 +26,7 @@ pub(crate) struct LeadershipTransfer {
     pub(crate) leader: LeaderHandle,
     pub(crate) followers: Arc<HeartbeatQuorum>,
     pub(crate) leadership: watch::Receiver<Leadership>,
+    pub(crate) changes: LeaderChanges,
     pub(crate) timing: Timing,
 }
 
@@ -102,6 +103,7 @@ impl LeadershipTransfer {
         self.leader.hold(time_limit).await;
         let handed_over = async {
             self.matched(target).await?;
+            self.changes.note_transfer(current.term);
             self.raft.trigger().transfer_leader(target.0.into()).await.ok()?;
             leadership.wait_for(|now| now.term > current.term && now.leader.is_some()).await.ok()?.leader
         };

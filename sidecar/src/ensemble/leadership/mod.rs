@@ -1,5 +1,6 @@
 //! Which member is the leader, when this member last heard from it, and the state behind its read lease.
 
+pub(super) mod changes;
 pub(super) mod heartbeat_quorum;
 pub(super) mod vote_promise;
 

@@ -13,7 +13,7 @@ use crate::{
     ensemble::{
         config::Timing,
         error::EnsembleError,
-        leadership::{Contact, Leadership},
+        leadership::{Contact, Leadership, changes::LeaderChanges},
     },
     telemetry::metrics::EnsembleMetrics,
 };
@@ -26,10 +26,12 @@ pub(crate) async fn follow(
     mut contact: watch::Receiver<Contact>,
     timing: Timing,
     changes: EnsembleMetrics,
+    history: LeaderChanges,
     stop: CancellationToken,
 ) -> Option<EnsembleError> {
     let mut server = raft.server_metrics();
     let mut votes = raft.watch_vote_progress();
+    let me = MemberId(server.borrow_watched().id as u8);
     let mut last_leader = None;
     // When the leaderless period was detected, and how long the leader had already been silent by then.
     let mut leaderless = Some((Clock::now(), Duration::ZERO));
@@ -51,6 +53,7 @@ pub(crate) async fn follow(
             changes.leader_changed();
         }
         let heard = *contact.borrow_and_update();
+        history.observe(me, now, heard);
         let lost_at = heard.lost_at(timing);
         let silent = lost_at.is_some() && !heard.is_held(timing);
         match (now.leader.filter(|_| !silent), leaderless) {

@@ -166,10 +166,12 @@ impl Member {
             peers: Arc::new(PeerHealth::new(config.metrics.clone())),
             leadership: leadership.clone(),
             contact,
+            leader_changes: Default::default(),
             readiness: readiness.clone(),
             timing,
         });
         let hand_over = LeadershipTransfer {
+            changes: view.leader_changes.clone(),
             raft: raft.clone(),
             identity: disk.identity.clone(),
             leader,
@@ -250,7 +252,9 @@ impl Member {
         let raft = self.raft.clone();
         let contact = self.view.contact.clone();
         let metrics = self.config.metrics.clone();
-        let followed = leader_watch::follow(raft, leadership, contact, self.timing, metrics, self.parts.stop.clone());
+        let history = self.view.leader_changes.clone();
+        let followed =
+            leader_watch::follow(raft, leadership, contact, self.timing, metrics, history, self.parts.stop.clone());
         let failure = self.parts.failure.clone();
         let log = self.disk.log.clone();
         let follow = async move {
@@ -345,6 +349,7 @@ impl Member {
             disks: self.disk.disks.clone(),
             view: self.view.clone(),
             leadership: self.view.leadership.clone(),
+            leader_changes: self.view.leader_changes.clone(),
             contact,
             committed: Mutex::default(),
             promise: self.promise.clone(),

@@ -80,9 +80,14 @@ impl<'a> Measurement<'a> {
         Duration::from_millis(self.request.interval_ms.into())
     }
 
-    /// Adds the `ObserverReports.load` of another server. Returns `false` if it is absent or invalid.
-    pub(crate) fn add(&self, load: Option<Bytes>) -> bool {
-        let Some(Ok(reply)) = load.map(MeasureLoadReply::decode) else { return false };
+    /// Adds the `ObserverReports.load` of another server. `observer` names that server, and is empty for a member.
+    /// Returns `false` if the load is absent or invalid.
+    pub(crate) fn add(&self, load: Option<Bytes>, observer: &str) -> bool {
+        let Some(Ok(mut reply)) = load.map(MeasureLoadReply::decode) else { return false };
+        // A relay has already named the observers below it.
+        for session in reply.sessions.iter_mut().filter(|session| session.observer.is_empty()) {
+            observer.clone_into(&mut session.observer);
+        }
         self.merge(reply.sessions, reply.total);
         true
     }

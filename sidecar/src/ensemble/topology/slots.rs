@@ -1,6 +1,9 @@
 //! The observers that replicate directly from this server. The number of slots limits the load on it, and further
 //! observers use relays.
 
+use std::sync::{OnceLock, Weak};
+
+use crate::status::StatusSource;
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{
@@ -33,6 +36,10 @@ const TIMED_OUT_LISTED_FOR: Duration = Duration::from_secs(60 * 60);
 /// The number of such observers that one server remembers.
 const TIMED_OUT_MAX: usize = 256;
 
+/// The limits of one observer's warnings in a report, which can cover thousands of observers.
+const WARNINGS_MAX: usize = 2;
+const WARNING_CHARS_MAX: usize = 200;
+
 /// The slots for the observers that connect directly to this server.
 #[derive(Debug, Default)]
 pub(crate) struct Slots {
@@ -42,6 +49,8 @@ pub(crate) struct Slots {
     taken: Mutex<BTreeMap<u64, Arc<Slot>>>,
     /// The observers that lost their slots by timing out, oldest first.
     timed_out: Mutex<VecDeque<Arc<Slot>>>,
+    /// The source of this server's own warnings, which an observer adds to its report.
+    pub(crate) status: OnceLock<Weak<dyn StatusSource>>,
 }
 
 /// The state of one connected observer, which its two streams share.
@@ -155,7 +164,10 @@ impl Slots {
         let measurement = request.load.and_then(|load| Measurement::try_start(replica, load));
         let within = Duration::from_millis(request.within_ms.into()).min(LIST_TIMEOUT);
         let observers = self.list(within, measurement.as_ref()).await;
-        let mut reports = ObserverReports { number: request.number, observers, ..Default::default() };
+        let status = self.status.get().and_then(Weak::upgrade).map(|source| source.status());
+        let warnings = status.iter().flat_map(|status| &status.warnings).take(WARNINGS_MAX);
+        let warnings = warnings.map(|warning| warning.chars().take(WARNING_CHARS_MAX).collect()).collect();
+        let mut reports = ObserverReports { number: request.number, observers, warnings, ..Default::default() };
         if let Some(measurement) = measurement {
             reports.load = Some(measurement.finish().await.encode_to_vec().into());
         }
@@ -248,7 +260,8 @@ impl Slot {
             listing.push((request, caller));
         });
         let within = within + measurement.map_or(Duration::ZERO, Measurement::interval);
-        let Ok(Ok(ObserverReports { mut observers, ready, applied_index, load, .. })) = timeout(within, response).await
+        let Ok(Ok(ObserverReports { mut observers, ready, applied_index, load, warnings, .. })) =
+            timeout(within, response).await
         else {
             return vec![self.unresponsive()];
         };
@@ -258,8 +271,10 @@ impl Slot {
                 below.relay.clone_from(&self.observer.address);
             }
         }
-        let measured = measurement.is_some_and(|measurement| measurement.add(load));
-        observers.push(ObserverReport { ready, measured, applied_index: Some(applied_index), ..self.observer.clone() });
+        let name = format!("{} {}", self.observer.name, self.observer.address);
+        let measured = measurement.is_some_and(|measurement| measurement.add(load, name.trim()));
+        let applied_index = Some(applied_index);
+        observers.push(ObserverReport { ready, measured, applied_index, warnings, ..self.observer.clone() });
         observers
     }
 

@@ -66,6 +66,7 @@ impl StatusSource for Member {
             tree_bytes: Some(100),
             tree_budget_bytes: Some(300),
             memory_limit_bytes: Some(1600),
+            leader_changes: Vec::new(),
             hops: 0,
             fed: 2,
             warnings: vec!["the disk is warm".into()],

@@ -266,7 +266,10 @@ impl Admin for AdminService {
     ) -> Result<Response<proto::SetAccessReply>, Status> {
         let requester = identify(&self.access, &request)?;
         let mut audited = self.access.begin(&requester, Right::Access, "set_access")?.changes_rules();
-        let set = access_rules::set(&self.member, &requester.1.identities, request.into_inner()).await;
+        let request = request.into_inner();
+        // Before the change, so that the entry has it even if the outcome is unknown.
+        audited.changed(&access_rules::show(&self.member).rules, &request.rules);
+        let set = access_rules::set(&self.member, &requester.1.identities, request).await;
         audited.about(access_rules::show(&self.member).mode().as_str_name().to_lowercase());
         audited.end(set).map(Response::new)
     }
@@ -366,6 +369,7 @@ fn status_reply(status: MemberStatus, not_ready: Vec<String>) -> proto::StatusRe
         tree_bytes: status.tree_bytes,
         tree_budget_bytes: status.tree_budget_bytes,
         memory_limit_bytes: status.memory_limit_bytes,
+        leader_changes: status.leader_changes,
         doors: status
             .doors
             .into_iter()

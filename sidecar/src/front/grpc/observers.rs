@@ -30,6 +30,7 @@ pub(super) async fn list(member: &Member) -> Result<proto::ListObserversReply, S
             state: state.into(),
             silent_ms: report.silent_ms,
             low_memory: memory.outgrows_observer(report.memory_limit_bytes),
+            warnings: report.warnings,
         }
     });
     Ok(proto::ListObserversReply {

@@ -39,6 +39,13 @@ impl Principal {
         Self(Arc::new(requester))
     }
 
+    /// Returns the sidecar itself, which may do everything. It must never act for a caller.
+    #[must_use]
+    pub fn sidecar() -> Self {
+        let transport = Transport { address: None, is_secured: true, certificate: None };
+        Self::new((transport, session::Principal::persistent(vec![Identity::superuser()], Vec::new())))
+    }
+
     pub(super) fn requester(&self) -> &Requester {
         &self.0
     }

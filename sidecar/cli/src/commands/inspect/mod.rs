@@ -4,6 +4,7 @@
 pub(crate) mod applications;
 pub(crate) mod job;
 pub(crate) mod locks;
+mod prune;
 pub(crate) mod service;
 pub(crate) mod usage;
 

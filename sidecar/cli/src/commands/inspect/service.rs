@@ -11,7 +11,7 @@ use quorate_recipes::{
 use quorate_reports::{Area, omission, services::instance_json};
 use serde_json::json;
 
-use super::{age, failure, moment, now_ms, or_dash, warn_if_partial};
+use super::{age, failure, moment, now_ms, or_dash, prune::Prune, warn_if_partial};
 use crate::{
     ensemble::Ensemble,
     exit::{Exit, Failure},
@@ -29,6 +29,7 @@ pub(crate) enum Service {
     List(Source),
     /// Show all instances of a service, and why any of them is not up
     ///
+    /// SINCE is the time since an instance last changed its registration, so it has had its status at least that long.
     /// Exits with code 3 if the service has no instances.
     Show(Named),
     /// Print the instances of a service and their changes, until Ctrl-C
@@ -42,16 +43,17 @@ pub(crate) enum Service {
     Disable(Target),
     /// Undo `disable`, so that the instance's health checks decide its status again
     Enable(Target),
+    Prune(Prune),
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Source {
     /// Node below which services are registered
     #[arg(long, value_name = "PATH", default_value = "/services")]
-    root: String,
+    pub(super) root: String,
 
     #[command(flatten)]
-    ensemble: Ensemble,
+    pub(super) ensemble: Ensemble,
 }
 
 #[derive(Args, Debug)]
@@ -85,10 +87,18 @@ pub(crate) struct Target {
     source: Source,
 }
 
+#[derive(serde::Serialize)]
+struct Shown<T> {
+    #[serde(flatten)]
+    instance: T,
+    since_ms: Option<i64>,
+}
+
 impl Service {
     fn ensemble(&self) -> &Ensemble {
         match self {
             Self::List(source)
+            | Self::Prune(Prune { source, .. })
             | Self::Show(Named { source, .. })
             | Self::Watch(Watch { named: Named { source, .. }, .. })
             | Self::Disable(Target { source, .. })
@@ -111,6 +121,7 @@ impl Service {
                 };
                 ensemble.with_client_until_signal(Stop::listen()?, print).await?;
             }
+            Self::Prune(prune) => ensemble.with_client(async |client| prune.run(client).await).await?,
             Self::Disable(target) => target.set(Status::OutOfService).await?,
             Self::Enable(target) => target.set(Status::Up).await?,
         }
@@ -147,7 +158,16 @@ impl Named {
 
     async fn show(&self) -> Result<(), Failure> {
         let ensemble = &self.source.ensemble;
-        let instances = ensemble.with_client(async |client| Ok(self.view(client).await?.all())).await?;
+        let read = async |client: &Client| {
+            let instances = self.view(client).await?.all();
+            let parent = format!("{}/{}", self.source.root.trim_end_matches('/'), self.service.trim_matches('/'));
+            let changed = instances
+                .iter()
+                .map(async |one| Some(client.exists(&format!("{parent}/{}", one.id())).await.ok()??.mtime_ms));
+            let changed = futures_util::future::join_all(changed).await;
+            Ok((instances, changed))
+        };
+        let (instances, changed) = ensemble.with_client(read).await?;
         if instances.is_empty() {
             return Err(Failure::new(
                 Exit::NotFound,
@@ -156,9 +176,11 @@ impl Named {
             .next("run `quorate service list` to see the services"));
         }
         if ensemble.output == Format::Json {
-            return Ok(output::json(&instances.iter().map(|instance| instance_json(instance)).collect::<Vec<_>>())?);
+            let rows =
+                instances.iter().zip(changed).map(|(one, since_ms)| Shown { instance: instance_json(one), since_ms });
+            return Ok(output::json(&rows.collect::<Vec<_>>())?);
         }
-        let row = |instance: &Arc<Instance>| {
+        let row = |(instance, changed): (&Arc<Instance>, Option<i64>)| {
             [
                 instance.id().into(),
                 instance.effective_status().as_str().into(),
@@ -167,12 +189,13 @@ impl Named {
                 instance.weight().to_string(),
                 or_dash(instance.version()),
                 or_dash((instance.registered_at_ms() > 0).then(|| age(instance.registered_at_ms()))),
+                or_dash(changed.map(age)),
                 instance.failed_checks().unwrap_or_default().into(),
             ]
         };
-        let head = ["INSTANCE", "STATUS", "URI", "ZONE", "WEIGHT", "VERSION", "AGE", "REASON"];
-        let right = [false, false, false, false, true, false, true, false];
-        output::line(&output::table(head, right, instances.iter().map(row).collect()))?;
+        let head = ["INSTANCE", "STATUS", "URI", "ZONE", "WEIGHT", "VERSION", "AGE", "SINCE", "REASON"];
+        let right = [false, false, false, false, true, false, true, true, false];
+        output::line(&output::table(head, right, instances.iter().zip(changed).map(row).collect()))?;
         let mut roles: Vec<_> = instances.iter().map(|one| [one.id().into(), one.roles().join(", ")]).collect();
         roles.retain(|[_, roles]| !roles.is_empty());
         if !roles.is_empty() {

@@ -77,7 +77,7 @@ impl Top {
             [
                 load.id.to_string(),
                 if load.member == u32::from(MemberId::OBSERVER.0) {
-                    "observer".into()
+                    load.observer.clone().unwrap_or_else(|| "observer".into())
                 } else {
                     load.member.to_string()
                 },

@@ -1,0 +1,116 @@
+//! `quorate service prune`: deletes what retired services and instances have left behind.
+
+use std::time::Duration;
+
+use clap::Args;
+use quorate::{Client, Error, Stat};
+
+use super::{now_ms, service::Source};
+use crate::{
+    ensemble::duration,
+    exit::Failure,
+    output::{self, Format},
+};
+
+/// Delete services that have no instances, and the overrides of instances that are not registered
+///
+/// Prints each node that it deletes. `quorate check` no longer warns of a pruned service, and a disabled instance whose
+/// override was pruned is in service when it returns. A service whose node has its own ACL is kept.
+#[derive(Args, Debug)]
+pub(crate) struct Prune {
+    /// Prune only these services [default: all]
+    #[arg(value_name = "SERVICE")]
+    services: Vec<String>,
+
+    /// Keep services that were created, and overrides that were set, more recently than this
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration)]
+    older_than: Duration,
+
+    /// Print what would be deleted, and delete nothing
+    #[arg(long)]
+    dry_run: bool,
+
+    #[command(flatten)]
+    pub(super) source: Source,
+}
+
+impl Prune {
+    pub(super) async fn run(&self, client: &Client) -> Result<(), Failure> {
+        let root = format!("/{}", self.source.root.trim_matches('/'));
+        let mut pruned = Vec::new();
+        client.sync(&root).await?;
+        for top in [root.clone(), format!("{root}-overrides")] {
+            let mut walk = Walk { prune: self, client, root: &root, top: &top, pruned: &mut pruned };
+            let names = if self.services.is_empty() { walk.children(&top).await? } else { self.services.clone() };
+            for name in names {
+                walk.visit(&format!("/{}", name.trim_matches('/'))).await?;
+            }
+        }
+        match self.source.ensemble.output {
+            Format::Json => output::json(&pruned)?,
+            Format::Table if pruned.is_empty() => output::message("nothing to prune"),
+            Format::Table => {}
+        }
+        Ok(())
+    }
+}
+
+/// A walk through the services or through their overrides.
+struct Walk<'a> {
+    prune: &'a Prune,
+    client: &'a Client,
+    root: &'a str,
+    top: &'a str,
+    pruned: &'a mut Vec<String>,
+}
+
+impl Walk<'_> {
+    async fn children(&self, path: &str) -> Result<Vec<String>, Error> {
+        Ok(self.client.children(path).opt().await?.map(|children| children.names).unwrap_or_default())
+    }
+
+    /// Prunes a node after its children. Returns whether it is gone.
+    async fn visit(&mut self, below: &str) -> Result<bool, Failure> {
+        let path = format!("{}{below}", self.top);
+        let Some(stat) = self.client.exists(&path).await? else { return Ok(true) };
+        let mut is_empty = true;
+        if stat.num_children > 0 {
+            for name in self.children(&path).await? {
+                is_empty &= Box::pin(self.visit(&format!("{below}/{name}"))).await?;
+            }
+        }
+        if !is_empty || !self.is_unused(below, &stat).await? {
+            return Ok(false);
+        }
+        if !self.prune.dry_run {
+            match self.client.delete(&path).version(stat.version).await {
+                Ok(()) | Err(Error::NoNode { .. }) => {}
+                // It has come into use meanwhile.
+                Err(Error::NotEmpty { .. } | Error::BadVersion { .. }) => return Ok(false),
+                Err(error) => return Err(error.into()),
+            }
+        }
+        if self.prune.source.ensemble.output == Format::Table {
+            let verb = if self.prune.dry_run { "would delete" } else { "deleted" };
+            output::line(&output::plain(format!("{verb} {path}")))?;
+        }
+        self.pruned.push(path);
+        Ok(true)
+    }
+
+    /// A node with data is an instance or an override.
+    async fn is_unused(&self, below: &str, stat: &Stat) -> Result<bool, Error> {
+        let age_ms = u128::try_from(now_ms() - stat.mtime_ms).unwrap_or_default();
+        if age_ms < self.prune.older_than.as_millis() || stat.ephemeral_owner.is_some() {
+            return Ok(false);
+        }
+        if stat.data_length > 0 {
+            return Ok(self.top != self.root && self.client.exists(&format!("{}{below}", self.root)).await?.is_none());
+        }
+        let acl = async |path: &str| match self.client.get_acl(path).await {
+            Err(Error::NoNode { .. }) => Ok(None),
+            result => result.map(|node| Some(node.acl)),
+        };
+        Ok(acl(&format!("{}{below}", self.top)).await? == acl(self.top).await?)
+    }
+}

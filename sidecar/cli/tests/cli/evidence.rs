@@ -1,0 +1,144 @@
+//! What `check` reports about an incident, and what the logs and reports say afterwards.
+
+use std::{
+    io::{Read as _, Write as _},
+    net::{TcpListener, TcpStream},
+    time::Duration,
+};
+
+use serde_json::{Value, json};
+
+use crate::{
+    members::Members,
+    process::{eventually_blocking, free_port, http_get, quorate, run, start},
+    serve::serve_alone,
+};
+
+fn post(address: &str, route: &str, body: &Value) {
+    let mut socket = TcpStream::connect(address).unwrap();
+    let body = body.to_string();
+    let head = format!("host: {address}\r\ncontent-type: application/json\r\ncontent-length: {}", body.len());
+    write!(socket, "POST /api/v1/{route} HTTP/1.1\r\n{head}\r\nconnection: close\r\n\r\n{body}").unwrap();
+    let mut response = String::new();
+    socket.read_to_string(&mut response).unwrap();
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+}
+
+#[test]
+fn a_transfer_and_a_dead_leader_are_explained_and_the_dead_member_is_a_fault() {
+    let mut members = Members::started();
+    let leader =
+        |members: &Members| (1..=3).find(|id| members.metric(*id, "quorate_is_leader").as_deref() == Some("1"));
+    let first = eventually_blocking("a leader", || leader(&members));
+    let second = first % 3 + 1;
+    let follower = members.endpoint(second % 3 + 1);
+
+    let transferred =
+        run(&mut quorate(["member", "transfer-leadership", &second.to_string(), "--endpoint", &follower]));
+
+    assert_eq!(transferred.out.trim(), format!("member {second} is the leader"), "{transferred:?}");
+    let logged = members.running[usize::from(second) - 1].as_mut().unwrap().err("it transferred its leadership");
+    assert!(logged.contains("the leader changed"), "{logged}");
+    eventually_blocking("a healthy ensemble", || (run(&mut members.check(first)).code == Some(0)).then_some(()));
+
+    members.kill(second);
+
+    let change = format!("replaced member {second} in term");
+    let status = eventually_blocking("the change is shown", || {
+        Some(run(&mut members.status(first)).err).filter(|notes| notes.contains(&change))
+    });
+    assert!(status.lines().any(|line| line.contains(&change) && line.ends_with("down or unreachable")), "{status}");
+    let checked = eventually_blocking("the member is down", || {
+        Some(run(&mut members.check(first)))
+            .filter(|checked| checked.out.contains(&format!("FAULT: member {second} at")))
+    });
+    assert_eq!(checked.code, Some(5));
+}
+
+#[test]
+fn http_losses_are_logged_and_retired_services_are_summarized_and_pruned() {
+    let dir = tempfile::tempdir().unwrap();
+    let [client, admin, http] = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
+    let listeners: [&str; 6] = ["--client-addr", &client, "--admin-addr", &admin, "--http-addr", &http];
+    let mut member = start(serve_alone(dir.path()).args(listeners));
+    member.err("ready");
+    let command = |line: &str| run(quorate(line.split(' ')).args(["--endpoint", &format!("http://{client}")]));
+
+    let holder = json!({ "name": "billing", "host": "web-7" });
+    post(&http, "locks/acquire", &json!({ "id": "a", "path": "/locks/close", "ttl_ms": 1000, "holder": holder }));
+    for number in 0..13 {
+        let service = format!("preview-{number}");
+        post(&http, "services/register", &json!({ "service": service, "id": "a", "port": 80, "checks": [] }));
+        post(&http, "services/status", &json!({ "service": service, "id": "a", "status": "OUT_OF_SERVICE" }));
+        if number > 0 {
+            post(&http, "services/deregister", &json!({ "service": service, "id": "a" }));
+        }
+    }
+
+    let checked = command("check").out;
+    assert!(
+        checked.matches("no healthy instance").count() == 10 && checked.contains("3 more about services"),
+        "{checked}"
+    );
+    assert!(command("service show preview-0 -o json").out.contains("\"since_ms\": 1"));
+    assert_eq!(command("service prune").err.trim(), "nothing to prune");
+    let planned = command("service prune --older-than 0s --dry-run").out;
+    assert_eq!(planned.lines().count(), 3 * 12, "{planned}");
+    assert_eq!(command("service prune --older-than 0s preview-1").out.lines().count(), 3);
+    assert_eq!(command("service prune --older-than 0s").out.lines().count(), 3 * 11);
+    assert_eq!(command("ls /services").out.trim(), "preview-0");
+    assert_eq!(command("get /services-overrides/preview-0/a").out.trim(), "OUT_OF_SERVICE");
+
+    let loss = member.err("an HTTP caller lost its lock");
+    assert!(["/locks/close", "billing", "web-7", "token", "expired"].iter().all(|part| loss.contains(part)), "{loss}");
+    assert!(http_get(&admin, "/metrics").unwrap().1.contains("quorate_http_locks_lost_total{reason=\"expired\"} 1"));
+
+    // A health endpoint that writes its body after its header.
+    let endpoint = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = endpoint.local_addr().unwrap().port();
+    let checks = json!([{ "http": format!("http://127.0.0.1:{port}/") }]);
+    post(&http, "services/register", &json!({ "service": "slow", "id": "a", "port": port, "checks": checks }));
+    let (mut probe, _) = endpoint.accept().unwrap();
+    assert!(probe.read(&mut [0; 1024]).unwrap() > 0);
+    probe.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n").unwrap();
+    probe.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
+    assert!(probe.read(&mut [0]).is_err(), "the probe closed its connection before the body");
+}
+
+#[test]
+fn certificates_and_the_observer_of_a_client_are_named() {
+    let dir = tempfile::tempdir().unwrap();
+    let here = |line: &str| {
+        let mut command = quorate(line.split(' '));
+        command.current_dir(dir.path());
+        command
+    };
+    for line in
+        ["init", "init --dir other", "issue operator", "issue billing --days 3", "issue edge --observer --days 3"]
+    {
+        assert_eq!(run(&mut here(&format!("tls {line}"))).code, Some(0), "{line}");
+    }
+    assert_eq!(run(&mut here("tls issue stranger --authority other/authority.pem")).code, Some(0));
+    let tls = |name: &str| format!("--tls-ca ca.pem --tls-cert {name}.pem --tls-key {name}-key.pem");
+    let [client, feed, local] = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
+    let mut serve = serve_alone(&dir.path().join("1"));
+    serve.args(["--client-addr", &client, "--admin-addr=127.0.0.1:0", "--feed-addr", &feed, "--tls-authority"]);
+    let mut member = start(serve.arg(dir.path().join("authority.pem")));
+    member.err("ready");
+    let flags = format!("--join {feed} --data-dir 2 --client-addr {local} --admin-addr 127.0.0.1:0 {}", tls("edge"));
+    let mut observer = start(&mut here(&format!("serve {flags}")));
+    observer.err("ready");
+    let at_member = |name, line: &str| here(&format!("{line} --endpoint https://{client} {}", tls(name)));
+    let _billing = start(&mut at_member("billing", "create -e /billing"));
+    let _local = start(&mut here(&format!("create -e /local --endpoint http://{local}")));
+    let report = |line, parts: &[&str]| {
+        let is_complete = |out: &String| parts.iter().all(|part| out.contains(part));
+        eventually_blocking(line, || Some(run(&mut at_member("operator", line)).out).filter(is_complete));
+    };
+
+    report("check", &["certificate CN=billing of a connected client expires", &local, "expires in 2 days"]);
+    report("session list", &[&local]);
+    report("top --interval 100ms", &[&local]);
+    run(&mut at_member("stranger", "status"));
+    member.err("CN=stranger");
+}
