@@ -23,6 +23,11 @@ const LIST_BYTES_MAX: usize = 64 * 1024;
 /// The pause after a publication, for each of its bytes. Every caller reads each publication.
 const PAUSE_PER_BYTE: Duration = Duration::from_micros(10);
 
+tokio::task_local! {
+    /// Set in the work under a role, where a refusal would no longer prove that the request has had no effect.
+    static HAS_STARTED: ();
+}
+
 /// Runs a request's work only if this process is the leader, or owns a partition.
 ///
 /// It knows the elections and partitions of a client that have a [role](super::ElectionBuilder::role).
@@ -49,7 +54,8 @@ pub enum RoleError {
     /// [`RoleError::HEADER`], so that the caller sends the request to the holder.
     #[error("this instance is not {0}; send the request there")]
     NotHeld(Target),
-    /// The work was dropped, because the role was lost or its grace period had passed.
+    /// The work was dropped, because the role was lost or its grace period had passed, or it required another role
+    /// that this process does not have.
     #[error("the work was interrupted, because this instance is no longer {0}; check its outcome before you retry")]
     Interrupted(Target),
 }
@@ -120,8 +126,11 @@ impl Roles {
             // Counted under the lock, so that a term that has closed its entry sees all of its work.
             let admitted = table.terms.lock().get(&role).map(|term| (term.clone(), term.work.token()));
             let admitted = admitted.filter(|(term, _)| term.leadership.is_held() && !term.leadership.is_stopping());
-            let Some((term, counted)) = admitted else { return Err(RoleError::NotHeld(role.into()).into()) };
-            let work = work(term.leadership.clone_guard());
+            let Some((term, counted)) = admitted else {
+                let error = if HAS_STARTED.try_get().is_ok() { RoleError::Interrupted } else { RoleError::NotHeld };
+                return Err(error(role.into()).into());
+            };
+            let work = HAS_STARTED.scope((), work(term.leadership.clone_guard()));
             let task = async move {
                 let result = term.abort.run_until_cancelled(term.leadership.scope(work)).await;
                 drop((term, counted));

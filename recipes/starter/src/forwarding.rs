@@ -3,12 +3,12 @@
 use axum::{
     body::{Body, Bytes},
     extract::{FromRequest, Request, State},
-    http::{self, HeaderMap, HeaderValue, header},
+    http::{self, HeaderMap, HeaderValue, StatusCode, header},
     middleware::{Next, from_fn_with_state},
     response::{IntoResponse, Response},
     routing::MethodRouter,
 };
-use reqwest::redirect::Policy;
+use reqwest::{Url, redirect::Policy};
 
 use crate::{Boot, BootError, HttpClient, Problem, Target, ToTarget, middleware::FullUri};
 
@@ -60,7 +60,15 @@ impl Forwarding {
     async fn send(&self, mut head: http::request::Parts, body: Bytes, target: Target) -> Result<Response, Problem> {
         // A nested router has removed its prefix from the URI.
         let uri = head.extensions.get::<FullUri>().map_or(&head.uri, |original| &original.0);
-        let url = format!("http://{}{}", self.service, uri.path_and_query().map_or("/", |path| path.as_str()));
+        let path = uri.path_and_query().map_or("/", |path| path.as_str());
+        let url = Url::parse(&format!("http://{}{path}", self.service))?;
+        // Parsing resolves `..`, so the holder would run another route.
+        if url.path() != uri.path() {
+            return Err(Problem::new(
+                StatusCode::BAD_REQUEST,
+                "cannot forward this path; normalize and percent-encode it",
+            ));
+        }
         remove_connection_headers(&mut head.headers);
         head.headers.insert(FORWARDED, HeaderValue::from_static("1"));
         let response = self.http.request(head.method, url).headers(head.headers).body(body).to(target).send().await?;

@@ -14,12 +14,20 @@ use axum::{
     routing::{get, post},
 };
 use parking_lot::Mutex;
-use quorate_recipes::{Discovery, Instance, Registry, ServiceView, discovery::RoundRobin, task::describe};
+use quorate_recipes::{
+    Discovery, Instance, Registry, ServiceView,
+    discovery::{Candidates, RequestHead, RoundRobin, Strategy},
+    task::describe,
+};
 use quorate_starter::{
     Boot, CancellationToken, Hold, HttpClient, Problem, Result, Roles, Service, Starter, Target, ToTarget,
     testing::{TestService, TestServiceBuilder},
 };
 use quorate_testkit::wait::{PATIENCE, eventually, soon};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+};
 use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
 const PARTITIONS: usize = 64;
@@ -67,6 +75,16 @@ async fn own(State(orders): State<Orders>, Path(shard): Path<String>, request: S
         .await
 }
 
+/// Has an effect as the leader, and then requires a role that no replica has.
+async fn nest(State(Orders { roles, record, .. }): State<Orders>) -> Result<(), Problem> {
+    let inner = roles.clone();
+    let work = async move |_| {
+        record.requests.lock().push("nested".into());
+        inner.as_leader("other", async |_| Ok(())).await
+    };
+    roles.as_leader("relay", work).await
+}
+
 async fn idle(hold: &Hold) -> Result<()> {
     hold.cancellation().cancelled().await;
     Ok(())
@@ -92,6 +110,8 @@ async fn start(builder: TestServiceBuilder, record: &Arc<Record>) -> TestService
                 axum::Router::new()
                     .nest("/v1", axum::Router::new().route("/any", boot.forwarding().await?.route(post(lead)))),
             )
+            .route("/nested", post(nest))
+            .route("/files/{*name}", boot.forwarding().await?.route(post(lead)))
             .route("/shards/{shard}", post(own))
             .route("/replica", get(async move || replica.to_string()))
             .route(
@@ -279,4 +299,124 @@ async fn error_names_the_role_and_the_replicas_that_cannot_publish_it() {
     let error = describe(request.send().await.unwrap_err());
 
     assert!(error.contains(r#"the leader of "relay""#) && error.contains("versions before 0.5.0"), "{error}");
+}
+
+#[tokio::test]
+async fn refusal_inside_started_work_does_not_repeat_the_request() {
+    let record = Arc::default();
+    let (_replicas, view) = replicas(1, &record).await;
+
+    let request = caller(&view).post("http://orders/nested").timeout(Duration::from_secs(5));
+    let response = request.to(Target::leader("relay")).send().await;
+
+    assert_eq!(*record.requests.lock(), ["nested"]);
+    assert_eq!(response.unwrap().status(), 504);
+}
+
+#[tokio::test]
+async fn forwarding_does_not_resolve_a_path_to_another_route() {
+    let record = Arc::default();
+    let (replicas, _view) = replicas(2, &record).await;
+
+    for path in ["/files/../leader", "/files/%2e%2e/leader", r"/files/a\..\..\leader"] {
+        // An HTTP client would resolve the path itself.
+        let mut stream = TcpStream::connect(replicas[1].url("").trim_start_matches("http://")).await.unwrap();
+        let request = format!("POST {path} HTTP/1.1\r\nhost: orders\r\nconnection: close\r\n\r\n");
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+
+        assert!(response.starts_with("HTTP/1.1 400"), "{path}: {response}");
+    }
+    assert!(record.requests.lock().is_empty());
+}
+
+/// Starts a service with these settings of `quorate.calls.orders`, and returns its client.
+async fn configured(builder: TestServiceBuilder, settings: &[(&str, &str)]) -> Result<(TestService, HttpClient)> {
+    let mut builder = builder.set("spring.application.name", "shop");
+    for (key, value) in settings {
+        builder = builder.set(&format!("quorate.calls.orders.{key}"), *value);
+    }
+    let client = Arc::new(Mutex::new(None));
+    let slot = client.clone();
+    let wiring = async move |boot: Boot| -> Result<_> {
+        let http = boot.http(["orders"]).await?;
+        *slot.lock() = Some(http);
+        Ok(boot.service(()))
+    };
+    let shop = builder.start(wiring).await?;
+    let http = client.lock().take().unwrap();
+    Ok((shop, http))
+}
+
+async fn responders(caller: &HttpClient, header: &str) -> String {
+    let mut replicas = String::new();
+    for _ in 0..40 {
+        let response = caller.get("http://orders/replica").header("x-replica", header).send().await.unwrap();
+        replicas += &response.text().await.unwrap();
+    }
+    replicas
+}
+
+#[tokio::test]
+async fn settings_select_the_strategy_and_the_zone() {
+    let record = Arc::default();
+    let zone = "spring.cloud.zookeeper.discovery.metadata.zone";
+    let (shop, _) = configured(TestService::builder(), &[]).await.unwrap();
+    let _east = start(shop.replica().set(zone, "east"), &record).await;
+    let _west = start(shop.replica().set(zone, "west"), &record).await;
+    view_of(&shop).await.wait_for(2, PATIENCE).await.unwrap();
+    let called = async |settings: &[(&str, &str)]| {
+        let (_shop, http) = configured(shop.replica(), settings).await?;
+        Result::<_>::Ok(responders(&http, "").await)
+    };
+    let alternates = |replicas: &str| !replicas.contains("00") && !replicas.contains("11");
+
+    assert_eq!(called(&[("zone", "east")]).await.unwrap(), "0".repeat(40));
+    assert_eq!(called(&[("zone", "west"), ("strategy", "least-busy")]).await.unwrap(), "1".repeat(40));
+    assert!(alternates(&called(&[("strategy", "round-robin")]).await.unwrap()));
+    let random = called(&[("strategy", "random")]).await.unwrap();
+    assert!(!alternates(&random) && random.contains('0') && random.contains('1'), "{random}");
+    let unknown = describe(called(&[("strategy", "fastest")]).await.unwrap_err());
+    assert!(unknown.contains("quorate.calls.orders.strategy") && unknown.contains("round-robin"), "{unknown}");
+    let both = describe(called(&[("strategy", "random"), ("zone", "east")]).await.unwrap_err());
+    assert!(both.contains("zone needs the strategy least-busy"), "{both}");
+}
+
+/// Chooses the instance whose `replica` is in the request's header `x-replica`, and records the paths.
+struct ByHeader(Arc<Mutex<BTreeSet<String>>>);
+
+impl Strategy for ByHeader {
+    fn choose(&self, _: usize, _: &[Arc<Instance>]) -> usize {
+        unreachable!("each call has a request")
+    }
+
+    fn choose_for(&self, _: usize, candidates: &Candidates<'_>, request: RequestHead<'_>) -> usize {
+        self.0.lock().insert(request.path.to_owned());
+        let wanted = request.headers["x-replica"].to_str().ok();
+        candidates.instances().iter().position(|one| one.metadata("replica") == wanted).unwrap()
+    }
+}
+
+#[tokio::test]
+async fn custom_strategy_sees_the_http_or_grpc_request() {
+    let record = Arc::default();
+    let key = "spring.cloud.zookeeper.discovery.metadata.replica";
+    let leader = start(TestService::builder().set(key, "0"), &record).await;
+    let view = view_of(&leader).await;
+    eventually("a leader", async || view.all().iter().any(|instance| instance.has_tag("relay"))).await;
+    let _follower = start(leader.replica().set(key, "1"), &record).await;
+    view.wait_for(2, PATIENCE).await.unwrap();
+    let paths = Arc::<Mutex<BTreeSet<String>>>::default();
+    let balancer = view.balancer(ByHeader(paths.clone()));
+    let client = reqwest::Client::builder().no_proxy().build().unwrap();
+    let http = reqwest_middleware::ClientBuilder::new(client).with(balancer.http()).build();
+
+    for (replica, code) in [("0", tonic::Code::AlreadyExists), ("1", tonic::Code::FailedPrecondition)] {
+        assert_eq!(responders(&http, replica).await, replica.repeat(40));
+        let mut request = tonic::Request::new(HealthCheckRequest::default());
+        request.metadata_mut().insert("x-replica", replica.parse().unwrap());
+        assert_eq!(HealthClient::new(balancer.grpc()).check(request).await.unwrap_err().code(), code);
+    }
+    assert_eq!(Vec::from_iter(&*paths.lock()), ["/grpc.health.v1.Health/Check", "/replica"]);
 }
