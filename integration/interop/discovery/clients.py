@@ -8,6 +8,7 @@ import http.server
 import json
 import os
 import re
+import signal
 import socket
 import subprocess
 import sys
@@ -78,6 +79,7 @@ class Clients(contextlib.ExitStack):
         super().__init__()
         self.binary, self.peers = binary, peers
         self.scratch = Path(self.enter_context(tempfile.TemporaryDirectory()))
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.http, self.dns, self.grpc, self.zookeeper = (free_port() for _ in range(4))
 
     def start(self, name: str, *command: object, **env: str) -> Path:
@@ -85,6 +87,7 @@ class Clients(contextlib.ExitStack):
         output = self.enter_context(log.open("w"))
         env = {"PATH": os.environ["PATH"], "CONSUL_HTTP_ADDR": f"127.0.0.1:{self.http}", **env}
         process = subprocess.Popen([str(part) for part in command], cwd=self.scratch, env=env, stdout=output, stderr=output)
+        self.processes[name] = process
         self.callback(process.wait)
         self.callback(process.terminate)
         return log
@@ -114,13 +117,40 @@ class Clients(contextlib.ExitStack):
         self.start("coredns", self.peers / "coredns/bin/coredns", "-conf", self.configure("CoreDNS", port))
         return self.dig(port)
 
-    def nginx(self) -> Probe:
+    def nginx(self, name: str = "nginx", service: str = "_web._tcp") -> Probe:
         port = free_port()
         paths = "".join(f"{kind}_temp_path {kind};" for kind in ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"])
-        main = "daemon off; user root root; pid nginx.pid;"
+        main = f"daemon off; user root root; pid {name}.pid;"
         file = self.configure("nginx", port, f"{main} events {{ }} http {{ access_log off; {paths} {{}} }}")
-        self.start("nginx", self.peers / "nginx/bin/nginx", "-p", self.scratch, "-e", "stderr", "-c", file)
+        own = self.scratch / f"{name}.conf"
+        own.write_text(file.read_text().replace("_web._tcp", service))
+        self.start(name, self.peers / "nginx/bin/nginx", "-p", self.scratch, "-e", "stderr", "-c", own)
         return through_proxy(port)
+
+    def leader(self) -> None:
+        """nginx follows a leader's tag through a crash and a shutdown. Only the leader responds, with its port."""
+        ports = [str(free_port()) for _ in range(3)]
+        settings = {
+            "SPRING_APPLICATION_NAME": "relays",
+            "SERVER_ADDRESS": "127.0.0.1",
+            "MANAGEMENT_SERVER_PORT": "-1",
+            "QUORATE_ENDPOINT": f"http://127.0.0.1:{self.grpc}",
+            "QUORATE_SESSION_TIMEOUT": "4s",
+        }
+        logs = {port: self.start(port, self.binary.parent / "examples/role_calls", SERVER_PORT=port, **settings) for port in ports}
+        self.expect_passing("the replicas register", "relays?stale", 3)
+        self.expect_passing("the leader has its tag", "relays?tag=relay", 1)
+        proxy = self.nginx("nginx-leader", "_relays._relay")
+
+        def leaders() -> set[str]:
+            return {port for port, log in logs.items() if "leads" in log.read_text()}
+
+        for event, stop in [("its start", signal.SIGKILL), ("a crash", signal.SIGTERM), ("a shutdown", signal.SIGKILL)]:
+            expect(f"leaders after {event}", lambda: {str(len(leaders()))}, {"1"})
+            [port] = leaders()
+            expect(f"nginx after {event}", proxy, {port})
+            self.processes[port].send_signal(stop)
+            del logs[port]
 
     def haproxy(self) -> Probe:
         port = free_port()
