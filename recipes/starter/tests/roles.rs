@@ -420,3 +420,18 @@ async fn custom_strategy_sees_the_http_or_grpc_request() {
     }
     assert_eq!(Vec::from_iter(&*paths.lock()), ["/grpc.health.v1.Health/Check", "/replica"]);
 }
+
+#[tokio::test]
+async fn received_refusal_cannot_be_passed_on_as_the_callers_own() {
+    let (_replicas, view) = replicas(2, &Arc::default()).await;
+    let follower = view.all().into_iter().find(|instance| !instance.has_tag("relay")).unwrap();
+    let view = ServiceView::fixed("orders", [Instance::clone(&follower)]);
+
+    let response = caller(&view).post("http://orders/leader").send().await.unwrap();
+    let mut client = HealthClient::new(view.balancer(RoundRobin).grpc());
+    let status = client.check(HealthCheckRequest::default()).await.unwrap_err();
+
+    assert_eq!((response.status().as_u16(), status.code()), (421, tonic::Code::FailedPrecondition));
+    assert!(!response.headers().contains_key("quorate-misdirected"));
+    assert!(!status.metadata().contains_key("quorate-misdirected"));
+}

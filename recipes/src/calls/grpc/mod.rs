@@ -202,13 +202,14 @@ impl Call for GrpcCall {
         };
         let (outcome, response) = match response {
             Ok(response) => {
-                let (head, body) = response.into_parts();
+                let (mut head, body) = response.into_parts();
                 let body = PrefetchedBody::read(body, attempt.buffer_for).await;
                 let code = body.trailers().unwrap_or(&head.headers).get("grpc-status");
                 let code = code.map(|code| Code::from_bytes(code.as_bytes()));
                 attempt.span.record("rpc.grpc.status_code", code.map(i32::from));
                 attempt.span.record("rpc.response.status_code", code.map(|code| grpc_status_name(code as i64)));
-                let outcome = if head.headers.contains_key(RoleError::HEADER) {
+                // Removed, so that a handler which passes this response on does not refuse its own request.
+                let outcome = if head.headers.remove(RoleError::HEADER).is_some() {
                     Outcome::Misdirected
                 } else if body.has_failed() {
                     Outcome::Lost

@@ -222,9 +222,10 @@ impl HttpCall<'_> {
             Err(error) => return (delivery.classify(&error).await, Err(error)),
         };
         attempt.span.record("http.response.status_code", i64::from(response.status().as_u16()));
-        let (head, body) = split(response);
+        let (mut head, body) = split(response);
         let body = PrefetchedBody::read(body, attempt.buffer_for).await;
-        let outcome = if head.headers.contains_key(RoleError::HEADER) {
+        // Removed, so that a handler which passes this response on does not refuse its own request.
+        let outcome = if head.headers.remove(RoleError::HEADER).is_some() {
             Outcome::Misdirected
         } else if body.has_failed() {
             Outcome::Lost
