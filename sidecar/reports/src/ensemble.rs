@@ -70,11 +70,12 @@ pub fn problems(answers: &[(String, Result<MemberStatus, Error>)]) -> Vec<Proble
         ),
         _ => {}
     }
-    // The last eighth is reserved for sessions and their nodes.
-    if best.tree_bytes.zip(best.tree_budget_bytes).is_some_and(|(used, budget)| used >= budget / 8 * 7) {
+    // Data can use seven eighths of the budget. A write that does not fit is rejected, so the tree stops short of that.
+    let is_full = |(used, budget): (u64, u64)| used + (budget / 32).min(1 << 20) >= budget / 8 * 7;
+    if best.tree_bytes.zip(best.tree_budget_bytes).is_some_and(is_full) {
         report(
             Severity::Fault,
-            "the tree is full, so writes that add data are rejected".into(),
+            "the tree is full, so writes that add data can be rejected".into(),
             "delete data (see `quorate du`) or give the members more memory",
         );
     }

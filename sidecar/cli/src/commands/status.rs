@@ -259,7 +259,7 @@ fn free(bytes: Option<u64>) -> String {
     bytes.map_or_else(|| "-".into(), |bytes| format!("{}M", bytes >> 20))
 }
 
-/// The lines after the tables: failure tolerance, observer topology and warnings.
+/// The lines after the tables: leader changes, failure tolerance, observer topology and warnings.
 fn notes(rows: &[Row]) -> Vec<String> {
     let reports = || rows.iter().filter_map(|row| row.report.as_ref());
     // The leader has the most recent view.
@@ -268,14 +268,10 @@ fn notes(rows: &[Row]) -> Vec<String> {
         .or_else(|| reports().min_by_key(|report| report.status.id == MemberId::OBSERVER));
     let Some(best) = best else { return Vec::new() };
     let voters = best.status.members.iter().filter(|member| member.voter).count();
-    let mut said: Vec<String> = best
-        .status
-        .may_fail
-        .filter(|_| voters > 1)
-        .map(|may_fail| format!("failure tolerance: {may_fail} of {voters} voters"))
-        .into_iter()
-        .collect();
-    said.extend(best.status.leader_changes.iter().map(|change| format!("leader change at {change}")));
+    let mut said: Vec<_> =
+        best.status.leader_changes.iter().map(|change| format!("leader change at {change}")).collect();
+    let may_fail = best.status.may_fail.filter(|_| voters > 1);
+    said.extend(may_fail.map(|may_fail| format!("failure tolerance: {may_fail} of {voters} voters")));
     if best.status.id == MemberId::OBSERVER {
         said.push("observers do not report the status of members; pass a member as --endpoint to see it".into());
     }

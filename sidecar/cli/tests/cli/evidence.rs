@@ -37,8 +37,9 @@ fn a_transfer_and_a_dead_leader_are_explained_and_the_dead_member_is_a_fault() {
         run(&mut quorate(["member", "transfer-leadership", &second.to_string(), "--endpoint", &follower]));
 
     assert_eq!(transferred.out.trim(), format!("member {second} is the leader"), "{transferred:?}");
-    let logged = members.running[usize::from(second) - 1].as_mut().unwrap().err("it transferred its leadership");
-    assert!(logged.contains("the leader changed"), "{logged}");
+    let line = format!(r#""message":"the leader changed","leader":"{second}","previous":"{first}""#);
+    members.running[usize::from(second) - 1].as_mut().unwrap().logged(&line);
+    assert!(run(&mut members.status(second)).err.contains("it transferred its leadership"));
     eventually_blocking("a healthy ensemble", || (run(&mut members.check(first)).code == Some(0)).then_some(()));
 
     members.kill(second);
@@ -89,8 +90,7 @@ fn http_losses_are_logged_and_retired_services_are_summarized_and_pruned() {
     assert_eq!(command("ls /services").out.trim(), "preview-0");
     assert_eq!(command("get /services-overrides/preview-0/a").out.trim(), "OUT_OF_SERVICE");
 
-    let loss = member.err("an HTTP caller lost its lock");
-    assert!(["/locks/close", "billing", "web-7", "token", "expired"].iter().all(|part| loss.contains(part)), "{loss}");
+    member.logged(r#""holder":"billing","host":"web-7","from":"127.0.0.1","reason":"expired""#);
     assert!(http_get(&admin, "/metrics").unwrap().1.contains("quorate_http_locks_lost_total{reason=\"expired\"} 1"));
 
     // A health endpoint that writes its body after its header.
@@ -140,5 +140,5 @@ fn certificates_and_the_observer_of_a_client_are_named() {
     report("session list", &[&local]);
     report("top --interval 100ms", &[&local]);
     run(&mut at_member("stranger", "status"));
-    member.err("CN=stranger");
+    member.logged("CN=stranger");
 }

@@ -37,7 +37,7 @@ fn status_of_one_endpoint_covers_all_members_and_warns_of_failed_ones() {
     assert_eq!(members.metric(1, "quorate_peer_up{peer=\"2\"}").as_deref(), Some("1"));
     members.running[0].as_mut().unwrap().logged("peer is unreachable; one more failure");
     let checked = run(&mut members.check(1));
-    assert!(checked.code == Some(0) && checked.out.contains("warning: member 3 at "), "{checked:?}");
+    assert!(checked.code == Some(5) && checked.out.contains("FAULT: member 3 at "), "{checked:?}");
 
     // The last member has no quorum, and reports that whether it was leader or follower.
     members.kill(2);
