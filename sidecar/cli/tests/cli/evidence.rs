@@ -69,7 +69,11 @@ fn http_losses_are_logged_and_retired_services_are_summarized_and_pruned() {
     post(&http, "locks/acquire", &json!({ "id": "a", "path": "/locks/close", "ttl_ms": 1000, "holder": holder }));
     for number in 0..13 {
         let service = format!("preview-{number}");
-        post(&http, "services/register", &json!({ "service": service, "id": "a", "port": 80, "checks": [] }));
+        post(
+            &http,
+            "services/register",
+            &json!({ "service": service, "id": "a", "address": "127.0.0.1", "port": 80, "checks": [] }),
+        );
         post(&http, "services/status", &json!({ "service": service, "id": "a", "status": "OUT_OF_SERVICE" }));
         if number > 0 {
             post(&http, "services/deregister", &json!({ "service": service, "id": "a" }));
@@ -96,8 +100,12 @@ fn http_losses_are_logged_and_retired_services_are_summarized_and_pruned() {
     // A health endpoint that writes its body after its header.
     let endpoint = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = endpoint.local_addr().unwrap().port();
-    let checks = json!([{ "http": format!("http://127.0.0.1:{port}/") }]);
-    post(&http, "services/register", &json!({ "service": "slow", "id": "a", "port": port, "checks": checks }));
+    let checks = json!([{ "http": "/health" }]);
+    post(
+        &http,
+        "services/register",
+        &json!({ "service": "slow", "id": "a", "address": "127.0.0.1", "port": port, "checks": checks }),
+    );
     let (mut probe, _) = endpoint.accept().unwrap();
     assert!(probe.read(&mut [0; 1024]).unwrap() > 0);
     probe.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n").unwrap();
