@@ -66,7 +66,8 @@ async function pause(ms, until) {
   await new Promise((resolve) => {
     const wake = () => resolve(undefined);
     cancel = after(ms, wake);
-    if (until instanceof Promise) until.then(wake, wake);
+    // The application may have replaced the global Promise, so `instanceof` would miss those of async functions.
+    if ('then' in until) until.then(wake, wake);
     else unsubscribe = onAbort(until, wake);
   });
   cancel();

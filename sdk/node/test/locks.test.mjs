@@ -262,6 +262,16 @@ test('close rejects waiters, and lets started work finish', async (t) => {
   await Promise.all([finish(), closed]);
 });
 
+test('a lock works if the global Promise was replaced', async () => {
+  const script = `
+    globalThis.Promise = class extends Promise {};
+    const client = new (await import(${JSON.stringify(import.meta.resolve('quorate'))})).Client();
+    console.log(await client.lock('replaced', async () => 'done', ${JSON.stringify(PATIENT)}));
+    await client.close();`;
+  const { lines, exited } = launch([process.execPath, '--input-type=module', '-e', script], { QUORATE_HTTP: member.address });
+  assert.deepEqual([await exited, lines], [[0, null], ['done']]);
+});
+
 test('the process exits after close, also if the sidecar is gone and work hangs', async (t) => {
   const script = `
     const client = new (await import(${JSON.stringify(import.meta.resolve('quorate'))})).Client({ onWarning() {} });
