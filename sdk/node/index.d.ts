@@ -34,8 +34,9 @@ export class Client {
   settings(application: string, options?: StartOptions & { profiles?: readonly string[] }): Promise<Settings>;
 
   /**
-   * Deregisters, rejects waiting calls and interrupts leaders. Work under a lock is interrupted after `waitMs`, 10,000 by
-   * default. Afterwards, the client keeps nothing open. Never rejects.
+   * Deregisters, rejects waiting calls and interrupts leaders. Leaders then have `waitMs` to stop, 10,000 by default,
+   * and work under a lock is interrupted after that time. Until then, the locks are renewed. Each is released when its
+   * callback settles, and expires if it never does. Afterwards, the client keeps nothing open. Never rejects.
    */
   close(options?: { waitMs?: number }): Promise<void>;
 }

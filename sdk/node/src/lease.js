@@ -31,10 +31,11 @@ class Lease {
   #id = randomUUID();
   #mayBeQueued = false;
   #deadline = 0;
-  #hasEnded = false;
   #cancelTimer = () => {};
   #work = new AbortController();
   #renewals = new AbortController();
+  /** Aborts when the renewals stop, which is later than `signal` after `resign`. */
+  stopped = this.#renewals.signal;
 
   /**
    * @param {Sidecar} sidecar
@@ -53,10 +54,8 @@ class Lease {
 
   /** Returns 0 unless the lock is held, and reports the loss if the deadline has passed. */
   remainingMs() {
-    if (this.#hasEnded || this.loss) return 0;
-    const remaining = this.#deadline - now();
-    if (remaining <= 0) this.#lose('expired');
-    return Math.max(remaining, 0);
+    const remaining = this.#checkDeadline();
+    return this.loss ? 0 : remaining;
   }
 
   /**
@@ -97,13 +96,13 @@ class Lease {
     this.#watchDeadline();
     // Short work needs no renewal, which would take a second connection.
     await pause(Math.min(100, this.remainingMs() / 4), signal);
-    for (let failures = 0; this.remainingMs() > 0;) {
+    for (let failures = 0; this.#checkDeadline() > 0;) {
       const sent = now();
       try {
         // A longer wait would leave less of the TTL for a restart of the sidecar, or for a blocked event loop.
         const body = { id: this.#id, wait_ms: Math.floor(this.ttlMs / 10) };
         const grant = await this.#sidecar.request('locks/renew', body, this.ttlMs / 2, signal);
-        if (this.remainingMs() > 0) this.#deadline = Math.max(this.#deadline, sent + grant.valid_for_ms);
+        if (this.#checkDeadline() > 0) this.#deadline = Math.max(this.#deadline, sent + grant.valid_for_ms);
         failures = 0;
       } catch (error) {
         if (hasCode(error, 'lock_lost')) this.#lose(error.reason ?? 'unknown');
@@ -115,8 +114,16 @@ class Lease {
   /** Stops the renewals. Work that continues anyway sees the lock as not held. */
   end() {
     this.remainingMs();
-    this.#hasEnded = true;
     this.#stop(new QuorateError('released', `the lock ${this.#target.path} was released`));
+  }
+
+  /**
+   * Interrupts the work but continues the renewals, so that no successor starts while the work is stopping.
+   * @param {string} problem
+   */
+  resign(problem) {
+    this.loss ??= new LockError('interrupted', this.#target.path, problem, { reason: 'aborted' });
+    this.#work.abort(this.loss);
   }
 
   /**
@@ -172,8 +179,16 @@ class Lease {
     [this.#deadline, this.ttlMs] = [sent + grant.valid_for_ms, grant.ttl_ms];
   }
 
+  /** Returns how long the sidecar still keeps others out, or 0 once the renewals have stopped. */
+  #checkDeadline() {
+    if (this.stopped.aborted) return 0;
+    const remaining = this.#deadline - now();
+    if (remaining <= 0) this.#lose('expired');
+    return Math.max(remaining, 0);
+  }
+
   #watchDeadline() {
-    const remaining = this.remainingMs();
+    const remaining = this.#checkDeadline();
     if (remaining > 0) this.#cancelTimer = after(Math.min(remaining, TIMER_MAX_MS), () => this.#watchDeadline());
   }
 

@@ -80,10 +80,8 @@ class Locks {
   async #call(target, work, waitMs, signal, enclosing) {
     const { path } = target;
     const lease = new Lease(this.#sidecar, target);
-    const release = () => pause(RELEASE_WAIT_MS, track(this.#releases, lease.release(this.#closed.signal)));
     // A nested call is part of work that has started. A leader's work runs until it is interrupted.
     const stopsWaiting = enclosing.length > 0 && target.kind === 'lock' ? this.#interrupting : this.#closing;
-    const stopsWorking = target.kind === 'lock' ? this.#interrupting : this.#closing;
 
     const waiting = new AbortController();
     const subscriptions = [
@@ -95,7 +93,7 @@ class Locks {
       await lease.acquire(waitMs, waiting.signal);
       waiting.signal.throwIfAborted();
     } catch (error) {
-      await release();
+      await this.#release(lease);
       throw error;
     } finally {
       for (const unsubscribe of subscriptions) unsubscribe();
@@ -103,7 +101,8 @@ class Locks {
 
     const renewals = lease.renew();
     const interruptions = [
-      onAbort(stopsWorking.signal, () => lease.interrupt('aborted', 'the client was closed')),
+      onAbort(target.kind === 'election' ? this.#closing.signal : undefined, () => lease.resign('the client was closed')),
+      onAbort(this.#interrupting.signal, () => lease.interrupt('aborted', 'the client was closed')),
       onLoss(enclosing, (loss) => lease.interrupt('aborted', `the enclosing work under ${loss.path} was interrupted`)),
     ];
     const lock = handle(path, lease);
@@ -113,9 +112,9 @@ class Locks {
     const finished = result.catch(() => {}).then(async () => {
       hasStopped = true;
       lease.end();
-      await Promise.all([renewals, release()]);
+      await Promise.all([renewals, this.#release(lease)]);
     });
-    await pause(Infinity, lease.signal);
+    await pause(Infinity, lease.stopped);
     for (const unsubscribe of interruptions) unsubscribe();
     await pause(STOP_WAIT_MS, result);
     if (hasStopped) await finished;
@@ -124,6 +123,13 @@ class Locks {
     const { loss } = lease;
     if (hasStopped) await result.catch((error) => { if (error !== loss && error?.cause !== loss) loss.cause = error; });
     throw loss;
+  }
+
+  /** @param {Lease} lease */
+  #release(lease) {
+    // Work that outlasts `close` still releases its lock, but its retries must not keep the process alive.
+    const signal = this.#closed.signal.aborted ? AbortSignal.timeout(RELEASE_WAIT_MS) : this.#closed.signal;
+    return pause(RELEASE_WAIT_MS, track(this.#releases, lease.release(signal)));
   }
 }
 

@@ -272,6 +272,38 @@ test('a lock works if the global Promise was replaced', async () => {
   assert.deepEqual([await exited, lines], [[0, null], ['done']]);
 });
 
+test('close renews the lock of a leader until it has stopped, and then releases it', async (t) => {
+  const [client, successor] = [connect(t, member), connect(t, member)];
+  /** @type {string[]} */
+  const events = [];
+  const term = assert.rejects(client.lead('/slow/leader', async (lock) => {
+    events.push('leading');
+    await once(lock.signal, 'abort');
+    await sleep(lock.ttlMs + 1500);
+    events.push('stopped');
+  }, { ttlMs: 3000 }), { kind: 'interrupted', reason: 'aborted' });
+  await until('it leads', () => events.length);
+  const next = successor.lead('/slow/leader', () => events.push('successor'), PATIENT);
+  await client.close({ waitMs: 60_000 });
+  assert.ok(events.includes('stopped'));
+  await Promise.all([term, next]);
+  assert.deepEqual([events, client.warnings], [['leading', 'stopped', 'successor'], []]);
+});
+
+test('a leader that outlasts close keeps others out until it stops, and then releases', async (t) => {
+  const [client, successor, stop] = [connect(t, member), connect(t, member), new AbortController()];
+  let isLeading = false;
+  const term = assert.rejects(client.lead('/late/leader', () => {
+    isLeading = true;
+    return once(stop.signal, 'abort');
+  }, PATIENT), { reason: 'aborted' });
+  await until('it leads', () => isLeading);
+  await Promise.all([client.close({ waitMs: 0 }), term]);
+  await assert.rejects(successor.lead('/late/leader', never, { waitMs: 0 }), { kind: 'busy' });
+  stop.abort();
+  await successor.lead('/late/leader', () => {}, { waitMs: 15_000 });
+});
+
 test('the process exits after close, also if the sidecar is gone and work hangs', async (t) => {
   const script = `
     const client = new (await import(${JSON.stringify(import.meta.resolve('quorate'))})).Client({ onWarning() {} });
