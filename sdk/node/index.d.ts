@@ -56,7 +56,7 @@ export interface ClientOptions {
   tlsKey?: string;
   /** The name of this process in wait queues. Default: `QUORATE_CLIENT_NAME`, or the name of the script. */
   name?: string;
-  /** Receives warnings, such as failed renewals and a shortened TTL. Default: `console.warn`. */
+  /** Receives warnings, such as failed renewals and a shortened TTL. Default: `console.warn`. If it fails, `process.emitWarning` reports that. */
   onWarning?: (message: string) => void;
 }
 
@@ -89,7 +89,7 @@ export interface Lock {
   readonly token: number;
   /** The TTL that the sidecar has granted, which can differ from the requested one. */
   readonly ttlMs: number;
-  /** Aborts with a `LockError` when the lock is lost, and also aborts when it is released. */
+  /** Aborts with a `LockError` when the lock is lost, and also aborts when it is released. Errors of its listeners become warnings. */
   readonly signal: AbortSignal;
   /** Whether the lock is held now. A lost lock stays lost. */
   readonly held: boolean;

@@ -58,8 +58,13 @@ function hasCode(error, ...codes) {
 
 /** @param {unknown} error */
 function messageOf(error) {
-  // A failure to connect to several addresses has only a code.
-  return error instanceof Error ? error.message || String(Reflect.get(error, 'code')) : String(error);
+  try {
+    // A failure to connect to several addresses has only a code.
+    return String(error instanceof Error ? error.message || Reflect.get(error, 'code') : error);
+  } catch {
+    // A callback can throw any value, such as an object without a prototype.
+    return 'a value that cannot be converted to a string';
+  }
 }
 
 module.exports = { QuorateError, LockError, hasCode, messageOf };

@@ -6,6 +6,7 @@
 'use strict';
 
 const { randomUUID } = require('node:crypto');
+const { guardListeners } = require('./callbacks.js');
 const { LockError, QuorateError, hasCode, messageOf } = require('./errors.js');
 const { exact } = require('./sidecar.js');
 const { after, now, pause } = require('./waiting.js');
@@ -50,6 +51,7 @@ class Lease {
     this.signal = /** @type {AbortSignal} */ (Object.defineProperties(this.#work.signal, {
       aborted: checked('aborted'), reason: checked('reason'), throwIfAborted: checked('throwIfAborted'),
     }));
+    guardListeners(this.signal, (error) => sidecar.warn('abort', `an abort listener of ${target.path} failed: ${messageOf(error)}`));
   }
 
   /** Returns 0 unless the lock is held, and reports the loss if the deadline has passed. */

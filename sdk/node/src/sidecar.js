@@ -6,6 +6,7 @@ const { readFileSync } = require('node:fs');
 const http = require('node:http');
 const https = require('node:https');
 const { createSecureContext } = require('node:tls');
+const { callLater } = require('./callbacks.js');
 const { QuorateError, hasCode, messageOf } = require('./errors.js');
 const { after, now, onAbort, pause } = require('./waiting.js');
 
@@ -146,8 +147,8 @@ class Sidecar {
   warn(topic, message) {
     if (now() - (this.#warnedAt.get(topic) ?? -Infinity) < WARNING_INTERVAL_MS) return;
     this.#warnedAt.set(topic, now());
-    // An exception in the application's handler must not stop a renewal loop.
-    void Promise.resolve(message).then(this.#onWarning);
+    const onWarning = this.#onWarning;
+    callLater(() => onWarning(message), (error) => process.emitWarning(`quorate: ${message} (onWarning failed: ${messageOf(error)})`));
   }
 
   close() {

@@ -3,6 +3,7 @@
 'use strict';
 
 const { isDeepStrictEqual } = require('node:util');
+const { callLater } = require('./callbacks.js');
 const { QuorateError, messageOf } = require('./errors.js');
 const { exact } = require('./sidecar.js');
 const { pause } = require('./waiting.js');
@@ -106,7 +107,7 @@ class View {
       const state = parse(items);
       // A listener that rejects a mistyped setting must not stop every replica.
       const report = (/** @type {unknown} */ error) => this.#sidecar.warn('listener', `a listener of ${this.name} failed: ${messageOf(error)}`);
-      if (!isDeepStrictEqual(state, this.#state)) for (const listener of this.#listeners) Promise.resolve().then(listener).catch(report);
+      if (!isDeepStrictEqual(state, this.#state)) for (const listener of this.#listeners) callLater(listener, report);
       this.#state = state;
     }
     // If a later page was newer, the next request returns immediately.

@@ -304,6 +304,28 @@ test('a leader that outlasts close keeps others out until it stops, and then rel
   await successor.lead('/late/leader', () => {}, { waitMs: 15_000 });
 });
 
+test('an onWarning handler that fails does not affect the lock', async (t) => {
+  const emitted = t.mock.method(process, 'emitWarning', () => {});
+  for (const onWarning of [() => { throw new Error('no logger'); }, () => Promise.reject(Object.create(null))]) {
+    assert.ok(await connect(t, member, { onWarning }).lock('warning', (lock) => lock.held, { ...PATIENT, ttlMs: 300_000 }));
+  }
+  const messages = emitted.mock.calls.map((call) => call.arguments[0]);
+  assert.match(messages.join(), /shortened the TTL.*onWarning failed: no logger.*shortened the TTL.*onWarning failed/);
+});
+
+test('an abort listener that fails is reported, and the others still run', async (t) => {
+  const client = connect(t, member);
+  const fail = () => { throw new Error('cleanup failed'); };
+  const [kept, removed] = [t.mock.fn(), t.mock.fn()];
+  await client.lock('listeners', ({ signal }) => {
+    signal.onabort = fail;
+    for (const listener of [fail, async () => fail(), { handleEvent: fail }, kept, kept, removed]) signal.addEventListener('abort', listener);
+    signal.removeEventListener('abort', removed);
+  }, PATIENT);
+  assert.deepEqual([kept.mock.callCount(), removed.mock.callCount()], [1, 0]);
+  assert.match(client.warnings.join(), /abort listener of .* failed: cleanup failed/);
+});
+
 test('the process exits after close, also if the sidecar is gone and work hangs', async (t) => {
   const script = `
     const client = new (await import(${JSON.stringify(import.meta.resolve('quorate'))})).Client({ onWarning() {} });
