@@ -218,7 +218,7 @@ export class QuorateError extends Error {
  * - `busy`: another holder had the lock for the whole wait.
  * - `unavailable`: the sidecar or the ensemble could not grant the lock in time, or the client is closed.
  * - `interrupted`: the lock was lost during the work, which may have had some or all of its effects.
- * - `nested`: the caller already runs under this lock, and would wait for itself.
+ * - `nested`: the caller already runs under this lock, and would wait for itself. Timer and I/O callbacks do not count.
  * - `rejected`: the request failed for a reason that needs an operator, such as a missing permission.
  */
 export type LockErrorKind = 'busy' | 'unavailable' | 'interrupted' | 'nested' | 'rejected';

@@ -2,8 +2,8 @@
 
 'use strict';
 
-const { AsyncLocalStorage } = require('node:async_hooks');
 const { createHash } = require('node:crypto');
+const { PromiseContext } = require('./context.js');
 const { LockError } = require('./errors.js');
 const { Lease } = require('./lease.js');
 const { onAbort, pause } = require('./waiting.js');
@@ -19,8 +19,8 @@ const STOP_WAIT_MS = 1000;
 
 class Locks {
   #sidecar;
-  /** @type {AsyncLocalStorage<api.Lock[]>} The locks whose callbacks enclose the caller. */
-  #enclosing = new AsyncLocalStorage();
+  /** @type {PromiseContext<api.Lock[]>} The locks whose callbacks enclose the caller. */
+  #enclosing = new PromiseContext();
   /** @type {Set<Promise<unknown>>} */
   #calls = new Set();
   /** @type {Set<Promise<unknown>>} */
@@ -49,7 +49,7 @@ class Locks {
     if (!(Number.isSafeInteger(ttlMs) && ttlMs > 0 && typeof waitMs === 'number' && waitMs >= 0)) {
       throw new RangeError(`invalid ttlMs ${ttlMs} or waitMs ${waitMs} for ${path}: expected a positive number of milliseconds`);
     }
-    const enclosing = this.#enclosing.getStore()?.filter((outer) => outer.held) ?? [];
+    const enclosing = this.#enclosing.current?.filter((outer) => outer.held) ?? [];
     if (enclosing.some((outer) => outer.path === path)) {
       throw new LockError('nested', path, 'the caller holds it already, and it is not reentrant');
     }
@@ -65,7 +65,6 @@ class Locks {
     await pause(RELEASE_WAIT_MS, Promise.all(this.#releases));
     this.#closed.abort();
     await Promise.all(this.#releases);
-    this.#enclosing.disable();
   }
 
   /**
@@ -106,7 +105,10 @@ class Locks {
       onLoss(enclosing, (loss) => lease.interrupt('aborted', `the enclosing work under ${loss.path} was interrupted`)),
     ];
     const lock = handle(path, lease);
-    const result = this.#enclosing.run([...enclosing, lock], async () => (lease.signal.throwIfAborted(), work(lock)));
+    const result = this.#enclosing.run([...enclosing, lock], () => {
+      lock.check();
+      return work(lock);
+    });
     let hasStopped = false;
     // The release waits for the callback even after a loss, because the sidecar may still keep others out.
     const finished = result.catch(() => {}).then(async () => {

@@ -326,6 +326,35 @@ test('an abort listener that fails is reported, and the others still run', async
   assert.match(client.warnings.join(), /abort listener of .* failed: cleanup failed/);
 });
 
+test('a timer that a holder starts waits for the lock, but the holder itself is nested', async (t) => {
+  const client = connect(t, member);
+  /** @type {Promise<unknown> | undefined} */
+  let detached;
+  await client.lock('timer', async () => {
+    setTimeout(() => detached = sleep(1).then(() => client.lock('timer', () => 'ran', PATIENT)));
+    await until('the timer has fired', () => Boolean(detached));
+    await Promise.race([member.queueHas('/locks/timer', 2), detached]);
+    await assert.rejects(client.lock('timer', never), { kind: 'nested' });
+  }, PATIENT);
+  assert.equal(await detached, 'ran');
+});
+
+test('the loss of a lock does not interrupt the timers and listeners that its holder has started', async (t) => {
+  const client = connect(t, member);
+  /** @type {ReturnType<typeof hold>[]} */
+  const detached = [];
+  await assert.rejects(client.lock('starter', async ({ path, token, signal }) => {
+    setImmediate(() => detached.push(hold(client, 'detached/timer')));
+    const settings = await client.settings('detached');
+    settings.onChange(() => detached.push(hold(client, 'detached/listener')));
+    await member.api('config', { application: 'detached', changes: [{ key: 'a', value: 'b' }] });
+    await until('both have started', () => detached.length === 2);
+    await Promise.all(detached);
+    await Promise.all([once(signal, 'abort'), member.api('locks/evict', { path, token })]);
+  }, PATIENT), { reason: 'evicted' });
+  for (const { finish } of await Promise.all(detached)) await finish();
+});
+
 test('the process exits after close, also if the sidecar is gone and work hangs', async (t) => {
   const script = `
     const client = new (await import(${JSON.stringify(import.meta.resolve('quorate'))})).Client({ onWarning() {} });
