@@ -44,7 +44,7 @@ function guardListeners(signal, report) {
     return guard;
   };
   for (const name of /** @type {const} */ (['addEventListener', 'removeEventListener'])) {
-    /** @type {AbortSignal['addEventListener']} */
+    /** @type {(type: string, listener: unknown, options?: object) => void} */
     const value = (type, listener, options) => EventTarget.prototype[name].call(signal, type, guarded(listener), options);
     Object.defineProperty(signal, name, { value, configurable: true, writable: true });
   }
