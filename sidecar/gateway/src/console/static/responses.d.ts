@@ -185,6 +185,7 @@ export type LoadJson = {
   id: string;
   identity: string;
   member: number;
+  observer: string | null;
   received_bytes_per_second: number;
   requests_per_second: number;
   sent_bytes_per_second: number;
