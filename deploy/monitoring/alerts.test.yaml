@@ -1,6 +1,6 @@
 # promtool test rules alerts.test.yaml
 #
-# Every alert must fire, and must still fire two hours later.
+# Every alert must fire, and must still fire two hours later. No alert may fire during a routine operation.
 rule_files: [alerts.yaml]
 evaluation_interval: 30s
 
@@ -254,8 +254,8 @@ tests:
           - exp_labels: { severity: warning, job: quorate, instance: a }
             exp_annotations:
               summary: >-
-                Prometheus cannot scrape a of quorate. Start the server, or see the target's
-                error in Prometheus.
+                Prometheus cannot scrape a of quorate. Start the server, see the target's error in Prometheus, or remove
+                the target if you have retired the server.
       - { alertname: QuorateTargetDown, eval_time: 2h30m, exp_alerts: *TargetDown }
 
   - name: one of three voters is down, and one of five
@@ -372,3 +372,197 @@ tests:
                 The tree uses 80% of its memory budget on a. Delete data (see `quorate du`), or raise
                 the memory limit.
       - { alertname: QuorateTreeNearlyFull, eval_time: 2h30m, exp_alerts: *TreeNearlyFull }
+
+  - name: a rolling restart that takes 105 s per member without a pause, and always stops the leader
+    interval: 15s
+    input_series:
+      - series: quorate_voters{job="quorate", instance="a"}
+        values: 3x8 stale _x6 3x120
+      - series: quorate_voters{job="quorate", instance="c"}
+        values: 3x22 stale _x6 3x120
+      - series: quorate_tolerated_failures{job="quorate", instance="a"}
+        values: 1x8 stale _x6 0x17 1x120
+      - series: quorate_tolerated_failures{job="quorate", instance="c"}
+        values: 1x8 0x13 stale _x6 0x3 1x120
+      - series: quorate_peer_up{job="quorate", instance="c", peer="1"}
+        values: 1x8 0x6 1x6 stale _x6 1x120
+      - series: quorate_peer_up{job="quorate", instance="a", peer="2"}
+        values: 1x8 stale _x6 0x6 1x120
+      - series: quorate_peer_up{job="quorate", instance="a", peer="3"}
+        values: 1x8 stale _x6 1x6 0x6 1x120
+      - series: quorate_leader_changes_total{job="quorate", instance="a"}
+        values: 5x8 stale _x6 2x6 3x120
+      - series: process_start_time_seconds{job="quorate", instance="a"}
+        values: 0x8 stale _x6 240x120
+      - series: process_start_time_seconds{job="quorate", instance="b"}
+        values: 0x15 stale _x6 345x120
+      - series: process_start_time_seconds{job="quorate", instance="c"}
+        values: 0x22 stale _x6 450x120
+    promql_expr_test: &NoAlert
+      - expr: max_over_time(ALERTS{alertstate="firing"}[1h])
+        eval_time: 30m
+        exp_samples: []
+
+  - name: five members that each lead before they restart or are replaced, and an observer that sees it
+    interval: 1m
+    input_series:
+      - series: quorate_leader_changes_total{job="quorate", instance="a"}
+        values: 9x11 1 2 3 4 5x20
+      - series: process_start_time_seconds{job="quorate", instance="a"}
+        values: 0x11 720x24
+      - series: process_start_time_seconds{job="quorate", instance="b"}
+        values: 0x12 780x23
+      - series: process_start_time_seconds{job="quorate", instance="c"}
+        values: 0x13 840x22
+      - series: process_start_time_seconds{job="quorate", instance="new-d"}
+        values: _x15 900x21
+      - series: process_start_time_seconds{job="quorate", instance="new-e"}
+        values: _x16 960x20
+      - series: quorate_leader_changes_total{job="quorate-observers", instance="app"}
+        values: 1x11 2 3 4 5 6 stale
+      - series: quorate_build_info{job="quorate-observers", instance="app", member="255"}
+        values: 1x16 stale
+    promql_expr_test: *NoAlert
+
+  - name: a member that is added before it starts, and then waits for a large snapshot
+    interval: 1m
+    input_series:
+      - series: quorate_has_leader{job="quorate", instance="a"}
+        values: 1x40
+      - series: quorate_voters{job="quorate", instance="a"}
+        values: 3x16 4x23
+      - series: quorate_tolerated_failures{job="quorate", instance="a"}
+        values: 1x40
+      - series: quorate_membership_change_pending{job="quorate", instance="a"}
+        values: 0x1 1x14 0x23
+      - series: quorate_peer_up{job="quorate", instance="a", peer="4"}
+        values: _x2 0x2 1x35
+      - series: quorate_voters{job="quorate", instance="d"}
+        values: _x5 0x11 4x23
+      - series: quorate_ready{job="quorate", instance="d"}
+        values: _x5 0x11 1x23
+    promql_expr_test: *NoAlert
+
+  - name: the only observer is replaced
+    interval: 1m
+    input_series:
+      - series: up{job="quorate-observers", instance="old"}
+        values: 1x5 0x2 stale
+      - series: quorate_has_leader{job="quorate-observers", instance="old"}
+        values: 1x5 stale
+      - series: quorate_build_info{job="quorate-observers", instance="old", member="255"}
+        values: 1x5 stale
+      - series: quorate_has_leader{job="quorate-observers", instance="new"}
+        values: _x9 0x2 1x30
+      - series: quorate_build_info{job="quorate-observers", instance="new", member="255"}
+        values: _x9 1x33
+    promql_expr_test: *NoAlert
+
+  - name: a service has no instance for ten minutes of a deployment
+    interval: 1m
+    input_series:
+      - series: quorate_check_problems{job="quorate", instance="a", area="services", severity="warning"}
+        values: 0x4 1x9 0x30
+    promql_expr_test: *NoAlert
+
+  - name: observers that cannot reach the ensemble
+    interval: 1m
+    input_series:
+      - series: quorate_has_leader{job="o", instance="a"}
+        values: 1x1 0x240
+      - series: quorate_build_info{job="o", instance="a", member="255"}
+        values: 1x240
+    alert_rule_test:
+      - { alertname: QuorateUnavailable, eval_time: 10m, exp_alerts: [] }
+      - alertname: QuorateObserversDisconnected
+        eval_time: 10m
+        exp_alerts: &ObserversDisconnected
+          - exp_labels: { severity: warning, job: o }
+            exp_annotations:
+              summary: >-
+                No observer of o is connected to an ensemble with a leader. Unless the ensemble is down, run `quorate
+                status` against an observer, and check its network and --join addresses.
+      - { alertname: QuorateObserversDisconnected, eval_time: 2h30m, exp_alerts: *ObserversDisconnected }
+
+  - name: one of five voters dies during a membership change
+    interval: 1m
+    input_series:
+      - series: quorate_voters{job="q", instance="a"}
+        values: 5x240
+      - series: quorate_tolerated_failures{job="q", instance="a"}
+        values: 2x1 1x240
+      - series: quorate_membership_change_pending{job="q", instance="a"}
+        values: 1x240
+      - series: quorate_peer_up{job="q", instance="a", peer="3"}
+        values: 1x1 0x240
+    alert_rule_test:
+      - { alertname: QuorateMemberDown, eval_time: 2m, exp_alerts: [] }
+      - alertname: QuorateMemberDown
+        eval_time: 5m
+        exp_alerts: &MemberDownAgain
+          - exp_labels: { severity: warning, job: q, peer: "3" }
+            exp_annotations:
+              summary: >-
+                Member 3 of q is unreachable from all other members. Start it or fix its network; another failure may
+                lose quorum.
+      - { alertname: QuorateMemberDown, eval_time: 2h30m, exp_alerts: *MemberDownAgain }
+
+  - name: a member that crashes whenever it leads
+    interval: 1m
+    input_series:
+      - series: quorate_leader_changes_total{job="q", instance="a"}
+        values: 1+1x240
+      - series: process_start_time_seconds{job="q", instance="b"}
+        values: 0+60x240
+    alert_rule_test:
+      - { alertname: QuorateLeaderChangesOften, eval_time: 2m, exp_alerts: [] }
+      - alertname: QuorateLeaderChangesOften
+        eval_time: 15m
+        exp_alerts: &LeaderChangesOftenAgain
+          - exp_labels: { severity: warning, job: q }
+            exp_annotations:
+              summary: >-
+                Ensemble q changes its leader frequently, and writes stall each time. Check for CPU starvation and for
+                network latency between members, or raise election_timeout_ms on all of them.
+      - { alertname: QuorateLeaderChangesOften, eval_time: 2h30m, exp_alerts: *LeaderChangesOftenAgain }
+
+  - name: problems of applications that outlast a leader change or change their severity
+    interval: 1m
+    input_series:
+      - series: quorate_check_problems{job="q", instance="a", area="services", severity="warning"}
+        values: 1x9 stale
+      - series: quorate_check_problems{job="q", instance="b", area="services", severity="warning"}
+        values: _x11 1x240
+      - series: quorate_check_problems{job="q", instance="a", area="locks", severity="warning"}
+        values: 2x4 0x4 stale
+      - series: quorate_check_problems{job="q", instance="a", area="locks", severity="fault"}
+        values: 0x4 2x4 stale
+      - series: quorate_check_problems{job="q", instance="b", area="locks", severity="fault"}
+        values: _x11 2x240
+      - series: quorate_check_problems{job="q", instance="a", area="jobs", severity="fault"}
+        values: 1x9 stale
+      - series: quorate_check_problems{job="q", instance="b", area="jobs", severity="fault"}
+        values: _x11 1x240
+      - series: quorate_check_problems{job="q", instance="b", area="tasks", severity="warning"}
+        values: _x11 0x240
+    alert_rule_test:
+      - { alertname: QuorateApplicationProblem, eval_time: 14m, exp_alerts: [] }
+      - alertname: QuorateApplicationProblem
+        eval_time: 16m
+        exp_alerts: &ApplicationProblem
+          - exp_labels: { severity: warning, job: q, area: services }
+            exp_annotations:
+              summary: >-
+                The services of applications that use q have a problem. Run `quorate check` for the details and the next
+                step.
+          - exp_labels: { severity: warning, job: q, area: locks }
+            exp_annotations:
+              summary: >-
+                The locks of applications that use q have a problem. Run `quorate check` for the details and the next
+                step.
+          - exp_labels: { severity: warning, job: q, area: jobs }
+            exp_annotations:
+              summary: >-
+                The jobs of applications that use q have a problem. Run `quorate check` for the details and the next
+                step.
+      - { alertname: QuorateApplicationProblem, eval_time: 2h30m, exp_alerts: *ApplicationProblem }

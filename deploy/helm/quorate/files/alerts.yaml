@@ -1,21 +1,32 @@
 # Generated from deploy/monitoring/alerts.yaml by `.ci/deploy --generate`.
 # Every alert needs an operator's action and names it. Scrape each ensemble as its own Prometheus job, with
-# `quorate` in its name.
+# `quorate` in its name, and its observers as another. Every observer has the member id 255.
 groups:
   - name: quorate
     rules:
-      # One series per ensemble, which is cheap to search for a week.
       - record: job:quorate_has_leader:max
         expr: max by (job) (quorate_has_leader)
+
+      # One series per ensemble, which is cheap to search for a week. A job of observers has none.
+      - record: job:quorate_member_has_leader:max
+        expr: max by (job) (quorate_has_leader unless on (job, instance) quorate_build_info{member="255"})
+
+      - record: job:quorate_member_leader_changes:increase
+        expr: >-
+          max by (job) (
+            increase(quorate_leader_changes_total[10m])
+            unless on (job, instance) last_over_time(quorate_build_info{member="255"}[10m])
+          )
 
       - alert: QuorateUnavailable
         # The second clause ignores observers, which do not know that stalled disks keep the leader from committing.
         # The third clause covers an ensemble in which no member can be scraped, even if its targets have disappeared.
         # After you decommission an ensemble, silence this alert for a week.
         expr: >-
-          max by (job) (quorate_has_leader) == 0
+          max by (job) (job:quorate_member_has_leader:max) == 0
           or max by (job) (quorate_has_leader and on (job, instance) quorate_voters) == 0
-          or max by (job) (last_over_time(job:quorate_has_leader:max[7d])) unless max by (job) (quorate_has_leader)
+          or max by (job) (last_over_time(job:quorate_member_has_leader:max[7d]))
+            unless on (job) job:quorate_member_has_leader:max
         for: 30s
         labels:
           severity: critical
@@ -26,7 +37,14 @@ groups:
 
       - alert: QuorateMemberDown
         # Uses the view of the other members, because a member that is down exports no metrics.
-        expr: max by (job, peer) (quorate_peer_up) == 0
+        # If a change is pending and every voter is up, the peer is a new member that has not started yet.
+        expr: >-
+          max by (job, peer) (quorate_peer_up) == 0
+          unless on (job) (
+            quorate_membership_change_pending == 1
+            and quorate_tolerated_failures >= floor((quorate_voters - 1) / 2)
+            and quorate_voters >= 3
+          )
         for: 2m
         labels:
           severity: warning
@@ -42,12 +60,13 @@ groups:
           severity: warning
         annotations:
           summary: >-
-            Prometheus cannot scrape {{ $labels.instance }} of {{ $labels.job }}. Start the server, or see the target's
-            error in Prometheus.
+            Prometheus cannot scrape {{ $labels.instance }} of {{ $labels.job }}. Start the server, see the target's
+            error in Prometheus, or remove the target if you have retired the server.
 
       - alert: QuorateNoFailureTolerance
+        # The condition can hold throughout a rolling restart. QuorateMemberDown reports a dead member sooner.
         expr: max by (job) (quorate_tolerated_failures) < 1 and max by (job) (quorate_voters) >= 3
-        for: 5m
+        for: 15m
         labels:
           severity: warning
         annotations:
@@ -86,7 +105,10 @@ groups:
             for the cause, and fix the files.
 
       - alert: QuorateMemberNotReady
-        expr: quorate_ready == 0 and on (job) max by (job) (quorate_has_leader) == 1
+        # QuorateMembershipChangeStuck covers a new member that is waiting for its first snapshot.
+        expr: >-
+          quorate_ready == 0 and on (job) max by (job) (quorate_has_leader) == 1
+          unless (quorate_voters == 0 and on (job) quorate_membership_change_pending == 1)
         for: 10m
         labels:
           severity: warning
@@ -96,7 +118,15 @@ groups:
             /readyz?verbose for the reason.
 
       - alert: QuorateLeaderChangesOften
-        expr: max by (job) (increase(quorate_leader_changes_total[10m])) > 3
+        # Each member that has restarted or is new accounts for one change, however often it restarts.
+        expr: >-
+          max by (job) (job:quorate_member_leader_changes:increase) > 3
+          unless on (job) job:quorate_member_leader_changes:increase - on (job) count by (job) (
+            (
+              changes(process_start_time_seconds[10m]) > 0
+              or process_start_time_seconds unless process_start_time_seconds offset 10m
+            ) unless on (job, instance) last_over_time(quorate_build_info{member="255"}[10m])
+          ) <= 3
         labels:
           severity: warning
         annotations:
@@ -177,3 +207,25 @@ groups:
           summary: >-
             Observer {{ $labels.instance }} discarded its replica and fetched a new one; see its log for the reason.
             Unless the ensemble was restored from a backup, keep its set-aside/ directory and report a bug.
+
+      - alert: QuorateObserversDisconnected
+        # QuorateMemberNotReady covers an observer whose job has other, connected servers.
+        expr: max by (job) (quorate_has_leader) == 0 unless on (job) job:quorate_member_has_leader:max
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            No observer of {{ $labels.job }} is connected to an ensemble with a leader. Unless the ensemble is down, run
+            `quorate status` against an observer, and check its network and --join addresses.
+
+      - alert: QuorateApplicationProblem
+        # Only the leader exports the gauge, so the range bridges a leader change. The delay outlasts a deployment.
+        expr: max by (job, area) (max_over_time(quorate_check_problems[2m])) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            The {{ $labels.area }} of applications that use {{ $labels.job }} have a problem. Run `quorate check` for
+            the details and the next step.

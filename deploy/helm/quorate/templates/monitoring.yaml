@@ -37,7 +37,9 @@ spec:
 {{- $rules := .Files.Get "files/alerts.yaml" | fromYaml }}
 {{- range $rules.groups }}
 {{- range .rules }}
-{{- $expr := regexReplaceAll "\\bquorate_[a-z_:]+" .expr (printf "${0}%s" $selector) }}
+{{- $expr := regexReplaceAll "\\b(quorate|process)_[a-z_:]+" .expr (printf "${0}%s" $selector) }}
+{{- /* Merges the selector with one that the metric already had. */}}
+{{- $expr = replace "\"}{" "\"," $expr }}
 {{- $_ := set . "expr" (replace "{job=~\".*quorate.*\"}" $selector $expr) }}
 {{- end }}
 {{- end }}
