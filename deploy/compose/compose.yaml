@@ -22,7 +22,14 @@ x-member: &member
       # Resolves to all members.
       aliases: [quorate]
 
+# The project's network has only IPv4, and some engines then disable IPv6 in the containers.
+x-listeners: &listeners
+  QUORATE_CLIENT_ADDR: 0.0.0.0:7101
+  QUORATE_PEER_ADDR: 0.0.0.0:7201
+  QUORATE_ADMIN_ADDR: 0.0.0.0:7301
+
 x-member-environment: &member-environment
+  <<: *listeners
   QUORATE_ENSEMBLE: 1=quorate-1:7201,2=quorate-2:7201,3=quorate-3:7201
   # Stops members with empty volumes from bootstrapping a new ensemble while another member is down.
   QUORATE_JOIN: quorate-1:7201,quorate-2:7201,quorate-3:7201
@@ -70,6 +77,7 @@ services:
   web-sidecar:
     <<: *server
     environment:
+      <<: *listeners
       QUORATE_JOIN: quorate-1:7501,quorate-2:7501,quorate-3:7501
       QUORATE_INSECURE: "true"
       QUORATE_SERVICES_DIR: /etc/quorate/services

@@ -15,10 +15,11 @@ COPY --from=build /image /
 # A new volume inherits the owner of this directory.
 COPY --from=build --chown=65532:65532 /data /var/lib/quorate
 USER 65532:65532
+# [::] accepts both IPv4 and IPv6.
 ENV QUORATE_DATA_DIR=/var/lib/quorate \
-    QUORATE_CLIENT_ADDR=0.0.0.0:7101 \
-    QUORATE_PEER_ADDR=0.0.0.0:7201 \
-    QUORATE_ADMIN_ADDR=0.0.0.0:7301
+    QUORATE_CLIENT_ADDR=[::]:7101 \
+    QUORATE_PEER_ADDR=[::]:7201 \
+    QUORATE_ADMIN_ADDR=[::]:7301
 VOLUME /var/lib/quorate
 EXPOSE 7101 7201 7301
 # Reads /readyz from QUORATE_ADMIN_ADDR, which needs no credentials.

@@ -51,7 +51,7 @@ spec:
               value: 1=quorate-1.quorate-members:7201,2=quorate-2.quorate-members:7201,3=quorate-3.quorate-members:7201
             # Keep this set: it stops pods with empty volumes from bootstrapping a new ensemble while a listed pod is down.
             - { name: QUORATE_JOIN, value: "quorate-members:7201" }
-            - { name: QUORATE_FEED_ADDR, value: "0.0.0.0:7501" }
+            - { name: QUORATE_FEED_ADDR, value: "[::]:7501" }
             - { name: QUORATE_TLS_AUTHORITY, value: /etc/quorate/authority.pem }
             - name: POD_NAMESPACE
               valueFrom:
@@ -60,8 +60,8 @@ spec:
             # The host names that clients and Prometheus connect to.
             - name: QUORATE_TLS_NAMES
               value: quorate,quorate.$(POD_NAMESPACE),quorate.$(POD_NAMESPACE).svc,quorate.$(POD_NAMESPACE).svc.cluster.local,quorate-$(QUORATE_ID).quorate-members,quorate-$(QUORATE_ID).quorate-members.$(POD_NAMESPACE),quorate-$(QUORATE_ID).quorate-members.$(POD_NAMESPACE).svc,quorate-$(QUORATE_ID).quorate-members.$(POD_NAMESPACE).svc.cluster.local
-            - { name: QUORATE_ZOOKEEPER_ADDR, value: "0.0.0.0:2181" }
-            - { name: QUORATE_HTTP_ADDR, value: "0.0.0.0:7601" }
+            - { name: QUORATE_ZOOKEEPER_ADDR, value: "[::]:2181" }
+            - { name: QUORATE_HTTP_ADDR, value: "[::]:7601" }
           ports:
             - { name: client, containerPort: 7101 }
             - { name: zookeeper, containerPort: 2181 }

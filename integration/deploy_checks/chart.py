@@ -7,6 +7,7 @@ from pathlib import Path
 
 import yaml
 
+from .containers import IMAGE_ENV
 from .tools import BIN, DEPLOY, ROOT, Document, output, say
 
 CHART = DEPLOY / "helm/quorate"
@@ -19,7 +20,7 @@ KUBERNETES_VERSIONS = ["1.33", "1.37"]
 
 FEATURES = (
     "observers.enabled=true,observers.sidecarExample=true,monitoring.enabled=true,backup.enabled=true,"
-    "backup.claimName=backups,backup.keep=2,dns.enabled=true,dns.allow={10.0.0.0/8}"
+    "backup.claimName=backups,backup.keep=2,dns.enabled=true,dns.allow={10.0.0.0/8,fd00::/64}"
 )
 CERT_MANAGER = f"{FEATURES},tls.source=cert-manager,tls.issuerRef.name=ca,tls.only=true,nameOverride=coord"
 VALUE_SETS = [
@@ -45,6 +46,7 @@ REJECTED = {
     "backup.enabled=true": "backup.claimName is empty",
     "tls.source=cert-manager": "tls.issuerRef.name is empty",
     "recovery.member=4": "not in the new ensemble",
+    "listenHost=::": "listenHost",
     "nameOverride=a.b": "invalid name",
     r"members.podLabels.app\.kubernetes\.io/name=a": "which the selectors use",
     "backup.podAnnotations.inject=false": "inject",
@@ -102,6 +104,7 @@ def check() -> None:
     say(f"helm lint passes for {len(VALUE_SETS)} sets of values")
     check_schemas(documents)
     check_rejected_values()
+    check_listen_host()
     check_alert_tests()
     check_scoped_rules()
 
@@ -174,11 +177,23 @@ def check_rejected_values() -> None:
     say("the chart rejects invalid values")
 
 
+def check_listen_host() -> None:
+    """On nodes without IPv6, no listener may keep the default of the chart or the image."""
+    documents = render(f"{FEATURES},listenHost=0.0.0.0")
+    for kind in ["StatefulSet", "DaemonSet", "Deployment"]:
+        spec = find(documents, kind)["spec"]["template"]["spec"]
+        (server,) = (item for item in spec.get("initContainers", []) + spec["containers"] if item["name"] == "quorate")
+        env = {entry["name"]: entry.get("value", "") for entry in server["env"]}
+        assert len(env) == len(server["env"]), f"the {kind} sets a variable twice"
+        assert not any("[::]" in value for value in (IMAGE_ENV | env).values()), f"the {kind} listens on IPv6"
+    say("listenHost applies to every listener")
+
+
 def check_alert_tests() -> None:
     """`promtool test rules` runs the tests. This checks that they show every alert firing for two hours."""
     firing: dict[str, list[int]] = {name: [] for name in re.findall(r"- alert: (\w+)", ALERTS.read_text())}
     for test in parse(ALERTS.with_suffix(".test.yaml").read_text())[0]["tests"]:
-        for step in test["alert_rule_test"]:
+        for step in test.get("alert_rule_test", []):
             if step["exp_alerts"]:
                 parts = re.findall(r"(\d+)([hm])", step["eval_time"])
                 firing[step["alertname"]].append(sum(int(n) * (60 if unit == "h" else 1) for n, unit in parts))

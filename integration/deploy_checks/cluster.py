@@ -13,7 +13,8 @@ Secret = dict[str, Path]
 
 
 class Cluster:
-    def __init__(self, engine: Engine, documents: list[Document]) -> None:
+    def __init__(self, engine: Engine, documents: list[Document], ipv6: bool = False) -> None:
+        self.ipv6 = ipv6
         self.engine = engine
         self.documents = documents
         self.stateful_set = find(documents, "StatefulSet")
@@ -112,7 +113,7 @@ class Cluster:
     def start(self, pod: str, workload: Document, namespace: str = NAMESPACE) -> None:
         template = workload["spec"]["template"]
         is_new = pod not in self.pods
-        self.pods[pod] = self.initialize(pod, template["spec"], new_address() if is_new else self.address(pod), namespace)
+        self.pods[pod] = self.initialize(pod, template["spec"], new_address(self.ipv6) if is_new else self.address(pod), namespace)
         self.labels[pod] = template["metadata"]["labels"]
         self.started.discard(pod)
         self.engine.start(pod, self.pods[pod][0])
@@ -131,7 +132,7 @@ class Cluster:
         return pods
 
     def run_job(self, pod: str, job: Document) -> str:
-        return self.engine.run(self.initialize(pod, job["spec"]["template"]["spec"], new_address())[0])
+        return self.engine.run(self.initialize(pod, job["spec"]["template"]["spec"], new_address(self.ipv6))[0])
 
     def address(self, pod: str) -> str:
         return self.pods[pod][0].address

@@ -7,7 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from .containers import IMAGE_COMMAND, Container, Engine, engine, enter, get, new_address, resolve
+from .containers import IMAGE_COMMAND, Container, Engine, disable_ipv6, engine, enter, get, new_address, resolve
 from .tools import BIN, DEPLOY, Document, eventually, output, say
 
 MEMBERS = ["quorate-1", "quorate-2", "quorate-3"]
@@ -20,6 +20,8 @@ class Project:
         self.services: dict[str, Document] = json.loads(config)["services"]
         self.addresses = {name: new_address() for name in self.services}
         for name, service in self.services.items():
+            # Some engines do this on an IPv4 network.
+            disable_ipv6(self.addresses[name])
             containers.publish(self.addresses[name], [name, *(service["networks"]["default"] or {}).get("aliases", [])])
 
     def container(self, name: str) -> Container:

@@ -38,17 +38,23 @@ def create_bridge() -> None:
     commands = (
         "netns add first\nlink add bridge0 address 02:00:00:00:00:01 type bridge\naddr add 10.0.0.1/24 dev bridge0\n"
     )
-    output("ip", "-batch", "-", stdin=f"{commands}link set bridge0 up\n")
+    output("ip", "-batch", "-", stdin=f"{commands}addr add fd00::1/64 dev bridge0 nodad\nlink set bridge0 up\n")
 
 
-def new_address() -> str:
-    """Creates a network namespace on the bridge, named after its address."""
-    address = f"10.0.0.{next(_hosts)}"
-    outside = f"netns add {address}\nlink add v{address} up master bridge0 type veth peer name eth0 netns {address}\n"
+def new_address(ipv6: bool = False) -> str:
+    """Creates a network namespace on the bridge, named after its only address."""
+    host = next(_hosts)
+    address = f"fd00::{host}" if ipv6 else f"10.0.0.{host}"
+    outside = f"netns add {address}\nlink add veth{host} up master bridge0 type veth peer name eth0 netns {address}\n"
     output("ip", "-batch", "-", stdin=outside)
-    inside = f"addr add {address}/24 dev eth0\nlink set eth0 up\nlink set lo up\n"
+    network = f"{address}/64 nodad" if ipv6 else f"{address}/24"
+    inside = f"addr add {network} dev eth0\nlink set eth0 up\nlink set lo up\n"
     output(*enter(address), "ip", "-batch", "-", stdin=inside)
     return address
+
+
+def disable_ipv6(address: str) -> None:
+    output(*enter(address), "tee", "/proc/sys/net/ipv6/conf/all/disable_ipv6", stdin="1")
 
 
 def enter(address: str) -> list[str]:
@@ -166,7 +172,7 @@ def get(
 def resolve(server: str, port: int, name: str) -> bytes:
     """Returns the response to a DNS query for an A record."""
     labels = b"".join(bytes([len(label)]) + label.encode() for label in name.split("."))
-    with socket.socket(type=socket.SOCK_DGRAM) as udp:
+    with socket.socket(socket.AF_INET6 if ":" in server else socket.AF_INET, socket.SOCK_DGRAM) as udp:
         udp.settimeout(2)
         udp.connect((server, port))
         udp.send(struct.pack("!6H", 1, 0, 1, 0, 0, 0) + labels + struct.pack("!BHH", 0, 1, 1))

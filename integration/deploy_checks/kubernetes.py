@@ -27,9 +27,9 @@ def create_secrets(cluster: Cluster) -> None:
 
 
 def check_built_in_ca(image: Path) -> str:
-    """Returns the metrics of the members and an observer."""
+    """Runs in an IPv6-only cluster, and returns the metrics of the members and an observer."""
     with engine(image) as containers:
-        cluster = Cluster(containers, chart.render(chart.FEATURES))
+        cluster = Cluster(containers, chart.render(chart.FEATURES), ipv6=True)
         create_secrets(cluster)
         bootstrap(cluster, "backup")
         metrics = observers.check_daemon_set(cluster) + check_ports(cluster)

@@ -10,6 +10,9 @@ image:
 
 clusterDomain: cluster.local
 
+# "[::]" accepts both IPv4 and IPv6. Use "0.0.0.0" if IPv6 is disabled on the nodes.
+listenHost: "[::]"
+
 members:
   # The number of members that bootstrap the ensemble: 1, 3, 5 or 7.
   initial: 3

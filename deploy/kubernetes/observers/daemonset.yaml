@@ -120,14 +120,14 @@ spec:
           env:
             - { name: QUORATE_JOIN, value: "quorate-members:7501" }
             # Every observer is also a relay, so the capacity for observers grows with their number.
-            - { name: QUORATE_FEED_ADDR, value: "0.0.0.0:7501" }
-            - { name: QUORATE_CLIENT_ADDR, value: "0.0.0.0:7101" }
+            - { name: QUORATE_FEED_ADDR, value: "[::]:7501" }
+            - { name: QUORATE_CLIENT_ADDR, value: "[::]:7101" }
             - { name: QUORATE_SERVE_TLS_CA, value: /etc/quorate/ca.pem }
             - { name: QUORATE_SERVE_TLS_CERT, value: /etc/quorate/observer.pem }
             - { name: QUORATE_SERVE_TLS_KEY, value: /etc/quorate/observer-key.pem }
             - { name: QUORATE_OPERATORS, value: "x509:CN=operator" }
-            - { name: QUORATE_ZOOKEEPER_ADDR, value: "0.0.0.0:2181" }
-            - { name: QUORATE_HTTP_ADDR, value: "0.0.0.0:7601" }
+            - { name: QUORATE_ZOOKEEPER_ADDR, value: "[::]:2181" }
+            - { name: QUORATE_HTTP_ADDR, value: "[::]:7601" }
             - name: OBSERVER_NAMESPACE
               valueFrom:
                 fieldRef:

@@ -53,7 +53,7 @@ spec:
           env:
             - { name: QUORATE_JOIN, value: "quorate-members.quorate.svc:7501" }
             # Every observer is also a relay, so the capacity for observers grows with their number.
-            - { name: QUORATE_FEED_ADDR, value: "0.0.0.0:7501" }
+            - { name: QUORATE_FEED_ADDR, value: "[::]:7501" }
             - { name: QUORATE_CLIENT_ADDR, value: "127.0.0.1:7101" }
             - { name: QUORATE_SERVE_TLS_CA, value: /etc/quorate/ca.pem }
             - { name: QUORATE_SERVE_TLS_CERT, value: /etc/quorate/observer.pem }

@@ -11,6 +11,21 @@
 {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
 {{- end }}
 
+{{/* The value is missing after `helm upgrade --reuse-values` from an earlier chart. */}}
+{{- define "quorate.listenHost" -}}
+{{ .Values.listenHost | default "[::]" }}
+{{- end }}
+
+{{/* Overrides the image's listen addresses if `listenHost` differs from them. Takes (list ROOT PORTS_BY_NAME). */}}
+{{- define "quorate.imageListeners" -}}
+{{- $host := include "quorate.listenHost" (first .) }}
+{{- if ne $host "[::]" }}
+{{- range $name, $port := last . }}
+- { name: QUORATE_{{ $name }}_ADDR, value: "{{ $host }}:{{ $port }}" }
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{- define "quorate.replicas" -}}
 {{- $members := .Values.members -}}
 {{- $replicas := kindIs "invalid" $members.replicas | ternary $members.initial $members.replicas | int -}}
@@ -97,7 +112,7 @@ readinessProbe:
 {{- if .dns.enabled }}
 - { name: QUORATE_DNS_ADDR, value: "{{ $host }}:7701" }
 - { name: QUORATE_DNS_DOMAIN, value: {{ .dns.domain | quote }} }
-{{- if eq $host "0.0.0.0" }}
+{{- if ne $host "127.0.0.1" }}
 - { name: QUORATE_DNS_ALLOW, value: {{ join "," .dns.allow | required "dns.allow is empty: list the networks that may send queries" | quote }} }
 {{- end }}
 {{- end }}
@@ -209,9 +224,10 @@ env:
   - { name: QUORATE_JOIN, value: "{{ index . 2 }}:7501" }
   {{- if eq $values.tls.source "authority" }}
   # Every observer is also a relay, so the capacity for observers grows with their number.
-  - { name: QUORATE_FEED_ADDR, value: "0.0.0.0:7501" }
+  - { name: QUORATE_FEED_ADDR, value: "{{ include "quorate.listenHost" $root }}:7501" }
   {{- end }}
   - { name: QUORATE_CLIENT_ADDR, value: "{{ last . }}:7101" }
+  {{- with include "quorate.imageListeners" (list $root (dict "PEER" 7201 "ADMIN" 7301)) }}{{ trim . | nindent 2 }}{{ end }}
   {{- include "quorate.serverCertificate" (list $root "observer") | nindent 2 }}
   - { name: QUORATE_OPERATORS, value: {{ join ";" $values.operators | quote }} }
   {{- include "quorate.env" . | nindent 2 }}

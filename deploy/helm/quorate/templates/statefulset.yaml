@@ -60,7 +60,8 @@ spec:
               value: {{ include "quorate.ensemble" (list $name .Values.members.initial) }}
             # Keep this set: it stops pods with empty volumes from bootstrapping a new ensemble while a listed pod is down.
             - { name: QUORATE_JOIN, value: "{{ $name }}-members:7201" }
-            - { name: QUORATE_FEED_ADDR, value: "0.0.0.0:7501" }
+            - { name: QUORATE_FEED_ADDR, value: "{{ include "quorate.listenHost" . }}:7501" }
+            {{- with include "quorate.imageListeners" (list . (dict "CLIENT" 7101 "PEER" 7201 "ADMIN" 7301)) }}{{ trim . | nindent 12 }}{{ end }}
             {{- if $builtIn }}
             - { name: QUORATE_TLS_AUTHORITY, value: /etc/quorate/authority.pem }
             - name: POD_NAMESPACE
@@ -82,7 +83,7 @@ spec:
             {{- if not (and $builtIn (eq (join ";" .Values.operators) "x509:CN=operator")) }}
             - { name: QUORATE_OPERATORS, value: {{ join ";" .Values.operators | quote }} }
             {{- end }}
-            {{- include "quorate.env" (list . "0.0.0.0") | nindent 12 }}
+            {{- include "quorate.env" (list . (include "quorate.listenHost" .)) | nindent 12 }}
           ports:
             {{- include "quorate.clientPorts" (list . "containerPort") | nindent 12 }}
             - { name: peer, containerPort: 7201 }

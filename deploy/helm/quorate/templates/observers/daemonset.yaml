@@ -70,7 +70,7 @@ spec:
       {{- end }}
       containers:
         - name: quorate
-          {{- include "quorate.observer" (list . $pod (printf "%s-members" $name) "0.0.0.0") | nindent 10 }}
+          {{- include "quorate.observer" (list . $pod (printf "%s-members" $name) (include "quorate.listenHost" .)) | nindent 10 }}
             {{- include "quorate.observerNamespace" . | nindent 12 }}
             {{- if not $setsDrain }}
             # Clients that have no other endpoint keep running, so waiting for them would only delay the next pod.
