@@ -10,7 +10,7 @@ image:
 
 clusterDomain: cluster.local
 
-# "[::]" accepts both IPv4 and IPv6. Use "0.0.0.0" if IPv6 is disabled on the nodes.
+# "[::]" accepts both IPv4 and IPv6. Use "0.0.0.0" if IPv4 pods have net.ipv6.bindv6only=1.
 listenHost: "[::]"
 
 members:

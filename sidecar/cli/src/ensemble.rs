@@ -212,8 +212,8 @@ impl Ensemble {
         let Some(best) = statuses().max_by_key(|status| (status.role == Role::Leader, status.members.len())) else {
             return Vec::new();
         };
-        let others = best.members.iter().filter(|member| member.up != Some(false));
-        let others = others.filter(|member| statuses().all(|status| status.id != member.id));
+        let down: Vec<_> = best.members.iter().filter(|one| one.up == Some(false)).map(|one| one.id).collect();
+        let others = best.members.iter().filter(|member| statuses().all(|status| status.id != member.id));
         let asked = others.map(async |member| {
             let skipped = |reason| (member.id, reason);
             let endpoint = member.endpoint.clone().ok_or_else(|| skipped("it accepts only local clients".into()))?;
@@ -228,6 +228,14 @@ impl Ensemble {
         for result in futures_util::future::join_all(asked).await {
             result.map_or_else(|member| skipped.push(member), |answer| answers.push(answer));
         }
+        // A member that is reported as down but responds may have just restarted.
+        if answers.iter().any(|(_, answer)| answer.as_ref().is_ok_and(|status| down.contains(&status.id))) {
+            let all = self.with_endpoints(answers.iter().map(|(endpoint, _)| endpoint.clone()).collect());
+            if let Ok(current) = all.statuses().await {
+                *answers = current;
+            }
+        }
+        skipped.retain(|(id, _)| !down.contains(id));
         skipped
     }
 

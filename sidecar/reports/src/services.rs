@@ -34,7 +34,10 @@ pub(crate) fn problems(services: &[ServiceSummary]) -> Vec<Problem> {
             0 if is_parent(name) => return None,
             0 => (
                 format!("service {name} has no healthy instance: none is registered"),
-                "start an instance; if the service is retired, run `quorate service prune`".into(),
+                format!(
+                    "start an instance; if the service is retired, run `quorate service prune {}`",
+                    shell_word(name)
+                ),
             ),
             _ => (
                 format!(

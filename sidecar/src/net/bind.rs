@@ -163,7 +163,12 @@ fn listen_on_any(addresses: &[SocketAddr]) -> io::Result<TcpListener> {
 }
 
 fn listen_on(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    let is_any = address.ip() == std::net::Ipv6Addr::UNSPECIFIED;
+    let socket = match if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() } {
+        // The kernel has no IPv6.
+        Err(_) if is_any => return listen_on((std::net::Ipv4Addr::UNSPECIFIED, address.port()).into()),
+        socket => socket?,
+    };
     // Let a restarted server bind while the previous process's connections are in TIME_WAIT.
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;

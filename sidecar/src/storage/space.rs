@@ -95,8 +95,7 @@ impl DiskSpace {
     /// Fails if the disk on which `dir` is or would be created is too full for a server to write.
     pub(crate) fn check_start(dir: &Path) -> io::Result<()> {
         let measure = |dir| Self::new(dir, Self::RESERVE_BYTES_DEFAULT).measure().ok();
-        let Some(space) = dir.ancestors().chain([Path::new(".")]).find_map(measure).filter(|space| space.exhausted)
-        else {
+        let Some(space) = dir.ancestors().chain([Path::new(".")]).find_map(measure).filter(|space| space.low) else {
             return Ok(());
         };
         let (dir, free_mib) = (dir.display(), space.free_bytes >> 20);

@@ -296,7 +296,8 @@ async fn move_to_separate_members_loses_no_lock_and_lets_replicas_restart() {
     }
     soon("the check", guard.verify()).await.unwrap();
     group.continues("leader").await;
-    assert!(group.journal()["leader"].iter().all(|token| *token == leader));
+    let logs = || replicas.each_ref().map(Process::log).join("\n");
+    assert!(group.journal()["leader"].iter().all(|token| *token == leader), "{}", logs());
 
     let endpoints = format!("{},http://{}", group.endpoints(), separate[0].1.addresses().client.unwrap());
     for (index, replica) in replicas.iter_mut().enumerate() {

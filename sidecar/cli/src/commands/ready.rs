@@ -64,7 +64,12 @@ impl Ready {
 
     /// Tries plaintext first, because a server without TLS logs a warning about a handshake.
     async fn fetch(&self) -> io::Result<(u16, String)> {
-        let connect = || TcpStream::connect(&self.admin_addr);
+        // A server on `[::]` is reachable only over IPv4 if IPv6 is disabled.
+        let connect = async || match (TcpStream::connect(&self.admin_addr).await, self.admin_addr.strip_prefix("[::]"))
+        {
+            (Err(_), Some(port)) => TcpStream::connect(format!("127.0.0.1{port}")).await,
+            (connected, _) => connected,
+        };
         if !self.tls_only
             && let Ok(response @ (200 | 503, _)) = get_readyz(connect().await?).await
         {

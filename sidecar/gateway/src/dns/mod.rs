@@ -124,7 +124,14 @@ pub(crate) async fn start(gateway: &Gateway, settings: &DnsSettings) -> Result<(
 
 pub(crate) async fn bind(address: &Address) -> Result<(TcpListener, UdpSocket, SocketAddr), BindError> {
     let failed = |source| BindError { address: address.clone(), source };
-    let tcp = TcpListener::bind(address.to_string()).await.map_err(failed)?;
+    let tcp = match TcpListener::bind(address.to_string()).await {
+        // The kernel has no IPv6.
+        Err(error) if address.host() == "::" && error.kind() != std::io::ErrorKind::AddrInUse => {
+            TcpListener::bind(("0.0.0.0", address.port())).await
+        }
+        bound => bound,
+    };
+    let tcp = tcp.map_err(failed)?;
     let local = tcp.local_addr().map_err(failed)?;
     Ok((tcp, UdpSocket::bind(local).await.map_err(failed)?, local))
 }

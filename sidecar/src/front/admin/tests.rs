@@ -193,7 +193,7 @@ async fn status_has_the_fields_that_scripts_rely_on() {
         "level": 0, "clock_ms": 5, "slowest_flush_us": 7, "upstream": null, "hops": 0, "fed": 2,
         "ensemble_id": "0x00000000000000e1", "tree_bytes": 100, "tree_budget_bytes": 300, "memory_limit_bytes": 1600,
         "doors": [{"name": "client", "connections": 2, "connections_max": 9, "turned_away": 1}],
-        "version": telemetry_version(), "ready": true, "not_ready": [],
+        "leader_changes": [], "version": telemetry_version(), "ready": true, "not_ready": [],
     });
     assert_eq!(body, expected);
 }

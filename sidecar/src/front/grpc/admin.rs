@@ -267,8 +267,10 @@ impl Admin for AdminService {
         let requester = identify(&self.access, &request)?;
         let mut audited = self.access.begin(&requester, Right::Access, "set_access")?.changes_rules();
         let request = request.into_inner();
-        // Before the change, so that the entry has it even if the outcome is unknown.
-        audited.changed(&access_rules::show(&self.member).rules, &request.rules);
+        // Before the change, so that the entry has it even if the outcome is unknown. Invalid text may contain a secret.
+        if crate::session::parse_access(&request.rules).is_ok() {
+            audited.changed(&access_rules::show(&self.member).rules, &request.rules);
+        }
         let set = access_rules::set(&self.member, &requester.1.identities, request).await;
         audited.about(access_rules::show(&self.member).mode().as_str_name().to_lowercase());
         audited.end(set).map(Response::new)

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use clap::Args;
-use quorate::{Client, Error, Stat};
+use quorate::{Acl, Client, Error, Stat};
 
 use super::{now_ms, service::Source};
 use crate::{
     ensemble::duration,
-    exit::Failure,
+    exit::{Exit, Failure},
     output::{self, Format},
 };
 
@@ -23,7 +23,7 @@ pub(crate) struct Prune {
     services: Vec<String>,
 
     /// Keep services that were created, and overrides that were set, more recently than this
-    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "1d", value_parser = duration)]
     older_than: Duration,
 
     /// Print what would be deleted, and delete nothing
@@ -43,7 +43,14 @@ impl Prune {
             let mut walk = Walk { prune: self, client, root: &root, top: &top, pruned: &mut pruned };
             let names = if self.services.is_empty() { walk.children(&top).await? } else { self.services.clone() };
             for name in names {
-                walk.visit(&format!("/{}", name.trim_matches('/'))).await?;
+                match walk.visit(&format!("/{}", name.trim_matches('/'))).await {
+                    Err(denied) if denied.is(Exit::NotPermitted) && self.services.is_empty() => {
+                        output::message(format_args!("warning: {}", output::plain(denied.line())));
+                    }
+                    // Another client has deleted a node meanwhile.
+                    Err(gone) if gone.is(Exit::NotFound) => {}
+                    visited => _ = visited?,
+                }
             }
         }
         match self.source.ensemble.output {
@@ -107,10 +114,8 @@ impl Walk<'_> {
         if stat.data_length > 0 {
             return Ok(self.top != self.root && self.client.exists(&format!("{}{below}", self.root)).await?.is_none());
         }
-        let acl = async |path: &str| match self.client.get_acl(path).await {
-            Err(Error::NoNode { .. }) => Ok(None),
-            result => result.map(|node| Some(node.acl)),
-        };
-        Ok(acl(&format!("{}{below}", self.top)).await? == acl(self.top).await?)
+        let acl = self.client.get_acl(&format!("{}{below}", self.top)).await?.acl;
+        Ok(acl == [Acl::world(quorate::Permissions::ALL)]
+            || self.client.get_acl(self.top).await.is_ok_and(|top| top.acl == acl))
     }
 }
