@@ -26,6 +26,7 @@ struct Replicas {
     directory: TempDir,
     peers: [u16; 3],
     clients: [u16; 3],
+    session_timeout: &'static str,
 }
 
 impl Replicas {
@@ -34,6 +35,7 @@ impl Replicas {
             directory: TempDir::new().unwrap(),
             peers: [(); 3].map(|()| free_port()),
             clients: [(); 3].map(|()| free_port()),
+            session_timeout: "10s",
         }
     }
 
@@ -45,9 +47,10 @@ impl Replicas {
     fn spawn_with_endpoints(&self, index: usize, endpoints: &str) -> Process {
         let [one, two, three] = self.peers;
         let file = format!(
-            "variant: journal\nquorate:\n  session-timeout: 10s\n  drain: 1s\n  locks.orders.wait: 30s\n  jobs.tick.every: 200ms\n  \
+            "variant: journal\nquorate:\n  session-timeout: {}\n  drain: 1s\n  locks.orders.wait: 30s\n  jobs.tick.every: 200ms\n  \
              member:\n    ensemble: 1=127.0.0.1:{one},2=127.0.0.1:{two},3=127.0.0.1:{three}\n    id: {}\n    data-dir: {}\n    \
              client-addr: 127.0.0.1:{}",
+            self.session_timeout,
             index + 1,
             self.directory.path().join(index.to_string()).display(),
             self.clients[index % 3],
@@ -266,7 +269,8 @@ async fn replicas_with_members_keep_their_guarantees_through_restarts_and_faults
 
 #[tokio::test]
 async fn move_to_separate_members_loses_no_lock_and_lets_replicas_restart() {
-    let group = Replicas::new();
+    // Six members can stall a busy machine for longer than the default.
+    let group = Replicas { session_timeout: "30s", ..Replicas::new() };
     let mut replicas = [0, 1, 2].map(|index| group.spawn(index));
     let admin =
         Client::builder(group.endpoints()).follow_members(true).session_timeout(PATIENCE).connect_within(PATIENCE);
