@@ -335,7 +335,7 @@ async fn forwarding_does_not_resolve_a_path_to_another_route() {
 async fn configured(builder: TestServiceBuilder, settings: &[(&str, &str)]) -> Result<(TestService, HttpClient)> {
     let mut builder = builder.set("spring.application.name", "shop");
     for (key, value) in settings {
-        builder = builder.set(&format!("quorate.calls.orders.{key}"), *value);
+        builder = builder.set(format!("quorate.calls.orders.{key}"), *value);
     }
     let client = Arc::new(Mutex::new(None));
     let slot = client.clone();
