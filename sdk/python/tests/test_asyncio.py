@@ -1,6 +1,7 @@
 """How locks interact with the cancellation of asyncio and anyio."""
 
 import asyncio
+import contextlib
 import signal
 import sys
 import time
@@ -26,7 +27,7 @@ async def hold(lock: quorate.Lock) -> None:
 
 
 @pytest.mark.parametrize("swallows", [False, True])
-async def test_loss_cancels_the_body_once(client: Client, sidecar: Sidecar, path: str, swallows: bool) -> None:
+async def test_loss_cancels_the_body_and_leaves_time_for_cleanup(client: Client, sidecar: Sidecar, path: str, swallows: bool) -> None:
     steps = []
     with pytest.raises(quorate.LockLostError, match="evicted"), anyio.fail_after(30):
         async with client.lock(path):
@@ -40,6 +41,25 @@ async def test_loss_cancels_the_body_once(client: Client, sidecar: Sidecar, path
                     raise
     await asyncio.sleep(0)
     assert steps == ["cleanup"]
+
+
+async def test_body_that_absorbs_cancellations_is_cancelled_until_it_stops(
+    client: Client, sidecar: Sidecar, path: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    with pytest.raises(quorate.LockLostError, match="evicted"):
+        async with client.lock(path):
+            sidecar.evict(path)
+            for _ in range(3):
+                with contextlib.suppress(asyncio.CancelledError):
+                    await asyncio.sleep(5)
+            await asyncio.sleep(5)
+            pytest.fail("the body has outlived its lock")
+    assert caplog.text.count("still runs") == 1
+    # No cancellation reaches the code after the statement.
+    await asyncio.sleep(0.3)
+    if sys.version_info >= (3, 11):
+        task = asyncio.current_task()
+        assert task and task.cancelling() == 0
 
 
 async def test_loss_of_the_outer_lock_releases_the_inner_one(client: Client, sidecar: Sidecar, path: str) -> None:

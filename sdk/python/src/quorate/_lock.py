@@ -21,6 +21,9 @@ from ._sidecar import Sidecar, backoff
 RELEASE_WAIT = 1.0
 # Timers stop while the machine is suspended, so none waits longer than this before it checks the deadline.
 TIMER_MAX = 0.25
+# How long a cancelled body may clean up, and how often it is cancelled after that.
+CLEANUP_WAIT = 1.0
+CANCEL_INTERVAL = 0.1
 
 _enclosing: contextvars.ContextVar[tuple["Lock", ...]] = contextvars.ContextVar("quorate_locks", default=())
 
@@ -28,8 +31,9 @@ _enclosing: contextvars.ContextVar[tuple["Lock", ...]] = contextvars.ContextVar(
 class Lock:
     """One acquisition of a lock or of leadership, for `with` or `async with`. It is renewed until the body ends.
 
-    If it is lost, the body of `async with` is cancelled. Blocking code calls `check` or `sleep` between its steps. In both
-    cases, the statement then raises `LockLostError`, also if the body has finished or raised another exception.
+    If it is lost, the body of `async with` is cancelled, and after a second for cleanup, cancelled repeatedly until it ends.
+    Blocking code calls `check` or `sleep` between its steps.
+    In both cases, the statement then raises `LockLostError`, also if the body has finished or raised another exception.
     """
 
     def __init__(self, lease: "Lease") -> None:
@@ -39,7 +43,8 @@ class Lock:
         self._owner: object = None
         self._timer: asyncio.TimerHandle | None = None
         self._cancelling = 0
-        self._has_cancelled = self._has_ended = False
+        self._cancellations = 0
+        self._has_ended = False
 
     @property
     def path(self) -> str:
@@ -119,10 +124,12 @@ class Lock:
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         job, is_own = self._end(), False
-        if self._has_cancelled and self._task and isinstance(error, asyncio.CancelledError):
+        if self._cancellations and self._task and isinstance(error, asyncio.CancelledError):
             is_own = error.args == (self._cancel_message(),)
-        if sys.version_info >= (3, 11) and self._has_cancelled and self._task:
-            is_own = self._task.uncancel() <= self._cancelling and isinstance(error, asyncio.CancelledError)
+        if sys.version_info >= (3, 11) and self._cancellations and self._task:
+            for _ in range(self._cancellations):
+                self._task.uncancel()
+            is_own = self._task.cancelling() <= self._cancelling and isinstance(error, asyncio.CancelledError)
         try:
             await job.stop_async(RELEASE_WAIT)
         except BaseException as cancellation:
@@ -151,19 +158,31 @@ class Lock:
 
     def _watch(self) -> None:
         """Runs on the body's loop, so that after a pause of the process, the body is cancelled before it resumes."""
+        if not self._task or self._has_ended or self._cancellations:
+            return
         if self._timer:
             self._timer.cancel()
-        if self._task and not self._has_ended and not self._has_cancelled:
-            if remaining := self.remaining:
-                self._timer = self._task.get_loop().call_later(min(remaining, TIMER_MAX), self._watch)
-            else:
-                self._has_cancelled = self._task.cancel(self._cancel_message())
+        if remaining := self.remaining:
+            self._timer = self._task.get_loop().call_later(min(remaining, TIMER_MAX), self._watch)
+        else:
+            self._cancel_body()
+
+    def _cancel_body(self) -> None:
+        """Repeats until the body ends, because code such as `asyncio.wait_for` before Python 3.12 can absorb a cancellation."""
+        if not self._task or not self._task.cancel(self._cancel_message()):
+            return
+        self._cancellations += 1
+        pause = CLEANUP_WAIT if self._cancellations == 1 else CANCEL_INTERVAL
+        self._timer = self._task.get_loop().call_later(pause, self._cancel_body)
+        if self._cancellations == 2:
+            log.warning(f"the work under {self.path} still runs after the lock was lost; cancelling it until it stops")
 
     def _end(self) -> Job:
         assert self._job
         self._lease.remaining()
         self._has_ended = self._job.stops_at_exit = True
-        self._watch()
+        if self._timer:
+            self._timer.cancel()
         return self._job
 
     def _report(self, error: BaseException | None, is_own_cancellation: bool) -> None:
