@@ -146,7 +146,7 @@ async def test_cancellation_at_any_moment_leaves_nothing_behind(client: Client, 
 
 
 async def test_hundreds_of_locks_are_renewed_while_the_loop_is_blocked(client: Client, sidecar: Sidecar, path: str) -> None:
-    # The holders alone, and the waiters alone, exceed the size of httpx's default pool.
+    # The holders alone, and the waiters alone, exceed the usual limit of a connection pool.
     tasks = [asyncio.create_task(hold(client.lock(path, "queue", wait=None, ttl=40))) for _ in range(111)]
     await asyncio.to_thread(sidecar.wait_for_queue, f"{path}/queue", 111)
     locks = [client.lock(path, key, wait=None) for key in range(110)]

@@ -8,12 +8,11 @@ import time
 from pathlib import Path
 from typing import Any
 
-import anyio
 import pytest
 from processes import Sidecar, cli, eventually, free_port
 
 import quorate
-from quorate import Client
+from quorate import Client, _http
 
 
 def test_proxy_variables_are_ignored(sidecar: Sidecar, path: str, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -86,11 +85,11 @@ def test_burst_of_acquisitions_starts_few_handshakes_at_once(tmp_path: Path, mon
     """Simultaneous TLS handshakes take the background thread's time from renewals."""
     cli(tmp_path, "tls", "init")
     cli(tmp_path, "tls", "issue", "web")
-    connect, ports, closed_port = anyio.connect_tcp, [], free_port()
+    connect, ports, closed_port = _http.connect, [], free_port()
 
-    async def recorded_connect(**arguments: Any) -> Any:
-        ports.append(arguments["remote_port"])
-        return await connect(**arguments)
+    async def recorded_connect(address: Any) -> Any:
+        ports.append(address[4][1])
+        return await connect(address)
 
     async def work(lock: quorate.Lock) -> None:
         async with lock:
@@ -108,7 +107,7 @@ def test_burst_of_acquisitions_starts_few_handshakes_at_once(tmp_path: Path, mon
         await tasks
         assert handshakes == 8
 
-    monkeypatch.setattr(anyio, "connect_tcp", recorded_connect)
+    monkeypatch.setattr(_http, "connect", recorded_connect)
     with Sidecar(tmp_path, "--tls-authority", "authority.pem") as sidecar:
         address = f"https://{sidecar.address}"
         client = Client(address, tls_ca=tmp_path / "ca.pem", tls_cert=tmp_path / "web.pem", tls_key=tmp_path / "web-key.pem")

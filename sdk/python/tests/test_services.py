@@ -15,7 +15,7 @@ def test_instance_stays_until_its_last_worker_stops(client: Client, sidecar: Sid
     source = """
         print(client.register("workers", 80, checks=[]).start().id)
         input()
-        quorate._runtime.runtime().idle.clear()
+        quorate._runtime.runtime().pools.clear()
     """
     other = programs.python(source, QUORATE_HTTP=sidecar.address.replace("127.0.0.1", "localhost"))
     assert line(other) == "127.0.0.1-80"

@@ -5,7 +5,7 @@ import math
 from typing import TypeVar
 
 from ._errors import QuorateError
-from ._runtime import STOP_WAIT, Job, completion
+from ._runtime import STOP_WAIT, Job
 from ._sidecar import Sidecar
 
 Self = TypeVar("Self", bound="Background")
@@ -23,7 +23,8 @@ class Background(abc.ABC):
         job = self._prepare()
         try:
             job.start()
-            job.ready.result()
+            job.ready.wait()
+            job.raise_if_failed()
         except BaseException:
             self.stop()
             raise
@@ -44,8 +45,8 @@ class Background(abc.ABC):
         job = self._prepare()
         try:
             job.start()
-            await completion(job.ready)
-            job.ready.result()
+            await job.ready.wait_async()
+            job.raise_if_failed()
         except BaseException:
             self._job = None
             job.stop()

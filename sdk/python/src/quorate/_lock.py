@@ -3,6 +3,7 @@
 import asyncio
 import contextvars
 import hashlib
+import logging
 import math
 import re
 import sys
@@ -11,11 +12,10 @@ import uuid
 from collections.abc import Callable
 from typing import Any
 
-import anyio
-
 from ._errors import LockBusyError, LockLostError, LockNestedError, LockRejectedError, LockUnavailableError, QuorateError
-from ._runtime import Job, call_soon, completion, log, now
+from ._runtime import Job, log, now
 from ._sidecar import Sidecar, backoff
+from ._threads import Event, call_soon
 
 # How long the end of the body waits for the release, which then continues in the background.
 RELEASE_WAIT = 1.0
@@ -24,6 +24,8 @@ TIMER_MAX = 0.25
 # How long a cancelled body may clean up, and how often it is cancelled after that.
 CLEANUP_WAIT = 1.0
 CANCEL_INTERVAL = 0.1
+# How often a waiter repeats its request, in case its connection has broken silently.
+REPEAT_INTERVAL = 60.0
 
 _enclosing: contextvars.ContextVar[tuple["Lock", ...]] = contextvars.ContextVar("quorate_locks", default=())
 
@@ -93,7 +95,7 @@ class Lock:
         job = self._prepare(None)
         try:
             job.start()
-            job.ready.exception()
+            job.ready.wait()
             return self._begin(job)
         except BaseException as error:
             self._has_ended = True
@@ -109,7 +111,7 @@ class Lock:
         job = self._prepare(task)
         try:
             job.start()
-            await completion(job.ready)
+            await job.ready.wait_async()
             self._begin(job)
         except BaseException:
             self._has_ended = True
@@ -148,7 +150,7 @@ class Lock:
         return self._job
 
     def _begin(self, job: Job) -> "Lock":
-        job.ready.result()
+        job.raise_if_failed()
         # A daemon thread can still be working when the process exits, so its lock must expire instead.
         job.stops_at_exit = False
         if not self.held:
@@ -175,7 +177,7 @@ class Lock:
         pause = CLEANUP_WAIT if self._cancellations == 1 else CANCEL_INTERVAL
         self._timer = self._task.get_loop().call_later(pause, self._cancel_body)
         if self._cancellations == 2:
-            log.warning(f"the work under {self.path} still runs after the lock was lost; cancelling it until it stops")
+            log(f"the work under {self.path} still runs after the lock was lost; cancelling it until it stops")
 
     def _end(self) -> Job:
         assert self._job
@@ -193,7 +195,7 @@ class Lock:
         if error is None or isinstance(error, Exception) or is_own_cancellation:
             raise self._lost_error() from error
         # Ctrl-C, an exit and the caller's own cancellation must propagate.
-        log.warning("%s", self._lost_error())
+        log(str(self._lost_error()))
 
     def _lost_error(self) -> LockLostError:
         reason = self._lease.lost_reason or ("forked" if self._job and self._job.is_inherited else "released")
@@ -212,7 +214,7 @@ class Lease:
             raise ValueError(f"invalid ttl={ttl} or wait={wait} for {path}: expected a positive number of seconds")
         self.path, self.ttl, self.token = path, ttl, 0
         self.lost_reason: str | None = None
-        self.lost = threading.Event()
+        self.lost = Event()
         self.on_loss: Callable[[], None] = lambda: None
         self._sidecar, self._wait = sidecar, math.inf if wait is None else wait
         self._request = {"path": path, "kind": kind, "ttl_ms": math.ceil(ttl * 1000), "holder": holder}
@@ -231,15 +233,15 @@ class Lease:
         job.set_ready()
         try:
             await self._renew()
-        except Exception:
-            log.exception("failed to renew %s", self.path)
+        except Exception as error:
+            log(f"failed to renew {self.path}", logging.ERROR, error)
             self._lose("unknown")
         # The work may not have stopped yet, so the release waits for the end of the body.
-        await anyio.sleep_forever()
+        await asyncio.Future()
 
     async def _renew(self) -> None:
         # Short work needs no renewal, and abandoning a request would close its connection.
-        await anyio.sleep(min(0.1, self.remaining() / 4))
+        await asyncio.sleep(min(0.1, self.remaining() / 4))
         pauses, has_failed = backoff(), False
         while remaining := self.remaining():
             # The wait leaves time for a slow response, and the timeout leaves time for a retry on a new connection.
@@ -277,11 +279,13 @@ class Lease:
         until, give_up_at, pauses = now() + self._wait, now() + (self._wait or 3), backoff()
         self._id = uuid.uuid4().hex
         while True:
+            timeout = min(max(give_up_at - now(), 0) + 2, REPEAT_INTERVAL)
             try:
-                # A repeat keeps the position in the queue, whereas a `wait_ms` that runs out gives it up.
-                with anyio.move_on_after(60):
-                    return await self._request_grant(max(until - now(), 0), max(give_up_at - now(), 0) + 2)
+                return await self._request_grant(max(until - now(), 0), timeout)
             except QuorateError as error:
+                # A repeat keeps the position in the queue, whereas a `wait_ms` that runs out gives it up.
+                if timeout == REPEAT_INTERVAL and isinstance(error.__cause__, TimeoutError):
+                    continue
                 if error.code == "lock_busy" and now() >= until:
                     message = f"cannot acquire {self.path}: another holder still has it after {self._wait:g} s; retry, or wait longer"
                     raise LockBusyError(message, self.path) from None

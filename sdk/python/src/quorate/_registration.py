@@ -1,10 +1,9 @@
 """Registers this process as one worker of an instance."""
 
+import asyncio
 import math
 import uuid
 from typing import Any
-
-import anyio
 
 from ._background import Background
 from ._errors import QuorateError
@@ -32,21 +31,30 @@ class Registration(Background):
         ttls = [check["ttl_ms"] for check in self._definition["checks"] if "ttl_ms" in check]
         while True:
             try:
-                # An abandoned request could be applied after the deregistration.
-                with anyio.CancelScope(shield=True):
-                    reply = await self._sidecar.request("services/register", STOP_WAIT, {**self._definition, "worker": worker})
-                    self.id = reply["id"]
+                reply = await self._send_to_completion(worker)
             except QuorateError as error:
-                if not job.ready.done() and (now() >= give_up_at or not self._sidecar.is_temporary(error)):
+                if not job.ready.is_set and (now() >= give_up_at or not self._sidecar.is_temporary(error)):
                     raise
                 await self._sidecar.pause(error, pauses, math.inf)
                 continue
-            if "clamped" in reply and not job.ready.done():
-                log.warning("the sidecar changed the checks of %s to %s", self.id, reply["clamped"])
+            if "clamped" in reply and not job.ready.is_set:
+                log(f"the sidecar changed the checks of {self.id} to {reply['clamped']}")
             job.set_ready()
             pauses = backoff()
             # The repeat also renews TTL checks, and restores the instance in a sidecar that has lost its data.
-            await anyio.sleep(min([reply["worker_ttl_ms"], *ttls]) / 3000)
+            await asyncio.sleep(min([reply["worker_ttl_ms"], *ttls]) / 3000)
+
+    async def _send_to_completion(self, worker: str) -> Any:
+        """Delays a cancellation, because an abandoned request could be applied after the deregistration."""
+        request = asyncio.create_task(self._sidecar.request("services/register", STOP_WAIT, {**self._definition, "worker": worker}))
+        try:
+            await asyncio.wait([request])
+        finally:
+            if not request.done():
+                await asyncio.wait([request])
+            if not request.exception():
+                self.id = request.result()["id"]
+        return request.result()
 
     async def _deregister(self, worker: str) -> None:
         service, until, pauses = self._definition["service"], now() + STOP_WAIT - 1, backoff()

@@ -1,4 +1,4 @@
-"""Runs all requests on one background thread per process.
+"""Runs all requests on one background thread per process, which is a real thread also under gevent.
 
 The protocol is written once, as coroutines on that thread's event loop. Blocking and asyncio callers only differ in how
 they wait for a result, and neither can delay a renewal by blocking its own thread.
@@ -6,23 +6,19 @@ they wait for a result, and neither can delay a renewal by blocking its own thre
 
 import asyncio
 import atexit
-import concurrent.futures
 import contextlib
 import contextvars
 import logging
 import os
 import selectors
 import sys
-import threading
 import time
+import traceback
 from collections.abc import Awaitable, Callable
-from concurrent.futures import Future, InvalidStateError, ThreadPoolExecutor
 from typing import Any
 
-import anyio
-import httpx
-
-log = logging.getLogger("quorate")
+from ._http import Pool
+from ._threads import Event, native, unpatched
 
 # How long a deregistration is retried, and how long the process waits for it and for releases when it exits.
 STOP_WAIT = 5.0
@@ -38,34 +34,50 @@ def now() -> float:
         return time.monotonic()
 
 
-class Resolver(ThreadPoolExecutor):
-    """Resolves host names also during the interpreter's shutdown, when executors reject new work."""
+def log(message: str, level: int = logging.WARNING, error: Exception | None = None) -> None:
+    """Logs without letting the application's handlers and filters interrupt the protocol."""
+    try:
+        logging.getLogger("quorate").log(level, "%s", message, exc_info=error, stacklevel=2)
+    except BaseException as failure:
+        # On an application's thread, this can be Ctrl-C or the exit of a signal handler.
+        if not isinstance(failure, Exception) and not isinstance(asyncio._get_running_loop(), BackgroundLoop):
+            raise
+        # If stderr fails too, nothing is left to report to.
+        with contextlib.suppress(Exception):
+            sys.stderr.write(f"quorate: cannot log {message!r}\n{traceback.format_exc()}")
 
-    def submit(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
-        try:
-            return super().submit(function, *args, **kwargs)
-        except RuntimeError:
-            result: Future[Any] = Future()
-            result.set_result(function(*args, **kwargs))
-            return result
+
+if sys.platform == "win32":
+    Selector = selectors.SelectSelector
+else:
+
+    class Selector(selectors._PollLikeSelector):
+        """`PollSelector` without monkey patches. With epoll, a forked child could remove its parent's sockets from the shared set."""
+
+        _select = unpatched("select")
+        _selector_cls = _select.poll
+        _EVENT_READ = _select.POLLIN
+        _EVENT_WRITE = _select.POLLOUT
+
+
+class BackgroundLoop(asyncio.SelectorEventLoop):
+    def default_exception_handler(self, context: dict[str, Any]) -> None:
+        log(context["message"], logging.ERROR, context.get("exception"))
 
 
 class Runtime:
     """The thread, its jobs and its idle connections."""
 
     def __init__(self) -> None:
-        # A forked child would share an epoll instance with its parent, and could remove the parent's sockets from it.
-        self.loop = asyncio.SelectorEventLoop(getattr(selectors, "PollSelector", selectors.SelectSelector)())
-        self.loop.set_default_executor(Resolver())
+        self.loop = BackgroundLoop(Selector())
         self.jobs: set[Job] = set()
-        self.idle: dict[object, list[httpx.AsyncHTTPTransport]] = {}
-        self.senders: dict[object, asyncio.Semaphore] = {}
-        threading.Thread(target=self.loop.run_forever, name="quorate", daemon=True).start()
+        self.pools: dict[object, Pool] = {}
+        native.start_new_thread(self.loop.run_forever, ())
 
 
 # By process ID, because servers that fork in C, such as uWSGI, can skip Python's fork hooks.
 _runtimes: dict[int, Runtime] = {}
-_starting: dict[int, threading.Lock] = {}
+_starting: dict[int, Any] = {}
 # A child must keep these alive, because finalizing them would shut down its parent's connections.
 _inherited: list[Runtime] = []
 
@@ -83,23 +95,26 @@ if sys.platform != "win32":
 
 def runtime() -> Runtime:
     pid = os.getpid()
-    with _starting.setdefault(pid, threading.Lock()):
-        if pid not in _runtimes:
-            _runtimes[pid] = Runtime()
-        return _runtimes[pid]
+    if pid not in _runtimes:
+        with _starting.setdefault(pid, native.allocate_lock()):
+            if pid not in _runtimes:
+                _runtimes[pid] = Runtime()
+    return _runtimes[pid]
 
 
 class Job:
     """Runs `run` in the background until it is stopped, and then `cleanup`, which nothing cancels."""
 
     def __init__(self, run: Callable[["Job"], Awaitable[None]], cleanup: Callable[[], Awaitable[None]] | None = None) -> None:
-        self.ready: Future[None] = Future()
-        self.done: Future[None] = Future()
+        self.ready = Event()
+        self.done = Event()
         self.stops_at_exit = True
         self._run, self._cleanup = run, cleanup
         self._runtime = runtime()
         self.is_stopped = False
-        self._scope: anyio.CancelScope | None = None
+        self._error: Exception | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._is_cancellable = False
 
     @property
     def is_inherited(self) -> bool:
@@ -109,59 +124,58 @@ class Job:
     def start(self) -> None:
         self._runtime.jobs.add(self)
         # The job outlives the caller's context, such as the span of a request.
-        contextvars.Context().run(asyncio.run_coroutine_threadsafe, self._main(), self._runtime.loop)
+        self._runtime.loop.call_soon_threadsafe(self._create_task, context=contextvars.Context())
 
     def set_ready(self, error: Exception | None = None) -> None:
-        with contextlib.suppress(InvalidStateError):
-            self.ready.set_exception(error) if error else self.ready.set_result(None)
+        if not self.ready.is_set:
+            self._error = error
+            self.ready.set()
+
+    def raise_if_failed(self) -> None:
+        """Raises the error that kept the job from becoming ready."""
+        if self._error:
+            raise self._error
 
     def stop(self, wait: float = 0) -> None:
         """Stops the job, which does not depend on the caller from here on, and waits up to `wait` for its cleanup."""
         if not self.is_inherited:
             self.is_stopped = True
-            self._runtime.loop.call_soon_threadsafe(lambda: self._scope.cancel() if self._scope else None)
-            concurrent.futures.wait([self.done], wait)
+            self._runtime.loop.call_soon_threadsafe(self._cancel)
+            self.done.wait(wait)
 
     async def stop_async(self, wait: float) -> None:
         self.stop()
         if not self.is_inherited:
-            await completion(self.done, wait)
+            await self.done.wait_async(wait)
+
+    def _create_task(self) -> None:
+        self._task = self._runtime.loop.create_task(self._main())
+
+    def _cancel(self) -> None:
+        if self._task and self._is_cancellable:
+            self._is_cancellable = False
+            self._task.cancel()
 
     async def _main(self) -> None:
+        self._is_cancellable = True
         try:
-            # httpx can swallow a `Task.cancel` that coincides with one of its own, but not the cancellation of a scope.
-            with anyio.CancelScope() as self._scope:
-                if not self.is_stopped:
-                    await self._run(self)
+            if not self.is_stopped:
+                await self._run(self)
+        except asyncio.CancelledError:
+            # Only `stop` cancels this task.
+            pass
         except Exception as error:
-            if self.ready.done():
-                log.exception("a background task failed")
+            if self.ready.is_set:
+                log("a background task failed", logging.ERROR, error)
             self.set_ready(error)
+        self._is_cancellable = False
         if self._cleanup:
             try:
                 await self._cleanup()
             except Exception as error:
-                log.warning("%s", error)
+                log(str(error))
         self._runtime.jobs.discard(self)
-        self.done.set_result(None)
-
-
-async def completion(future: Future[None], timeout: float | None = None) -> None:
-    """Waits for a future without ever cancelling it. Always suspends, so that a cancelled scope gets to raise."""
-    loop, event = asyncio.get_running_loop(), asyncio.Event()
-    future.add_done_callback(lambda _: call_soon(loop, event.set))
-    timer = None if timeout is None else loop.call_later(timeout, event.set)
-    try:
-        await event.wait()
-    finally:
-        if timer:
-            timer.cancel()
-
-
-def call_soon(loop: asyncio.AbstractEventLoop, callback: Callable[[], object]) -> None:
-    """Schedules a callback on an application's loop, unless that has been closed."""
-    with contextlib.suppress(RuntimeError):
-        loop.call_soon_threadsafe(callback)
+        self.done.set()
 
 
 @atexit.register
@@ -170,4 +184,6 @@ def _stop_jobs() -> None:
         jobs = [job for job in current.jobs.copy() if job.stops_at_exit]
         for job in jobs:
             job.stop()
-        concurrent.futures.wait([job.done for job in jobs], STOP_WAIT)
+        until = now() + STOP_WAIT
+        for job in jobs:
+            job.done.wait(until - now())

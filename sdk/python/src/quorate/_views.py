@@ -1,13 +1,11 @@
 """Local copies of services and elections, which blocking queries keep current."""
 
 import abc
-import concurrent.futures
+import asyncio
 import dataclasses
 import math
 import random
 from typing import Any, Generic, TypeVar
-
-import anyio
 
 from ._background import Background
 from ._errors import QuorateError
@@ -48,7 +46,7 @@ class View(Background, Generic[State]):
             # Threads do not survive a fork, and the inherited state can be as old as the parent.
             self._job, self._is_stale = Job(lambda job: self._follow(job, give_up_at=None)), True
             self._job.start()
-            concurrent.futures.wait([self._job.ready], 1)
+            self._job.ready.wait(1)
         return self._state
 
     def _create_job(self) -> Job:
@@ -66,12 +64,12 @@ class View(Background, Generic[State]):
                 index, self._is_stale = None, True
                 await self._sidecar.pause(error, pauses, math.inf)
                 if error.code == "limit":
-                    await anyio.sleep(1)
+                    await asyncio.sleep(1)
                 continue
             job.set_ready()
             give_up_at, pauses = None, backoff()
             # Limits the processor time that constant changes can take from renewals.
-            await anyio.sleep(0.05)
+            await asyncio.sleep(0.05)
 
     async def _refresh(self, index: int | None) -> int:
         wait = 0 if index is None else 1 if self._is_stale else POLL_WAIT

@@ -1,0 +1,175 @@
+"""A minimal HTTP/1.1 client for the background thread.
+
+General-purpose clients take several times the processor time, and applications and their tests instrument or intercept them.
+"""
+
+import _socket
+import asyncio
+import contextlib
+import ssl
+from collections.abc import Callable
+from typing import Any
+
+from ._threads import Event, native
+
+IDLE_CONNECTIONS_MAX = 32
+IDLE_TIME_MAX = 60
+# How many requests per route connect at once. Renewals are exempt, so that a burst of TLS handshakes cannot starve them.
+HANDSHAKES_MAX = 8
+
+
+class Pool:
+    """The idle connections to one address. Their total number has no limit, because waiters could exhaust it."""
+
+    def __init__(self, host: str, port: int) -> None:
+        self._host = host
+        self._port = port
+        self._idle: list[Connection] = []
+        self._handshakes: dict[str, asyncio.Semaphore] = {}
+
+    async def take(self, route: str, tls: Callable[[], ssl.SSLContext | None], timeout: float) -> "Connection":
+        if connection := self._take_idle():
+            return connection
+        # Unlike `asyncio.wait_for` before Python 3.12, `asyncio.wait` never absorbs a cancellation.
+        connecting = asyncio.create_task(self._connect_in_turn(route, tls))
+        try:
+            await asyncio.wait([connecting], timeout=timeout)
+        except asyncio.CancelledError:
+            if not connecting.cancel() and not connecting.exception():
+                self.put(connecting.result())
+            raise
+        if connecting.cancel():
+            raise TimeoutError
+        return connecting.result()
+
+    def put(self, connection: "Connection") -> None:
+        if connection.is_reusable and len(self._idle) < IDLE_CONNECTIONS_MAX:
+            self._idle.append(connection)
+        else:
+            connection.close()
+
+    def _take_idle(self) -> "Connection | None":
+        while self._idle:
+            connection = self._idle.pop()
+            if connection.is_reusable:
+                return connection
+            connection.close()
+        return None
+
+    async def _connect_in_turn(self, route: str, tls: Callable[[], ssl.SSLContext | None]) -> "Connection":
+        if route == "locks/renew":
+            return await self._connect(tls())
+        async with self._handshakes.setdefault(route, asyncio.Semaphore(HANDSHAKES_MAX)):
+            return self._take_idle() or await self._connect(tls())
+
+    async def _connect(self, tls: ssl.SSLContext | None) -> "Connection":
+        *others, last = await resolve(self._host, self._port)
+        for address in others:
+            # The failure of the last address is reported.
+            with contextlib.suppress(OSError):
+                sock = await connect(address)
+                break
+        else:
+            sock = await connect(last)
+        return Connection(*await asyncio.open_connection(sock=sock, ssl=tls, server_hostname=self._host if tls else None))
+
+
+class Connection:
+    """Carries one request at a time."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._reader = reader
+        self._writer = writer
+        self._loop = asyncio.get_running_loop()
+        self._reusable_until = self._loop.time() + IDLE_TIME_MAX
+
+    @property
+    def is_reusable(self) -> bool:
+        is_broken = self._reader.at_eof() or self._reader.exception() or self._writer.is_closing()
+        return not is_broken and self._loop.time() < self._reusable_until
+
+    async def exchange(self, request: bytes, timeout: float) -> tuple[int, bytes]:
+        """Returns the status and the body of the response. After a failure or a cancellation, the connection is not reusable."""
+        self._reusable_until = 0
+        timer = self._loop.call_later(timeout, self._time_out)
+        try:
+            self._writer.write(request)
+            status, headers = parse_head(await self._reader.readuntil(b"\r\n\r\n"))
+            body = await self._read_body(headers)
+        except asyncio.IncompleteReadError:
+            raise ConnectionError("the connection was closed") from None
+        finally:
+            timer.cancel()
+        if headers.get(b"connection") != b"close":
+            self._reusable_until = self._loop.time() + IDLE_TIME_MAX
+        return status, body
+
+    def close(self) -> None:
+        self._writer.transport.abort()
+
+    def _time_out(self) -> None:
+        self._reader.set_exception(TimeoutError())
+        # A reader that has just been woken by partial data would miss the exception, and wait again.
+        self.close()
+
+    async def _read_body(self, headers: dict[bytes, bytes]) -> bytes:
+        if headers.get(b"transfer-encoding") == b"chunked":
+            return await self._read_chunks()
+        if b"content-length" in headers:
+            return await self._reader.readexactly(int(headers[b"content-length"]))
+        return await self._reader.read()
+
+    async def _read_chunks(self) -> bytes:
+        chunks = []
+        while size := int((await self._reader.readuntil(b"\r\n")).partition(b";")[0], 16):
+            chunks.append((await self._reader.readexactly(size + 2))[:size])
+        while await self._reader.readuntil(b"\r\n") != b"\r\n":
+            pass
+        return b"".join(chunks)
+
+
+def parse_head(head: bytes) -> tuple[int, dict[bytes, bytes]]:
+    if not head.startswith(b"HTTP/1."):
+        raise ValueError("the response is not HTTP/1")
+    status_line, *lines = head.lower().rstrip().split(b"\r\n")
+    fields = (line.partition(b":") for line in lines)
+    return int(status_line[9:12]), {name: value.strip() for name, _, value in fields}
+
+
+async def connect(address: Any) -> Any:
+    family, kind, protocol, _, endpoint = address
+    # gevent replaces `socket.socket`, but not the C class.
+    sock: Any = _socket.socket(family, kind, protocol)
+    try:
+        sock.setblocking(False)
+        await asyncio.get_running_loop().sock_connect(sock, endpoint)
+    except BaseException:
+        sock.close()
+        raise
+    return sock
+
+
+async def resolve(host: str, port: int) -> list[Any]:
+    """Resolves a name on its own thread. An executor would use a greenlet under gevent, and reject work at exit."""
+    with contextlib.suppress(_socket.gaierror):
+        return _socket.getaddrinfo(host, port, 0, _socket.SOCK_STREAM, 0, _socket.AI_NUMERICHOST)
+    addresses: list[Any] = []
+    errors: list[Exception] = []
+    done = Event()
+
+    def look_up() -> None:
+        try:
+            addresses.extend(_socket.getaddrinfo(host, port, 0, _socket.SOCK_STREAM))
+        except Exception as error:
+            errors.append(error)
+        done.set()
+
+    try:
+        native.start_new_thread(look_up, ())
+    except RuntimeError:
+        # Some versions of Python start no thread while the interpreter shuts down.
+        look_up()
+    await done.wait_async()
+    if errors:
+        raise errors[0]
+    return addresses
