@@ -1,12 +1,13 @@
 """How the background thread coexists with gevent, forks, signals and the application's logging."""
 
 import logging
+import signal
 import sys
 import textwrap
 import time
 
 import pytest
-from processes import Programs, Sidecar, line
+from processes import Programs, Sidecar, eventually, line
 
 from quorate import Client
 
@@ -56,3 +57,40 @@ def test_forked_child_under_gevent_does_not_run_the_jobs_of_its_parent(programs:
     assert run_with_gevent(programs, source) == []
 
 
+def test_no_thread_of_a_forked_child_reads_the_state_of_its_parent(sidecar: Sidecar, programs: Programs) -> None:
+    sidecar.set("fork-threads", {"a": "parent"})
+    program = programs.python("""
+        from concurrent.futures import ThreadPoolExecutor
+        import threading
+        settings = client.settings("fork-threads").start()
+        if os.fork() == 0:
+            print("forked")
+            input()
+            barrier = threading.Barrier(8)
+            def read(_):
+                barrier.wait()
+                return settings.get("a")
+            print(*set(ThreadPoolExecutor(8).map(read, range(8))), len(quorate._runtime.runtime().jobs))
+            sys.exit()
+        os.wait()
+    """)
+    assert line(program) == "forked"
+    sidecar.set("fork-threads", {"a": "child"})
+    eventually(lambda: sidecar.get("config", "fork-threads")["settings"][0]["value"] == "child")
+    assert program.communicate("\n")[0] == "child 1\n"
+
+
+@pytest.mark.parametrize("failure", [RuntimeError, SystemExit])
+def test_failing_log_filter_does_not_stop_renewals(
+    own_sidecar: Sidecar, failure: type[BaseException], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def fail(_: logging.LogRecord) -> bool:
+        raise failure
+
+    monkeypatch.setattr(logging.getLogger("quorate"), "filters", [fail])
+    with Client(own_sidecar.address).lock("a", ttl=20) as lock:
+        own_sidecar.stop(signal.SIGKILL)
+        eventually(lambda: "quorate: cannot log" in capsys.readouterr().err)
+        deadline = time.monotonic() + lock.remaining
+        own_sidecar.start()
+        eventually(lambda: time.monotonic() + lock.remaining > deadline + 0.1)

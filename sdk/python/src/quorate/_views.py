@@ -4,6 +4,7 @@ import abc
 import asyncio
 import dataclasses
 import math
+import os
 import random
 from typing import Any, Generic, TypeVar
 
@@ -14,6 +15,8 @@ from ._sidecar import Sidecar, backoff, without_none
 
 POLL_WAIT = 20
 RESPONSE_WAIT = 10
+# How long reads in a forked child wait for the current state.
+RESUME_WAIT = 1
 
 State = TypeVar("State")
 Record = TypeVar("Record", "Instance", "Leader")
@@ -32,6 +35,8 @@ class View(Background, Generic[State]):
         self._query = without_none(query)
         self._state: State | None = None
         self._is_stale = True
+        self._successors: dict[tuple[int, Job], Job] = {}
+        self._wait_until = 0.0
 
     @property
     def stale(self) -> bool:
@@ -42,12 +47,25 @@ class View(Background, Generic[State]):
     def _current(self) -> State:
         if self._state is None:
             raise RuntimeError(f"cannot read this {type(self).__name__} before it is started; use `with`, `async with` or start()")
-        if self._job and self._job.is_inherited:
-            # Threads do not survive a fork, and the inherited state can be as old as the parent.
-            self._job, self._is_stale = Job(lambda job: self._follow(job, give_up_at=None)), True
-            self._job.start()
-            self._job.ready.wait(1)
+        job = self._job
+        if job and job.is_inherited:
+            job = self._resume(job)
+        # Every reader waits, because the inherited state can be as old as the parent.
+        if job and not job.ready.is_set:
+            job.ready.wait(self._wait_until - now())
         return self._state
+
+    def _resume(self, inherited: Job) -> Job:
+        """Replaces the job after a fork, which threads do not survive."""
+        candidate = Job(lambda job: self._follow(job, give_up_at=None))
+        self._wait_until = now() + RESUME_WAIT
+        # `setdefault` is atomic, so one thread starts the job, without a mutex that another fork could leave locked.
+        job = self._successors.setdefault((os.getpid(), inherited), candidate)
+        if job is candidate:
+            self._is_stale = True
+            self._job = job
+            job.start()
+        return job
 
     def _create_job(self) -> Job:
         return Job(lambda job: self._follow(job, now() + self._wait))
