@@ -23,7 +23,7 @@ http = httpx.AsyncClient(trust_env=False)
 
 @asynccontextmanager
 async def lifespan(_: FastAPI) -> AsyncIterator[None]:
-    # Each worker runs this. The instance stays registered until the last one exits.
+    # Each worker runs this. On SIGTERM, it deregisters before Uvicorn stops accepting requests.
     async with http, settings, payments, client.register("orders", PORT):
         yield
 

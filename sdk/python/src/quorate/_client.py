@@ -76,11 +76,16 @@ class Client:
         tags: Sequence[str] | None = None,
         metadata: dict[str, str] | None = None,
         wait: float | None = 10,
+        drain: float | None = 1,
     ) -> Registration:
-        """Returns the registration of an instance, with the fields and checks of `POST services/register`."""
+        """Returns the registration of an instance, with the fields and checks of `POST services/register`.
+
+        If the process handles SIGTERM, the signal first stops the registration, and reaches the handler `drain` seconds later,
+        so that callers can notice. With `drain=None`, the signal has no effect on the registration.
+        """
         instance = {"service": service, "port": port, "checks": [dict(check) for check in checks], "id": id, "address": address}
         details = {"tls": tls, "zone": zone, "weight": weight, "tags": tags, "metadata": metadata}
-        return Registration(self._sidecar, wait, instance | details)
+        return Registration(self._sidecar, wait, instance | details, drain)
 
     def service(self, name: str, *, tag: str | None = None, zone: str | None = None, wait: float | None = 10) -> Service:
         """Returns a view of the instances of a service, or of those with a tag or in a zone. It does not have to exist yet."""

@@ -9,6 +9,7 @@ from ._background import Background
 from ._errors import QuorateError
 from ._runtime import STOP_WAIT, Job, log, now
 from ._sidecar import Sidecar, backoff
+from ._sigterm import stop_on_sigterm
 
 
 class Registration(Background):
@@ -17,14 +18,20 @@ class Registration(Background):
     `id` is the id of the instance, once it has been registered.
     """
 
-    def __init__(self, sidecar: Sidecar, wait: float | None, definition: dict[str, Any]) -> None:
+    def __init__(self, sidecar: Sidecar, wait: float | None, definition: dict[str, Any], drain: float | None = None) -> None:
+        if drain is not None and not 0 <= drain < math.inf:
+            raise ValueError(f"invalid drain={drain} for {definition['service']}: expected a number of seconds, or None")
         super().__init__(sidecar, wait)
         self._definition = definition
+        self._drain = drain
         self.id: str | None = None
 
     def _create_job(self) -> Job:
         worker = uuid.uuid4().hex
-        return Job(lambda job: self._register(job, worker), lambda: self._deregister(worker))
+        job = Job(lambda job: self._register(job, worker), lambda: self._deregister(worker))
+        if self._drain is not None:
+            stop_on_sigterm(job, self._drain)
+        return job
 
     async def _register(self, job: Job, worker: str) -> None:
         give_up_at, pauses = now() + self._wait, backoff()

@@ -1,0 +1,72 @@
+"""Withdraws registrations when SIGTERM arrives, and passes the signal on to the server once callers have noticed.
+
+Servers stop accepting requests as soon as they handle the signal, and run their shutdown hooks only after the last response.
+"""
+
+import asyncio
+import contextlib
+import os
+import signal
+import sys
+from collections.abc import Callable
+from types import FrameType
+
+from ._runtime import STOP_WAIT, Job
+
+# The registrations that SIGTERM stops, with their drain times.
+_drains: dict[Job, float] = {}
+
+
+class Handler:
+    """Wraps the server's handler. It never blocks, because the main thread must keep serving."""
+
+    def __init__(self, wrapped: Callable[[int, FrameType | None], object]) -> None:
+        self._wrapped = wrapped
+
+    def __call__(self, number: int, frame: FrameType | None) -> None:
+        drains = _running()
+        for job in drains:
+            job.stop()
+            # The caller may still be waiting for the first registration.
+            job.set_ready()
+        if drains and self._can_delay():
+            Job(lambda _: _repeat_signal_after(drains)).start()
+        else:
+            self._wrapped(number, frame)
+
+    def _can_delay(self) -> bool:
+        """Whether nothing else has seen this signal. Otherwise, it would take the repeat for a second signal."""
+        # For `loop.add_signal_handler`, asyncio and uvloop install such a placeholder, and read the signal from a pipe.
+        is_placeholder = "_sighandler" in getattr(self._wrapped, "__name__", "")
+        return signal.getsignal(signal.SIGTERM) is self and not is_placeholder
+
+
+def stop_on_sigterm(job: Job, drain: float) -> None:
+    for finished in [known for known in _drains.copy() if known.done.is_set]:
+        _drains.pop(finished, None)
+    _drains[job] = drain
+    _wrap_handler()
+
+
+def _running() -> dict[Job, float]:
+    return {job: drain for job, drain in _drains.copy().items() if not job.is_inherited and not job.is_stopped}
+
+
+def _wrap_handler() -> None:
+    current = signal.getsignal(signal.SIGTERM)
+    # Where Python reports the default action, C code can have installed a handler that must not be replaced.
+    if sys.platform != "win32" and callable(current) and not isinstance(current, Handler) and _running():
+        # Only the main thread can install a handler. Without one, the registration lasts until it is stopped.
+        with contextlib.suppress(ValueError):
+            signal.signal(signal.SIGTERM, Handler(current))
+
+
+async def _repeat_signal_after(drains: dict[Job, float]) -> None:
+    await asyncio.gather(*(job.done.wait_async(STOP_WAIT) for job in drains))
+    await asyncio.sleep(max(drains.values()))
+    os.kill(os.getpid(), signal.SIGTERM)
+
+
+if sys.platform != "win32":
+    # With `--preload`, Gunicorn installs its handler after it has loaded the application, and before it forks the workers.
+    os.register_at_fork(before=_wrap_handler)

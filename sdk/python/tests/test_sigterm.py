@@ -1,0 +1,80 @@
+"""How a process leaves discovery and resigns when it receives SIGTERM."""
+
+import signal
+import time
+
+import pytest
+from processes import Programs, Sidecar, eventually, line
+
+from quorate import Client
+
+HANDLE = 'signal.signal(signal.SIGTERM, lambda *_: print("handled"))'
+REGISTER = "client.register(os.environ['SERVICE'], 80, checks=[], drain=0.5).start()"
+
+
+@pytest.mark.parametrize(
+    ("service", "steps"),
+    [("worker", f"{HANDLE}; {REGISTER}"), ("preloaded", f"{REGISTER}; {HANDLE}; os.fork() or os._exit(0)")],
+    ids=["worker", "preloaded"],
+)
+def test_instance_leaves_and_drains_before_the_server_sees_the_signal(
+    sidecar: Sidecar, programs: Programs, service: str, steps: str
+) -> None:
+    program = programs.python(f"{steps}; print('ready'); input()", SERVICE=service)
+    assert line(program) == "ready"
+    signalled = time.monotonic()
+    program.terminate()
+    assert line(program) == "handled"
+    assert time.monotonic() - signalled >= 0.5
+    assert sidecar.instances(service) == []
+    assert program.communicate("\n")[0] == ""
+
+
+def test_event_loop_sees_the_signal_once(sidecar: Sidecar, programs: Programs) -> None:
+    program = programs.python("""
+        async def main():
+            asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, print, "handled")
+            async with client.register("loop-handler", 80, checks=[], drain=0):
+                os.kill(os.getpid(), signal.SIGTERM)
+                await asyncio.sleep(1)
+                print("waited")
+                input()
+        asyncio.run(main())
+    """)
+    assert [line(program), line(program)] == ["handled", "waited"]
+    eventually(lambda: not sidecar.instances("loop-handler"))
+
+
+def test_registration_without_a_drain_ignores_the_signal(sidecar: Sidecar, programs: Programs) -> None:
+    program = programs.python(f"{HANDLE}; client.register('no-drain', 80, checks=[], drain=None).start(); print('ready'); input()")
+    assert line(program) == "ready"
+    eventually(lambda: sidecar.instances("no-drain"))
+    program.terminate()
+    assert line(program) == "handled"
+    assert sidecar.instances("no-drain")
+
+
+def test_default_action_is_kept(programs: Programs) -> None:
+    program = programs.python(f"{REGISTER}; print('ready'); input()", SERVICE="default-action")
+    assert line(program) == "ready"
+    program.terminate()
+    assert program.wait() == -signal.SIGTERM
+
+
+@pytest.mark.parametrize("drain", [-1, float("inf"), float("nan")])
+def test_invalid_drain_is_rejected(client: Client, drain: float) -> None:
+    with pytest.raises(ValueError, match="invalid drain"):
+        client.register("a", 80, drain=drain)
+
+
+def test_leader_that_exits_on_sigterm_resigns(sidecar: Sidecar, programs: Programs, path: str) -> None:
+    program = programs.python(f"""
+        signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+        with client.lead({path!r}, ttl=40) as leadership:
+            print("leading")
+            leadership.sleep(600)
+    """)
+    assert line(program) == "leading"
+    program.terminate()
+    assert program.wait() == 0
+    sidecar.wait_for_queue(path, 0)
