@@ -1,0 +1,69 @@
+"""The HTTP client, against servers that respond in other ways than the sidecar."""
+
+import contextlib
+import socket
+import threading
+from collections.abc import Iterator
+
+import httpx
+import pytest
+from processes import Sidecar, eventually
+
+from quorate import Client, QuorateError
+
+BODY = b'{"index": 1, "next": null, "stale_ms": 0, "settings": [{"key": "a", "value": "b"}]}'
+OK = b"HTTP/1.1 200 OK\r\n"
+CHUNKS = b"5;name=value\r\n%s\r\n%x\r\n%s\r\n0\r\n\r\n" % (BODY[:5], len(BODY) - 5, BODY[5:])
+
+
+@contextlib.contextmanager
+def responding_once(response: bytes) -> Iterator[Client]:
+    def respond() -> None:
+        with server.accept()[0] as connection:
+            connection.recv(65536)
+            connection.sendall(response)
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        threading.Thread(target=respond, daemon=True).start()
+        yield Client(f"127.0.0.1:{server.getsockname()[1]}")
+
+
+@pytest.mark.parametrize(
+    "response",
+    [OK + b"CONTENT-LENGTH: %d\r\n\r\n" % len(BODY) + BODY, OK + b"Transfer-Encoding: chunked\r\n\r\n" + CHUNKS, OK + b"\r\n" + BODY],
+    ids=["length", "chunks", "close"],
+)
+def test_each_framing_is_read(response: bytes) -> None:
+    with responding_once(response) as client, client.settings("a", wait=0) as settings:
+        assert settings.get("a") == "b"
+
+
+@pytest.mark.parametrize("response", [b"", b"SSH-2.0\r\n\r\n", OK + b"Content-Length: 999\r\n\r\n" + BODY], ids=["empty", "ssh", "short"])
+def test_broken_response_has_an_unknown_outcome(response: bytes) -> None:
+    with responding_once(response) as client, pytest.raises(QuorateError) as error:
+        client.settings("a", wait=0).start()
+    assert error.value.code == "outcome_unknown"
+
+
+def test_intercepting_httpx_has_no_effect(client: Client, path: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(httpx.AsyncHTTPTransport, "handle_async_request", None)
+    with client.lock(path) as lock:
+        assert lock.held
+
+
+def test_waiter_keeps_its_position_when_it_repeats_its_request(
+    client: Client, sidecar: Sidecar, path: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("quorate._lock.REPEAT_INTERVAL", 0.2)
+    sidecar.post("locks/acquire", id="before-the-repeat", path=path, ttl_ms=40_000)
+    queue: list[int] = []
+
+    def release() -> None:
+        queue.extend(sidecar.queue(path))
+        sidecar.post("locks/release", id="before-the-repeat")
+
+    eventually(lambda: sidecar.queue(path))
+    threading.Timer(1.5, release).start()
+    with client.lock(path, wait=30) as lock:
+        assert lock.token == queue[1]
+    assert "locks/acquire" not in caplog.text
