@@ -78,3 +78,21 @@ def test_leader_that_exits_on_sigterm_resigns(sidecar: Sidecar, programs: Progra
     program.terminate()
     assert program.wait() == 0
     sidecar.wait_for_queue(path, 0)
+
+
+def test_cancelled_candidate_leaves_the_queue_before_the_process_dies(
+    client: Client, sidecar: Sidecar, programs: Programs, path: str
+) -> None:
+    with client.lead(path):
+        program = programs.python(f"""
+            async def main():
+                candidate = asyncio.create_task(client.lead({path!r}, ttl=40).__aenter__())
+                await asyncio.to_thread(input)
+                candidate.cancel()
+                await asyncio.wait([candidate])
+                os._exit(0)
+            asyncio.run(main())
+        """)
+        sidecar.wait_for_queue(path, 2)
+        program.communicate("\n")
+        sidecar.wait_for_queue(path, 1)

@@ -113,9 +113,12 @@ class Lock:
             job.start()
             await job.ready.wait_async()
             self._begin(job)
-        except BaseException:
+        except BaseException as error:
             self._has_ended = True
             job.stop()
+            # Uvicorn's workers exit without running exit handlers, and an abandoned waiter would become an idle holder.
+            if isinstance(error, asyncio.CancelledError):
+                await job.stop_async(RELEASE_WAIT)
             raise
         if sys.version_info >= (3, 11) and task:
             self._cancelling = task.cancelling()
