@@ -5,9 +5,10 @@ import signal
 import sys
 import textwrap
 import time
+from pathlib import Path
 
 import pytest
-from processes import Programs, Sidecar, eventually, line
+from processes import Programs, Sidecar, cli, eventually, line
 
 from quorate import Client
 
@@ -43,6 +44,31 @@ def test_waiting_greenlet_lets_the_holder_run(programs: Programs, path: str) -> 
         gevent.joinall([gevent.spawn(work) for _ in range(10)], raise_error=True)
     """
     assert run_with_gevent(programs, source) == ["start", "end"] * 10
+
+
+def test_gevent_timeout_interrupts_a_wait(programs: Programs, path: str) -> None:
+    source = f"""
+        try:
+            with client.lock({path!r}) as lock, gevent.Timeout(0.1, TimeoutError):
+                lock.sleep(5)
+        except TimeoutError:
+            print("timed out")
+    """
+    assert run_with_gevent(programs, source) == ["timed out"]
+
+
+@pytest.mark.parametrize("prelude", [PATCH + IMPORT, IMPORT + PATCH], ids=["patched-first", "imported-first"])
+def test_tls_works_under_gevent(programs: Programs, tmp_path: Path, prelude: str) -> None:
+    cli(tmp_path, "tls", "init")
+    cli(tmp_path, "tls", "issue", "web")
+    with Sidecar(tmp_path, "--tls-authority", "authority.pem") as sidecar:
+        source = f"""
+            os.chdir({str(tmp_path)!r})
+            client = quorate.Client("https://{sidecar.address}", tls_ca="ca.pem", tls_cert="web.pem", tls_key="web-key.pem")
+            with client.lock("a") as lock:
+                print(lock.held)
+        """
+        assert run_with_gevent(programs, source, prelude) == ["True"]
 
 
 def test_forked_child_under_gevent_does_not_run_the_jobs_of_its_parent(programs: Programs) -> None:

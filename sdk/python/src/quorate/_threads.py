@@ -6,6 +6,7 @@ import contextlib
 import importlib.util
 import inspect
 import math
+import selectors
 import socket
 import time
 from collections.abc import Callable, Iterator
@@ -64,7 +65,7 @@ class Event:
             lock.acquire(timeout=timeout)
 
     def _block_greenlet(self, timeout: float) -> None:
-        """A patched socket yields to other greenlets, and unlike a patched lock, another thread can wake it reliably."""
+        """A patched selector yields to other greenlets, and unlike a patched lock, another thread can wake it reliably."""
         reader, patched_writer = socket.socketpair()
         writer = _socket.socket(fileno=patched_writer.detach())
 
@@ -74,9 +75,9 @@ class Event:
                 writer.shutdown(socket.SHUT_WR)
             writer.close()
 
-        with reader, self._waking(wake), contextlib.suppress(TimeoutError):
-            reader.settimeout(timeout)
-            reader.recv(1)
+        with reader, self._waking(wake), selectors.DefaultSelector() as selector:
+            selector.register(reader, selectors.EVENT_READ)
+            selector.select(timeout)
 
     @contextlib.contextmanager
     def _waking(self, waker: Callable[[], object]) -> Iterator[None]:
