@@ -2,6 +2,8 @@
 //!
 //! It drops the example's tables in the database of DATABASE_URL.
 
+#![cfg(feature = "postgres")]
+
 use std::{
     collections::BTreeSet,
     env, fs,
