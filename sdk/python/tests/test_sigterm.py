@@ -30,6 +30,17 @@ def test_instance_leaves_and_drains_before_the_server_sees_the_signal(
     assert program.communicate("\n")[0] == ""
 
 
+def test_new_registration_does_not_delay_the_signal_again(programs: Programs) -> None:
+    program = programs.python("""
+        signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+        client.register("before-the-signal", 80, checks=[], drain=2).start()
+        signal.raise_signal(signal.SIGTERM)
+        client.register("after-the-signal", 80, checks=[], drain=600).start()
+        time.sleep(600)
+    """)
+    assert program.wait(30) == 0
+
+
 def test_event_loop_sees_the_signal_once(sidecar: Sidecar, programs: Programs) -> None:
     program = programs.python("""
         async def main():

@@ -22,6 +22,7 @@ class Handler:
 
     def __init__(self, wrapped: Callable[[int, FrameType | None], object]) -> None:
         self._wrapped = wrapped
+        self._is_delaying = False
 
     def __call__(self, number: int, frame: FrameType | None) -> None:
         drains = _running()
@@ -29,9 +30,12 @@ class Handler:
             job.stop()
             # The caller may still be waiting for the first registration.
             job.set_ready()
-        if drains and self._can_delay():
+        # A registration that started during the drain must not delay the signal again, or the process might never exit.
+        if drains and not self._is_delaying and self._can_delay():
+            self._is_delaying = True
             Job(lambda _: _repeat_signal_after(drains)).start()
         else:
+            self._is_delaying = False
             self._wrapped(number, frame)
 
     def _can_delay(self) -> bool:
