@@ -38,6 +38,11 @@ def test_each_framing_is_read(response: bytes) -> None:
         assert settings.get("a") == "b"
 
 
+def test_interim_response_is_skipped() -> None:
+    with responding_once(b"HTTP/1.1 100 Continue\r\n\r\n" + OK + b"\r\n" + BODY) as client, client.settings("a", wait=0) as settings:
+        assert settings.get("a") == "b"
+
+
 @pytest.mark.parametrize("response", [b"", b"SSH-2.0\r\n\r\n", OK + b"Content-Length: 999\r\n\r\n" + BODY], ids=["empty", "ssh", "short"])
 def test_broken_response_has_an_unknown_outcome(response: bytes) -> None:
     with responding_once(response) as client, pytest.raises(QuorateError) as error:

@@ -94,7 +94,7 @@ class Connection:
         timer = self._loop.call_later(timeout, self._time_out)
         try:
             self._writer.write(request)
-            status, headers = parse_head(await self._reader.readuntil(b"\r\n\r\n"))
+            status, headers = await self._read_head()
             body = await self._read_body(headers)
         except asyncio.IncompleteReadError:
             raise ConnectionError("the connection was closed") from None
@@ -111,6 +111,13 @@ class Connection:
         self._reader.set_exception(TimeoutError())
         # A reader that has just been woken by partial data would miss the exception, and wait again.
         self.close()
+
+    async def _read_head(self) -> tuple[int, dict[bytes, bytes]]:
+        """Skips interim responses, which a proxy can send without being asked."""
+        while True:
+            status, headers = parse_head(await self._reader.readuntil(b"\r\n\r\n"))
+            if status >= 200:
+                return status, headers
 
     async def _read_body(self, headers: dict[bytes, bytes]) -> bytes:
         if headers.get(b"transfer-encoding") == b"chunked":
