@@ -12,7 +12,7 @@ use crate::config::{
     nodes::{Context, KeyIndex},
 };
 
-/// Why a change may not have its intended effect. Returned by [`Edit::warnings`](super::Edit::warnings).
+/// Why a change may not have its intended effect. Returned by [`Edit::warnings`](crate::config::Edit::warnings).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EditWarning {
