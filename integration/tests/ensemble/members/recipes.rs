@@ -48,6 +48,7 @@ impl Operator {
                 let peer = self.peers.entry(host.clone()).or_insert_with(|| free_address().to_string());
                 script = script.replace(&format!("{host}:7201"), peer);
                 script = script.replace(&format!("{host}:7101"), &cluster.client_address(id).to_string());
+                script = script.replace(&format!("{host}:7301"), &cluster.admin_address(id).to_string());
             }
         }
         let data = cluster.data(machine);
@@ -55,6 +56,7 @@ impl Operator {
         let endpoints = crate::tls::by_tls(cluster).join(",");
         script = script.replace("/var/lib/quorate", &data.display().to_string()).replace("/backup/", "./");
         script = script.replace("https://quorate.example.com:7101", &endpoints);
+        script = script.replace("--tls-names quorate.example.com", "--tls-names localhost");
         ensure!(!script.contains("10.0.") && !script.contains("example"), "an address is not replaced: {script}");
         let mut command = Command::new("sh");
         command.args(["-c", &script]).current_dir(data.parent().context("no parent directory")?).env_clear();
