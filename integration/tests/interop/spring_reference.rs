@@ -225,7 +225,7 @@ async fn compare_settings(client: &Client, java: &mut Java) -> Result<Vec<String
                 client.set(&format!("{root}/{context}/{key}"), *value).or_create().await?;
             }
         }
-        anyhow::Ok((Config::spring(client).root(&root).application("orders").await?, root))
+        anyhow::Ok((Config::spring(client).root(&root).application("orders").keep_unresolved(true).await?, root))
     }));
 
     let mut differences = Vec::new();
