@@ -53,7 +53,12 @@ impl Operator {
         }
         let data = cluster.data(machine);
         let binary = process::binary()?;
-        let endpoints = crate::tls::by_tls(cluster).join(",");
+        let mut endpoints = crate::tls::by_tls(cluster);
+        if line.starts_with("quorate check") {
+            // It follows the start of three members, and an endpoint without a server would be a fault.
+            endpoints.truncate(3);
+        }
+        let endpoints = endpoints.join(",");
         script = script.replace("/var/lib/quorate", &data.display().to_string()).replace("/backup/", "./");
         script = script.replace("https://quorate.example.com:7101", &endpoints);
         script = script.replace("--tls-names quorate.example.com", "--tls-names localhost");
