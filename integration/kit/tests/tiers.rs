@@ -12,9 +12,10 @@ use serde_json::Value;
 const REASONS: [&str; 5] = ["second tier: ", "slow", "scripts/released", "measures", "run as a child process"];
 
 /// The directories and files whose slow tests `.ci/slow` runs.
-const SLOW_SOURCES: [&str; 6] = [
+const SLOW_SOURCES: [&str; 7] = [
     "integration/sim/tests/",
     "integration/tests/ensemble/",
+    "recipes/starter/tests/startup/differential/",
     "recipes/tests/config/history/limits.rs",
     "recipes/tests/locks/long_queues.rs",
     "sidecar/cli/tests/",
