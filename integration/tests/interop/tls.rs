@@ -82,8 +82,8 @@ fn zkcli_connects_over_tls() {
         for line in ["create /java secret", "get /java", "quit"] {
             cli.tell(line).await?;
         }
-        let said = cli.succeeds().await?.join("\n");
-        ensure!(said.contains("secret\n"), "{said}");
+        let said = cli.succeeds().await?;
+        ensure!(said.iter().any(|line| line.ends_with("secret")), "{said:#?}");
         Ok(())
     });
 }
