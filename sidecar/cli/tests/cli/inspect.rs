@@ -381,6 +381,27 @@ async fn a_team_lists_its_own_state_and_is_warned_of_the_rest() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_team_prunes_its_own_retired_service_and_is_warned_of_the_rest() {
+    let mut setup = Setup::start().await;
+    setup.endpoint = setup.ensemble.endpoint(1);
+    let client = setup.client("teams").await;
+    for team in ["rival", "web"] {
+        client.set(&format!("/services/{team}"), "").or_create().await.unwrap();
+        client.set(&format!("/services-overrides/{team}/a"), "OUT_OF_SERVICE").or_create().await.unwrap();
+    }
+    client.admin().finish_upgrade().await.unwrap();
+    let policy = "mode = 'on'\n[web]\nwho = ['local']\nensemble = ['access']\n\
+                  read = ['/services', '/services-overrides']\nwrite = ['/services/web', '/services-overrides/web']";
+    client.admin().set_access(policy, None).await.unwrap();
+
+    setup.fails("service prune --older-than 0s", 0, "warning: ");
+
+    client.sync("/").await.unwrap();
+    assert!(client.exists("/services-overrides/web/a").await.unwrap().is_none());
+    assert!(client.exists("/services-overrides/rival/a").await.unwrap().is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_member_without_a_quorum_reports_that_instead_of_a_stale_result() {
     let mut ensemble = TestEnsemble::start(2).await.unwrap();
     ensemble.kill(2);

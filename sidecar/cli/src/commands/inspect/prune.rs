@@ -15,7 +15,8 @@ use crate::{
 /// Delete services that have no instances, and the overrides of instances that are not registered
 ///
 /// Prints each node that it deletes. `quorate check` no longer warns of a pruned service, and a disabled instance whose
-/// override was pruned is in service when it returns. A service whose node has its own ACL is kept.
+/// override was pruned is in service when it returns. The overrides of a service that has instances are therefore pruned
+/// only if you name it. A service whose node has its own ACL is kept.
 #[derive(Args, Debug)]
 pub(crate) struct Prune {
     /// Prune only these services [default: all]
@@ -112,10 +113,17 @@ impl Walk<'_> {
             return Ok(false);
         }
         if stat.data_length > 0 {
-            return Ok(self.top != self.root && self.client.exists(&format!("{}{below}", self.root)).await?.is_none());
+            return Ok(self.top != self.root && self.is_orphaned(&format!("{}{below}", self.root)).await?);
         }
         let acl = self.client.get_acl(&format!("{}{below}", self.top)).await?.acl;
         Ok(acl == [Acl::world(quorate::Permissions::ALL)]
             || self.client.get_acl(self.top).await.is_ok_and(|top| top.acl == acl))
+    }
+
+    /// Whether the override of this instance can go. In a running service, the instance may be down for maintenance.
+    async fn is_orphaned(&self, instance: &str) -> Result<bool, Error> {
+        let (service, id) = instance.rsplit_once('/').unwrap_or_default();
+        let running = self.children(service).await?;
+        Ok(running.is_empty() || !self.prune.services.is_empty() && running.iter().all(|other| other != id))
     }
 }
