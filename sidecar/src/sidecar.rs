@@ -25,7 +25,7 @@ use crate::{
     net::{Listener, Security},
     replica::Replica,
     session::{Authenticator, JwtKeys, Sessions},
-    storage::{DataDir, StoppedDir},
+    storage::{DataDir, DiskSpace, StoppedDir},
     telemetry::audit::Audit,
 };
 
@@ -107,7 +107,8 @@ impl Sidecar {
         JwtKeys::load(settings)?;
         Audit::check(&settings.audit).map_err(|source| audit_error(settings, source))?;
         let dir = settings.storage.data_dir.clone();
-        crate::storage::DiskSpace::check_start(&dir).map_err(|full| ServerError::Ensemble(Arc::new(full)))?;
+        DiskSpace::check_start(&dir, DiskSpace::RESERVE_BYTES_DEFAULT)
+            .map_err(|full| ServerError::Ensemble(Arc::new(full)))?;
         let id = settings.id;
         let inspect = move || {
             if DataDir::check(&dir, id)? {

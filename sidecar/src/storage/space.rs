@@ -93,13 +93,17 @@ impl DiskSpace {
     }
 
     /// Fails if the disk on which `dir` is or would be created is too full for a server to write.
-    pub(crate) fn check_start(dir: &Path) -> io::Result<()> {
-        let measure = |dir| Self::new(dir, Self::RESERVE_BYTES_DEFAULT).measure().ok();
+    pub(crate) fn check_start(dir: &Path, reserve_bytes: u64) -> io::Result<()> {
+        let measure = |dir| Self::new(dir, reserve_bytes).measure().ok();
         let Some(space) = dir.ancestors().chain([Path::new(".")]).find_map(measure).filter(|space| space.low) else {
             return Ok(());
         };
-        let (dir, free_mib) = (dir.display(), space.free_bytes >> 20);
-        let message = format!("the disk of {dir} is full: {free_mib} MiB are free; free up at least 64 MiB");
+        let message = format!(
+            "the disk of {} is full: {} MiB are free, and a server needs {} MiB; free up space",
+            dir.display(),
+            space.free_bytes >> 20,
+            reserve_bytes >> 20
+        );
         Err(io::Error::new(io::ErrorKind::StorageFull, message))
     }
 
@@ -126,6 +130,15 @@ mod tests {
 
         assert!(!DiskSpace::new(dir.path(), 0).measure().unwrap().low);
         assert!(DiskSpace::new(dir.path(), u64::MAX).measure().unwrap().low);
+    }
+
+    #[test]
+    fn a_full_disk_prevents_a_start_even_if_the_directory_does_not_exist_yet() {
+        let parent = tempfile::tempdir().unwrap();
+        let dir = parent.path().join("new/data");
+
+        assert!(DiskSpace::check_start(&dir, 0).is_ok());
+        assert_eq!(DiskSpace::check_start(&dir, u64::MAX).unwrap_err().kind(), io::ErrorKind::StorageFull);
     }
 
     #[test]
