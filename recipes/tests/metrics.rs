@@ -103,7 +103,8 @@ async fn lost_leadership_is_counted_if_the_task_notices_it_before_the_monitor() 
     soon("the term", run).await.unwrap();
 
     eventually("the loss is counted", async || book.get("quorate.lock.lost leader local_deadline") == 1).await;
-    eventually("the warning", async || logs::count(&["lock or leadership lost", "/suspended-leader"]) == 1).await;
+    let warning = ["lock or leadership lost", "/suspended-leader", "holder=", "host="];
+    eventually("the warning", async || logs::count(&warning) == 1).await;
 }
 
 #[tokio::test]

@@ -28,6 +28,8 @@ pub struct Found {
     pub tag: Tag,
     /// Tracks the deletion of the entry's nodes.
     pub deletions: Deletions,
+    /// What the contender said about itself.
+    pub holder: HolderInfo,
     queue: WaitQueue,
     entry: Entry,
     /// The entry's turn, or why that cannot be read.
@@ -53,8 +55,11 @@ impl Found {
             return Ok(None);
         };
         let recipe = if label == Label::LATCH { "leader" } else { "lock" };
+        let holder = name::description_in(paths::name(&path)).or_else(|| HolderInfo::from_json(&data));
         // A revocation request may have overwritten the ID while no process could restore it.
         let id = Some(data).filter(|data| label == Label::LATCH && data != REVOKE);
+        let service = id.as_ref().map(|id| String::from_utf8_lossy(id).into_owned());
+        let holder = holder.unwrap_or(HolderInfo { service, host: None, pid: None, ..HolderInfo::current() });
         let queue = WaitQueue { tag: Some(tag), id, ..WaitQueue::new(client, paths::parent(&path), label, recipe)? };
         let mut entry = Entry { nodes, token: FencingToken(czxid), limit: 0, session, release, turn: None };
         let turn = match entry.nodes.next_turn(client, 0, &mut entry.turn).await {
@@ -63,7 +68,7 @@ impl Found {
             Err(error) if is_denied(&error) => Err(LostReason::PermissionDenied),
             Err(_) => Err(LostReason::Unobservable),
         };
-        Ok(Some(Self { tag, deletions, queue, entry, turn }))
+        Ok(Some(Self { tag, deletions, holder, queue, entry, turn }))
     }
 
     /// Returns the path of the lock or election.

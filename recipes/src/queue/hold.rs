@@ -31,7 +31,7 @@ use super::{
     entry::{Entry, Nodes},
     monitor::monitor,
 };
-use crate::{Error, Result, retry::retry_through_outages};
+use crate::{Error, Result, process, retry::retry_through_outages};
 
 /// The state of an acquired lock or leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -542,7 +542,17 @@ impl Hold {
             if let Some(representative) = self.representative() {
                 representative.end(last, false);
             }
-            tracing::warn!(path = self.path(), token = %self.token(), %reason, "lock or leadership lost; stop the work that it protects");
+            // The gateway logs the losses of its callers, whom only it can name.
+            if !self.inner.is_resumable {
+                tracing::warn!(
+                    path = self.path(),
+                    token = %self.token(),
+                    holder = process::program(),
+                    host = process::host(),
+                    %reason,
+                    "lock or leadership lost; stop the work that it protects"
+                );
+            }
         }
         if delete_nodes {
             drop(self.inner.release.lock().take());

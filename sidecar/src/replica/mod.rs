@@ -27,6 +27,7 @@ mod attached;
 mod bystanders;
 mod conn_id;
 mod crashes;
+mod holders;
 #[cfg(test)]
 mod micro;
 mod names;
@@ -36,6 +37,7 @@ mod read;
 mod turns;
 mod watches;
 
+pub(crate) use holders::{describe_contender, shorten};
 pub(crate) use queue::{Item, QueueEnd, QueueLimits, SessionQueue, SlotId, Submit, SubmitKind, Taken};
 pub(crate) use read::{ContenderRead, Declined, Event, EventKind, Part, Read, Rearm, RequestResult};
 pub(crate) use watches::{WatchKind, WatchLimits};
@@ -277,6 +279,12 @@ impl Replica {
             }
             let previous = Previous::of(&command.op, &tree);
             let expiry = crashes::Expiry::of(command, &tree);
+            let eviction = match &completion {
+                Some(Completion::Write { action: Some(action), .. }) if action.is_eviction() => {
+                    holders::Eviction::of(&command.op, &tree)
+                }
+                _ => None,
+            };
             match tree.apply(command) {
                 Applied::Fresh { zxid, outcome, changes, told_after } => {
                     changed += changes.len();
@@ -290,7 +298,13 @@ impl Replica {
                             audit.acted(&command.author, action, &command.op, refused, zxid);
                         }
                     }
-                    attached.watches.turns.crashes.apply(command.stamp_ms, expiry, &changes, &tree);
+                    if let Some(eviction) = eviction.filter(|_| outcome.is_ok()) {
+                        self.metrics.locks_evicted.increment();
+                        eviction.log();
+                    }
+                    for _ in 0..attached.watches.turns.crashes.apply(command.stamp_ms, expiry, &changes, &tree) {
+                        self.metrics.locks_expired.increment();
+                    }
                     if let (Op::Leave { path }, [_, ..]) = (&command.op, &changes[..])
                         && let Some(Completion::Write { queue, .. }) = &completion
                     {

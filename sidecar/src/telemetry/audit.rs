@@ -98,6 +98,10 @@ impl Action {
     pub(crate) fn new(op: &'static str, about: &str) -> Self {
         Self { op, about: about.chars().take(ABOUT_CHARS_MAX).collect() }
     }
+
+    pub(crate) fn is_eviction(&self) -> bool {
+        self.op == "evict_lock"
+    }
 }
 
 /// An administrative operation in progress. It is logged on drop, with the result `unknown` if it was cancelled.

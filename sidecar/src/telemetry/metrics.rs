@@ -164,6 +164,8 @@ pub(crate) struct SessionMetrics {
     pub(crate) expired: Count,
     detached: Counter<u64>,
     pub(crate) crashed: Count,
+    pub(crate) locks_expired: Count,
+    pub(crate) locks_evicted: Count,
     pub(crate) throttled: Count,
     /// The number of watchers notified per event.
     pub(crate) watchers: Arc<Watchers>,
@@ -418,6 +420,12 @@ impl SessionMetrics {
             attached: from_zero(attached, [OPENED, RESUMED].map(how)),
             expired,
             crashed,
+            locks_expired: count(
+                meter,
+                "quorate_locks_expired",
+                "Locks and leaderships whose holder's session expired.",
+            ),
+            locks_evicted: count(meter, "quorate_locks_evicted", "Contenders that were evicted through this server."),
             throttled,
             detached: from_zero(detached, DetachReason::ALL.map(DetachReason::label)),
             watchers: Arc::default(),

@@ -6,6 +6,8 @@ use std::{
     time::Duration,
 };
 
+use quorate::Client;
+use quorate_recipes::{HolderInfo, Mutex};
 use serde_json::{Value, json};
 
 use crate::{
@@ -87,11 +89,17 @@ fn http_losses_are_logged_and_retired_services_are_summarized_and_pruned() {
     );
     assert!(command("service show preview-0 -o json").out.contains("\"since_ms\": 1"));
     assert_eq!(command("service prune").err.trim(), "nothing to prune");
+    // An instance that is down for maintenance, next to a running one.
+    assert_eq!(command("create /services-overrides/preview-0/b OUT_OF_SERVICE").code, Some(0));
     let planned = command("service prune --older-than 0s --dry-run").out;
     assert_eq!(planned.lines().count(), 3 * 12, "{planned}");
     assert_eq!(command("service prune --older-than 0s preview-1").out.lines().count(), 3);
     assert_eq!(command("service prune --older-than 0s").out.lines().count(), 3 * 11);
     assert_eq!(command("ls /services").out.trim(), "preview-0");
+    assert_eq!(
+        command("service prune --older-than 0s preview-0").out.trim(),
+        "deleted /services-overrides/preview-0/b"
+    );
     assert_eq!(command("get /services-overrides/preview-0/a").out.trim(), "OUT_OF_SERVICE");
 
     member.logged(r#""holder":"billing","host":"web-7","from":"127.0.0.1","reason":"expired""#);
@@ -111,6 +119,46 @@ fn http_losses_are_logged_and_retired_services_are_summarized_and_pruned() {
     probe.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n").unwrap();
     probe.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
     assert!(probe.read(&mut [0]).is_err(), "the probe closed its connection before the body");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_server_names_and_counts_holders_that_are_evicted_or_expired() {
+    let dir = tempfile::tempdir().unwrap();
+    let [client, admin] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
+    let mut member = start(serve_alone(dir.path()).args(["--client-addr", &client, "--admin-addr", &admin]));
+    member.err("ready");
+    let endpoint = format!("http://{client}");
+    let command = |line: String| run(quorate(line.split(' ')).args(["--endpoint", &endpoint])).code;
+    let client = Client::builder([&endpoint]).connect().await.unwrap();
+    let mut holder = HolderInfo::current().service("billing");
+    holder.host = Some("web-7".into());
+    let evicted = Mutex::new(&client, "/locks/a").unwrap().lock().data(&holder).await.unwrap();
+    let expired = Mutex::new(&client, "/locks/b").unwrap().lock().data(&holder).await.unwrap();
+
+    assert_eq!(command(format!("locks evict /locks/a --token {}", evicted.token())), Some(0));
+    assert_eq!(command(format!("session expire {}", expired.session().id())), Some(0));
+
+    member.logged(&format!(r#""contender":"/locks/a token={} service=billing host=web-7"#, evicted.token()));
+    member.logged(&format!(r#""holders":"/locks/b token={} service=billing host=web-7"#, expired.token()));
+    let metrics = http_get(&admin, "/metrics").unwrap().1;
+    for series in ["\nquorate_locks_evicted_total 1\n", "\nquorate_locks_expired_total 1\n"] {
+        assert!(metrics.contains(series), "{metrics}");
+    }
+}
+
+#[test]
+fn an_http_holder_is_still_named_after_its_sidecar_has_restarted() {
+    let dir = tempfile::tempdir().unwrap();
+    let http = format!("127.0.0.1:{}", free_port());
+    let mut serve = serve_alone(dir.path());
+    let mut member = start(serve.args(["--http-addr", &http]));
+    member.err("ready");
+    let holder = json!({ "name": "billing", "host": "web-7" });
+    post(&http, "locks/acquire", &json!({ "id": "a", "path": "/locks/close", "ttl_ms": 5000, "holder": holder }));
+
+    member.kill();
+
+    start(&mut serve).logged(r#""holder":"billing","host":"web-7","from":"127.0.0.1","reason":"expired""#);
 }
 
 #[test]

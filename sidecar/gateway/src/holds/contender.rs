@@ -20,7 +20,7 @@ pub(super) enum Contender {
     /// A recovered entry that has never been granted.
     Waiter(Box<Found>),
     /// A recovered entry for which the previous process may have promised a deadline.
-    Holder(LockGuard),
+    Holder(LockGuard, HolderInfo),
 }
 
 /// What a caller says about itself.
@@ -32,7 +32,16 @@ pub(super) struct Description {
 
 impl Contender {
     pub(super) fn recovered(entry: Found) -> Self {
-        if entry.is_waiting() { Self::Waiter(Box::new(entry)) } else { Self::Holder(entry.hold()) }
+        let holder = entry.holder.clone();
+        if entry.is_waiting() { Self::Waiter(Box::new(entry)) } else { Self::Holder(entry.hold(), holder) }
+    }
+
+    pub(super) fn holder(&self) -> &HolderInfo {
+        match self {
+            Self::New { holder, .. } => &holder.info,
+            Self::Waiter(entry) => &entry.holder,
+            Self::Holder(_, holder) => holder,
+        }
     }
 
     /// Waits until the entry is granted. Dropping the future leaves the queue.
@@ -54,7 +63,7 @@ impl Contender {
                 request.timeout(timeout).on_event(on_event).await
             }
             Self::Waiter(entry) => entry.wait(on_event).await,
-            Self::Holder(guard) => Ok(guard),
+            Self::Holder(guard, _) => Ok(guard),
         }
     }
 }

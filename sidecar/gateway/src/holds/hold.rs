@@ -157,8 +157,10 @@ impl Hold {
         let state = watch::Sender::new(match contender {
             Contender::New { wait, .. } => waiting(*wait),
             Contender::Waiter(_) => waiting(target.ttl),
-            Contender::Holder(guard) if is_injected("expire-recovered-locks-early") => State::held(guard, now + POLL),
-            Contender::Holder(guard) => State::held(guard, now + target.ttl),
+            Contender::Holder(guard, _) if is_injected("expire-recovered-locks-early") => {
+                State::held(guard, now + POLL)
+            }
+            Contender::Holder(guard, _) => State::held(guard, now + target.ttl),
         });
         Self {
             context,
@@ -230,8 +232,8 @@ impl Hold {
 
     /// Waits for the lock, holds it until it is released, expired or lost, and calls `finish` before reporting that.
     pub(super) async fn run(&self, contender: Contender, finish: impl FnOnce(Option<LossReason>)) {
-        let holder = if let Contender::New { holder, .. } = &contender { Some(holder.info.clone()) } else { None };
-        let granted = if let Contender::Holder(guard) = contender {
+        let holder = contender.holder().clone();
+        let granted = if let Contender::Holder(guard, _) = contender {
             // The caller may be working, so nothing may interrupt this.
             Ok(guard)
         } else {
@@ -252,7 +254,7 @@ impl Hold {
             Ok(guard) => {
                 let token = guard.token();
                 let reason = self.hold(guard).await;
-                self.report_loss(reason, token, holder.as_ref());
+                self.report_loss(reason, token, &holder);
                 Ok(reason)
             }
             Err(ending) => ending,
@@ -271,7 +273,7 @@ impl Hold {
     }
 
     /// Logs and counts the end of a hold, unless the caller released it in time or it survives this sidecar's restart.
-    fn report_loss(&self, reason: LossReason, token: FencingToken, holder: Option<&HolderInfo>) {
+    fn report_loss(&self, reason: LossReason, token: FencingToken, holder: &HolderInfo) {
         let (reason, _) = match reason {
             LossReason::Released { held: true } => return,
             LossReason::SessionLost if self.context.gateway.leaving().is_cancelled() => return,
@@ -282,9 +284,9 @@ impl Hold {
         tracing::warn!(
             path = self.target.path,
             %token,
-            holder = holder.and_then(|holder| holder.service.as_deref()),
-            host = holder.and_then(|holder| holder.host.as_deref()),
-            pid = holder.and_then(|holder| holder.pid),
+            holder = holder.service,
+            host = holder.host,
+            pid = holder.pid,
             from = %self.principal.address(),
             reason,
             "an HTTP caller lost its lock or leadership"

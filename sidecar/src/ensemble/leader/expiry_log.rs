@@ -8,7 +8,11 @@ use quorate_tree::{Identity, SessionId, Tree, Zxid, name_of, parent_of};
 use tracing::info;
 
 use super::engine::Overdue;
-use crate::{registration::is_registration, replica::Replica, telemetry::LogThrottle};
+use crate::{
+    registration::is_registration,
+    replica::{Replica, describe_contender, shorten},
+    telemetry::LogThrottle,
+};
 
 const PERIOD: Duration = Duration::from_secs(10);
 const LINES_PER_PERIOD: u64 = 100;
@@ -16,7 +20,6 @@ const LINES_PER_PERIOD: u64 = 100;
 const NODES_MAX: usize = 32;
 /// The paths, data and sibling names that are read for one session.
 const EXAMINED_BYTES_MAX: usize = 32 << 10;
-const PATH_CHARS_MAX: usize = 200;
 
 /// The rate limit of expiry messages.
 #[derive(Debug)]
@@ -99,8 +102,8 @@ impl Owned {
                 };
                 owned.locks.push(format!("{} ({state})", shorten(parent)));
                 if state != "waiting" {
-                    let holder = if owned.charge(data.len()) { describe_holder(&data) } else { String::new() };
-                    owned.holders.push(format!("{} token={}{holder}", shorten(parent), token.0));
+                    let data = if owned.charge(data.len()) { &data[..] } else { &[] };
+                    owned.holders.push(describe_contender(&path, token, data));
                 }
             } else if !owned.charge(data.len()) {
                 continue;
@@ -132,17 +135,6 @@ impl Owned {
         }
         fits
     }
-}
-
-/// Only the known fields are logged, because other clients can store anything in a lock's node.
-fn describe_holder(data: &[u8]) -> String {
-    let holder: serde_json::Value = serde_json::from_slice(data).unwrap_or_default();
-    let field = |name| Some(format!(" {name}={}", shorten(&holder.get(name)?.to_string()).trim_matches('"')));
-    ["service", "instance", "host", "pid"].into_iter().filter_map(field).collect()
-}
-
-fn shorten(path: &str) -> String {
-    path.char_indices().nth(PATH_CHARS_MAX).map_or_else(|| path.to_owned(), |(end, _)| format!("{}...", &path[..end]))
 }
 
 #[cfg(test)]

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use quorate_proto::v1::{self as proto, admin_server::Admin};
 use quorate_tree::{EPHEMERALS_AT_ONCE, MemberId, Op, Reply, SessionId};
 use tonic::{Code, Request, Response, Status};
+use tracing::info;
 
 use super::{access_rules, backup, cannot, ephemerals, identify, members, observers, server_name};
 use crate::{
     advice::Diagnostic,
     blocking::spawn_blocking,
+    ensemble::Owned,
     front::{Access, Context, Member},
     net::{Caller, SocketListener},
     session::Right,
@@ -56,10 +58,15 @@ impl AdminService {
             .with_hint("run `quorate session list` to see the live sessions")
             .into_status(Code::NotFound));
         }
+        let owned = self.member.replica().read(|tree| Owned::of(tree, session));
         let expire = Op::ExpireSession { session, attachment: u64::MAX, nodes_max: EPHEMERALS_AT_ONCE };
         let settled = ensemble.ask(expire).await.map_err(stopped)?;
         match settled.outcome {
-            Ok(Reply::Done) => Ok(()),
+            Ok(Reply::Done) => {
+                let instances = owned.instances.join(", ");
+                info!(%session, instances, holders = owned.holders.join("; "), "an operator expired a session");
+                Ok(())
+            }
             _ => Err(Diagnostic::new(format!(
                 "cannot expire session {session}: the ensemble rejected the request at zxid {}",
                 settled.zxid
