@@ -54,10 +54,10 @@ impl Expiry {
 }
 
 impl Crashes {
-    /// Records the holders that a command has removed by expiring their session, and returns their number.
-    pub(super) fn apply(&mut self, now_ms: i64, expiry: Option<Expiry>, changes: &[Change], tree: &Tree) -> usize {
+    /// Records the holders that a command has removed by expiring their session.
+    pub(super) fn apply(&mut self, now_ms: i64, expiry: Option<Expiry>, changes: &[Change], tree: &Tree) {
         self.now_ms = now_ms;
-        let Some(expiry) = expiry else { return 0 };
+        let Some(expiry) = expiry else { return };
         if (now_ms - self.pruned_ms).abs() > DELAY_MAX_MS {
             self.queues.retain(|_, series| series.is_recent(now_ms));
             self.pruned_ms = now_ms;
@@ -70,13 +70,12 @@ impl Crashes {
                 first.entry(parent_of(path)).and_modify(|first| *first = own.min(*first)).or_insert(own);
             }
         }
-        first.retain(|queue, own| tree.ephemeral_children(queue).filter_map(position).all(|other| other > *own));
-        for queue in first.keys() {
-            if self.queues.len() < QUEUES_MAX {
+        for (queue, own) in first {
+            let was_holder = tree.ephemeral_children(queue).filter_map(position).all(|other| other > own);
+            if was_holder && self.queues.len() < QUEUES_MAX {
                 self.queues.entry(self.hasher.hash_one(queue)).or_default().record(expiry, now_ms);
             }
         }
-        first.len()
     }
 
     /// The number of recent crashes in a queue, and the milliseconds until its holder may start.

@@ -381,6 +381,20 @@ async fn a_team_lists_its_own_state_and_is_warned_of_the_rest() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn nested_services_are_pruned_independently() {
+    let setup = Setup::start().await;
+    let client = setup.client("shop").await;
+    let _running = Registry::spring(&client).register(instance("shop/v2", "a")).await.unwrap();
+    for retired in ["shop/a", "shop/v2/b"] {
+        client.set(&format!("/services-overrides/{retired}"), "OUT_OF_SERVICE").or_create().await.unwrap();
+    }
+
+    for line in ["service prune --older-than 0s --dry-run", "service prune --older-than 0s shop"] {
+        assert_eq!(setup.json(line), json!(["/services-overrides/shop/a"]), "{line}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_team_prunes_its_own_retired_service_and_is_warned_of_the_rest() {
     let mut setup = Setup::start().await;
     setup.endpoint = setup.ensemble.endpoint(1);

@@ -123,7 +123,15 @@ impl Walk<'_> {
     /// Whether the override of this instance can go. In a running service, the instance may be down for maintenance.
     async fn is_orphaned(&self, instance: &str) -> Result<bool, Error> {
         let (service, id) = instance.rsplit_once('/').unwrap_or_default();
-        let running = self.children(service).await?;
-        Ok(running.is_empty() || !self.prune.services.is_empty() && running.iter().all(|other| other != id))
+        let is_named =
+            self.prune.services.iter().any(|name| format!("{}/{}", self.root, name.trim_matches('/')) == service);
+        let relevant = if is_named { vec![id.to_owned()] } else { self.children(service).await? };
+        for name in relevant {
+            // A child without data is a nested service.
+            if self.client.exists(&format!("{service}/{name}")).await?.is_some_and(|stat| stat.data_length > 0) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 }
