@@ -192,10 +192,7 @@ impl Ensemble {
         let deadline = Instant::now() + PEER_POLL_MAX;
         loop {
             let responses = admin.status_of_each().await;
-            let statuses = || responses.iter().filter_map(|(_, response)| response.as_ref().ok());
-            let mut down = statuses().flat_map(|status| &status.members).filter(|member| member.up == Some(false));
-            let is_stale = down.any(|down| statuses().any(|status| status.id == down.id && status.ready));
-            if !is_stale || Instant::now() >= deadline {
+            if !is_outdated(&responses) || Instant::now() >= deadline {
                 return Ok(responses);
             }
             tokio::time::sleep(PEER_POLL_MAX / 20).await;
@@ -228,8 +225,7 @@ impl Ensemble {
         for result in futures_util::future::join_all(asked).await {
             result.map_or_else(|member| skipped.push(member), |answer| answers.push(answer));
         }
-        // A member that is reported as down but responds may have just restarted.
-        if answers.iter().any(|(_, answer)| answer.as_ref().is_ok_and(|status| down.contains(&status.id))) {
+        if is_outdated(answers) {
             let all = self.with_endpoints(answers.iter().map(|(endpoint, _)| endpoint.clone()).collect());
             if let Ok(current) = all.statuses().await {
                 *answers = current;
@@ -403,6 +399,13 @@ fn next(error: &Error) -> Option<String> {
         Error::SessionLost { .. } => "the last request was not applied, so run the command again".into(),
         _ => error.hint()?.into(),
     })
+}
+
+/// Whether a member is ready although another reports it as down.
+fn is_outdated(responses: &[(String, Result<MemberStatus, Error>)]) -> bool {
+    let statuses = || responses.iter().filter_map(|(_, response)| response.as_ref().ok());
+    let mut down = statuses().flat_map(|status| &status.members).filter(|member| member.up == Some(false));
+    down.any(|down| statuses().any(|status| status.id == down.id && status.ready))
 }
 
 #[cfg(test)]
