@@ -1,7 +1,9 @@
-//! Describes the holders of locks for the log, and reports those that an operator evicts.
+//! Describes the holders of locks for the log, and finds those that an eviction or an expiry removes.
+
+use std::collections::BTreeMap;
 
 use quorate_proto::queue::Label;
-use quorate_tree::{Identity, MultiOp, Op, Tree, Zxid, name_of, parent_of};
+use quorate_tree::{Change, Identity, MultiOp, Op, Tree, Zxid, name_of, parent_of};
 use tracing::info;
 
 const TEXT_CHARS_MAX: usize = 200;
@@ -20,7 +22,7 @@ impl Eviction {
     pub(super) fn of(op: &Op, tree: &Tree) -> Option<Self> {
         let Op::Multi(ops) = op else { return None };
         let MultiOp::Delete(first) = ops.first()? else { return None };
-        Label::of(name_of(&first.path))?;
+        contender(name_of(&first.path))?;
         let (data, stat) = tree.get(&first.path, &[Identity::superuser()]).ok()?;
         let contender = describe_contender(&first.path, stat.czxid, &data.unwrap_or_default());
         Some(Self { contender, client: tree.session(stat.ephemeral_owner)?.client_name })
@@ -29,6 +31,29 @@ impl Eviction {
     pub(super) fn log(&self) {
         info!(contender = self.contender, client = self.client, "an operator evicted a contender");
     }
+}
+
+/// Returns the label and the sort key of a node that holds or waits for a lock, a leadership or a permit.
+pub(crate) fn contender(name: &str) -> Option<(Label, &str)> {
+    Label::LOCK.contender(name).or(Label::LEASE.contender(name))
+}
+
+/// Counts the queues from which `changes` have removed a holder.
+pub(super) fn count_removed(changes: &[Change], tree: &Tree) -> usize {
+    let mut first = BTreeMap::new();
+    for change in changes {
+        if let Change::Deleted { path, .. } = change
+            && let Some((label, key)) = contender(name_of(path))
+        {
+            let own = (key, label);
+            first.entry(parent_of(path)).and_modify(|first| *first = own.min(*first)).or_insert(own);
+        }
+    }
+    first.retain(|queue, (key, label)| {
+        let blocks = |(other, other_key): (Label, &str)| other_key < *key && !(other.is_reader() && label.is_reader());
+        *label == Label::LEASE || !tree.ephemeral_children(queue).filter_map(contender).any(blocks)
+    });
+    first.len()
 }
 
 /// Returns the path of a contender's lock, its fencing token and what it says about itself.
@@ -40,7 +65,11 @@ pub(crate) fn describe_contender(path: &str, token: Zxid, data: &[u8]) -> String
     if !holder.is_object() && Label::of(name_of(path)).is_some_and(|(label, _)| label == Label::LATCH) {
         holder = serde_json::json!({ "id": String::from_utf8_lossy(data) });
     }
-    let field = |(key, name)| Some(format!(" {name}={}", shorten(&holder.get(key)?.to_string()).trim_matches('"')));
+    let field = |(key, name)| {
+        let quoted = shorten(&holder.get(key)?.to_string());
+        // Without its quotes, a value with a space could pass for several fields.
+        Some(format!(" {name}={}", if quoted.contains(' ') { &quoted } else { quoted.trim_matches('"') }))
+    };
     let fields = [("id", "id"), ("svc", "service"), ("inst", "instance"), ("host", "host"), ("pid", "pid")];
     let fields: String = fields.into_iter().filter_map(field).collect();
     format!("{} token={}{fields}", shorten(parent_of(path)), token.0)
@@ -60,5 +89,12 @@ mod tests {
 
         assert_eq!(describe("/relay/a-latch-0000000001"), r"/relay token=3 id=web-7\n");
         assert_eq!(describe("/build/a-lock-0000000001"), "/build token=3");
+    }
+
+    #[test]
+    fn a_value_with_spaces_is_quoted() {
+        let described = describe_contender("/build/a-lock-0000000001", Zxid(3), br#"{"svc":"a host=b"}"#);
+
+        assert_eq!(described, r#"/build token=3 service="a host=b""#);
     }
 }

@@ -37,7 +37,7 @@ mod read;
 mod turns;
 mod watches;
 
-pub(crate) use holders::{describe_contender, shorten};
+pub(crate) use holders::{contender, describe_contender, shorten};
 pub(crate) use queue::{Item, QueueEnd, QueueLimits, SessionQueue, SlotId, Submit, SubmitKind, Taken};
 pub(crate) use read::{ContenderRead, Declined, Event, EventKind, Part, Read, Rearm, RequestResult};
 pub(crate) use watches::{WatchKind, WatchLimits};
@@ -302,9 +302,10 @@ impl Replica {
                         self.metrics.locks_evicted.increment();
                         eviction.log();
                     }
-                    for _ in 0..attached.watches.turns.crashes.apply(command.stamp_ms, expiry, &changes, &tree) {
-                        self.metrics.locks_expired.increment();
+                    if expiry.is_some() {
+                        self.metrics.locks_expired.add(holders::count_removed(&changes, &tree) as u64);
                     }
+                    attached.watches.turns.crashes.apply(command.stamp_ms, expiry, &changes, &tree);
                     if let (Op::Leave { path }, [_, ..]) = (&command.op, &changes[..])
                         && let Some(Completion::Write { queue, .. }) = &completion
                     {

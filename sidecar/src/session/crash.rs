@@ -47,6 +47,7 @@ impl Sessions {
                     locks = owned.locks.join(", "),
                     holders = owned.holders.join("; "),
                     ephemerals = view.ephemerals,
+                    unexamined = owned.unexamined,
                     ?delay,
                     "client process exited; expiring its session"
                 );

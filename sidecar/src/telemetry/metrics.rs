@@ -281,8 +281,12 @@ impl Seconds {
 
 impl Count {
     pub(crate) fn increment(&self) {
-        self.counter.add(1, &[]);
-        self.value.fetch_add(1, Relaxed);
+        self.add(1);
+    }
+
+    pub(crate) fn add(&self, count: u64) {
+        self.counter.add(count, &[]);
+        self.value.fetch_add(count, Relaxed);
     }
 
     /// The count since startup.

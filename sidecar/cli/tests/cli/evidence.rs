@@ -7,7 +7,7 @@ use std::{
 };
 
 use quorate::Client;
-use quorate_recipes::{HolderInfo, Mutex};
+use quorate_recipes::{HolderInfo, Mutex, RwLock, Semaphore};
 use serde_json::{Value, json};
 
 use crate::{
@@ -56,6 +56,12 @@ fn a_transfer_and_a_dead_leader_are_explained_and_the_dead_member_is_a_fault() {
             .filter(|checked| checked.out.contains(&format!("FAULT: member {second} at")))
     });
     assert_eq!(checked.code, Some(5));
+
+    members.start(second);
+    members.running[usize::from(second) - 1].as_mut().unwrap().err("ready");
+
+    let checked = run(&mut members.check(second));
+    assert!(!checked.out.contains(" is down"), "the others' outdated view was reported: {checked:?}");
 }
 
 #[test]
@@ -130,18 +136,25 @@ async fn the_server_names_and_counts_holders_that_are_evicted_or_expired() {
     let endpoint = format!("http://{client}");
     let command = |line: String| run(quorate(line.split(' ')).args(["--endpoint", &endpoint])).code;
     let client = Client::builder([&endpoint]).connect().await.unwrap();
+    let other = Client::builder([&endpoint]).connect().await.unwrap();
+    let _first_reader = RwLock::new(&other, "/locks/read").unwrap().read().await.unwrap();
+    let _second_reader = RwLock::new(&client, "/locks/read").unwrap().read().await.unwrap();
+    let permits = Semaphore::new(&client, "/locks/permits", 2).unwrap();
+    let evicted_permit = permits.acquire(1).await.unwrap();
+    let _expired_permit = permits.acquire(1).await.unwrap();
     let mut holder = HolderInfo::current().service("billing");
     holder.host = Some("web-7".into());
     let evicted = Mutex::new(&client, "/locks/a").unwrap().lock().data(&holder).await.unwrap();
     let expired = Mutex::new(&client, "/locks/b").unwrap().lock().data(&holder).await.unwrap();
 
     assert_eq!(command(format!("locks evict /locks/a --token {}", evicted.token())), Some(0));
+    assert_eq!(command(format!("locks evict /locks/permits --token {}", evicted_permit.token())), Some(0));
     assert_eq!(command(format!("session expire {}", expired.session().id())), Some(0));
 
     member.logged(&format!(r#""contender":"/locks/a token={} service=billing host=web-7"#, evicted.token()));
-    member.logged(&format!(r#""holders":"/locks/b token={} service=billing host=web-7"#, expired.token()));
+    member.logged(&format!("/locks/b token={} service=billing host=web-7", expired.token()));
     let metrics = http_get(&admin, "/metrics").unwrap().1;
-    for series in ["\nquorate_locks_evicted_total 1\n", "\nquorate_locks_expired_total 1\n"] {
+    for series in ["\nquorate_locks_evicted_total 2\n", "\nquorate_locks_expired_total 3\n"] {
         assert!(metrics.contains(series), "{metrics}");
     }
 }

@@ -3,21 +3,21 @@
 
 use std::time::Duration;
 
-use quorate_proto::queue::{Label, Queue, prefix_of};
+use quorate_proto::queue::{Queue, prefix_of};
 use quorate_tree::{Identity, SessionId, Tree, Zxid, name_of, parent_of};
 use tracing::info;
 
 use super::engine::Overdue;
 use crate::{
     registration::is_registration,
-    replica::{Replica, describe_contender, shorten},
+    replica::{Replica, contender, describe_contender, shorten},
     telemetry::LogThrottle,
 };
 
 const PERIOD: Duration = Duration::from_secs(10);
 const LINES_PER_PERIOD: u64 = 100;
 /// The number of a session's oldest nodes that are examined.
-const NODES_MAX: usize = 32;
+const NODES_MAX: usize = 128;
 /// The paths, data and sibling names that are read for one session.
 const EXAMINED_BYTES_MAX: usize = 32 << 10;
 
@@ -45,7 +45,7 @@ impl ExpiryLog {
                 locks = owned.locks.join(", "),
                 holders = owned.holders.join("; "),
                 ephemerals = view.ephemerals,
-                unexamined = view.ephemerals - owned.examined,
+                unexamined = owned.unexamined,
                 "expiring session: no keepalive within its timeout"
             );
         }
@@ -78,13 +78,14 @@ pub(crate) struct Owned {
     pub(crate) locks: Vec<String>,
     /// For each lock that may be held, its path, its fencing token and what the holder says about itself.
     pub(crate) holders: Vec<String>,
-    examined: usize,
+    /// The number of nodes that the lists do not cover.
+    pub(crate) unexamined: usize,
     examined_bytes: usize,
 }
 
 impl Owned {
     pub(crate) fn of(tree: &Tree, session: SessionId) -> Self {
-        let mut owned = Self::default();
+        let mut owned = Self { unexamined: tree.ephemeral_count(session), ..Self::default() };
         for ((_, token), path) in
             tree.ephemerals_after((session, Zxid(0))).take(tree.ephemeral_count(session).min(NODES_MAX))
         {
@@ -94,7 +95,7 @@ impl Owned {
             }
             let parent = parent_of(&path);
             let name = name_of(&path);
-            if Label::LOCK.contender(name).or(Label::LEASE.contender(name)).is_some() {
+            if contender(name).is_some() {
                 let state = match owned.is_waiting(tree, parent, name) {
                     Some(false) => "held",
                     Some(true) => "waiting",
@@ -110,7 +111,7 @@ impl Owned {
             } else if is_registration(&path, &data) {
                 owned.instances.push(shorten(&path));
             }
-            owned.examined += 1;
+            owned.unexamined -= 1;
         }
         owned
     }

@@ -58,13 +58,19 @@ impl AdminService {
             .with_hint("run `quorate session list` to see the live sessions")
             .into_status(Code::NotFound));
         }
-        let owned = self.member.replica().read(|tree| Owned::of(tree, session));
+        let (view, owned) = self.member.replica().read(|tree| (tree.session(session), Owned::of(tree, session)));
         let expire = Op::ExpireSession { session, attachment: u64::MAX, nodes_max: EPHEMERALS_AT_ONCE };
         let settled = ensemble.ask(expire).await.map_err(stopped)?;
         match settled.outcome {
             Ok(Reply::Done) => {
-                let instances = owned.instances.join(", ");
-                info!(%session, instances, holders = owned.holders.join("; "), "an operator expired a session");
+                info!(
+                    %session,
+                    client = view.map(|view| view.client_name),
+                    instances = owned.instances.join(", "),
+                    holders = owned.holders.join("; "),
+                    unexamined = owned.unexamined,
+                    "an operator expired a session"
+                );
                 Ok(())
             }
             _ => Err(Diagnostic::new(format!(
