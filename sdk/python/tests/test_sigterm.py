@@ -9,12 +9,17 @@ from processes import Programs, Sidecar, eventually, line
 from quorate import Client
 
 HANDLE = 'signal.signal(signal.SIGTERM, lambda *_: print("handled"))'
+# The class and its method are defined outside Uvicorn, as in an application that customizes its server.
+SERVE = (
+    "import uvicorn; server = type('Custom', (uvicorn.Server,), {'handle_exit': lambda *_: print('handled')})(None); "
+    "signal.signal(signal.SIGTERM, server.handle_exit)"
+)
 REGISTER = "client.register(os.environ['SERVICE'], 80, checks=[], drain=0.5).start()"
 
 
 @pytest.mark.parametrize(
     ("service", "steps"),
-    [("worker", f"{HANDLE}; {REGISTER}"), ("preloaded", f"{REGISTER}; {HANDLE}; os.fork() or os._exit(0)")],
+    [("worker", f"{SERVE}; {REGISTER}"), ("preloaded", f"{REGISTER}; {SERVE}; os.fork() or os._exit(0)")],
     ids=["worker", "preloaded"],
 )
 def test_instance_leaves_and_drains_before_the_server_sees_the_signal(
@@ -30,15 +35,28 @@ def test_instance_leaves_and_drains_before_the_server_sees_the_signal(
     assert program.communicate("\n")[0] == ""
 
 
+def test_own_handler_has_run_when_pause_returns(sidecar: Sidecar, programs: Programs) -> None:
+    program = programs.python(f"""
+        import threading
+        {HANDLE}
+        client.register("paused", 80, checks=[], drain=600).start()
+        threading.Timer(1, signal.pthread_kill, [threading.get_ident(), signal.SIGTERM]).start()
+        signal.pause()
+        print("resumed")
+    """)
+    assert program.communicate()[0].split() == ["handled", "resumed"]
+    assert sidecar.instances("paused") == []
+
+
 def test_new_registration_does_not_delay_the_signal_again(programs: Programs) -> None:
-    program = programs.python("""
-        signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+    program = programs.python(f"""
+        {SERVE}
         client.register("before-the-signal", 80, checks=[], drain=2).start()
         signal.raise_signal(signal.SIGTERM)
         client.register("after-the-signal", 80, checks=[], drain=600).start()
         time.sleep(600)
     """)
-    assert program.wait(30) == 0
+    assert line(program) == "handled"
 
 
 def test_event_loop_sees_the_signal_once(sidecar: Sidecar, programs: Programs) -> None:

@@ -80,8 +80,8 @@ class Client:
     ) -> Registration:
         """Returns the registration of an instance, with the fields and checks of `POST services/register`.
 
-        If the process handles SIGTERM, the signal first stops the registration, and reaches the handler `drain` seconds later,
-        so that callers can notice. With `drain=None`, the signal has no effect on the registration.
+        If the process handles SIGTERM, the signal stops the registration. Gunicorn and Uvicorn receive it `drain` seconds later,
+        so that callers can notice, and other handlers immediately. With `drain=None`, the registration ignores the signal.
         """
         instance = {"service": service, "port": port, "checks": [dict(check) for check in checks], "id": id, "address": address}
         details = {"tls": tls, "zone": zone, "weight": weight, "tags": tags, "metadata": metadata}

@@ -1,6 +1,7 @@
 """Withdraws registrations when SIGTERM arrives, and passes the signal on to the server once callers have noticed.
 
-Servers stop accepting requests as soon as they handle the signal, and run their shutdown hooks only after the last response.
+Gunicorn and Uvicorn stop accepting requests as soon as they handle the signal, and run their shutdown hooks only after the last
+response. Other handlers run without a delay, because code such as `signal.pause()` relies on that.
 """
 
 import asyncio
@@ -18,7 +19,7 @@ _drains: dict[Job, float] = {}
 
 
 class Handler:
-    """Wraps the server's handler. It never blocks, because the main thread must keep serving."""
+    """Wraps the process's handler. It never blocks, because the main thread must keep serving."""
 
     def __init__(self, wrapped: Callable[[int, FrameType | None], object]) -> None:
         self._wrapped = wrapped
@@ -39,10 +40,11 @@ class Handler:
             self._wrapped(number, frame)
 
     def _can_delay(self) -> bool:
-        """Whether nothing else has seen this signal. Otherwise, it would take the repeat for a second signal."""
-        # For `loop.add_signal_handler`, asyncio and uvloop install such a placeholder, and read the signal from a pipe.
-        is_placeholder = "_sighandler" in getattr(self._wrapped, "__name__", "")
-        return signal.getsignal(signal.SIGTERM) is self and not is_placeholder
+        # Applications subclass the servers and replace their methods, so the handler's own module can be any.
+        classes = type(getattr(self._wrapped, "__self__", None)).__mro__
+        is_server = any(base.__module__.startswith(("gunicorn.", "uvicorn.")) for base in classes)
+        # A later handler that has called this one would take the repeat for a second signal.
+        return is_server and signal.getsignal(signal.SIGTERM) is self
 
 
 def stop_on_sigterm(job: Job, drain: float) -> None:
