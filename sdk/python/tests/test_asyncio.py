@@ -62,6 +62,19 @@ async def test_body_that_absorbs_cancellations_is_cancelled_until_it_stops(
         assert task and task.cancelling() == 0
 
 
+async def test_body_that_suppresses_every_cancellation_is_reported_repeatedly(
+    client: Client, sidecar: Sidecar, path: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("quorate._lock.CANCEL_INTERVAL", 0.001)
+    with pytest.raises(quorate.LockLostError, match="evicted"):
+        async with client.lock(path):
+            sidecar.evict(path)
+            for _ in range(250):
+                with contextlib.suppress(asyncio.CancelledError):
+                    await asyncio.sleep(30)
+    assert caplog.text.count("still runs") == 3
+
+
 async def test_loss_of_the_outer_lock_releases_the_inner_one(client: Client, sidecar: Sidecar, path: str) -> None:
     with pytest.raises(quorate.LockLostError) as lost:
         async with client.lock(path, 1), client.lock(path, 2, ttl=40):

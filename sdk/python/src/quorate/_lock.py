@@ -24,6 +24,7 @@ TIMER_MAX = 0.25
 # How long a cancelled body may clean up, and how often it is cancelled after that.
 CLEANUP_WAIT = 1.0
 CANCEL_INTERVAL = 0.1
+CANCELLATIONS_PER_WARNING = 100
 # How often a waiter repeats its request, in case its connection has broken silently.
 REPEAT_INTERVAL = 60.0
 
@@ -179,8 +180,8 @@ class Lock:
         self._cancellations += 1
         pause = CLEANUP_WAIT if self._cancellations == 1 else CANCEL_INTERVAL
         self._timer = self._task.get_loop().call_later(pause, self._cancel_body)
-        if self._cancellations == 2:
-            log(f"the work under {self.path} still runs after the lock was lost; cancelling it until it stops")
+        if self._cancellations % CANCELLATIONS_PER_WARNING == 2:
+            log(f"the work under {self.path} still runs after the lock was lost; call lock.check() in loops that suppress cancellation")
 
     def _end(self) -> Job:
         assert self._job
