@@ -169,7 +169,9 @@ class Sidecar {
     if (status === 200 && reply) return reply;
     if (reply?.code && reply.error) throw new QuorateError(reply.code, reply.error, { reason: reply.reason });
     const message = `unexpected response ${status} from ${this.#base.origin}; check that this is the sidecar's --http-addr`;
-    throw new QuorateError(status >= 500 ? 'outcome_unknown' : 'invalid', message);
+    // Without a length, only the unfinished JSON shows that the connection broke.
+    const isCutOff = status === 200 && (text === '' || text.startsWith('{'));
+    throw new QuorateError(status >= 500 || isCutOff ? 'outcome_unknown' : 'invalid', message);
   }
 }
 

@@ -199,6 +199,14 @@ test('requests whose responses are lost are repeated with the same id', async (t
   assert.deepEqual([seen.size, [...tokens]], [3, [lock.token, 'none']]);
 });
 
+test('a request whose response is cut off is repeated, but one that another kind of server answers is not', async (t) => {
+  let responses = 0;
+  const client = connect(t, await proxy(t, (_, body) => (responses++ === 0 ? body.slice(0, 5) : body)));
+  assert.equal(await client.lock('cut-off', () => 'ran', PATIENT), 'ran');
+  const misdirected = connect(t, await proxy(t, () => '<html></html>'));
+  await assert.rejects(misdirected.lock('misdirected', never, PATIENT), { kind: 'rejected', message: /--http-addr/ });
+});
+
 test('a token that a number cannot represent is rejected', async (t) => {
   const client = connect(t, await proxy(t, (_, body) => body.replace(/"token":\d+/, '"token":9007199254740993')));
   await assert.rejects(client.lock('large', never, PATIENT), { kind: 'rejected', message: /2\^53/ });

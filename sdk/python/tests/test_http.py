@@ -50,6 +50,13 @@ def test_broken_response_has_an_unknown_outcome(response: bytes) -> None:
     assert error.value.code == "outcome_unknown"
 
 
+@pytest.mark.parametrize(("body", "code"), [(b"", "outcome_unknown"), (b'{"id": "a', "outcome_unknown"), (b"<html></html>", "invalid")])
+def test_write_whose_response_is_cut_off_has_an_unknown_outcome(body: bytes, code: str) -> None:
+    with responding_once(OK + b"\r\n" + body) as client, pytest.raises(QuorateError) as error:
+        client.register("a", 80, wait=0, drain=None).start()
+    assert error.value.code == code
+
+
 def test_intercepting_httpx_has_no_effect(client: Client, path: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(httpx.AsyncHTTPTransport, "handle_async_request", None)
     with client.lock(path) as lock:

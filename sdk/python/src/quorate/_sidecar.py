@@ -73,7 +73,9 @@ class Sidecar:
                 return reply
             raise QuorateError(reply["error"], reply["code"], reply.get("reason"))
         except (ValueError, LookupError, TypeError):
-            code = "outcome_unknown" if status >= 500 else "invalid"
+            # Without a length, only the unfinished JSON shows that the connection broke.
+            is_cut_off = status == 200 and content[:1] in (b"", b"{")
+            code = "outcome_unknown" if status >= 500 or is_cut_off else "invalid"
             message = f"unexpected response {status} to {route} from {self._url}; check that this is the --http-addr"
             raise QuorateError(message, code) from None
 
