@@ -2,24 +2,20 @@
 
 'use strict';
 
-const { AsyncResource } = require('node:async_hooks');
-
 /** @typedef {(error: unknown) => void} Report */
 
 /**
- * Calls `callback` after the current step of the library, and outside any lock that encloses the caller.
+ * Calls `callback` after the current step of the library.
  * @param {() => unknown} callback
  * @param {Report} report
  */
-function callLater(callback, report) {
-  new AsyncResource('QuorateCallback').runInAsyncScope(async () => {
-    try {
-      await undefined;
-      await callback();
-    } catch (error) {
-      report(error);
-    }
-  });
+async function callLater(callback, report) {
+  try {
+    await undefined;
+    await callback();
+  } catch (error) {
+    report(error);
+  }
 }
 
 /**

@@ -105,7 +105,8 @@ class Client {
     if (this.#closed) throw closed();
     this.#open.add(started);
     try {
-      await started.start(waitMs, () => this.#open.delete(started));
+      // A view outlives its caller, so its listeners must not inherit the caller's locks.
+      await this.#locks.outside(() => started.start(waitMs, () => this.#open.delete(started)));
       return started;
     } catch (error) {
       await started.close();

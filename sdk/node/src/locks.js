@@ -1,12 +1,15 @@
 // Runs callbacks under locks, and stops them when the client closes.
+//
+// A call is enclosed by the locks of its asynchronous context that are held when it is made. Node.js cannot tell whether their
+// callbacks await the call. So the loss of an enclosing lock always interrupts it, and only time reveals that it waits for itself.
 
 'use strict';
 
+const { AsyncLocalStorage } = require('node:async_hooks');
 const { createHash } = require('node:crypto');
-const { PromiseContext } = require('./context.js');
 const { LockError } = require('./errors.js');
 const { Lease } = require('./lease.js');
-const { onAbort, pause } = require('./waiting.js');
+const { after, onAbort, pause } = require('./waiting.js');
 
 /** @import * as api from '../index.js' */
 /** @import { Target } from './lease.js' */
@@ -16,11 +19,13 @@ const { onAbort, pause } = require('./waiting.js');
 const RELEASE_WAIT_MS = 1000;
 /** How long the report of a loss waits for the callback to stop. */
 const STOP_WAIT_MS = 1000;
+/** The longest wait for an enclosing lock. It equals the default wait, which it therefore never shortens. */
+const NESTED_WAIT_MS = 3000;
 
 class Locks {
   #sidecar;
-  /** @type {PromiseContext<api.Lock[]>} The locks whose callbacks enclose the caller. */
-  #enclosing = new PromiseContext();
+  /** @type {AsyncLocalStorage<api.Lock[] | undefined>} The locks whose callbacks enclose the caller. */
+  #enclosing = new AsyncLocalStorage();
   /** @type {Set<Promise<unknown>>} */
   #calls = new Set();
   /** @type {Set<Promise<unknown>>} */
@@ -49,11 +54,22 @@ class Locks {
     if (!(Number.isSafeInteger(ttlMs) && ttlMs > 0 && typeof waitMs === 'number' && waitMs >= 0)) {
       throw new RangeError(`invalid ttlMs ${ttlMs} or waitMs ${waitMs} for ${path}: expected a positive number of milliseconds`);
     }
-    const enclosing = this.#enclosing.current?.filter((outer) => outer.held) ?? [];
-    if (enclosing.some((outer) => outer.path === path)) {
-      throw new LockError('nested', path, 'the caller holds it already, and it is not reentrant');
+    const enclosing = this.#enclosing.getStore()?.filter((outer) => outer.held) ?? [];
+    try {
+      return await track(this.#calls, this.#call(target, work, waitMs, signal, enclosing));
+    } finally {
+      // Before Node.js 24, an enabled storage slows down every promise of the process.
+      if (this.#calls.size === 0) this.#enclosing.disable();
     }
-    return track(this.#calls, this.#call(target, work, waitMs, signal, enclosing));
+  }
+
+  /**
+   * Calls `callback` in a context that no lock encloses.
+   * @template T
+   * @param {() => T} callback
+   */
+  outside(callback) {
+    return this.#enclosing.run(undefined, callback);
   }
 
   /** @param {number} waitMs how long started work may continue */
@@ -83,17 +99,25 @@ class Locks {
     const stopsWaiting = enclosing.length > 0 && target.kind === 'lock' ? this.#interrupting : this.#closing;
 
     const waiting = new AbortController();
+    const failIfNested = () => {
+      if (enclosing.some((outer) => outer.path === path && outer.held)) {
+        waiting.abort(new LockError('nested', path, 'the caller holds it already, and it is not reentrant'));
+      }
+    };
     const subscriptions = [
+      after(NESTED_WAIT_MS, failIfNested),
       onAbort(signal, () => waiting.abort(signal?.reason)),
       onAbort(stopsWaiting.signal, () => waiting.abort(new LockError('unavailable', path, 'the client is closed', { reason: 'aborted' }))),
-      onLoss(enclosing, (loss) => waiting.abort(loss)),
+      ...onLoss(enclosing, (loss) => waiting.abort(loss)),
     ];
     try {
       await lease.acquire(waitMs, waiting.signal);
       waiting.signal.throwIfAborted();
     } catch (error) {
+      failIfNested();
+      const failure = waiting.signal.aborted ? waiting.signal.reason : error;
       await this.#release(lease);
-      throw error;
+      throw failure;
     } finally {
       for (const unsubscribe of subscriptions) unsubscribe();
     }
@@ -102,12 +126,13 @@ class Locks {
     const interruptions = [
       onAbort(target.kind === 'election' ? this.#closing.signal : undefined, () => lease.resign('the client was closed')),
       onAbort(this.#interrupting.signal, () => lease.interrupt('aborted', 'the client was closed')),
-      onLoss(enclosing, (loss) => lease.interrupt('aborted', `the enclosing work under ${loss.path} was interrupted`)),
+      ...onLoss(enclosing, (loss) => lease.interrupt('aborted', `the enclosing work under ${loss.path} was interrupted`)),
     ];
     const lock = handle(path, lease);
-    const result = this.#enclosing.run([...enclosing, lock], () => {
+    const result = this.#enclosing.run([...enclosing, lock], async () => {
       lock.check();
-      return work(lock);
+      // A lazy thenable, such as a query builder, starts its work when it is awaited.
+      return await work(lock);
     });
     let hasStopped = false;
     // The release waits for the callback even after a loss, because the sidecar may still keep others out.
@@ -173,13 +198,12 @@ function handle(path, lease) {
 }
 
 /**
- * Calls `callback` if the innermost of the enclosing locks is lost, but not if it is released.
+ * Calls `callback` if an enclosing lock is lost, but not if it is released.
  * @param {api.Lock[]} enclosing
  * @param {(loss: LockError) => void} callback
  */
 function onLoss(enclosing, callback) {
-  const signal = enclosing.at(-1)?.signal;
-  return onAbort(signal, () => signal?.reason instanceof LockError && callback(signal.reason));
+  return enclosing.map(({ signal }) => onAbort(signal, () => signal.reason instanceof LockError && callback(signal.reason)));
 }
 
 /**

@@ -1,4 +1,5 @@
 import assert from 'node:assert/strict';
+import { AsyncResource } from 'node:async_hooks';
 import { getEventListeners, once } from 'node:events';
 import { createServer, request } from 'node:http';
 import os from 'node:os';
@@ -13,6 +14,14 @@ import { Member, freePort, launch, until } from './harness.mjs';
 const [member] = await Member.ensemble(1);
 after(() => member.stop());
 const never = () => assert.fail('the work must not start');
+
+/**
+ * Makes a call from a timer's callback, so that no chain of promises leads to it.
+ * @template T
+ * @param {() => Promise<T>} call
+ * @returns {Promise<T>}
+ */
+const fromTimer = (call) => new Promise((resolve) => setTimeout(() => resolve(call())));
 
 /**
  * Starts a proxy to the sidecar. If `edit` returns nothing, the response is lost.
@@ -334,25 +343,58 @@ test('an abort listener that fails is reported, and the others still run', async
   assert.match(client.warnings.join(), /abort listener of .* failed: cleanup failed/);
 });
 
-test('a timer that a holder starts waits for the lock, but the holder itself is nested', async (t) => {
+test('calls that a holder does not await get its lock after it', async (t) => {
   const client = connect(t, member);
-  /** @type {Promise<unknown> | undefined} */
-  let detached;
-  await client.lock('timer', async () => {
-    setTimeout(() => detached = sleep(1).then(() => client.lock('timer', () => 'ran', PATIENT)));
-    await until('the timer has fired', () => Boolean(detached));
-    await Promise.race([member.queueHas('/locks/timer', 2), detached]);
-    await assert.rejects(client.lock('timer', never), { kind: 'nested' });
+  const again = () => client.lock('unawaited', () => 'ran', PATIENT);
+  const calls = await client.lock('unawaited', async () => {
+    const started = [again(), sleep(1).then(again), fromTimer(again)];
+    await Promise.race([member.queueHas('/locks/unawaited', 4), ...started]);
+    return started;
   }, PATIENT);
-  assert.equal(await detached, 'ran');
+  assert.deepEqual(await Promise.all(calls), ['ran', 'ran', 'ran']);
 });
 
-test('the loss of a lock does not interrupt the timers and listeners that its holder has started', async (t) => {
+test('a holder that awaits its own lock fails as nested, however long it would wait', { timeout: 30_000 }, async (t) => {
+  const client = connect(t, member);
+  await client.lock('awaited', async ({ path }) => {
+    const calls = [0, 50, 3000, Infinity].flatMap((waitMs) => {
+      const again = () => client.lock('awaited', never, { ...PATIENT, waitMs });
+      return [again(), fromTimer(again)];
+    });
+    await Promise.all(calls.map((call) => assert.rejects(call, { kind: 'nested', path })));
+    await member.queueHas(path, 1);
+  }, PATIENT);
+});
+
+test('a call whose enclosing lock was released waits for other holders as long as it asked to', async (t) => {
+  const client = connect(t, member);
+  const [other, call] = await client.lock('outlived', async ({ path }) => {
+    const slow = connect(t, member).lock(path, () => sleep(3500), PATIENT);
+    await member.queueHas(path, 2);
+    return [slow, client.lock(path, () => 'ran', PATIENT)];
+  }, PATIENT);
+  assert.deepEqual(await Promise.all([other, call]), [undefined, 'ran']);
+});
+
+test('the loss of a lock interrupts calls behind a timer or a released lock', { timeout: 30_000 }, async (t) => {
+  const client = connect(t, member);
+  /** @type {Awaited<ReturnType<typeof hold>>[]} */
+  const inner = [];
+  await assert.rejects(client.lock('indirect', async ({ path, token }) => {
+    inner.push(await fromTimer(() => hold(client, 'indirect-timer')));
+    inner.push(await client.lock('indirect-released', () => hold(client, 'indirect-inner'), PATIENT));
+    await Promise.allSettled([...inner.map(({ result }) => result), member.api('locks/evict', { path, token })]);
+  }, PATIENT), { reason: 'evicted' });
+  for (const { result } of inner) await assert.rejects(result, { kind: 'interrupted', reason: 'aborted' });
+});
+
+test('the loss of a lock does not interrupt change listeners, or functions that were bound outside it', async (t) => {
   const client = connect(t, member);
   /** @type {ReturnType<typeof hold>[]} */
   const detached = [];
+  const bound = AsyncResource.bind(() => detached.push(hold(client, 'detached/bound')));
   await assert.rejects(client.lock('starter', async ({ path, token, signal }) => {
-    setImmediate(() => detached.push(hold(client, 'detached/timer')));
+    bound();
     const settings = await client.settings('detached');
     settings.onChange(() => detached.push(hold(client, 'detached/listener')));
     await member.api('config', { application: 'detached', changes: [{ key: 'a', value: 'b' }] });
@@ -361,6 +403,17 @@ test('the loss of a lock does not interrupt the timers and listeners that its ho
     await Promise.all([once(signal, 'abort'), member.api('locks/evict', { path, token })]);
   }, PATIENT), { reason: 'evicted' });
   for (const { finish } of await Promise.all(detached)) await finish();
+});
+
+test('a call that starts after the loss of a lock is independent of it', async (t) => {
+  const client = connect(t, member);
+  /** @type {Promise<string> | undefined} */
+  let later;
+  await assert.rejects(client.lock('former', async ({ path, token, signal }) => {
+    await Promise.all([once(signal, 'abort'), member.api('locks/evict', { path, token })]);
+    later = client.lock(path, () => 'ran', PATIENT);
+  }, PATIENT), { reason: 'evicted' });
+  assert.equal(await later, 'ran');
 });
 
 test('the process exits after close, also if the sidecar is gone and work hangs', async (t) => {
