@@ -1,6 +1,6 @@
 // Runs callbacks under locks, and stops them when the client closes.
 //
-// A call is enclosed by the locks of its asynchronous context that are held when it is made. Node.js cannot tell whether their
+// A call is enclosed by the locks of its asynchronous context that are held when it is made. Node.js cannot detect whether their
 // callbacks await the call. So the loss of an enclosing lock always interrupts it, and only time reveals that it waits for itself.
 
 'use strict';
