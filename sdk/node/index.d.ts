@@ -9,7 +9,7 @@ export class Client {
    *
    * The lock is renewed until `work` settles. If it is lost, `lock.signal` aborts and the call rejects with the kind
    * `interrupted`, whatever the result of `work`. It waits at most a second for `work` to stop.
-   * The loss also interrupts the calls that `work` has made until then, awaited or not, including those from its timers.
+   * The loss also interrupts the calls that `work` has made directly or through its promises.
    * @throws {LockError}
    */
   lock<T>(name: string, key: LockKey, work: Work<T>, options?: LockOptions): Promise<T>;
@@ -220,6 +220,7 @@ export class QuorateError extends Error {
  * - `unavailable`: the sidecar or the ensemble could not grant the lock in time, or the client is closed.
  * - `interrupted`: the lock was lost during the work, which may have had some or all of its effects.
  * - `nested`: a callback that holds this lock started the call, and still held it after `waitMs`, or 3 seconds at most.
+ *   Timer and I/O callbacks do not count.
  * - `rejected`: the request failed for a reason that needs an operator, such as a missing permission.
  */
 export type LockErrorKind = 'busy' | 'unavailable' | 'interrupted' | 'nested' | 'rejected';

@@ -2,20 +2,24 @@
 
 'use strict';
 
+const { AsyncResource } = require('node:async_hooks');
+
 /** @typedef {(error: unknown) => void} Report */
 
 /**
- * Calls `callback` after the current step of the library.
+ * Calls `callback` after the current step of the library, and outside any lock that encloses the caller.
  * @param {() => unknown} callback
  * @param {Report} report
  */
-async function callLater(callback, report) {
-  try {
-    await undefined;
-    await callback();
-  } catch (error) {
-    report(error);
-  }
+function callLater(callback, report) {
+  new AsyncResource('QuorateCallback').runInAsyncScope(async () => {
+    try {
+      await undefined;
+      await callback();
+    } catch (error) {
+      report(error);
+    }
+  });
 }
 
 /**

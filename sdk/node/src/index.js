@@ -105,8 +105,7 @@ class Client {
     if (this.#closed) throw closed();
     this.#open.add(started);
     try {
-      // A view outlives its caller, so its listeners must not inherit the caller's locks.
-      await this.#locks.outside(() => started.start(waitMs, () => this.#open.delete(started)));
+      await started.start(waitMs, () => this.#open.delete(started));
       return started;
     } catch (error) {
       await started.close();

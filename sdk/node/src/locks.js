@@ -1,12 +1,12 @@
 // Runs callbacks under locks, and stops them when the client closes.
 //
-// A call is enclosed by the locks of its asynchronous context that are held when it is made. Node.js cannot detect whether their
-// callbacks await the call. So the loss of an enclosing lock always interrupts it, and only time reveals that it waits for itself.
+// A call is enclosed by the held locks whose callbacks lead to it through promises. Node.js cannot detect whether they await
+// the call. So the loss of an enclosing lock always interrupts it, and only time reveals that it waits for itself.
 
 'use strict';
 
-const { AsyncLocalStorage } = require('node:async_hooks');
 const { createHash } = require('node:crypto');
+const { PromiseContext } = require('./context.js');
 const { LockError } = require('./errors.js');
 const { Lease } = require('./lease.js');
 const { after, onAbort, pause } = require('./waiting.js');
@@ -24,8 +24,8 @@ const NESTED_WAIT_MS = 3000;
 
 class Locks {
   #sidecar;
-  /** @type {AsyncLocalStorage<api.Lock[] | undefined>} The locks whose callbacks enclose the caller. */
-  #enclosing = new AsyncLocalStorage();
+  /** @type {PromiseContext<api.Lock[]>} The locks whose callbacks enclose the caller. */
+  #enclosing = new PromiseContext();
   /** @type {Set<Promise<unknown>>} */
   #calls = new Set();
   /** @type {Set<Promise<unknown>>} */
@@ -54,22 +54,8 @@ class Locks {
     if (!(Number.isSafeInteger(ttlMs) && ttlMs > 0 && typeof waitMs === 'number' && waitMs >= 0)) {
       throw new RangeError(`invalid ttlMs ${ttlMs} or waitMs ${waitMs} for ${path}: expected a positive number of milliseconds`);
     }
-    const enclosing = this.#enclosing.getStore()?.filter((outer) => outer.held) ?? [];
-    try {
-      return await track(this.#calls, this.#call(target, work, waitMs, signal, enclosing));
-    } finally {
-      // Before Node.js 24, an enabled storage slows down every promise of the process.
-      if (this.#calls.size === 0) this.#enclosing.disable();
-    }
-  }
-
-  /**
-   * Calls `callback` in a context that no lock encloses.
-   * @template T
-   * @param {() => T} callback
-   */
-  outside(callback) {
-    return this.#enclosing.run(undefined, callback);
+    const enclosing = this.#enclosing.current?.filter((outer) => outer.held) ?? [];
+    return track(this.#calls, this.#call(target, work, waitMs, signal, enclosing));
   }
 
   /** @param {number} waitMs how long started work may continue */
@@ -129,10 +115,9 @@ class Locks {
       ...onLoss(enclosing, (loss) => lease.interrupt('aborted', `the enclosing work under ${loss.path} was interrupted`)),
     ];
     const lock = handle(path, lease);
-    const result = this.#enclosing.run([...enclosing, lock], async () => {
+    const result = this.#enclosing.run([...enclosing, lock], () => {
       lock.check();
-      // A lazy thenable, such as a query builder, starts its work when it is awaited.
-      return await work(lock);
+      return work(lock);
     });
     let hasStopped = false;
     // The release waits for the callback even after a loss, because the sidecar may still keep others out.

@@ -1,5 +1,4 @@
 import assert from 'node:assert/strict';
-import { AsyncResource } from 'node:async_hooks';
 import { getEventListeners, once } from 'node:events';
 import { createServer, request } from 'node:http';
 import os from 'node:os';
@@ -359,10 +358,17 @@ test('a holder that awaits its own lock fails as nested, however long it would w
   await client.lock('awaited', async ({ path }) => {
     const calls = [0, 50, 3000, Infinity].flatMap((waitMs) => {
       const again = () => client.lock('awaited', never, { ...PATIENT, waitMs });
-      return [again(), fromTimer(again)];
+      return [again(), sleep(1).then(again)];
     });
     await Promise.all(calls.map((call) => assert.rejects(call, { kind: 'nested', path })));
     await member.queueHas(path, 1);
+  }, PATIENT);
+});
+
+test('a call from a timer is not nested', async (t) => {
+  const client = connect(t, member);
+  await client.lock('timer', async () => {
+    await assert.rejects(fromTimer(() => client.lock('timer', never, { waitMs: 0 })), { kind: 'busy' });
   }, PATIENT);
 });
 
@@ -376,25 +382,24 @@ test('a call whose enclosing lock was released waits for other holders as long a
   assert.deepEqual(await Promise.all([other, call]), [undefined, 'ran']);
 });
 
-test('the loss of a lock interrupts calls behind a timer or a released lock', { timeout: 30_000 }, async (t) => {
+test('the loss of a lock interrupts calls behind a promise or a released lock', { timeout: 30_000 }, async (t) => {
   const client = connect(t, member);
   /** @type {Awaited<ReturnType<typeof hold>>[]} */
   const inner = [];
   await assert.rejects(client.lock('indirect', async ({ path, token }) => {
-    inner.push(await fromTimer(() => hold(client, 'indirect-timer')));
+    inner.push(await sleep(1).then(() => hold(client, 'indirect-promise')));
     inner.push(await client.lock('indirect-released', () => hold(client, 'indirect-inner'), PATIENT));
     await Promise.allSettled([...inner.map(({ result }) => result), member.api('locks/evict', { path, token })]);
   }, PATIENT), { reason: 'evicted' });
   for (const { result } of inner) await assert.rejects(result, { kind: 'interrupted', reason: 'aborted' });
 });
 
-test('the loss of a lock does not interrupt change listeners, or functions that were bound outside it', async (t) => {
+test('the loss of a lock does not interrupt the timers and listeners that its holder has started', async (t) => {
   const client = connect(t, member);
   /** @type {ReturnType<typeof hold>[]} */
   const detached = [];
-  const bound = AsyncResource.bind(() => detached.push(hold(client, 'detached/bound')));
   await assert.rejects(client.lock('starter', async ({ path, token, signal }) => {
-    bound();
+    setImmediate(() => detached.push(hold(client, 'detached/timer')));
     const settings = await client.settings('detached');
     settings.onChange(() => detached.push(hold(client, 'detached/listener')));
     await member.api('config', { application: 'detached', changes: [{ key: 'a', value: 'b' }] });
