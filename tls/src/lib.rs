@@ -74,6 +74,7 @@ pub const HTTP2: &[u8] = b"h2";
 
 #[cfg(feature = "ring")]
 fn provider() -> Result<Arc<CryptoProvider>, LoadError> {
+    #[allow(deprecated, reason = "rustls 0.23.48 and later prefer a provider with post-quantum algorithms")]
     let mut provider = rustls::crypto::ring::default_provider();
     // Prefer AES-128: it matches the strength of the key exchange and is faster than AES-256.
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);

@@ -81,6 +81,7 @@ impl ClientTls {
 /// Makes ring the process's provider, without which reqwest panics. An application may have installed its own.
 pub(crate) fn install_provider() {
     #[cfg(feature = "https")]
+    #[allow(deprecated, reason = "rustls 0.23.48 and later prefer a provider with post-quantum algorithms")]
     drop(rustls::crypto::ring::default_provider().install_default());
 }
 
