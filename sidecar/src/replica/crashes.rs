@@ -4,12 +4,11 @@
 //! the next holder learns the delay with its turn, even if it was not waiting yet. Nothing here is replicated.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::HashMap,
     hash::{BuildHasher, RandomState},
 };
 
-use quorate_proto::queue::Label;
-use quorate_tree::{Change, Command, Op, Tree, name_of, parent_of};
+use quorate_tree::{Command, Op, Tree};
 
 use super::LEADER_STREAM;
 
@@ -54,25 +53,16 @@ impl Expiry {
 }
 
 impl Crashes {
-    /// Records the holders that a command has removed by expiring their session.
-    pub(super) fn apply(&mut self, now_ms: i64, expiry: Option<Expiry>, changes: &[Change], tree: &Tree) {
+    /// Records a command. `vacated` lists the queues from which it has removed a holder by expiring its session.
+    pub(super) fn apply(&mut self, now_ms: i64, expiry: Option<Expiry>, vacated: &[&str]) {
         self.now_ms = now_ms;
         let Some(expiry) = expiry else { return };
         if (now_ms - self.pruned_ms).abs() > DELAY_MAX_MS {
             self.queues.retain(|_, series| series.is_recent(now_ms));
             self.pruned_ms = now_ms;
         }
-        let mut first = BTreeMap::new();
-        for change in changes {
-            if let Change::Deleted { path, .. } = change
-                && let Some(own) = position(name_of(path))
-            {
-                first.entry(parent_of(path)).and_modify(|first| *first = own.min(*first)).or_insert(own);
-            }
-        }
-        for (queue, own) in first {
-            let was_holder = tree.ephemeral_children(queue).filter_map(position).all(|other| other > own);
-            if was_holder && self.queues.len() < QUEUES_MAX {
+        for queue in vacated {
+            if self.queues.len() < QUEUES_MAX {
                 self.queues.entry(self.hasher.hash_one(queue)).or_default().record(expiry, now_ms);
             }
         }
@@ -103,11 +93,6 @@ impl Series {
     fn is_recent(self, now_ms: i64) -> bool {
         self.count > 0 && (now_ms - self.start_ms).abs() <= DELAY_MAX_MS
     }
-}
-
-/// The sort key of a contender of a lock or election.
-fn position(name: &str) -> Option<&str> {
-    Label::LOCK.contender(name).map(|(_, key)| key)
 }
 
 #[cfg(test)]

@@ -38,8 +38,8 @@ pub(crate) fn contender(name: &str) -> Option<(Label, &str)> {
     Label::LOCK.contender(name).or(Label::LEASE.contender(name))
 }
 
-/// Counts the queues from which `changes` have removed a holder.
-pub(super) fn count_removed(changes: &[Change], tree: &Tree) -> usize {
+/// Returns the queues from which `changes` have removed a holder.
+pub(super) fn vacated<'a>(changes: &'a [Change], tree: &Tree) -> Vec<&'a str> {
     let mut first = BTreeMap::new();
     for change in changes {
         if let Change::Deleted { path, .. } = change
@@ -53,7 +53,7 @@ pub(super) fn count_removed(changes: &[Change], tree: &Tree) -> usize {
         let blocks = |(other, other_key): (Label, &str)| other_key < *key && !(other.is_reader() && label.is_reader());
         *label == Label::LEASE || !tree.ephemeral_children(queue).filter_map(contender).any(blocks)
     });
-    first.len()
+    first.into_keys().collect()
 }
 
 /// Returns the path of a contender's lock, its fencing token and what it says about itself.

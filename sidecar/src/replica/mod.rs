@@ -302,10 +302,12 @@ impl Replica {
                         self.metrics.locks_evicted.increment();
                         eviction.log();
                     }
+                    let mut vacated = Vec::new();
                     if expiry.is_some() {
-                        self.metrics.locks_expired.add(holders::count_removed(&changes, &tree) as u64);
+                        vacated = holders::vacated(&changes, &tree);
+                        self.metrics.locks_expired.add(vacated.len() as u64);
                     }
-                    attached.watches.turns.crashes.apply(command.stamp_ms, expiry, &changes, &tree);
+                    attached.watches.turns.crashes.apply(command.stamp_ms, expiry, &vacated);
                     if let (Op::Leave { path }, [_, ..]) = (&command.op, &changes[..])
                         && let Some(Completion::Write { queue, .. }) = &completion
                     {
