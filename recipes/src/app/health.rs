@@ -40,10 +40,10 @@ pub enum NotReady {
     /// The service is shutting down.
     #[error("readiness check failed: the instance is shutting down; use another instance")]
     Leaving,
-    /// An operator has overridden the status.
+    /// An operator has overridden the status, or has not yet replaced an initial status other than [`Status::Up`].
     #[error(
-        "readiness check failed: an operator set the status to {}; undo that with \
-         `quorate service enable {service} {id}`",
+        "readiness check failed: {} {}; undo that with `quorate service enable {service} {id}`",
+        if *.is_initial { "the initial status is" } else { "an operator set the status to" },
         .status.as_str()
     )]
     #[non_exhaustive]
@@ -54,6 +54,8 @@ pub enum NotReady {
         service: String,
         /// The id of the instance.
         id: String,
+        /// Whether the instance has started with that status.
+        is_initial: bool,
     },
     /// The application has set a status other than [`Status::Up`], or the instance is disabled or has weight 0.
     #[error(

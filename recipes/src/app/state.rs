@@ -72,7 +72,8 @@ impl State {
         if status != Status::Up {
             let service = self.service.clone();
             let id = self.id.clone();
-            return (status, Some(NotReady::Overridden { status, service, id }));
+            let is_initial = self.overridden.status.is_none();
+            return (status, Some(NotReady::Overridden { status, service, id, is_initial }));
         }
         let own = if self.is_switched_off { Status::OutOfService } else { self.own };
         if own != Status::Up {

@@ -1,28 +1,37 @@
 //! Reads a directory with one file for each setting, such as a mounted Kubernetes Secret.
 
-use std::{fs, io, path::Path};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
 
 use super::{DEPTH_MAX, Document, FILE_BYTES_MAX, FileError, FileSetting, SETTINGS_MAX, read_bytes, text};
 use crate::config::{key::append, placeholders::escape};
 
 /// Reads a directory as Spring's `configtree:` does. The path of each file is a key, and its content is the literal
-/// value. Files that are not text, such as key stores, are skipped.
+/// value. Also returns the files that it has skipped because they are not text, such as key stores and dangling links.
 ///
 /// # Errors
 /// Returns an error if the directory or one of its files cannot be read, or if they exceed a limit.
-pub fn read_tree(directory: &Path) -> Result<Document, FileError> {
+pub fn read_tree(directory: &Path) -> Result<(Document, Vec<PathBuf>), FileError> {
     let mut settings = Vec::new();
-    collect(directory, "", &mut settings)?;
-    Ok(Document { path: directory.to_owned(), on_profile: Vec::new(), settings })
+    let mut skipped = Vec::new();
+    collect(directory, "", &mut settings, &mut skipped)?;
+    Ok((Document { path: directory.to_owned(), on_profile: Vec::new(), settings }, skipped))
 }
 
-fn collect(directory: &Path, parent: &str, settings: &mut Vec<FileSetting>) -> Result<(), FileError> {
+fn collect(
+    directory: &Path,
+    parent: &str,
+    settings: &mut Vec<FileSetting>,
+    skipped: &mut Vec<PathBuf>,
+) -> Result<(), FileError> {
     let entries = fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
     for entry in entries.map_err(|error| FileError::io(directory, error))? {
         let name = entry.file_name().to_string_lossy().into_owned();
         let path = entry.path();
         let key = append(parent, &name);
-        if settings.len() >= SETTINGS_MAX || key.matches('.').count() > DEPTH_MAX {
+        if settings.len() + skipped.len() >= SETTINGS_MAX || key.matches('.').count() > DEPTH_MAX {
             return Err(FileError::new(&path, None, "there are too many files or levels; import a smaller directory"));
         }
         // Kubernetes keeps the real files in such directories, and links to them.
@@ -30,7 +39,7 @@ fn collect(directory: &Path, parent: &str, settings: &mut Vec<FileSetting>) -> R
             continue;
         }
         if path.is_dir() {
-            collect(&path, &key, settings)?;
+            collect(&path, &key, settings, skipped)?;
         } else if path.is_file()
             && let Some(text) = text::decode(&read_bytes(&path)?)
         {
@@ -40,6 +49,8 @@ fn collect(directory: &Path, parent: &str, settings: &mut Vec<FileSetting>) -> R
             let line = text.strip_suffix('\n').filter(|line| !line.contains('\n'));
             let value = line.map_or(&*text, |line| line.strip_suffix('\r').unwrap_or(line));
             settings.push(FileSetting { key, value: escape(value), line: 0 });
+        } else {
+            skipped.push(path);
         }
     }
     Ok(())

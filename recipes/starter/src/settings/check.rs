@@ -13,7 +13,7 @@ use quorate_recipes::{
 
 use super::{
     keys::{self, Scope},
-    value::read,
+    value::{maven_property, read},
 };
 use crate::Result;
 
@@ -131,6 +131,10 @@ fn mistake(setting: &Setting<'_>, names: Option<&Names>) -> Option<String> {
         return (is_ours(key) && !is_empty_section)
             .then(|| format!("unknown setting {key} (from {origin}); did you mean {}?", keys::nearest(key)));
     };
+    // This also finds the elements of lists and maps.
+    if let Some(mistake) = maven_property(setting).filter(|_| matches!(origin, Origin::File { .. })) {
+        return Some(mistake);
+    }
     let names = names.filter(|_| setting.value != Some(""))?;
     let (group, name) = known.owner.filter(|owner| !names.0.contains_key(owner))?;
     let advice = match names.nearest(group, &name) {

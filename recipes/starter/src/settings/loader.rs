@@ -72,7 +72,11 @@ impl<'a> Loader<'a> {
         };
         let mut groups = match (list("spring.config.location")?, &sources.file) {
             (Some(entries), _) => loader.parse(&entries, Path::new("")),
-            (None, Some(file)) => vec![Location::with_other_formats(file)],
+            (None, Some(file)) => {
+                let name = list("spring.config.name")?.map(|_| format!("spring.config.name for {}", file.display()));
+                loader.loaded.ignored.extend(name);
+                vec![Location::with_other_formats(file)]
+            }
             (None, None) => loader.parse(&[DEFAULT_LOCATIONS.into()], Path::new("")),
         };
         for key in ["spring.config.additional-location", "spring.config.import"] {
@@ -134,7 +138,10 @@ impl<'a> Loader<'a> {
             Kind::Tree(pattern) if profile.is_none() => {
                 for directory in location.directories(pattern)? {
                     if self.visit(&directory, is_conditional) {
-                        documents.push(files::read_tree(&directory)?);
+                        let (document, skipped) = files::read_tree(&directory)?;
+                        documents.push(document);
+                        let skipped = skipped.iter().map(|path| format!("{path:?} (not a UTF-8 text file)"));
+                        self.loaded.ignored.extend(skipped);
                     }
                 }
             }

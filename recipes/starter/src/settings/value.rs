@@ -1,6 +1,6 @@
 //! Reads one of the starter's keys.
 
-use quorate_recipes::Config;
+use quorate_recipes::{Config, config::Setting};
 use serde::de::DeserializeOwned;
 
 use crate::Result;
@@ -10,18 +10,23 @@ pub(super) fn read<T: DeserializeOwned>(config: &Config, key: &str) -> Result<Op
     let snapshot = config.snapshot();
     // Binding first records the use of the key.
     let bound = snapshot.get::<Option<T>>(key);
+    if let Some(mistake) = snapshot.setting(key).as_ref().and_then(maven_property) {
+        return Err(mistake.into());
+    }
     match snapshot.setting(key).map(|setting| (setting.value, setting.origin)) {
         Some((Some(value), _)) if value.trim().is_empty() => Ok(None),
         // These would be valid in a path or a namespace, and separate this replica from the others.
         Some((Some(value), origin)) if value.contains("${") => {
             Err(format!("cannot resolve a placeholder in {key} (from {origin}); set what it refers to").into())
         }
-        Some((Some(value), origin)) if value.len() > 2 && value.starts_with('@') && value.ends_with('@') => {
-            Err(format!(
-                "{key} (from {origin}) is a Maven property such as @name@; replace it, because only Maven's build does"
-            )
-            .into())
-        }
         _ => Ok(bound?),
     }
+}
+
+/// Describes a value, or an element of a comma-separated list, that Maven's build would have replaced.
+pub(super) fn maven_property(Setting { key, value, origin, .. }: &Setting<'_>) -> Option<String> {
+    let is_property = |text: &str| text.len() > 2 && text.starts_with('@') && text.ends_with('@');
+    (*value)?.split(',').map(str::trim).any(is_property).then(|| {
+        format!("{key} (from {origin}) is a Maven property such as @name@; replace it, because only Maven's build does")
+    })
 }

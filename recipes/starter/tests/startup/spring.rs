@@ -57,6 +57,20 @@ async fn secrets_are_literal_and_json_overrides_variables() {
 }
 
 #[tokio::test]
+async fn secrets_that_cannot_be_read_as_text_are_named() {
+    let (ensemble, _client) = ensemble().await;
+    let secrets = tempfile::tempdir().unwrap();
+    std::fs::write(secrets.path().join("latin1"), b"p\xe4ss").unwrap();
+    std::os::unix::fs::symlink("missing", secrets.path().join("dangling")).unwrap();
+    let file = format!("spring.config.import: configtree:{}/", secrets.path().display());
+
+    let orders = Process::spawn(&ensemble.endpoint(1), &file, &[]);
+
+    let warning = orders.logged("ignores these Spring settings").await;
+    assert!(warning.contains("latin1") && warning.contains("dangling"), "{warning}");
+}
+
+#[tokio::test]
 async fn unresolved_placeholder_can_stay_literal() {
     let (ensemble, _client) = ensemble().await;
 
@@ -141,6 +155,7 @@ async fn instance_starts_with_its_initial_status_until_an_operator_enables_it() 
     assert_eq!(instance.effective_status(), Status::OutOfService);
     assert!(instance.id().starts_with("orders-1") && instance.id().len() == "orders-10-".len() + 36);
     assert_eq!(orders.post("/setting", "id").await, instance.id());
+    orders.logged("the initial status is OUT_OF_SERVICE").await;
 
     let registry = Registry::curator(&client, "/apps", PayloadProfile::Spring);
     registry.set_status("orders", instance.id(), Status::Up).await.unwrap();
