@@ -113,7 +113,7 @@ impl Merger {
         for (root, path) in paths {
             self.define_node(root, path);
         }
-        let changed = self.merge();
+        let changed = self.merge(revision);
         self.log_documents(&changed);
         if let Some(placeholders) = &mut self.placeholders {
             placeholders.update(&mut self.snapshot, &changed);
@@ -161,7 +161,7 @@ impl Merger {
     }
 
     /// Applies the layers to the dirty groups, and returns the keys that have changed.
-    fn merge(&mut self) -> Vec<Key> {
+    fn merge(&mut self, revision: u64) -> Vec<Key> {
         let mut dirty = std::mem::take(&mut self.dirty);
         let with_env = !dirty.is_disjoint(&self.env_groups);
         if with_env {
@@ -195,10 +195,9 @@ impl Merger {
             let key = Arc::new(key);
             let group = self.groups.entry(group_of(&key)).or_default();
             group.effective.push(key.clone());
-            if entry.origin.if_local().is_some() {
-                let nodes = group.definitions.iter().filter(|(_, other)| other.origin.if_local().is_none());
-                entry.overrides_node = nodes.map(|(_, node)| node.layer).any(|layer| layer < entry.layer);
-            }
+            let nodes = group.definitions.iter().filter(|(_, other)| other.origin.if_local().is_none());
+            entry.overrides_node =
+                nodes.map(|(_, node)| node.layer).any(|layer| layer < entry.layer).then_some(revision);
             let is_same = |old: &Entry| {
                 old.raw == entry.raw
                     && old.origin == entry.origin

@@ -60,17 +60,25 @@ impl ReplicaReport {
         (unbound.since < revision && revision <= self.revision).then_some(true)
     }
 
-    /// What the stored value of a key does in this replica, once it has applied the edit with this revision. Returns
-    /// `None` if it has not reported that.
+    /// What the value of a key in one of the `edited` contexts does in this replica, once it has applied the edit with
+    /// this revision. Returns `None` if it has not reported that.
     #[doc(hidden)]
-    pub fn effect(&self, key: &str, revision: u64) -> Option<Effect> {
-        let UnboundKeys { unread, overridden, .. } = self.unbound.as_ref()?;
+    pub fn effect(&self, key: &str, edited: &[String], revision: u64) -> Option<Effect> {
+        let UnboundKeys { unread, overridden, overriding, truncated, .. } = self.unbound.as_ref()?;
         let scope = Key::parse(key).scope();
-        let is_in = |keys: &[String]| keys.iter().any(|listed| Key::parse(listed).scope() == scope);
-        if is_in(overridden) {
+        let is_same = |listed: &String| Key::parse(listed).scope() == scope;
+        let is_above_edit = |path: &String| {
+            let mut above = self.contexts.iter().take_while(|context| !edited.contains(context));
+            above.any(|context| path.starts_with(&join(context, "")))
+        };
+        if overridden.iter().any(is_same) {
             Some(Effect::Overridden)
-        } else if is_in(unread) {
+        } else if overriding.iter().any(|(listed, path)| is_above_edit(path) && is_same(listed)) {
+            Some(Effect::Shadowed)
+        } else if unread.iter().any(is_same) {
             Some(Effect::NeedsRestart)
+        } else if *truncated >= Some(revision) {
+            Some(Effect::Unknown)
         } else {
             self.binds(key, revision).map(|binds| if binds { Effect::InUse } else { Effect::Unused })
         }
@@ -86,6 +94,10 @@ pub enum Effect {
     Unused,
     /// It has read the value.
     InUse,
+    /// Another context hides the value.
+    Shadowed,
+    /// Its report is too small for all of its keys.
+    Unknown,
     /// It has read only an earlier value.
     NeedsRestart,
     /// A local source hides the value.
@@ -94,7 +106,7 @@ pub enum Effect {
 
 /// The keys whose stored values have no effect in a replica. It reads a key with `live`, `bind`, `get` or `text`,
 /// directly or through a placeholder.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct UnboundKeys {
     /// The list is complete for the keys that have changed after this revision.
@@ -108,6 +120,13 @@ pub struct UnboundKeys {
     /// report them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub overridden: Vec<String>,
+    /// The changed keys that several of its contexts set, each with the path of the node that has precedence. Replicas before
+    /// version 0.5.0 do not report them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub overriding: BTreeMap<String, String>,
+    /// If `unread`, `overridden` and `overriding` exceed their size limit, the latest revision whose keys may be missing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub truncated: Option<u64>,
 }
 
 /// Whether a replica uses the current settings.
@@ -182,20 +201,9 @@ pub async fn replica_reports(
     root: &str,
     application: Option<&str>,
 ) -> Result<Vec<ReplicaReport>, ConfigError> {
-    client.sync(root).await?;
-    let all = reports_path(root, None);
-    let mut nodes = Vec::new();
-    for subtree in readable_subtrees(client, &reports_path(root, application)).await? {
-        nodes.extend(walk(client, &subtree, if subtree == all { 2 } else { 1 }).await?);
-    }
-    let mut reports = Vec::new();
+    let mut reports = read_reports(client, root, application).await?;
     let mut revisions = BTreeMap::new();
-    for (path, node) in nodes.into_iter().filter(|(path, _)| parent(parent(path)) == all) {
-        let Some(session) = node.stat.ephemeral_owner else { continue };
-        let Ok(mut report) = serde_json::from_slice::<ReplicaReport>(&node.data) else { continue };
-        if reports_path(root, Some(&report.application)) != parent(&path) {
-            report.application = name(parent(&path)).replace("%2F", "/");
-        }
+    for report in &mut reports {
         let mut current = 0;
         // A report must not make its reader walk other parts of the tree.
         for context in report.contexts.iter().filter(|context| context.starts_with(&join(root, ""))) {
@@ -204,16 +212,46 @@ pub async fn replica_reports(
                 btree_map::Entry::Vacant(slot) => *slot.insert(revision_of(client, context).await?),
             });
         }
-        report.session = session.0;
         report.state = match (report.revision < current, report.rejected.is_empty()) {
             (true, _) => ReplicaState::Pending,
             (false, true) => ReplicaState::Applied,
             (false, false) => ReplicaState::Rejected,
         };
-        reports.push(report);
     }
     reports
         .sort_by(|a, b| (&a.application, &a.host, a.pid, a.session).cmp(&(&b.application, &b.host, b.pid, b.session)));
+    Ok(reports)
+}
+
+/// The applications with a replica that reads one of these contexts, as far as the client may read their reports.
+///
+/// # Errors
+/// Returns an error if the client may read no report, or if a request fails.
+#[doc(hidden)]
+pub async fn readers(client: &Client, root: &str, contexts: &[String]) -> Result<BTreeSet<String>, ConfigError> {
+    let mut reports = read_reports(client, root, None).await?;
+    reports.retain(|report| report.contexts.iter().any(|context| contexts.contains(context)));
+    Ok(reports.into_iter().map(|report| report.application).collect())
+}
+
+/// Reads the reports without determining their states.
+async fn read_reports(client: &Client, root: &str, application: Option<&str>) -> quorate::Result<Vec<ReplicaReport>> {
+    client.sync(root).await?;
+    let all = reports_path(root, None);
+    let mut nodes = Vec::new();
+    for subtree in readable_subtrees(client, &reports_path(root, application)).await? {
+        nodes.extend(walk(client, &subtree, if subtree == all { 2 } else { 1 }).await?);
+    }
+    let mut reports = Vec::new();
+    for (path, node) in nodes.into_iter().filter(|(path, _)| parent(parent(path)) == all) {
+        let Some(session) = node.stat.ephemeral_owner else { continue };
+        let Ok(mut report) = serde_json::from_slice::<ReplicaReport>(&node.data) else { continue };
+        if reports_path(root, Some(&report.application)) != parent(&path) {
+            report.application = name(parent(&path)).replace("%2F", "/");
+        }
+        report.session = session.0;
+        reports.push(report);
+    }
     Ok(reports)
 }
 

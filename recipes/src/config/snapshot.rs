@@ -129,8 +129,8 @@ pub(super) struct Entry {
     pub(super) references: Option<Arc<BTreeSet<Key>>>,
     /// The precedence of its context or environment. Higher layers override lower ones.
     pub(super) layer: usize,
-    /// Whether it comes from a local source, and hides the value of a node.
-    pub(super) overrides_node: bool,
+    /// If it hides the value of a node in a lower layer, the last revision at which either may have changed.
+    pub(super) overrides_node: Option<u64>,
 }
 
 // Values may be secret.
@@ -150,7 +150,7 @@ impl Entry {
             local_reference: None,
             references: None,
             layer,
-            overrides_node: false,
+            overrides_node: None,
         }
     }
 

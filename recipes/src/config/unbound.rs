@@ -3,24 +3,23 @@
 //! A changed key has no effect if no [binding](super::usage) reads it, or if none has read it since the change. A live
 //! value reads every change, so the latter means that the application has read the key only at startup.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
-use super::{
-    ConfigSnapshot,
-    key::Key,
-    report::UnboundKeys,
-    snapshot::{Entry, Text},
-};
+use super::{ConfigSnapshot, Origin, key::Key, report::UnboundKeys, snapshot::Text};
 
-/// The total size of the changed keys in a report, and separately of the overridden ones.
+/// The total size of the unbound keys in a report. A shared context has many that are meant for other applications.
 const UNBOUND_BYTES_MAX: usize = 2048;
+/// The total size of the other keys in a report.
+const INEFFECTIVE_BYTES_MAX: usize = 32 * 1024;
 
 /// Follows the keys that have changed since the replica started, and that it has not read since.
 pub(super) struct UnboundTracker {
     snapshot: Arc<ConfigSnapshot>,
     keys: BTreeMap<Key, Change>,
-    /// Keys that changed up to this revision may be missing.
+    /// Unbound keys that changed up to this revision may be missing.
     since: u64,
+    /// The revision at which the replica started.
+    first: u64,
 }
 
 struct Change {
@@ -34,7 +33,7 @@ struct Change {
 
 impl UnboundTracker {
     pub(super) fn new(snapshot: Arc<ConfigSnapshot>) -> Self {
-        Self { since: snapshot.revision(), snapshot, keys: BTreeMap::new() }
+        Self { since: snapshot.revision(), first: snapshot.revision(), snapshot, keys: BTreeMap::new() }
     }
 
     /// Takes in a snapshot that all live values have processed.
@@ -53,7 +52,8 @@ impl UnboundTracker {
         self.snapshot = snapshot;
     }
 
-    /// Returns the most recently changed keys that have no effect and fit into a report, and forgets all other keys.
+    /// Returns the keys that have no effect and fit into a report, the most recently changed first. Forgets those that
+    /// have an effect, and the unbound ones that do not fit.
     pub(super) fn report(&mut self) -> Option<UnboundKeys> {
         let snapshot = &*self.snapshot;
         let mut changes: Vec<_> = std::mem::take(&mut self.keys).into_iter().collect();
@@ -68,41 +68,56 @@ impl UnboundTracker {
                 *latest = read.max(*latest);
             }
         }
-        changes.sort_by_key(|(_, change)| std::cmp::Reverse(change.revision));
-        let mut report =
-            UnboundKeys { since: 0, keys: Vec::new(), unread: Vec::new(), overridden: overridden(snapshot) };
+        changes.sort_by_key(|(_, change)| Reverse(change.revision));
+        let mut report = UnboundKeys::default();
+        let mut unbound_bytes = 0;
         let mut bytes = 0;
+        let mut truncated = None;
+        let mut fits = |size, revision| {
+            bytes += size;
+            if bytes > INEFFECTIVE_BYTES_MAX {
+                truncated = truncated.max(Some(revision));
+            }
+            bytes <= INEFFECTIVE_BYTES_MAX
+        };
         for (key, change) in changes {
             let entry = snapshot.at(&key);
+            let written = entry.map_or_else(|| key.to_string(), |entry| entry.written.clone());
             let indirect = key.prefixes().filter_map(|scope| *referenced.get(&scope)?);
-            let list = match indirect.chain(usage.last_read(&key)).max() {
-                None if entry.is_some_and(|entry| entry.origin.if_local().is_none()) => &mut report.keys,
+            match indirect.chain(usage.last_read(&key)).max() {
+                None if entry.is_some_and(|entry| entry.origin.if_local().is_none()) => {
+                    unbound_bytes += size(&written);
+                    if unbound_bytes > UNBOUND_BYTES_MAX {
+                        self.since = self.since.max(change.revision);
+                        continue;
+                    }
+                    report.keys.push(written);
+                }
                 Some(read) if read <= change.after && entry.map(|entry| &entry.value) != change.in_use.as_ref() => {
-                    &mut report.unread
+                    report.unread.extend(fits(size(&written), change.revision).then_some(written));
                 }
                 _ => continue,
-            };
-            let written = entry.map_or_else(|| key.to_string(), |entry| entry.written.clone());
-            bytes += size(&written);
-            if bytes > UNBOUND_BYTES_MAX {
-                self.since = self.since.max(change.revision);
-                break;
             }
-            list.push(written);
             self.keys.insert(key, change);
         }
-        Some(UnboundKeys { since: self.since, ..report })
+        let mut overrides: Vec<_> =
+            snapshot.entries.values().filter_map(|entry| Some((entry.overrides_node?, entry))).collect();
+        overrides.sort_by_key(|(revision, _)| Reverse(*revision));
+        for (revision, entry) in overrides {
+            let key = &entry.written;
+            match &entry.origin {
+                // A profile can override every key, so these would be too many.
+                Origin::Node { .. } if revision == self.first => {}
+                Origin::Node { path } => {
+                    report
+                        .overriding
+                        .extend(fits(size(key) + size(path), revision).then(|| (key.clone(), path.clone())));
+                }
+                _ => report.overridden.extend(fits(size(key), revision).then(|| key.clone())),
+            }
+        }
+        Some(UnboundKeys { since: self.since, truncated, ..report })
     }
-}
-
-fn overridden(snapshot: &ConfigSnapshot) -> Vec<String> {
-    let mut bytes = 0;
-    let fits = |entry: &&Arc<Entry>| {
-        bytes += size(&entry.written);
-        bytes <= UNBOUND_BYTES_MAX
-    };
-    let entries = snapshot.entries.values().filter(|entry| entry.overrides_node);
-    entries.take_while(fits).map(|entry| entry.written.clone()).collect()
 }
 
 fn size(key: &str) -> usize {

@@ -199,5 +199,5 @@ async fn changed_startup_key_is_reported_as_needing_a_restart() {
 
 async fn effect(client: &Client, root: &str, key: &str) -> Option<Effect> {
     let report = replica_reports(client, root, None).await.unwrap().pop()?;
-    report.effect(key, report.revision)
+    report.effect(key, &report.contexts, report.revision)
 }

@@ -1,6 +1,6 @@
 //! Prints, commits and awaits an edit, for all commands that change settings.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use clap::Args;
 use quorate::Client;
@@ -10,7 +10,7 @@ use serde_json::json;
 use super::{
     differences::differences,
     health::{Health, HealthOptions},
-    replicas,
+    replicas::{self, Scope},
     rollout::{Rollout, Verdict},
     secrets::Secrets,
     target::Target,
@@ -108,9 +108,22 @@ impl Wait {
         let changes = edit.preview()?;
         let format = target.ensemble.output;
         // Fail before the change if its effect cannot be observed.
-        let reports = if self.wait { replicas::read(target, client, Some(application)).await? } else { Vec::new() };
+        let applications = match self.wait {
+            true => replicas::concerned(target, client, application, &contexts).await?,
+            false => BTreeSet::new(),
+        };
+        let scope = Scope { applications, contexts, keys };
+        let reports = replicas::read(target, client, &scope.applications).await?;
+        if let Some(other) = reports.iter().find(|report| report.application == application)
+            && !reports.iter().any(|report| scope.includes(report))
+        {
+            warn(format_args!(
+                "the replicas of {application} read other contexts, such as {}",
+                other.contexts.join(" and ")
+            ));
+        }
         let health = match self.rollback_on_failure && !changes.is_empty() {
-            true => self.health.start(target, client, application, &contexts, &reports).await?,
+            true => self.health.start(target, client, application, &scope, &reports).await?,
             false => None,
         };
         if format == Format::Table {
@@ -129,7 +142,7 @@ impl Wait {
         }
         if let Some(stop) = stop {
             // A closed standard output must not prevent a rollback.
-            let rollout = Rollout::new(target, client, application, &committed, contexts, keys, &reports);
+            let rollout = Rollout::new(target, client, application, &committed, scope, &reports);
             self.follow(rollout, health, stop).await?;
         } else if format == Format::Json {
             output::json(&json!({ "revision": committed.revision, "changes": committed.changes }))?;
@@ -150,6 +163,7 @@ impl Wait {
         let mut rollback = None;
         let result = match verdict {
             Verdict::Applied => {
+                rollout.departures().into_iter().for_each(warn);
                 let untested = rollout.untested();
                 if self.rollback_on_failure && !untested.is_empty() {
                     warn(format_args!(

@@ -12,7 +12,10 @@ use quorate::{Client, Stat};
 use quorate_recipes::{Discovery, Instance, ServiceView, config::ReplicaReport, discovery::Status};
 use tokio::time::Instant;
 
-use super::target::{SHARED, Target};
+use super::{
+    replicas::Scope,
+    target::{SHARED, Target},
+};
 use crate::{
     commands::inspect::failure,
     ensemble::duration,
@@ -83,25 +86,24 @@ enum Presence {
 }
 
 impl HealthOptions {
-    /// Records the instances before an edit of `contexts`. Returns `None` if there is nothing to watch.
+    /// Records the instances before an edit. Returns `None` if there is nothing to watch.
     pub(super) async fn start(
         &self,
         target: &Target,
         client: &Client,
         application: &str,
-        contexts: &[String],
+        scope: &Scope,
         reports: &[ReplicaReport],
     ) -> Result<Option<Health>, Failure> {
         if self.health_window.is_zero() {
             return Ok(None);
         }
         let sessions = |is_reader| {
-            let reads =
-                move |report: &&ReplicaReport| report.contexts.iter().any(|one| contexts.contains(one)) == is_reader;
+            let reads = move |report: &&ReplicaReport| scope.includes(report) == is_reader;
             reports.iter().filter(reads).map(|report| report.session).collect::<BTreeSet<_>>()
         };
         let unaffected = &sessions(false) - &sessions(true);
-        let services = target.ensemble.within(self.services(client, application, &unaffected)).await?;
+        let services = target.ensemble.within(self.services(client, &scope.applications, &unaffected)).await?;
         let mut services = services.map_err(|failure| {
             failure
                 .context("cannot watch the health of the instances, so nothing was changed")
@@ -121,17 +123,17 @@ impl HealthOptions {
     async fn services(
         &self,
         client: &Client,
-        application: &str,
+        applications: &BTreeSet<String>,
         unaffected: &BTreeSet<u64>,
     ) -> Result<Vec<Service>, Failure> {
         let discovery = Discovery::curator(client, &self.service_root);
-        let names = match (&self.service[..], application) {
-            ([], SHARED) => {
+        let names = match &self.service[..] {
+            [] if applications.contains(SHARED) => {
                 let list = discovery.watch_services().await.map_err(failure)?;
                 list.services().1.into_iter().map(|service| service.name).collect()
             }
-            ([], _) => vec![application.to_owned()],
-            (names, _) => names.to_vec(),
+            [] => applications.iter().cloned().collect(),
+            names => names.to_vec(),
         };
         let start = async |name: &String| {
             let view = discovery.service(name).grace(Duration::ZERO).watch().await.map_err(failure)?;

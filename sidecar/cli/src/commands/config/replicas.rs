@@ -1,7 +1,10 @@
 //! Reads and prints what replicas report about their settings.
 
+use std::collections::BTreeSet;
+
+use futures_util::future::try_join_all;
 use quorate::{Client, Error, SessionId};
-use quorate_recipes::config::{Effect, ReplicaReport, ReplicaState, replica_reports};
+use quorate_recipes::config::{Effect, ReplicaReport, ReplicaState, readers, replica_reports};
 use quorate_reports::{Area, omission};
 use serde_json::{Value, json};
 
@@ -11,18 +14,57 @@ use crate::{
     output,
 };
 
-/// The reports of an application's replicas. All replicas read the shared settings, so that requires access to all reports.
+/// What an edit concerns.
+pub(super) struct Scope {
+    /// The applications whose reports are read.
+    pub(super) applications: BTreeSet<String>,
+    pub(super) contexts: Vec<String>,
+    pub(super) keys: Vec<String>,
+}
+
+impl Scope {
+    pub(super) fn includes(&self, report: &ReplicaReport) -> bool {
+        report.contexts.iter().any(|context| self.contexts.contains(context))
+    }
+}
+
+/// The applications that an edit of `contexts` concerns: the one that it names, and those that read a context under a
+/// name of their own choice, such as a `default-context`.
+pub(super) async fn concerned(
+    target: &Target,
+    client: &Client,
+    application: &str,
+    contexts: &[String],
+) -> Result<BTreeSet<String>, Failure> {
+    let mut applications = BTreeSet::from([application.to_owned()]);
+    if application != SHARED {
+        applications.extend(target.within(readers(client, &target.root, contexts)).await?);
+    }
+    Ok(applications)
+}
+
+/// The reports of these applications' replicas. Any replica may read the shared settings, so that requires access to all
+/// reports.
 pub(super) async fn read(
     target: &Target,
     client: &Client,
-    application: Option<&str>,
+    applications: &BTreeSet<String>,
 ) -> Result<Vec<ReplicaReport>, Failure> {
-    let application = application.filter(|name| *name != SHARED);
+    let of = |application| target.within(replica_reports(client, &target.root, application));
+    if !applications.contains(SHARED) {
+        return Ok(try_join_all(applications.iter().map(|name| of(Some(name)))).await?.concat());
+    }
     let path = format!("{}-status", target.root);
-    if application.is_none() && !client.readable(&path).await?.subtrees.contains(&path) {
+    if !client.readable(&path).await?.subtrees.contains(&path) {
         return Err(Error::NoAuth { path }.into());
     }
-    target.within(replica_reports(client, &target.root, application)).await
+    of(None).await
+}
+
+/// The names under which `quorate config history` lists the contexts of a replica.
+pub(super) fn histories<'a>(target: &Target, report: &'a ReplicaReport) -> impl Iterator<Item = &'a str> + use<'a> {
+    let root = target.context("", None);
+    report.contexts.iter().filter_map(move |context| context.strip_prefix(&root)?.split(',').next())
 }
 
 /// Like [`read`], for output that is still useful with only some reports. Returns `None` if the caller may read none.
@@ -73,10 +115,12 @@ pub(super) fn table(
         (ReplicaState::Pending, _) => "pending",
         (_, Some(Effect::Overridden)) => "overridden",
         (_, Some(Effect::NeedsRestart)) => "needs restart",
+        (_, Some(Effect::Unknown)) => "unknown",
+        (_, Some(Effect::Shadowed)) => "shadowed",
         (_, Some(Effect::Unused)) => "unused",
         _ => "applied",
     };
-    for word in ["rejected", "pending", "overridden", "needs restart", "unused", "applied"] {
+    for word in ["rejected", "pending", "overridden", "needs restart", "unknown", "shadowed", "unused", "applied"] {
         let before = rows.len();
         rows.extend(reports.iter().filter(|report| state(report) == word).map(|report| {
             let reasons: Vec<_> = report.rejected.iter().map(|rejection| display(&rejection.reason)).collect();

@@ -1,14 +1,17 @@
 //! `quorate config rollback`: reverts changes from the history.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use quorate::Client;
-use quorate_recipes::config::{self, ConfigError, History, HistoryError, KeyChange};
+use quorate_recipes::config::{self, ConfigError, History, HistoryError, KeyChange, replica_reports};
 use serde_json::json;
 
 use super::{
     commit::{Change, Wait},
     differences::differences,
     history::{Scope, heading},
+    replicas,
     target::{SHARED, Target},
 };
 use crate::{
@@ -109,7 +112,9 @@ impl Rollback {
             format!("revision {} is a direct deletion, which may be older than other changes", latest.revision)
         } else {
             output::message(format_args!("the latest change is {}", heading(latest)));
-            self.mention_shared(client, latest.revision).await;
+            if let Err(failure) = self.mention_shared(client, latest.revision).await {
+                output::message(format_args!("warning: cannot check the shared settings: {}", failure.line()));
+            }
             return Ok(latest.revision);
         };
         Err(Failure::new(Exit::Refused, format_args!("cannot roll back: {reason}"))
@@ -117,23 +122,24 @@ impl Rollback {
     }
 
     /// The application also reads the shared settings, so a later change to them is the more likely cause of a failure.
-    async fn mention_shared(&self, client: &Client, revision: u64) {
-        match self.target.within(History::new(client, &self.target.root, SHARED).entries()).await {
-            Ok(entries) => {
-                if let Some(later) = entries.first().filter(|later| later.revision > revision) {
-                    output::message(format_args!(
-                        "warning: the shared settings changed later, in {}; to undo that, run `quorate config rollback \
-                         {SHARED} {}`",
-                        heading(later),
-                        later.revision
-                    ));
-                }
-            }
-            Err(failure) if failure.is(Exit::NotPermitted) => {}
-            Err(failure) => {
-                output::message(format_args!("warning: cannot check the shared settings: {}", failure.line()))
+    async fn mention_shared(&self, client: &Client, revision: u64) -> Result<(), Failure> {
+        let application = &self.scope.application;
+        let target = &self.target;
+        let reports = if_permitted(target.within(replica_reports(client, &target.root, Some(application))).await)?;
+        let read = reports.iter().flat_map(|report| replicas::histories(target, report));
+        for name in read.chain([SHARED]).collect::<BTreeSet<_>>() {
+            let entries = if_permitted(target.within(History::new(client, &target.root, name).entries()).await)?;
+            if let Some(later) = entries.first().filter(|later| later.revision > revision) {
+                let name = output::plain(name.to_owned());
+                output::message(format_args!(
+                    "warning: the shared settings changed later, in {}; to undo that, run `quorate config rollback \
+                     {name} {}`",
+                    heading(later),
+                    later.revision
+                ));
             }
         }
+        Ok(())
     }
 
     async fn refuse_to_empty(&self, client: &Client, changes: &[KeyChange]) -> Result<(), Failure> {
@@ -166,5 +172,12 @@ impl Rollback {
             _ => return error.into(),
         };
         Failure::new(exit, output::plain(cause.to_string())).next(step)
+    }
+}
+
+fn if_permitted<T>(result: Result<Vec<T>, Failure>) -> Result<Vec<T>, Failure> {
+    match result {
+        Err(failure) if failure.is(Exit::NotPermitted) => Ok(Vec::new()),
+        result => result,
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
+    fmt, slice,
     time::Duration,
 };
 
@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     health::{Health, Unhealthy},
-    replicas,
+    replicas::{self, Scope},
     target::{SHARED, Target},
 };
 use crate::{
@@ -32,13 +32,12 @@ pub(super) struct Rollout<'a> {
     pub(super) client: &'a Client,
     pub(super) application: &'a str,
     pub(super) committed: &'a Committed,
-    contexts: Vec<String>,
-    keys: Vec<String>,
+    scope: Scope,
     /// The last reports of the replicas that read one of the contexts.
     pub(super) reports: Vec<ReplicaReport>,
     /// The sessions of the replicas that have accepted the edit. What they reject afterwards is a later edit.
     accepted: BTreeSet<u64>,
-    /// The revision that each session had reported before the edit.
+    /// The revision that each of their sessions had reported before the edit.
     earlier: BTreeMap<u64, u64>,
 }
 
@@ -69,14 +68,14 @@ impl<'a> Rollout<'a> {
         client: &'a Client,
         application: &'a str,
         committed: &'a Committed,
-        contexts: Vec<String>,
-        keys: Vec<String>,
+        scope: Scope,
         earlier: &[ReplicaReport],
     ) -> Self {
-        let earlier = earlier.iter().map(|report| (report.session, report.revision)).collect();
+        let earlier = earlier.iter().filter(|report| scope.includes(report));
+        let earlier = earlier.map(|report| (report.session, report.revision)).collect();
         let reports = Vec::new();
         let accepted = BTreeSet::new();
-        Self { target, client, application, committed, contexts, keys, reports, accepted, earlier }
+        Self { target, client, application, committed, scope, reports, accepted, earlier }
     }
 
     /// Waits up to `timeout` for the replicas, and meanwhile for the window of `health` to pass. It outlasts an outage
@@ -105,7 +104,13 @@ impl<'a> Rollout<'a> {
                         return Ok(None);
                     }
                 }
-                Ok(if is_settled { Some(Verdict::Applied) } else { self.timed_out(started, timeout) })
+                if !is_settled {
+                    return Ok(self.timed_out(started, timeout));
+                }
+                // A replica that has only lost its session can return, and reject the edit.
+                Ok(Some(
+                    self.departures().filter(|_| self.accepted.is_empty()).map_or(Verdict::Applied, Verdict::Pending),
+                ))
             };
             match check.await {
                 Ok(Some(verdict)) => return verdict,
@@ -119,36 +124,49 @@ impl<'a> Rollout<'a> {
 
     /// What the keys of the edit do in a replica, if it has applied them and says so.
     pub(super) fn effect(&self, report: &ReplicaReport) -> Option<Effect> {
-        let effects = self.keys.iter().filter_map(|key| report.effect(key, self.committed.revision));
+        let effects = self.scope.keys.iter().filter_map(|key| self.effect_of(key, report));
         effects.max().filter(|_| report.state == ReplicaState::Applied)
     }
 
-    /// Fails if a replica has accepted the edit, but does not use it.
+    fn effect_of(&self, key: &str, report: &ReplicaReport) -> Option<Effect> {
+        report.effect(key, &self.scope.contexts, self.committed.revision)
+    }
+
+    /// Fails if a replica has accepted the edit, but may not use it.
     pub(super) fn check_effects(&self) -> Result<(), Failure> {
-        let total = self.reports.len();
-        let keys = |effect| {
-            let has =
-                |key: &&String| self.reports.iter().any(|one| one.effect(key, self.committed.revision) == Some(effect));
-            output::plain(self.keys.iter().filter(has).cloned().collect::<Vec<_>>().join(", "))
-        };
-        match (self.count(Effect::Overridden), self.count(Effect::NeedsRestart)) {
-            (0, 0) => Ok(()),
-            (0, count) => Err(Failure::new(
-                Exit::NeedsRestart,
-                format_args!(
-                    "{count} of {total} replicas have not read {} since the change",
-                    keys(Effect::NeedsRestart)
+        let Some(worst) = self.reports.iter().filter_map(|report| self.effect(report)).max() else { return Ok(()) };
+        let has_worst = |key: &&String| self.reports.iter().any(|report| self.effect_of(key, report) == Some(worst));
+        let keys = output::plain(self.scope.keys.iter().filter(has_worst).cloned().collect::<Vec<_>>().join(", "));
+        let replicas = format!("{} of {} replicas", self.count(worst), self.reports.len());
+        let (exit, message, step) = match worst {
+            Effect::Unused | Effect::InUse | Effect::Shadowed => return Ok(()),
+            Effect::Unknown => (
+                Exit::TimedOut,
+                format!(
+                    "cannot tell whether {replicas} use {keys}: they have too many overridden or unread keys to report"
                 ),
-            )
-            .next("the change is stored; restart them, unless they read it on demand")),
-            (count, _) => Err(Failure::new(
+                "check the value in the application",
+            ),
+            Effect::NeedsRestart => (
+                Exit::NeedsRestart,
+                format!("{replicas} have not read {keys} since the change"),
+                "restart them, unless they read it on demand",
+            ),
+            Effect::Overridden => (
                 Exit::Overridden,
-                format_args!("a local source overrides {} in {count} of {total} replicas", keys(Effect::Overridden)),
-            )
-            .next(
-                "the change is stored; remove the environment variable or the entry in their file, and restart them",
-            )),
-        }
+                format!("a local source overrides {keys} in {replicas}"),
+                "change the environment variable or the entry in their file, and restart them",
+            ),
+        };
+        Err(Failure::new(exit, message).next(format!("the change is stored; {step}")))
+    }
+
+    /// Describes the replicas whose sessions have closed or expired before they reported on the edit.
+    pub(super) fn departures(&self) -> Option<String> {
+        let is_present = |session| self.reports.iter().any(|report| report.session == session);
+        let has_left = |session: &&u64| !self.accepted.contains(session) && !is_present(**session);
+        let count = self.earlier.keys().filter(has_left).count();
+        (count > 0).then(|| format!("{count} replicas left without reporting on {self}"))
     }
 
     fn count(&self, effect: Effect) -> usize {
@@ -159,7 +177,11 @@ impl<'a> Rollout<'a> {
     pub(super) fn untested(&self) -> Vec<&'a str> {
         let is_tested = |KeyChange { context, key, .. }: &KeyChange| {
             let mut readers = self.reports.iter().filter(|report| report.contexts.contains(context));
-            readers.any(|report| matches!(report.effect(key, self.committed.revision), None | Some(Effect::InUse)))
+            readers.any(|report| match report.effect(key, slice::from_ref(context), self.committed.revision) {
+                Some(effect) => effect == Effect::InUse,
+                // It is too old to report, or has started with the value. Otherwise, its list of unbound keys is full.
+                None => report.unbound.is_none() || !self.earlier.contains_key(&report.session),
+            })
         };
         self.committed.changes.iter().filter(|change| !is_tested(change)).map(|change| &*change.key).collect()
     }
@@ -177,14 +199,15 @@ impl<'a> Rollout<'a> {
 
     /// The revisions of the later changes to the settings, which may be the real cause of a failure.
     pub(super) async fn later_revisions(&self) -> Vec<u64> {
-        let others = self.other_changes(self.application).await.unwrap_or_default();
+        let read = self.reports.iter().flat_map(|report| replicas::histories(self.target, report));
+        let others = self.other_changes(read.chain([self.application, SHARED]).collect()).await.unwrap_or_default();
         others.iter().map(|entry| entry.revision).filter(|revision| *revision > self.committed.revision).collect()
     }
 
-    /// The other changes to the settings of an application and to the shared ones, as far as the client may read them.
-    async fn other_changes(&self, application: &str) -> Result<Vec<HistoryEntry>, Failure> {
+    /// The other changes in these histories, as far as the client may read them.
+    async fn other_changes(&self, histories: BTreeSet<&str>) -> Result<Vec<HistoryEntry>, Failure> {
         let mut others = Vec::new();
-        for name in BTreeSet::from([application, SHARED]) {
+        for name in histories {
             match self.target.ensemble.within(History::new(self.client, &self.target.root, name).entries()).await? {
                 Ok(entries) => others.extend(entries),
                 Err(ConfigError::Client(error)) if error.is_retryable() => {
@@ -199,13 +222,14 @@ impl<'a> Rollout<'a> {
 
     /// Returns a verdict if a replica has rejected the edit.
     async fn read_reports(&mut self) -> Result<Option<Verdict>, Failure> {
-        self.reports = replicas::read(self.target, self.client, Some(self.application)).await?;
-        self.reports.retain(|report| report.contexts.iter().any(|context| self.contexts.contains(context)));
+        self.reports = replicas::read(self.target, self.client, &self.scope.applications).await?;
+        self.reports.retain(|report| self.scope.includes(report));
         let mut rejections = Vec::new();
         let mut others = BTreeMap::new();
         for report in self.reports.iter().filter(|one| self.has_read(one) && !self.accepted.contains(&one.session)) {
             if report.rejected.iter().any(|one| self.may_cause(one)) && !others.contains_key(&report.application) {
-                others.insert(report.application.clone(), self.other_changes(&report.application).await?);
+                let histories = replicas::histories(self.target, report).collect();
+                others.insert(report.application.clone(), self.other_changes(histories).await?);
             }
             rejections.extend(others.get(&report.application).and_then(|others| self.rejection(report, others)));
         }
@@ -236,7 +260,7 @@ impl<'a> Rollout<'a> {
     }
 
     fn names_key_of(&self, rejection: &Rejection) -> bool {
-        self.keys.iter().any(|key| rejection.covers(key))
+        self.scope.keys.iter().any(|key| rejection.covers(key))
     }
 
     /// The edit can affect other keys through placeholders. It is blamed for their rejection, unless one of the `others`
@@ -272,6 +296,6 @@ impl fmt::Display for Unbound<'_> {
         if self.unknown > 0 {
             write!(f, ", except perhaps {} that did not report on it", self.unknown)?;
         }
-        f.write_str("; check its spelling")
+        f.write_str("; check its spelling, and that it is not read only from local sources")
     }
 }

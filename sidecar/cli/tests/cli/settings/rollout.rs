@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate::{Acl, Client, Permissions};
 use quorate_recipes::{
     Config, Instance, Registry,
-    config::{Env, History},
+    config::{ConfigBuilder, Env, History},
     discovery::{Registration, Status},
 };
 use rustix::process::Signal;
@@ -210,7 +210,10 @@ fn waiting_warns_of_keys_that_no_replica_binds() {
     let pool = fixture.replica("prod", Duration::ZERO, 1);
 
     let warned = fixture.run_line("set orders size=2 pool.maks=3 --wait");
-    assert_eq!(warned.err, "warning: no replica binds the key \"pool.maks\"; check its spelling\n");
+    assert_eq!(
+        warned.err,
+        "warning: no replica binds the key \"pool.maks\"; check its spelling, and that it is not read only from local sources\n"
+    );
     assert_eq!(fixture.json(&["set", "orders", "pool.maks=4", "--wait"])["unbound"], json!(["pool.maks"]));
     fixture.out(&["unset", "orders", "pool.maks", "--wait"]);
 
@@ -255,4 +258,122 @@ fn waiting_says_whether_a_value_is_in_use_needs_a_restart_or_is_overridden() {
     let running = fixture.roll_out("set orders color=blue --health-window 0s");
     eventually_blocking("the new value", || (config.get::<String>("color").unwrap() == "blue").then_some(()));
     assert_exit(&running.end(), 0, "");
+}
+
+impl Fixture {
+    /// Starts a replica that has read `keys` once, and waits for its report.
+    fn reader(&self, builder: ConfigBuilder, keys: &[String]) -> Config {
+        let config = self.block_on(builder.application("orders")).unwrap();
+        for key in keys {
+            config.get::<Option<String>>(key).unwrap();
+        }
+        eventually_blocking("the replica reports", || self.json(&["show", "orders"])["replicas"].get(0).map(drop));
+        config
+    }
+
+    fn import(&self, keys: &[String]) -> Finished {
+        self.write("application.properties", &keys.iter().flat_map(|key| [key, "=1\n"]).collect::<String>());
+        self.run_line("import orders application.properties --wait")
+    }
+}
+
+fn long_keys(count: usize) -> Vec<String> {
+    (0..count).map(|n| format!("flags.{}{n}", "x".repeat(200))).collect()
+}
+
+#[test]
+fn unused_keys_do_not_hide_one_that_needs_a_restart() {
+    let fixture = Fixture::start();
+    let _config = fixture.reader(Config::spring(&fixture.client), &["url".into()]);
+
+    let imported = fixture.import(&[long_keys(20), vec!["url".into()]].concat());
+
+    assert_exit(&imported, 13, "have not read url since");
+}
+
+#[test]
+fn a_key_that_does_not_fit_into_a_report_is_not_applied() {
+    let fixture = Fixture::start();
+    let keys = long_keys(200);
+    let variables =
+        keys.iter().chain([&"price".into()]).map(|key| (key.replace('.', "_"), "2".to_owned())).collect::<Vec<_>>();
+    let _config = fixture.reader(Config::spring(&fixture.client).override_with(Env::of("", variables)), &[]);
+    assert_exit(&fixture.import(&keys[..20]), 14, "a local source overrides");
+    assert_exit(&fixture.run_line("set orders price=1 --wait"), 14, "a local source overrides price");
+
+    assert_exit(&fixture.import(&keys), 14, "a local source overrides");
+    let unknown = fixture.run_line("set orders price=3 --wait");
+
+    assert_exit(&unknown, 6, "cannot tell whether 1 of 1 replicas use price");
+    assert!(unknown.out.contains("1 unknown"), "{unknown:?}");
+}
+
+#[test]
+fn replicas_are_found_by_the_contexts_that_they_read() {
+    let fixture = Fixture::start();
+    fixture.out(&["set", "orders", "pool.max=1"]);
+    fixture.out(&["set", "orders", "pool.max=2"]);
+    let builder = Config::spring(&fixture.client).default_context("common").profile_separator("-").profiles(["eu"]);
+    let config = fixture.reader(builder, &[]);
+    let _limit = fixture.block_on(config.live::<Option<u32>>("limit")).unwrap();
+
+    for context in ["common", "orders-eu"] {
+        let failed =
+            fixture.run_line(&format!("set {context} limit=2O --wait --rollback-on-failure --health-window 0s"));
+        assert_exit(&failed, 11, "1 of 1 replicas rejected");
+    }
+
+    assert_exit(&fixture.run_line("set orders --profile eu limit=1 --wait"), 0, "such as /config/orders-eu");
+    assert_exit(&fixture.run_line("set orders pool.max=3"), 0, "");
+    fixture.out(&["set", "common", "limit=1"]);
+    assert_exit(&fixture.run_line("rollback orders --dry-run"), 0, "run `quorate config rollback common ");
+}
+
+#[test]
+fn a_value_that_another_context_overrides_is_not_tested() {
+    let fixture = Fixture::start();
+    fixture.out(&["set", "orders", "pool.max=1"]);
+    let _pool = fixture.replica("prod", Duration::ZERO, 1);
+
+    let shadowed = fixture.run_line("set application pool.max=2O --wait --rollback-on-failure --health-window 0s");
+
+    assert_exit(&shadowed, 0, "no running replica has tested pool.max");
+    assert!(shadowed.out.contains("1 shadowed"), "{shadowed:?}");
+    for edit in
+        ["set orders pool.max=2", "set orders --profile prod pool.max=3", "unset orders --profile prod pool.max"]
+    {
+        assert!(fixture.run_line(&format!("{edit} --wait")).out.contains("1 applied"), "{edit}");
+    }
+}
+
+#[test]
+fn a_profile_that_overrides_many_keys_does_not_fill_the_report() {
+    let fixture = Fixture::start();
+    let settings: Vec<_> = long_keys(100).iter().map(|key| format!("{key}=1")).collect();
+    fixture.out(&["set", "orders", "pool.max=1"]);
+    let _pool = fixture.replica("prod", Duration::ZERO, 1);
+    for context in ["orders", "orders --profile prod"] {
+        assert_exit(&fixture.run_line(&format!("set {context} {}", settings.join(" "))), 0, "");
+    }
+
+    assert!(fixture.out(&["set", "orders", "pool.max=2", "--wait"]).contains("1 applied"));
+}
+
+#[test]
+fn a_replica_that_leaves_during_the_wait_has_not_applied_the_edit() {
+    let fixture = Fixture::start();
+    fixture.out(&["set", "orders", "pool.max=1"]);
+    let never = Duration::from_secs(3600);
+
+    for (others, code, message) in [(0, 6, "error: 1 replicas left"), (1, 0, "warning: 1 replicas left")] {
+        let _other = (others > 0).then(|| fixture.replica("prod", Duration::ZERO, 1));
+        let client = fixture.block_on(Client::builder(fixture.ensemble.endpoints()).connect()).unwrap();
+        let _stalled = fixture.block_on(Config::spring(&client).application("orders").debounce(never)).unwrap();
+        eventually_blocking("its report", || fixture.json(&["show", "orders"])["replicas"].get(others).map(drop));
+        let running = fixture.roll_out(&format!("set orders pool.max={} --health-window 0s", others + 2));
+
+        _ = fixture.block_on(client.close(Duration::from_secs(30))).unwrap();
+
+        assert_exit(&running.end(), code, message);
+    }
 }
