@@ -109,7 +109,7 @@ pub enum Effect {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct UnboundKeys {
-    /// The list is complete for the keys that have changed after this revision.
+    /// `keys` and `overriding` are complete for the keys that have changed after this revision.
     pub since: u64,
     /// The changed keys that it has never read, starting with the most recently changed.
     pub keys: Vec<String>,
@@ -124,7 +124,7 @@ pub struct UnboundKeys {
     /// version 0.5.0 do not report them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub overriding: BTreeMap<String, String>,
-    /// If `unread`, `overridden` and `overriding` exceed their size limit, the latest revision whose keys may be missing.
+    /// If `unread` and `overridden` exceed their size limit, the latest revision whose keys may be missing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub truncated: Option<u64>,
 }

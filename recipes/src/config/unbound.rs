@@ -7,7 +7,8 @@ use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use super::{ConfigSnapshot, Origin, key::Key, report::UnboundKeys, snapshot::Text};
 
-/// The total size of the unbound keys in a report. A shared context has many that are meant for other applications.
+/// The total size of the unbound keys in a report, and separately of those that another context overrides. Both are
+/// often intended, and can be many.
 const UNBOUND_BYTES_MAX: usize = 2048;
 /// The total size of the other keys in a report.
 const INEFFECTIVE_BYTES_MAX: usize = 32 * 1024;
@@ -16,7 +17,7 @@ const INEFFECTIVE_BYTES_MAX: usize = 32 * 1024;
 pub(super) struct UnboundTracker {
     snapshot: Arc<ConfigSnapshot>,
     keys: BTreeMap<Key, Change>,
-    /// Unbound keys that changed up to this revision may be missing.
+    /// Unbound and overriding keys that changed up to this revision may be missing.
     since: u64,
     /// The revision at which the replica started.
     first: u64,
@@ -103,15 +104,18 @@ impl UnboundTracker {
         let mut overrides: Vec<_> =
             snapshot.entries.values().filter_map(|entry| Some((entry.overrides_node?, entry))).collect();
         overrides.sort_by_key(|(revision, _)| Reverse(*revision));
+        let mut overriding_bytes = 0;
         for (revision, entry) in overrides {
             let key = &entry.written;
             match &entry.origin {
-                // A profile can override every key, so these would be too many.
                 Origin::Node { .. } if revision == self.first => {}
                 Origin::Node { path } => {
-                    report
-                        .overriding
-                        .extend(fits(size(key) + size(path), revision).then(|| (key.clone(), path.clone())));
+                    overriding_bytes += size(key) + size(path);
+                    if overriding_bytes > UNBOUND_BYTES_MAX {
+                        self.since = self.since.max(revision);
+                    } else {
+                        report.overriding.insert(key.clone(), path.clone());
+                    }
                 }
                 _ => report.overridden.extend(fits(size(key), revision).then(|| key.clone())),
             }

@@ -140,7 +140,8 @@ impl<'a> Loader<'a> {
                     if self.visit(&directory, is_conditional) {
                         let (document, skipped) = files::read_tree(&directory)?;
                         documents.push(document);
-                        let skipped = skipped.iter().map(|path| format!("{path:?} (not a UTF-8 text file)"));
+                        let skipped =
+                            skipped.iter().map(|path| format!("{path:?} (not UTF-8 text, or a dangling link)"));
                         self.loaded.ignored.extend(skipped);
                     }
                 }

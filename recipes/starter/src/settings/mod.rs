@@ -19,7 +19,11 @@ use std::{
 
 use parking_lot::Mutex;
 use quorate::Client;
-use quorate_recipes::{Config, config::ConfigBuilder, task::OnOverrun};
+use quorate_recipes::{
+    Config,
+    config::{ConfigBuilder, Origin},
+    task::OnOverrun,
+};
 use serde::{Deserialize, de::DeserializeOwned};
 
 pub(crate) use self::sources::Sources;
@@ -136,6 +140,11 @@ impl LocalSettings {
     pub(crate) fn warn_of_ignored_keys(&self) {
         if !self.ignored.is_empty() {
             tracing::warn!(keys = self.ignored.join(", "), "the starter ignores these Spring settings");
+        }
+        let snapshot = self.config.snapshot();
+        let in_files = snapshot.settings().filter(|setting| matches!(setting.origin, Origin::File { .. }));
+        for reason in in_files.filter_map(|setting| value::maven_property(&setting)) {
+            tracing::warn!(reason, "setting is kept as text");
         }
     }
 

@@ -41,9 +41,10 @@ async fn secrets_are_literal_and_json_overrides_variables() {
     let files = [
         (
             "application.yml",
-            "spring.config.import: configtree:secrets/*/\nurl: db://${db.password}@${HOST}\nid: x${NONE}",
+            "spring.config.import: configtree:secrets/*/\nurl: db://${db.password}@${HOST}\nid: x${NONE}\nv: '@v@'",
         ),
         ("secrets/one/db/password", "a${b}c\n"),
+        ("secrets/one/spring.cloud.zookeeper.discovery.instance-id", "${a},@b@"),
         ("secrets/one/..data/url", "hidden"),
     ];
     let variables =
@@ -54,6 +55,7 @@ async fn secrets_are_literal_and_json_overrides_variables() {
     assert_eq!(orders.post("/setting", "url").await, "db://a${b}c@h");
     assert_eq!(orders.post("/setting", "shop.mode").await, "json");
     assert!(orders.logged("placeholder without a value").await.contains("application.yml:3"));
+    assert!(orders.logged("Maven property").await.contains("application.yml:4"));
 }
 
 #[tokio::test]

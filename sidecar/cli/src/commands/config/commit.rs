@@ -11,7 +11,7 @@ use super::{
     differences::differences,
     health::{Health, HealthOptions},
     replicas::{self, Scope},
-    rollout::{Rollout, Verdict},
+    rollout::{self, Rollout, Verdict},
     secrets::Secrets,
     target::Target,
     undo::undo,
@@ -117,10 +117,7 @@ impl Wait {
         if let Some(other) = reports.iter().find(|report| report.application == application)
             && !reports.iter().any(|report| scope.includes(report))
         {
-            warn(format_args!(
-                "the replicas of {application} read other contexts, such as {}",
-                other.contexts.join(" and ")
-            ));
+            warn(format_args!("the replicas of {application} read other contexts: {}", other.contexts.join(", ")));
         }
         let health = match self.rollback_on_failure && !changes.is_empty() {
             true => self.health.start(target, client, application, &scope, &reports).await?,
@@ -168,7 +165,7 @@ impl Wait {
                 if self.rollback_on_failure && !untested.is_empty() {
                     warn(format_args!(
                         "no running replica has tested {}, so a mistake appears only at the next start; restart one first",
-                        untested.join(", ")
+                        rollout::list(&untested)
                     ));
                 }
                 rollout.check_effects()

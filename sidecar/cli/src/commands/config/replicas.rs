@@ -8,7 +8,7 @@ use quorate_recipes::config::{Effect, ReplicaReport, ReplicaState, readers, repl
 use quorate_reports::{Area, omission};
 use serde_json::{Value, json};
 
-use super::target::{SHARED, Target};
+use super::target::{SHARED, Target, if_permitted};
 use crate::{
     exit::{Exit, Failure},
     output,
@@ -36,9 +36,16 @@ pub(super) async fn concerned(
     application: &str,
     contexts: &[String],
 ) -> Result<BTreeSet<String>, Failure> {
-    let mut applications = BTreeSet::from([application.to_owned()]);
-    if application != SHARED {
-        applications.extend(target.within(readers(client, &target.root, contexts)).await?);
+    if application == SHARED {
+        return Ok(BTreeSet::from([application.to_owned()]));
+    }
+    let mut applications = if_permitted(target.within(readers(client, &target.root, contexts)).await)?;
+    if !applications.contains(application) {
+        let is_partial = warn_if_hidden(client, &format!("{}-status", target.root)).await;
+        // The caller may have no grant for this name, because no application has it.
+        if !is_partial || applications.is_empty() {
+            applications.insert(application.to_owned());
+        }
     }
     Ok(applications)
 }
@@ -76,13 +83,18 @@ pub(super) async fn read_permitted(
     let application = application.filter(|name| *name != SHARED);
     let all = format!("{}-status", target.root);
     let path = application.map_or(all.clone(), |name| format!("{all}/{}", name.replace('/', "%2F")));
-    if let Some(reason) = omission(client, Area::Settings, &[&path]).await {
-        output::message(format_args!("warning: replicas may be missing: {}", output::plain(reason)));
-    }
+    warn_if_hidden(client, &path).await;
     match target.within(replica_reports(client, &target.root, application)).await {
         Err(failure) if failure.is(Exit::NotPermitted) => Ok(None),
         reports => reports.map(Some),
     }
+}
+
+/// Returns whether the caller may be unable to read some reports below `path`.
+async fn warn_if_hidden(client: &Client, path: &str) -> bool {
+    let Some(reason) = omission(client, Area::Settings, &[path]).await else { return false };
+    output::message(format_args!("warning: replicas may be missing: {}", output::plain(reason)));
+    true
 }
 
 /// Session IDs are strings, as in the other commands, because JavaScript would round them.

@@ -12,7 +12,7 @@ use super::{
     differences::differences,
     history::{Scope, heading},
     replicas,
-    target::{SHARED, Target},
+    target::{SHARED, Target, if_permitted},
 };
 use crate::{
     exit::{Exit, Failure},
@@ -127,7 +127,7 @@ impl Rollback {
         let target = &self.target;
         let reports = if_permitted(target.within(replica_reports(client, &target.root, Some(application))).await)?;
         let read = reports.iter().flat_map(|report| replicas::histories(target, report));
-        for name in read.chain([SHARED]).collect::<BTreeSet<_>>() {
+        for name in read.filter(|name| name != application).chain([SHARED]).collect::<BTreeSet<_>>() {
             let entries = if_permitted(target.within(History::new(client, &target.root, name).entries()).await)?;
             if let Some(later) = entries.first().filter(|later| later.revision > revision) {
                 let name = output::plain(name.to_owned());
@@ -172,12 +172,5 @@ impl Rollback {
             _ => return error.into(),
         };
         Failure::new(exit, output::plain(cause.to_string())).next(step)
-    }
-}
-
-fn if_permitted<T>(result: Result<Vec<T>, Failure>) -> Result<Vec<T>, Failure> {
-    match result {
-        Err(failure) if failure.is(Exit::NotPermitted) => Ok(Vec::new()),
-        result => result,
     }
 }

@@ -87,7 +87,8 @@ impl<'a> Rollout<'a> {
         let mut observed = started;
         loop {
             let check = async {
-                if !is_settled {
+                // A replica that has left may return or be replaced.
+                if !is_settled || self.departures().is_some() {
                     if let Some(rejected) = self.read_reports().await? {
                         return Ok(Some(rejected));
                     }
@@ -107,7 +108,6 @@ impl<'a> Rollout<'a> {
                 if !is_settled {
                     return Ok(self.timed_out(started, timeout));
                 }
-                // A replica that has only lost its session can return, and reject the edit.
                 Ok(Some(
                     self.departures().filter(|_| self.accepted.is_empty()).map_or(Verdict::Applied, Verdict::Pending),
                 ))
@@ -136,7 +136,7 @@ impl<'a> Rollout<'a> {
     pub(super) fn check_effects(&self) -> Result<(), Failure> {
         let Some(worst) = self.reports.iter().filter_map(|report| self.effect(report)).max() else { return Ok(()) };
         let has_worst = |key: &&String| self.reports.iter().any(|report| self.effect_of(key, report) == Some(worst));
-        let keys = output::plain(self.scope.keys.iter().filter(has_worst).cloned().collect::<Vec<_>>().join(", "));
+        let keys = list(&self.scope.keys.iter().filter(has_worst).map(String::as_str).collect::<Vec<_>>());
         let replicas = format!("{} of {} replicas", self.count(worst), self.reports.len());
         let (exit, message, step) = match worst {
             Effect::Unused | Effect::InUse | Effect::Shadowed => return Ok(()),
@@ -166,7 +166,7 @@ impl<'a> Rollout<'a> {
         let is_present = |session| self.reports.iter().any(|report| report.session == session);
         let has_left = |session: &&u64| !self.accepted.contains(session) && !is_present(**session);
         let count = self.earlier.keys().filter(has_left).count();
-        (count > 0).then(|| format!("{count} replicas left without reporting on {self}"))
+        (count > 0).then(|| format!("{count} of {} replicas left without reporting on {self}", self.earlier.len()))
     }
 
     fn count(&self, effect: Effect) -> usize {
@@ -179,8 +179,8 @@ impl<'a> Rollout<'a> {
             let mut readers = self.reports.iter().filter(|report| report.contexts.contains(context));
             readers.any(|report| match report.effect(key, slice::from_ref(context), self.committed.revision) {
                 Some(effect) => effect == Effect::InUse,
-                // It is too old to report, or has started with the value. Otherwise, its list of unbound keys is full.
-                None => report.unbound.is_none() || !self.earlier.contains_key(&report.session),
+                // A replica that is too old to report effects may use the key.
+                None => report.unbound.is_none(),
             })
         };
         self.committed.changes.iter().filter(|change| !is_tested(change)).map(|change| &*change.key).collect()
@@ -282,6 +282,13 @@ impl<'a> Rollout<'a> {
         let message = format!("timed out after {waited} waiting for {pending} of {total} replicas to apply {self}");
         (started.elapsed() >= timeout).then_some(Verdict::Pending(message))
     }
+}
+
+/// Lists the first keys of an edit that may have thousands.
+pub(super) fn list(keys: &[&str]) -> String {
+    const SHOWN: usize = 20;
+    let shown = output::plain(keys[..keys.len().min(SHOWN)].join(", "));
+    if keys.len() > SHOWN { format!("{shown} and {} more", keys.len() - SHOWN) } else { shown }
 }
 
 impl fmt::Display for Rollout<'_> {

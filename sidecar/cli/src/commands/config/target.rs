@@ -92,6 +92,14 @@ impl Target {
     }
 }
 
+/// Treats what the caller may not read as empty.
+pub(super) fn if_permitted<T: Default>(result: Result<T, Failure>) -> Result<T, Failure> {
+    match result {
+        Err(failure) if failure.is(Exit::NotPermitted) => Ok(T::default()),
+        result => result,
+    }
+}
+
 impl From<ConfigError> for Failure {
     fn from(error: ConfigError) -> Self {
         let exit = match &error {

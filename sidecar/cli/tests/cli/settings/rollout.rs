@@ -323,7 +323,7 @@ fn replicas_are_found_by_the_contexts_that_they_read() {
         assert_exit(&failed, 11, "1 of 1 replicas rejected");
     }
 
-    assert_exit(&fixture.run_line("set orders --profile eu limit=1 --wait"), 0, "such as /config/orders-eu");
+    assert_exit(&fixture.run_line("set orders --profile eu limit=1 --wait"), 0, "other contexts: /config/orders-eu");
     assert_exit(&fixture.run_line("set orders pool.max=3"), 0, "");
     fixture.out(&["set", "common", "limit=1"]);
     assert_exit(&fixture.run_line("rollback orders --dry-run"), 0, "run `quorate config rollback common ");
@@ -353,7 +353,7 @@ fn a_profile_that_overrides_many_keys_does_not_fill_the_report() {
     fixture.out(&["set", "orders", "pool.max=1"]);
     let _pool = fixture.replica("prod", Duration::ZERO, 1);
     for context in ["orders", "orders --profile prod"] {
-        assert_exit(&fixture.run_line(&format!("set {context} {}", settings.join(" "))), 0, "");
+        assert_exit(&fixture.run_line(&format!("set {context} {} --wait", settings.join(" "))), 0, "");
     }
 
     assert!(fixture.out(&["set", "orders", "pool.max=2", "--wait"]).contains("1 applied"));
@@ -365,7 +365,7 @@ fn a_replica_that_leaves_during_the_wait_has_not_applied_the_edit() {
     fixture.out(&["set", "orders", "pool.max=1"]);
     let never = Duration::from_secs(3600);
 
-    for (others, code, message) in [(0, 6, "error: 1 replicas left"), (1, 0, "warning: 1 replicas left")] {
+    for (others, code, message) in [(0, 6, "error: 1 of 1 replicas left"), (1, 0, "warning: 1 of 2 replicas left")] {
         let _other = (others > 0).then(|| fixture.replica("prod", Duration::ZERO, 1));
         let client = fixture.block_on(Client::builder(fixture.ensemble.endpoints()).connect()).unwrap();
         let _stalled = fixture.block_on(Config::spring(&client).application("orders").debounce(never)).unwrap();
@@ -376,4 +376,39 @@ fn a_replica_that_leaves_during_the_wait_has_not_applied_the_edit() {
 
         assert_exit(&running.end(), code, message);
     }
+}
+
+#[test]
+fn a_replica_that_returns_within_the_health_window_can_reject_the_edit() {
+    let fixture = Fixture::start();
+    fixture.out(&["set", "orders", "limit=1"]);
+    let _instance = fixture.instance("a");
+    let client = fixture.block_on(Client::builder(fixture.ensemble.endpoints()).connect()).unwrap();
+    let _stalled = fixture.reader(Config::spring(&client).debounce(Duration::from_secs(3600)), &[]);
+    let running = fixture.roll_out(&format!("set orders limit=2O {LONG}"));
+    let mut report = fixture.json(&["show", "orders"])["replicas"][0].take();
+    _ = fixture.block_on(client.close(Duration::from_secs(30))).unwrap();
+    // The command must first see that there is no replica.
+    std::thread::sleep(Duration::from_secs(1));
+
+    let revision = fixture.json(&["show", "orders"])["revision"].take();
+    report["rejected"] = json!([{"prefix": "limit", "revision": revision, "applied_revision": 1, "reason": "invalid"}]);
+    report["revision"] = revision;
+    report["session"] = json!(0);
+    fixture.block_on(fixture.client.create("/config-status/orders/a").data(report.to_string()).ephemeral()).unwrap();
+
+    assert_exit(&running.end(), 11, "1 of 1 replicas rejected");
+}
+
+#[test]
+fn a_rollback_does_not_call_the_own_settings_shared() {
+    let fixture = Fixture::start();
+    for edit in ["--profile prod pool.max=1", "--profile prod pool.max=2", "other=1"] {
+        assert_exit(&fixture.run_line(&format!("set orders {edit}")), 0, "");
+    }
+    let _pool = fixture.replica("prod", Duration::ZERO, 1);
+
+    let shown = fixture.run_line("rollback orders --profile prod --dry-run");
+
+    assert!(shown.code == Some(0) && !shown.err.contains("shared"), "{shown:?}");
 }
