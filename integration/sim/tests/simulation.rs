@@ -57,6 +57,14 @@ fn a_few_seeds_violate_no_guarantee() {
 
 #[test]
 #[ignore = "second tier: long"]
+fn twenty_more_seeds_violate_no_guarantee() {
+    let output = simulate(&["--seed", "4", "--seeds", "20"]);
+
+    assert!(output.status.success(), "{}", text(&output));
+}
+
+#[test]
+#[ignore = "slow: .ci/slow simulation"]
 fn a_hundred_seeds_violate_no_guarantee_and_cover_every_event() {
     let output = simulate(&["--seeds", "100"]);
 
