@@ -90,7 +90,8 @@ mod values;
 pub use builder::ConfigBuilder;
 pub use contexts::{Precedence, check_profile};
 pub use editing::{
-    edit::{Edit, KeyChange},
+    change::KeyChange,
+    edit::Edit,
     history::{Committed, History, HistoryEntry, Rollback},
     secrets::{MASK, mask},
     warnings::EditWarning,

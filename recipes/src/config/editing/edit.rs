@@ -9,8 +9,9 @@ use std::{
 use quorate::Error;
 
 use super::{
+    change::{KeyChange, Values, is_conflict},
     history::{self, Committed, Note, Touched},
-    plan::{Action, Step, Values, check, guard, plan, removed_elements},
+    plan::{Action, Step, check, guard, plan, removed_elements},
     spelling::{Acls, Spellings, kept_acls},
     warnings::{EditWarning, Review, warnings},
 };
@@ -59,20 +60,6 @@ struct ContextEdit {
     expected: Values,
     replace_lists: bool,
     remove_others: bool,
-}
-
-/// What an edit does to one key. Returned by [`Edit::preview`].
-#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
-#[non_exhaustive]
-pub struct KeyChange {
-    /// The path of the context.
-    pub context: String,
-    /// The key.
-    pub key: String,
-    /// The value in that context before the edit, if the key is set there.
-    pub before: Option<String>,
-    /// The value after the edit, or `None` if the key is removed.
-    pub after: Option<String>,
 }
 
 // Values may be secret.
@@ -468,8 +455,4 @@ fn check_expectations(parts: &[Resolved<'_>]) -> Result<(), ConfigError> {
         }
     }
     mismatch.map_or(Ok(()), |key| Err(ConfigError::Mismatch { key: key.clone(), current }))
-}
-
-pub(super) fn is_conflict(error: &Error) -> bool {
-    matches!(error, Error::BadVersion { .. } | Error::NoNode { .. } | Error::NodeExists { .. } | Error::NotEmpty { .. })
 }

@@ -2,6 +2,7 @@
 //!
 //! These modules use those that read settings, and never the other way around.
 
+pub(super) mod change;
 pub(super) mod edit;
 #[cfg(feature = "config-files")]
 pub mod export;

@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate::TxnOp;
 
-use super::spelling::{Acls, is_same};
+use super::{
+    change::Values,
+    spelling::{Acls, is_same},
+};
 use crate::config::{
     ConfigError,
     key::{Key, Part, is_too_deep, spell},
     nodes::{Context, KeyIndex},
 };
 use crate::paths::{join, parent, validate};
-
-/// The original spelling of each key, and a value or `None` for a key that is not set.
-pub(super) type Values = BTreeMap<Key, (String, Option<String>)>;
 
 /// One operation of an edit.
 #[derive(Debug, Clone, PartialEq, Eq)]

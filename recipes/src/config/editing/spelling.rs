@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate::{Acl, Client, Error, Permissions};
 
-use super::{history::is_masked, plan::Values};
+use super::{change::Values, history::is_masked};
 use crate::config::{
     ConfigError,
     key::{Key, spell, without_brackets},

@@ -5,7 +5,7 @@ use std::{
     fmt,
 };
 
-use super::{plan::Values, secrets::mask, spelling::is_same};
+use super::{change::Values, secrets::mask, spelling::is_same};
 use crate::config::{
     contexts::NO_PROFILE,
     key::{Key, Part, append, is_activation, spell},

@@ -14,7 +14,7 @@ use super::{
     timeline::{AclSource, Event, State, Timeline},
 };
 use crate::{
-    config::{ConfigError, KeyChange, editing::edit::is_conflict, key::Key, nodes::Context},
+    config::{ConfigError, KeyChange, editing::change::is_conflict, key::Key, nodes::Context},
     mirror::Mirrored,
     paths::or_exists,
     paths::parent,
