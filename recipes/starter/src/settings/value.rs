@@ -28,9 +28,9 @@ pub(super) fn read<T: DeserializeOwned>(config: &Config, key: &str) -> Result<Op
 }
 
 /// Describes a value, or an element of a comma-separated list, that Maven's build would have replaced.
-pub(super) fn maven_property(Setting { key, value, origin, .. }: &Setting<'_>) -> Option<String> {
+pub(super) fn maven_property(Setting { key, raw, origin, .. }: &Setting<'_>) -> Option<String> {
     let is_property = |text: &str| text.len() > 2 && text.starts_with('@') && text.ends_with('@');
-    (*value)?.split(',').map(str::trim).any(|text| is_property(text) && !is_literal(origin)).then(|| {
+    (*raw)?.split(',').map(str::trim).any(|text| is_property(text) && !is_literal(origin)).then(|| {
         format!("{key} (from {origin}) is a Maven property such as @name@; replace it, because only Maven's build does")
     })
 }

@@ -41,10 +41,12 @@ async fn secrets_are_literal_and_json_overrides_variables() {
     let files = [
         (
             "application.yml",
-            "spring.config.import: configtree:secrets/*/\nurl: db://${db.password}@${HOST}\nid: x${NONE}\nv: '@v@'",
+            "spring.config.import: configtree:secrets/*/\nurl: db://${db.password}@${HOST}\nid: x${NONE}\nv: '@v@'\n\
+             spring.cloud.zookeeper.discovery.metadata.pin: ${pin}",
         ),
         ("secrets/one/db/password", "a${b}c\n"),
         ("secrets/one/spring.cloud.zookeeper.discovery.instance-id", "${a},@b@"),
+        ("secrets/one/pin", "@1@"),
         ("secrets/one/..data/url", "hidden"),
     ];
     let variables =
@@ -164,6 +166,15 @@ async fn instance_starts_with_its_initial_status_until_an_operator_enables_it() 
 
     orders.ready().await;
     view.wait_for(1, PATIENCE).await.unwrap();
+}
+
+#[tokio::test]
+async fn weekday_in_the_style_of_quartz_logs_a_warning() {
+    let (ensemble, _client) = ensemble().await;
+
+    let orders = Process::spawn(&ensemble.endpoint(1), "quorate.jobs.nightly-report.cron: 0 0 9 ? * 2 *", &[]);
+
+    assert!(orders.logged("one day later").await.contains("means TUE, but MON in Quartz"));
 }
 
 #[tokio::test]

@@ -181,6 +181,17 @@ async fn jobs_are_found_anywhere_with_their_schedules_and_outcomes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn job_show_warns_of_a_weekday_in_the_style_of_quartz() {
+    let setup = Setup::start().await;
+    let job = r#"{"v":1,"schedule":{"cron":"0 0 9 ? * 2 *","zone":"UTC"}}"#;
+    setup.client("jobs").await.set("/jobs/a", job).or_create().await.unwrap();
+
+    let shown = start(&mut setup.command("job show a")).end();
+
+    assert!(shown.code == Some(0) && shown.err.contains("means TUE, but MON in Quartz"), "{shown:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn job_run_reports_the_outcome_or_why_there_is_none() {
     let setup = Setup::start().await;
     let client = setup.client("jobs").await;

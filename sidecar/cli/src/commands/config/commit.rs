@@ -164,7 +164,7 @@ impl Wait {
                 let untested = rollout.untested();
                 if self.rollback_on_failure && !untested.is_empty() {
                     warn(format_args!(
-                        "no running replica has tested {}, so a mistake appears only at the next start; restart one first",
+                        "no running replica reports that it has tested {}, so a mistake may appear only at the next start; restart one first",
                         rollout::list(&untested)
                     ));
                 }

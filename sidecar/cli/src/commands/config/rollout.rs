@@ -83,18 +83,20 @@ impl<'a> Rollout<'a> {
     pub(super) async fn observe(&mut self, timeout: Duration, mut health: Option<Health>) -> Verdict {
         let started = Instant::now();
         let mut is_settled = false;
+        let mut was_settled = false;
         let mut all_read = None;
         let mut observed = started;
         loop {
             let check = async {
                 // A replica that has left may return or be replaced.
                 if !is_settled || self.departures().is_some() {
-                    if let Some(rejected) = self.read_reports().await? {
+                    if let Some(rejected) = self.read_reports(was_settled).await? {
                         return Ok(Some(rejected));
                     }
                     let may_read = self.count(Effect::NeedsRestart) > 0 && started.elapsed() < timeout;
                     is_settled = self.pending() == 0
                         && (!may_read || all_read.get_or_insert_with(Instant::now).elapsed() >= READ_WITHIN);
+                    was_settled |= is_settled;
                 }
                 if let Some(health) = health.as_mut().filter(|health| !health.has_passed()) {
                     if let Some(Unhealthy { summary, detail }) = health.check(self.target, self.client).await? {
@@ -220,10 +222,12 @@ impl<'a> Rollout<'a> {
         Ok(others)
     }
 
-    /// Returns a verdict if a replica has rejected the edit.
-    async fn read_reports(&mut self) -> Result<Option<Verdict>, Failure> {
-        self.reports = replicas::read(self.target, self.client, &self.scope.applications).await?;
-        self.reports.retain(|report| self.scope.includes(report));
+    /// Returns a verdict if a replica has rejected the edit. With `keeps_accepted`, reads only the other replicas again.
+    async fn read_reports(&mut self, keeps_accepted: bool) -> Result<Option<Verdict>, Failure> {
+        let current = replicas::read(self.target, self.client, &self.scope.applications).await?;
+        let is_kept = |report: &ReplicaReport| keeps_accepted && self.accepted.contains(&report.session);
+        self.reports.retain(is_kept);
+        self.reports.extend(current.into_iter().filter(|report| self.scope.includes(report) && !is_kept(report)));
         let mut rejections = Vec::new();
         let mut others = BTreeMap::new();
         for report in self.reports.iter().filter(|one| self.has_read(one) && !self.accepted.contains(&one.session)) {
