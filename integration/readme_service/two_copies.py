@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Checks that two copies of the README's service share its lock and its job, with nothing else running.
 
-    .ci/two-copies DIRECTORY BINARY    DIRECTORY contains the README's application.yml
+    two_copies.py DIRECTORY BINARY    DIRECTORY contains the README's application.yml
 """
 import contextlib
 import os
@@ -12,6 +12,7 @@ import sys
 import tempfile
 import time
 import urllib.request
+from collections.abc import Callable
 from pathlib import Path
 
 DIRECTORY, BINARY = sys.argv[1:]
@@ -19,7 +20,7 @@ HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 class Copy:
-    def __init__(self, stack, member):
+    def __init__(self, stack: contextlib.ExitStack, member: dict[str, str]) -> None:
         self.log = Path(stack.enter_context(tempfile.TemporaryDirectory()), "log")
         self.port, self.management = free_port(), free_port()
         settings = {"SERVER_PORT": self.port, "MANAGEMENT_SERVER_PORT": self.management, "QUORATE_DRAIN": "0s",
@@ -32,30 +33,30 @@ class Copy:
         stack.push(self.show_log_on_failure)
         wait("readiness", lambda: HTTP.open(f"http://127.0.0.1:{self.management}/readyz", timeout=5))
 
-    def show_log_on_failure(self, failure, *_):
+    def show_log_on_failure(self, failure: object, *_: object) -> None:
         if failure:
             print(self.log.read_text(), file=sys.stderr)
 
-    def pay(self):
+    def pay(self) -> int:
         """Returns the fencing token."""
         return int(HTTP.open(f"http://127.0.0.1:{self.port}/orders/7/pay", b"", timeout=30).read().split()[-1])
 
-    def reports(self):
+    def reports(self) -> list[str]:
         return re.findall(r"writing the report for .*\n", self.log.read_text())
 
 
-def free_port():
+def free_port() -> int:
     return next(port for port in PORTS if is_free(port))
 
 
-def is_free(port):
+def is_free(port: int) -> bool:
     with socket.socket() as probe, contextlib.suppress(OSError):
         probe.bind(("127.0.0.1", port))
         return True
     return False
 
 
-def wait(what, condition):
+def wait(what: str, condition: Callable[[], object]) -> None:
     deadline = time.monotonic() + 60
     while time.monotonic() < deadline:
         with contextlib.suppress(OSError):
