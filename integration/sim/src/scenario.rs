@@ -30,7 +30,7 @@ pub(crate) enum Scenario {
 }
 
 impl Scenario {
-    /// The first ten seeds, which the tests run by default, include every scenario except `Memory`, `Crash`,
+    /// The first ten seeds include every scenario except `Memory`, `Crash`,
     /// `Disks` and `HttpRestart`.
     pub(crate) fn of(seed: u64) -> Self {
         match seed % 25 {
