@@ -145,7 +145,7 @@ impl<'a> Rollout<'a> {
             Effect::Unknown => (
                 Exit::TimedOut,
                 format!(
-                    "cannot tell whether {replicas} use {keys}: they have too many overridden or unread keys to report"
+                    "cannot determine whether {replicas} use {keys}: they have too many overridden or unread keys to report"
                 ),
                 "check the value in the application",
             ),

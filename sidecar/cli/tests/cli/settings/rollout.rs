@@ -304,7 +304,7 @@ fn a_key_that_does_not_fit_into_a_report_is_not_applied() {
     assert_exit(&fixture.import(&keys), 14, "a local source overrides");
     let unknown = fixture.run_line("set orders price=3 --wait");
 
-    assert_exit(&unknown, 6, "cannot tell whether 1 of 1 replicas use price");
+    assert_exit(&unknown, 6, "cannot determine whether 1 of 1 replicas use price");
     assert!(unknown.out.contains("1 unknown"), "{unknown:?}");
 }
 
