@@ -1,7 +1,8 @@
 """An mdBook preprocessor that makes the manual's links work in the site.
 
 mdBook serves only `docs`, but the pages also link to other files of the repository. Each such file or directory becomes a page below
-`repository/`, and its links are followed in turn. A page of the manual that the summary does not list is an error.
+`repository/`, and its links are followed in turn. A page of the manual that the summary does not list is an error. The decision
+records have their own index instead, and reach the site as linked files.
 """
 
 import json
@@ -16,6 +17,7 @@ from typing import Any
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
 API_PAGE = DOCS / "reference/rust-api.md"
+DECISIONS_INDEX = DOCS / "decisions/README.md"
 
 CODE_BLOCK = r"^ *(?P<fence>`{3,}).*?^ *(?P=fence) *$"
 CODE_SPAN = r"(?P<ticks>`+).*?(?P=ticks)"
@@ -39,8 +41,12 @@ class Site:
 
     def require_all_pages_listed(self) -> None:
         manual = {file for file in self.files if file.is_relative_to(DOCS) and file.suffix == ".md"}
-        for file in sorted(manual - self.pages - {DOCS / "SUMMARY.md"}):
-            self.errors.append(f"{file.relative_to(ROOT)} is missing from docs/SUMMARY.md")
+        decisions = DECISIONS_INDEX.read_text(encoding="utf-8")
+        for file in sorted(manual - self.pages - {DOCS / "SUMMARY.md", DECISIONS_INDEX}):
+            if file.parent != DECISIONS_INDEX.parent:
+                self.errors.append(f"{file.relative_to(ROOT)} is missing from docs/SUMMARY.md")
+            elif f"]({file.name})" not in decisions:
+                self.errors.append(f"{file.relative_to(ROOT)} is missing from docs/decisions/README.md")
 
     def rewrite_links(self, source: Path, markdown: str) -> str:
         def replace(match: re.Match[str]) -> str:
