@@ -108,7 +108,7 @@ export async function confirm(page, verb, text) {
 }
 
 /**
- * Checks the page with axe-core in light and dark, once wide and once narrow, and that it never scrolls sideways.
+ * Checks the page with axe-core in light and dark, once wide and once narrow, and that neither it nor its navigation scrolls sideways.
  *
  * @param {Page} page
  * @param {string} name
@@ -134,5 +134,7 @@ export async function checkAppearance(page, name) {
     const found = violations.flatMap(({ id, nodes }) => nodes.map((node) => `${variant}: ${id}: ${node.html}: ${node.failureSummary}`));
     assert.deepEqual(found, []);
     assert.ok((await page.evaluate('document.documentElement.scrollWidth')) <= viewport.width, `${variant} scrolls sideways`);
+    const tabs = page.locator('.sidebar > nav');
+    assert.ok(await tabs.evaluate((nav) => nav.scrollWidth <= nav.clientWidth), `${variant} cuts off a tab`);
   }
 }

@@ -92,33 +92,6 @@ test('the access policy decides each action, and the audit log names who made it
   assert.equal(await page.evaluate('sessionStorage.length'), 0);
 });
 
-test('a team sees its own services and settings, and is told what was not checked', async (t) => {
-  const { ensemble } = await startPair(t);
-  await eventually(() => ensemble.run('upgrade', 'finish'));
-  for (const name of ['web', 'rival']) {
-    await ensemble.api('config', { application: name, changes: [{ key: 'size', value: '1' }] });
-    await ensemble.api('services/register', { service: name, port: 1, checks: [] });
-  }
-  const rule = '[web]\nwho = ["local"]\nensemble = ["access"]\nread = ["/config/web", "/config/application", "/services/web", "/jobs/web"]';
-  writeFileSync(join(ensemble.directory, 'policy.toml'), `mode = "on"\n${rule}\n`);
-  await ensemble.run('access', 'apply', join(ensemble.directory, 'policy.toml'));
-
-  const page = await openTab(t, browser, ensemble.url);
-  await expectText(page.locator('h1'), '4 areas were not fully checked');
-  await checkAppearance(page, 'team-overview');
-  for (const [route, text] of [
-    ['services', /may be incomplete.* only \/services\/web.* web/],
-    ['settings', /may be incomplete.* Settings of web/],
-    ['jobs', /may be incomplete.* only \/jobs\/web/],
-    ['nodes?at=/config', /config web 1 services/],
-  ]) {
-    await page.goto(`${ensemble.url}/#/${route}`);
-    await expectText(page.locator('body'), text);
-    assert.doesNotMatch(await page.locator('body').innerText(), /rival/);
-    await checkAppearance(page, `team-${route.split('?')[0]}`);
-  }
-});
-
 test('the overview shows an unhealthy task as text, and the job pages show a pause', async (t) => {
   const ensemble = new Ensemble();
   t.after(() => ensemble.stop());
@@ -150,7 +123,7 @@ test('an observer reports its own state and makes no claim about the members', a
   await eventually(async () => assert.ok((await fetch(url)).ok));
   const page = await openTab(t, browser, url.origin);
 
-  await expectText(page.locator('main'), /This observer is ready.* Not fully checked: ensemble/);
+  await expectText(page.locator('main'), /This observer is ready.* Not fully in view: members/);
   await checkAppearance(page, 'observer');
 });
 

@@ -177,7 +177,7 @@ function banner() {
   if (!overview) return null;
   if (overview.ready) {
     const omission = !lastError && overview.unchecked.find(({ area }) => area === shown.page);
-    return omission && h('p.banner', badge('warning', 'This page may be incomplete.'), message(omission.reason));
+    return omission && h('p.notice', 'Not everything is in view. ', message(omission.reason));
   }
   return h(
     'p.banner.error',

@@ -15,6 +15,8 @@ import { capitalize, duration, escapeInvisible, now } from './format.js';
 export const PAGE_SIZE = 200;
 
 const FILTER_DELAY_MS = 150;
+/** Longer text is not an address, and could need any number of elements for its line breaks. */
+const ADDRESS_LENGTH_MAX = 300;
 const LOCAL_TIME = new Intl.DateTimeFormat(undefined, { dateStyle: 'medium', timeStyle: 'long' });
 
 /**
@@ -27,11 +29,17 @@ export function href(page, query = {}) {
 
 /**
  * Shows text that a user or a program has chosen. Nothing in it is invisible, and it cannot reorder the text around it.
+ * A line can break after a colon, so that an address that does not fit is not broken within a number.
  *
  * @param {string | null | undefined} text
  */
 export function name(text) {
-  return h('bdi', escapeInvisible(text ?? ''));
+  const shown = escapeInvisible(text ?? '');
+  const parts = shown.length > ADDRESS_LENGTH_MAX ? [shown] : shown.split(/(?<=:)(?=\w)/);
+  return h(
+    'bdi',
+    parts.map((part, index) => [index > 0 && h('wbr'), part]),
+  );
 }
 
 /**
@@ -160,7 +168,7 @@ export function section(heading, ...content) {
 }
 
 /**
- * A table whose first column names each row. On narrow screens, each row becomes a card.
+ * A table whose first column names each row. Where it is narrow, each row becomes a card.
  *
  * @template T
  * @param {string} caption

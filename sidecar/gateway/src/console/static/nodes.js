@@ -60,7 +60,7 @@ export async function nodesPage({ query, read }) {
       h(
         'div.details',
         h('a.back', { href: href('nodes') }, 'All nodes'),
-        node ? nodeDetails(node) : h('p', 'This node does not exist. An ephemeral node is deleted when its session expires.'),
+        node ? nodeDetails(selected, node) : h('p', 'This node does not exist. An ephemeral node is deleted when its session expires.'),
       ),
     ),
   ];
@@ -193,8 +193,11 @@ function onTreeKey(event) {
   actions[event.key]();
 }
 
-/** @param {NodeDetails} node */
-function nodeDetails({ data, masked, stat, acl, lock }) {
+/**
+ * @param {string} path
+ * @param {NodeDetails} node
+ */
+function nodeDetails(path, { data, masked, stat, acl, lock }) {
   const entries = acl?.map((entry) => h('li', h('code', name(`${entry.scheme}:${entry.id}`)), muted(entry.permissions.join(', '))));
   return [
     facts({
@@ -203,6 +206,7 @@ function nodeDetails({ data, masked, stat, acl, lock }) {
       Created: stat.ctime_ms > 0 && ago(stat.ctime_ms),
       Modified: data !== null && (stat.mzxid === stat.czxid ? 'Never' : ago(stat.mtime_ms)),
       Children: data !== null && number(stat.num_children),
+      Space: data !== null && link('space', path, 'Measure'),
     }),
     data === null && h('p.muted', 'You do not have permission to read this node. The tree shows only the paths below it that you may read.'),
     data === '' && h('p.muted', 'This node has no data.'),

@@ -41,7 +41,7 @@ export async function overviewPage(context) {
     problemList(problems.slice(0, PROBLEMS_MAX), true),
     problemCount > PROBLEMS_MAX &&
       h('p.muted', `${plural(problemCount - PROBLEMS_MAX, 'more problem')}. Each page lists its own problems first. `, message('`quorate check` lists all')),
-    unchecked.length > 0 && h('ul.problems', { 'aria-label': 'Not fully checked', 'data-key': 'unchecked' }, unchecked.map(uncheckedItem)),
+    unchecked.length > 0 && outOfView(overview),
     h(
       'div.panes',
       h(
@@ -62,18 +62,30 @@ export async function overviewPage(context) {
   ];
 }
 
-/** @param {Overview['unchecked'][number]} unchecked */
-function uncheckedItem({ area, reason }) {
-  const title = `Not fully checked: ${area === 'locks' ? 'tasks and locks' : area}`;
-  return h('li.row.warning', { 'data-key': area }, h('div', h('strong', badge('warning', title)), h('p', message(reason))));
+/**
+ * Names the areas that could hide further problems. For a team under an access policy this is permanent, so it is not a warning.
+ *
+ * @param {Overview} overview
+ */
+function outOfView({ unchecked, counts }) {
+  const labels = unchecked.map(({ area }) => {
+    if (area === 'ensemble') return 'members';
+    const label = area === 'locks' ? 'tasks and locks' : area;
+    const count = Reflect.get(counts, area === 'settings' ? 'applications' : area);
+    return count === null ? `${label} (unreadable)` : label;
+  });
+  return h(
+    'details.muted',
+    h('summary', `Not fully in view: ${labels.join(', ')}`),
+    unchecked.map(({ reason }, index) => h('p', h('strong', `${capitalize(labels[index])}: `), message(reason))),
+  );
 }
 
 /** @param {Overview} overview */
 function verdict({ ready, problem_count: count, unchecked }) {
   if (!ready) return 'Not serving: no contact with a quorum';
-  const problems = `Serving, with ${plural(count, 'problem')} to check`;
-  if (unchecked.length === 0) return count > 0 ? problems : 'Serving, with no problems';
-  return `${count > 0 ? `${problems};` : 'Serving, but'} ${plural(unchecked.length, 'area was', 'areas were')} not fully checked`;
+  if (count > 0) return `Serving, with ${plural(count, 'problem')} to check`;
+  return unchecked.length > 0 ? 'Serving, with no problems in view' : 'Serving, with no problems';
 }
 
 /** @param {Overview} overview */

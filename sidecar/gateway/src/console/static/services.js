@@ -131,13 +131,7 @@ function instanceTable(service, instances) {
   const endpoint = (/** @type {Instance} */ { address, port }) =>
     [address?.includes(':') ? `[${address}]` : address, port].filter(Boolean).join(':');
   return table('Instances', instances, (instance) => instance.id, [
-    [
-      'Instance',
-      ({ id, tags, roles = [] }) => [
-        link('nodes', `/services/${service.name}/${id}`, id),
-        tags.length + roles.length > 0 && h('small', name([...tags, ...roles].join(', '))),
-      ],
-    ],
+    ['Instance', (instance) => [link('nodes', `/services/${service.name}/${instance.id}`, instance.id), tagsAndRoles(instance)]],
     ['Address', (instance) => h('code', name(endpoint(instance)))],
     ['Status', ({ status, reason }) => [badge(...(STATUSES[status] ?? ['warning', name(status)])), reason && h('small', name(reason))]],
     ['Version', ({ metadata }) => name(metadata.version ?? '–')],
@@ -145,6 +139,14 @@ function instanceTable(service, instances) {
     ['Weight', ({ weight }) => weight, 'number'],
     ['Action', action, 'action'],
   ]);
+}
+
+/** @param {Instance} instance */
+function tagsAndRoles({ tags, roles = [], metadata }) {
+  // A leader also publishes each of its roles as a tag.
+  const leads = metadata['quorate.leads']?.split(',') ?? [];
+  const labels = [...tags.filter((tag) => !leads.includes(tag)), ...roles];
+  return labels.length > 0 && h('small', name(labels.join(', ')));
 }
 
 /**
