@@ -105,7 +105,7 @@ pub use handle::Config;
 pub use history_error::{HistoryError, HistoryWarning};
 pub use live::{ConfigEvent, Live, LiveBuilder, Validation};
 pub use report::{
-    Effect, Rejection, ReplicaReport, ReplicaState, UnboundKeys, applications, readers, replica_reports, report_changes,
+    Effect, Rejection, ReplicaReport, ReplicaState, UnboundKeys, applications, replica_reports, report_changes,
 };
 pub use snapshot::{ConfigChange, ConfigSnapshot, Origin, Setting};
 

@@ -223,17 +223,6 @@ pub async fn replica_reports(
     Ok(reports)
 }
 
-/// The applications with a replica that reads one of these contexts, as far as the client may read their reports.
-///
-/// # Errors
-/// Returns an error if the client may read no report, or if a request fails.
-#[doc(hidden)]
-pub async fn readers(client: &Client, root: &str, contexts: &[String]) -> Result<BTreeSet<String>, ConfigError> {
-    let mut reports = read_reports(client, root, None).await?;
-    reports.retain(|report| report.contexts.iter().any(|context| contexts.contains(context)));
-    Ok(reports.into_iter().map(|report| report.application).collect())
-}
-
 /// Reads the reports without determining their states.
 async fn read_reports(client: &Client, root: &str, application: Option<&str>) -> quorate::Result<Vec<ReplicaReport>> {
     client.sync(root).await?;

@@ -27,7 +27,7 @@ use quorate_recipes::{Result, discovery::ServiceSummary};
 
 pub use self::{
     omissions::omission,
-    problem::{Area, Findings, Problem, Severity, Unchecked, client_error, unix_ms},
+    problem::{Area, Findings, Problem, Severity, Unchecked, client_error, shell_word, unix_ms},
 };
 
 /// The default for how long a lock's first waiter may wait, or a job may run, before that is reported.

@@ -150,7 +150,8 @@ pub(super) fn count(number: usize, noun: &str) -> String {
 }
 
 /// Quotes a name for a command in a next step, so that pasting the command cannot run anything else.
-pub(super) fn shell_word(name: &str) -> String {
+#[must_use]
+pub fn shell_word(name: &str) -> String {
     if !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "/._-,:".contains(c)) {
         return name.to_owned();
     }

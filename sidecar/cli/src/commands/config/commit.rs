@@ -42,6 +42,10 @@ pub(super) struct Wait {
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration, requires = "wait")]
     wait_timeout: Duration,
 
+    /// Also wait for the replicas of these comma-separated applications, which read the changed settings too
+    #[arg(long, value_name = "APPLICATION,...", value_delimiter = ',', requires = "wait")]
+    read_by: Vec<String>,
+
     /// Undo the change if a replica rejects it or instances become unhealthy, and exit with code 11, or with 12 if it
     /// cannot be undone
     #[arg(long, requires = "wait")]
@@ -109,15 +113,18 @@ impl Wait {
         let format = target.ensemble.output;
         // Fail before the change if its effect cannot be observed.
         let applications = match self.wait {
-            true => replicas::concerned(target, client, application, &contexts).await?,
+            true => replicas::concerned(target, client, application, &self.read_by).await?,
             false => BTreeSet::new(),
         };
         let scope = Scope { applications, contexts, keys };
         let reports = replicas::read(target, client, &scope.applications).await?;
-        if let Some(other) = reports.iter().find(|report| report.application == application)
-            && !reports.iter().any(|report| scope.includes(report))
-        {
-            warn(format_args!("the replicas of {application} read other contexts: {}", other.contexts.join(", ")));
+        for name in &scope.applications {
+            let own = || reports.iter().filter(|report| report.application == *name);
+            if let Some(other) = own().next()
+                && !own().any(|report| scope.includes(report))
+            {
+                warn(format_args!("the replicas of {name} read other contexts: {}", other.contexts.join(", ")));
+            }
         }
         let health = match self.rollback_on_failure && !changes.is_empty() {
             true => self.health.start(target, client, application, &scope, &reports).await?,

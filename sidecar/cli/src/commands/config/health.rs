@@ -30,8 +30,8 @@ pub(super) struct HealthOptions {
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration, requires = "rollback_on_failure")]
     health_window: Duration,
 
-    /// Comma-separated services whose instances must stay healthy [default: the application's name, or all services for
-    /// the shared settings]
+    /// Comma-separated services whose instances must stay healthy [default: the names of the application and of
+    /// --read-by, or all services for the shared settings]
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', requires = "rollback_on_failure")]
     service: Vec<String>,
 

@@ -5,6 +5,7 @@ use std::time::UNIX_EPOCH;
 use clap::Args;
 use quorate::Client;
 use quorate_recipes::config::{self, HistoryEntry};
+use quorate_reports::{Area, omission};
 use serde_json::{Value, json};
 
 use super::{differences::differences, secrets::Secrets, target::Target};
@@ -64,6 +65,12 @@ impl History {
             let format = target.ensemble.output;
             if *purge {
                 let records = target.within(history.purge()).await?;
+                if scope.profile.is_none()
+                    && let Some(reason) = omission(client, Area::Settings, &[&target.root]).await
+                {
+                    let warning = format!("warning: the history of other profiles may remain: {reason}");
+                    output::message(output::plain(warning));
+                }
                 let text = |_| format!("records deleted from the history: {records}");
                 return Ok(output::print(format, json!({ "deleted_records": records }), text)?);
             }

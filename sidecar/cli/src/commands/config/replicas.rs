@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use futures_util::future::try_join_all;
 use quorate::{Client, Error, SessionId};
-use quorate_recipes::config::{Effect, ReplicaReport, ReplicaState, readers, replica_reports};
+use quorate_recipes::config::{Effect, ReplicaReport, ReplicaState, replica_reports};
 use quorate_reports::{Area, omission};
 use serde_json::{Value, json};
 
-use super::target::{SHARED, Target, if_permitted};
+use super::target::{SHARED, Target};
 use crate::{
     exit::{Exit, Failure},
     output,
@@ -28,24 +28,23 @@ impl Scope {
     }
 }
 
-/// The applications that an edit of `contexts` concerns: the one that it names, and those that read a context under a
-/// name of their own choice, such as a `default-context`.
+/// The applications whose reports decide about an edit: the one that it names, and `read_by`. Any team can claim in its
+/// own reports to read any context, so only the operator adds applications.
 pub(super) async fn concerned(
     target: &Target,
     client: &Client,
     application: &str,
-    contexts: &[String],
+    read_by: &[String],
 ) -> Result<BTreeSet<String>, Failure> {
-    if application == SHARED {
-        return Ok(BTreeSet::from([application.to_owned()]));
-    }
-    let mut applications = if_permitted(target.within(readers(client, &target.root, contexts)).await)?;
-    if !applications.contains(application) {
-        let is_partial = warn_if_hidden(client, &format!("{}-status", target.root)).await;
-        // The caller may have no grant for this name, because no application has it.
-        if !is_partial || applications.is_empty() {
-            applications.insert(application.to_owned());
+    for name in read_by {
+        if read_permitted(target, client, Some(name)).await?.is_some_and(|reports| reports.is_empty()) {
+            output::message(format_args!("warning: no replica of {name} reports on its settings"));
         }
+    }
+    let mut applications: BTreeSet<_> = read_by.iter().cloned().collect();
+    // The caller may have no grant for the name of a context, such as a `default-context`, that no application has.
+    if read_permitted(target, client, Some(application)).await?.is_some() || read_by.is_empty() {
+        applications.insert(application.to_owned());
     }
     Ok(applications)
 }
@@ -83,18 +82,13 @@ pub(super) async fn read_permitted(
     let application = application.filter(|name| *name != SHARED);
     let all = format!("{}-status", target.root);
     let path = application.map_or(all.clone(), |name| format!("{all}/{}", name.replace('/', "%2F")));
-    warn_if_hidden(client, &path).await;
+    if let Some(reason) = omission(client, Area::Settings, &[&path]).await {
+        output::message(format_args!("warning: replicas may be missing: {}", output::plain(reason)));
+    }
     match target.within(replica_reports(client, &target.root, application)).await {
         Err(failure) if failure.is(Exit::NotPermitted) => Ok(None),
         reports => reports.map(Some),
     }
-}
-
-/// Returns whether the caller may be unable to read some reports below `path`.
-async fn warn_if_hidden(client: &Client, path: &str) -> bool {
-    let Some(reason) = omission(client, Area::Settings, &[path]).await else { return false };
-    output::message(format_args!("warning: replicas may be missing: {}", output::plain(reason)));
-    true
 }
 
 /// Session IDs are strings, as in the other commands, because JavaScript would round them.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use clap::Args;
 use quorate::Client;
 use quorate_recipes::config::{self, ConfigError, History, HistoryError, KeyChange, replica_reports};
+use quorate_reports::shell_word;
 use serde_json::json;
 
 use super::{
@@ -12,7 +13,7 @@ use super::{
     differences::differences,
     history::{Scope, heading},
     replicas,
-    target::{SHARED, Target, if_permitted},
+    target::{SHARED, Target},
 };
 use crate::{
     exit::{Exit, Failure},
@@ -130,7 +131,7 @@ impl Rollback {
         for name in read.filter(|name| name != application).chain([SHARED]).collect::<BTreeSet<_>>() {
             let entries = if_permitted(target.within(History::new(client, &target.root, name).entries()).await)?;
             if let Some(later) = entries.first().filter(|later| later.revision > revision) {
-                let name = output::plain(name.to_owned());
+                let name = output::plain(shell_word(name));
                 output::message(format_args!(
                     "warning: the shared settings changed later, in {}; to undo that, run `quorate config rollback \
                      {name} {}`",
@@ -172,5 +173,13 @@ impl Rollback {
             _ => return error.into(),
         };
         Failure::new(exit, output::plain(cause.to_string())).next(step)
+    }
+}
+
+/// Treats what the caller may not read as empty.
+fn if_permitted<T: Default>(result: Result<T, Failure>) -> Result<T, Failure> {
+    match result {
+        Err(failure) if failure.is(Exit::NotPermitted) => Ok(T::default()),
+        result => result,
     }
 }

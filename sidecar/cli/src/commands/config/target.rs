@@ -8,7 +8,6 @@ use quorate_recipes::config::{Config, ConfigBuilder, ConfigError, HistoryError, 
 use quorate_reports::{Area, omission};
 
 use crate::{
-    commands::inspect::warn_if_partial,
     ensemble::Ensemble,
     exit::{Exit, Failure},
     output,
@@ -45,7 +44,9 @@ impl Target {
         let config = self.within(viewer).await?;
         let contexts = config.contexts();
         let contexts: Vec<_> = contexts.iter().map(String::as_str).collect();
-        warn_if_partial(omission(client, Area::Settings, &contexts).await);
+        if let Some(reason) = omission(client, Area::Settings, &contexts).await {
+            output::message(format_args!("warning: settings may be missing: {}", output::plain(reason)));
+        }
         Ok(config)
     }
 
@@ -67,14 +68,14 @@ impl Target {
             let with_all = async {
                 let existing = self.profiles(client, application).await?;
                 let profiles: BTreeSet<_> = existing.iter().chain(edited.iter().flatten()).collect();
-                self.within(self.viewer(client, application, profiles)).await
+                self.read(client, self.viewer(client, application, profiles)).await
             };
             match with_all.await {
                 Err(failure) if failure.is(Exit::NotPermitted) => {}
                 result => return result,
             }
         }
-        self.within(self.viewer(client, application, edited.iter().flatten())).await
+        self.read(client, self.viewer(client, application, edited.iter().flatten())).await
     }
 
     /// Applies --timeout to an operation on the settings.
@@ -89,14 +90,6 @@ impl Target {
     pub(super) fn context(&self, application: &str, profile: Option<&str>) -> String {
         let path = format!("{}/{application}", self.root.trim_end_matches('/'));
         profile.map_or(path.clone(), |profile| format!("{path},{profile}"))
-    }
-}
-
-/// Treats what the caller may not read as empty.
-pub(super) fn if_permitted<T: Default>(result: Result<T, Failure>) -> Result<T, Failure> {
-    match result {
-        Err(failure) if failure.is(Exit::NotPermitted) => Ok(T::default()),
-        result => result,
     }
 }
 

@@ -98,7 +98,7 @@ fn an_export_followed_by_an_import_changes_nothing() {
 }
 
 #[test]
-fn an_export_warns_if_the_policy_may_hide_profiles() {
+fn an_export_and_a_purge_warn_if_the_policy_may_hide_profiles() {
     let fixture = Fixture::start();
     fixture.out(&["set", "shop", "url=base"]);
     fixture.out(&["set", "shop", "--profile", "prod", "url=prod"]);
@@ -106,12 +106,13 @@ fn an_export_warns_if_the_policy_may_hide_profiles() {
         let admin = quorate::Admin::new(fixture.ensemble.endpoints()).unwrap();
         admin.finish_upgrade().await.unwrap();
         let policy = "mode = 'on'
-            team = { who = ['local'], read = ['/config/application', '/config/shop'], ensemble = ['access'] }";
+            team = { who = ['local'], write = ['/config/application', '/config/shop'], ensemble = ['access'] }";
         admin.set_access(policy, None).await.unwrap();
     });
 
     fixture.warns("export shop", "omits any profiles that the caller may not read");
     assert_eq!(fixture.stored(), "url=base");
+    fixture.warns("history shop --purge", "the history of other profiles may remain");
 }
 
 #[test]

@@ -29,6 +29,7 @@ impl Fixture {
     /// Starts `config LINE --wait --rollback-on-failure`, and waits for its commit.
     fn roll_out(&self, line: &str) -> Process {
         let mut command = quorate(format!("config {line} --wait --rollback-on-failure").split(' '));
+        command.current_dir(self.directory.path());
         let mut running = start(command.env("QUORATE_ENDPOINT", self.ensemble.endpoint(1)));
         running.out("committed as revision");
         running
@@ -309,7 +310,7 @@ fn a_key_that_does_not_fit_into_a_report_is_not_applied() {
 }
 
 #[test]
-fn replicas_are_found_by_the_contexts_that_they_read() {
+fn replicas_of_other_applications_count_if_they_are_named() {
     let fixture = Fixture::start();
     fixture.out(&["set", "orders", "pool.max=1"]);
     fixture.out(&["set", "orders", "pool.max=2"]);
@@ -317,16 +318,85 @@ fn replicas_are_found_by_the_contexts_that_they_read() {
     let config = fixture.reader(builder, &[]);
     let _limit = fixture.block_on(config.live::<Option<u32>>("limit")).unwrap();
 
-    for context in ["common", "orders-eu"] {
-        let failed =
-            fixture.run_line(&format!("set {context} limit=2O --wait --rollback-on-failure --health-window 0s"));
+    for (context, readers) in [("common", "orders"), ("orders-eu", "web,orders"), ("common", "application")] {
+        let failed = fixture.roll_out(&format!("set {context} limit=2O --health-window 0s --read-by {readers}")).end();
         assert_exit(&failed, 11, "1 of 1 replicas rejected");
+        assert_eq!(failed.err.contains("no replica of web reports"), readers.contains("web"), "{failed:?}");
     }
 
+    assert_exit(&fixture.run_line("set common other=1 --wait --read-by ordres"), 0, "no replica of ordres reports");
     assert_exit(&fixture.run_line("set orders --profile eu limit=1 --wait"), 0, "other contexts: /config/orders-eu");
     assert_exit(&fixture.run_line("set orders pool.max=3"), 0, "");
     fixture.out(&["set", "common", "limit=1"]);
     assert_exit(&fixture.run_line("rollback orders --dry-run"), 0, "run `quorate config rollback common ");
+}
+
+impl Fixture {
+    /// Publishes a report that claims to read `context`.
+    fn report(&self, application: &str, context: &str, revision: u64, rejected: &serde_json::Value) {
+        let report = json!({
+            "application": "orders", "profiles": [], "contexts": [context], "host": "h", "pid": 1,
+            "revision": revision, "rejected": rejected,
+        });
+        let path = format!("/config-status/{application}/report-");
+        self.block_on(self.client.create(&path).data(report.to_string()).ephemeral().sequential().parents()).unwrap();
+    }
+}
+
+#[test]
+fn reports_and_instances_of_another_application_do_not_decide_about_an_edit() {
+    let fixture = Fixture::start();
+    fixture.out(&["set", "orders", "pool.max=1"]);
+    let _pool = fixture.replica("prod", Duration::ZERO, 1);
+    let future = 1_000_000_000;
+    let rejected = json!([{"prefix": "", "revision": future, "applied_revision": 0, "reason": "no"}]);
+    fixture.report("rejecting", "/config/orders", future, &rejected);
+    fixture.report("silent", "/config/orders", 0, &json!([]));
+    fixture.report("orders-eu", "/config/orders", future, &rejected);
+    let instance = Instance::builder("silent").id("a").address("127.0.0.1").port(1);
+    let _instance = fixture.block_on(Registry::spring(&fixture.client).register(instance)).unwrap();
+    fixture.write("application.yml", "pool.max: 3");
+
+    for edit in ["set orders pool.max=2", "import orders application.yml", "rollback orders"] {
+        let finished = fixture.roll_out(edit).end();
+        assert_exit(&finished, 0, "no instance of orders that uses these settings is registered");
+        assert!(finished.out.contains("1 applied\n"), "{finished:?}");
+    }
+
+    assert_eq!(fixture.value(), "2");
+    fixture.report("rejecting", "/config/application", future, &rejected);
+    assert_exit(&fixture.roll_out("set application shared=1").end(), 11, "replicas rejected");
+}
+
+#[test]
+fn waiting_needs_the_reports_of_the_named_applications() {
+    let fixture = Fixture::start();
+    fixture.block_on(fixture.client.admin().finish_upgrade()).unwrap();
+    let policy = "mode = 'on'
+        team = { who = ['local'], write = ['/config', '/config-status/orders'], ensemble = ['access'] }";
+    fixture.block_on(fixture.client.admin().set_access(policy, None)).unwrap();
+    let _config = fixture.reader(Config::spring(&fixture.client).default_context("common"), &[]);
+
+    for line in ["set common limit=1 --wait", "set orders limit=1 --wait --read-by web"] {
+        assert_exit(&fixture.run_line(line), 9, "/config-status/");
+    }
+    assert_exit(&fixture.run_line("get orders limit"), 3, "not set");
+    assert_exit(&fixture.run_line("get common limit"), 3, "not set");
+
+    let finished = fixture.run_line("set common limit=1 --wait --read-by orders");
+    assert_exit(&finished, 0, "replicas may be missing");
+    assert!(finished.out.contains("1 unused"), "{finished:?}");
+}
+
+#[test]
+fn a_context_from_a_report_is_quoted_in_a_suggested_command() {
+    let fixture = Fixture::start();
+    fixture.out(&["set", "orders", "pool.max=1"]);
+    fixture.out(&["set", "orders", "pool.max=2"]);
+    fixture.out(&["set", "$(id)", "key=1"]);
+    fixture.report("orders", "/config/$(id)", 0, &json!([]));
+
+    assert_exit(&fixture.run_line("rollback orders --dry-run"), 0, "`quorate config rollback '$(id)' ");
 }
 
 #[test]
