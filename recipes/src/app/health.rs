@@ -116,8 +116,8 @@ impl Health {
 
     /// Returns the response to an HTTP liveness probe, which names the [tasks](task) that are not healthy.
     ///
-    /// It is 503 if a task is blocked or has stopped permanently. It stays 200 while a task keeps failing or the
-    /// ensemble is unavailable, because restarting the process would rarely help.
+    /// It is 503 if a task is blocked or has stopped permanently. It stays 200 while a task keeps failing or is
+    /// denied a permission, or the ensemble is unavailable, because restarting the process would rarely help.
     ///
     /// ```
     /// # fn example(app: &quorate_recipes::app::Running) -> axum::Router {

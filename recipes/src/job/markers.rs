@@ -56,11 +56,15 @@ pub(super) async fn pending_request(queue: &WaitQueue) -> Result<Option<String>>
     Ok(None)
 }
 
-/// Waits until there may be a new request, or the client has stopped. Cancel safe.
+/// Waits until there may be a new request, or the client has stopped. A denial can hide a request, and must be reported
+/// before the next due time, which may be months away. Cancel safe.
 pub(super) async fn until_requested(requests: &mut WatchStream<ChildrenEvent>) {
     while let Some(event) = requests.next().await {
-        if matches!(event, Ok(ChildrenEvent::Set(list)) if !list.names.is_empty()) {
-            return;
+        match event {
+            Ok(ChildrenEvent::Set(list)) if !list.names.is_empty() => return,
+            Err(quorate::Error::NoAuth { .. }) => return,
+            // The watch retries after its errors.
+            _ => {}
         }
     }
 }

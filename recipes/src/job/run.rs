@@ -103,7 +103,8 @@ impl Job {
     ///
     /// # Errors
     /// Returns only permanent errors, such as a closed client or a job that it may not read at the start. Other errors,
-    /// including a permission that is denied later, are logged and retried.
+    /// including a permission that is denied later, are logged and retried. Meanwhile, the task is
+    /// [denied](crate::task::TaskState::Denied).
     ///
     /// # Cancel safety
     /// Dropping the future drops a run in progress, which is then recorded as lost. Its due time is not retried unless
@@ -135,7 +136,7 @@ impl Job {
         let client = self.settings.queue.client();
         let path = self.path();
         let was_permitted = self.was_permitted.load(Ordering::Relaxed);
-        let Some(record) = shutdown.run_until_cancelled(settings.first_record(was_permitted)).await else {
+        let Some(record) = shutdown.run_until_cancelled(settings.first_record(supervisor, was_permitted)).await else {
             return Ok(());
         };
         let record = record?;
@@ -225,6 +226,7 @@ impl Job {
                         }
                         Err(error) => {
                             tracing::warn!(path, %due, error = &error as &dyn StdError, "failed to start a job run; retrying");
+                            supervisor.report_denial(&error, RETRY_DELAY);
                             RETRY_DELAY
                         }
                     }
@@ -239,6 +241,7 @@ impl Job {
                 }
                 Err(error) if is_denied(&error) => {
                     tracing::warn!(path, %error, "not permitted to run the job; retrying until the permission is granted");
+                    supervisor.report_denial(&error, REJECTED_DELAY);
                     REJECTED_DELAY
                 }
                 Err(error) if is_over_limit(&error) => {
@@ -290,11 +293,12 @@ impl Job {
 
 impl Settings {
     /// Reads the record at the start. A new job waits until the ensemble has space for its node.
-    async fn first_record(&self, was_permitted: bool) -> Result<Record> {
+    async fn first_record(&self, supervisor: &Arc<Supervisor>, was_permitted: bool) -> Result<Record> {
         loop {
             match self.read().await {
                 Err(error) if is_transient(&error) || is_over_limit(&error) || was_permitted && is_denied(&error) => {
                     tracing::warn!(path = self.queue.path(), %error, "failed to read or create the job's node; retrying");
+                    supervisor.report_denial(&error, REJECTED_DELAY);
                 }
                 result => return result,
             }

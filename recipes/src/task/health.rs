@@ -79,6 +79,9 @@ pub enum TaskState {
     Stopped,
     /// This replica delays the task, because several others have crashed while they ran it.
     Crashing,
+    /// The access policy or an ACL denies a request that the task's recipe needs. The recipe retries, and this lasts
+    /// until a few seconds after a retry is permitted.
+    Denied,
 }
 
 impl TaskState {
@@ -92,6 +95,7 @@ impl TaskState {
             Self::Blocked => "blocked",
             Self::Stopped => "stopped",
             Self::Crashing => "crashing",
+            Self::Denied => "denied",
         }
     }
 
@@ -137,6 +141,8 @@ pub(super) struct Health {
     pub(super) is_overdue: bool,
     /// The partitions that are delayed after crashes. Other tasks use the empty name.
     pub(super) crashing: BTreeSet<String>,
+    /// Each denial extends this beyond its retry, so that the state needs no reset when a retry is permitted.
+    pub(super) denied_until: Duration,
     pub(super) is_stopped: bool,
     /// Whether the task that publishes the report is running.
     pub(super) is_reporting: bool,
@@ -183,6 +189,7 @@ impl Health {
         match self {
             Self { is_stopped: true, .. } => TaskState::Stopped,
             Self { blocked: 1.., .. } => TaskState::Blocked,
+            _ if now < self.denied_until => TaskState::Denied,
             _ if !self.crashing.is_empty() => TaskState::Crashing,
             _ if self.failing(now).next().is_some() => TaskState::Failing,
             Self { running: 0, .. } => TaskState::Idle,

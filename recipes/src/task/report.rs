@@ -24,7 +24,8 @@ const NAME_CHARS_MAX: usize = 256;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TaskReport {
-    /// The name of the replica's [`App`](crate::App), or else of its program. The report's path decides it.
+    /// The name of the replica's [`App`](crate::App), or else of its program. The report's path decides it. The
+    /// name of a replica in a namespace starts with that namespace, as in `/staging/orders`.
     #[serde(default)]
     pub service: String,
     /// The host name and process ID, as `host[pid]`.
@@ -54,13 +55,18 @@ pub struct TaskReport {
 /// # Ok(()) }
 /// ```
 pub fn reports(nodes: &[EphemeralNode]) -> Vec<TaskReport> {
-    let nodes = nodes.iter().filter(|node| paths::parent(paths::parent(&node.path)).ends_with(ROOT));
     let parse = |node: &EphemeralNode| {
-        let service = paths::name(paths::parent(&node.path)).replace("%2F", "/");
+        let directory = paths::parent(&node.path);
+        let name = paths::name(directory).replace("%2F", "/");
+        // Any team can create such a directory in its own subtree, so a report there must not pass for another team's.
+        let service = match paths::parent(directory).strip_suffix(ROOT)? {
+            "" => name,
+            namespace => paths::join(namespace, &name),
+        };
         Some(TaskReport { service, since_ms: node.ctime_ms, ..serde_json::from_slice(&node.data).ok()? })
     };
     let key = |report: &TaskReport| (report.service.clone(), report.kind, report.name.clone(), report.replica.clone());
-    let mut reports: Vec<_> = nodes.filter_map(parse).collect();
+    let mut reports: Vec<_> = nodes.iter().filter_map(parse).collect();
     // A report exists next to its replacement for a moment.
     reports.sort_by_cached_key(|report| (key(report), std::cmp::Reverse(report.since_ms)));
     reports.dedup_by_key(|report| key(report));

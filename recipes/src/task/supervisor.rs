@@ -23,10 +23,12 @@ use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use super::{OnOverrun, TaskKind, TaskStatus, health::Health, policy::OVERRUN, report};
-use crate::{Result, process};
+use crate::{Error, Result, process, retry::is_denied};
 
 /// How often the state of an unhealthy task is evaluated, which also limits the writes of its report.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a retry may take to be denied again, without the task looking healthy in between.
+const DENIAL_MARGIN: Duration = Duration::from_secs(3);
 
 /// Returns the tasks that use this client or one of its clones, sorted by kind and name. This does no I/O. See the
 /// [module documentation](super) for an example.
@@ -119,6 +121,14 @@ impl Supervisor {
 
     pub(crate) fn mark_stopped(self: &Arc<Self>) {
         self.update(|health| health.is_stopped = true);
+    }
+
+    /// If `error` is a denial, reports the task as denied until the retry that follows after `delay` has had its result.
+    pub(crate) fn report_denial(self: &Arc<Self>, error: &Error, delay: Duration) {
+        if is_denied(error) {
+            let until = self.now().saturating_add(delay).saturating_add(DENIAL_MARGIN);
+            self.update(|health| health.denied_until = health.denied_until.max(until));
+        }
     }
 
     /// Marks the run in progress as overdue, until it is over.

@@ -70,6 +70,10 @@ fn advice(state: TaskState) -> (&'static str, &'static str) {
             "keeps crashing its replicas, and is delayed",
             "find the cause in the logs of the replicas that exited; the task may be killing its process",
         ),
+        TaskState::Denied => (
+            "is denied a permission",
+            "find the path in the replica's log and grant the permission; the replica needs no restart",
+        ),
         _ => ("is not healthy", "check the replica's log"),
     }
 }

@@ -169,7 +169,8 @@ impl Registry {
             let Some(node) = self.client.get(&path).opt().await? else { break None };
             let Ok(before) = json::read(service, id, &node.data) else { break None };
             let after = with_override(before.clone(), status, is_overridden);
-            if after == before {
+            // A new override needs a write even so, because a denial of the override's own node is ignored below.
+            if after == before && (is_overridden || status == Status::Up) {
                 break Some(after);
             }
             let write = self.client.set(&path, json::write(&after)).version(node.stat.version);

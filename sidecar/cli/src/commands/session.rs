@@ -9,7 +9,7 @@ use quorate_reports::sessions::{self, Details};
 use serde::Serialize;
 use serde_json::json;
 
-use super::inspect::{age, failure, or_dash, print_fields};
+use super::inspect::{age, failure, or_dash, print_fields, warn_if_partial};
 use crate::{
     ensemble::Ensemble,
     exit::{Exit, Failure},
@@ -85,6 +85,9 @@ impl One {
         all.retain(|session| session.id == self.id);
         let described = sessions::describe(&self.ensemble.admin()?, all).await.map_err(failure)?;
         let session = described.first().ok_or_else(|| self.not_found("show"))?;
+        if (session.owned.nodes.len() as u64) < session.ephemerals {
+            warn_if_partial(Some("the session has more nodes, which the caller may be unable to read".into()));
+        }
         if self.ensemble.output == Format::Json {
             return Ok(output::json(&Details::new(Some(session)))?);
         }

@@ -228,6 +228,13 @@ fn quotas_are_reported_but_not_imported() {
     let said = run(&mut both.command("/a/b", &[]));
     assert!(said.out.contains("\n         1  quotas, not imported: set them again\n"), "{said:?}");
     assert!(said.out.contains("\nquotas:\n  /a/b: count=7,bytes=-1"), "{said:?}");
+
+    for path in ["/zookeeper/quota/a/b/zookeeper_limits", "/zookeeper/quota/a"] {
+        let private = [Acl::digest(Permissions::ALL, "op", "secret")];
+        both.runtime.block_on(both.from.set_acl(path, private).into_future()).unwrap();
+        let denied = run(&mut both.command("/a", &[]));
+        assert!(denied.err.contains(&format!("may not read {path:?}")), "{denied:?}");
+    }
 }
 
 #[test]

@@ -392,6 +392,85 @@ async fn a_team_lists_its_own_state_and_is_warned_of_the_rest() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn every_change_by_a_caller_that_may_only_read_fails() {
+    let mut setup = Setup::start().await;
+    setup.endpoint = setup.ensemble.endpoint(1);
+    let client = setup.client("owner").await;
+    let draining = Registry::spring(&client).register(instance("web", "draining")).await.unwrap();
+    draining.set_status(quorate_recipes::discovery::Status::OutOfService).await.unwrap();
+    let _disabled = Registry::spring(&client).register(instance("web", "disabled")).await.unwrap();
+    for path in ["/jobs/running", "/jobs/paused"] {
+        client.set(path, r#"{"v":1}"#).or_create().await.unwrap();
+    }
+    client.create("/services/retired").await.unwrap();
+    for line in ["service disable web disabled", "job pause paused", "config set web a=1", "config set web a=2"] {
+        setup.text(line);
+    }
+    client.admin().finish_upgrade().await.unwrap();
+    let policy = "mode = 'on'\n[readers]\nwho = ['local']\nread = ['/']\nensemble = ['access']";
+    client.admin().set_access(policy, None).await.unwrap();
+
+    let lines = [
+        "create /new",
+        "set /jobs/running x",
+        "rm -r /jobs",
+        "lock /locks/a -- true",
+        "service disable web draining",
+        "service enable web disabled",
+        "service prune --older-than 0s",
+        "job run running",
+        "job pause running",
+        "job resume paused",
+        "config set web a=3",
+        "config unset web a",
+        "config rollback web",
+        "config history web --purge",
+    ];
+    let results = lines.map(|line| (line, run(&mut setup.command(line))));
+
+    let not_denied: Vec<_> = results.iter().filter(|(_, finished)| finished.code != Some(9)).collect();
+    assert!(not_denied.is_empty(), "{not_denied:#?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_task_report_in_another_subtree_neither_blames_a_service_nor_hides_its_report() {
+    let setup = Setup::start().await;
+    let client = setup.client("teams").await;
+    for (namespace, name, state) in
+        [("", "relay", "denied"), ("/rival", "relay", "idle"), ("/rival", "fake", "stopped")]
+    {
+        let data = json!({ "kind": "leader", "name": name, "state": state, "replica": "a" }).to_string();
+        let path = format!("{namespace}/tasks-status/web/task-");
+        client.create(&path).data(data).ephemeral().sequential().parents().await.unwrap();
+    }
+
+    let problems = setup.json("check");
+
+    let of_tasks = problems.as_array().unwrap().iter().filter(|problem| problem["area"] == "tasks");
+    let of_tasks: Vec<_> = of_tasks.map(|problem| &problem["what"]).collect();
+    let expected = [
+        "leader task fake of /rival/web has stopped permanently on 1 replica: a",
+        "leader task relay of web is denied a permission on 1 replica: a",
+    ];
+    assert_eq!(of_tasks, expected);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn session_show_warns_of_nodes_that_the_caller_may_not_read() {
+    let mut setup = Setup::start().await;
+    setup.endpoint = setup.ensemble.endpoint(1);
+    let client = setup.client("owner").await;
+    let _guard = Mutex::new(&client, "/locks/a").unwrap().lock().await.unwrap();
+    let show = format!("session show {}", client.session().unwrap().id());
+    assert_eq!(run(&mut setup.command(&show)).err, "");
+    client.admin().finish_upgrade().await.unwrap();
+    let policy = "mode = 'on'\n[oncall]\nwho = ['local']\nread = ['/web']\nensemble = ['access', 'sessions']";
+    client.admin().set_access(policy, None).await.unwrap();
+
+    setup.fails(&show, 0, "warning: the list may be incomplete");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn nested_services_are_pruned_independently() {
     let setup = Setup::start().await;
     let client = setup.client("shop").await;
@@ -406,7 +485,7 @@ async fn nested_services_are_pruned_independently() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_team_prunes_its_own_retired_service_and_is_warned_of_the_rest() {
+async fn a_team_prunes_its_own_retired_service_and_fails_for_the_rest() {
     let mut setup = Setup::start().await;
     setup.endpoint = setup.ensemble.endpoint(1);
     let client = setup.client("teams").await;
@@ -419,8 +498,15 @@ async fn a_team_prunes_its_own_retired_service_and_is_warned_of_the_rest() {
                   read = ['/services', '/services-overrides']\nwrite = ['/services/web', '/services-overrides/web']";
     client.admin().set_access(policy, None).await.unwrap();
 
-    setup.fails("service prune --older-than 0s", 0, "warning: ");
+    let partial = run(&mut setup.command("service prune --older-than 0s -o json"));
 
+    assert_eq!(partial.code, Some(9), "{partial:?}");
+    assert!(partial.out.contains("/services/web") && partial.err.contains("/services/rival"), "{partial:?}");
+    for line in ["service prune --older-than 0s", "service prune --older-than 0s rival"] {
+        let denied = run(&mut setup.command(line));
+        assert!(denied.code == Some(9) && !denied.err.contains("nothing to prune"), "{line}: {denied:?}");
+    }
+    setup.fails("service prune --older-than 0s web", 0, "nothing to prune");
     client.sync("/").await.unwrap();
     assert!(client.exists("/services-overrides/web/a").await.unwrap().is_none());
     assert!(client.exists("/services-overrides/rival/a").await.unwrap().is_some());
@@ -484,7 +570,7 @@ async fn config_commands_warn_when_an_acl_hides_a_setting() {
 
     client.set_acl("/config/web/hidden", [Acl::world(Permissions::ADMIN)]).await.unwrap();
 
-    for line in ["config export web", "config show web", "config get web open"] {
+    for line in ["config export web", "config show web", "config get web open", "config unset web hidden"] {
         let finished = run(&mut setup.command(line));
         assert!(finished.err.contains("ACLs may hide some of the nodes below /config/web"), "{line}: {finished:?}");
     }

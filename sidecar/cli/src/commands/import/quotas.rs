@@ -1,25 +1,25 @@
 //! Lists the quotas of the imported subtree. They are reported but not copied, because Quorate would enforce a hard
 //! limit that ZooKeeper may have been configured to ignore.
 
-use quorate_wire::{GetPath, Request, Response};
+use quorate_wire::{ErrorCode, GetPath, Request, Response};
 
 use super::{
     report::{Listed, Quota},
     zookeeper::{Unreachable, Zookeeper},
 };
+use crate::output;
 
 /// ZooKeeper stores the quota of a node at that node's path under this prefix.
 const QUOTAS: &str = "/zookeeper/quota";
 const LIMITS: &str = "zookeeper_limits";
 const USAGE: &str = "zookeeper_stats";
 
-/// The quotas of `base` and its descendants. Quotas that cannot be read are skipped.
+/// The quotas of `base` and its descendants. Quotas that may not be read are skipped with a warning.
 pub(super) async fn list(zookeeper: &Zookeeper, base: &str) -> Result<Listed<Quota>, Unreachable> {
     let mut quotas = Listed::default();
     let mut waiting = vec![format!("{QUOTAS}{}", base.trim_end_matches('/'))];
     while let Some(path) = waiting.pop() {
-        let children = GetPath { path: path.clone().into(), watch: false };
-        let Ok(Response::NamesStat { mut names, .. }) = zookeeper.ask(Request::GetChildren2(children)).await? else {
+        let Ok(Response::NamesStat { mut names, .. }) = read(zookeeper, Request::GetChildren2, &path).await? else {
             continue;
         };
         names.sort_unstable_by(|one, other| other.cmp(one));
@@ -27,8 +27,9 @@ pub(super) async fn list(zookeeper: &Zookeeper, base: &str) -> Result<Listed<Quo
             match name.as_str() {
                 USAGE => {}
                 LIMITS => {
-                    let limits = GetPath { path: format!("{path}/{LIMITS}").into(), watch: false };
-                    if let Ok(Response::Data { data: Some(data), .. }) = zookeeper.ask(Request::GetData(limits)).await?
+                    let limits = format!("{path}/{LIMITS}");
+                    if let Ok(Response::Data { data: Some(data), .. }) =
+                        read(zookeeper, Request::GetData, &limits).await?
                         && let Some(quota) = quota(&path, &String::from_utf8_lossy(&data))
                     {
                         quotas.add(quota);
@@ -39,6 +40,18 @@ pub(super) async fn list(zookeeper: &Zookeeper, base: &str) -> Result<Listed<Quo
         }
     }
     Ok(quotas)
+}
+
+async fn read(
+    zookeeper: &Zookeeper,
+    request: fn(GetPath<'static>) -> Request<'static>,
+    path: &str,
+) -> Result<Result<Response, ErrorCode>, Unreachable> {
+    let response = zookeeper.ask(request(GetPath { path: path.to_owned().into(), watch: false })).await?;
+    if matches!(response, Err(ErrorCode::NO_AUTH)) {
+        output::message(format_args!("warning: quotas may be missing: the caller may not read {path:?}"));
+    }
+    Ok(response)
 }
 
 /// Returns `None` if no limit is set: removing a quota's limits leaves its node behind.

@@ -16,7 +16,8 @@ use crate::{
 ///
 /// Prints each node that it deletes. `quorate check` no longer warns of a pruned service, and a disabled instance whose
 /// override was pruned is in service when it returns. The overrides of a service that has instances are therefore pruned
-/// only if you name it. A service whose node has its own ACL is kept.
+/// only if you name it. A service whose node has its own ACL is kept. If a permission is missing for some services, it
+/// prunes the others and exits with code 9.
 #[derive(Args, Debug)]
 pub(crate) struct Prune {
     /// Prune only these services [default: all]
@@ -39,13 +40,15 @@ impl Prune {
     pub(super) async fn run(&self, client: &Client) -> Result<(), Failure> {
         let root = format!("/{}", self.source.root.trim_matches('/'));
         let mut pruned = Vec::new();
+        let mut is_denied = false;
         client.sync(&root).await?;
         for top in [root.clone(), format!("{root}-overrides")] {
             let mut walk = Walk { prune: self, client, root: &root, top: &top, pruned: &mut pruned };
             let names = if self.services.is_empty() { walk.children(&top).await? } else { self.services.clone() };
             for name in names {
                 match walk.visit(&format!("/{}", name.trim_matches('/'))).await {
-                    Err(denied) if denied.is(Exit::NotPermitted) && self.services.is_empty() => {
+                    Err(denied) if denied.is(Exit::NotPermitted) => {
+                        is_denied = true;
                         output::message(format_args!("warning: {}", output::plain(denied.line())));
                     }
                     // Another client has deleted a node meanwhile.
@@ -56,8 +59,12 @@ impl Prune {
         }
         match self.source.ensemble.output {
             Format::Json => output::json(&pruned)?,
-            Format::Table if pruned.is_empty() => output::message("nothing to prune"),
+            Format::Table if pruned.is_empty() && !is_denied => output::message("nothing to prune"),
             Format::Table => {}
+        }
+        if is_denied {
+            return Err(Failure::new(Exit::NotPermitted, "cannot prune some services: permission denied")
+                .next("name only the services that you may change"));
         }
         Ok(())
     }
@@ -116,8 +123,7 @@ impl Walk<'_> {
             return Ok(self.top != self.root && self.is_orphaned(&format!("{}{below}", self.root)).await?);
         }
         let acl = self.client.get_acl(&format!("{}{below}", self.top)).await?.acl;
-        Ok(acl == [Acl::world(quorate::Permissions::ALL)]
-            || self.client.get_acl(self.top).await.is_ok_and(|top| top.acl == acl))
+        Ok(acl == [Acl::world(quorate::Permissions::ALL)] || self.client.get_acl(self.top).await?.acl == acl)
     }
 
     /// Whether the override of this instance can go. In a running service, the instance may be down for maintenance.
