@@ -73,6 +73,8 @@ pub mod partitions;
 mod paths;
 mod process;
 mod queue;
+#[doc(hidden)]
+pub mod request;
 mod retry;
 mod session;
 pub mod shared;

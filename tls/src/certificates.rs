@@ -76,6 +76,9 @@ pub struct Options {
     pub chain_check: ChainCheck,
     /// Whether to trust no CA, rather than the system's CAs, when there is no CA file.
     pub no_system_roots: bool,
+    /// Whether to trust the system's CAs in addition to those of the CA file.
+    #[doc(hidden)]
+    pub add_system_roots: bool,
 }
 
 /// How a process verifies its own certificate chain when it loads or reloads it.
@@ -363,7 +366,11 @@ impl Files {
         }
         let issuing = self.certificate.as_ref().filter(|_| !matches!(sources.own, Some(Own::Files { .. })));
         if let Some(file) = self.authorities.as_ref().or(issuing) {
-            return trust_of(file, crls, provider);
+            if !options.add_system_roots {
+                return trust_of(file, crls, provider);
+            }
+            let trusted = [file.trusted()?, rustls_native_certs::load_native_certs().certs].concat();
+            return Ok(Trust::new(&trusted, crls, provider.signature_verification_algorithms).0);
         }
         if options.no_system_roots {
             return Ok(Trust::new(&[], crls, provider.signature_verification_algorithms).0);

@@ -297,6 +297,7 @@ impl<'a> App<Check<'a>> {
         let mut server = Box::pin(serve(running.clone()).into_future());
 
         let roles = Roles::of(&client);
+        roles.set_request_limit(drain_for.saturating_add(stop_within));
         let mut was_signalled = false;
         let mut result = tokio::select! {
             biased;

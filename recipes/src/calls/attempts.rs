@@ -25,8 +25,10 @@ use crate::discovery::{Balancer, NoInstances, Pick, Route, ServiceView, Strategy
 const RETRIES_MAX: u32 = 2;
 /// Unreachable instances that one call tries.
 const UNREACHABLE_MAX: u32 = 64;
-/// How long a call without a deadline waits for the holder of a role.
-const ROLE_WAIT_DEFAULT: Duration = Duration::from_secs(15);
+/// How long a call without a deadline waits for the holder of a role. With the defaults, a failover takes 11 s, and a
+/// handover waits up to 20 s for the requests of the previous holder.
+const ROLE_WAIT_DEFAULT: Duration = Duration::from_secs(25);
+const REFUSES: &str = "refuses the call; check that the ensemble has a quorum, that the instance reaches it, and which role its handler requires";
 /// How often a waiting call checks for an available instance.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the response to a retryable call is buffered.
@@ -40,7 +42,7 @@ const CANCELLED_UNANSWERED_AFTER: Duration = Duration::from_millis(500);
 
 /// The result of an attempt, as it matters for retries and ejection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub enum Outcome {
     /// The instance responded, possibly with a client error.
     Success,
     /// The instance responded with a server error.
@@ -81,15 +83,15 @@ impl Outcome {
 }
 
 /// The parameters of one attempt.
-pub(super) struct Attempt<'a> {
-    pub(super) pick: &'a Pick,
-    pub(super) span: &'a Span,
+pub struct Attempt<'a> {
+    pub pick: &'a Pick,
+    pub span: &'a Span,
     /// How long to read the response body before judging the attempt.
     pub(super) buffer_for: Duration,
 }
 
 /// A call that can be sent to an instance.
-pub(super) trait Call: Sync {
+pub trait Call: Sync {
     type Response: Send;
 
     /// The name of the operation in traces.
@@ -100,6 +102,9 @@ pub(super) trait Call: Sync {
     /// Sends the call and waits for the response.
     fn send(&self, attempt: Attempt<'_>) -> impl Future<Output = (Outcome, Self::Response)> + Send;
 
+    /// Describes the error of an attempt that produced no response.
+    fn failure(response: &Self::Response) -> Option<String>;
+
     /// Whether the request body is available for another attempt.
     fn can_resend(&self) -> bool;
 
@@ -109,10 +114,10 @@ pub(super) trait Call: Sync {
 
 /// What the caller allows for one call.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Limits {
-    pub(super) is_idempotent: bool,
+pub struct Limits {
+    pub is_idempotent: bool,
     /// No attempt is retried after this time. The transport enforces it for the attempts in flight.
-    pub(super) deadline: Option<Instant>,
+    pub deadline: Option<Instant>,
 }
 
 impl Limits {
@@ -123,7 +128,7 @@ impl Limits {
 
 /// A balancer and the options for calls through it.
 #[derive(Clone)]
-pub(super) struct Calls {
+pub struct Calls {
     balancer: Balancer<dyn Strategy>,
     pub(super) wait_up_to: Duration,
     pub(super) attempt_within: Option<Duration>,
@@ -162,20 +167,16 @@ impl fmt::Debug for Calls {
 }
 
 impl Calls {
-    pub(super) fn new(balancer: Balancer<dyn Strategy>) -> Self {
-        Self { balancer, wait_up_to: Duration::ZERO, attempt_within: None }
+    pub fn new<S: Strategy>(balancer: &Balancer<S>) -> Self {
+        Self { balancer: balancer.erased(), wait_up_to: Duration::ZERO, attempt_within: None }
     }
 
-    pub(super) fn view(&self) -> &ServiceView {
+    pub fn view(&self) -> &ServiceView {
         self.balancer.view()
     }
 
     /// Makes a call. Returns the response and the pick of the instance that it came from.
-    pub(super) async fn make<C: Call>(
-        &self,
-        call: &C,
-        limits: Limits,
-    ) -> Result<(C::Response, Arc<Pick>), NoInstances> {
+    pub async fn make<C: Call>(&self, call: &C, limits: Limits) -> Result<(C::Response, Arc<Pick>), NoInstances> {
         self.view().budget().deposit();
         let route = call.route();
         if route.target.is_some_and(Target::is_role) {
@@ -249,25 +250,37 @@ impl Calls {
         // Ends before the deadline, so that the caller receives the reason instead of a timeout.
         let wait = limits.deadline.map_or(ROLE_WAIT_DEFAULT, |_| limits.remaining() / 20 * 19);
         let wait_until = Instant::now() + wait;
-        let mut retries = if limits.is_idempotent && call.is_buffered() { RETRIES_MAX } else { 0 };
+        let mut retries = if limits.is_idempotent { RETRIES_MAX } else { 0 };
         loop {
             let changed = self.view().changed();
             let mut failed = None;
-            let none = loop {
+            let mut failure = None;
+            let mut none = loop {
                 let pick = match self.balancer.pick_next(call.route(), failed.as_deref()) {
                     Ok(pick) => Arc::new(pick),
                     Err(none) => break none,
                 };
                 let (outcome, response, pick) = self.attempt(call, pick, limits, false).await;
+                // The attempt of a call without a deadline can time out at a holder that has frozen or lost its host.
+                let is_gone =
+                    outcome == Outcome::TimedOut && limits.deadline.is_none() && pick.stats().is_unreachable();
                 match outcome {
-                    Outcome::Misdirected | Outcome::NotConnected | Outcome::NotProcessed if call.can_resend() => {}
-                    Outcome::Lost if retries > 0 => retries -= 1,
+                    _ if !call.can_resend() => return Ok((response, pick)),
+                    Outcome::Misdirected | Outcome::NotConnected | Outcome::NotProcessed => {}
+                    _ if retries > 0 && (outcome == Outcome::Lost || is_gone) => retries -= 1,
                     _ => return Ok((response, pick)),
                 }
+                failure = Some(match C::failure(&response) {
+                    Some(error) => format!("cannot be reached at {}: {error}", pick.instance().uri()),
+                    None => REFUSES.to_owned(),
+                });
                 failed = Some(pick);
             };
             drop(failed);
             if Instant::now() >= wait_until {
+                if let Some(role) = &mut none.role {
+                    role.failure = failure;
+                }
                 return Err(none);
             }
             _ = timeout_at(wait_until.min(Instant::now() + POLL_INTERVAL), changed).await;
@@ -469,6 +482,10 @@ mod tests {
             Route::default()
         }
 
+        fn failure(_: &String) -> Option<String> {
+            None
+        }
+
         fn can_resend(&self) -> bool {
             true
         }
@@ -484,7 +501,7 @@ mod tests {
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let instance = |n| Instance::builder("s").id(char::from(b'a' + n)).http(socket.local_addr().unwrap());
         let view = ServiceView::fixed("s", (0..n).map(|n| instance(n).build().unwrap()));
-        (Calls::new(view.balancer(RoundRobin).erased()), socket)
+        (Calls::new(&view.balancer(RoundRobin)), socket)
     }
 
     /// Returns the instances that were tried, and the one whose response was returned.

@@ -34,6 +34,7 @@
 //! Each attempt runs in a `tracing` span named `quorate.call`, which `tracing-opentelemetry` exports as a client span.
 //! With the `otel` feature, the attempt also sends its trace context, by default in the W3C `traceparent` header.
 
+#[doc(hidden)]
 mod attempts;
 mod body;
 mod ejection;
@@ -52,6 +53,18 @@ pub use http::Http;
 #[cfg(feature = "http")]
 #[doc(hidden)]
 pub use trace::send_traced;
+
+/// For the starter's forwarding, which is another transport. It is not a stable API.
+#[cfg(feature = "http")]
+#[doc(hidden)]
+pub mod internal {
+    pub use super::{
+        attempts::{Attempt, Call, Calls, Limits, Outcome},
+        http::FORWARDED,
+        trace::inject,
+    };
+    pub use crate::discovery::Route;
+}
 
 /// Marks a call as safe to process more than once, so that it can be retried on another instance when its outcome is
 /// unknown. Insert it into the extensions of the request.
@@ -74,7 +87,7 @@ pub struct Idempotent;
 pub trait ToTarget {
     /// Sends the request to the instance that `target` names, instead of the one that the strategy chooses.
     ///
-    /// A call for a role waits for its holder until shortly before its deadline, or for 15 s if it has none. If an
+    /// A call for a role waits for its holder until shortly before its deadline, or for 25 s if it has none. If an
     /// instance [refuses](crate::election::Roles) it, it is sent again even if it is not idempotent.
     #[must_use]
     fn to(self, target: crate::Target) -> Self;

@@ -72,7 +72,7 @@ pub(super) fn describe_http(span: &Span, request: &reqwest::Request) {
 ///
 /// `tracing-opentelemetry` makes the entered span the current context, so this must run inside the attempt's span.
 #[cfg(feature = "otel")]
-pub(super) fn inject(headers: &mut http::HeaderMap) {
+pub fn inject(headers: &mut http::HeaderMap) {
     use opentelemetry::{Context, global, propagation::Injector, trace::TraceContextExt};
 
     /// A propagator for `none` cannot be distinguished from the lack of one.
@@ -108,4 +108,4 @@ pub(super) fn inject(headers: &mut http::HeaderMap) {
 }
 
 #[cfg(not(feature = "otel"))]
-pub(super) fn inject(_: &mut http::HeaderMap) {}
+pub fn inject(_: &mut http::HeaderMap) {}

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use quorate::SessionId;
 
-use super::{InstanceError, Target};
+use super::{Instance, InstanceError, Role, Target, instance::key};
 
 /// An error from service registration or discovery.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -140,8 +140,8 @@ pub struct NoInstances {
     /// How many instances were tried before for the same request
     /// ([`Balancer::pick_other`](super::Balancer::pick_other)).
     pub tried: usize,
-    /// The role that the call was for, and how many usable instances do not publish their roles.
-    pub(super) role: Option<(Target, usize)>,
+    /// Set if the call was for a role.
+    pub(crate) role: Option<Box<MissingRole>>,
     /// Whether the view may have missed changes.
     pub(super) is_stale: bool,
 }
@@ -151,22 +151,68 @@ impl NoInstances {
         let Self { listed, tried, .. } = self;
         match &self.role {
             role if self.is_stale => format!(
-                "the list of its instances is stale, and has no {}; check this client's connection to the ensemble, and \
-                 that its endpoints are current",
-                role.as_ref().map_or("usable one".into(), |(target, _)| format!("reachable one that is {target}"))
+                "the list of its instances is stale, and has no {}; check that the ensemble has a quorum, this client's \
+                 connection to it, and that its endpoints are current",
+                role.as_ref().map_or("usable one".into(), |role| format!("reachable one that is {}", role.target))
             ),
             None => format!(
                 "no {}instance is usable ({listed} registered, {tried} tried); check that an instance is up, has a valid \
                  address and is not filtered out",
                 if *tried == 0 { "" } else { "other " }
             ),
-            Some((target, 0)) => {
-                format!("no reachable instance is {target}; check the name, and that an instance is ready")
-            }
-            Some((target, silent)) => format!(
+            Some(role) => role.reason(*listed),
+        }
+    }
+}
+
+/// What a view shows of a role whose holder a call has not reached.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct MissingRole {
+    target: Target,
+    usable: usize,
+    /// The usable instances that do not publish their roles.
+    silent: usize,
+    has_candidate: bool,
+    /// What happened at the last instance that claims the role. It is text, because `NoInstances` is `Eq`.
+    pub(crate) failure: Option<String>,
+}
+
+impl MissingRole {
+    pub(super) fn among<'a>(role: &Role, usable: impl Iterator<Item = &'a Arc<Instance>>) -> Self {
+        let candidacy = role.candidacy();
+        let mut missing =
+            Self { target: role.clone().into(), usable: 0, silent: 0, has_candidate: false, failure: None };
+        for instance in usable {
+            let candidacies = instance.metadata(key::CANDIDACIES).unwrap_or_default();
+            missing.usable += 1;
+            missing.silent += usize::from(instance.metadata(key::ROLES).is_none());
+            missing.has_candidate |= candidacies.split(',').any(|other| other == candidacy);
+        }
+        missing
+    }
+
+    fn reason(&self, listed: usize) -> String {
+        let Self { target, silent, .. } = self;
+        if let Some(failure) = &self.failure {
+            format!("the instance that is registered as {target} {failure}")
+        } else if listed == 0 {
+            format!("no instance is registered, so none is {target}; check that the service is running and registers")
+        } else if self.usable == 0 {
+            format!(
+                "none of its {listed} instances is usable, so none is {target}; check their status and health checks"
+            )
+        } else if *silent > 0 {
+            format!(
                 "no reachable instance is known to be {target}, but {silent} of {listed} do not publish their roles, as \
                  versions before 0.5.0 do not; upgrade them"
-            ),
+            )
+        } else if self.has_candidate {
+            format!(
+                "instances compete for the role, but {target} is not registered, is not ready or has not started; check \
+                 who has the role with `quorate locks list`, and the logs of the service"
+            )
+        } else {
+            format!("no instance is {target} or is known to compete for that role; check the name")
         }
     }
 }

@@ -58,11 +58,13 @@ mod view;
 use std::sync::Arc;
 
 #[cfg(any(feature = "grpc", feature = "http"))]
-pub(crate) use balancing::Route;
+#[doc(hidden)]
+pub use balancing::Route;
 pub use balancing::{Balancer, Candidates, LeastBusy, Pick, Random, RequestHead, RoundRobin, Strategy};
 #[cfg(any(feature = "grpc", feature = "http"))]
 pub(crate) use endpoints::stats::{EndpointStats, backoff};
 pub use error::{DiscoveryError, NoInstances};
+pub(crate) use instance::key::CANDIDACIES;
 pub use instance::{
     Instance, InstanceBuilder, InstanceError, Listener, Payload, PayloadProfile, ServiceType, Status, UriSpec,
     UriSpecError,

@@ -46,8 +46,8 @@ impl Target {
         Self(Kind::Key(key.to_string()))
     }
 
-    #[cfg(any(feature = "grpc", feature = "http"))]
-    pub(crate) fn is_role(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_role(&self) -> bool {
         matches!(self.0, Kind::Role(_))
     }
 }
@@ -78,6 +78,14 @@ impl Role {
 
     pub(crate) fn partition(group: &str, partition: &str) -> Self {
         Self { key: format!("{}{group}", key::OWNS_PREFIX), item: escape(partition) }
+    }
+
+    /// Names the election or the partition group among an instance's candidacies.
+    pub(crate) fn candidacy(&self) -> String {
+        match self.key.strip_prefix(key::OWNS_PREFIX) {
+            Some(group) => format!("partitions/{}", escape(group)),
+            None => format!("leader/{}", self.item),
+        }
     }
 
     /// The roles that an instance has published.

@@ -3,7 +3,13 @@
 //! A term accepts work from its start until its task is asked to stop or finishes. Work keeps the term's guard, so the
 //! next holder starts only after it has finished or was dropped.
 
-use std::{collections::BTreeMap, fmt::Debug, panic::resume_unwind, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Debug,
+    panic::resume_unwind,
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -14,7 +20,8 @@ use tracing::Instrument;
 
 use super::Leadership;
 use crate::{
-    discovery::{Role, Target},
+    discovery::{CANDIDACIES, Role, Target},
+    request::RequestRecord,
     task::Code,
 };
 
@@ -47,11 +54,31 @@ pub struct Roles {
 }
 
 /// Why work that requires a role did not finish.
+///
+/// Like a [`LockError`](crate::LockError), it converts into the error type of the work. The starter replaces any error
+/// response that follows [`RoleError::NotHeld`] with a refusal, so that type needs no special case for it.
+///
+/// ```
+/// use quorate_recipes::election::{RoleError, Roles};
+///
+/// #[derive(Debug, thiserror::Error)]
+/// enum OrderError {
+///     #[error(transparent)]
+///     Role(#[from] RoleError),
+///     #[error(transparent)]
+///     Io(#[from] std::io::Error),
+/// }
+///
+/// async fn flush(roles: &Roles) -> Result<(), OrderError> {
+///     roles.as_leader("relay", async |_| Ok(tokio::fs::write("outbox", "").await?)).await
+/// }
+/// ```
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RoleError {
-    /// This process does not have the role, or is giving it up. The work has not started. Respond with 421 and the header
-    /// [`RoleError::HEADER`], so that the caller sends the request to the holder.
+    /// This process does not have the role, or is giving it up. The work has not started. Without the starter, respond
+    /// with 421 and the header [`RoleError::HEADER`] if the request has had no other effect, so that the caller sends it to
+    /// the holder.
     #[error("this instance is not {0}; send the request there")]
     NotHeld(Target),
     /// The work was dropped, because the role was lost or its grace period had passed, or it required another role
@@ -68,6 +95,10 @@ impl RoleError {
 #[derive(Debug, Default)]
 struct Table {
     terms: Mutex<BTreeMap<Role, Arc<Term>>>,
+    /// The leaders and groups that this process competes for.
+    candidacies: Mutex<BTreeSet<String>>,
+    /// How long the server lets a request continue during a shutdown.
+    request_limit: Mutex<Duration>,
     changed: Notify,
 }
 
@@ -76,9 +107,14 @@ pub(super) struct Term {
     pub(super) leadership: Leadership,
     /// Resigns when it is dropped.
     pub(super) _guard: Arc<dyn Debug + Send + Sync>,
-    /// Cancelled when the leader task has finished or is aborted.
+    pub(super) requests: Requests,
+}
+
+/// The work that requests have started in one term.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Requests {
     pub(super) abort: CancellationToken,
-    pub(super) work: TaskTracker,
+    work: TaskTracker,
 }
 
 impl Roles {
@@ -90,8 +126,9 @@ impl Roles {
     /// Runs `work` if this process is the leader with this role. Call it before a request has any other effect, because a
     /// refusal makes the caller send the request again.
     ///
-    /// The work is a task, which finishes even if the caller disconnects. It is dropped if the leadership is lost, and a
-    /// handover waits for it within the election's grace period.
+    /// The work is a task, which finishes even if the caller disconnects. It is dropped if the leadership is lost. A
+    /// handover waits for it as long as the shutdown of an [`App`](crate::App) waits for any request, and at least for the
+    /// election's grace period. The leader task is asked to stop when the handover starts.
     ///
     /// # Errors
     /// Returns the error of the work, or a [`RoleError`].
@@ -122,17 +159,21 @@ impl Roles {
         E: From<RoleError> + Send + 'static,
     {
         let Self { client, table } = self.clone();
+        // Not in the future, which the handler may pass to another task.
+        let request = RequestRecord::current().unwrap_or_default();
         Box::pin(async move {
             // Counted under the lock, so that a term that has closed its entry sees all of its work.
-            let admitted = table.terms.lock().get(&role).map(|term| (term.clone(), term.work.token()));
+            let admitted = table.terms.lock().get(&role).map(|term| (term.clone(), term.requests.work.token()));
             let admitted = admitted.filter(|(term, _)| term.leadership.is_held() && !term.leadership.is_stopping());
             let Some((term, counted)) = admitted else {
                 let error = if HAS_STARTED.try_get().is_ok() { RoleError::Interrupted } else { RoleError::NotHeld };
+                request.add_refusal(role.clone().into());
                 return Err(error(role.into()).into());
             };
+            request.add_work();
             let work = HAS_STARTED.scope((), work(term.leadership.clone_guard()));
             let task = async move {
-                let result = term.abort.run_until_cancelled(term.leadership.scope(work)).await;
+                let result = term.requests.abort.run_until_cancelled(term.leadership.scope(work)).await;
                 drop((term, counted));
                 result?.ok()
             };
@@ -144,15 +185,18 @@ impl Roles {
         })
     }
 
-    /// Makes the registration say that this process publishes its roles.
-    pub(crate) fn declare(&self) {
+    /// Makes the registration say that this process competes for a role, or for any partition of its group.
+    pub(crate) fn declare(&self, role: &Role) {
+        self.table.candidacies.lock().insert(role.candidacy());
         self.table.changed.notify_one();
     }
 
-    /// Holds the role while the leader task runs, and then waits up to `grace` for the work under it.
-    pub(super) fn hold(&self, role: Role, term: Term, grace: Duration, task: impl FnOnce() -> Code) -> Code {
-        let client = self.client.clone();
-        let work = term.work.clone();
+    pub(crate) fn set_request_limit(&self, limit: Duration) {
+        *self.table.request_limit.lock() = limit;
+    }
+
+    /// Holds the role until the leader task finishes or is asked to stop.
+    pub(super) fn hold(&self, role: Role, term: Term, task: impl FnOnce() -> Code) -> Code {
         let stopping = term.leadership.cancellation();
         let entry = Entry::new(self.table.clone(), role, term);
         let mut task = task();
@@ -163,15 +207,24 @@ impl Roles {
                 () = stopping.cancelled() => None,
             };
             drop(entry);
-            let result = match finished {
+            match finished {
                 Some(result) => result,
                 None => task.await,
-            };
-            if work.close() && !work.is_empty() {
-                client.within(grace, work.wait()).await;
             }
-            result
         })
+    }
+
+    /// Waits for the requests of a term whose task has finished. Unless that was a handover, they may be waiting for the
+    /// task, and only get the grace period.
+    pub(super) async fn finish(&self, requests: &Requests, grace: Duration, is_handover: bool) {
+        let limit = if is_handover { grace.max(*self.table.request_limit.lock()) } else { grace };
+        requests.work.close();
+        if !requests.work.is_empty() && self.client.within(limit, requests.work.wait()).await.is_none() {
+            tracing::warn!(
+                ?limit,
+                "work under a role did not finish in time and is dropped; check for incomplete work"
+            );
+        }
     }
 
     /// Passes the lists of roles to `publish` by their metadata keys, whenever they have changed.
@@ -183,6 +236,7 @@ impl Roles {
                 let list = lists.entry(key.clone()).or_default();
                 list.extend([if list.is_empty() { "" } else { "," }, item]);
             }
+            lists.insert(CANDIDACIES.to_owned(), Vec::from_iter(self.table.candidacies.lock().clone()).join(","));
             let bytes: usize = lists.values().map(String::len).sum();
             lists.retain(|key, list| {
                 if list.len() > LIST_BYTES_MAX {

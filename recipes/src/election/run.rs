@@ -7,9 +7,12 @@ use std::{
 };
 
 use futures_util::{FutureExt, TryFutureExt};
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::sync::CancellationToken;
 
-use super::{CandidateState, Election, Leadership, Roles, roles::Term};
+use super::{
+    CandidateState, Election, Leadership, Roles,
+    roles::{Requests, Term},
+};
 use crate::{
     Result,
     retry::{is_denied, is_over_limit, is_transient},
@@ -66,8 +69,8 @@ impl Election {
     {
         let supervisor = Supervisor::new(self.shared.queue.client(), TaskKind::Leader, &self.shared.name);
         let lead = move |leadership| lead(leadership).map_err(describe).boxed();
-        if self.shared.role.is_some() {
-            self.roles().declare();
+        if let Some(role) = &self.shared.role {
+            self.roles().declare(role);
         }
         supervisor.run_loop(self.shared.stop_policy.on_overrun, self.run_terms(&supervisor, None, shutdown, lead)).await
     }
@@ -155,18 +158,19 @@ impl Election {
             ..Attempt::default()
         };
         let guard = Arc::new(ResignOnDrop(leadership.clone_guard()));
+        let hold = leadership.handle();
+        let requests = Requests::default();
+        let _abort_requests = requests.abort.clone().drop_guard();
         let role = self.shared.role.clone().map(|role| {
-            let abort = attempt.abort.clone();
-            (
-                role,
-                Term { leadership: leadership.clone_guard(), _guard: guard.clone(), abort, work: TaskTracker::new() },
-            )
+            (role, Term { leadership: leadership.clone_guard(), _guard: guard.clone(), requests: requests.clone() })
         });
         let start = || match role {
-            Some((role, term)) => self.roles().hold(role, term, self.shared.stop_policy.grace, || lead(leadership)),
+            Some((role, term)) => self.roles().hold(role, term, || lead(leadership)),
             None => lead(leadership),
         };
-        let message = match supervisor.run(attempt, guard, start).await {
+        let ended = supervisor.run(attempt, guard, start).await;
+        self.roles().finish(&requests, self.shared.stop_policy.grace, hold.is_stopping()).await;
+        let message = match ended {
             Ended::Succeeded => return tracing::info!(path, %token, "leader task finished"),
             Ended::Failed(error) => format!("leader task failed: {error}"),
             Ended::Panicked(message) => format!("leader task panicked: {message}"),

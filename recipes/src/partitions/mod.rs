@@ -250,8 +250,8 @@ impl Partitions {
     {
         let supervisor = Supervisor::new(&self.client, TaskKind::Partition, self.name.as_deref().unwrap_or(&self.path));
         let work = move |partition| work(partition).map_err(describe).boxed();
-        if self.role.is_some() {
-            Roles::of(&self.client).declare();
+        if let Some(group) = &self.role {
+            Roles::of(&self.client).declare(&Role::partition(group, ""));
         }
         supervisor.run_loop(self.on_overrun, self.run_share(&supervisor, shutdown, work)).await
     }

@@ -157,6 +157,9 @@ impl Drop for OwnedHold {
 impl Hold {
     /// Turns an entry that is granted into a hold.
     pub(super) fn grant(queue: &WaitQueue, entry: Entry) -> OwnedHold {
+        if let Some(request) = crate::request::RequestRecord::current() {
+            request.add_work();
+        }
         let is_resumable = queue.tag.is_some();
         let client = queue.client().clone();
         let recipe = queue.recipe;

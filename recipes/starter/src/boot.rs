@@ -1,11 +1,14 @@
 //! What the wiring uses to build the state of a service.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use quorate::Client;
 use quorate_recipes::{Config, Discovery, Locks, discovery::Balancer, election::Roles};
-use reqwest::redirect::Policy;
 
 use crate::{
     HttpClient, Result,
@@ -41,6 +44,8 @@ pub struct Boot {
     #[cfg_attr(not(feature = "otlp"), expect(dead_code))]
     metrics: Metrics,
     names: Arc<Mutex<Names>>,
+    /// Whether the wiring uses forwarding.
+    pub(crate) forwards: Arc<AtomicBool>,
 }
 
 /// The reason why [`Boot`] cannot provide locks or a client.
@@ -51,7 +56,13 @@ pub struct BootError(#[from] crate::Error);
 
 impl Boot {
     pub(crate) fn new(client: &Client, settings: Settings, metrics: Metrics) -> Self {
-        Self { client: client.clone(), settings: Arc::new(settings), metrics, names: Arc::default() }
+        Self {
+            client: client.clone(),
+            settings: Arc::new(settings),
+            metrics,
+            names: Arc::default(),
+            forwards: Arc::default(),
+        }
     }
 
     /// Returns the name of the service, `spring.application.name`.
@@ -111,8 +122,8 @@ impl Boot {
     /// configured by `quorate.calls.SERVICE`. The services do not have to be running yet.
     ///
     /// A request for any other host without a dot or a port fails, except for `localhost`. Other URLs work as in
-    /// reqwest, and only they use the proxy of the environment. Requests time out after 10 s by default. HTTPS needs
-    /// the `https` feature. [`CalledService`](crate::CalledService) shows how to add middleware.
+    /// reqwest, and only they use the proxy of the environment. Requests time out after 10 s by default, which excludes
+    /// the wait for the holder of a role. HTTPS needs the `https` feature. [`CalledService`](crate::CalledService) shows how to add middleware.
     ///
     /// ```
     /// # async fn example(boot: quorate_starter::Boot) -> anyhow::Result<()> {
@@ -127,17 +138,17 @@ impl Boot {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn http(&self, services: impl IntoIterator<Item = impl Into<String>>) -> Result<HttpClient, BootError> {
-        self.http_with(services.into_iter().map(Into::into).collect(), Policy::default()).await
+        self.http_for(services.into_iter().map(Into::into).collect()).await
     }
 
-    pub(crate) async fn http_with(&self, names: Vec<String>, redirects: Policy) -> Result<HttpClient, BootError> {
+    async fn http_for(&self, names: Vec<String>) -> Result<HttpClient, BootError> {
         let mut services = Services::default();
         for name in names {
             let Callee { balancer, wait, timeout } = self.callee(&name).await?;
             services.add(&name, balancer.http().wait_up_to(wait), timeout);
         }
         let client = ClientTls::of_settings(&self.settings.local)
-            .and_then(|tls| services.into_client(redirects, &tls, self.client.metrics().clone()));
+            .and_then(|tls| services.into_client(&tls, self.client.metrics().clone()));
         Ok(client.map_err(|error| context("cannot create the HTTP client", error))?)
     }
 
@@ -171,7 +182,7 @@ impl Boot {
         Ok(channel)
     }
 
-    async fn callee(&self, service: &str) -> Result<Callee> {
+    pub(crate) async fn callee(&self, service: &str) -> Result<Callee> {
         if !service.split(['.', '/']).all(is_name) {
             return Err(format!("invalid service name {service:?}; use the name that it registers, not a URL").into());
         }
@@ -225,10 +236,10 @@ impl fmt::Debug for Boot {
 }
 
 /// A service that this one calls.
-struct Callee {
-    balancer: Balancer<Configured>,
+pub(crate) struct Callee {
+    pub(crate) balancer: Balancer<Configured>,
     wait: Duration,
-    timeout: Option<Duration>,
+    pub(crate) timeout: Option<Duration>,
 }
 
 /// Whether the text is exactly one part of a key and of a path.

@@ -52,6 +52,7 @@ mod management;
 mod member;
 mod middleware;
 mod problem;
+mod refusal;
 mod server;
 mod service;
 mod settings;
@@ -85,7 +86,7 @@ pub use crate::{
     boot::{Boot, BootError},
     calls::{CalledService, HttpClient},
     error::{Error, Result},
-    forwarding::Forwarding,
+    forwarding::{CallerAddress, Forwarding},
     locked::locked,
     problem::Problem,
     service::Service,

@@ -8,7 +8,7 @@ use std::{any::Any, panic::AssertUnwindSafe, sync::Arc};
 use axum::{
     Router,
     extract::{MatchedPath, Request, State},
-    http::{StatusCode, Uri, header::CONTENT_TYPE},
+    http::{StatusCode, header::CONTENT_TYPE},
     middleware::{Next, from_fn_with_state},
     response::{IntoResponse, Response},
 };
@@ -16,24 +16,19 @@ use futures_util::FutureExt;
 use observation::{Observation, Observer};
 use tracing::Instrument;
 
-use crate::{Problem, telemetry::Metrics};
+use crate::{Problem, forwarding, problem::grpc_error, refusal, telemetry::Metrics};
 
 const GRPC: &str = "application/grpc";
 const UNIMPLEMENTED: &str = "12";
 const INTERNAL: &str = "13";
 
-/// The URI of a request, including the prefix that a nested router removes.
-#[derive(Clone)]
-pub(crate) struct FullUri(pub(crate) Uri);
-
-/// Applies the middleware to the routes and the fallback that `router` has now.
-pub(crate) fn wrap(router: Router, metrics: &Metrics) -> Router {
-    router.layer(from_fn_with_state(Arc::new(Observer::new(metrics.recorder())), serve))
+/// Applies the middleware to the routes and the fallback that `router` has now. `forwards` is true if some of them may
+/// forward requests.
+pub(crate) fn wrap(router: Router, metrics: &Metrics, forwards: bool) -> Router {
+    router.layer(from_fn_with_state((Arc::new(Observer::new(metrics.recorder())), forwards), serve))
 }
 
-async fn serve(State(observer): State<Arc<Observer>>, mut request: Request, next: Next) -> Response {
-    let uri = FullUri(request.uri().clone());
-    request.extensions_mut().insert(uri);
+async fn serve(State((observer, forwards)): State<(Arc<Observer>, bool)>, request: Request, next: Next) -> Response {
     let route = request.extensions().get::<MatchedPath>().cloned();
     let route = route.as_ref().map(MatchedPath::as_str);
     // The route of a gRPC service is `/NAME/{*rest}`.
@@ -47,13 +42,15 @@ async fn serve(State(observer): State<Arc<Observer>>, mut request: Request, next
     };
     #[cfg(feature = "otlp")]
     crate::telemetry::continue_trace(&observation.span, request.headers());
-    let response = respond(request, next, is_grpc, route.is_some()).instrument(observation.span.clone()).await;
+    let respond = |request| respond(request, next, is_grpc, route.is_some());
+    let response = async { if forwards { forwarding::serve(request, respond).await } else { respond(request).await } };
+    let response = response.instrument(observation.span.clone()).await;
     observation.set_response(&response);
     response
 }
 
 async fn respond(request: Request, next: Next, is_grpc: bool, has_route: bool) -> Response {
-    match AssertUnwindSafe(next.run(request)).catch_unwind().await.map_err(panicked) {
+    match AssertUnwindSafe(refusal::settle(next.run(request))).catch_unwind().await.map_err(panicked) {
         Ok(response) if !is_grpc => rejection::into_problem(response, has_route).await,
         Ok(response) if response.status() == StatusCode::NOT_FOUND => grpc_error(UNIMPLEMENTED, "unknown service"),
         Ok(response) => response,
@@ -65,8 +62,4 @@ async fn respond(request: Request, next: Next, is_grpc: bool, has_route: bool) -
 fn panicked(payload: Box<dyn Any + Send>) -> Problem {
     let message = payload.downcast_ref::<&str>().copied().or(payload.downcast_ref::<String>().map(String::as_str));
     Problem::from(format!("the handler panicked: {}", message.unwrap_or("no message")))
-}
-
-fn grpc_error(code: &str, message: &str) -> Response {
-    [("content-type", GRPC), ("grpc-status", code), ("grpc-message", message)].into_response()
 }

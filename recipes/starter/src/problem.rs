@@ -52,8 +52,9 @@ const INTERRUPTED: Class =
 /// | Error | HTTP | gRPC |
 /// |---|---|---|
 /// | A lock is busy, or a shared value is contended | 409 | `ABORTED` |
+/// | This instance does not have the [role](crate::Roles) | 421 | `FAILED_PRECONDITION` |
 /// | The ensemble is unavailable, or an HTTP call finds no instance | 503 | `UNAVAILABLE` |
-/// | Work under a lock was interrupted, a call timed out, or a write has an unknown outcome | 504 | `DEADLINE_EXCEEDED` |
+/// | Work under a lock or a role was interrupted, a call timed out, or a write has an unknown outcome | 504 | `DEADLINE_EXCEEDED` |
 /// | Any other failure of a call | 502 | `UNKNOWN` |
 /// | Anything else | 500 | `INTERNAL` |
 ///
@@ -79,6 +80,18 @@ impl Problem {
         self.status
     }
 
+    pub(crate) fn misdirected() -> Self {
+        Self::new(MISDIRECTED.0, MISDIRECTED.1)
+    }
+
+    pub(crate) fn interrupted() -> Self {
+        Self::new(INTERRUPTED.0, INTERRUPTED.1)
+    }
+
+    pub(crate) fn call_failed(cause: Error) -> Self {
+        Self { status: CALL_FAILED.0, detail: CALL_FAILED.1.into(), ..cause.into() }
+    }
+
     /// Logs the cause, and returns what the caller may see.
     pub(crate) fn report(self) -> (StatusCode, String) {
         if let Some(error) = self.cause {
@@ -96,7 +109,7 @@ impl<E: Into<Error> + 'static> From<E> for Problem {
     fn from(error: E) -> Self {
         // Boxing an `anyhow::Error` hides the type of its outermost error.
         let class = (&error as &dyn Any).downcast_ref::<anyhow::Error>().and_then(|e| e.chain().find_map(classify));
-        // Only the handler's own refusal proves that the request had no effect, and not one that is wrapped.
+        // The server finds a wrapped refusal in the record of the request.
         let misdirected = match (&error as &dyn Any).downcast_ref() {
             Some(RoleError::NotHeld(target)) => Some(Box::new(target.clone())),
             _ => None,
@@ -155,6 +168,10 @@ impl From<Problem> for tonic::Status {
         };
         Self::new(code, detail)
     }
+}
+
+pub(crate) fn grpc_error(code: &str, message: &str) -> Response {
+    [("content-type", "application/grpc"), ("grpc-status", code), ("grpc-message", message)].into_response()
 }
 
 /// Removes the user info, query and fragment of a URL in a word. Wrapped errors expose their URL only as text.

@@ -1,7 +1,7 @@
 //! Declares the routes, health checks and tasks of a service.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt::{self, Display},
     sync::{
         Arc,
@@ -12,6 +12,7 @@ use std::{
 
 use axum::{Router, routing::MethodRouter};
 use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
+use parking_lot::Mutex;
 use quorate::internal::shared_state;
 use quorate_recipes::{
     Election, Job, Locks, Partitions,
@@ -80,6 +81,7 @@ impl Boot {
             migrations: Vec::new(),
             hooks: Vec::new(),
             paths: BTreeMap::new(),
+            roles: Vec::new(),
         };
         Service { state, router: Router::new(), parts, error: None }
     }
@@ -196,7 +198,11 @@ impl<S: Clone + Send + Sync + 'static> Service<S> {
         self.add("leaders", name, |parts, state, prefix| {
             let election = parts.election(&prefix, name)?;
             let task = Arc::new(task);
-            let lead = move |leadership: Leadership| task(state.clone(), leadership);
+            let unheld = parts.expect_roles(election.path().to_owned(), [String::new()].into());
+            let lead = move |leadership: Leadership| {
+                unheld.names.lock().clear();
+                task(state.clone(), leadership)
+            };
             parts.while_ready(prefix, move |stop| async move { election.try_run(stop, lead).await });
             Ok(())
         })
@@ -236,11 +242,16 @@ impl<S: Clone + Send + Sync + 'static> Service<S> {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: Into<Error> + 'static,
     {
-        let items = items.into_iter().map(|item| item.to_string());
+        let items: Vec<_> = items.into_iter().map(|item| item.to_string()).collect();
         self.add("partitions", name, |parts, state, prefix| {
-            let partitions = parts.partitions(&prefix, name, items)?;
+            let partitions = parts.partitions(&prefix, name, &items)?;
             let task = Arc::new(task);
-            let work = move |partition: Partition| task(state.clone(), partition);
+            let members = format!("{}/members", parts.boot.path(&prefix, "", name)?);
+            let unheld = parts.expect_roles(members, items.into_iter().collect());
+            let work = move |partition: Partition| {
+                unheld.names.lock().remove(partition.name());
+                task(state.clone(), partition)
+            };
             parts.while_ready(prefix, move |stop| async move { partitions.try_run(stop, work).await });
             Ok(())
         })
@@ -364,6 +375,16 @@ pub(crate) struct Parts {
     pub(crate) hooks: Vec<Step>,
     /// The path of each leader, job, partition group and migration, with the prefix of its settings.
     pub(crate) paths: BTreeMap<String, String>,
+    pub(crate) roles: Vec<Unheld>,
+}
+
+/// The roles of one leader or partition group whose tasks have not started yet. A test waits for them.
+#[derive(Clone)]
+pub(crate) struct Unheld {
+    /// The node whose children are the replicas that compete for them.
+    #[cfg_attr(not(feature = "testing"), expect(dead_code))]
+    pub(crate) candidates: String,
+    pub(crate) names: Arc<Mutex<BTreeSet<String>>>,
 }
 
 /// Work that runs once, during the startup or the shutdown.
@@ -422,7 +443,7 @@ impl Parts {
         settings::job::build(Job::builder(self.boot.client(), path).name(name), &self.boot.settings, prefix)
     }
 
-    fn partitions(&mut self, prefix: &str, name: &str, items: impl Iterator<Item = String>) -> Result<Partitions> {
+    fn partitions(&mut self, prefix: &str, name: &str, items: &[String]) -> Result<Partitions> {
         let path = self.claim_path(prefix, "", name)?;
         let settings = &self.boot.settings;
         let grace = settings.limit(&format!("{prefix}.grace"), PARTITION_GRACE_DEFAULT)?;
@@ -431,6 +452,12 @@ impl Parts {
             .role(name)
             .grace(grace)
             .on_overrun(settings.on_overrun))
+    }
+
+    fn expect_roles(&mut self, candidates: String, names: BTreeSet<String>) -> Unheld {
+        let unheld = Unheld { candidates, names: Arc::new(Mutex::new(names)) };
+        self.roles.push(unheld.clone());
+        unheld
     }
 
     fn claim_path(&mut self, prefix: &str, root: &str, name: &str) -> Result<String> {

@@ -327,7 +327,8 @@ impl Launcher {
             // Only now, so that the callers of a previous process are refused and fail over instead of waiting.
             let listener = listen.bind().await?;
             self.limit_shutdown(parts.shutdown_limit().saturating_add(SHUTDOWN_MARGIN));
-            Ok::<_, Error>(Server { listener, limits, tls, router: middleware::wrap(router, &metrics), parts })
+            let router = middleware::wrap(router, &metrics, parts.boot.forwards.load(Relaxed));
+            Ok::<_, Error>(Server { listener, limits, tls, router, parts })
         };
         let wired = match self.stop.run_until_cancelled(AssertUnwindSafe(wire).catch_unwind()).await {
             Some(Ok(result)) => Some(result),
@@ -358,6 +359,8 @@ impl Launcher {
         let jobs = job_paths(&server);
         #[cfg(feature = "testing")]
         let names = server.parts.boot.names();
+        #[cfg(feature = "testing")]
+        let roles = server.parts.roles.clone();
         let on_start = |app: Running| {
             if let Some((management, _)) = management {
                 management.attach(&client, app.clone());
@@ -372,6 +375,7 @@ impl Launcher {
                     app,
                     jobs,
                     names,
+                    roles,
                 }));
             }
         };
@@ -417,6 +421,7 @@ pub(crate) struct Started {
     pub(crate) config: crate::Config,
     pub(crate) app: Running,
     pub(crate) names: settings::check::Names,
+    pub(crate) roles: Vec<crate::service::Unheld>,
     /// The path of each job, by name.
     pub(crate) jobs: BTreeMap<String, String>,
 }

@@ -1,5 +1,8 @@
 //! Calls to a leader, to the owner of a partition and to the instance of a key.
 
+mod refusals;
+mod test_kit;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
@@ -24,10 +27,6 @@ use quorate_starter::{
     testing::{TestService, TestServiceBuilder},
 };
 use quorate_testkit::wait::{PATIENCE, eventually, soon};
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
-};
 use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
 const PARTITIONS: usize = 64;
@@ -111,7 +110,6 @@ async fn start(builder: TestServiceBuilder, record: &Arc<Record>) -> TestService
                     .nest("/v1", axum::Router::new().route("/any", boot.forwarding().await?.route(post(lead)))),
             )
             .route("/nested", post(nest))
-            .route("/files/{*name}", boot.forwarding().await?.route(post(lead)))
             .route("/shards/{shard}", post(own))
             .route("/replica", get(async move || replica.to_string()))
             .route(
@@ -121,12 +119,7 @@ async fn start(builder: TestServiceBuilder, record: &Arc<Record>) -> TestService
                 }),
             ))
     };
-    builder
-        .set("spring.application.name", "orders")
-        .set("quorate.leaders.relay.grace", "10s")
-        .start(wiring)
-        .await
-        .unwrap()
+    builder.set("spring.application.name", "orders").start(wiring).await.unwrap()
 }
 
 /// The first replica is the leader.
@@ -311,24 +304,6 @@ async fn refusal_inside_started_work_does_not_repeat_the_request() {
 
     assert_eq!(*record.requests.lock(), ["nested"]);
     assert_eq!(response.unwrap().status(), 504);
-}
-
-#[tokio::test]
-async fn forwarding_does_not_resolve_a_path_to_another_route() {
-    let record = Arc::default();
-    let (replicas, _view) = replicas(2, &record).await;
-
-    for path in ["/files/../leader", "/files/%2e%2e/leader", r"/files/a\..\..\leader"] {
-        // An HTTP client would resolve the path itself.
-        let mut stream = TcpStream::connect(replicas[1].url("").trim_start_matches("http://")).await.unwrap();
-        let request = format!("POST {path} HTTP/1.1\r\nhost: orders\r\nconnection: close\r\n\r\n");
-        stream.write_all(request.as_bytes()).await.unwrap();
-        let mut response = String::new();
-        stream.read_to_string(&mut response).await.unwrap();
-
-        assert!(response.starts_with("HTTP/1.1 400"), "{path}: {response}");
-    }
-    assert!(record.requests.lock().is_empty());
 }
 
 /// Starts a service with these settings of `quorate.calls.orders`, and returns its client.

@@ -2,6 +2,7 @@
 
 mod development;
 mod differential;
+mod forwarding;
 mod https;
 mod member;
 mod process;

@@ -75,7 +75,7 @@ impl fmt::Debug for Grpc {
 impl<S: Strategy> Balancer<S> {
     /// Returns a channel for tonic clients that sends each call to an instance picked by this balancer.
     pub fn grpc(&self) -> Grpc {
-        Grpc { calls: Calls::new(self.erased()), settings: Settings::shared_default(), default_timeout: None }
+        Grpc { calls: Calls::new(self), settings: Settings::shared_default(), default_timeout: None }
     }
 }
 
@@ -228,6 +228,11 @@ impl Call for GrpcCall {
             }
         };
         (if loan.has_failed() { Outcome::Unrelated } else { outcome }, response)
+    }
+
+    fn failure(response: &Self::Response) -> Option<String> {
+        let status = response.as_ref().err()?;
+        Some(std::error::Error::source(status).map_or_else(|| status.message().to_owned(), quorate_common::error_chain))
     }
 
     fn can_resend(&self) -> bool {

@@ -9,7 +9,7 @@ use std::{
 
 use async_trait::async_trait;
 use delivery::Delivery;
-use http::{Extensions, Uri};
+use http::{Extensions, HeaderValue, Uri};
 use http_body::Body as _;
 use hyper_util::client::proxy::matcher::Matcher;
 use reqwest::{Body, Client, Method, Request, Response, ResponseBuilderExt, StatusCode, Url};
@@ -26,6 +26,10 @@ use crate::{
     discovery::{Balancer, Instance, RequestHead, Route, Strategy, Target},
     election::RoleError,
 };
+
+/// The header of a request that must not be forwarded. After forwarding, its value is the original caller's address.
+#[doc(hidden)]
+pub const FORWARDED: &str = "quorate-forwarded";
 
 /// A reqwest middleware that balances requests over the instances of a service. Created by [`Balancer::http`].
 ///
@@ -67,7 +71,7 @@ impl<S: Strategy> Balancer<S> {
     /// Returns a reqwest middleware that sends each request for `http://<service>/...` to an instance picked by this
     /// balancer.
     pub fn http(&self) -> Http {
-        Http { calls: Calls::new(self.erased()), client: None, proxy_check: Arc::new(Once::new()) }
+        Http { calls: Calls::new(self), client: None, proxy_check: Arc::new(Once::new()) }
     }
 }
 
@@ -113,6 +117,10 @@ impl Http {
             Some(body) if !body.is_end_stream() => Some(ReplayableBody::new(body).await),
             _ => None,
         };
+        // This call follows a refusal itself. A replica that forwarded it would wait for the holder within one attempt.
+        if extensions.get().is_some_and(Target::is_role) && stream.as_ref().is_none_or(ReplayableBody::is_buffered) {
+            request.headers_mut().insert(FORWARDED, HeaderValue::from_static("no"));
+        }
         let call = HttpCall { http: self, request, stream, extensions, next, deadline: limits.deadline };
         let ((response, changed), pick) = self.calls.make(&call, limits).await.map_err(Error::middleware)?;
         drop(call);
@@ -181,6 +189,10 @@ impl Call for HttpCall<'_> {
         let mut extensions = self.extensions.clone();
         let (outcome, response) = self.exchange(attempt, &mut extensions).await;
         (outcome, (response, extensions))
+    }
+
+    fn failure((response, _): &Self::Response) -> Option<String> {
+        response.as_ref().err().map(|error| quorate_common::error_chain(error))
     }
 
     fn can_resend(&self) -> bool {

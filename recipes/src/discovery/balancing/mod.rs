@@ -15,7 +15,7 @@ pub use self::strategy::{Candidates, LeastBusy, Random, RequestHead, RoundRobin,
 use super::{
     Instance, NoInstances, ServiceView, Target,
     endpoints::{Endpoint, list::EndpointList, pool::Pool},
-    instance::key,
+    error::MissingRole,
     priority,
     target::Kind,
 };
@@ -24,10 +24,11 @@ use super::{
 const DRAWS_MAX: usize = 4;
 
 /// What is known of the request that an instance is picked for.
+#[doc(hidden)]
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Route<'a> {
-    pub(crate) target: Option<&'a Target>,
-    pub(crate) request: Option<RequestHead<'a>>,
+pub struct Route<'a> {
+    pub target: Option<&'a Target>,
+    pub request: Option<RequestHead<'a>>,
 }
 
 /// Picks instances from a view. Created by [`ServiceView::balancer`]. It is cheap to clone, and clones share one
@@ -175,8 +176,10 @@ impl<S: Strategy + ?Sized> Balancer<S> {
 
     fn no_instances(&self, route: Route<'_>, tried: usize) -> NoInstances {
         let snapshot = self.view.snapshot();
-        let silent = || snapshot.instances().filter(|instance| instance.metadata(key::ROLES).is_none()).count();
-        let role = route.target.filter(|target| matches!(target.0, Kind::Role(_))).map(|role| (role.clone(), silent()));
+        let role = match route.target {
+            Some(Target(Kind::Role(role))) => Some(Box::new(MissingRole::among(role, snapshot.instances()))),
+            _ => None,
+        };
         // An instance without the role has processed nothing.
         let tried = if role.is_some() { 0 } else { tried };
         let is_stale = !self.view.freshness().is_fresh();

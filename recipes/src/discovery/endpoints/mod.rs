@@ -11,7 +11,7 @@ use std::{
 };
 
 use self::stats::EndpointStats;
-use super::{Instance, Role};
+use super::{Instance, Role, instance::key};
 
 /// One version of an instance in a view. Later versions share its statistics until the instance moves or restarts.
 #[derive(Debug)]
@@ -20,8 +20,8 @@ pub(super) struct Endpoint {
     pub(super) stats: Arc<EndpointStats>,
     /// The parsed weight. Balancers never see an instance with weight 0, so it is at least 1.
     weight: u32,
-    /// Parsed by the first call for a role, so that a change costs other callers nothing.
-    roles: OnceLock<HashSet<Role>>,
+    /// Parsed by the first call for a role, so that a change costs other callers nothing. `None` stands for all roles.
+    roles: OnceLock<Option<HashSet<Role>>>,
 }
 
 impl Endpoint {
@@ -30,7 +30,10 @@ impl Endpoint {
     }
 
     pub(super) fn has_role(&self, role: &Role) -> bool {
-        self.roles.get_or_init(|| Role::all_of(&self.instance)).contains(role)
+        let roles = self
+            .roles
+            .get_or_init(|| (self.instance.metadata(key::ROLES) != Some("*")).then(|| Role::all_of(&self.instance)));
+        roles.as_ref().is_none_or(|roles| roles.contains(role))
     }
 
     /// The name of the instance's node.

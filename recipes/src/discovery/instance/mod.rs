@@ -40,8 +40,11 @@ pub(crate) mod key {
     pub(crate) const LEADS: &str = "quorate.leads";
     /// Followed by the role of a partition group. Each such key lists the partitions that the instance owns.
     pub(crate) const OWNS_PREFIX: &str = "quorate.owns.";
-    /// Present if the instance publishes its roles, even if it has none at the moment.
+    /// Present if the instance publishes its roles, even if it has none at the moment. The stub of a test has
+    /// the value `*`, which stands for all roles.
     pub(crate) const ROLES: &str = "quorate.roles";
+    /// The leaders and partition groups that the instance competes for, separated by commas.
+    pub(crate) const CANDIDACIES: &str = "quorate.candidacies";
 
     pub(crate) fn is_role(key: &str) -> bool {
         key == LEADS || key.starts_with(OWNS_PREFIX)
@@ -207,6 +210,7 @@ impl Instance {
             key::REGISTRANT,
             key::CONSUL,
             key::ROLES,
+            key::CANDIDACIES,
         ];
         self.metadata_entries().filter(move |(key, value)| !reserved.contains(key) && !is_comma_tag(key, value))
     }
@@ -351,7 +355,8 @@ impl Instance {
 
     /// Host and port of its URI.
     #[cfg(any(feature = "grpc", feature = "http"))]
-    pub(crate) fn destination(&self) -> Option<(String, u16)> {
+    #[doc(hidden)]
+    pub fn destination(&self) -> Option<(String, u16)> {
         let uri: http::Uri = self.uri().parse().ok()?;
         let port = uri.port_u16().or_else(|| match uri.scheme_str() {
             Some("https") => Some(443),

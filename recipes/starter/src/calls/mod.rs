@@ -1,6 +1,6 @@
 //! One HTTP client for all services that the wiring declares.
 
-mod duration;
+pub(crate) mod duration;
 mod routing;
 pub(crate) mod strategy;
 pub(crate) mod tls;
@@ -11,15 +11,16 @@ use async_trait::async_trait;
 use axum::http::Extensions;
 use quorate::metrics::Metrics;
 use quorate_recipes::calls::{Http, send_traced};
-use reqwest::{Client, Request, Response, redirect::Policy};
+use reqwest::{Client, Request, Response};
 use reqwest_middleware::{ClientBuilder, ClientWithMiddleware, Error, Middleware, Next};
 
+pub(crate) use self::routing::CONNECT_TIMEOUT;
 use self::{duration::RecordDuration, tls::ClientTls};
-use crate::Result;
+use crate::{Result, Target};
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 /// Below the server's default, so that no request is sent on a connection that the server is closing.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(50);
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(50);
 
 /// A reqwest client that calls services by name. See [`Boot::http`](crate::Boot::http) for an example.
 pub type HttpClient = ClientWithMiddleware;
@@ -75,7 +76,7 @@ pub(crate) struct Services {
 struct Route {
     service: CalledService,
     balancer: Http,
-    timeout: Duration,
+    timeout: Option<Duration>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -84,16 +85,12 @@ pub(crate) struct UndeclaredService(String);
 
 impl Services {
     pub(crate) fn add(&mut self, service: &str, balancer: Http, timeout: Option<Duration>) {
-        let route = Route {
-            service: CalledService(service.into()),
-            balancer: balancer.bypasses_proxy(),
-            timeout: timeout.unwrap_or(TIMEOUT_DEFAULT),
-        };
+        let route = Route { service: CalledService(service.into()), balancer: balancer.bypasses_proxy(), timeout };
         self.by_host.insert(service.to_ascii_lowercase(), route);
     }
 
-    pub(crate) fn into_client(self, redirects: Policy, tls: &ClientTls, metrics: Metrics) -> Result<HttpClient> {
-        let builder = Client::builder().redirect(redirects).timeout(TIMEOUT_DEFAULT).pool_idle_timeout(IDLE_TIMEOUT);
+    pub(crate) fn into_client(self, tls: &ClientTls, metrics: Metrics) -> Result<HttpClient> {
+        let builder = Client::builder().timeout(TIMEOUT_DEFAULT).pool_idle_timeout(IDLE_TIMEOUT);
         let client = tls.configure_http(routing::configure(builder))?.build()?;
         Ok(ClientBuilder::new(client).with(RecordDuration(metrics)).with(self).build())
     }
@@ -117,7 +114,10 @@ impl Middleware for Services {
     ) -> Result<Response, Error> {
         let response = match self.route(&request).map_err(Error::middleware)? {
             Some(route) => {
-                request.timeout_mut().get_or_insert(route.timeout);
+                // The default would expire during a failover. The client's timeout still limits each attempt.
+                let is_for_role = extensions.get().is_some_and(Target::is_role);
+                let default = (!is_for_role).then_some(TIMEOUT_DEFAULT);
+                *request.timeout_mut() = request.timeout().copied().or(route.timeout).or(default);
                 extensions.insert(route.service.clone());
                 routing::TO_INSTANCE.scope(true, route.balancer.handle(request, extensions, next)).await
             }

@@ -13,7 +13,7 @@ use tower::util::MapFutureLayer;
 use crate::Result;
 
 /// Short, so that a call has time left for another instance.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 tokio::task_local! {
     /// Whether the current request is for an instance of a declared service.

@@ -2,10 +2,13 @@
 
 use std::{fs, path::PathBuf};
 
+use quorate_tls::{Own, Sources};
 #[cfg(any(feature = "grpc", feature = "otlp"))]
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
 use crate::{Result, error::context, settings::LocalSettings};
+
+const KEYS: [&str; 3] = ["quorate.calls.tls.ca", "quorate.calls.tls.cert", "quorate.calls.tls.key"];
 
 /// The contents of PEM files. Not `Debug`, because they include a private key.
 pub(crate) struct ClientTls {
@@ -16,7 +19,15 @@ pub(crate) struct ClientTls {
 
 impl ClientTls {
     pub(crate) fn of_settings(local: &LocalSettings) -> Result<Self> {
-        Self::read(["quorate.calls.tls.ca", "quorate.calls.tls.cert", "quorate.calls.tls.key"], |key| local.get(key))
+        Self::read(KEYS, |key| local.get(key))
+    }
+
+    /// Checks the files of the settings, and returns their paths.
+    pub(crate) fn files(local: &LocalSettings) -> Result<Sources> {
+        Self::of_settings(local)?;
+        let [ca, certificate, key] = KEYS.map(|key| local.get::<PathBuf>(key));
+        let own = certificate?.zip(key?).map(|(certificate, key)| Own::Files { certificate, key });
+        Ok(Sources { own, authorities: ca?, ..Sources::default() })
     }
 
     /// Reads the CAs, the certificate and the key from the files that the settings with these names specify.
@@ -91,8 +102,7 @@ struct MissingFeature(#[source] reqwest_middleware::Error);
 
 /// Checks the error rather than the feature, because an application can also enable TLS in reqwest directly.
 pub(super) fn explain_missing_feature(error: reqwest_middleware::Error) -> reqwest_middleware::Error {
-    let is_https = error.url().is_some_and(|url| url.scheme() == "https");
-    if is_https && quorate_common::error_chain(&error).contains("scheme is not http") {
+    if quorate_common::error_chain(&error).contains("scheme is not http") {
         return reqwest_middleware::Error::middleware(MissingFeature(error));
     }
     error

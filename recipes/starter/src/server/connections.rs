@@ -35,7 +35,7 @@ use tokio::{
 };
 
 use super::upload::Upload;
-use crate::{Result, Shutdown, settings::LocalSettings};
+use crate::{Result, Shutdown, forwarding::Upstreams, settings::LocalSettings};
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
 /// Stands for no timeout. hyper panics if a deadline overflows, and Linux accepts at most 2^31 ms.
@@ -216,12 +216,14 @@ impl Port {
         let shutdown = Shutdown::new(stop.clone());
         let draining = self.draining.child_token();
         let scheme = if stream.is_secured() { Scheme::HTTPS } else { Scheme::HTTP };
+        let upstreams = Upstreams::default();
         let service = service_fn(move |mut request: Request<Incoming>| {
             usage.first.cancel();
             *usage.last.lock() = Instant::now();
             request.extensions_mut().insert(ConnectInfo(peer));
             request.extensions_mut().insert(shutdown.clone());
             request.extensions_mut().insert(scheme.clone());
+            request.extensions_mut().insert(upstreams.clone());
             let is_last = request.version() == Version::HTTP_11 && draining.is_cancelled();
             // A gRPC stream can pause for any time, and does not occupy a connection of its own.
             let limit = if request.version() == Version::HTTP_2 { TIMEOUT_MAX } else { self.limits.first_request };

@@ -39,8 +39,8 @@ impl TestServiceBuilder {
         self
     }
 
-    /// Serves `router` on a free port, and registers it as an instance of `service`. For a gRPC service, pass
-    /// `tonic::service::Routes::new(server).into_axum_router()`.
+    /// Serves `router` on a free port, and registers it as an instance of `service`. It also receives the calls for any
+    /// leader or partition of that service. For a gRPC service, pass `tonic::service::Routes::new(server).into_axum_router()`.
     ///
     /// ```
     /// # use quorate_starter::{axum::{Router, routing::get}, testing::TestService};
@@ -64,8 +64,8 @@ impl TestServiceBuilder {
         self
     }
 
-    /// Starts the service on the current runtime, and waits until it is ready. Its leader tasks, jobs and partitions
-    /// then start in the background.
+    /// Starts the service on the current runtime, and waits until it is ready. It also waits until the tasks of its leaders
+    /// and partitions have started, except for those that another replica competes for.
     ///
     /// # Errors
     /// Returns [`TestError::Service`] if the settings are invalid or the wiring fails. After the
@@ -107,7 +107,11 @@ impl TestServiceBuilder {
             biased;
             result = join(&mut service.task) => return Err(early_exit(result)),
             () = health.ready() => {}
-            () = deadline => health.check().map_err(|source| TestError::NotReady { after, source })?,
+            () = &mut deadline => health.check().map_err(|source| TestError::NotReady { after, source })?,
+        }
+        // A test may expect that a role is unavailable, for example without a permission.
+        if service.namespace.client.within(after, service.uncontested_roles()).await.is_none() {
+            tracing::warn!(?after, "timed out waiting for the leader and partition tasks of a test's service");
         }
         Ok(service)
     }

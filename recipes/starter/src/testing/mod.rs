@@ -181,6 +181,32 @@ impl TestService {
         join(&mut self.task).await
     }
 
+    /// Waits until each leader and partition task has started, unless another session competes for it.
+    async fn uncontested_roles(&self) {
+        for role in &self.started.roles {
+            // After an error, the service does not get the role either.
+            while !role.names.lock().is_empty() && self.is_only_candidate(&role.candidates).await.unwrap_or(false) {
+                self.namespace.client.sleep(POLL_INTERVAL).await;
+            }
+        }
+    }
+
+    async fn is_only_candidate(&self, path: &str) -> quorate::Result<bool> {
+        let client = self.client();
+        let own = client.session().map(|session| session.id());
+        let children = match client.children(path).await {
+            Err(quorate::Error::NoNode { .. }) => return Ok(true),
+            children => children?,
+        };
+        for child in children.names {
+            let stat = client.exists(&format!("{path}/{child}")).await?;
+            if stat.is_some_and(|stat| stat.ephemeral_owner.is_some() && stat.ephemeral_owner != own) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     /// Waits until all replicas have reported on the current settings.
     async fn current_reports(&self) -> Result<Vec<ReplicaReport>, TestError> {
         loop {

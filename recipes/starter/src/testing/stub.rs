@@ -19,7 +19,7 @@ pub(super) struct Stub {
 impl Stub {
     pub(super) async fn start(client: &Client, service: String, router: Router) -> Result<Self, TestError> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
-        let instance = Instance::builder(service).http(listener.local_addr()?);
+        let instance = Instance::builder(service).http(listener.local_addr()?).meta("quorate.roles", "*");
         let _server = AbortOnDropHandle::new(tokio::spawn(axum::serve(listener, router).into_future()));
         Ok(Self { _registration: Registry::spring(client).register(instance).await?, _server })
     }

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use super::{Process, ensemble};
 
 /// A new CA and a certificate from it, in the same files each time.
-fn issue(directory: &TempDir) {
+pub(super) fn issue(directory: &TempDir) {
     let ca = Authority::new("Acme").unwrap();
     let hosts = vec!["127.0.0.1".into()];
     let issued =
@@ -22,14 +22,18 @@ fn issue(directory: &TempDir) {
 }
 
 fn server_settings(directory: &TempDir) -> String {
+    format!("spring.application.name: stock\n{}", ssl_settings(directory))
+}
+
+pub(super) fn ssl_settings(directory: &TempDir) -> String {
     let at = directory.path().display();
     format!(
-        "spring.application.name: stock\nserver.ssl:\n  certificate: file:{at}/cert\n  certificate-private-key: {at}/key\n  \
+        "server.ssl:\n  certificate: file:{at}/cert\n  certificate-private-key: {at}/key\n  \
          trust-certificate: {at}/ca\n  client-auth: need"
     )
 }
 
-fn caller_settings(directory: &TempDir) -> String {
+pub(super) fn caller_settings(directory: &TempDir) -> String {
     let at = directory.path().display();
     format!("quorate.calls.tls: {{ ca: {at}/ca, cert: {at}/cert, key: {at}/key }}")
 }

@@ -134,7 +134,7 @@ pub(super) fn http() -> reqwest::Client {
 #[ignore = "run as a child process by another test"]
 fn child_entry_point() -> ExitCode {
     let endpoint = env::var("CHILD_ENDPOINT").expect("this runs only as the child process of a test");
-    Starter::new()
+    let starter = Starter::new()
         .set("spring.application.name", "orders")
         .set("server.address", "127.0.0.1")
         .set("server.port", 0)
@@ -142,9 +142,11 @@ fn child_entry_point() -> ExitCode {
         .set("quorate.endpoint", endpoint)
         .set("quorate.session-timeout", "40s")
         .set("quorate.drain", "0s")
-        .set("quorate.jobs.nightly-report.cron", "-")
-        .telemetry()
-        .main(orders)
+        .telemetry();
+    if env::var_os("CHILD_FORWARDS").is_some() {
+        return starter.main(super::forwarding::service::wiring);
+    }
+    starter.set("quorate.jobs.nightly-report.cron", "-").main(orders)
 }
 
 #[derive(Clone)]

@@ -1,0 +1,175 @@
+//! Passes a request that a handler has refused to the replica that has the role, as a transparent proxy.
+//!
+//! [`serve`] runs outside the application's middleware, so the holder receives the request as the caller sent it, and
+//! its response passes no middleware twice. A route only accepts the [`Offer`] to be forwarded.
+
+mod caller;
+mod exchange;
+mod headers;
+mod recording;
+mod upstream;
+
+use std::{
+    sync::{Arc, OnceLock, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use axum::{
+    RequestExt,
+    body::{Body, Bytes, HttpBody},
+    extract::{Request, State},
+    http::request::Parts,
+    middleware::{Next, from_fn_with_state},
+    response::{IntoResponse, Response},
+    routing::MethodRouter,
+};
+use futures_util::stream;
+use quorate::metrics::Metrics;
+use quorate_recipes::calls::internal::{Calls, FORWARDED, Limits};
+use tokio::time::Instant;
+
+pub use self::caller::CallerAddress;
+pub(crate) use self::upstream::Upstreams;
+use self::{caller::Replicas, exchange::Exchange, recording::Recording, upstream::Dialer};
+use crate::{
+    Boot, BootError, Problem, Result, Target,
+    boot::Callee,
+    calls::{duration::CallDuration, tls::ClientTls},
+    middleware::observation::OTHER,
+    refusal,
+};
+
+/// Lets any replica accept a request that requires a [role](crate::Roles), for callers such as an outside load balancer.
+///
+/// ```
+/// use quorate_starter::axum::{extract::State, routing::post};
+/// use quorate_starter::{Boot, Problem, Result, Roles, Service};
+///
+/// async fn flush(State(roles): State<Roles>) -> Result<(), Problem> {
+///     roles.as_leader("relay", async |_| Ok(())).await
+/// }
+///
+/// async fn orders(boot: Boot) -> Result<Service<Roles>> {
+///     let flush = boot.forwarding().await?.route(post(flush));
+///     Ok(boot.service(boot.roles()).route("/flush", flush))
+/// }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Forwarding(Arc<Proxy>);
+
+#[derive(Debug)]
+struct Proxy {
+    calls: Calls,
+    dialer: Dialer,
+    /// How long a request waits for a holder, if that is configured.
+    wait: Option<Duration>,
+    metrics: Metrics,
+}
+
+/// The extension of a request that can be forwarded.
+#[derive(Clone)]
+struct Offer {
+    body: Recording,
+    accepted_by: Arc<OnceLock<Forwarding>>,
+}
+
+impl Boot {
+    /// Returns a [`Forwarding`] to the replicas of this service. It uses `quorate.calls.tls`, and the `timeout` in
+    /// `quorate.calls` for the service's own name limits the wait for a holder.
+    ///
+    /// # Errors
+    /// Fails like [`Boot::http`].
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn forwarding(&self) -> Result<Forwarding, BootError> {
+        let Callee { balancer, timeout, .. } = self.callee(self.name()).await?;
+        let dialer = Dialer::new(ClientTls::files(&self.settings.local)?);
+        self.forwards.store(true, Relaxed);
+        let metrics = self.client().metrics().clone();
+        Ok(Forwarding(Arc::new(Proxy { calls: Calls::new(&balancer), dialer, wait: timeout, metrics })))
+    }
+}
+
+impl Forwarding {
+    /// Forwards each request that these handlers refuse, at most once. Bodies are streamed, upgrades such as WebSockets
+    /// pass through, and only the wait for a holder has a time limit. [`CallerAddress`] has the original caller's address.
+    pub fn route<S: Clone + Send + Sync + 'static>(&self, handlers: MethodRouter<S>) -> MethodRouter<S> {
+        handlers.layer(from_fn_with_state(self.clone(), handle))
+    }
+
+    async fn accept(self, mut request: Request, next: Next) -> Response {
+        if let Some(offer) = request.extensions_mut().remove::<Offer>() {
+            offer.body.keep_for_handler(body_limit(&request));
+            offer.accepted_by.get_or_init(|| self);
+        } else {
+            request.extensions_mut().insert(Replicas(self.0.calls.view().clone()));
+        }
+        next.run(request).await
+    }
+}
+
+async fn handle(State(forwarding): State<Forwarding>, request: Request, next: Next) -> Response {
+    if request.extensions().get::<Offer>().is_some() || request.headers().contains_key(FORWARDED) {
+        return forwarding.accept(request, next).await;
+    }
+    // The application runs this route on a server of its own.
+    serve(request, |request| refusal::settle(forwarding.accept(request, next))).await
+}
+
+/// Runs `respond`, and forwards the request if that refuses it and its route has accepted the offer.
+pub(crate) async fn serve<F: Future<Output = Response>>(
+    request: Request,
+    respond: impl FnOnce(Request) -> F,
+) -> Response {
+    if request.headers().contains_key(FORWARDED) {
+        return respond(request).await;
+    }
+    let (mut head, body) = request.into_parts();
+    let offer = Offer { body: Recording::new(body), accepted_by: Arc::default() };
+    let body = offer.body.replay().expect("nothing has been read");
+    let mut request = Request::from_parts(head.clone(), Body::new(body));
+    request.extensions_mut().insert(offer.clone());
+
+    let mut response = respond(request).await;
+
+    if let Some(role) = response.extensions_mut().remove::<Target>()
+        && let Some(Forwarding(proxy)) = offer.accepted_by.get()
+        && headers::prepare_request(&mut head).is_some()
+    {
+        if offer.body.can_replay() {
+            response = proxy.forward(head, &offer.body, &role).await.into_response();
+        } else {
+            tracing::warn!(
+                "cannot forward a request, because the handler has read too much of its body; require the role first, \
+                 or raise DefaultBodyLimit"
+            );
+        }
+    }
+    offer.body.stop();
+    response
+}
+
+impl Proxy {
+    async fn forward(&self, head: Parts, body: &Recording, role: &Target) -> Result<Response, Problem> {
+        body.keep_for_holder();
+        let duration = CallDuration::start(&head.method, self.calls.view().service(), 80);
+        // No attempt has a time limit, so the deadline applies only to the wait.
+        let deadline = self.wait.and_then(|wait| Instant::now().checked_add(wait));
+        let limits = Limits { is_idempotent: head.method.is_idempotent(), deadline };
+        let exchange = Exchange { head: &head, body, role, dialer: &self.dialer };
+        let response = match self.calls.make(&exchange, limits).await {
+            Ok((response, _)) => response.map_err(Problem::call_failed),
+            Err(no_holder) => Err(no_holder.into()),
+        };
+        duration.record(&self.metrics, response.as_ref().map(Response::status).map_err(|_| OTHER));
+        Ok(exchange::relay(head, response?))
+    }
+}
+
+/// Returns the `DefaultBodyLimit` of a request, which axum reveals only through the size of a limited body.
+fn body_limit(request: &Request) -> usize {
+    let mut probe = Request::new(Body::from_stream(stream::pending::<Result<Bytes>>()));
+    probe.extensions_mut().clone_from(request.extensions());
+    probe.into_limited_body().size_hint().upper().and_then(|limit| limit.try_into().ok()).unwrap_or(usize::MAX)
+}
