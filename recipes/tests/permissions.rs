@@ -5,13 +5,15 @@
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use quorate::{Acl, Client, ClientBuilder, Error::NoAuth, LostReason, Permissions};
+use quorate::{Acl, Client, ClientBuilder, EphemeralFilter, Error::NoAuth, LostReason, Permissions};
 use quorate_recipes::{
-    Cache, CancellationToken, Config, Discovery, Election, Error, Hold, Instance, Job, Mutex, Partition, Partitions,
-    Registry, RwLock, Semaphore,
+    App, Cache, CancellationToken, Config, Discovery, Election, Error, Hold, Instance, Job, Mutex, Partition,
+    Partitions, Registry, RwLock, Semaphore,
+    app::Health,
     config::replica_reports,
     discovery::{HealthStatus, InstanceBuilder},
     election::LeaderEvent,
+    task,
 };
 use quorate_sidecar::testing::TestEnsemble;
 use quorate_testkit::wait::{PATIENCE, eventually, soon};
@@ -329,6 +331,78 @@ async fn elections_partitions_and_jobs_stop_while_denied_and_resume() {
     tokio::select! {
         result = recipes() => panic!("a restarted recipe gave up: {result:?}"),
         () = soon("the recovery", operator) => {}
+    }
+}
+
+#[tokio::test]
+async fn denied_tasks_are_reported_without_failing_a_probe_and_recover() {
+    let setup = Setup::start(0).await;
+    let web = &setup.web;
+    let election = Election::builder(web, "/work/leader").build().unwrap();
+    let partitions = Partitions::new(web, "/work/partitions", ["a"]).unwrap();
+    let frequent = Job::builder(web, "/work/frequent").every(Duration::from_millis(200)).build().unwrap();
+    let rare = Job::builder(web, "/work/rare").cron("0 0 1 1 *", "UTC").build().unwrap();
+    let lead = || std::future::pending::<Result<(), String>>();
+    let succeed = |_| std::future::ready(Ok::<_, String>(()));
+    let states = || {
+        let tasks = task::statuses(web).into_iter().filter(|task| task.name.starts_with("/work"));
+        tasks.map(|task| task.state.name()).collect::<Vec<_>>()
+    };
+    let is_healthy = async || matches!(states()[..], ["running", "running", "idle" | "running", "idle"]);
+    let reports = async || {
+        let filter = EphemeralFilter::default().sequential().data(4096);
+        task::reports(&setup.other.admin().ephemerals(filter).await.unwrap())
+    };
+    let operator = async |health: Health| {
+        eventually("healthy tasks", is_healthy).await;
+        let is_started = async || setup.other.exists("/jobs-index/%2Fwork%2Frare").await.unwrap().is_some();
+        eventually("the start of the rare job", is_started).await;
+
+        setup.grant("/tasks-status").await;
+
+        eventually("denied tasks", async || states() == ["denied"; 4]).await;
+        let (status, text) = health.liveness();
+        assert!(status.is_success() && text.contains("job task /work/rare is denied"), "{status}: {text}");
+        assert_eq!(health.check(), Ok(()));
+        eventually("the reports", async || reports().await.len() == 4).await;
+
+        setup.grant("/").await;
+
+        eventually("the recovery", is_healthy).await;
+        eventually("no reports", async || reports().await.is_empty()).await;
+        assert_eq!(health.liveness().1, "live");
+    };
+
+    let service = App::new(web, stock("a")).run(async |app| {
+        app.health().ready().await;
+        tokio::select! {
+            result = election.try_run(app.leaving(), |_| lead()) => result,
+            result = partitions.try_run(app.leaving(), |_| lead()) => result,
+            result = frequent.run(app.leaving(), succeed) => result,
+            result = rare.run(app.leaving(), succeed) => result,
+            () = operator(app.health()) => Ok(()),
+        }
+    });
+    Box::pin(service).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_partition_that_may_not_be_owned_is_reported() {
+    let setup = Setup::start(0).await;
+    setup.other.create("/partitions/owners/a").parents().await.unwrap();
+    setup.allow("/partitions/owners/a", Permissions::READ).await;
+    let partitions = Partitions::new(&setup.web, "/partitions", ["a", "b"]).unwrap();
+    let state = || task::statuses(&setup.web).pop().map(|task| (task.state.name(), task.running));
+    let operator = async {
+        eventually("the denial", async || state() == Some(("denied", 1))).await;
+        setup.allow("/partitions/owners/a", Permissions::ALL).await;
+        eventually("the recovery", async || state() == Some(("running", 2))).await;
+    };
+
+    let work = |_| std::future::pending::<Result<(), String>>();
+    tokio::select! {
+        result = partitions.try_run(CancellationToken::new(), work) => panic!("the partitions gave up: {result:?}"),
+        () = operator => {}
     }
 }
 

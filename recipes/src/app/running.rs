@@ -187,7 +187,8 @@ impl Running {
                 if ended.failure().is_none() {
                     return;
                 }
-                if !backoff.pause(&app.leaving).await && !may_flush {
+                let delay = backoff.next_delay();
+                if !backoff.pause(delay, &app.leaving).await && !may_flush {
                     return;
                 }
                 supervisor.count_restart();

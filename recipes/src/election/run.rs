@@ -54,7 +54,8 @@ impl Election {
     ///
     /// Returns only permanent errors: a closed client, for example, or a permission that is denied from the start. Other
     /// errors, including a permission that is withdrawn later, are retried and reported through
-    /// [`Election::watch_state`]. The errors of the task are not returned.
+    /// [`Election::watch_state`], and a denial also as the task's [state](crate::task::TaskState::Denied). The errors of
+    /// the task are not returned.
     ///
     /// # Cancel safety
     ///
@@ -109,21 +110,27 @@ impl Election {
         loop {
             let was_queued = was_permitted.clone();
             let campaign = self.enter().on_event(move |_| was_queued.store(true, Ordering::Relaxed));
-            match shutdown.run_until_cancelled(campaign.into_future()).await {
+            let failure = match shutdown.run_until_cancelled(campaign.into_future()).await {
                 None => return Ok(()),
                 Some(Ok(leadership)) => {
                     was_permitted.store(true, Ordering::Relaxed);
                     self.term(supervisor, partition, leadership, &shutdown, &mut lead).await;
+                    None
                 }
                 Some(Err(error))
                     if is_transient(&error)
                         || (is_denied(&error) || is_over_limit(&error)) && was_permitted.load(Ordering::Relaxed) =>
                 {
                     tracing::warn!(path = self.path(), %error, "campaign failed; retrying");
+                    Some(error)
                 }
                 Some(Err(error)) => return Err(error),
+            };
+            let delay = backoff.next_delay();
+            if let Some(error) = failure {
+                supervisor.report_denial(&error, delay);
             }
-            if !backoff.pause(&shutdown).await {
+            if !backoff.pause(delay, &shutdown).await {
                 return Ok(());
             }
         }

@@ -3,7 +3,7 @@
 //! Every replica rebalances when it sees a change, and writes the result with compare-and-set. No replica has a special
 //! role, so one that is stuck cannot block the others.
 
-use std::{collections::BTreeSet, pin::pin, time::Duration};
+use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
@@ -18,7 +18,7 @@ use super::{
     probe,
     share::{Declined, Member, Share},
 };
-use crate::{Error, Result, retry::is_denied};
+use crate::{Error, Result, retry::is_denied, task::Supervisor};
 
 /// How often a replica writes and reads the declined partitions at most. Thousands of them can fail together.
 const DECLINE_INTERVAL: Duration = Duration::from_millis(500);
@@ -62,7 +62,7 @@ impl<'a> Group<'a> {
 
     /// Stays in the group, and publishes this replica's share, until a permanent error. Dropping the future leaves the
     /// group.
-    pub(super) async fn participate(&self, was_permitted: bool) -> Error {
+    pub(super) async fn participate(&self, supervisor: &Arc<Supervisor>, was_permitted: bool) -> Error {
         if let Err(error) = probe::wait_for_members(self.client, &self.probes).await
             && !is_denied(&error)
         {
@@ -75,7 +75,9 @@ impl<'a> Group<'a> {
                 // The replica has left the group, so the others take over its partitions meanwhile.
                 (Err(error), Some(delays)) if is_denied(&error) => {
                     tracing::warn!(path = self.members, %error, "lost the permission for the partitions; retrying");
-                    delays.next_delay()
+                    let pause = delays.next_delay();
+                    supervisor.report_denial(&error, pause.unwrap_or_default());
+                    pause
                 }
                 (Err(error), _) => return error,
             };

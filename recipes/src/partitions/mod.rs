@@ -296,7 +296,7 @@ impl Partitions {
             self.election(&name)?.run_terms(supervisor, Some(terms), stop, lead).await
         };
         let mut share = group.watch_share();
-        let mut membership = Box::pin(group.participate(self.was_permitted.load(Ordering::Relaxed)));
+        let mut membership = Box::pin(group.participate(supervisor, self.was_permitted.load(Ordering::Relaxed)));
         let mut stops = BTreeMap::new();
         let mut elections = FuturesUnordered::new();
         let result = loop {

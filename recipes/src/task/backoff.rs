@@ -19,13 +19,16 @@ impl<'a> Backoff<'a> {
         Self { client, delays: policy.delays(), resumed: client.clock().now() }
     }
 
-    /// Sleeps for the next delay. Returns `false` if `shutdown` is cancelled first.
-    pub(crate) async fn pause(&mut self, shutdown: &CancellationToken) -> bool {
+    pub(crate) fn next_delay(&mut self) -> Duration {
         if self.client.clock().now().saturating_duration_since(self.resumed) > RESET_AFTER {
             self.delays.reset();
         }
-        let pause = self.client.sleep(self.delays.next_delay().unwrap_or(RESET_AFTER));
-        let is_complete = shutdown.run_until_cancelled(pause).await.is_some();
+        self.delays.next_delay().unwrap_or(RESET_AFTER)
+    }
+
+    /// Sleeps for the [next delay](Self::next_delay). Returns `false` if `shutdown` is cancelled first.
+    pub(crate) async fn pause(&mut self, delay: Duration, shutdown: &CancellationToken) -> bool {
+        let is_complete = shutdown.run_until_cancelled(self.client.sleep(delay)).await.is_some();
         self.resumed = self.client.clock().now();
         is_complete
     }
