@@ -233,7 +233,7 @@ fn quotas_are_reported_but_not_imported() {
         let private = [Acl::digest(Permissions::ALL, "op", "secret")];
         both.runtime.block_on(both.from.set_acl(path, private).into_future()).unwrap();
         let denied = run(&mut both.command("/a", &[]));
-        assert!(denied.err.contains(&format!("may not read {path:?}")), "{denied:?}");
+        assert!(denied.err.contains("warning: quotas may be missing"), "{denied:?}");
     }
 }
 

@@ -5,10 +5,13 @@ use std::time::UNIX_EPOCH;
 use clap::Args;
 use quorate::Client;
 use quorate_recipes::config::{self, HistoryEntry};
-use quorate_reports::{Area, omission};
 use serde_json::{Value, json};
 
-use super::{differences::differences, secrets::Secrets, target::Target};
+use super::{
+    differences::differences,
+    secrets::Secrets,
+    target::{Target, warn_if_hidden},
+};
 use crate::{
     exit::Failure,
     output::{self, Format},
@@ -65,11 +68,8 @@ impl History {
             let format = target.ensemble.output;
             if *purge {
                 let records = target.within(history.purge()).await?;
-                if scope.profile.is_none()
-                    && let Some(reason) = omission(client, Area::Settings, &[&target.root]).await
-                {
-                    let warning = format!("warning: the history of other profiles may remain: {reason}");
-                    output::message(output::plain(warning));
+                if scope.profile.is_none() {
+                    warn_if_hidden(client, &[&target.root], "the history of other profiles may remain").await;
                 }
                 let text = |_| format!("records deleted from the history: {records}");
                 return Ok(output::print(format, json!({ "deleted_records": records }), text)?);

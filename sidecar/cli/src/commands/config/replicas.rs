@@ -5,10 +5,9 @@ use std::collections::BTreeSet;
 use futures_util::future::try_join_all;
 use quorate::{Client, Error, SessionId};
 use quorate_recipes::config::{Effect, ReplicaReport, ReplicaState, replica_reports};
-use quorate_reports::{Area, omission};
 use serde_json::{Value, json};
 
-use super::target::{SHARED, Target};
+use super::target::{SHARED, Target, warn_if_hidden};
 use crate::{
     exit::{Exit, Failure},
     output,
@@ -82,9 +81,7 @@ pub(super) async fn read_permitted(
     let application = application.filter(|name| *name != SHARED);
     let all = format!("{}-status", target.root);
     let path = application.map_or(all.clone(), |name| format!("{all}/{}", name.replace('/', "%2F")));
-    if let Some(reason) = omission(client, Area::Settings, &[&path]).await {
-        output::message(format_args!("warning: replicas may be missing: {}", output::plain(reason)));
-    }
+    warn_if_hidden(client, &[&path], "replicas may be missing").await;
     match target.within(replica_reports(client, &target.root, application)).await {
         Err(failure) if failure.is(Exit::NotPermitted) => Ok(None),
         reports => reports.map(Some),

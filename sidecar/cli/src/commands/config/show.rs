@@ -5,17 +5,15 @@ use std::{borrow::Cow, collections::BTreeMap};
 use clap::{Args, ValueEnum};
 use quorate::Client;
 use quorate_recipes::config::{self, Config, Precedence, ReplicaState, Setting};
-use quorate_reports::{Area, omission};
 use serde::Serialize;
 use serde_json::json;
 
 use super::{
     replicas,
     secrets::Secrets,
-    target::{SHARED, Target},
+    target::{SHARED, Target, warn_if_hidden},
 };
 use crate::{
-    commands::inspect::warn_if_partial,
     exit::{Exit, Failure},
     output::{self, Format},
 };
@@ -152,7 +150,7 @@ impl Show {
         for (application, profiles) in self.target.within(config::applications(client, &self.target.root)).await? {
             all.entry(application).or_default().profiles = profiles;
         }
-        warn_if_partial(omission(client, Area::Settings, &[&self.target.root]).await);
+        warn_if_hidden(client, &[&self.target.root], "the list may be incomplete").await;
         for report in replicas::read_permitted(&self.target, client, None).await?.unwrap_or_default() {
             let summary = all.entry(report.application).or_default();
             *match report.state {

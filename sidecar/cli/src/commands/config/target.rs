@@ -44,9 +44,7 @@ impl Target {
         let config = self.within(viewer).await?;
         let contexts = config.contexts();
         let contexts: Vec<_> = contexts.iter().map(String::as_str).collect();
-        if let Some(reason) = omission(client, Area::Settings, &contexts).await {
-            output::message(format_args!("warning: settings may be missing: {}", output::plain(reason)));
-        }
+        warn_if_hidden(client, &contexts, "settings may be missing").await;
         Ok(config)
     }
 
@@ -90,6 +88,13 @@ impl Target {
     pub(super) fn context(&self, application: &str, profile: Option<&str>) -> String {
         let path = format!("{}/{application}", self.root.trim_end_matches('/'));
         profile.map_or(path.clone(), |profile| format!("{path},{profile}"))
+    }
+}
+
+/// Warns of a consequence if the caller may not read everything below `paths`.
+pub(super) async fn warn_if_hidden(client: &Client, paths: &[&str], consequence: &str) {
+    if let Some(reason) = omission(client, Area::Settings, paths).await {
+        output::message(format_args!("warning: {consequence}: {}", output::plain(reason)));
     }
 }
 

@@ -19,7 +19,17 @@ pub(super) async fn list(zookeeper: &Zookeeper, base: &str) -> Result<Listed<Quo
     let mut quotas = Listed::default();
     let mut waiting = vec![format!("{QUOTAS}{}", base.trim_end_matches('/'))];
     while let Some(path) = waiting.pop() {
-        let Ok(Response::NamesStat { mut names, .. }) = read(zookeeper, Request::GetChildren2, &path).await? else {
+        let warn = |code: &ErrorCode| {
+            if *code == ErrorCode::NO_AUTH {
+                output::message(format_args!(
+                    "warning: quotas may be missing: the caller may not read all of {path:?}"
+                ));
+            }
+        };
+        let children = GetPath { path: path.clone().into(), watch: false };
+        let Ok(Response::NamesStat { mut names, .. }) =
+            zookeeper.ask(Request::GetChildren2(children)).await?.inspect_err(warn)
+        else {
             continue;
         };
         names.sort_unstable_by(|one, other| other.cmp(one));
@@ -27,9 +37,9 @@ pub(super) async fn list(zookeeper: &Zookeeper, base: &str) -> Result<Listed<Quo
             match name.as_str() {
                 USAGE => {}
                 LIMITS => {
-                    let limits = format!("{path}/{LIMITS}");
+                    let limits = GetPath { path: format!("{path}/{LIMITS}").into(), watch: false };
                     if let Ok(Response::Data { data: Some(data), .. }) =
-                        read(zookeeper, Request::GetData, &limits).await?
+                        zookeeper.ask(Request::GetData(limits)).await?.inspect_err(warn)
                         && let Some(quota) = quota(&path, &String::from_utf8_lossy(&data))
                     {
                         quotas.add(quota);
@@ -40,18 +50,6 @@ pub(super) async fn list(zookeeper: &Zookeeper, base: &str) -> Result<Listed<Quo
         }
     }
     Ok(quotas)
-}
-
-async fn read(
-    zookeeper: &Zookeeper,
-    request: fn(GetPath<'static>) -> Request<'static>,
-    path: &str,
-) -> Result<Result<Response, ErrorCode>, Unreachable> {
-    let response = zookeeper.ask(request(GetPath { path: path.to_owned().into(), watch: false })).await?;
-    if matches!(response, Err(ErrorCode::NO_AUTH)) {
-        output::message(format_args!("warning: quotas may be missing: the caller may not read {path:?}"));
-    }
-    Ok(response)
 }
 
 /// Returns `None` if no limit is set: removing a quota's limits leaves its node behind.
