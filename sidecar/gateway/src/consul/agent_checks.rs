@@ -89,12 +89,14 @@ pub(super) async fn report(
         }
         _ => return Err(unsupported(request.uri().path())),
     };
-    let reported = consul.registrar.report(&caller, &id, status, &note).await;
-    Ok(reported.map_err(|error| match error.status() {
-        StatusCode::NOT_FOUND => unknown_ttl_check(&id),
-        StatusCode::FORBIDDEN => other_owner(&id, &caller),
-        _ => error,
-    })?)
+    let Err(error) = consul.registrar.report(&caller, &id, status, &note).await else { return Ok(()) };
+    // Another team's check with the same id must neither be revealed nor keep the caller from registering again.
+    let is_unknown = match error.status() {
+        StatusCode::NOT_FOUND => true,
+        StatusCode::FORBIDDEN => consul.visible(&caller, |record| record.has_check(&id)).await?.is_empty(),
+        _ => return Err(error.into()),
+    };
+    Err(if is_unknown { unknown_ttl_check(&id) } else { other_owner(&id, &caller) }.into())
 }
 
 /// Clients register again when they recognize this error: by the text of Consul 1.7.3, or by the status or the text of

@@ -200,13 +200,20 @@ impl Registrar {
             // Its first registration may still be in flight.
             self.shared.departed.lock().insert(worker);
         }
-        let is_local = self.shared.entries.lock().contains_key(&key);
-        if is_local {
+        let failed = |error: ApiError| error.during(format!("deregister instance {id:?} of {service:?}"));
+        let read = async || {
+            let reader = self.shared.gateway.pool().reader(caller).map_err(failed)?;
+            Discovery::spring(&reader).instance(service, id).await.map_err(ApiError::from).map_err(failed)
+        };
+        let local = self.shared.entries.lock().get(&key).map(|entry| entry.record.clone());
+        if let Some(record) = local {
+            // A caller that may not read the service must not learn which instances it has.
+            if record.is_some_and(|record| !record.is_owned_by(caller)) {
+                read().await?;
+            }
             return self.request(key, |reply| Command::Deregister { caller: caller.clone(), worker, reply }).await;
         }
-        let failed = |error: ApiError| error.during(format!("deregister instance {id:?} of {service:?}"));
-        let reader = self.shared.gateway.pool().reader(caller).map_err(failed)?;
-        match Discovery::spring(&reader).instance(service, id).await.map_err(ApiError::from).map_err(failed)? {
+        match read().await? {
             None => Ok(()),
             Some(_) => Err(ApiError::conflict(format!(
                 "cannot deregister instance {id:?} of {service:?}: this sidecar did not register it; deregister it where \
