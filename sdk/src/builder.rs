@@ -76,6 +76,7 @@ pub struct ClientBuilder {
     client_name: Option<String>,
     single_session: bool,
     pub(crate) reports_full_tree: bool,
+    explain_denials: bool,
     one_ensemble: bool,
     pub(crate) resume: Option<SavedSession>,
     in_flight_max: u32,
@@ -153,6 +154,7 @@ impl ClientBuilder {
             client_name: None,
             single_session: false,
             reports_full_tree: false,
+            explain_denials: false,
             one_ensemble: false,
             resume: None,
             in_flight_max: 1024,
@@ -329,6 +331,25 @@ impl ClientBuilder {
         self
     }
 
+    /// Sets whether [`Error::NoAuth`] names the identity, the permission and the path, and whether the access policy
+    /// or an ACL denied the request. By default, the client logs this instead. It needs a server of version 0.6.0.
+    ///
+    /// The explanation follows the path in the error's `path` field, after a newline.
+    ///
+    /// ```no_run
+    /// # async fn example() -> quorate::Result<()> {
+    /// let client = quorate::Client::builder(["http://127.0.0.1:7101"]).explain_denials(true).connect().await?;
+    /// if let Err(error) = client.get("/config/billing").await {
+    ///     // ... the access policy does not grant token:web read = ["/config/billing"] ...
+    ///     eprintln!("{error}");
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn explain_denials(mut self, explain: bool) -> Self {
+        self.explain_denials = explain;
+        self
+    }
+
     /// Sets whether losing the session is permanent, so that all later calls fail. By default, the client opens a new
     /// session.
     pub fn single_session(mut self, strict: bool) -> Self {
@@ -476,6 +497,7 @@ impl ClientBuilder {
             retry: self.retry.unwrap_or_default(),
             budget: runtime.inside(RetryBudget::default),
             request_timeout: self.request_timeout,
+            explain_denials: self.explain_denials,
             last_failure: Default::default(),
             tls,
             authorization: authorization.clone(),

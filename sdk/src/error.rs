@@ -49,8 +49,11 @@ pub enum Error {
     },
     /// The node's ACL or the access policy does not grant the required permission to this client. Creating and deleting
     /// a node check the ACL of its parent.
+    ///
+    /// The client logs which identity lacks which permission. With
+    /// [`ClientBuilder::explain_denials`](crate::ClientBuilder::explain_denials), the error says so instead.
     NoAuth {
-        /// The requested path.
+        /// The requested path. With `explain_denials`, a newline and the server's explanation can follow.
         path: String,
     },
     /// The ACL is empty or has a malformed entry.
@@ -253,10 +256,13 @@ impl Error {
                 Some("use a persistent or container parent"),
             ),
             Self::NoAuth { path } => (
-                format!(
-                    "cannot access node {path}: permission denied by its ACL (its parent's, for a create or delete) or by \
-                 the access policy"
-                ),
+                match path.split_once('\n') {
+                    Some((path, denial)) => format!("cannot access node {path}: permission denied: {denial}"),
+                    None => format!(
+                        "cannot access node {path}: permission denied by its ACL (its parent's, for a create or \
+                         delete) or by the access policy"
+                    ),
+                },
                 Some("authenticate as an identity that has the permission, or grant it"),
             ),
             Self::InvalidAcl { path } => (
@@ -328,7 +334,7 @@ impl Error {
             v1::Refusal::BadVersion => Self::BadVersion { path: path() },
             v1::Refusal::NotEmpty => Self::NotEmpty { path: path() },
             v1::Refusal::NoChildrenForEphemerals => Self::NoChildrenForEphemerals { path: path() },
-            v1::Refusal::NoAuth => Self::NoAuth { path: path() },
+            v1::Refusal::NoAuth => Self::denied(path(), &refused.denial),
             v1::Refusal::InvalidAcl => Self::InvalidAcl { path: path() },
             v1::Refusal::QuotaExceeded => Self::QuotaExceeded { path: path() },
             // The client has validated the path, which leaves one cause.
@@ -367,6 +373,11 @@ impl Error {
                 request()
             )),
         }
+    }
+
+    /// For released programs, a denial must remain `NoAuth`, which cannot gain a field. No valid path has a newline.
+    pub(crate) fn denied(path: String, denial: &str) -> Self {
+        Self::NoAuth { path: if denial.is_empty() { path } else { format!("{path}\n{denial}") } }
     }
 
     /// Rewrites the path in the error, to make it relative to the caller's namespace.

@@ -157,6 +157,7 @@ pub mod internal {
         },
         operations::entry::{Join, leave},
         operations::identity::audit_failure,
+        operations::readable::read_denial,
         operations::turn::{TurnEvents, TurnMode, TurnQuery, TurnWatch},
         trace::current as traceparent,
         transport::unix::socket_endpoint,

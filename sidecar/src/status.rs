@@ -12,9 +12,14 @@ use crate::{
     telemetry::{self, metrics::Levels},
 };
 
+/// Replaces the warnings that can name clients, for a caller that may not list sessions.
+pub(crate) const HIDDEN_WARNINGS: &str =
+    "some warnings can name clients, so they are shown only in the server's log and with ensemble = [\"sessions\"]";
+
 /// The source of a member's status. Each method returns immediately, without waiting for a quorum or a disk.
 pub(crate) trait StatusSource: Send + Sync + 'static {
-    fn status(&self) -> Status;
+    /// Pass `names_clients` only for a caller that may list sessions.
+    fn status(&self, names_clients: bool) -> Status;
 
     /// The readiness checks. The member is ready to serve clients when all of them pass.
     fn readiness(&self) -> Vec<Check>;
@@ -171,11 +176,11 @@ pub(crate) struct SessionStatus {
 
 impl dyn StatusSource {
     /// The member's current status, readiness and version.
-    pub(crate) fn report(&self) -> StatusReport {
+    pub(crate) fn report(&self, names_clients: bool) -> StatusReport {
         let failed = self.readiness().into_iter().filter(|check| !check.ok);
         let not_ready: Vec<_> = failed.map(|check| check.detail.cause).collect();
         let ready = not_ready.is_empty();
-        StatusReport { status: self.status(), version: telemetry::VERSION.into(), ready, not_ready }
+        StatusReport { status: self.status(names_clients), version: telemetry::VERSION.into(), ready, not_ready }
     }
 }
 

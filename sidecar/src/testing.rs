@@ -218,7 +218,7 @@ impl TestEnsemble {
     pub async fn leader(&self) -> Result<u8, TestError> {
         self.eventually("all running members to agree on a leader", |ensemble| {
             let mut leaders = ensemble.members().filter_map(|id| ensemble.running(id).ok()).map(|running| {
-                let status = running.member.status();
+                let status = running.member.status(true);
                 (status.leader, status.term)
             });
             let first = leaders.next()?;
@@ -236,7 +236,7 @@ impl TestEnsemble {
     /// Fails if the member is not running.
     pub fn status(&self, member: u8) -> Result<TestStatus, TestError> {
         let member = &self.running(member)?.member;
-        let status = member.status();
+        let status = member.status(true);
         let is_upstream = |feed: &Feed| Some(feed.address.to_string()) == status.upstream;
         let upstream =
             self.members.iter().find(|(_, entry)| entry.settings.ensemble.feed.as_ref().is_some_and(is_upstream));

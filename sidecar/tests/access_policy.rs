@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use prost::Message as _;
 use prost_types::FileDescriptorSet;
-use quorate::{AccessMode, Admin, Client, Error, SessionState};
+use quorate::{AccessMode, Acl, Admin, Client, Error, Permissions, SessionState};
 use quorate_proto::v1::{
     self as proto, Refusal, reply::Result as ReplyResult, request::Op, server_item::Item,
     session_client::SessionClient, transaction_op,
@@ -144,6 +144,48 @@ async fn client_without_grants_is_denied_every_request_on_nodes() {
     assert_eq!(asked.len(), 19, "every request type is covered: {asked:?}");
 }
 
+#[tokio::test]
+async fn denial_says_whether_the_policy_or_an_acl_lacks_which_permission() {
+    let (ensemble, admin) = with_policy().await;
+    let [owner, web] = [admin.issue_token("owner").await.unwrap(), admin.issue_token("web").await.unwrap()];
+    let rules = "mode = 'on'\n[owner]\nwho = ['token:owner']\nwrite = ['/']\n[operators]\nwho = ['local']\n\
+                 ensemble = ['access']\n[web]\nwho = ['token:web']\napplication = 'web'\nacl = ['/web']\n";
+    admin.set_access(rules, None).await.unwrap();
+    let owner = Client::builder(ensemble.endpoints()).token(owner).connect().await.unwrap();
+    for path in ["/web/closed", "/web/closed/child", "/closed"] {
+        owner.create(path).parents().acl([Acl::creator(Permissions::ALL)]).await.unwrap();
+    }
+    owner.create("/config.quorate-history/web").parents().await.unwrap();
+    let plain = Client::builder(ensemble.endpoints()).token(web.clone()).connect().await.unwrap();
+    let web = Client::builder(ensemble.endpoints()).token(web).explain_denials(true).connect().await.unwrap();
+    let open = || [Acl::world(Permissions::ALL)];
+    let policy = |grant| format!("the access policy does not grant token:web {grant}");
+    let acl = |permission| format!("the ACL of /web/closed does not grant token:web the {permission} permission");
+
+    for (error, expected) in [
+        // A node with an ACL and a missing node look the same.
+        (web.get("/closed").await.err(), policy(r#"read = ["/closed"]"#)),
+        (web.get("/missing").await.err(), policy(r#"read = ["/missing"]"#)),
+        (web.create("/closed/a").await.err(), policy(r#"write = ["/closed/a"]"#)),
+        (web.create("/closed/a-").sequential().await.err(), policy(r#"write = ["/closed"]"#)),
+        (web.set_acl("/locks/web", open()).await.err(), policy(r#"acl = ["/locks/web"]"#)),
+        (web.txn().create("/web/a", "").delete("/closed").await.err(), policy(r#"write = ["/closed"]"#)),
+        // A grant on the history itself would have no effect.
+        (web.get("/config.quorate-history/shop/1").await.err(), policy(r#"read = ["/config/shop"]"#)),
+        (web.get("/web/closed").await.err(), acl("READ")),
+        (web.set("/web/closed", "").await.err(), acl("WRITE")),
+        (web.create("/web/closed/a").await.err(), acl("CREATE")),
+        (web.delete("/web/closed/child").await.err(), acl("DELETE")),
+        (web.set_acl("/web/closed", open()).await.err(), acl("ADMIN")),
+        (web.txn().create("/web/a", "").check("/web/closed", 0).await.err(), acl("READ")),
+        (web.create("/config.quorate-history/web/1").data("token:ann\n").await.err(), "name another author".into()),
+    ] {
+        let error = error.unwrap();
+        assert!(error.code() == -102 && error.summary().ends_with(&expected), "{error}");
+    }
+    assert!(matches!(plain.get("/closed").await, Err(Error::NoAuth { path }) if path == "/closed"));
+}
+
 /// Each admin call, and whether every client that can open a session may make it.
 const CALLS: [(&str, bool); 17] = [
     ("Status", true),
@@ -198,7 +240,7 @@ async fn client_without_grants_can_only_get_status_and_list_readable_ephemerals(
             "Enroll" => admin.enroll(Vec::new(), Vec::new()).await.map(drop),
             "GetAccess" => admin.access().await.map(drop),
             "SetAccess" => admin.set_access("", None).await.map(drop),
-            "CheckAccess" => admin.can("anyone", "read", "/").await.map(drop),
+            "CheckAccess" => admin.can("token:root", "read", "/").await.map(drop),
             "IssueToken" => admin.issue_token("x").await.map(drop),
             "EndTokens" => admin.end_tokens("root", None).await.map(drop),
             other => panic!("no test case for {other}"),

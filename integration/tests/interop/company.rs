@@ -263,8 +263,8 @@ fn tokens_work_until_revoked_or_their_signing_key_is_replaced() {
         company.sign_token("new").await?;
         let renewed = with("new", "get /web");
         eventually("the new key is accepted", SOON, || company.does(&renewed)).await?;
-        for token in ["old", "random"] {
-            company.says(&with(token, "get /web"), "invalid token: it has expired").await?;
+        for (token, reason) in [("old", "the JWT is not signed"), ("random", "the token is unknown or revoked")] {
+            company.says(&with(token, "get /web"), &format!("invalid token: {reason}")).await?;
         }
         Ok(())
     });

@@ -942,6 +942,9 @@ pub struct ReadableReply {
     /// Whether the session may read every ephemeral sequential node and its parent.
     #[prost(bool, tag = "3")]
     pub all_sequential_ephemerals: bool,
+    /// Why the session may not read the path itself, as in `RefusedReply`. It is also set if only trial mode allows the read.
+    #[prost(string, tag = "4")]
+    pub denial: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateReply {
@@ -991,6 +994,10 @@ pub struct RefusedReply {
     /// before 0.5.0 do not set it.
     #[prost(bool, tag = "5")]
     pub tree_full: bool,
+    /// For REFUSAL_NO_AUTH, the identity, the permission and the path, and whether the access policy or an ACL denied the
+    /// request. Servers before 0.6.0 do not set it.
+    #[prost(string, tag = "6")]
+    pub denial: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Event {
@@ -1507,6 +1514,10 @@ pub struct GetAccessReply {
     pub mode: i32,
     #[prost(message, repeated, tag = "4")]
     pub tokens: ::prost::alloc::vec::Vec<Token>,
+    /// One line for each path that `application`, `profiles` or `calls` grants, such as `\[web.calls\] read /services/orders`.
+    /// Added in version 0.6.0.
+    #[prost(string, repeated, tag = "5")]
+    pub implied: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Token {
@@ -1547,7 +1558,7 @@ pub struct CheckAccessRequest {
 pub struct CheckAccessReply {
     #[prost(bool, tag = "1")]
     pub allowed: bool,
-    /// The name of the rule that allows the operation.
+    /// The name of the rule that allows the operation. If one of its keys implies the path, that follows, as in `web.calls`.
     #[prost(string, tag = "2")]
     pub rule: ::prost::alloc::string::String,
 }
@@ -2503,7 +2514,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("quorate.v1.Admin", "SetAccess"));
             self.inner.unary(req, path, codec).await
         }
-        /// Evaluates whether the access policy allows an operation, whether or not the policy is enforced.
+        /// Evaluates whether the access policy allows an operation, whether or not the policy is enforced. From version 0.6.0, a
+        /// client needs no permission to ask about itself.
         pub async fn check_access(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckAccessRequest>,
@@ -2695,7 +2707,8 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::SetAccessRequest>,
         ) -> std::result::Result<tonic::Response<super::SetAccessReply>, tonic::Status>;
-        /// Evaluates whether the access policy allows an operation, whether or not the policy is enforced.
+        /// Evaluates whether the access policy allows an operation, whether or not the policy is enforced. From version 0.6.0, a
+        /// client needs no permission to ask about itself.
         async fn check_access(
             &self,
             request: tonic::Request<super::CheckAccessRequest>,

@@ -133,7 +133,7 @@ impl JobFinder {
         client.sync(ROOT).await?;
         let (direct, index) = try_join(client.readable(ROOT), client.readable(INDEX)).await?;
         if direct.subtrees.is_empty() && index.subtrees.is_empty() {
-            return Err(quorate::Error::NoAuth { path: ROOT.into() }.into());
+            return Err(paths::denied(client, ROOT).await.into());
         }
         self.is_partial = !(direct.all_nodes && index.all_nodes);
         let mut nodes = self.search(client, direct.subtrees).await?;
@@ -234,7 +234,13 @@ pub(super) async fn add_to_index(client: &Client, path: &str) {
     let add =
         |entry: String| async move { or_exists(client.retry(|| client.create(&entry).parents().into_future()).await) };
     // Version 0.3.0 reads only the flat entry, but a team can be granted only the nested one.
-    let added = match add(paths::join(INDEX, &path.replace('%', "%25").replace('/', "%2F"))).await {
+    let flat = paths::join(INDEX, &path.replace('%', "%25").replace('/', "%2F"));
+    // Ask first, so that a team's job does not add a denial to the audit log at each start.
+    let attempt = match quorate::internal::read_denial(client, &flat).await {
+        Some(denial) => Err(denial),
+        None => add(flat).await,
+    };
+    let added = match attempt {
         Err(_) if path.strip_prefix(ROOT).is_some_and(|rest| rest.starts_with('/')) => return,
         Err(quorate::Error::NoAuth { .. }) => add(format!("{INDEX}{path}")).await,
         added => added,

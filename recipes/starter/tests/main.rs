@@ -7,4 +7,5 @@ mod released;
 mod roles;
 mod serving;
 mod startup;
+mod teams;
 mod testing;

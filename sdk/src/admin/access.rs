@@ -19,6 +19,9 @@ pub struct AccessInfo {
     pub version: u64,
     /// The tokens that have not been revoked.
     pub tokens: Vec<TokenInfo>,
+    /// One line for each path that the keys `application`, `profiles` and `calls` grant, such as
+    /// `[web.calls] read /services/orders`. A server before version 0.6.0 reports none.
+    pub implied: Vec<String>,
 }
 
 /// Whether the access policy is enforced.
@@ -55,6 +58,7 @@ impl Admin {
             rules: reply.rules,
             version: reply.version,
             tokens: reply.tokens.into_iter().map(TokenInfo::from).collect(),
+            implied: reply.implied,
         })
     }
 
@@ -72,6 +76,9 @@ impl Admin {
     ///
     /// `who` is an identity such as `x509:CN=web`, a group, or a rule name. `verb` is `read`, `write` or `acl` with a
     /// node path in `path`, or `ensemble` with an administrative action in `path`.
+    ///
+    /// If a key of the rule implies the path, that key follows the name, as in `web.calls`. A client without the `access`
+    /// permission may ask only about its own identity, or about a rule that lists it.
     pub async fn can(&self, who: &str, verb: &str, path: &str) -> Result<Option<String>> {
         let request = &v1::CheckAccessRequest { who: who.into(), verb: verb.into(), path: path.into() };
         let reply = self.call("check access", |mut admin| async move { admin.check_access(request.clone()).await });

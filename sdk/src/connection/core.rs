@@ -40,6 +40,7 @@ pub(crate) struct Core {
     pub(crate) retry: RetryPolicy,
     pub(crate) budget: RetryBudget,
     pub(crate) request_timeout: Duration,
+    pub(crate) explain_denials: bool,
     /// The error of the last failed connection attempt.
     pub(crate) last_failure: RwLock<Option<Failure>>,
     pub(crate) tls: Tls,

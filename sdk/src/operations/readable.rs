@@ -53,7 +53,7 @@ impl Client {
                 result: Some(reply::Result::GetAcl(v1::GetAclReply { readable: Some(reply), .. })),
                 ..
             }) => {
-                let v1::ReadableReply { subtrees, all_nodes, all_sequential_ephemerals } = reply;
+                let v1::ReadableReply { subtrees, all_nodes, all_sequential_ephemerals, .. } = reply;
                 let subtrees = subtrees.into_iter().map(|path| self.ns.strip_owned(path)).collect();
                 return Ok(Readable { subtrees, all_nodes, all_sequential_ephemerals });
             }
@@ -66,4 +66,16 @@ impl Client {
         let subtrees = is_permitted.then(|| path.to_owned()).into_iter().collect();
         Ok(Readable { subtrees, all_nodes: is_permitted, all_sequential_ephemerals: is_permitted })
     }
+}
+
+/// Returns the error for a read of `path` if that is denied, or would be outside trial mode. Unlike the read, this is not
+/// audited as a denial. A server before version 0.6.0 reports none. Cancel safe.
+pub async fn read_denial(client: &Client, path: &str) -> Option<Error> {
+    let request = v1::GetAclRequest { path: client.ns.full(path).ok()?, readable: true, ..Default::default() };
+    let reply::Result::GetAcl(reply) = client.core.request(Op::GetAcl(request)).await.ok()?.result? else {
+        return None;
+    };
+    let denial = reply.readable?.denial;
+    let shown = if client.core.explain_denials { &*denial } else { "" };
+    (!denial.is_empty()).then(|| Error::denied(path.to_owned(), shown))
 }

@@ -282,7 +282,7 @@ impl Ensemble {
         let connect_timeout = self.timeout / 4;
         let mut builder =
             Client::builder(&self.endpoint).connect_timeout(connect_timeout).request_timeout(self.timeout);
-        builder = builder.tls(self.tls()?);
+        builder = builder.tls(self.tls()?).explain_denials(true);
         if let Some(file) = &self.token_file {
             builder = builder.token_file(file);
         }
@@ -404,7 +404,7 @@ fn next(error: &Error) -> Option<String> {
         Error::BadVersion { path } => format!("run `quorate stat {path}` to see its current version"),
         Error::NotEmpty { path } => format!("run `quorate rm -r {path}` to delete it with its descendants"),
         Error::NoAuth { .. } => {
-            "authenticate with --auth, --token-file or --tls-cert, or test the policy with `quorate access can`".into()
+            "ask an operator for the permission, or authenticate with --auth, --token-file or --tls-cert".into()
         }
         Error::Unreachable { .. } => {
             "if no member responded, check that one is running at --endpoint or QUORATE_ENDPOINT (`quorate dev` starts \

@@ -226,6 +226,7 @@ impl Pool {
             builder = internal::resume(builder, session);
         }
         internal::report_full_tree(builder)
+            .explain_denials(true)
             .runtime(self.runtime.clone())
             .client_name(format!("gateway {name} for {}", key.principal))
             .session_timeout(timeout)

@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::SystemTime};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use quorate_tree::{AccessMode, AccessRequest, Identity};
+use quorate_tree::{AccessMode, AccessRequest, Identity, requester_name};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -15,7 +15,7 @@ use crate::{
     net::Caller,
     replica::Replica,
     session::{Authenticator, Credential, Principal, Right, Transport},
-    telemetry::audit::{Audit, AuditedOperation, name_of},
+    telemetry::audit::{Audit, AuditedOperation},
 };
 
 /// The transport of a client and the identities that it has authenticated.
@@ -34,6 +34,15 @@ pub(crate) struct InProcessCaller {
 /// The reason for a denial, for the client to display.
 #[derive(Debug)]
 pub(crate) struct Denied(pub(crate) Diagnostic);
+
+/// What decides whether a caller has an administrative permission.
+struct Verdict {
+    mode: AccessMode,
+    /// Whether the caller is an operator, or a rule grants the permission.
+    is_granted: bool,
+    /// Unless the access policy is enforced, trusted plaintext clients need no authentication.
+    is_open: bool,
+}
 
 /// Identifies clients and authorizes administrative operations.
 #[derive(Clone, Debug)]
@@ -72,20 +81,21 @@ impl Access {
         }
         if let Some(header) = authorization {
             let presented = std::str::from_utf8(header).ok().and_then(credential);
+            let presented = presented.ok_or_else(|| "expected the header `authorization: Bearer TOKEN`".to_owned());
             let more = presented.and_then(|credential| {
                 if self.authenticator.is_wrong_super_password(&credential) {
                     self.audit.operated(&principal.identities, transport.address, "auth_as_super", false);
                 }
                 self.authenticator.of_credential(&credential, &transport)
             });
-            if !more.is_some_and(|more| principal.add(more)) {
+            if let Err(reason) = more.and_then(|more| principal.add(more).then_some(()).ok_or("it is too long".into()))
+            {
                 if principal.is_authenticated() {
                     self.audit.operated(&principal.identities, transport.address, "authorize", false);
                 } else {
                     self.audit.kept_out(transport.address, "authorize", "its token is not valid");
                 }
-                return Err(Denied(Diagnostic::new("cannot authenticate: invalid token: it has expired, was revoked, belongs to another ensemble or an unlisted service account, or was \
-                 sent in plaintext from another machine").with_hint("use TLS, or get a new token from an operator")));
+                return Err(Denied(Diagnostic::new(format!("cannot authenticate: invalid token: {reason}"))));
             }
         }
         if caller.is_some_and(|caller| caller.needs_authentication) && !principal.is_authenticated() {
@@ -125,19 +135,9 @@ impl Access {
     }
 
     /// Authorizes the ensemble-wide operation `op` for an identified caller. Only a denial is audited.
-    pub(crate) fn check_quietly(
-        &self,
-        (transport, principal): &Requester,
-        right: Right,
-        op: &'static str,
-    ) -> Result<(), Denied> {
-        let identities = &principal.identities;
-        let action = AccessRequest::Ensemble(right.name());
-        let (mode, is_granted) =
-            self.replica.read(|tree| (tree.access().mode(), tree.access().granted_by(identities, action).is_some()));
-        // Unless the access policy is enforced, trusted plaintext clients need no authentication.
-        let is_open =
-            mode != AccessMode::On && self.trusts_plain && !transport.is_secured && !right.needs_authentication();
+    pub(crate) fn check_quietly(&self, requester: &Requester, right: Right, op: &'static str) -> Result<(), Denied> {
+        let (transport, Principal { identities, .. }) = requester;
+        let Verdict { mode, is_granted, is_open } = self.evaluate(requester, right);
         if is_open && !is_granted && op == "change_members" && self.authenticator.has_super_digest() {
             self.audit.operated(identities, transport.address, op, false);
             return Err(Denied(
@@ -154,6 +154,25 @@ impl Access {
         }
         self.audit.operated(identities, transport.address, op, false);
         Err(refusal(identities, right, mode, op))
+    }
+
+    /// Whether a caller has a permission. Nothing is audited.
+    pub(crate) fn allows(&self, requester: &Requester, right: Right) -> bool {
+        let verdict = self.evaluate(requester, right);
+        verdict.is_granted || verdict.is_open
+    }
+
+    fn evaluate(&self, (transport, principal): &Requester, right: Right) -> Verdict {
+        let action = AccessRequest::Ensemble(right.name());
+        self.replica.read(|tree| {
+            let mode = tree.access().mode();
+            let is_trusted = self.trusts_plain && !transport.is_secured;
+            Verdict {
+                mode,
+                is_granted: tree.access().granted_by(&principal.identities, action).is_some(),
+                is_open: mode != AccessMode::On && is_trusted && !right.needs_authentication(),
+            }
+        })
     }
 
     /// Starts the record of an operator action that the tree authorizes.
@@ -216,7 +235,7 @@ fn credential(header: &str) -> Option<Credential> {
 }
 
 fn refusal(identities: &[Identity], right: Right, mode: AccessMode, op: &str) -> Denied {
-    let requester = name_of(identities).unwrap_or_else(|| "an unauthenticated client".into());
+    let requester = requester_name(identities);
     if right.needs_authentication() {
         return Denied(
             Diagnostic::new(format!(

@@ -17,7 +17,7 @@ use crate::{
     ensemble::{self, Ensemble, NotReady, Part, STALLED_AFTER},
     net::{Occupancy, Security},
     replica::Replica,
-    status::{Check, ListenerStatus, SessionStatus, Status, StatusSource},
+    status::{Check, HIDDEN_WARNINGS, ListenerStatus, SessionStatus, Status, StatusSource},
     telemetry::{
         audit::name_of,
         metrics::{Levels, QuorumLevels, StorageMetrics},
@@ -93,7 +93,7 @@ impl Member {
     }
 
     /// Conditions that do not stop this member from serving, but that an operator may want to act on.
-    fn warnings(&self, ensemble: &ensemble::Status) -> Vec<String> {
+    fn warnings(&self, ensemble: &ensemble::Status, names_clients: bool) -> Vec<String> {
         let left = match ensemble.may_fail {
             Some(0) => "; one more failure will lose quorum",
             Some(_) | None => "",
@@ -114,7 +114,12 @@ impl Member {
                  unused connections, or raise the open file limit if it is low"
             )
         });
-        let ends = self.security.iter().flat_map(|security| security.warnings());
+        let ends = self.security.as_ref().and_then(|security| security.warning());
+        let mut of_clients = self.security.as_ref().map(|security| security.client_warnings()).unwrap_or_default();
+        of_clients.extend(self.gateway.warnings.lock().values().cloned());
+        if !names_clients && !of_clients.is_empty() {
+            of_clients = vec![HIDDEN_WARNINGS.into()];
+        }
         let kept = self.ensemble.quarantine_dir().map(|kept| {
             let kept = kept.display();
             format!(
@@ -155,7 +160,7 @@ impl Member {
             .chain(kept)
             .chain(unapplied)
             .chain(lease_wait)
-            .chain(self.gateway.warnings.lock().clone().into_values())
+            .chain(of_clients)
             // The flags are compared with the desired membership, which a pending change has not reached yet.
             .chain(self.ensemble.unfinished_change(ensemble).or_else(|| self.ensemble.outdated_list()))
             .chain(self.ensemble.lost_redundancy(ensemble))
@@ -169,13 +174,13 @@ impl Member {
 }
 
 impl StatusSource for Member {
-    fn status(&self) -> Status {
+    fn status(&self, names_clients: bool) -> Status {
         // Read these values under one lock, so that they describe the same zxid.
         let (zxid, digest, sessions, znodes, level) = self
             .replica
             .read(|tree| (tree.zxid(), tree.digest(), client_sessions(tree), tree.node_count(), tree.level()));
         let ensemble = self.ensemble.status();
-        let warnings = self.warnings(&ensemble);
+        let warnings = self.warnings(&ensemble, names_clients);
         let memory = self.ensemble.memory();
         Status {
             id: self.id,
@@ -216,7 +221,7 @@ impl StatusSource for Member {
             Check { name, ok, detail: if ok { Diagnostic::new(passing) } else { blocker.into() } }
         });
         // Warnings are listed as passing checks, so that they are visible without affecting readiness.
-        let warnings = self.warnings(&self.ensemble.status());
+        let warnings = self.warnings(&self.ensemble.status(), false);
         let warnings =
             warnings.into_iter().map(Diagnostic::new).map(|detail| Check { name: "warning", ok: true, detail });
         let leaving = self.leaving.is_cancelled().then(|| {

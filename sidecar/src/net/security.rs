@@ -289,7 +289,7 @@ impl Security {
                 }
             }
             metrics.reload_failing(sets.iter().any(|(_, certificates)| certificates.is_reload_failing()));
-            let warnings = self.warnings();
+            let warnings: Vec<_> = self.warning().into_iter().chain(self.client_warnings()).collect();
             if !warnings.is_empty() && expiry_warning.is_due() {
                 warnings.iter().for_each(|warning| warn!("{warning}"));
             }
@@ -310,9 +310,9 @@ impl Security {
         has_expired(&self.clients) || has_expired(&self.peers)
     }
 
-    /// The warning about this member's certificates, followed by those about the certificates of its clients.
-    pub(crate) fn warnings(&self) -> Vec<String> {
-        self.warning().into_iter().chain(self.in_use.warnings()).collect()
+    /// The warnings about the certificates of connected clients, which name those clients.
+    pub(crate) fn client_warnings(&self) -> Vec<String> {
+        self.in_use.warnings()
     }
 
     /// A warning if a certificate has expired or expires soon.

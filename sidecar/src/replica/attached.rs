@@ -128,9 +128,10 @@ impl Attached {
         let rejection = completion.rejection(&settled.outcome);
         match completion {
             Completion::Write { queue, slot, permit, .. } => {
-                let result = match rejection {
-                    Some(declined) => RequestResult::Declined(declined),
-                    None => settled.outcome.map_or_else(RequestResult::Refused, RequestResult::Wrote),
+                let result = match (rejection, settled.outcome, settled.denial) {
+                    (Some(declined), ..) => RequestResult::Declined(declined),
+                    (None, Err(refused), Some(denial)) => RequestResult::Denied(refused, denial),
+                    (None, outcome, _) => outcome.map_or_else(RequestResult::Refused, RequestResult::Wrote),
                 };
                 if queue.complete(slot, settled.zxid, result, &mut Run { tree, watches: Some(&mut self.watches) }) {
                     to_wake.push(queue);

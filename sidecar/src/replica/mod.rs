@@ -135,6 +135,8 @@ impl Completion {
 pub(crate) struct Settled {
     pub(crate) zxid: Zxid,
     pub(crate) outcome: Outcome,
+    /// The reason for an outcome of `NoAuth`.
+    pub(crate) denial: Option<String>,
 }
 
 /// What the caller of [`Replica::apply`] must act on.
@@ -330,7 +332,13 @@ impl Replica {
                             attached.review(&previous, &tree, &mut to_wake);
                         }
                     }
-                    let settled = Settled { zxid, outcome };
+                    let denial = match outcome {
+                        Err(Refused { reason: Refusal::NoAuth, failed_op }) if is_from_here => {
+                            tree.explain_denied_write(&command.op, failed_op, &command.author.identities)
+                        }
+                        _ => None,
+                    };
+                    let settled = Settled { zxid, outcome, denial };
                     match (completion, told_after) {
                         (Some(completion), None) => attached.complete(completion, settled, &tree, &mut to_wake),
                         (Some(completion), Some(ending)) => attached.wait(ending, completion, settled),

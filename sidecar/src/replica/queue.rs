@@ -445,9 +445,16 @@ impl SessionQueue {
             reply_bytes_max: state.reply_bytes_max,
             work: 0,
         };
-        let answer = read.run(&mut context, identities, &mut fired);
+        let mut answer = read.run(&mut context, identities, &mut fired);
         if let Some(audit) = self.common.audit.get() {
             audit_read(audit, run.tree, read, &answer, identities, self.session);
+        }
+        if let RequestResult::Refused(refused) = answer
+            && refused.reason == Refusal::NoAuth
+            && let Some((_, action)) = read.name_and_action()
+            && let Some(denial) = run.tree.explain_denied_read(action, identities)
+        {
+            answer = RequestResult::Denied(refused, denial);
         }
         let work = context.work;
         for event in fired {

@@ -93,7 +93,8 @@ pub(crate) enum RequestResult {
         acl: Vec<Acl>,
         stat: Stat,
     },
-    Readable(Readable),
+    /// With the reason, if the path itself may not be read.
+    Readable(Readable, Option<String>),
     Turn(Turn),
     Names(NameList),
     Count(u32),
@@ -103,6 +104,8 @@ pub(crate) enum RequestResult {
     Wrote(Reply),
     Done,
     Refused(Refused),
+    /// Rejected with `NoAuth`, for this reason.
+    Denied(Refused, String),
     /// Rejected by this server rather than by the tree.
     Declined(Declined),
 }
@@ -232,9 +235,10 @@ impl RequestResult {
         match self {
             Self::Get { data, .. } => STAT + data.as_ref().map_or(0, Bytes::len),
             Self::Children { names, .. } | Self::Names(names) => children_bytes(names.len(), names.bytes()),
-            Self::Readable(Readable { subtrees, .. }) => {
-                children_bytes(subtrees.len(), subtrees.iter().map(String::len).sum())
+            Self::Readable(Readable { subtrees, .. }, denial) => {
+                children_bytes(subtrees.len(), subtrees.iter().chain(denial).map(String::len).sum())
             }
+            Self::Denied(_, denial) => STAT + 2 * denial.len(),
             Self::Identities(identities) => {
                 identities.iter().map(|identity| identity.scheme.len() + identity.id.len() + 8).sum()
             }
@@ -378,7 +382,8 @@ impl Read {
             },
             Self::Readable { path } => {
                 let readable = context.tree.readable_below(path, identities, &mut context.work);
-                RequestResult::Readable(readable).within(context.reply_bytes_max)
+                let denial = context.tree.explain_denied_read(AccessRequest::Read(path), identities);
+                RequestResult::Readable(readable, denial).within(context.reply_bytes_max)
             }
             Self::Sync => RequestResult::Done,
             Self::Watch { path, recursive } => {

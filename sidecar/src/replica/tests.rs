@@ -146,7 +146,9 @@ fn output(queue: &SessionQueue) -> Vec<String> {
             Item::Reply { tag, answer: RequestResult::Get { data, .. }, .. } => {
                 format!("{tag}={}", String::from_utf8(data.unwrap().to_vec()).unwrap())
             }
-            Item::Reply { tag, answer: RequestResult::Refused(refused), .. } => format!("{tag}={:?}", refused.reason),
+            Item::Reply {
+                tag, answer: RequestResult::Refused(refused) | RequestResult::Denied(refused, _), ..
+            } => format!("{tag}={:?}", refused.reason),
             Item::Reply { tag, answer: RequestResult::Declined(declined), .. } => format!("{tag}={declined:?}"),
             Item::Reply { tag, .. } => format!("{tag}=ok"),
             Item::Event(event) => format!("{:?} {}", event.kind, event.path),

@@ -5,16 +5,23 @@
 //!
 //! [web]
 //! who = ["x509:CN=web", "token:web"]  # or anyone, known, local
-//! read = ["/config/web"]              # the node and all below it
-//! write = ["/services/web"]
+//! application = "web"                 # its default paths
+//! write = ["/locks/shared"]           # the node and all below it
 //! ```
 
+use std::collections::BTreeMap;
+
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use prost::Message as _;
 use quorate_tree::{AccessMode, AccessRules, Grant, Path};
 use serde::Deserialize;
 
+mod application;
+
 /// The policy is replicated as a single log entry.
 const TEXT_BYTES_MAX: usize = 256 * 1024;
+/// The limit of the parsed rules, which are in the same entry. Only implied paths make them much longer than the text.
+const GRANTS_BYTES_MAX: usize = 384 * 1024;
 const SCHEMES: [&str; 5] = ["x509", "spiffe", "token", "jwt", "digest"];
 const GROUPS: [&str; 3] = ["anyone", "known", "local"];
 
@@ -78,9 +85,12 @@ pub(crate) enum TextError {
 }
 
 #[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields, expecting = "a table with the keys who, read, write, acl or ensemble")]
+#[serde(default, deny_unknown_fields, expecting = "a table with keys such as who, application, read or write")]
 struct Rule {
     who: Vec<String>,
+    application: Option<String>,
+    profiles: Vec<String>,
+    calls: Vec<String>,
     read: Vec<String>,
     write: Vec<String>,
     acl: Vec<String>,
@@ -105,6 +115,8 @@ pub(crate) fn parse(text: &str) -> Result<AccessRules, TextError> {
     })?;
     let mut rules = AccessRules { text: text.into(), ..AccessRules::default() };
     let mut mode = None;
+    let mut applications = BTreeMap::new();
+    let mut bytes = 0;
     for (name, value) in table {
         let wrong = |reason: String| TextError::Rule { rule: name.clone(), reason };
         if name == "mode" {
@@ -114,8 +126,15 @@ pub(crate) fn parse(text: &str) -> Result<AccessRules, TextError> {
         }
         // The second line of the error names the key.
         let rule = Rule::deserialize(value).map_err(|error| wrong(error.to_string().trim_end().replace('\n', " ")))?;
-        rules.grants.push(rule.checked(&name).map_err(wrong)?);
+        applications.extend(rule.application.clone().map(|application| (application, name.clone())));
+        let grants = rule.checked(&name).map_err(wrong)?;
+        bytes += grants.iter().map(Grant::encoded_len).sum::<usize>();
+        if bytes > GRANTS_BYTES_MAX {
+            return Err(wrong(format!("with their implied paths, the rules exceed {GRANTS_BYTES_MAX} bytes")));
+        }
+        rules.grants.extend(grants);
     }
+    check_disjoint(&applications)?;
     let mode = match mode {
         Some(Mode::Off) => AccessMode::Off,
         Some(Mode::Trial) => AccessMode::Trial,
@@ -129,8 +148,32 @@ pub(crate) fn parse(text: &str) -> Result<AccessRules, TextError> {
     Ok(rules)
 }
 
+/// Rejects an application whose paths are below those of another one. `rules` has the rule of each application.
+fn check_disjoint(rules: &BTreeMap<String, String>) -> Result<(), TextError> {
+    for (name, rule) in rules {
+        let mut ancestors = name.match_indices('/').map(|(at, _)| &name[..at]);
+        if let Some(outer) = ancestors.find(|ancestor| rules.contains_key(*ancestor)) {
+            let reason = format!("the paths of application {name:?} are below those of {outer:?}; rename one");
+            return Err(TextError::Rule { rule: rule.clone(), reason });
+        }
+    }
+    Ok(())
+}
+
+/// Describes each path that a rule grants without listing it.
+pub(crate) fn implied_paths(rules: &AccessRules) -> Vec<String> {
+    let mut lines = Vec::new();
+    for Grant { name, read, write, .. } in &rules.grants {
+        if name.rsplit_once('.').is_some_and(|(_, key)| application::KEYS.contains(&key)) {
+            lines.extend(read.iter().map(|path| format!("[{name}] read {path}")));
+            lines.extend(write.iter().map(|path| format!("[{name}] write {path}")));
+        }
+    }
+    lines
+}
+
 impl Rule {
-    fn checked(self, name: &str) -> Result<Grant, String> {
+    fn checked(self, name: &str) -> Result<Vec<Grant>, String> {
         if self.who.is_empty() {
             return Err("`who` is missing or empty; list the identities that the rule applies to".into());
         }
@@ -147,8 +190,11 @@ impl Rule {
             let known = Right::ALL.map(Right::name).join(", ");
             return Err(format!("unknown ensemble permission `{unknown}`: expected one of {known}"));
         }
-        let Self { read, write, acl, ensemble, .. } = self;
-        Ok(Grant { name: name.into(), who, read, write, acl, ensemble })
+        let Self { application, profiles, calls, read, write, acl, ensemble, .. } = self;
+        let listed = Grant { name: name.into(), who, read, write, acl, ensemble };
+        let mut grants = application::grants(&listed, application.as_deref(), &profiles, &calls)?;
+        grants.insert(0, listed);
+        Ok(grants)
     }
 }
 
@@ -198,6 +244,80 @@ mod tests {
         assert_eq!((rules.mode(), rules.text.as_str()), (AccessMode::On, text));
         assert_eq!(rules.grants, [grant]);
         assert_eq!(parse("mode = \"off\"").unwrap().mode(), AccessMode::Off);
+    }
+
+    fn team(keys: &str) -> Result<AccessRules, TextError> {
+        parse(&format!("mode = 'on'\n[team]\nwho = ['token:team']\n{keys}"))
+    }
+
+    fn paths(keys: &str, of: fn(Grant) -> Vec<String>) -> String {
+        team(keys).unwrap().grants.into_iter().flat_map(of).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn short_rule_is_stored_as_ordinary_grants() {
+        let keys = "application = 'web'\nprofiles = ['prod']\ncalls = ['payments', 'shop/stock']";
+
+        assert_eq!(
+            paths(keys, |grant| grant.read),
+            "/config/application /config/application,default /config/application,prod /services/payments \
+             /services/shop/stock"
+        );
+        assert_eq!(
+            paths(keys, |grant| grant.write),
+            "/services/web /services-overrides/web /config/web /locks/web /jobs/web /config-status/web \
+             /tasks-status/web /web /jobs-index/web /config/web,default /config/web,prod"
+        );
+        assert_eq!(paths(keys, |grant| [grant.acl, grant.ensemble].concat()), "");
+        assert_eq!(paths("calls = ['payments']", |grant| [grant.read, grant.write].concat()), "/services/payments");
+    }
+
+    #[test]
+    fn no_application_may_write_a_path_of_another() {
+        let names = ["web", "web-shop", "web.a", "shop/web", "shop/a", "config", "jobs-index", "locks/web", "default"];
+        let rule = |name| format!("['{name}']\nwho = ['token:{name}']\napplication = '{name}'\nprofiles = ['prod']\n");
+        let rules = parse(&format!("mode = 'on'\n{}", names.map(rule).concat())).unwrap();
+        let access = quorate_tree::Access::new(rules.clone().into(), quorate_tree::Zxid(1));
+
+        for name in names {
+            let identities = [quorate_tree::Identity { scheme: "token".into(), id: name.into() }];
+            for grant in &rules.grants {
+                let is_own = grant.who == [format!("token:{name}")];
+                let may_write = |path: &String| !access.refuses(&identities, quorate_tree::AccessRequest::Write(path));
+                assert!(grant.write.iter().all(|path| may_write(path) == is_own), "{name}: {grant:?}");
+                assert!(!grant.read.iter().any(may_write), "{name}: {grant:?}");
+            }
+        }
+        assert!(paths("application = 'shop/web'", |grant| grant.write).contains("/config-status/shop%2Fweb "));
+    }
+
+    #[test]
+    fn names_that_would_reach_other_paths_are_rejected() {
+        let many = (0..9_000).map(|number| format!("'profile-{number}',")).collect::<Vec<_>>().concat();
+        for (keys, said) in [
+            ("application = 'application'", "the settings of all applications"),
+            ("application = 'application/web'", "the settings of all applications"),
+            ("application = ''", "expected 1 to 256 bytes"),
+            ("application = 'web,prod'", "must not contain `,`"),
+            ("application = 'shop%2Fweb'", "must not contain `%`"),
+            ("application = 'config.quorate-history'", "must not contain `.quorate-history`"),
+            ("application = 'web*'", "must not contain `*`"),
+            ("application = '..'", "'.' or '..'"),
+            ("application = '/web'", "invalid application"),
+            ("application = 'web/'", "invalid application"),
+            ("application = 'web'\nprofiles = ['a,b']", "invalid profile"),
+            ("application = 'web'\nprofiles = ['a/b']", "invalid profile"),
+            ("profiles = ['prod']", "needs `application`"),
+            ("calls = ['']", "invalid service"),
+            ("calls = ['/']", "invalid service"),
+            ("calls = ['*']", "invalid service"),
+            ("calls = ['../config']", "invalid service"),
+            ("application = 'shop/web'\n[b]\nwho = ['local']\napplication = 'shop'", "below those of \"shop\""),
+            (&format!("application = 'web'\nprofiles = [{many}]"), "with their implied paths"),
+        ] {
+            let error = team(keys).unwrap_err().to_string();
+            assert!(error.contains("[team]") && error.contains(said), "{keys:.100}: {error}");
+        }
     }
 
     #[test]

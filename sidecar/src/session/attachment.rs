@@ -474,7 +474,7 @@ impl Attachment {
 
     fn take_credential(&mut self, credential: &Credential) -> RequestResult {
         let authenticator = &self.sessions.authenticator;
-        let Some(more) = authenticator.of_credential(credential, &self.transport) else {
+        let Ok(more) = authenticator.of_credential(credential, &self.transport) else {
             return RequestResult::Declined(Declined::AuthFailed);
         };
         let end = authenticator.disconnect_on_expiry(&more, &self.disconnect);

@@ -39,7 +39,7 @@ mod throttle;
 mod too_large;
 mod writes;
 
-pub(crate) use access_text::{Right, check_subject, parse as parse_access};
+pub(crate) use access_text::{Right, check_subject, implied_paths, parse as parse_access};
 pub(crate) use attach::{AttachError, AttachRequest, Resume};
 pub(crate) use attachment::{Attachment, Ended, Output};
 pub(crate) use auth::{

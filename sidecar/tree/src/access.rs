@@ -212,9 +212,7 @@ impl Access {
         if identities.iter().any(|identity| identity.scheme == "super") {
             return Some("");
         }
-        if self.level >= HISTORY_LEVEL
-            && let Some(history) = HistoryPath::parse(action.path())
-        {
+        if let Some(history) = self.history(action) {
             let path = &*history.settings();
             let action = match action {
                 // A client that may write only one key must be able to record that edit, and to prune older ones.
@@ -229,6 +227,11 @@ impl Access {
             return self.rule_for(identities, action);
         }
         self.rule_for(identities, action)
+    }
+
+    /// Parses the path of an action on the history of settings, if the grants of the settings apply to it.
+    pub(crate) fn history<'a>(&self, action: AccessRequest<'a>) -> Option<HistoryPath<'a>> {
+        HistoryPath::parse(action.path()).filter(|_| self.level >= HISTORY_LEVEL)
     }
 
     fn rule_for(&self, identities: &[Identity], action: AccessRequest<'_>) -> Option<&str> {

@@ -15,6 +15,7 @@ mod beginning;
 mod change;
 mod command;
 mod config_node;
+mod denial;
 mod history;
 mod ids;
 mod limits;
@@ -42,6 +43,7 @@ pub use crate::{
         Author, Check, Command, Create, CreateMode, Delete, EPHEMERALS_AT_ONCE, Join, MultiOp, Op, Reap, SetAcl,
         SetData, StreamPosition, WriteNumber,
     },
+    denial::requester_name,
     history::{is_history_record, record_author},
     ids::{MemberId, SessionId, Zxid},
     limits::Limits,

@@ -85,6 +85,7 @@ pub(crate) fn start(core: &Arc<Core>, options: LinkOptions) {
         is_unconfirmed: false,
         delays,
         failure_log: LogThrottle::every(Duration::from_secs(10)),
+        denial_log: LogThrottle::new(10, Duration::from_secs(60)),
         denied_by: None,
         replies: Vec::new(),
     };
@@ -136,6 +137,7 @@ struct Link {
     delays: Delays,
     /// Limits the warnings about failed connection attempts.
     failure_log: LogThrottle,
+    denial_log: LogThrottle,
     /// The member whose denial is the client's last failure.
     denied_by: Option<String>,
     /// Reused to avoid allocating.

@@ -170,6 +170,12 @@ impl Link {
             let result = match reply.result {
                 Some(reply::Result::Refused(mut refused)) => {
                     refused.tree_full &= self.options.reports_full_tree;
+                    if !self.core.explain_denials {
+                        let reason = std::mem::take(&mut refused.denial);
+                        if !reason.is_empty() && self.denial_log.is_due() {
+                            tracing::warn!(reason, "a request was denied");
+                        }
+                    }
                     Err(op::refused(entry.op(), refused))
                 }
                 _ => Ok(reply),

@@ -22,6 +22,9 @@ use crate::{
 /// The maximum size of a policy file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
+/// Starts the comments in which `access show` lists the paths that rules imply.
+const IMPLIED: &str = "# implied by ";
+
 /// The template that the editor shows when there is no policy yet.
 const EXAMPLE: &str = "\
 # The access policy. A request must be allowed by both this policy and the node's ACL.
@@ -30,8 +33,9 @@ mode = \"off\"
 
 # [web]
 # who = [\"x509:CN=web\", \"token:web\"]    # also spiffe:, jwt:, digest:, anyone, known, local
-# read = [\"/config/web\", \"/config/application\", \"/services\"]
-# write = [\"/services/web\", \"/services-overrides/web\", \"/config-status/web\", \"/tasks-status/web\", \"/locks/web\"]
+# application = \"web\"
+# profiles = [\"prod\"]
+# calls = [\"payments\"]
 #
 # [oncall]
 # who = [\"x509:CN=ann\"]
@@ -42,7 +46,7 @@ mode = \"off\"
 /// Manage the access policy and tokens
 #[derive(Debug, Subcommand)]
 pub(crate) enum Access {
-    /// Show the access policy and the tokens
+    /// Show the access policy, the paths that its rules imply, and the tokens
     Show(Ensemble),
     /// Edit the access policy in $VISUAL, $EDITOR or vi
     Edit(Ensemble),
@@ -65,7 +69,8 @@ pub(crate) struct Apply {
 
 /// Test whether the access policy allows an operation, and show the rule that allows it
 ///
-/// Exits with code 9 if the operation is denied. Node ACLs are not considered.
+/// Exits with code 9 if the operation is denied. Node ACLs are not considered. A client needs no permission to ask about
+/// its own identity, or about a rule that lists it.
 #[derive(Args, Debug)]
 pub(crate) struct Can {
     /// An identity such as x509:CN=web, `anyone`, `known`, `local`, or the name of a rule
@@ -114,6 +119,7 @@ struct PolicyOutput {
     rules: String,
     version: u64,
     tokens: Vec<ListedToken>,
+    implied: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -168,7 +174,8 @@ impl Access {
 }
 
 async fn show(ensemble: &Ensemble) -> Result<ExitCode, Failure> {
-    let AccessInfo { mode, rules, version, tokens, .. } = ensemble.within(ensemble.admin()?.access()).await??;
+    let AccessInfo { mode, rules, version, tokens, implied, .. } =
+        ensemble.within(ensemble.admin()?.access()).await??;
     let tokens = tokens.into_iter().map(|TokenInfo { name, id, since, .. }| {
         let since = humantime::format_rfc3339_seconds(since).to_string();
         ListedToken { name, id, since }
@@ -180,13 +187,16 @@ async fn show(ensemble: &Ensemble) -> Result<ExitCode, Failure> {
                 AccessMode::On => "on",
                 _ => "off",
             };
-            output::json(&PolicyOutput { mode, rules, version, tokens: tokens.collect() })?;
+            output::json(&PolicyOutput { mode, rules, version, tokens: tokens.collect(), implied })?;
         }
         // The output is valid input for `access apply`.
         Format::Table => {
             let mut text = if rules.trim().is_empty() { "# no access policy is set\n".into() } else { rules };
             if !text.ends_with('\n') {
                 text.push('\n');
+            }
+            for line in implied {
+                text.push_str(&format!("{IMPLIED}{}\n", line.replace(char::is_control, " ")));
             }
             for ListedToken { name, id, since } in tokens {
                 text.push_str(&format!("# token:{name} {id} since {since}\n"));
@@ -276,7 +286,11 @@ fn read(file: &Path) -> Result<String, Failure> {
 }
 
 async fn set(ensemble: &Ensemble, rules: &str, version: Option<u64>) -> Result<u64, Failure> {
-    Ok(ensemble.within(ensemble.admin()?.set_access(rules, version)).await??)
+    // The comments of `access show` would become outdated, and would be repeated by the next `access show`.
+    let is_generated =
+        |line: &str| line.starts_with(IMPLIED) || line.starts_with("# token:") && line.contains(" since ");
+    let rules: String = rules.split_inclusive('\n').filter(|line| !is_generated(line)).collect();
+    Ok(ensemble.within(ensemble.admin()?.set_access(&rules, version)).await??)
 }
 
 async fn applied(ensemble: &Ensemble, version: u64) -> Result<ExitCode, Failure> {
@@ -300,7 +314,10 @@ impl Can {
         match (ensemble.output, rule) {
             (Format::Json, rule) => output::json(&TokenOutput { allowed, rule })?,
             (Format::Table, Some(rule)) => output::line(&format!("yes, by [{rule}]"))?,
-            (Format::Table, None) => output::line("no")?,
+            (Format::Table, None) => {
+                output::line("no")?;
+                output::message(format_args!("the access policy does not grant {who} {verb} = [{path:?}]"));
+            }
         }
         Ok(if allowed { ExitCode::SUCCESS } else { ExitCode::from(Exit::NotPermitted.code()) })
     }

@@ -210,4 +210,11 @@ fn certificates_and_the_observer_of_a_client_are_named() {
     report("top --interval 100ms", &[&local]);
     run(&mut at_member("stranger", "status"));
     member.logged("CN=stranger");
+
+    // The warnings of an observer can name its clients.
+    let policy = "mode = 'on'\n[billing]\nwho = ['x509:CN=billing']\nensemble = ['members']\n";
+    std::fs::write(dir.path().join("policy.toml"), policy).unwrap();
+    assert_eq!(run(&mut at_member("operator", "access apply policy.toml")).code, Some(0));
+    let limited = run(&mut at_member("billing", "check")).out;
+    assert!(limited.contains(&local) && !limited.contains("expires"), "{limited}");
 }

@@ -14,8 +14,12 @@ use crate::{
 #[serde(deny_unknown_fields)]
 pub(super) struct StatusQuery {}
 
-pub(super) async fn status(State(gateway): State<Gateway>, _: Caller, _: Query<StatusQuery>) -> impl IntoResponse {
-    axum::Json(gateway.host().status())
+pub(super) async fn status(
+    State(gateway): State<Gateway>,
+    Caller(principal): Caller,
+    _: Query<StatusQuery>,
+) -> impl IntoResponse {
+    axum::Json(gateway.host().status_for(&principal))
 }
 
 #[derive(Deserialize)]

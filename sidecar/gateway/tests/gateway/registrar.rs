@@ -356,7 +356,8 @@ async fn a_registration_without_read_permission_is_rejected() {
     let mut h = Harness::with(builder(1), |_, settings| settings.registrar.services_dir = Some(dir.into())).await;
     let admin = h.client().await.admin();
     admin.finish_upgrade().await.unwrap();
-    admin.set_access("mode = 'on'\n[operators]\nwho = ['local']\nensemble = ['access']\n", None).await.unwrap();
+    let policy = "mode = 'on'\n[operators]\nwho = ['local']\nensemble = ['access', 'sessions']\n";
+    admin.set_access(policy, None).await.unwrap();
 
     assert_eq!(h.http(1).post(REGISTER, orders(json!([]))).await.code(), "forbidden");
 

@@ -164,7 +164,7 @@ impl Slots {
         let measurement = request.load.and_then(|load| Measurement::try_start(replica, load));
         let within = Duration::from_millis(request.within_ms.into()).min(LIST_TIMEOUT);
         let observers = self.list(within, measurement.as_ref()).await;
-        let status = self.status.get().and_then(Weak::upgrade).map(|source| source.status());
+        let status = self.status.get().and_then(Weak::upgrade).map(|source| source.status(true));
         let warnings = status.iter().flat_map(|status| &status.warnings).take(WARNINGS_MAX);
         let warnings = warnings.map(|warning| warning.chars().take(WARNING_CHARS_MAX).collect()).collect();
         let mut reports = ObserverReports { number: request.number, observers, warnings, ..Default::default() };

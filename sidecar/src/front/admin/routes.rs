@@ -3,7 +3,7 @@
 use std::{net::IpAddr, sync::Arc};
 
 use axum::{
-    Json, Router,
+    Extension, Json, Router,
     extract::{Query, Request, State, rejection::QueryRejection},
     http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header},
     middleware::Next,
@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::{
     config::limits,
-    front::access::{Access, Denied},
+    front::access::{Access, Denied, Requester},
     net::Caller,
     session::Right,
     status::{Check, SessionStatus, StatusSource},
@@ -28,6 +28,7 @@ const SESSIONS: &str = "/api/v1/sessions";
 
 #[derive(Clone)]
 struct Shared {
+    access: Access,
     source: Arc<dyn StatusSource>,
     metrics: Metrics,
 }
@@ -42,7 +43,7 @@ pub(super) fn router(source: Arc<dyn StatusSource>, access: Access, metrics: Met
         .route("/version", get(version))
         .fallback(not_found)
         .method_not_allowed_fallback(read_only)
-        .with_state(Shared { source, metrics })
+        .with_state(Shared { access: access.clone(), source, metrics })
         .layer(axum::middleware::from_fn_with_state(access, authorize))
         .layer(axum::middleware::map_response(uncached))
 }
@@ -51,7 +52,7 @@ pub(super) fn router(source: Arc<dyn StatusSource>, access: Access, metrics: Met
 const PROBED: [&str; 2] = ["/livez", "/readyz"];
 
 /// Rejects unauthenticated requests with 401, and unauthorized ones with 403.
-async fn authorize(State(access): State<Access>, request: Request, next: Next) -> Response {
+async fn authorize(State(access): State<Access>, mut request: Request, next: Next) -> Response {
     let path = request.uri().path();
     if PROBED.contains(&path) {
         return next.run(request).await;
@@ -59,7 +60,10 @@ async fn authorize(State(access): State<Access>, request: Request, next: Next) -
     let authorization = request.headers().get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
     let refused = match access.identify(request.extensions().get::<Caller>(), authorization) {
         Ok(requester) if path == SESSIONS => access.check(&requester, Right::Sessions, "list_sessions"),
-        Ok(_) => Ok(()),
+        Ok(requester) => {
+            request.extensions_mut().insert(requester);
+            Ok(())
+        }
         Err(Denied(reason)) => {
             let message = format!("{reason}; these paths need no authentication: {}", PROBED.join(", "));
             // Close the connection, because a client can present another certificate only on a new one.
@@ -140,8 +144,8 @@ async fn serve_metrics(State(shared): State<Shared>) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, Metrics::CONTENT_TYPE)], shared.metrics.render(&shared.source.levels()))
 }
 
-async fn status(State(shared): State<Shared>) -> impl IntoResponse {
-    Json(shared.source.report())
+async fn status(State(shared): State<Shared>, Extension(requester): Extension<Requester>) -> impl IntoResponse {
+    Json(shared.source.report(shared.access.allows(&requester, Right::Sessions)))
 }
 
 #[derive(Deserialize)]

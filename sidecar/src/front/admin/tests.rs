@@ -28,7 +28,7 @@ struct Member {
 }
 
 impl StatusSource for Member {
-    fn status(&self) -> Status {
+    fn status(&self, _: bool) -> Status {
         let voter = |id| MemberStatus {
             id,
             peer_address: "h:1".into(),

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use quorate_proto::v1 as proto;
-use quorate_tree::{AccessMode, AccessRequest, AccessRules, Identity, Op, Refusal, Token, Zxid, secret_hash};
+use quorate_tree::{
+    AccessMode, AccessRequest, AccessRules, Identity, Op, Refusal, Token, Zxid, requester_name, secret_hash,
+};
 use tonic::{Code, Status};
 
 use super::{cannot, server_name};
@@ -12,8 +14,7 @@ use crate::{
     advice::Diagnostic,
     clock::Clock,
     front::Member,
-    session::{Right, check_subject, parse_access},
-    telemetry::audit::name_of,
+    session::{Right, check_subject, implied_paths, parse_access},
 };
 
 const TOKENS_MAX: usize = 5_000;
@@ -33,6 +34,7 @@ pub(super) fn show(member: &Member) -> proto::GetAccessReply {
         version: zxid.0,
         mode: mode(rules.mode()).into(),
         tokens: rules.tokens.iter().map(token).collect(),
+        implied: implied_paths(&rules),
     }
 }
 
@@ -60,7 +62,7 @@ pub(super) async fn set(
         if rules.mode() == AccessMode::On && !grants(&rules, requester, AccessRequest::Ensemble(Right::Access.name())) {
             return Err(Diagnostic::new(format!(
                 "cannot apply the access policy: it would prevent you ({}) from changing it again",
-                name_of(requester).unwrap_or_else(|| "an unauthenticated client".into())
+                requester_name(requester)
             ))
             .with_hint("grant yourself ensemble = [\"access\"], or apply it as an operator")
             .into_status(Code::FailedPrecondition));
@@ -72,8 +74,25 @@ pub(super) async fn set(
     Err(failed(too_many_conflicts()))
 }
 
-/// Reports whether the policy grants a permission, regardless of whether the policy is enforced.
-pub(super) fn can(member: &Member, request: &proto::CheckAccessRequest) -> Result<proto::CheckAccessReply, Status> {
+/// The identities that `who` stands for. The name of a rule stands for every identity that the rule lists.
+pub(super) fn subjects(member: &Member, who: &str) -> Vec<String> {
+    member.replica().read(|tree| {
+        let named = tree.access().rules().grants.iter().find(|grant| grant.name == who);
+        named.map_or_else(|| vec![who.to_owned()], |grant| grant.who.clone())
+    })
+}
+
+/// Whether a client with the identities `own` is `subject`.
+pub(super) fn is_own(subject: &str, own: &[Identity]) -> bool {
+    check_subject(subject).is_ok_and(|subject| identities(&subject).iter().all(|identity| own.contains(identity)))
+}
+
+/// Reports whether the policy grants a permission to all `subjects`, regardless of whether the policy is enforced.
+pub(super) fn can(
+    member: &Member,
+    subjects: &[String],
+    request: &proto::CheckAccessRequest,
+) -> Result<proto::CheckAccessReply, Status> {
     let bad = |message: String| {
         Diagnostic::new(format!("invalid request to check access: {message}")).into_status(Code::InvalidArgument)
     };
@@ -96,11 +115,8 @@ pub(super) fn can(member: &Member, request: &proto::CheckAccessRequest) -> Resul
     }
     member.replica().read(|tree| {
         let access = tree.access();
-        // If `who` is the name of a rule, check every identity that the rule lists.
-        let named = access.rules().grants.iter().find(|grant| grant.name == request.who);
-        let requester = named.map_or_else(|| vec![request.who.clone()], |grant| grant.who.clone());
         let mut by = "";
-        for requester in &requester {
+        for requester in subjects {
             let identities = identities(&check_subject(requester).map_err(bad)?);
             match access.granted_by(&identities, action) {
                 Some(rule) => by = rule,

@@ -15,7 +15,7 @@ use crate::{
     front::{Access, Context, Member},
     net::{Caller, SocketListener},
     session::Right,
-    status::{Role, Status as MemberStatus, StatusSource as _},
+    status::{HIDDEN_WARNINGS, Role, Status as MemberStatus, StatusSource as _},
     telemetry::audit::AuditedOperation,
 };
 
@@ -104,8 +104,8 @@ impl Admin for AdminService {
     }
 
     async fn status(&self, request: Request<proto::StatusRequest>) -> Result<Response<proto::StatusReply>, Status> {
-        identify(&self.access, &request)?;
-        let mut status = self.member.status();
+        let requester = identify(&self.access, &request)?;
+        let mut status = self.member.status(self.access.allows(&requester, Right::Sessions));
         if let Some(caller) = request.extensions().get::<Caller>().filter(|caller| !caller.is_overflow) {
             let listener = if caller.process.is_some() { SocketListener::NAME } else { "client" };
             // Exclude the caller's own connection, so that the count shows the load from other clients.
@@ -243,8 +243,16 @@ impl Admin for AdminService {
         request: Request<proto::ListObserversRequest>,
     ) -> Result<Response<proto::ListObserversReply>, Status> {
         // Not audited, because every `quorate check` calls it.
-        self.access.check_quietly(&identify(&self.access, &request)?, Right::Members, "list_observers")?;
-        Ok(Response::new(observers::list(&self.member).await?))
+        let requester = identify(&self.access, &request)?;
+        self.access.check_quietly(&requester, Right::Members, "list_observers")?;
+        let mut reply = observers::list(&self.member).await?;
+        if !self.access.allows(&requester, Right::Sessions) {
+            // An observer does not report which of its warnings name clients.
+            for observer in reply.observers.iter_mut().filter(|observer| !observer.warnings.is_empty()) {
+                observer.warnings = vec![HIDDEN_WARNINGS.into()];
+            }
+        }
+        Ok(Response::new(reply))
     }
 
     async fn get_members(
@@ -293,8 +301,16 @@ impl Admin for AdminService {
         &self,
         request: Request<proto::CheckAccessRequest>,
     ) -> Result<Response<proto::CheckAccessReply>, Status> {
-        self.check(&request, Right::Access, "check_access")?;
-        access_rules::can(&self.member, request.get_ref()).map(Response::new)
+        let requester = identify(&self.access, &request)?;
+        let mut subjects = access_rules::subjects(&self.member, &request.get_ref().who);
+        let is_own = |subject: &String| access_rules::is_own(subject, &requester.1.identities);
+        if !self.access.allows(&requester, Right::Access) && subjects.iter().any(is_own) {
+            // The answer must not depend on the grants of the other identities in a rule.
+            subjects.retain(is_own);
+        } else {
+            self.access.check(&requester, Right::Access, "check_access")?;
+        }
+        access_rules::can(&self.member, &subjects, request.get_ref()).map(Response::new)
     }
 
     async fn issue_token(

@@ -223,9 +223,10 @@ pub(super) fn reply_item(
             let identity = quorate_tree::record_author(&identities).unwrap_or_default();
             ProtoResult::GetAcl(proto::GetAclReply { identity, ..Default::default() })
         }
-        RequestResult::Readable(readable) => {
+        RequestResult::Readable(readable, denial) => {
             let quorate_tree::Readable { subtrees, all_nodes, all_sequential_ephemerals } = readable;
-            let readable = Some(proto::ReadableReply { subtrees, all_nodes, all_sequential_ephemerals });
+            let denial = denial.unwrap_or_default();
+            let readable = Some(proto::ReadableReply { subtrees, all_nodes, all_sequential_ephemerals, denial });
             ProtoResult::GetAcl(proto::GetAclReply { readable, ..Default::default() })
         }
         RequestResult::Wrote(reply) => wrote(reply),
@@ -234,6 +235,11 @@ pub(super) fn reply_item(
             unreachable!("the gRPC frontend never requests these")
         }
         RequestResult::Refused(refused) => ProtoResult::Refused(refused_reply(refused, too_large)),
+        RequestResult::Denied(refused, denial) => ProtoResult::Refused(proto::RefusedReply {
+            message: denial.clone(),
+            denial,
+            ..refused_reply(refused, None)
+        }),
         RequestResult::Declined(declined) => ProtoResult::Refused(declined_reply(declined)),
     };
     item(proto::server_item::Item::Reply(proto::Reply { seq: tag, zxid: zxid.0, result: Some(result) }))
@@ -319,9 +325,7 @@ fn refused_reply(refused: Refused, too_large: Option<&TooLarge>) -> proto::Refus
         Refusal::NoChildrenForEphemerals => {
             (Reason::NoChildrenForEphemerals, "an ephemeral node cannot have children; use a persistent parent")
         }
-        Refusal::NoAuth => {
-            (Reason::NoAuth, "the node's ACL does not grant this permission; authenticate with an identity that has it")
-        }
+        Refusal::NoAuth => (Reason::NoAuth, "an ACL or the access policy does not grant this permission"),
         Refusal::InvalidAcl => (
             Reason::InvalidAcl,
             "invalid ACL: it is empty, or has an unknown scheme or a malformed id; pass at least one entry, such as world:anyone",
@@ -363,7 +367,7 @@ fn refused_reply(refused: Refused, too_large: Option<&TooLarge>) -> proto::Refus
         message,
         failed_op: refused.failed_op,
         passing: Some(false),
-        tree_full: false,
+        ..Default::default()
     }
 }
 
@@ -414,8 +418,8 @@ fn declined_reply(declined: Declined) -> proto::RefusedReply {
     proto::RefusedReply {
         reason: reason.into(),
         message: message.into(),
-        failed_op: None,
         passing: Some(passing),
         tree_full,
+        ..Default::default()
     }
 }

@@ -4,7 +4,7 @@ use quorate_proto::{
     peer::LoadRequest,
     v1::{self as proto, usage_server::Usage},
 };
-use quorate_tree::{Refusal, SpaceScan, SubtreeSize};
+use quorate_tree::{AccessRequest, Refusal, SpaceScan, SubtreeSize};
 use tokio::sync::Semaphore;
 use tonic::{Code, Request, Response, Status};
 
@@ -80,7 +80,10 @@ impl Usage for UsageService {
                 Err(refused) if refused.reason == Refusal::NoNode => break (None, Vec::new()),
                 Err(_) => {
                     access.refused(&requester, "measure_space");
-                    return Err(Diagnostic::new(format!("cannot measure {path:.200}: read permission denied"))
+                    let read = AccessRequest::Read(&path);
+                    let denial = member.replica().read(|tree| tree.explain_denied_read(read, &requester.1.identities));
+                    let denial = denial.unwrap_or_default();
+                    return Err(Diagnostic::new(format!("cannot measure {path:.200}: permission denied: {denial}"))
                         .with_hint("pass a path that you may read, or authenticate as an operator")
                         .into_status(Code::PermissionDenied));
                 }

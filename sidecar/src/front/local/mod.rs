@@ -294,10 +294,16 @@ impl Host {
         Rejection::NotReady(self.0.availability.reasons())
     }
 
-    /// Returns the response of `/api/v1/status`.
+    /// Returns the sidecar's status, without the warnings that can name clients.
     #[must_use]
     pub fn status(&self) -> StatusReport {
-        self.source().report()
+        self.source().report(false)
+    }
+
+    /// Returns the response of `/api/v1/status`.
+    #[must_use]
+    pub fn status_for(&self, principal: &Principal) -> StatusReport {
+        self.source().report(self.0.context.access.allows(principal.requester(), Right::Sessions))
     }
 
     /// Returns the response of `/api/v1/sessions`.
@@ -322,7 +328,7 @@ impl Host {
         &*self.0.context.member
     }
 
-    /// Sets or clears a warning in the sidecar's status.
+    /// Sets or clears a warning in the sidecar's status. Only callers that may list sessions see its text.
     pub fn set_warning(&self, key: &str, text: Option<String>) {
         let mut warnings = self.0.context.member.gateway.warnings.lock();
         match text {

@@ -91,7 +91,8 @@ fn response(op: OpCode, answer: RequestResult, context: Option<ResponseContext>)
             Response::Acl { acl: acl.into_iter().map(acl_entry).collect(), stat: stat(&s) }
         }
         RequestResult::Names(names) => Response::Names(names.into_vec()),
-        RequestResult::Readable(_) | RequestResult::Turn(_) => return Err(ErrorCode::UNIMPLEMENTED),
+        RequestResult::Denied(refused, _) => return response(op, RequestResult::Refused(refused), context),
+        RequestResult::Readable(..) | RequestResult::Turn(_) => return Err(ErrorCode::UNIMPLEMENTED),
         RequestResult::Count(count) => Response::Count(count as i32),
         RequestResult::Identities(mut identities) => {
             // List the IP address last, as ZooKeeper does.

@@ -454,7 +454,7 @@ pub(super) mod tests {
             [("127.0.0.1", false, true), ("10.0.0.1", true, true), ("10.0.0.1", false, false)]
         {
             let transport = Transport { address: from.parse().ok(), is_secured, certificate: None };
-            assert_eq!(authenticator.of_credential(&token, &transport).is_some(), counts, "{transport:?}");
+            assert_eq!(authenticator.of_credential(&token, &transport).is_ok(), counts, "{transport:?}");
         }
     }
 

@@ -112,20 +112,21 @@ impl Authenticator {
         principal
     }
 
-    /// The identities that a credential adds, or `None` if it is rejected.
-    pub(crate) fn of_credential(&self, credential: &Credential, transport: &Transport) -> Option<Principal> {
+    /// The identities that a credential adds, or why it is rejected. Only a correctly signed JWT learns which claims the
+    /// server expects.
+    pub(crate) fn of_credential(&self, credential: &Credential, transport: &Transport) -> Result<Principal, String> {
         let Credential { scheme, secret } = credential;
         // Only JWTs contain dots.
         let scheme = if scheme == "token" && secret.contains(&b'.') { "jwt" } else { scheme };
         if secret.len() > IDENTITIES_BYTES_MAX {
-            return None;
+            return Err("it is too long".into());
         }
         match scheme {
             "token" | "jwt"
                 if !transport.is_secured && transport.address.is_some_and(|address| !address.is_loopback()) =>
             {
                 self.warn_of_plain_token(transport.address);
-                None
+                Err("it was sent in plaintext from another machine; use TLS".into())
             }
             "token" => {
                 let hash = secret_hash(secret);
@@ -133,17 +134,17 @@ impl Authenticator {
                 let Some(name) = name else {
                     let reason = "the token is unknown or revoked; issue one with `quorate access token`";
                     log_rejection(&self.token_warning, transport, scheme, &reason);
-                    return None;
+                    return Err(reason.into());
                 };
                 let identities = self.superusers.of_token(scheme, &name);
-                Some(Principal { identities, validity: vec![Validity::Token(hash)] })
+                Ok(Principal { identities, validity: vec![Validity::Token(hash)] })
             }
             "jwt" => {
-                let checked = self.check_jwt(&String::from_utf8_lossy(secret));
+                let checked = self.check_jwt(&String::from_utf8_lossy(secret)).map_err(|error| error.to_string());
                 let claimed =
-                    checked.inspect_err(|error| log_rejection(&self.jwt_warning, transport, scheme, error)).ok()?;
+                    checked.inspect_err(|error| log_rejection(&self.jwt_warning, transport, scheme, error))?;
                 let identities = self.superusers.of_token(scheme, &claimed.subject);
-                Some(Principal { identities, validity: vec![Validity::Until(claimed.until)] })
+                Ok(Principal { identities, validity: vec![Validity::Until(claimed.until)] })
             }
             _ => {
                 if self.is_wrong_super_password(credential) && self.guess_warning.is_due() {
@@ -153,8 +154,8 @@ impl Authenticator {
                          do not know the client (the audit log records every attempt)"
                     );
                 }
-                let identities = identity::of_credential(scheme, secret, self.superusers.digest.as_ref())?;
-                Some(Principal { identities, validity: Vec::new() })
+                let identities = identity::of_credential(scheme, secret, self.superusers.digest.as_ref());
+                Ok(Principal { identities: identities.ok_or("it is malformed")?, validity: Vec::new() })
             }
         }
     }
@@ -247,7 +248,7 @@ impl Authenticator {
     }
 }
 
-/// Clients are not told why a token was rejected, so the log is the only place to find the reason.
+/// ZooKeeper clients are not told why a token was rejected, so only the log has their reason.
 fn log_rejection(limit: &LogThrottle, transport: &Transport, scheme: &str, reason: &dyn std::fmt::Display) {
     let from = transport.address.map(tracing::field::display);
     if limit.is_due() {

@@ -283,7 +283,7 @@ mod tests {
         };
         let accepts = |token: String| {
             let credential = Credential { scheme: "token".into(), secret: token.into_bytes() };
-            authenticator.of_credential(&credential, &Transport::default()).is_some()
+            authenticator.of_credential(&credential, &Transport::default()).is_ok()
         };
 
         assert!(accepts(token(&cluster, "system:serviceaccount:shop:web", "quorate.prod")));

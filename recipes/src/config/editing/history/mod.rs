@@ -280,7 +280,7 @@ impl History {
                 Err(error) => return Err(error),
             }
         }
-        if readable.is_empty() { Err(Error::NoAuth { path: own }) } else { Ok(readable) }
+        if readable.is_empty() { Err(crate::paths::denied(&self.client, &own).await) } else { Ok(readable) }
     }
 }
 

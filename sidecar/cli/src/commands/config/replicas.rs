@@ -61,7 +61,7 @@ pub(super) async fn read(
     }
     let path = format!("{}-status", target.root);
     if !client.readable(&path).await?.subtrees.contains(&path) {
-        return Err(Error::NoAuth { path }.into());
+        return Err(quorate::internal::read_denial(client, &path).await.unwrap_or(Error::NoAuth { path }).into());
     }
     of(None).await
 }

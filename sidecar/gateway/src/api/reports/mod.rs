@@ -260,7 +260,11 @@ async fn check_reports_readable(client: &Client, application: &str) -> Result<()
     let root = format!("{}-status", settings::ROOT);
     let path = format!("{root}/{}", application.replace('/', "%2F"));
     let (all, own) = tokio::try_join!(client.readable(&root), client.readable(&path))?;
-    if all.subtrees.is_empty() || !own.subtrees.contains(&path) { Err(Error::NoAuth { path }) } else { Ok(()) }
+    if all.subtrees.is_empty() || !own.subtrees.contains(&path) {
+        let denied = if own.subtrees.contains(&path) { root } else { path };
+        return Err(quorate::internal::read_denial(client, &denied).await.unwrap_or(Error::NoAuth { path: denied }));
+    }
+    Ok(())
 }
 
 #[derive(Serialize)]

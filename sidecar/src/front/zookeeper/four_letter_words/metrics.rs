@@ -22,7 +22,7 @@ const QUOTAS_MAX: usize = 1_000;
 const MICROSECONDS: u64 = 1_000;
 
 pub(crate) fn all(service: &ZookeeperService) -> String {
-    let status = service.member.status();
+    let status = service.member.status(false);
     let levels = service.member.levels();
     let totals = service.connections.totals();
     let received = totals.received.load(Relaxed);

@@ -38,7 +38,7 @@ pub(crate) fn mode(service: &ZookeeperService, status: &Status) -> &'static str 
 
 /// The response to `srvr`, or to `stat`, which inserts `clients` after the first line.
 pub(crate) fn summary(service: &ZookeeperService, clients: &str) -> String {
-    let status = service.member.status();
+    let status = service.member.status(false);
     let totals = service.connections.totals();
     let load = |value: &std::sync::atomic::AtomicU64| value.load(std::sync::atomic::Ordering::Relaxed);
     let latency = totals.latency();
@@ -101,7 +101,7 @@ pub(crate) fn environment() -> String {
 pub(crate) fn configuration(service: &ZookeeperService) -> String {
     let settings = &service.settings;
     let sessions = service.sessions.limits();
-    let status = service.member.status();
+    let status = service.member.status(false);
     let mut text = String::new();
     let dir = settings.storage.data_dir.display();
     let _ = write!(
@@ -137,7 +137,7 @@ pub(crate) fn directories(service: &ZookeeperService) -> String {
 
 /// `hash`: the current zxid and the digest of the tree.
 pub(crate) fn digest(service: &ZookeeperService) -> String {
-    let status = service.member.status();
+    let status = service.member.status(false);
     format!("{:x}: {}\n", status.zxid.0, status.digest)
 }
 
