@@ -1,6 +1,9 @@
-//! Records what a request has done with roles and locks, so that its server can tell whether it may be sent again.
+//! Records what a request has done with roles and locks, so that its server can decide whether it may be sent again.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::Relaxed},
+};
 
 use parking_lot::Mutex;
 
@@ -10,17 +13,27 @@ tokio::task_local! {
     static CURRENT: RequestRecord;
 }
 
+/// Counts the work that has started in tasks without a record, such as those that a handler spawns.
+static UNRECORDED_WORK: AtomicU64 = AtomicU64::new(0);
+
 /// The record of one request. Clones share it.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct RequestRecord(Arc<Mutex<Events>>);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Events {
+    unrecorded_before: u64,
     refused: Option<Target>,
     has_worked: bool,
 }
 
 impl RequestRecord {
+    /// Creates the record of a request that starts now.
+    pub fn start() -> Self {
+        let events = Events { unrecorded_before: UNRECORDED_WORK.load(Relaxed), refused: None, has_worked: false };
+        Self(Arc::new(Mutex::new(events)))
+    }
+
     /// Returns the record of the request that the current task handles.
     pub fn current() -> Option<Self> {
         CURRENT.try_with(Self::clone).ok()
@@ -41,11 +54,19 @@ impl RequestRecord {
         self.0.lock().has_worked
     }
 
+    /// Whether any task without a record has done so since the request started.
+    pub fn may_have_worked_elsewhere(&self) -> bool {
+        self.0.lock().unrecorded_before != UNRECORDED_WORK.load(Relaxed)
+    }
+
     pub(crate) fn add_refusal(&self, role: Target) {
         self.0.lock().refused = Some(role);
     }
 
-    pub(crate) fn add_work(&self) {
-        self.0.lock().has_worked = true;
+    pub(crate) fn add_work(record: Option<&Self>) {
+        match record {
+            Some(record) => record.0.lock().has_worked = true,
+            None => _ = UNRECORDED_WORK.fetch_add(1, Relaxed),
+        }
     }
 }

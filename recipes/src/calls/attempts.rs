@@ -110,6 +110,11 @@ pub trait Call: Sync {
 
     /// Whether the request body can be sent again even after an instance has read it.
     fn is_buffered(&self) -> bool;
+
+    /// Whether the call should stop waiting for the holder of its role early.
+    fn gives_up(&self) -> bool {
+        false
+    }
 }
 
 /// What the caller allows for one call.
@@ -277,7 +282,7 @@ impl Calls {
                 failed = Some(pick);
             };
             drop(failed);
-            if Instant::now() >= wait_until {
+            if Instant::now() >= wait_until || call.gives_up() {
                 if let Some(role) = &mut none.role {
                     role.failure = failure;
                 }
@@ -301,8 +306,10 @@ impl Calls {
             true => BUFFER_RESPONSE_FOR.min(limits.remaining() / 2),
             false => Duration::ZERO,
         };
-        // The response to a streamed request may wait for the caller, however long that takes.
-        let unanswered_after = call.is_buffered().then(|| {
+        // The response to a streamed request may wait for the caller, however long that takes. A slow call for a role has
+        // nowhere else to go.
+        let expects_prompt_response = call.is_buffered() && !call.route().target.is_some_and(Target::is_role);
+        let unanswered_after = expects_prompt_response.then(|| {
             self.attempt_within.filter(|_| may_retry).map_or(UNANSWERED_AFTER, |within| within.min(UNANSWERED_AFTER))
         });
         let mut guard = AttemptGuard::new(view, &pick, &span, limits, unanswered_after);

@@ -208,8 +208,8 @@ impl MissingRole {
             )
         } else if self.has_candidate {
             format!(
-                "instances compete for the role, but {target} is not registered, is not ready or has not started; check \
-                 who has the role with `quorate locks list`, and the logs of the service"
+                "instances compete for the role, but {target} is not registered, is not ready or is delayed after crashes; \
+                 check the logs of the service, and that `quorate locks list` shows a holder"
             )
         } else {
             format!("no instance is {target} or is known to compete for that role; check the name")

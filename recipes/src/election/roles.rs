@@ -160,17 +160,19 @@ impl Roles {
     {
         let Self { client, table } = self.clone();
         // Not in the future, which the handler may pass to another task.
-        let request = RequestRecord::current().unwrap_or_default();
+        let request = RequestRecord::current();
         Box::pin(async move {
             // Counted under the lock, so that a term that has closed its entry sees all of its work.
             let admitted = table.terms.lock().get(&role).map(|term| (term.clone(), term.requests.work.token()));
             let admitted = admitted.filter(|(term, _)| term.leadership.is_held() && !term.leadership.is_stopping());
             let Some((term, counted)) = admitted else {
                 let error = if HAS_STARTED.try_get().is_ok() { RoleError::Interrupted } else { RoleError::NotHeld };
-                request.add_refusal(role.clone().into());
+                if let Some(request) = &request {
+                    request.add_refusal(role.clone().into());
+                }
                 return Err(error(role.into()).into());
             };
-            request.add_work();
+            RequestRecord::add_work(request.as_ref());
             let work = HAS_STARTED.scope((), work(term.leadership.clone_guard()));
             let task = async move {
                 let result = term.requests.abort.run_until_cancelled(term.leadership.scope(work)).await;

@@ -22,6 +22,7 @@ use super::{Interruption, LockError, LockGuard, Mutex, SharedGuard, WaitEvent, k
 use crate::{
     Error, Hold, HoldState, HolderInfo, Live, Result, paths,
     queue::{Listeners, WaitOptions, acquire},
+    request::RequestRecord,
     retry::is_over_limit,
     task::{Attempt, Code, Ended, OnOverrun, StopPolicy, Supervisor, TaskKind},
 };
@@ -191,9 +192,12 @@ impl Locks {
             locks.client = track_deletions(&self.client, release);
         }
         let mutex = locks.mutex(key);
+        // Not in the future, which the handler may pass to another task.
+        let request = RequestRecord::current();
         Box::pin(async move {
             let (sender, mut receiver) = oneshot::channel();
             let start = |guard: SharedGuard| {
+                RequestRecord::add_work(request.as_ref());
                 let hold = guard.handle();
                 let deliver = move |result: Result<T, E>| {
                     let outcome = if result.is_ok() { Ok(()) } else { Err(String::new()) };

@@ -31,7 +31,7 @@ use super::{
     entry::{Entry, Nodes},
     monitor::monitor,
 };
-use crate::{Error, Result, process, retry::retry_through_outages};
+use crate::{Error, Result, process, request::RequestRecord, retry::retry_through_outages};
 
 /// The state of an acquired lock or leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -157,9 +157,7 @@ impl Drop for OwnedHold {
 impl Hold {
     /// Turns an entry that is granted into a hold.
     pub(super) fn grant(queue: &WaitQueue, entry: Entry) -> OwnedHold {
-        if let Some(request) = crate::request::RequestRecord::current() {
-            request.add_work();
-        }
+        RequestRecord::add_work(RequestRecord::current().as_ref());
         let is_resumable = queue.tag.is_some();
         let client = queue.client().clone();
         let recipe = queue.recipe;

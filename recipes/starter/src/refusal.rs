@@ -17,10 +17,12 @@ const FAILED_PRECONDITION: &str = "9";
 
 /// Runs a handler. A refusal has the required role as its [`Target`] extension.
 pub(crate) async fn settle(handler: impl Future<Output = Response>) -> Response {
-    let record = RequestRecord::default();
+    let record = RequestRecord::start();
     let mut response = record.scope(handler).await;
-    // A task that the handler has spawned has no record, but its `Problem` names the role.
-    let refused = response.extensions_mut().remove::<Target>().or_else(|| record.refused());
+    let recorded = record.refused();
+    // A task that the handler has spawned has no record, but its `Problem` names the role. Such tasks may also have worked.
+    let has_worked = record.has_worked() || recorded.is_none() && record.may_have_worked_elsewhere();
+    let refused = response.extensions_mut().remove::<Target>().or(recorded);
     let grpc_status = response.headers().get("grpc-status");
     let is_grpc = grpc_status.is_some();
     let has_failed = grpc_status.map_or(response.status().as_u16() >= 400, |code| code != "0");
@@ -28,12 +30,14 @@ pub(crate) async fn settle(handler: impl Future<Output = Response>) -> Response 
     // HTTP allows a client to repeat any request after a 421.
     let invites_retry = is_marked || refused.is_some() && response.status() == StatusCode::MISDIRECTED_REQUEST;
 
-    if record.has_worked() && invites_retry {
-        tracing::warn!("handler required a role after work under another role or a lock; require the role first");
+    if has_worked && invites_retry {
+        tracing::warn!(
+            "handler required a role after work under another role or a lock; require the role first, in the handler's task"
+        );
         return replace(response, Problem::interrupted(), is_grpc.then_some(DEADLINE_EXCEEDED));
     }
     match refused {
-        Some(role) if has_failed && !record.has_worked() => {
+        Some(role) if has_failed && !has_worked => {
             if !is_marked {
                 response = replace(response, Problem::misdirected(), is_grpc.then_some(FAILED_PRECONDITION));
             }

@@ -254,7 +254,7 @@ impl Launcher {
                 settings::client::builder(&local, endpoints)?
             }
         };
-        let limits = Limits::of_server(&local)?;
+        let limits = Limits::of_server(&local, false)?;
         let mut management = None;
         if let Some(listen) = ListenAddress::management(&local, &ListenAddress::server(&local)?)? {
             let listener = listen.bind().await?.into_std()?;
@@ -302,7 +302,6 @@ impl Launcher {
         S: Clone + Send + Sync + 'static,
         E: Into<Error>,
     {
-        let limits = Limits::of_server(local)?;
         let tls = ServerTls::load(local)?;
         let listen = ListenAddress::server(local)?;
         let client = builder.recorder(metrics.recorder()).build()?;
@@ -327,7 +326,9 @@ impl Launcher {
             // Only now, so that the callers of a previous process are refused and fail over instead of waiting.
             let listener = listen.bind().await?;
             self.limit_shutdown(parts.shutdown_limit().saturating_add(SHUTDOWN_MARGIN));
-            let router = middleware::wrap(router, &metrics, parts.boot.forwards.load(Relaxed));
+            let forwards = parts.boot.forwards.load(Relaxed);
+            let limits = Limits::of_server(local, forwards)?;
+            let router = middleware::wrap(router, &metrics, forwards);
             Ok::<_, Error>(Server { listener, limits, tls, router, parts })
         };
         let wired = match self.stop.run_until_cancelled(AssertUnwindSafe(wire).catch_unwind()).await {

@@ -1,20 +1,24 @@
 //! Sends one request to an instance, and turns its response into that for the caller.
 
-use std::{convert::identity, error::Error as _, time::Duration};
+use std::{convert::identity, error::Error as _, sync::OnceLock, time::Duration};
 
 use axum::{
     body::Body,
     http::{Method, Request, Response, StatusCode, Version, header::EXPECT, request::Parts},
 };
+use futures_util::{FutureExt, future::pending};
 use http_body_util::BodyExt;
 use hyper::{body::Incoming, ext::Protocol, upgrade::OnUpgrade};
 use hyper_util::rt::TokioIo;
 use quorate_common::error_chain;
 use quorate_recipes::{
-    CancellationToken, Target,
+    CancellationToken, Instance, ServiceView, Target,
     calls::internal::{Attempt, Call, Outcome, Route, inject},
 };
-use tokio::{io::copy_bidirectional, time::timeout};
+use tokio::{
+    io::copy_bidirectional,
+    time::{Instant, timeout},
+};
 use tracing::Span;
 
 use super::{
@@ -22,7 +26,7 @@ use super::{
     recording::{Reader, Recording},
     upstream::{Dialer, Upstreams},
 };
-use crate::{Result, RoleError, calls::CONNECT_TIMEOUT};
+use crate::{Error, Problem, Result, RoleError, Shutdown, calls::CONNECT_TIMEOUT};
 
 /// How long a body waits for `100 Continue`, as in curl.
 const CONTINUE_WAIT: Duration = Duration::from_secs(1);
@@ -33,6 +37,10 @@ pub(super) struct Exchange<'a> {
     pub(super) body: &'a Recording,
     pub(super) role: &'a Target,
     pub(super) dialer: &'a Dialer,
+    pub(super) view: &'a ServiceView,
+    pub(super) wait_in_shutdown: Duration,
+    /// When the request has noticed that this server has stopped.
+    pub(super) stopped: OnceLock<Instant>,
 }
 
 impl Call for Exchange<'_> {
@@ -58,7 +66,14 @@ impl Call for Exchange<'_> {
                 Ok(Err(error)) => return (Outcome::NotConnected, Err(error)),
                 Err(_) => return (Outcome::NotConnected, Err("timed out connecting".into())),
             };
-        match exchange.await {
+        let result = tokio::select! {
+            biased;
+            result = exchange => result,
+            () = self.until_gone(attempt.pick.instance()) => {
+                return (Outcome::Lost, Err("the holder lost its registration before it responded".into()));
+            }
+        };
+        match result {
             Ok(response) => {
                 attempt.span.record("http.response.status_code", i64::from(response.status().as_u16()));
                 let is_refusal = response.headers().contains_key(RoleError::HEADER);
@@ -81,9 +96,28 @@ impl Call for Exchange<'_> {
     fn is_buffered(&self) -> bool {
         false
     }
+
+    fn gives_up(&self) -> bool {
+        let has_stopped = self.head.extensions.get::<Shutdown>().and_then(|stop| stop.wait().now_or_never()).is_some();
+        has_stopped && self.stopped.get_or_init(Instant::now).elapsed() >= self.wait_in_shutdown
+    }
 }
 
 impl Exchange<'_> {
+    /// Completes when the session of a holder has expired. TCP does not detect a paused process.
+    async fn until_gone(&self, holder: &Instance) {
+        loop {
+            let snapshot = self.view.snapshot();
+            if !snapshot.all().any(|instance| instance.id() == holder.id()) {
+                return;
+            }
+            if self.view.changed_since(snapshot.revision()).await.is_err() {
+                // The view no longer changes.
+                pending::<()>().await;
+            }
+        }
+    }
+
     fn request(&self) -> Option<Request<Reader>> {
         let mut request = Request::from_parts(self.head.clone(), self.body.replay()?);
         request.extensions_mut().clear();
@@ -113,6 +147,13 @@ fn classify(is_unsent: bool, error: &hyper::Error) -> Outcome {
     } else {
         Outcome::Lost
     }
+}
+
+pub(super) fn problem(error: Error) -> Problem {
+    if error.downcast_ref().is_some_and(hyper::Error::is_user) {
+        return Problem::new(StatusCode::BAD_REQUEST, "failed to read the request body");
+    }
+    Problem::call_failed(error)
 }
 
 /// Passes the holder's response on as a stream, and joins the two connections after an upgrade.

@@ -45,7 +45,7 @@ pub(super) fn remove_hop_by_hop(headers: &mut HeaderMap, may_upgrade: bool) {
     let is_upgrade = may_upgrade && listed.iter().any(|name| name == "upgrade");
     let always = ["connection", "keep-alive", "proxy-connection", "te", "upgrade"];
     for name in listed.iter().map(String::as_str).chain(always) {
-        if !(is_upgrade && name == "upgrade") {
+        if name != "transfer-encoding" && !(is_upgrade && name == "upgrade") {
             headers.remove(name);
         }
     }

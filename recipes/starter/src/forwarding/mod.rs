@@ -63,6 +63,8 @@ struct Proxy {
     dialer: Dialer,
     /// How long a request waits for a holder, if that is configured.
     wait: Option<Duration>,
+    /// How long it may still wait after the server has stopped. The rest of the shutdown is left for its work.
+    wait_in_shutdown: Duration,
     metrics: Metrics,
 }
 
@@ -87,7 +89,14 @@ impl Boot {
         let dialer = Dialer::new(ClientTls::files(&self.settings.local)?);
         self.forwards.store(true, Relaxed);
         let metrics = self.client().metrics().clone();
-        Ok(Forwarding(Arc::new(Proxy { calls: Calls::new(&balancer), dialer, wait: timeout, metrics })))
+        let wait_in_shutdown = self.settings.stop_within / 2;
+        Ok(Forwarding(Arc::new(Proxy {
+            calls: Calls::new(&balancer),
+            dialer,
+            wait: timeout,
+            wait_in_shutdown,
+            metrics,
+        })))
     }
 }
 
@@ -157,9 +166,17 @@ impl Proxy {
         // No attempt has a time limit, so the deadline applies only to the wait.
         let deadline = self.wait.and_then(|wait| Instant::now().checked_add(wait));
         let limits = Limits { is_idempotent: head.method.is_idempotent(), deadline };
-        let exchange = Exchange { head: &head, body, role, dialer: &self.dialer };
+        let exchange = Exchange {
+            head: &head,
+            body,
+            role,
+            dialer: &self.dialer,
+            view: self.calls.view(),
+            wait_in_shutdown: self.wait_in_shutdown,
+            stopped: OnceLock::new(),
+        };
         let response = match self.calls.make(&exchange, limits).await {
-            Ok((response, _)) => response.map_err(Problem::call_failed),
+            Ok((response, _)) => response.map_err(exchange::problem),
             Err(no_holder) => Err(no_holder.into()),
         };
         duration.record(&self.metrics, response.as_ref().map(Response::status).map_err(|_| OTHER));
@@ -168,8 +185,8 @@ impl Proxy {
 }
 
 /// Returns the `DefaultBodyLimit` of a request, which axum reveals only through the size of a limited body.
-fn body_limit(request: &Request) -> usize {
+fn body_limit(request: &Request) -> Option<usize> {
     let mut probe = Request::new(Body::from_stream(stream::pending::<Result<Bytes>>()));
     probe.extensions_mut().clone_from(request.extensions());
-    probe.into_limited_body().size_hint().upper().and_then(|limit| limit.try_into().ok()).unwrap_or(usize::MAX)
+    probe.into_limited_body().size_hint().upper()?.try_into().ok()
 }

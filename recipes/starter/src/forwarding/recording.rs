@@ -16,11 +16,15 @@ use quorate_recipes::request::RequestRecord;
 
 use crate::Error;
 
-/// What is kept until a route has accepted forwarding, in case a middleware reads the body. It is axum's default limit,
-/// with a margin for the frames.
-const UNCLAIMED_BYTES_MAX: usize = 3 * 1024 * 1024;
-/// What is kept for a handler, unless it may buffer more, and in addition while the body is sent to a holder.
-const BYTES_MAX: usize = 16 * 1024 * 1024;
+/// What is kept until a route has accepted forwarding, in case a middleware reads the body. It exceeds axum's default limit.
+const UNCLAIMED_BYTES_MAX: usize = 3 * MIB;
+/// What is kept for a handler, unless it may buffer more.
+const HANDLER_BYTES_MAX: usize = 16 * MIB;
+/// Stands for the body limit of a handler that has none.
+const BODY_LIMIT_MAX: usize = 128 * MIB;
+/// What the buffers of a connection take before a refusal arrives.
+const IN_FLIGHT_BYTES_MAX: usize = 4 * MIB;
+const MIB: usize = 1024 * 1024;
 
 /// A request body, and the frames that have been read from it.
 #[derive(Clone)]
@@ -54,16 +58,16 @@ impl Recording {
     }
 
     /// Keeps what a handler with this body limit reads, until its request starts to work.
-    pub(super) fn keep_for_handler(&self, body_limit: usize) {
+    pub(super) fn keep_for_handler(&self, body_limit: Option<usize>) {
         let mut state = self.0.lock();
-        state.bytes_max = body_limit.saturating_mul(2).max(BYTES_MAX);
+        state.bytes_max = body_limit.unwrap_or(BODY_LIMIT_MAX).saturating_mul(2).max(HANDLER_BYTES_MAX);
         state.record = RequestRecord::current();
     }
 
     /// Keeps some more, which is on its way when another replica refuses the request too.
     pub(super) fn keep_for_holder(&self) {
         let mut state = self.0.lock();
-        state.bytes_max = state.bytes + BYTES_MAX;
+        state.bytes_max = state.bytes + IN_FLIGHT_BYTES_MAX;
     }
 
     pub(super) fn stop(&self) {

@@ -30,6 +30,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// The defaults of hyper are below what its server sends.
 const RESPONSE_HEADERS_MAX: usize = 1000;
 const RESPONSE_HEADER_BYTES_MAX: u32 = 400 * 1024;
+/// Streams that the caller does not read must not fill the window of their connection, so that one has its maximum size.
+const STREAM_WINDOW: u32 = 256 * 1024;
+const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 
 type Sent = Result<Response<Incoming>, TrySendError<Request<Reader>>>;
 
@@ -128,6 +131,7 @@ impl Dialer {
         let stream = TokioIo::new(stream);
         if version == Version::HTTP_2 {
             let mut builder = http2::Builder::new(TokioExecutor::new());
+            builder.initial_stream_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
             let (sender, connection) =
                 builder.max_header_list_size(RESPONSE_HEADER_BYTES_MAX).handshake(stream).await?;
             tokio::spawn(connection);

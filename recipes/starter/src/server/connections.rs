@@ -56,9 +56,11 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    /// The defaults leave a quarter of the file descriptors for calls, files and the management port.
-    pub(crate) fn of_server(local: &LocalSettings) -> Result<Self> {
+    /// The defaults leave a quarter of the file descriptors for calls, files and the management port. If the service
+    /// `forwards`, each connection may need a second one.
+    pub(crate) fn of_server(local: &LocalSettings, forwards: bool) -> Result<Self> {
         let connections = match local.get::<i64>("server.tomcat.max-connections")? {
+            None if forwards => open_files_max() / 8 * 3,
             None => open_files_max() / 4 * 3,
             Some(-1) => usize::MAX,
             Some(limit @ 1..) => usize::try_from(limit)?,

@@ -55,6 +55,17 @@ async fn handle(State(Orders { roles, locks, handled }): State<Orders>, Path(var
             let _guard = locks.mutex("key").lock().await.unwrap();
             refused.map_err(|_| StatusCode::INTERNAL_SERVER_ERROR).into_response()
         }
+        "after-spawned-lock" => {
+            tokio::spawn(locks.run("key", async |_| anyhow::Ok(()))).await.unwrap().unwrap();
+            require("other").await.map_err(Problem::from).into_response()
+        }
+        "all-spawned" => {
+            let work = async move {
+                roles.as_leader("relay", async |_| Ok::<_, Problem>(())).await?;
+                roles.as_leader("other", async |_| Ok::<_, Problem>(())).await
+            };
+            tokio::spawn(work).await.unwrap().into_response()
+        }
         "after-role-grpc" => {
             require("relay").await.unwrap();
             tonic::Status::from(require("other").await.unwrap_err()).into_http::<String>().into_response()
@@ -117,6 +128,8 @@ async fn request_that_has_worked_under_a_role_or_a_lock_is_never_refused() {
         ("after-lock", 504, None),
         ("in-lock", 504, None),
         ("in-lock-task", 504, None),
+        ("after-spawned-lock", 504, None),
+        ("all-spawned", 504, None),
         ("before-guard", 500, None),
         ("after-role-grpc", 200, Some("4".to_owned())),
     ] {

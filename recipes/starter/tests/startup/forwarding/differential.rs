@@ -73,7 +73,10 @@ impl Replicas {
     async fn caller(&self, replica: &Process, is_http2: bool) -> Caller {
         if is_http2 {
             let stream = TokioIo::new(self.connect(replica, b"h2").await);
-            let (sender, connection) = http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+            // Like a load balancer, it does not let some streams block the others.
+            let mut builder = http2::Builder::new(TokioExecutor::new());
+            builder.initial_stream_window_size(65_535).initial_connection_window_size(1 << 30);
+            let (sender, connection) = builder.handshake(stream).await.unwrap();
             tokio::spawn(connection);
             Caller::Http2(sender)
         } else {
@@ -264,11 +267,13 @@ async fn check_socket(mut socket: WebSocketStream<impl AsyncRead + AsyncWrite + 
 async fn compare_raw_requests(replicas: &Replicas) {
     let head = |line: &str, more: &str| format!("{line}\r\nhost: shop.example\r\nconnection: close\r\n{more}\r\n");
     let expecting = |line| head(line, "expect: 100-continue\r\ncontent-length: 5\r\n");
+    let listed_framing = "connection: transfer-encoding\r\ntransfer-encoding: chunked\r\n";
     for (parts, expected) in [
         ([expecting("POST /echo/a HTTP/1.1"), "hello".into()].as_slice(), "HTTP/1.1 100 Continue"),
         (&[expecting("POST /buffered HTTP/1.1"), "hello".into()], "HTTP/1.1 100 Continue"),
         (&[expecting("POST /reject HTTP/1.1")], "HTTP/1.1 401"),
         (&[head("GET http://shop.example/echo/a?b HTTP/1.1", "")], "HTTP/1.1 200"),
+        (&[head("GET /echo/a HTTP/1.1", listed_framing) + "1\r\na\r\n0\r\n\r\n"], "HTTP/1.1 200"),
         (&["GET /echo/a HTTP/1.0\r\n\r\n".into()], "HTTP/1.0 200"),
     ] {
         let parts: Vec<_> = parts.iter().map(String::as_str).collect();
@@ -323,6 +328,18 @@ async fn websocket_over_http2_is_forwarded() {
 }
 
 #[tokio::test]
+async fn stalled_downloads_do_not_block_the_other_streams_of_a_connection() {
+    let replicas = Replicas::start(false).await;
+    let mut caller = replicas.caller(&replicas.follower, true).await;
+    let mut stalled = Vec::new();
+    for _ in 0..8 {
+        stalled.push(caller.send(get("/download")).await);
+    }
+
+    assert!(caller.observe(get("/download")).await.ends_with("8388608 bytes"));
+}
+
+#[tokio::test]
 async fn forwarding_follows_the_rules_for_an_intermediary() {
     let replicas = Replicas::start(false).await;
     let send = async |line: &str, headers: &str| {
@@ -341,6 +358,8 @@ async fn forwarding_follows_the_rules_for_an_intermediary() {
         seen.contains("via: \"1.0 balancer\"\nvia: \"1.1 quorate\"") && seen.contains("quorate-forwarded"),
         "{seen}"
     );
+    let malformed = send("POST /echo/a", "transfer-encoding: chunked\r\n\r\nzz").await;
+    assert!(malformed.starts_with("HTTP/1.1 400"), "{malformed}");
     assert!(send("OPTIONS /echo/a", "max-forwards: 2\r\n").await.contains("max-forwards: \"1\""));
     assert!(send("OPTIONS /echo/a", "max-forwards: 0\r\n").await.starts_with("HTTP/1.1 421"));
     assert!(send("GET /echo/a", "max-forwards: 0\r\n").await.contains("max-forwards: \"0\""));

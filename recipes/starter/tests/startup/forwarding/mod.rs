@@ -101,6 +101,50 @@ async fn default_wait_outlasts_the_expiry_of_a_crashed_leader_but_a_set_timeout_
     assert!(not_forwarded.contains(r#""status":503"#), "{not_forwarded}");
 }
 
+#[tokio::test]
+async fn request_to_a_paused_holder_fails_when_its_session_has_expired() {
+    let (ensemble, client) = ensemble().await;
+    let paused = leader(&ensemble, &client, "quorate.session-timeout: 4s").await;
+    let replicas = [follower(&ensemble, "").await, follower(&ensemble, "").await];
+    let pause = async {
+        paused.logged("waiting first").await;
+        paused.signal(Signal::STOP);
+    };
+
+    let (response, ()) = tokio::join!(replicas[1].post("/hang/first", ""), pause);
+
+    assert!(response.contains(r#""status":502"#), "{response}");
+}
+
+#[tokio::test]
+async fn replica_that_shuts_down_stops_waiting_for_a_holder_in_time_to_respond() {
+    let (ensemble, _client) = ensemble().await;
+    let hidden = follower(&ensemble, "spring.cloud.zookeeper.discovery.register: false").await;
+    hidden.logged("relay is running").await;
+    let replica = follower(&ensemble, "spring.lifecycle.timeout-per-shutdown-phase: 6s").await;
+    let stop = async {
+        replica.logged("received /buffered").await;
+        replica.signal(Signal::TERM);
+    };
+
+    let (response, ()) = tokio::join!(replica.post("/buffered", ""), stop);
+
+    assert!(response.contains(r#""status":503"#), "{response}");
+}
+
+#[tokio::test]
+async fn connection_limit_leaves_a_descriptor_for_each_forwarded_connection() {
+    let (ensemble, client) = ensemble().await;
+    let _leader = leader(&ensemble, &client, "").await;
+    let replica = follower(&ensemble, "open-files: 200").await;
+    let url = replica.url("service is listening", "/reject").await;
+
+    // Each client keeps its connection open.
+    for caller in &Vec::from_iter((0..140).map(|_| http())) {
+        assert_eq!(caller.post(&url).send().await.unwrap().status(), 401);
+    }
+}
+
 const IMPATIENT: &str = "quorate.calls.orders.timeout: 1s";
 
 #[tokio::test]

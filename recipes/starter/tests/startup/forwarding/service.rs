@@ -17,6 +17,7 @@ use hyper::body::Frame;
 use hyper_util::rt::TokioIo;
 use quorate_recipes::task::describe;
 use quorate_starter::{Boot, CallerAddress, HttpClient, Result, RoleError, Roles, Service, Target, ToTarget};
+use rustix::process::{Resource, Rlimit, setrlimit};
 use tokio::time::sleep;
 use tokio_tungstenite::{
     WebSocketStream,
@@ -42,6 +43,9 @@ impl IntoResponse for AppError {
 type Handled = Result<Response, AppError>;
 
 pub(in crate::startup) async fn wiring(boot: Boot) -> Result<Service<Roles>> {
+    if let Some(limit) = boot.config().get::<Option<u64>>("open-files")? {
+        setrlimit(Resource::Nofile, Rlimit { current: Some(limit), maximum: Some(limit) })?;
+    }
     let forwarding = boot.forwarding().await?;
     let router = Router::new()
         .nest("/echo", Router::new().route("/{*rest}", forwarding.route(any(echo))))
@@ -50,10 +54,11 @@ pub(in crate::startup) async fn wiring(boot: Boot) -> Result<Service<Roles>> {
         .route("/caller", forwarding.route(get(caller)))
         .route("/reject", forwarding.route(post(reject)))
         .route("/mirror", forwarding.route(post(mirror)))
+        .route("/download", forwarding.route(get(download)))
         .route("/events", forwarding.route(get(events)))
         .route("/broken", forwarding.route(get(broken)))
         .route("/endless/{id}", forwarding.route(get(endless)))
-        .route("/hang/{id}", forwarding.route(get(hang)))
+        .route("/hang/{id}", forwarding.route(any(hang)))
         .route("/socket", forwarding.route(any(socket)))
         .route("/work/{id}", forwarding.route(post(work)))
         .route("/call", post(call).with_state(boot.http(["orders"]).await?))
@@ -67,6 +72,7 @@ pub(in crate::startup) async fn wiring(boot: Boot) -> Result<Service<Roles>> {
 
 /// A middleware whose effects would show if it ran twice.
 async fn mark(mut request: Request, next: Next) -> Response {
+    tracing::info!("received {}", request.uri().path());
     request.headers_mut().append("x-layer", HeaderValue::from_static("request"));
     let mut response = next.run(request).await;
     response.headers_mut().append("x-layer", HeaderValue::from_static("response"));
@@ -133,6 +139,10 @@ async fn mirror(State(roles): State<Roles>, body: Body) -> Handled {
     roles.as_leader("relay", async |_| Ok(Response::new(body))).await
 }
 
+async fn download(State(roles): State<Roles>) -> Handled {
+    roles.as_leader("relay", async |_| Ok(vec![0_u8; 8 * 1024 * 1024].into_response())).await
+}
+
 /// Takes longer than the `quorate.calls.orders.timeout` of the differential test.
 async fn events(State(roles): State<Roles>) -> Handled {
     let events = stream::iter(0..3).then(async |number| {
@@ -160,8 +170,9 @@ impl Drop for LogsDrop {
 
 async fn endless(State(roles): State<Roles>, Path(id): Path<String>) -> Handled {
     let work = async |_| {
+        let logs = LogsDrop(id);
         let chunks = stream::once(async {
-            let _logs = LogsDrop(id);
+            let _logs = logs;
             pending::<Result<Bytes>>().await
         });
         Ok(Response::new(Body::from_stream(chunks)))
