@@ -92,6 +92,61 @@ def test_default_action_is_kept(programs: Programs) -> None:
     assert program.wait() == -signal.SIGTERM
 
 
+@pytest.mark.parametrize("interrupts", [False, True])
+@pytest.mark.parametrize(
+    "steps", ["{handle}; {register}", "{register}; {handle}; os.fork() or os._exit(0)"], ids=["worker", "preloaded"]
+)
+def test_signal_interrupts_native_calls_only_if_it_did_before(programs: Programs, steps: str, interrupts: bool) -> None:
+    handle = f"signal.signal(signal.SIGTERM, lambda *_: None); signal.siginterrupt(signal.SIGTERM, {interrupts})"
+    program = programs.python(
+        f"""
+        import ctypes, threading
+        {steps.format(handle=handle, register=REGISTER)}
+        reader, writer = os.pipe()
+        returned = threading.Event()
+
+        def disturb(thread):
+            # Several signals, so that one arrives during the call. Only an interruption ends the longer series.
+            for _ in range({600 if interrupts else 10}):
+                if not returned.wait(0.1):
+                    signal.pthread_kill(thread, signal.SIGTERM)
+            os.write(writer, b"x")
+
+        threading.Thread(target=disturb, args=[threading.get_ident()]).start()
+        print(ctypes.CDLL(None).read(reader, ctypes.create_string_buffer(1), 1))
+        returned.set()
+        """,
+        SERVICE="native-call",
+    )
+    assert line(program) == ("-1" if interrupts else "1")
+
+
+def test_native_handler_in_front_of_the_python_handler_is_kept(sidecar: Sidecar, programs: Programs) -> None:
+    program = programs.python(f"""
+        import faulthandler
+        {HANDLE}
+        faulthandler.register(signal.SIGTERM, sys.stdout, all_threads=False, chain=True)
+        client.register("native-handler", 80, checks=[]).start()
+        signal.raise_signal(signal.SIGTERM)
+        input()
+    """)
+    assert line(program).startswith("Stack")
+    eventually(lambda: line(program) == "handled")
+    eventually(lambda: not sidecar.instances("native-handler"))
+
+
+def test_registration_works_without_ctypes(sidecar: Sidecar, programs: Programs) -> None:
+    program = programs.python(f"""
+        sys.modules["ctypes"] = None
+        {HANDLE}
+        client.register("no-ctypes", 80, checks=[]).start()
+        signal.raise_signal(signal.SIGTERM)
+        input()
+    """)
+    assert line(program) == "handled"
+    eventually(lambda: not sidecar.instances("no-ctypes"))
+
+
 @pytest.mark.parametrize("drain", [-1, float("inf"), float("nan")])
 def test_invalid_drain_is_rejected(client: Client, drain: float) -> None:
     with pytest.raises(ValueError, match="invalid drain"):

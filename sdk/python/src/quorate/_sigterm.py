@@ -64,7 +64,26 @@ def _wrap_handler() -> None:
     if sys.platform != "win32" and callable(current) and not isinstance(current, Handler) and _running():
         # Only the main thread can install a handler. Without one, the registration lasts until it is stopped.
         with contextlib.suppress(ValueError):
-            signal.signal(signal.SIGTERM, Handler(current))
+            _install(Handler(current))
+
+
+def _install(handler: Handler) -> None:
+    # `signal.signal` also replaces the kernel's action, which holds the `siginterrupt` flag and any handler that C code has put
+    # in front of Python's. That action already leads to Python's handler, so restore it. Only C can read it.
+    try:
+        import ctypes
+
+        sigaction = ctypes.CDLL(None).sigaction
+    except (ImportError, OSError):
+        # Some builds of Python cannot call C.
+        signal.signal(signal.SIGTERM, handler)
+        return
+    # Larger than `struct sigaction` on any system, so its layout does not matter.
+    action = ctypes.create_string_buffer(1024)
+    is_saved = sigaction(signal.SIGTERM, None, action) == 0
+    signal.signal(signal.SIGTERM, handler)
+    if is_saved:
+        sigaction(signal.SIGTERM, action, None)
 
 
 async def _repeat_signal_after(drains: dict[Job, float]) -> None:
