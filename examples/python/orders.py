@@ -1,6 +1,6 @@
 """The FastAPI service `orders`, which calls the Express service `payments` in examples/node. Start `quorate dev` first.
 
-pip install ./sdk/python fastapi uvicorn
+pip install ./sdk/python fastapi httpx uvicorn
 python3 examples/python/orders.py
 curl -X POST localhost:8080/orders/42
 """
