@@ -1,7 +1,7 @@
 // A value that follows a callback through its promises.
 //
 // Unlike with AsyncLocalStorage, timers, sockets and servers do not inherit the value, because the callback does not wait
-// for the work that they start.
+// for the work that they start. The hook costs more than AsyncLocalStorage on Node.js 24; see benchmarks/unrelated-awaits.mjs.
 
 'use strict';
 
