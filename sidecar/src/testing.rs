@@ -408,7 +408,7 @@ impl TestEnsemble {
         set.map_err(|source| TestError::Machine { what: "failed to measure the member's free disk space", source })
     }
 
-    /// Expires a session as if its timeout had elapsed.
+    /// Expires a session, as `quorate session expire` does. This does not count as a crash, so it delays no task.
     ///
     /// # Errors
     /// Fails if the session does not exist or the ensemble has no quorum.

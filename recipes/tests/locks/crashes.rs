@@ -55,12 +55,12 @@ impl Replicas {
             _ = eventually("the next start", is_delayed) => panic!("the start was delayed"),
         }
     }
+}
 
-    /// Ends the session without any cleanup, as crash detection does.
-    async fn crash(&self, start: Start) {
-        let session = start.client.session().unwrap().id();
-        start.client.abandon();
-        self.ensemble.expire_session(session.0).await.unwrap();
+impl Start {
+    /// Leaves the session to time out, without any cleanup.
+    fn crash(self) {
+        self.client.abandon();
     }
 }
 
@@ -98,12 +98,11 @@ async fn second_crash_is_delayed_and_reported(kind: Kind) {
     for _ in 0..2 {
         replicas.next_start().await.shutdown.cancel();
     }
-    let first = replicas.next_start().await;
-    replicas.crash(first).await;
+    replicas.next_start().await.crash();
     let second = replicas.next_start().await;
 
     let crashed = Instant::now();
-    replicas.crash(second).await;
+    second.crash();
 
     eventually("the report", async || {
         let nodes = operator.admin().ephemerals(EphemeralFilter::default().data(4096)).await.unwrap();
@@ -111,8 +110,8 @@ async fn second_crash_is_delayed_and_reported(kind: Kind) {
     })
     .await;
     in_time(replicas.starts.recv()).await.unwrap();
-    // The server measures in whole milliseconds.
-    assert!(crashed.elapsed() >= 2 * SESSION_TIMEOUT - Duration::from_millis(2), "{:?}", crashed.elapsed());
+    // The delay starts with the expiry, and the last heartbeat may have been a while before the crash.
+    assert!(crashed.elapsed() >= 2 * SESSION_TIMEOUT + SESSION_TIMEOUT / 2, "{:?}", crashed.elapsed());
 }
 
 #[tokio::test]
@@ -134,9 +133,23 @@ async fn job_waits_after_its_second_crash() {
 async fn job_whose_other_runs_succeed_is_not_delayed() {
     let mut replicas = Replicas::start(Kind::Job, 5).await;
     for _ in 0..2 {
-        let crashing = replicas.next_start().await;
-        replicas.crash(crashing).await;
+        replicas.next_start().await.crash();
         replicas.next_start().await.shutdown.cancel();
     }
     replicas.next_start().await;
+}
+
+#[tokio::test]
+async fn expiries_on_request_cause_no_delay() {
+    for kind in [Kind::Leader, Kind::Partition, Kind::Job] {
+        let mut replicas = Replicas::start(kind, 2).await;
+        let operator = client(&replicas.ensemble).await;
+        for _ in 0..2 {
+            let session = replicas.next_start().await.client.session().unwrap().id();
+            operator.admin().expire(session).await.unwrap();
+            let session = replicas.next_start().await.client.session().unwrap().id();
+            replicas.ensemble.expire_session(session.0).await.unwrap();
+        }
+        replicas.next_start().await;
+    }
 }

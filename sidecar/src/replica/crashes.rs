@@ -41,14 +41,18 @@ pub(super) struct Expiry {
     timeout_ms: i64,
     /// The timeout if the session has run out, or 0 if its end was detected or requested.
     silent_ms: i64,
+    /// Whether an operator or a test asked for it, which says nothing about the work.
+    is_requested: bool,
 }
 
 impl Expiry {
     /// Call this before the command is applied.
     pub(super) fn of(command: &Command, tree: &Tree) -> Option<Self> {
-        let Op::ExpireSession { session, .. } = command.op else { return None };
+        let Op::ExpireSession { session, attachment, .. } = command.op else { return None };
         let timeout_ms = tree.session(session)?.timeout_ms.into();
-        Some(Self { timeout_ms, silent_ms: if command.lane.member == LEADER_STREAM { timeout_ms } else { 0 } })
+        let silent_ms = if command.lane.member == LEADER_STREAM { timeout_ms } else { 0 };
+        // Timeouts and crash detection name the attachment that has failed. Requests have not done so since 0.3.0.
+        Some(Self { timeout_ms, silent_ms, is_requested: attachment == u64::MAX })
     }
 }
 
@@ -56,7 +60,7 @@ impl Crashes {
     /// Records a command. `vacated` lists the queues from which it has removed a holder by expiring its session.
     pub(super) fn apply(&mut self, now_ms: i64, expiry: Option<Expiry>, vacated: &[&str]) {
         self.now_ms = now_ms;
-        let Some(expiry) = expiry else { return };
+        let Some(expiry @ Expiry { is_requested: false, .. }) = expiry else { return };
         if (now_ms - self.pruned_ms).abs() > DELAY_MAX_MS {
             self.queues.retain(|_, series| series.is_recent(now_ms));
             self.pruned_ms = now_ms;
@@ -76,7 +80,7 @@ impl Crashes {
 }
 
 impl Series {
-    fn record(&mut self, Expiry { timeout_ms, silent_ms }: Expiry, now_ms: i64) {
+    fn record(&mut self, Expiry { timeout_ms, silent_ms, .. }: Expiry, now_ms: i64) {
         if !self.is_recent(now_ms) {
             self.count = 0;
         } else if now_ms - silent_ms / 2 < self.start_ms {
@@ -99,8 +103,8 @@ impl Series {
 mod tests {
     use super::*;
 
-    const DETECTED: Expiry = Expiry { timeout_ms: 10_000, silent_ms: 0 };
-    const TIMED_OUT: Expiry = Expiry { timeout_ms: 10_000, silent_ms: 10_000 };
+    const DETECTED: Expiry = Expiry { timeout_ms: 10_000, silent_ms: 0, is_requested: false };
+    const TIMED_OUT: Expiry = Expiry { silent_ms: 10_000, ..DETECTED };
 
     /// The delays in seconds if each expiry comes `after_ms` after the time that `since` selects.
     fn delays(expiry: Expiry, after_ms: i64, since: fn(Series, i64) -> i64) -> [i64; 7] {
@@ -124,7 +128,7 @@ mod tests {
         for timeout_ms in [1_000, 10_000, 30_000] {
             let mut series = Series::default();
             for crashes in 1..20 {
-                series.record(Expiry { timeout_ms, silent_ms: 0 }, series.start_ms);
+                series.record(Expiry { timeout_ms, ..DETECTED }, series.start_ms);
                 assert!(crashes == 1 || series.start_ms >= crashes * timeout_ms, "{timeout_ms} {series:?}");
             }
         }
