@@ -60,6 +60,7 @@ mod run;
 mod schedule;
 mod shedlock;
 mod spring_cron;
+mod state;
 mod telemetry;
 
 use std::{

@@ -14,7 +14,7 @@ use std::{
 
 use futures_util::{FutureExt, StreamExt};
 use jiff::Timestamp;
-use quorate::DataEvent;
+use quorate::{ChildrenEvent, DataEvent, WatchStream};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -23,6 +23,7 @@ use super::{
     history, listing, markers,
     record::{Finished, Outcome, Record, system_time},
     schedule::Spec,
+    state::{CLOCK_CHECK_INTERVAL, Entry, State},
 };
 use crate::{
     Error, Hold, HolderInfo, Result,
@@ -32,11 +33,8 @@ use crate::{
     task::{Attempt, Code, Ended, Supervisor, TaskKind, if_some},
 };
 
-/// How often the wall clock is checked. Timers stop while the machine is suspended, and the clock can be adjusted.
-const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const REJECTED_DELAY: Duration = Duration::from_secs(5);
-const SHORTEST_DELAY: Duration = Duration::from_millis(1);
 /// A replica that starts after a lost run may crash in every run. Until it has run the job, the others get this head start.
 const HEAD_START: Duration = Duration::from_millis(500);
 /// How long a run waits for the latest live settings, before it uses the last known ones.
@@ -132,128 +130,43 @@ impl Job {
         supervisor: &Arc<Supervisor>,
         mut work: impl FnMut(Run) -> Code,
     ) -> Result<()> {
-        let mut settings = self.current();
+        let settings = self.current();
         let client = self.settings.queue.client();
-        let path = self.path();
         let was_permitted = self.was_permitted.load(Ordering::Relaxed);
         let Some(record) = shutdown.run_until_cancelled(settings.first_record(supervisor, was_permitted)).await else {
             return Ok(());
         };
         let record = record?;
         self.was_permitted.store(true, Ordering::Relaxed);
-        shutdown.run_until_cancelled(listing::add_to_index(client, path)).await;
-        let mut requests = client.watch(&settings.queue.child(markers::REQUESTS)).children();
-        let mut known = record.taken();
-        let mut early_by = None;
-        let mut is_starting = true;
-        let mut may_have_crashed = false;
-        let mut is_new_schedule = record.has_other_schedule(&settings.schedule);
-        // A request or a run that may be lost does not wait for the next due time.
-        let mut is_urgent = record.unfinished_run().is_some();
-        loop {
-            if shutdown.run_until_cancelled(self.until_ready()).await.is_none() {
-                return Ok(());
-            }
-            let decision = async {
-                if !is_new_schedule && !is_urgent {
-                    tokio::select! {
-                        biased;
-                        () = markers::until_requested(&mut requests) => is_urgent = true,
-                        () = self.until_schedule(|spec| spec != settings.schedule.spec()) => {}
-                        () = settings.until_due_after(known, early_by.take()) => {}
-                    }
-                }
-                if is_starting {
-                    settings.until_holder_leaves().await;
-                    let runs = history::read(&settings.queue).await.unwrap_or_default();
-                    is_starting = false;
-                    may_have_crashed = runs.iter().any(|run| run.outcome == Outcome::Lost);
-                }
-                if may_have_crashed {
-                    client.sleep(HEAD_START).await;
-                }
-                let held = settings.lock().await?;
-                // A replica in a crash loop of its own must not delay the others, whose runs succeed.
-                if !held.crashes().1.is_zero() && settings.read().await?.has_lost_twice() {
-                    supervisor.wait_after_crashes(&held, "").await;
-                }
-                is_new_schedule |= self.reload(&mut settings);
-                let decision = settings.decide(&held, known, is_new_schedule).await?;
-                is_urgent = matches!(&decision, Decision::Run(plan) if plan.request.is_some());
-                if let (Decision::Run(_), Some(live)) = (&decision, &self.live) {
-                    // Another replica may already follow a change that has not reached this one.
-                    client.within(REFRESH_MAX, live.config.refresh()).await;
-                }
-                is_new_schedule = self.reload(&mut settings);
-                Ok((held, if is_new_schedule { Decision::Taken(known) } else { decision }))
-            };
-            let decision = tokio::select! {
+        shutdown.run_until_cancelled(listing::add_to_index(client, self.path())).await;
+        let mut replica = Replica {
+            job: self,
+            supervisor,
+            shutdown,
+            requests: client.watch(&settings.queue.child(markers::REQUESTS)).children(),
+            state: State::new(
+                record.taken(),
+                record.unfinished_run().is_some(),
+                record.has_other_schedule(&settings.schedule),
+            ),
+            settings,
+        };
+        while shutdown.run_until_cancelled(self.until_ready()).await.is_some() {
+            let decided = tokio::select! {
                 biased;
-                () = shutdown.cancelled() => return Ok(()),
+                () = shutdown.cancelled() => break,
                 () = if_some(self.health.as_ref().map(Health::not_ready)) => continue,
-                decision = decision => decision,
+                decided = replica.next_decision() => decided,
             };
-            let delay = match decision {
-                Ok((held, Decision::Taken(until))) => {
-                    settings.unlock(&held).await;
-                    known = until;
-                    continue;
-                }
-                Ok((held, Decision::Early(wait))) => {
-                    settings.unlock(&held).await;
-                    early_by = Some(wait);
-                    continue;
-                }
-                Ok((held, Decision::Run(mut plan))) => {
-                    let due = plan.due;
-                    let is_scheduled = plan.request.is_none();
-                    let start = settings.start(&held, &mut plan, shutdown).await;
-                    match start {
-                        Ok(Start::Now) => {
-                            may_have_crashed = false;
-                            let handled = settings.perform(self, supervisor, held, *plan, shutdown, &mut work).await;
-                            if is_scheduled {
-                                known = handled.unwrap_or(due);
-                                is_urgent = handled.is_none();
-                            }
-                            continue;
-                        }
-                        Ok(Start::Postponed) => RETRY_DELAY,
-                        Ok(Start::Skipped) => {
-                            settings.unlock(&held).await;
-                            known = due;
-                            continue;
-                        }
-                        Err(error) => {
-                            tracing::warn!(path, %due, error = &error as &dyn StdError, "failed to start a job run; retrying");
-                            supervisor.report_denial(&error, RETRY_DELAY);
-                            RETRY_DELAY
-                        }
-                    }
-                }
-                Err(error @ (Error::Lost { .. } | Error::Released { .. })) => {
-                    tracing::debug!(path, %error, "lost the job lock before starting a run; retrying");
-                    RETRY_DELAY
-                }
-                Err(error) if is_transient(&error) => {
-                    tracing::warn!(path, %error, "failed to check whether the job is due; retrying");
-                    RETRY_DELAY
-                }
-                Err(error) if is_denied(&error) => {
-                    tracing::warn!(path, %error, "not permitted to run the job; retrying until the permission is granted");
-                    supervisor.report_denial(&error, REJECTED_DELAY);
-                    REJECTED_DELAY
-                }
-                Err(error) if is_over_limit(&error) => {
-                    tracing::warn!(path, %error, "failed to update the job's node; retrying");
-                    REJECTED_DELAY
-                }
-                Err(error) => return Err(error),
+            let delay = match decided {
+                Ok((held, decision)) => replica.act(held, decision, &mut work).await,
+                Err(error) => Some(replica.retry_delay(error)?),
             };
-            if shutdown.run_until_cancelled(client.sleep(delay)).await.is_none() {
-                return Ok(());
+            if let Some(delay) = delay {
+                shutdown.run_until_cancelled(client.sleep(delay)).await;
             }
         }
+        Ok(())
     }
 
     /// Why a run was asked to stop.
@@ -276,17 +189,122 @@ impl Job {
         }
     }
 
-    /// Updates a snapshot of the settings, and returns whether its schedule has changed.
-    fn reload(&self, settings: &mut Arc<Settings>) -> bool {
-        let previous = std::mem::replace(settings, self.current());
-        previous.schedule.spec() != settings.schedule.spec()
-    }
-
     /// Waits until a live schedule satisfies `condition`. Never completes for a fixed one.
     pub(super) async fn until_schedule(&self, condition: impl Fn(&Spec) -> bool) {
         match &self.live {
             Some(live) => live.follow_until(condition).await,
             None => pending().await,
+        }
+    }
+}
+
+/// Performs the steps of the loop, and reports their results to the [`State`].
+struct Replica<'a> {
+    job: &'a Job,
+    supervisor: &'a Arc<Supervisor>,
+    shutdown: &'a CancellationToken,
+    requests: WatchStream<ChildrenEvent>,
+    /// A snapshot of the live settings.
+    settings: Arc<Settings>,
+    state: State,
+}
+
+impl Replica<'_> {
+    /// Waits until there may be something to do, and decides what under the job's lock. Cancel safe.
+    async fn next_decision(&mut self) -> Result<(OwnedHold, Decision)> {
+        self.wait().await;
+        let held = self.enter().await?;
+        if self.reload() {
+            self.state.schedule_changed();
+        }
+        let decision = self.settings.decide(&held, self.state.known(), self.state.is_new_schedule()).await?;
+        if let (Decision::Run(_), Some(live)) = (&decision, &self.job.live) {
+            // Another replica may already follow a change that has not reached this one.
+            self.settings.queue.client().within(REFRESH_MAX, live.config.refresh()).await;
+        }
+        let is_outdated = self.reload();
+        Ok((held, self.state.decided(decision, is_outdated)))
+    }
+
+    async fn wait(&mut self) {
+        let Some(early_by) = self.state.begin_wait() else { return };
+        tokio::select! {
+            biased;
+            () = markers::until_requested(&mut self.requests) => self.state.requested(),
+            () = self.job.until_schedule(|spec| spec != self.settings.schedule.spec()) => {}
+            () = self.settings.until_due_after(self.state.known(), early_by) => {}
+        }
+    }
+
+    /// Acquires the job's lock, with the delays that limit the harm of a crash loop.
+    async fn enter(&mut self) -> Result<OwnedHold> {
+        let settings = &self.settings;
+        if self.state.entry() == Entry::AfterHolder {
+            settings.until_holder_leaves().await;
+            let runs = history::read(&settings.queue).await.unwrap_or_default();
+            self.state.holder_left(runs.iter().any(|run| run.outcome == Outcome::Lost));
+        }
+        if self.state.entry() == Entry::AfterOthers {
+            settings.queue.client().sleep(HEAD_START).await;
+        }
+        let held = settings.lock().await?;
+        // A replica in a crash loop of its own must not delay the others, whose runs succeed.
+        if !held.crashes().1.is_zero() && settings.read().await?.has_lost_twice() {
+            self.supervisor.wait_after_crashes(&held, "").await;
+        }
+        Ok(held)
+    }
+
+    /// Updates the snapshot of the settings, and returns whether its schedule has changed.
+    fn reload(&mut self) -> bool {
+        let previous = std::mem::replace(&mut self.settings, self.job.current());
+        previous.schedule.spec() != self.settings.schedule.spec()
+    }
+
+    /// Carries out a decision, and gives up the lock. Returns a delay if the run could not start.
+    async fn act(&mut self, held: OwnedHold, decision: Decision, work: impl FnOnce(Run) -> Code) -> Option<Duration> {
+        let settings = &self.settings;
+        if let Decision::Run(mut plan) = decision {
+            let due = plan.due;
+            match settings.start(&held, &mut plan, self.shutdown).await {
+                Ok(Start::Now) => {
+                    let scheduled = plan.request.is_none().then_some(due);
+                    let handled = settings.perform(self.job, self.supervisor, held, *plan, self.shutdown, work).await;
+                    self.state.ran(scheduled, handled);
+                    return None;
+                }
+                Ok(Start::Skipped) => self.state.skipped(due),
+                Ok(Start::Postponed) => return Some(RETRY_DELAY),
+                Err(error) => {
+                    let path = self.job.path();
+                    tracing::warn!(path, %due, error = &error as &dyn StdError, "failed to start a job run; retrying");
+                    self.supervisor.report_denial(&error, RETRY_DELAY);
+                    return Some(RETRY_DELAY);
+                }
+            }
+        }
+        settings.unlock(&held).await;
+        None
+    }
+
+    /// Logs a failed decision and returns the delay before the next one, unless the error is permanent.
+    fn retry_delay(&self, error: Error) -> Result<Duration> {
+        let path = self.job.path();
+        if matches!(error, Error::Lost { .. } | Error::Released { .. }) {
+            tracing::debug!(path, %error, "lost the job lock before starting a run; retrying");
+            Ok(RETRY_DELAY)
+        } else if is_transient(&error) {
+            tracing::warn!(path, %error, "failed to check whether the job is due; retrying");
+            Ok(RETRY_DELAY)
+        } else if is_denied(&error) {
+            tracing::warn!(path, %error, "not permitted to run the job; retrying until the permission is granted");
+            self.supervisor.report_denial(&error, REJECTED_DELAY);
+            Ok(REJECTED_DELAY)
+        } else if is_over_limit(&error) {
+            tracing::warn!(path, %error, "failed to update the job's node; retrying");
+            Ok(REJECTED_DELAY)
+        } else {
+            Err(error)
         }
     }
 }
@@ -307,9 +325,9 @@ impl Settings {
     }
 
     /// Sleeps until the next due time by the local clock, and for `early_by` if that clock is ahead of the ensemble's.
-    async fn until_due_after(&self, taken: Timestamp, early_by: Option<Duration>) {
-        if let Some(wait) = early_by {
-            self.queue.client().sleep(wait.clamp(SHORTEST_DELAY, CLOCK_CHECK_INTERVAL)).await;
+    async fn until_due_after(&self, taken: Timestamp, early_by: Duration) {
+        if !early_by.is_zero() {
+            self.queue.client().sleep(early_by).await;
         }
         let Some(due) = self.schedule.next(taken) else { return pending().await };
         loop {
