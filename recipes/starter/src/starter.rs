@@ -76,7 +76,8 @@ impl Starter {
     /// Creates a starter that reads the environment and the files that Spring Boot reads, such as `application.yml` in the
     /// working directory or in `config/`.
     ///
-    /// With the `https` feature, it makes ring the default provider of rustls, unless the process already has one.
+    /// If the program links aws-lc, this makes it the default provider of rustls. Otherwise, if reqwest has TLS, it
+    /// installs ring. To select a provider yourself, install it before you call this function.
     pub fn new() -> Self {
         calls::tls::install_provider();
         Self { sources: Sources::of_process(), telemetry: false, program: None, launcher: Launcher::default() }
@@ -331,7 +332,11 @@ impl Launcher {
             let router = middleware::wrap(router, &metrics, forwards);
             Ok::<_, Error>(Server { listener, limits, tls, router, parts })
         };
-        let wired = match self.stop.run_until_cancelled(AssertUnwindSafe(wire).catch_unwind()).await {
+        let outcome = self.stop.run_until_cancelled(AssertUnwindSafe(wire).catch_unwind()).await;
+        if let Some(Err(panic)) = &outcome {
+            calls::tls::explain_late_provider(&**panic);
+        }
+        let wired = match outcome {
             Some(Ok(result)) => Some(result),
             Some(Err(_)) if self.member_to_keep().is_some() => Some(Err("the wiring panicked".into())),
             Some(Err(panic)) => resume_unwind(panic),

@@ -1,6 +1,7 @@
 //! One HTTP client for all services that the wiring declares.
 
 pub(crate) mod duration;
+pub(crate) mod linked;
 mod routing;
 pub(crate) mod strategy;
 pub(crate) mod tls;
@@ -90,8 +91,8 @@ impl Services {
     }
 
     pub(crate) fn into_client(self, tls: &ClientTls, metrics: Metrics) -> Result<HttpClient> {
-        let builder = Client::builder().timeout(TIMEOUT_DEFAULT).pool_idle_timeout(IDLE_TIMEOUT);
-        let client = tls.configure_http(routing::configure(builder))?.build()?;
+        let builder = tls.for_calls()?.timeout(TIMEOUT_DEFAULT).pool_idle_timeout(IDLE_TIMEOUT);
+        let client = routing::configure(builder).build()?;
         Ok(ClientBuilder::new(client).with(RecordDuration(metrics)).with(self).build())
     }
 

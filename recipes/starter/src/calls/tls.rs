@@ -1,14 +1,20 @@
-//! The CAs and the client certificate for calls to other services and to a collector.
+//! The CAs and the client certificate for calls to other services and to a collector, and the process's
+//! default provider of rustls.
 
-use std::{fs, path::PathBuf};
+use std::{any::Any, fs, path::PathBuf, sync::LazyLock};
 
 use quorate_tls::{Own, Sources};
+use reqwest::ClientBuilder;
 #[cfg(any(feature = "grpc", feature = "otlp"))]
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
-use crate::{Result, error::context, settings::LocalSettings};
+use super::linked;
+use crate::{Result, error::context, settings::LocalSettings, telemetry::report_failure};
 
 const KEYS: [&str; 3] = ["quorate.calls.tls.ca", "quorate.calls.tls.cert", "quorate.calls.tls.key"];
+
+/// reqwest cannot build its default client on a system without CA certificates, even for plaintext.
+static HAS_SYSTEM_CAS: LazyLock<bool> = LazyLock::new(|| ClientBuilder::new().build().is_ok());
 
 /// The contents of PEM files. Not `Debug`, because they include a private key.
 pub(crate) struct ClientTls {
@@ -51,28 +57,34 @@ impl ClientTls {
     }
 
     /// The CAs are added to those of the system, because the same client also calls outside hosts.
-    #[cfg(feature = "https")]
-    pub(super) fn configure_http(&self, builder: reqwest::ClientBuilder) -> Result<reqwest::ClientBuilder> {
-        let builder = builder.tls_certs_merge(self.reqwest_cas()?);
-        Ok(self.reqwest_identity()?.into_iter().fold(builder, reqwest::ClientBuilder::identity))
-    }
-
-    #[cfg(not(feature = "https"))]
-    pub(super) fn configure_http(&self, builder: reqwest::ClientBuilder) -> Result<reqwest::ClientBuilder> {
-        if self.ca.is_some() || self.identity.is_some() {
-            tracing::warn!("ignoring quorate.calls.tls for HTTP calls; enable the `https` feature of quorate-starter");
+    pub(super) fn for_calls(&self) -> Result<ClientBuilder> {
+        if !linked::reqwest_has_tls() {
+            if self.ca.is_some() || self.identity.is_some() {
+                tracing::warn!("HTTP calls over TLS will fail; enable the `https` feature of quorate-starter");
+            }
+            return Ok(http_builder());
         }
-        Ok(builder)
+        if self.ca.is_none() && !*HAS_SYSTEM_CAS {
+            tracing::info!("the system has no CA certificates; for HTTPS, install them or set quorate.calls.tls.ca");
+        }
+        self.add_to(http_builder())
     }
 
-    #[cfg(feature = "https")]
-    pub(crate) fn reqwest_cas(&self) -> Result<Vec<reqwest::Certificate>> {
-        Ok(reqwest::Certificate::from_pem_bundle(self.ca.as_deref().unwrap_or_default())?)
+    /// The CAs replace those of the system.
+    #[cfg(feature = "otlp")]
+    pub(crate) fn for_collector(&self) -> Result<ClientBuilder> {
+        let builder = ClientBuilder::new();
+        self.add_to(if self.ca.is_some() { linked::without_system_cas(builder) } else { builder })
     }
 
-    #[cfg(feature = "https")]
-    pub(crate) fn reqwest_identity(&self) -> Result<Option<reqwest::Identity>> {
-        Ok(self.identity.as_deref().map(reqwest::Identity::from_pem).transpose()?)
+    fn add_to(&self, mut builder: ClientBuilder) -> Result<ClientBuilder> {
+        if let Some(ca) = &self.ca {
+            builder = linked::add_cas(builder, ca)?;
+        }
+        match &self.identity {
+            Some(identity) => linked::add_identity(builder, identity),
+            None => Ok(builder),
+        }
     }
 
     /// The CAs replace those of the system.
@@ -89,18 +101,34 @@ impl ClientTls {
     }
 }
 
-/// Makes ring the process's provider, without which reqwest panics. An application may have installed its own.
+/// Starts a client that trusts the system's CAs, if there are any.
+pub(crate) fn http_builder() -> ClientBuilder {
+    let builder = ClientBuilder::new();
+    if *HAS_SYSTEM_CAS { builder } else { linked::without_system_cas(builder) }
+}
+
+/// Installs a default provider if a client could panic without one, unless the application has installed its own.
+///
+/// rustls cannot choose between our ring and the application's aws-lc, and reqwest never chooses ring automatically.
+#[allow(deprecated, reason = "rustls 0.23.48 and later prefer a provider with post-quantum algorithms")]
 pub(crate) fn install_provider() {
-    #[cfg(feature = "https")]
-    #[allow(deprecated, reason = "rustls 0.23.48 and later prefer a provider with post-quantum algorithms")]
-    drop(rustls::crypto::ring::default_provider().install_default());
+    let ring = || linked::reqwest_has_tls().then(rustls::crypto::ring::default_provider);
+    if let Some(provider) = linked::aws_lc().or_else(ring) {
+        drop(provider.install_default());
+    }
+}
+
+/// Explains the panic of `install_default().expect(..)`, whose message only lists the installed provider's algorithms.
+pub(crate) fn explain_late_provider(panic: &(dyn Any + Send)) {
+    if panic.downcast_ref::<String>().is_some_and(|message| message.contains("CryptoProvider {")) {
+        report_failure("rustls already has a default provider; call `install_default` before `Starter::new`");
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
 #[error("cannot call over TLS; enable the `https` feature of quorate-starter")]
 struct MissingFeature(#[source] reqwest_middleware::Error);
 
-/// Checks the error rather than the feature, because an application can also enable TLS in reqwest directly.
 pub(super) fn explain_missing_feature(error: reqwest_middleware::Error) -> reqwest_middleware::Error {
     if quorate_common::error_chain(&error).contains("scheme is not http") {
         return reqwest_middleware::Error::middleware(MissingFeature(error));

@@ -4,14 +4,21 @@
 use std::{path::PathBuf, sync::LazyLock};
 
 use axum::http::Uri;
+use opentelemetry::KeyValue;
 use opentelemetry_otlp::{ExporterBuildError, Protocol, WithExportConfig, WithHttpConfig, WithTonicConfig};
-use opentelemetry_sdk::{Resource, resource::EnvResourceDetector};
+use opentelemetry_sdk::{Resource, resource::TelemetryResourceDetector};
 use quorate_common::otel::{Off, Variables, unsupported};
 use quorate_recipes::task::describe;
 use tonic::transport::ClientTlsConfig;
 
 use super::{Warnings, variable};
-use crate::{Result, calls::tls::ClientTls};
+use crate::{
+    Result,
+    calls::{
+        linked::reqwest_has_tls,
+        tls::{ClientTls, http_builder},
+    },
+};
 
 /// How to reach the collector.
 pub(super) enum Transport {
@@ -28,12 +35,12 @@ impl Grpc {
     }
 }
 
-/// Has its own client if it uses TLS.
-pub(super) struct Http(Option<reqwest::blocking::Client>);
+/// Has its own client, because the exporter's would depend on the application's features and on the system's CAs.
+pub(super) struct Http(reqwest::blocking::Client);
 
 impl Http {
     pub(super) fn apply<B: WithHttpConfig + WithExportConfig>(self, builder: B) -> B {
-        self.0.into_iter().fold(builder.with_protocol(Protocol::HttpBinary), B::with_http_client)
+        builder.with_protocol(Protocol::HttpBinary).with_http_client(self.0)
     }
 }
 
@@ -96,7 +103,7 @@ fn transport(variables: &Variables<impl Fn(&str) -> Option<String>>, warnings: &
     };
     let tls = has_tls.then(|| read_tls(variables)).transpose()?;
     Ok(match is_http {
-        true => Transport::Http(Http(tls.map(|tls| https_client(&tls, variables)).transpose()?)),
+        true => Transport::Http(Http(http_client(tls.as_ref(), variables)?)),
         false => Transport::Grpc(Grpc(tls.map(|tls| tls.for_grpc()))),
     })
 }
@@ -110,28 +117,22 @@ fn read_tls(variables: &Variables<impl Fn(&str) -> Option<String>>) -> Result<Cl
     })
 }
 
-#[cfg(feature = "https")]
-fn https_client(
-    tls: &ClientTls,
+fn http_client(
+    tls: Option<&ClientTls>,
     variables: &Variables<impl Fn(&str) -> Option<String>>,
 ) -> Result<reqwest::blocking::Client> {
-    use reqwest::blocking::{Client, ClientBuilder};
-
+    if tls.is_some() && !reqwest_has_tls() {
+        return Err("http/protobuf over TLS needs the `https` feature of quorate-starter; enable it, or set \
+                    OTEL_EXPORTER_OTLP_PROTOCOL=grpc"
+            .into());
+    }
     let timeout = variables.of_exporter("TIMEOUT").and_then(|(_, ms)| ms.parse().ok());
     let timeout =
         timeout.map_or(opentelemetry_otlp::OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT, std::time::Duration::from_millis);
-    let cas = tls.reqwest_cas()?;
-    let builder = if cas.is_empty() { Client::builder() } else { Client::builder().tls_certs_only(cas) };
-    let builder = tls.reqwest_identity()?.into_iter().fold(builder.timeout(timeout), ClientBuilder::identity);
+    let builder = tls.map_or_else(|| Ok(http_builder()), ClientTls::for_collector)?;
+    let builder = reqwest::blocking::ClientBuilder::from(builder).timeout(timeout);
     // Building a blocking client panics inside a runtime.
     Ok(std::thread::spawn(|| builder.build()).join().map_err(|_| "cannot create the exporter's HTTP client")??)
-}
-
-#[cfg(not(feature = "https"))]
-fn https_client(_: &ClientTls, _: &Variables<impl Fn(&str) -> Option<String>>) -> Result<reqwest::blocking::Client> {
-    Err("http/protobuf over TLS needs the `https` feature of quorate-starter; enable it, or set \
-         OTEL_EXPORTER_OTLP_PROTOCOL=grpc"
-        .into())
 }
 
 /// OTEL_RESOURCE_ATTRIBUTES overrides the service's name, and OTEL_SERVICE_NAME overrides both.
@@ -139,10 +140,16 @@ fn https_client(_: &ClientTls, _: &Variables<impl Fn(&str) -> Option<String>>) -
 /// Without an instance id, a backend would merge the metrics of all replicas into one series.
 pub(super) fn resource(service: &str) -> Resource {
     static INSTANCE: LazyLock<String> = LazyLock::new(|| uuid::Uuid::new_v4().to_string());
-    let resource = Resource::builder()
+    let resource = Resource::builder_empty()
+        .with_detector(Box::new(TelemetryResourceDetector))
         .with_service_name(service.to_owned())
-        .with_attribute(opentelemetry::KeyValue::new("service.instance.id", INSTANCE.as_str()))
-        .with_detector(Box::new(EnvResourceDetector::new()));
+        .with_attribute(KeyValue::new("service.instance.id", INSTANCE.as_str()))
+        .with_attributes(
+            Variables::for_traces(variable)
+                .resource_attributes()
+                .into_iter()
+                .map(|(key, value)| KeyValue::new(key, value)),
+        );
     match variable("OTEL_SERVICE_NAME") {
         Some(name) => resource.with_service_name(name).build(),
         None => resource.build(),

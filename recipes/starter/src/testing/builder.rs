@@ -85,7 +85,7 @@ impl TestServiceBuilder {
     {
         crate::calls::tls::install_provider();
         let namespace = self.prepare_namespace().await?;
-        let http = reqwest::Client::builder().no_proxy().build().map_err(io::Error::other)?;
+        let http = crate::calls::tls::http_builder().no_proxy().build().map_err(io::Error::other)?;
         let stop = CancellationToken::new();
         let (started, receiver) = oneshot::channel();
         let overrides = self.overrides.clone();
