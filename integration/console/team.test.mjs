@@ -107,6 +107,20 @@ test('a team can measure its own subtree, although it may not read the root', as
   await expectText(page.getByRole('table', { name: 'Largest subtrees' }), '/services/web/leading');
 });
 
+test('a team that may not list sessions gets no link to them', async (t) => {
+  const page = await open(t, 'locks?at=/locks/web/deploy');
+  const links = page.locator('a[href^="#/sessions"], a[href^="#/load"]');
+  await page.locator('main a[href^="#/sessions"]').first().waitFor();
+  const holder = await page.locator('main a[href^="#/sessions"]').first().innerText();
+
+  await applyPolicy(POLICY.replace(', "sessions"', ''));
+  t.after(() => applyPolicy(POLICY));
+
+  await eventually(async () => assert.equal(await links.count(), 0));
+  assert.ok((await page.locator('main').innerText()).includes(holder));
+  await checkAppearance(page, 'team-without-sessions');
+});
+
 test("a leader's role is shown once, next to its other tags", async (t) => {
   const page = await open(t, 'services?at=web');
   const details = page.getByRole('rowheader', { name: 'leading' }).locator('small');

@@ -178,7 +178,8 @@ async fn a_withdrawn_permission_hides_cached_reports() {
     for route in routes {
         get(&http, route).await;
     }
-    assert_eq!(get(&http, "overview").await["counts"]["locks"], 2);
+    let overview = get(&http, "overview").await;
+    assert_eq!((&overview["counts"]["locks"], &overview["may_list_sessions"]), (&json!(2), &json!(true)));
 
     client.admin().finish_upgrade().await.unwrap();
     let policy = "mode = \"on\"\n[readers]\nwho = [\"local\"]\nread = [\"/locks\"]\nensemble = [\"access\"]\n";
@@ -187,7 +188,11 @@ async fn a_withdrawn_permission_hides_cached_reports() {
     let overview = eventually("the policy applies", async || {
         Some(get(&http, "overview").await).filter(|overview| overview["counts"]["locks"] == 1)
     });
-    assert_eq!(overview.await["unchecked"].as_array().unwrap().len(), 4);
+    let overview = overview.await;
+    assert_eq!(overview["unchecked"].as_array().unwrap().len(), 4);
+    assert_eq!(overview["may_list_sessions"], false);
+    // A denial is not a problem.
+    assert!(overview["problems"].as_array().unwrap().iter().all(|problem| problem["area"] == "ensemble"), "{overview}");
     for route in routes {
         assert_eq!(http.get(&format!("/api/v1/{route}")).await.code(), "forbidden", "{route}");
     }

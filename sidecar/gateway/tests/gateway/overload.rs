@@ -86,6 +86,18 @@ async fn oversized_view_is_rejected_until_its_data_is_deleted() {
 }
 
 #[tokio::test]
+async fn area_that_fails_to_load_is_a_problem_in_the_overview() {
+    let h = start().await;
+    h.client().await.set("/services/a/x", "x".repeat(700_000)).or_create().await.unwrap();
+
+    let overview = h.http(1).get("/api/v1/overview").await.ok();
+
+    let problem = overview["problems"].as_array().unwrap().iter().find(|problem| problem["area"] == "services");
+    assert!(problem.is_some_and(|problem| problem["what"].as_str().unwrap().contains("for one view")), "{overview}");
+    assert_eq!(overview["unchecked"][0]["area"], "services");
+}
+
+#[tokio::test]
 async fn response_that_escaping_makes_too_large_can_be_read_in_pages() {
     let h = start().await;
     let client = h.client().await;

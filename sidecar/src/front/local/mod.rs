@@ -303,7 +303,13 @@ impl Host {
     /// Returns the response of `/api/v1/status`.
     #[must_use]
     pub fn status_for(&self, principal: &Principal) -> StatusReport {
-        self.source().report(self.0.context.access.allows(principal.requester(), Right::Sessions))
+        self.source().report(self.may_list_sessions(principal))
+    }
+
+    /// Returns whether a caller may list sessions. A denial is not audited.
+    #[must_use]
+    pub fn may_list_sessions(&self, principal: &Principal) -> bool {
+        self.0.context.access.allows(principal.requester(), Right::Sessions)
     }
 
     /// Returns the response of `/api/v1/sessions`.

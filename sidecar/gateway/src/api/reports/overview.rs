@@ -26,6 +26,8 @@ pub(super) struct NoParameters {}
 pub(super) struct Overview {
     /// The caller, as the audit log names it.
     identity: String,
+    /// Whether the caller may list sessions and their load.
+    may_list_sessions: bool,
     clock_ms: i64,
     stale_ms: u128,
     version: String,
@@ -93,12 +95,23 @@ pub(super) async fn overview(
         views.read::<LockList>(&principal, "", Blocking::NONE),
     );
     let status = status?;
-    let settings = report(&settings);
-    let jobs = report(&jobs);
-    let locks = report(&locks);
+    let mut findings = Findings::default();
+    findings.add(Area::Ensemble, Ok(ensemble::problems(&[("this address".into(), Ok(status.clone()))], &[])));
+    // A denial is normal for a team, but any other error is a problem.
+    let mut reason = |area, error: ApiError| {
+        if error.code() != "forbidden" {
+            let problem = Problem::from(Unchecked { area, reason: error.to_string() });
+            findings.problems.push(Problem { next: "`quorate check` reads them directly".into(), ..problem });
+        }
+        error.to_string()
+    };
+    let settings = report(&settings).map_err(|error| reason(Area::Settings, error));
+    let jobs = report(&jobs).map_err(|error| reason(Area::Jobs, error));
+    let locks = report(&locks).map_err(|error| reason(Area::Locks, error));
     let is_job_list_partial = jobs.as_ref().is_ok_and(|found| found.is_partial);
     let jobs = jobs.map(|found| &found.jobs);
-    let catalog = catalog.as_ref().map(|catalog| &catalog.value.services).map_err(ToString::to_string);
+    let catalog = catalog.as_ref().map(|catalog| &catalog.value.services);
+    let catalog = catalog.map_err(|error| reason(Area::Services, error.clone()));
     let counts = Counts {
         nodes: status.znodes,
         sessions: status.sessions,
@@ -109,8 +122,6 @@ pub(super) async fn overview(
         applications: settings.as_ref().ok().map(|settings| settings.applications.len()),
     };
 
-    let mut findings = Findings::default();
-    findings.add(Area::Ensemble, Ok(ensemble::problems(&[("this address".into(), Ok(status.clone()))], &[])));
     findings.add_applications(settings, jobs, catalog, locks);
     if ensemble::is_observer(&status) {
         let reason = "an observer does not know the state of the members; open the console of a member";
@@ -132,6 +143,7 @@ pub(super) async fn overview(
 
     Ok(axum::Json(Overview {
         identity: principal.to_string(),
+        may_list_sessions: gateway.host().may_list_sessions(&principal),
         clock_ms: unix_ms(status.clock),
         stale_ms: gateway.host().stale_for().as_millis(),
         ensemble_id: format!("{:#018x}", status.ensemble_id.unwrap_or(0)),

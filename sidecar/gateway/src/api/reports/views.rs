@@ -88,8 +88,8 @@ impl<T> PartialEq for Reading<T> {
 }
 
 /// Returns the report that was read from a view, or why there is none.
-pub(crate) fn report<T>(view: &Result<Arc<Snapshot<Reading<T>>>, ApiError>) -> Result<&T, String> {
-    view.as_ref().map_err(ToString::to_string)?.value.get().map_err(|error| error.to_string())
+pub(crate) fn report<T>(view: &Result<Arc<Snapshot<Reading<T>>>, ApiError>) -> Result<&T, ApiError> {
+    view.as_ref().map_err(Clone::clone)?.value.get()
 }
 
 /// The view of a report.

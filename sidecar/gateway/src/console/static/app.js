@@ -1,7 +1,7 @@
 // The frame around the pages: navigation, and the loop that keeps the current page up to date.
 
 import { ApiError, get, hasToken, setToken } from './api.js';
-import { badge, href, message, muted, name, pageTitle, toneOf } from './components.js';
+import { badge, href, mayOpen, message, muted, name, pageTitle, setMayListSessions, toneOf } from './components.js';
 import { describeError, focusHeading, openSearch, openSignIn } from './dialogs.js';
 import { h, patch, select } from './dom.js';
 import { duration, escapeInvisible, number, setClock } from './format.js';
@@ -94,6 +94,7 @@ async function load(signal) {
   const loadingOverview = get('overview', {}, signal).then((/** @type {Overview} */ latest) => {
     overview = latest;
     setClock(latest.clock_ms);
+    setMayListSessions(latest.may_list_sessions);
     recordSample(latest);
     return latest;
   });
@@ -213,9 +214,11 @@ function sidebar() {
     h(
       'nav',
       { 'aria-label': 'Pages' },
-      [...PAGES].map(([page, { label, count }]) =>
-        h('a', { href: href(page), 'aria-current': page === shown.page && 'page' }, label, indicator(page, count)),
-      ),
+      [...PAGES]
+        .filter(([page]) => mayOpen(page))
+        .map(([page, { label, count }]) =>
+          h('a', { href: href(page), 'aria-current': page === shown.page && 'page' }, label, indicator(page, count)),
+        ),
     ),
     h(
       'div.account',

@@ -42,15 +42,27 @@ export function name(text) {
   );
 }
 
+let mayListSessions = true;
+
+/** @param {boolean} isAllowed */
+export function setMayListSessions(isAllowed) {
+  mayListSessions = isAllowed;
+}
+
+/** @param {string} page */
+export function mayOpen(page) {
+  return mayListSessions || (page !== 'sessions' && page !== 'load');
+}
+
 /**
- * Links to one lock, session, service, job, application or node.
+ * Links to one lock, session, service, job, application or node, unless the caller may not open its page.
  *
  * @param {string} page
  * @param {string} at
  * @param {string} [text]
  */
 export function link(page, at, text = at) {
-  return h('a', { href: href(page, { at }) }, name(text));
+  return mayOpen(page) ? h('a', { href: href(page, { at }) }, name(text)) : name(text);
 }
 
 /** @param {...Child} content */

@@ -252,6 +252,7 @@ export type Overview = {
   identity: string;
   leader: number | null;
   may_fail: number | null;
+  may_list_sessions: boolean;
   member: number | null;
   members: Array<Member>;
   problem_count: number;
