@@ -34,6 +34,20 @@ def confine_registration(body: dict[str, Any]) -> None:
                 target[field] = f"127.0.0.1:{CHECK_PORT}"
 
 
+def close_enums(value: Any) -> None:
+    if isinstance(value, dict):
+        if "x-extensible-enum" in value:
+            value["enum"] = value.pop("x-extensible-enum")
+        for child in value.values():
+            close_enums(child)
+
+
+@schemathesis.hook  # type: ignore[untyped-decorator]
+def before_load_schema(context: schemathesis.HookContext, raw_schema: dict[str, Any]) -> None:
+    """A server sends only the values that its own document lists. The comparison with released documents relies on that."""
+    close_enums(raw_schema)
+
+
 @schemathesis.hook  # type: ignore[untyped-decorator]
 def before_call(context: schemathesis.HookContext, case: schemathesis.Case, kwargs: dict[str, Any]) -> None:
     if case.query and "index" in case.query:

@@ -14,6 +14,8 @@ async fn the_document_has_no_construct_that_breaks_generators() {
     let h = Harness::start(1).await;
     let document = h.http(1).get("/api/v1/openapi.json").await.ok();
     assert_eq!(document["components"]["schemas"]["Lease"]["properties"]["token"]["format"], "int64");
+    let outcome = &document["components"]["schemas"]["Job"]["properties"]["runs"]["items"]["properties"]["outcome"];
+    assert!(outcome["enum"].is_null() && outcome["x-extensible-enum"].is_array(), "a closed enum: {outcome}");
 
     let mut unvisited = vec![&document];
     while let Some(value) = unvisited.pop() {

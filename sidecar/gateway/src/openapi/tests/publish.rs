@@ -38,6 +38,8 @@ pub(super) fn document(mut api: Api) -> Value {
     for schema in definitions.values_mut() {
         remove_null_from_omitted_fields(schema);
     }
+    let response_components: Vec<_> =
+        COMPONENTS.iter().filter(|(rust_name, _)| definitions.contains_key(*rust_name)).collect();
     for (name, mut schema) in api.requests.take_definitions(false) {
         remove_annotations(&mut schema);
         assert!(definitions.insert(name.clone(), schema).is_none(), "a request and a response are both named {name}");
@@ -47,7 +49,28 @@ pub(super) fn document(mut api: Api) -> Value {
         document["components"]["schemas"][name] = definitions[rust_name].clone();
     }
     publish(&mut document, &definitions);
+    for (_, name) in response_components {
+        open_enums(&mut document["components"]["schemas"][name]);
+    }
+    for path in document["paths"].as_object_mut().unwrap().values_mut() {
+        for operation in path.as_object_mut().unwrap().values_mut() {
+            open_enums(&mut operation["responses"]);
+        }
+    }
     document
+}
+
+/// Generated clients reject a whole response for one value that an `enum` does not list, so responses have plain strings.
+fn open_enums(value: &mut Value) {
+    let Some(keywords) = value.as_object_mut() else { return };
+    keywords.values_mut().for_each(open_enums);
+    let Some(values) = keywords.remove("enum") else { return };
+    // Generators ignore the extension, but copy the description.
+    let names: Vec<_> = values.as_array().unwrap().iter().filter_map(Value::as_str).collect();
+    let own = value["description"].as_str().unwrap_or_default();
+    let description = format!("{own} One of `{}`, or a value that a later version adds.", names.join("`, `"));
+    value["description"] = description.trim_start().into();
+    value["x-extensible-enum"] = values;
 }
 
 /// serde omits such a field instead of writing null.
