@@ -4,8 +4,9 @@
     matrix.py QUORATE [BUILD...]
 
 QUORATE is the binary. A build is a list of the application's features, such as `aws-lc,https` or `none`. By default,
-all builds run. QUORATE_SOURCE names another checkout to test, such as a release, and PORT_BASE the first of 100 ports.
-The application reaches only servers that this script starts. It needs Linux with user namespaces.
+all builds run. QUORATE_SOURCE names another checkout to test, such as a release, and PORT_BASE is that of `quorate dev`.
+The application reaches only servers that this script starts. It needs Linux with user namespaces, and
+OpenSSL's headers for the build `native-tls`.
 """
 
 import contextlib
