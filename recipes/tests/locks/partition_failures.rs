@@ -1,6 +1,6 @@
 //! Partitions end up on replicas that can process them.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use quorate::{Client, ClientBuilder};
@@ -49,13 +49,6 @@ impl Replica {
         };
         let result = partitions.try_run(self.shutdown.clone(), work).await;
         assert!(result.is_ok() || self.client.shutdown_token().is_cancelled(), "{result:?}");
-    }
-
-    /// Ends the session without any cleanup, as crash detection does.
-    async fn crash(self, ensemble: &TestEnsemble) {
-        let session = self.client.session().unwrap().id();
-        self.client.abandon();
-        ensemble.expire_session(session.0).await.unwrap();
     }
 
     fn working(&self) -> usize {
@@ -166,17 +159,18 @@ async fn restarted_replica_takes_no_share_until_its_crashed_process_has_left() {
 
 #[tokio::test]
 async fn repeated_crashes_delay_only_the_partitions_that_were_affected_twice() {
-    let ensemble = patient_ensemble(1).await;
+    // The sessions must time out, because an expiry on request is not a crash. This tick limits them to 5 s.
+    let ensemble = TestEnsemble::builder().members(1).tick(Duration::from_millis(250)).start().await.unwrap();
     let mut replicas = Vec::new();
     for _ in NAMES {
         replicas.push(Replica::start(&ensemble, "").await);
     }
     eventually("each replica has a share", async || replicas.iter().all(|replica| replica.working() == 1)).await;
 
-    replicas.pop().unwrap().crash(&ensemble).await;
+    replicas.pop().unwrap().client.abandon();
     settles_at(&replicas, 6).await;
     let successor = replicas.iter().position(|replica| replica.working() == 2).unwrap();
-    replicas.remove(successor).crash(&ensemble).await;
+    replicas.remove(successor).client.abandon();
 
     settles_at(&replicas, 5).await;
 }
