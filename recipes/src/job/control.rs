@@ -1,8 +1,9 @@
-//! Runs, pauses and resumes a job from any client.
+//! Runs, pauses, resumes and resets a job from any client.
 
 use std::{pin::pin, time::Duration};
 
 use futures_util::StreamExt;
+use jiff::Timestamp;
 use quorate::{
     Client, DataEvent, Node, Release, TxnOp,
     internal::{Action, audit_failure, audited},
@@ -12,10 +13,10 @@ use uuid::Uuid;
 use super::{
     history,
     markers::{PAUSED, Pause, REQUESTS, RESUMED, UNCLAIMED, claimed_by},
-    record::{Outcome, Record, RunRecord},
+    record::{Outcome, Record, RunRecord, is_ahead},
 };
 use crate::{
-    Error, FencingToken, Result, paths,
+    Error, FencingToken, Mutex, Result, paths,
     queue::{Label, WaitQueue},
     retry::{check_lease_wait, next_state, retry_through_outages},
 };
@@ -23,7 +24,8 @@ use crate::{
 /// How often a run's replica is checked. If the only replica crashes, nothing changes the record.
 const LOSS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs, pauses and resumes a job. The caller needs write access to the job's path, but does not have to run the job.
+/// Runs, pauses, resumes and resets a job. The caller needs write access to the job's path, but does not have to run
+/// the job.
 ///
 /// Replicas of versions before 0.4.0 ignore requests and pauses.
 ///
@@ -210,6 +212,50 @@ impl JobControl {
             },
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Makes the job run from its next due time, if a clock that was ahead has left its last due time, its creation or
+    /// its last resume in the future. **Due times that ran too early then run again.** The history and a pause remain.
+    ///
+    /// This waits for a run in progress. It returns `false` and changes nothing unless that time is more than a minute
+    /// ahead of both the local clock and the ensemble's. Replicas notice a reset within 20 s, or before version 0.6.0
+    /// when they restart.
+    ///
+    /// ```no_run
+    /// # async fn example(report: quorate_recipes::job::JobControl) -> anyhow::Result<()> {
+    /// if report.reset().await? {
+    ///     println!("the job had stopped, and runs again");
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Returns an error if there is no such job, or a request fails.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the job may or may not be reset. The call can be retried.
+    pub async fn reset(&self) -> Result<bool, ControlError> {
+        let client = self.queue.client();
+        let path = self.queue.path();
+        if !self.exists().await? {
+            return Err(ControlError::NotFound { path: path.to_owned() });
+        }
+        let held = Mutex::new(client, path)?.lock().await?;
+        let node = client.get(path).await?;
+        let mut record = Record::parse(&node);
+        // Rewriting the record reveals the ensemble's time. The later clock decides, so one that is behind repeats no run.
+        let written = held.fenced().set(path, node.data).await?;
+        let now = Timestamp::from_millisecond(written.mtime_ms).unwrap_or_default().max(Timestamp::now());
+        let mut ops = Vec::new();
+        if Pause::read(&self.queue).await?.resumed.is_some_and(|resumed| is_ahead(resumed, now)) {
+            ops.push(TxnOp::delete(self.queue.child(RESUMED)));
+        } else if !is_ahead(record.taken(), now) {
+            return Ok(false);
+        }
+        record.set_taken(now);
+        ops.push(TxnOp::set(path, record.to_json()));
+        held.fenced().transact(ops).await?;
+        Ok(true)
     }
 
     /// Audits an action on a job that does not exist, and returns its error.

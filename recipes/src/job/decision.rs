@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     Missed, Settings,
     markers::{self, Pause},
-    record::{Finished, Outcome, Record, timestamp},
+    record::{Finished, Outcome, Record, is_ahead, timestamp},
     schedule::Schedule,
 };
 use crate::{Error, Hold, Result, paths::or_exists, process, retry::retry_through_outages};
@@ -28,6 +28,8 @@ pub(super) enum Decision {
     Taken(Timestamp),
     /// The local clock is ahead of the ensemble's: check again after this delay.
     Early(Duration),
+    /// Due times are taken or paused up to a time in the future: check again until that changes.
+    Ahead,
 }
 
 /// A run that this replica has decided to start.
@@ -101,7 +103,8 @@ impl Settings {
         }
         // A failed `until_done` run leaves its due time open for other replicas, but not for this one.
         let taken = record.taken().max(known);
-        let Some(next) = self.schedule.next(taken).filter(|next| *next <= self.now()) else {
+        let Some(next) = self.schedule.next(taken).filter(|next| *next <= self.now() || is_ahead(taken, self.now()))
+        else {
             return Ok(Decision::Taken(taken));
         };
         let ensemble_time = self.ensemble_time(held, &record).await?;
@@ -110,6 +113,13 @@ impl Settings {
         // Read after the time, so that no due time after the start of a pause can run.
         let pause = self.pause().await?;
         let missed_after = taken.max(pause.resumed.unwrap_or(taken));
+        if is_ahead(missed_after, now) {
+            tracing::warn!(
+                path, until = %missed_after, %now,
+                "job waits for a time in the future; check the clocks, and run `quorate job reset` if one was ahead"
+            );
+            return Ok(Decision::Ahead);
+        }
         match self.schedule.latest(taken, now) {
             None => {
                 let wait = Duration::try_from(next.duration_since(now)).unwrap_or_default();

@@ -15,7 +15,7 @@ use quorate::{Client, Node};
 use super::{
     history,
     markers::Pause,
-    record::{Record, RunRecord, system_time, timestamp},
+    record::{Record, RunRecord, is_ahead, system_time, timestamp},
     schedule::{Schedule, Spec},
 };
 use crate::{
@@ -114,6 +114,13 @@ impl JobInfo {
     #[doc(hidden)]
     pub fn first_pending(&self) -> Option<SystemTime> {
         self.schedule.as_ref()?.next(self.taken).map(system_time)
+    }
+
+    /// Returns the time up to which the job does not run, if a clock that was ahead has put it in the future.
+    #[doc(hidden)]
+    pub fn blocked_until(&self, now: SystemTime) -> Option<SystemTime> {
+        self.first_pending()?;
+        is_ahead(self.taken, timestamp(now)).then(|| system_time(self.taken))
     }
 }
 

@@ -33,13 +33,15 @@
 //! recorded after a successful run instead, and other replicas retry one that did not succeed.
 //!
 //! **Replica clocks may differ.** A job is due when both the replica's clock and the clock of the ensemble's leader
-//! have reached the due time.
+//! have reached the due time. If both were ahead and are corrected, the job logs a warning and waits until its last due
+//! time has passed, unless it is [reset](JobControl::reset).
 //!
-//! **Runs never overlap.** Due times that pass during a run are skipped with a warning. A run that hangs therefore
-//! stops the job on all replicas, unless it has a [time limit](JobBuilder::run_within).
+//! **Each run holds the job's lock.** Due times that pass during a run are skipped with a warning. A run that hangs
+//! therefore stops the job on all replicas, unless it has a [time limit](JobBuilder::run_within).
 //!
-//! **If a run loses its lock**, its future is dropped at its current await point. Send the run's
-//! [fencing token](crate::fence) with every write to another system.
+//! **If a run loses its lock**, its future is dropped at its current await point. As with any lock, two runs can
+//! overlap if an operator evicts the first one, or if its process is paused or it blocks its thread when it loses the
+//! lock. Send the run's [fencing token](crate::fence) with every write to another system.
 //!
 //! **Changing the schedule does not cause an extra run.** A new schedule applies from the time that a replica starts
 //! with it, or receives it through [live settings](JobBuilder::live).
@@ -291,8 +293,8 @@ impl JobBuilder {
     /// Retries a failed, stopped or lost run, once on each of the other replicas, until one succeeds or the next due time
     /// arrives.
     ///
-    /// The code may then run several times for one due time, but never concurrently. A replica does not retry its own
-    /// run unless it restarts, so retries need at least two replicas.
+    /// The code may then run several times for one due time. A retry can overlap a run that has [lost its lock](self). A
+    /// replica does not retry its own run unless it restarts, so retries need at least two replicas.
     pub fn until_done(mut self) -> Self {
         self.until_done = true;
         self

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use quorate::Node;
 use serde::{Deserialize, Deserializer, Serialize, de::DeserializeOwned};
 
@@ -14,6 +14,8 @@ use crate::FencingToken;
 
 const RUNS_MAX: usize = 10;
 const ERROR_BYTES_MAX: usize = 1024;
+/// Clocks that differ by less than this only delay a job.
+const SKEW_MAX: SignedDuration = SignedDuration::from_mins(1);
 
 /// A past or current run of a job; returned by [`Job::history`](super::Job::history).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -181,9 +183,13 @@ impl Record {
 
     /// Marks all due times of `schedule` up to `due` as taken.
     pub(super) fn take_up_to(&mut self, due: Timestamp, schedule: &Schedule) {
+        self.set_taken(due);
+        self.schedule = Some(schedule.spec().clone());
+    }
+
+    pub(super) fn set_taken(&mut self, due: Timestamp) {
         self.due = Some(due.to_string());
         self.begun = None;
-        self.schedule = Some(schedule.spec().clone());
     }
 
     /// Whether an `until_done` run for this due time has started but not yet succeeded.
@@ -274,6 +280,11 @@ impl StoredRun {
             is_requested: self.requested,
         })
     }
+}
+
+/// Whether a time that should have passed is so far in the future that a clock is wrong, or was.
+pub(super) fn is_ahead(stored: Timestamp, now: Timestamp) -> bool {
+    stored.duration_since(now) > SKEW_MAX
 }
 
 /// Times before the Unix epoch become the epoch.

@@ -21,7 +21,7 @@ use super::{
     Job, Settings,
     decision::{Decision, Plan, Start},
     history, listing, markers,
-    record::{Finished, Outcome, Record, system_time},
+    record::{Finished, Outcome, Record, is_ahead, system_time},
     schedule::Spec,
     state::{CLOCK_CHECK_INTERVAL, Entry, State},
 };
@@ -324,13 +324,13 @@ impl Settings {
         }
     }
 
-    /// Sleeps until the next due time by the local clock, and for `early_by` if that clock is ahead of the ensemble's.
+    /// Sleeps for `early_by`, and then until the next due time by the local clock, or until `taken` is in its future.
     async fn until_due_after(&self, taken: Timestamp, early_by: Duration) {
         if !early_by.is_zero() {
             self.queue.client().sleep(early_by).await;
         }
         let Some(due) = self.schedule.next(taken) else { return pending().await };
-        loop {
+        while !is_ahead(taken, self.now()) {
             match Duration::try_from(due.duration_since(self.now())) {
                 Ok(left) if !left.is_zero() => self.queue.client().sleep(left.min(CLOCK_CHECK_INTERVAL)).await,
                 _ => return,

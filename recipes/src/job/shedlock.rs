@@ -12,7 +12,7 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use quorate::{Client, TxnOp};
 
-use super::record::{Record, timestamp};
+use super::record::{Record, is_ahead, timestamp};
 use crate::{Result, paths::or_exists, retry::retry_through_outages};
 
 /// The ShedLock lock of one job.
@@ -42,9 +42,9 @@ impl ShedLock {
         now: Timestamp,
     ) -> Result<Option<LockWrite>> {
         let (data, version) = self.read(client).await?;
-        let is_available = match record.last_run().filter(|_| is_ours(&data, record)) {
-            // Compares due times, because the clocks of Rust replicas may differ.
-            Some(last) => timestamp(last.due) == due || after(timestamp(last.due), self.at_least) <= due,
+        let is_available = match record.last_run().filter(|_| is_ours(&data, record)).map(|run| timestamp(run.due)) {
+            // Compares due times, because the clocks of Rust replicas may differ. After a reset, the last is in the future.
+            Some(last) => last == due || after(last, self.at_least) <= due || is_ahead(last, now),
             // If the lock was still held at the due time, Java has run the job, even if the lock has expired since.
             None => expiry(&data).is_some_and(|until| until < due),
         };

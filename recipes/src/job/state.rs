@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use super::decision::Decision;
 
 /// How often the wall clock is checked. Timers stop while the machine is suspended, and the clock can be adjusted.
-pub(super) const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+pub(super) const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const SHORTEST_DELAY: Duration = Duration::from_millis(1);
 
 /// The state of one replica's loop.
@@ -18,7 +18,7 @@ const SHORTEST_DELAY: Duration = Duration::from_millis(1);
 pub(super) struct State {
     /// This replica has handled all due times up to this one. The record can be behind it, if they are left to others.
     known: Timestamp,
-    /// How long to wait for the ensemble's clock.
+    /// How long to wait before the clocks are compared again.
     early_by: Option<Duration>,
     /// A request or a run that may be lost does not wait for the next due time.
     is_urgent: bool,
@@ -80,6 +80,11 @@ impl State {
             _ if is_outdated => return Decision::Taken(self.known),
             Decision::Taken(until) => self.known = until,
             Decision::Early(wait) => self.early_by = Some(wait.clamp(SHORTEST_DELAY, CLOCK_CHECK_INTERVAL)),
+            Decision::Ahead => {
+                // Only the record counts from now on, because an operator may reset it.
+                self.known = Timestamp::UNIX_EPOCH;
+                self.early_by = Some(CLOCK_CHECK_INTERVAL);
+            }
             Decision::Run(_) => {}
         }
         decision
@@ -162,6 +167,15 @@ mod tests {
             state.decided(Decision::Early(wait), false);
             assert_eq!(state.begin_wait(), Some(limit));
         }
+    }
+
+    #[test]
+    fn time_in_the_future_is_forgotten_and_checked_again_after_a_delay() {
+        let mut state = idle();
+
+        state.decided(Decision::Ahead, false);
+
+        assert_eq!((state.begin_wait(), state.known()), (Some(CLOCK_CHECK_INTERVAL), Timestamp::UNIX_EPOCH));
     }
 
     #[test]

@@ -133,3 +133,49 @@ async fn a_live_schedule_follows_valid_changes_without_extra_runs() {
     assert!(replica.next_run().await > changed);
     replica.stop().await;
 }
+
+#[tokio::test]
+async fn a_job_that_ran_in_the_future_warns_and_runs_again_after_a_reset() {
+    logs::capture();
+    let (_ensemble, client, _) = start().await;
+    let path = "/ran-in-the-future";
+    let due = "2999-01-01T00:00:00.000Z";
+    let runs = serde_json::json!([{"due": due, "by": "a[1]", "token": 5, "outcome": "succeeded"}]);
+    let record = serde_json::json!({"v": 1, "due": due, "schedule": {"every_ms": 100}, "shedlock": due, "runs": runs});
+    client.create(path).data(record.to_string()).await.unwrap();
+    client.create("/shedlock").data(due).await.unwrap();
+    let job = Job::builder(&client, path).every(Duration::from_millis(100));
+    let mut replica = Replica::start(job.shedlock("/shedlock", PATIENCE, Duration::ZERO), Code::Succeeds);
+    eventually("the warning", async || logs::count(&[path, "quorate job reset"]) > 0).await;
+    assert!(replica.runs.is_empty());
+    let control = JobControl::new(&client, path).unwrap();
+    let before = SystemTime::now();
+
+    assert!(control.reset().await.unwrap());
+
+    assert!(replica.next_run().await > before);
+    assert!(!control.reset().await.unwrap());
+    replica.stop().await;
+}
+
+#[tokio::test]
+async fn a_clock_that_is_set_back_is_reported_and_repeats_no_due_time() {
+    logs::capture();
+    let (_ensemble, client, _) = start().await;
+    let path = "/set-back";
+    let (set_back, behind) = tokio::sync::watch::channel(Duration::ZERO);
+    let job = Job::builder(&client, path).every(Duration::from_millis(100));
+    let mut replica = Replica::start(job.clock(move || SystemTime::now() - *behind.borrow()), Code::Succeeds);
+    let mut last = replica.next_run().await;
+
+    set_back.send_replace(Duration::from_secs(3_600));
+
+    eventually("the warning", async || logs::count(&[path, "check the clocks"]) > 0).await;
+    assert!(!JobControl::new(&client, path).unwrap().reset().await.unwrap());
+    while let Ok(due) = replica.runs.try_recv() {
+        last = due;
+    }
+    set_back.send_replace(Duration::ZERO);
+    assert!(replica.next_run().await > last);
+    replica.stop().await;
+}

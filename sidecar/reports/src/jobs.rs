@@ -95,7 +95,7 @@ impl Job {
                 running.and_then(|run| stuck(info, run, now, stuck_after)).or_else(|| ignored_pause(info))
             }
             Some(run) => stuck(info, run, now, stuck_after).or_else(|| failing(info)),
-            None => failing(info).or_else(|| overdue(info, now)),
+            None => blocked(info, now).or_else(|| failing(info)).or_else(|| overdue(info, now)),
         };
         let (state, problem) = judged.unzip();
         let state = state.or(info.paused_since.map(|_| "paused"));
@@ -179,6 +179,14 @@ fn overdue(info: &JobInfo, now: SystemTime) -> Judgment {
         shell_word(&info.path)
     );
     Some(("overdue", Problem::warning(Area::Jobs, &info.path, what, next).since(unix_ms(due))))
+}
+
+/// The job skips its due times up to a time in the future.
+fn blocked(info: &JobInfo, now: SystemTime) -> Judgment {
+    let until = humantime::format_rfc3339_seconds(info.blocked_until(now)?);
+    let what = format!("job {} does not run until {until}, because a clock was ahead or this one is behind", info.path);
+    let next = format!("correct the clocks, and run `quorate job reset {}`", shell_word(&info.path));
+    Some(("overdue", Problem::warning(Area::Jobs, &info.path, what, next)))
 }
 
 /// The current run takes far longer than the earlier ones. A job without a successful run has no usual duration.

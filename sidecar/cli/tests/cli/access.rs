@@ -335,6 +335,7 @@ fn no_command_or_route_reads_or_changes_the_state_of_another_team() {
         "job run /jobs/zebra/report",
         "job pause /jobs/zebra/report",
         "job resume /jobs/zebra/report",
+        "job reset /jobs/zebra/report",
         &format!("session show {session}"),
         &format!("session expire {session}"),
         "config show zebra",

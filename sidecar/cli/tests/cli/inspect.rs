@@ -248,6 +248,25 @@ async fn a_paused_job_is_a_problem_only_if_an_old_replica_runs_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_job_whose_last_due_time_is_in_the_future_is_a_problem_until_it_is_reset() {
+    let setup = Setup::start().await;
+    let client = setup.client("jobs").await;
+    let due = "2999-01-01T00:00:00Z";
+    let runs = json!([{"due": due, "by": "a[1]", "token": 5, "outcome": "succeeded"}]);
+    let record = json!({"v": 1, "due": due, "schedule": {"every_ms": 1000}, "runs": runs});
+    client.set("/jobs/a", record.to_string()).or_create().await.unwrap();
+    assert_eq!(setup.json("job show a")["state"], "overdue");
+    assert!(setup.text("check").contains("quorate job reset /jobs/a"));
+    setup.fails("job reset other", 3, "there is no job");
+
+    assert_eq!(setup.json("job reset a")["changed"], true);
+
+    let job = setup.json("job show a");
+    assert_eq!((&job["state"], &job["runs"][0]["token"]), (&json!("idle"), &json!(5)));
+    assert_eq!(setup.json("job reset a")["changed"], false);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_session_is_shown_with_its_identity_and_what_it_owns_until_it_is_expired() {
     let setup = Setup::start().await;
     let builder = Client::builder(setup.ensemble.endpoint(1)).client_name(HOSTILE).auth("digest", &b"ann:secret"[..]);

@@ -1,4 +1,4 @@
-//! `quorate job run`, `pause` and `resume`.
+//! `quorate job run`, `pause`, `resume` and `reset`.
 
 use std::{pin::pin, time::Duration};
 
@@ -64,6 +64,20 @@ impl Target {
             (false, false) => format!("job {path} is not paused"),
         };
         Ok(output::print(self.ensemble.output, json!({"path": path, "paused": paused, "changed": changed}), |_| text)?)
+    }
+
+    pub(super) async fn reset(self) -> Result<(), Failure> {
+        let path = absolute("/jobs", &self.path);
+        let reset = async |client: &Client| {
+            JobControl::new(client, &path).map_err(failure)?.reset().await.map_err(control_failure)
+        };
+        let changed = self.ensemble.with_client(reset).await?;
+        let text = if changed {
+            format!("reset job {path}")
+        } else {
+            format!("job {path} needs no reset by the clock of this machine or of the ensemble's leader")
+        };
+        Ok(output::print(self.ensemble.output, json!({"path": path, "changed": changed}), |_| text)?)
     }
 }
 

@@ -18,7 +18,7 @@ use crate::{
     output::{self, Format},
 };
 
-/// Show, run, pause and resume scheduled jobs
+/// Show, run, pause, resume and reset scheduled jobs
 #[derive(Debug, Subcommand)]
 pub(crate) enum Job {
     List(List),
@@ -28,6 +28,8 @@ pub(crate) enum Job {
     Pause(control::Target),
     /// Resume a paused job from its next due time
     Resume(control::Target),
+    /// Restart a job that a clock that was ahead has stopped; due times that ran too early run again
+    Reset(control::Target),
 }
 
 /// List all jobs with their last and next run, those with a problem first
@@ -61,6 +63,7 @@ impl Job {
             Self::Run(run) => run.run().await,
             Self::Pause(job) => job.set_paused(true).await,
             Self::Resume(job) => job.set_paused(false).await,
+            Self::Reset(job) => job.reset().await,
         }
     }
 }
