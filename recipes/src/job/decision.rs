@@ -118,6 +118,10 @@ impl Settings {
                 path, until = %missed_after, %now,
                 "job waits for a time in the future; check the clocks, and run `quorate job reset` if one was ahead"
             );
+            // Due times before a resume are used up, as during the pause.
+            if let Some(due) = self.schedule.latest(taken, now) {
+                self.skip(held, record, due).await?;
+            }
             return Ok(Decision::Ahead);
         }
         match self.schedule.latest(taken, now) {
