@@ -10,19 +10,21 @@ use crate::config::{key::append, placeholders::escape};
 
 /// Reads a directory as Spring's `configtree:` does. The path of each file is a key, and its content is the literal
 /// value. Also returns the files that it has skipped because they are not text, such as key stores and dangling links.
+/// If the directory `is_optional`, it also skips those that are unreadable or too large, which Spring reads only on demand.
 ///
 /// # Errors
 /// Returns an error if the directory or one of its files cannot be read, or if they exceed a limit.
-pub fn read_tree(directory: &Path) -> Result<(Document, Vec<PathBuf>), FileError> {
+pub fn read_tree(directory: &Path, is_optional: bool) -> Result<(Document, Vec<PathBuf>), FileError> {
     let mut settings = Vec::new();
     let mut skipped = Vec::new();
-    collect(directory, "", &mut settings, &mut skipped)?;
+    collect(directory, "", is_optional, &mut settings, &mut skipped)?;
     Ok((Document { path: directory.to_owned(), on_profile: Vec::new(), settings }, skipped))
 }
 
 fn collect(
     directory: &Path,
     parent: &str,
+    is_optional: bool,
     settings: &mut Vec<FileSetting>,
     skipped: &mut Vec<PathBuf>,
 ) -> Result<(), FileError> {
@@ -39,19 +41,27 @@ fn collect(
             continue;
         }
         if path.is_dir() {
-            collect(&path, &key, settings, skipped)?;
-        } else if path.is_file()
-            && let Some(text) = text::decode(&read_bytes(&path)?)
-        {
-            if text.len() > FILE_BYTES_MAX {
-                return Err(FileError::new(&path, None, "it is too large for a setting; move it out of the directory"));
-            }
-            let line = text.strip_suffix('\n').filter(|line| !line.contains('\n'));
-            let value = line.map_or(&*text, |line| line.strip_suffix('\r').unwrap_or(line));
-            settings.push(FileSetting { key, value: escape(value), line: 0 });
-        } else {
-            skipped.push(path);
+            collect(&path, &key, is_optional, settings, skipped)?;
+            continue;
+        }
+        match read_value(&path) {
+            Ok(Some(value)) => settings.push(FileSetting { key, value, line: 0 }),
+            Err(error) if !is_optional => return Err(error),
+            Ok(None) | Err(_) => skipped.push(path),
         }
     }
     Ok(())
+}
+
+/// Returns `None` if the path is not a text file.
+fn read_value(path: &Path) -> Result<Option<String>, FileError> {
+    if !path.is_file() {
+        return Ok(None);
+    }
+    let Some(text) = text::decode(&read_bytes(path)?) else { return Ok(None) };
+    if text.len() > FILE_BYTES_MAX {
+        return Err(FileError::new(path, None, "it is too large for a setting; move it out of the directory"));
+    }
+    let line = text.strip_suffix('\n').filter(|line| !line.contains('\n'));
+    Ok(Some(escape(line.map_or(&*text, |line| line.strip_suffix('\r').unwrap_or(line)))))
 }

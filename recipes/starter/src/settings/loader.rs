@@ -10,7 +10,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use quorate_recipes::config::files::{self, Document};
+use quorate_recipes::{
+    config::files::{self, Document, Format},
+    task::describe,
+};
 
 use super::{
     keys::relaxed,
@@ -70,7 +73,7 @@ impl<'a> Loader<'a> {
             seen: Vec::new(),
             loaded: Loaded::default(),
         };
-        let mut groups = match (list("spring.config.location")?, &sources.file) {
+        let mut groups = match (loader.list(&[], "spring.config.location")?, &sources.file) {
             (Some(entries), _) => loader.parse(&entries, Path::new("")),
             (None, Some(file)) => {
                 let name = list("spring.config.name")?.map(|_| format!("spring.config.name for {}", file.display()));
@@ -80,7 +83,7 @@ impl<'a> Loader<'a> {
             (None, None) => loader.parse(&[DEFAULT_LOCATIONS.into()], Path::new("")),
         };
         for key in ["spring.config.additional-location", "spring.config.import"] {
-            groups.extend(loader.parse(&list(key)?.unwrap_or_default(), Path::new("")));
+            groups.extend(loader.parse(&loader.list(&[], key)?.unwrap_or_default(), Path::new("")));
         }
         for group in groups.into_iter().rev() {
             let found = loader.import(&[group], false)?;
@@ -89,6 +92,15 @@ impl<'a> Loader<'a> {
         }
         loader.loaded.included.splice(..0, list("spring.profiles.include")?.unwrap_or_default());
         Ok(loader.loaded)
+    }
+
+    /// Reads a list. As in Spring, an optional location keeps a placeholder without a value, and is then not found.
+    fn list(&self, layers: &[Layer], key: &str) -> Result<Option<Vec<String>>> {
+        let entries: Option<Vec<String>> = self.sources.local(layers, true)?.snapshot().get(key)?;
+        if entries.iter().flatten().any(|entry| entry.starts_with("optional:") && entry.contains("${")) {
+            return Ok(entries);
+        }
+        read(&self.sources.local(layers, false)?, key)
     }
 
     /// Each entry is a group of locations, in which a later profile has precedence over a later location.
@@ -136,12 +148,12 @@ impl<'a> Loader<'a> {
         let mut documents = Vec::new();
         match &location.kind {
             Kind::Tree(pattern) if profile.is_none() => {
-                for directory in location.directories(pattern)? {
+                for directory in self.tolerate(location, location.directories(pattern))? {
                     if self.visit(&directory, is_conditional) {
-                        let (document, skipped) = files::read_tree(&directory)?;
+                        let (document, skipped) = files::read_tree(&directory, location.is_optional)?;
                         documents.push(document);
                         let skipped =
-                            skipped.iter().map(|path| format!("{path:?} (not UTF-8 text, or a dangling link)"));
+                            skipped.iter().map(|path| format!("{path:?} (unreadable, too large, or not UTF-8 text)"));
                         self.loaded.ignored.extend(skipped);
                     }
                 }
@@ -161,8 +173,8 @@ impl<'a> Loader<'a> {
             _ => {}
         }
         let is_required = !location.is_optional && profile.is_none() && matches!(location.kind, Kind::File(..));
-        for (path, format) in location.files(&self.names, profile)? {
-            if !is_required && !path.try_exists().unwrap_or(true) {
+        for (path, format) in self.tolerate(location, location.files(&self.names, profile))? {
+            if !is_required && !self.tolerate(location, is_loadable(&path, format))? {
                 continue;
             }
             if self.visit(&path, is_conditional) {
@@ -177,6 +189,20 @@ impl<'a> Loader<'a> {
             documents.iter_mut().for_each(|document| self.ignore_context_keys(document));
         }
         Ok(documents.into_iter().map(|document| (Layer::Document(document), profile.is_some())).collect())
+    }
+
+    /// Spring skips an optional location that it cannot inspect. A warning names it.
+    fn tolerate<T: Default>(&mut self, location: &Location, result: Result<T>) -> Result<T> {
+        match result {
+            Err(error) if location.is_optional => {
+                let reason = format!("an optional location ({})", describe(error));
+                if !self.loaded.ignored.contains(&reason) {
+                    self.loaded.ignored.push(reason);
+                }
+                Ok(T::default())
+            }
+            result => result,
+        }
     }
 
     /// Returns whether the path is to be read here.
@@ -244,8 +270,7 @@ impl<'a> Loader<'a> {
         own.settings.iter_mut().for_each(|setting| setting.key.insert_str(0, "own."));
         let earlier = if is_conditional { &self.first.layers[..] } else { &[] };
         let layers = [earlier, &self.seen, &self.loaded.layers, &[Layer::Document(own)]].concat();
-        let config = self.sources.local(&layers, false)?;
-        Ok(read(&config, &format!("own.{key}"))?.unwrap_or_default())
+        Ok(self.list(&layers, &format!("own.{key}"))?.unwrap_or_default())
     }
 
     /// The contexts of a `zookeeper:` import. Their names are resolved once all files are read.
@@ -260,4 +285,13 @@ impl<'a> Loader<'a> {
         let layers = Layer::contexts(self.profiles.unwrap_or_default());
         layers.map(|layer| (layer.clone(), matches!(layer, Layer::Context { profile: Some(_), .. }))).collect()
     }
+}
+
+/// Returns `false` if the file does not exist.
+fn is_loadable(path: &Path, format: Option<Format>) -> Result<bool> {
+    let exists = path.try_exists().map_err(|error| context(format!("cannot read {}", path.display()), error))?;
+    if exists && format.or(Format::of(path)).is_none() {
+        return Err(format!("{} has no known extension; add one, or a hint such as [.yml]", path.display()).into());
+    }
+    Ok(exists)
 }

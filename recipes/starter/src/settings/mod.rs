@@ -31,7 +31,7 @@ pub(crate) use self::sources::Sources;
 use self::{
     keys::Scope,
     loader::{Loaded, Loader},
-    location::{Kind, Location},
+    location::Kind,
     profiles::Profiles,
     sources::Layer,
     value::read,
@@ -97,9 +97,12 @@ impl LocalSettings {
         let keep_unresolved = read(&sources.local(&layers, true)?, "quorate.keep-unresolved")?.unwrap_or(false);
         let config = sources.local(&layers, keep_unresolved)?;
         check::reject_mistakes(&config, None)?;
-        let has_address =
-            matches!(&ensemble, Some(Location { kind: Kind::Ensemble(address), .. }) if !address.is_empty());
-        check::reject_only_zookeeper_address(&config, has_address)?;
+        let with_address =
+            ensemble.as_ref().filter(|import| matches!(&import.kind, Kind::Ensemble(address) if !address.is_empty()));
+        check::reject_only_zookeeper_address(&config, with_address.is_some_and(|import| !import.is_optional))?;
+        if check::reject_only_zookeeper_address(&config, with_address.is_some()).is_err() {
+            ignored.push("the address in optional:zookeeper: (set quorate.endpoint to the gRPC address)".into());
+        }
         ignored.extend(check::ignored_keys(&config));
         let bootstrap = ["bootstrap.yml", "bootstrap.yaml", "bootstrap.properties"];
         ignored.extend(bootstrap.iter().filter(|file| Path::new(file).exists()).map(|file| format!("all in {file}")));

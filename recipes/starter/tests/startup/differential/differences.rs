@@ -61,6 +61,48 @@ pub(super) fn agreed() -> Vec<Scenario> {
     ]
 }
 
+/// Optional imports that are unusual or wrong. The starter must start whenever Spring does.
+pub(super) fn optional() -> Vec<Scenario> {
+    let large = "x".repeat(5 << 20);
+    let files = [(".env", "v.a=env"), ("b.yml", "v.a: b"), ("etc/application.yml", "v.a: etc"), ("tree/v/a", "tree")];
+    let long = format!("optional:file:{}.yml", "n".repeat(300));
+    let imports = [
+        "optional:",
+        "optional:file:",
+        "optional:.env",
+        "optional:file:.env",
+        "optional:file:.env[.env]",
+        "optional:file:.env[.properties]",
+        "optional:file:./etc",
+        "optional:file:b.yml/",
+        "optional:file:b.yml/c.yml",
+        "optional:file:b.yml/*/c.yml",
+        "optional:file:missing/*/",
+        "optional:file:${MISSING}/b.yml",
+        "optional:${MISSING}",
+        "optional:configserver:${MISSING}",
+        "optional:configserver:http://127.0.0.1:1, b.yml",
+        "optional:classpath:b.yml",
+        "optional:configtree:${MISSING}/",
+        "optional:configtree:tree/",
+        "optional:file:@directory@/",
+        &long,
+    ];
+    let scenario = |import: &str| {
+        let text = format!("v.a: base\nspring.config.import: '{import}'");
+        let mut scenario = Scenario::of(import, &files, &[]);
+        scenario.files.insert("application.yml".into(), text);
+        if import.ends_with(":tree/") {
+            scenario.files.insert("tree/bundle".into(), large.clone());
+        }
+        scenario
+    };
+    let mut scenarios = imports.map(scenario).to_vec();
+    let variable = ("SPRING_CONFIG_IMPORT", "optional:file:${MISSING}/b.yml,b.yml");
+    scenarios.push(Scenario::of("optional variable", &files, &[variable]));
+    scenarios
+}
+
 /// Each name is a row of docs/reference/spring-migration.md. The values of the key are Spring's and the starter's.
 pub(super) fn known() -> Vec<(Scenario, &'static str, [&'static str; 2])> {
     let with = |name, text, variables| Scenario::of(name, &[("application.yml", text)], variables);

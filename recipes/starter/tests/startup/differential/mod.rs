@@ -45,6 +45,12 @@ async fn starter_resolves_and_registers_as_spring_boot_does() {
             failures.push(describe(&scenario, &theirs, &ours));
         }
     }
+    for scenario in differences::optional() {
+        let (theirs, ours) = pair.run(&scenario, true).await;
+        if theirs != ours || theirs.contains_key("failed") {
+            failures.push(describe(&scenario, &theirs, &ours));
+        }
+    }
     let page = include_str!("../../../../../docs/reference/spring-migration.md");
     for (scenario, key, expected) in differences::known() {
         assert!(page.contains(&format!("| {} |", scenario.name)), "the migration page lacks {}", scenario.name);
@@ -58,6 +64,26 @@ async fn starter_resolves_and_registers_as_spring_boot_does() {
     println!("compared {values} values and {registered} registered instances for the seeds {:?}", seeds());
     assert!(failures.is_empty(), "{} scenarios differ:\n{}", failures.len(), failures.join("\n"));
     assert!(values > 0 && registered > 0, "Spring has read or registered nothing");
+}
+
+/// The comparison with Spring checks that it starts with each of these too, and with the same values.
+#[tokio::test]
+async fn optional_import_does_not_fail_the_start() {
+    let (ensemble, _client) = ensemble().await;
+    let address = "spring.config.import: optional:zookeeper:zk:2181\nquorate.endpoint: ''";
+    let mut scenarios = differences::optional();
+    // The start then fails for the other mistake, before it would use the default endpoint.
+    scenarios.push(Scenario::of("address", &[("application.yml", address)], &[("QUORATE_TLS_CERT", "a.pem")]));
+
+    for scenario in scenarios {
+        let mut orders =
+            Process::with_files(&ensemble.endpoint(1), &borrowed(&scenario.files), &borrowed(&scenario.variables));
+        orders.hide_log();
+
+        let has_started = orders.has_started().await;
+
+        assert!(has_started || orders.log().contains("set both"), "{}", scenario.name);
+    }
 }
 
 fn seeds() -> Range<u64> {
