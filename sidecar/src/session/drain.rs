@@ -85,6 +85,8 @@ impl Sessions {
     async fn all_left(&self, mut clients: HashMap<quorate_tree::SessionId, RemainingClient>) {
         let began = Clock::now();
         let mut led_at = began;
+        // The clients of the only member have nowhere to go, and a Curator client would report a second outage.
+        let is_alone = self.ensemble.member_list().entries.iter().all(|entry| entry.member == self.replica.member());
         let mut poll = tokio::time::interval(POLL_INTERVAL);
         loop {
             poll.tick().await;
@@ -96,7 +98,7 @@ impl Sessions {
                 info!("quorum is lost; shutting down without waiting for clients to drain");
                 return;
             }
-            if now.since(began) >= UNNUMBERED_AFTER {
+            if now.since(began) >= UNNUMBERED_AFTER && !is_alone {
                 self.drain.unnumbered.cancel();
             }
             self.note(&mut clients, now);

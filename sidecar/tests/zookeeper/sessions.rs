@@ -154,6 +154,26 @@ async fn graceful_shutdown_disconnects_clients_and_keeps_their_sessions() {
     assert!(client.stat("/e").await.is_ok());
 }
 
+/// Curator reports each disconnection as `SUSPENDED`, and ZooKeeper causes one.
+#[tokio::test]
+async fn only_member_disconnects_a_client_once_when_it_shuts_down() {
+    let builder = TestEnsemble::builder().members(1).tick(Duration::from_secs(2));
+    let mut ensemble = builder.leave_within(Duration::from_secs(4)).start().await.unwrap();
+    let address = ensemble.zookeeper_endpoint(1);
+    let mut client = Client::open(&address).await;
+    client.create("/e", "", create_flags::EPHEMERAL).await.unwrap();
+    let began = std::time::Instant::now();
+    let disconnected = async {
+        client.ended().await;
+        began.elapsed()
+    };
+
+    let (stopped, after) = tokio::join!(ensemble.stop(1), disconnected);
+
+    stopped.unwrap();
+    assert!(after >= Duration::from_secs(4), "it could have reconnected after {after:?}");
+}
+
 #[tokio::test]
 async fn stopping_member_serves_a_reconnected_client_until_it_owns_no_ephemerals() {
     let builder = TestEnsemble::builder().members(3).tick(Duration::from_secs(2));

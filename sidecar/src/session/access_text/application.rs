@@ -5,7 +5,7 @@
 
 use quorate_tree::{Grant, Path};
 
-/// The keys that imply paths. Each gets its own grant, named `RULE.KEY`, so that an operator can tell where a path comes
+/// The keys that imply paths. Each gets its own grant, named `RULE.KEY`, so that an operator can see where a path comes
 /// from.
 pub(super) const KEYS: [&str; 3] = ["application", "profiles", "calls"];
 
