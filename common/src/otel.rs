@@ -88,6 +88,14 @@ impl<F: Fn(&str) -> Option<String>> Variables<F> {
         self.parse_sampling().unwrap_or(Sampling { ratio: 1.0, follows_parent: true })
     }
 
+    /// The percent-decoded keys and values of `OTEL_RESOURCE_ATTRIBUTES`.
+    pub fn resource_attributes(&self) -> Vec<(String, String)> {
+        let decode = |text: &str| percent_encoding::percent_decode_str(text.trim()).decode_utf8_lossy().into_owned();
+        let list = self.get("OTEL_RESOURCE_ATTRIBUTES").unwrap_or_default();
+        let pairs = list.split(',').filter_map(|pair| pair.split_once('='));
+        pairs.map(|(key, value)| (decode(key), decode(value))).collect()
+    }
+
     /// The names of the propagators.
     pub fn propagators(&self) -> Vec<String> {
         self.list("OTEL_PROPAGATORS").unwrap_or_else(|| vec!["tracecontext".into(), "baggage".into()])
@@ -145,7 +153,7 @@ pub fn unsupported(name: &str, value: &str, expected: &str) -> String {
     format!("unsupported value `{}` for {name}: expected {expected}", value.escape_debug())
 }
 
-/// The name of a gRPC status code, as `rpc.response.status_code` has it.
+/// The name of a gRPC status code, as `rpc.status_code` has it.
 pub fn grpc_status_name(code: i64) -> &'static str {
     const NAMES: [&str; 17] = [
         "OK",

@@ -65,16 +65,14 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    /// The `error.type` of the attempt's span.
+    /// The `error.type` of the attempt's span, unless the status of a response supplies it.
     fn error_type(self) -> Option<&'static str> {
         Some(match self {
-            Self::Success => return None,
-            Self::ServerError => "server_error",
+            Self::Success | Self::ServerError | Self::Misdirected => return None,
             Self::NotConnected => "connect",
             #[cfg(feature = "http")]
             Self::Disappeared => "connect",
             Self::NotProcessed => "refused",
-            Self::Misdirected => "misdirected",
             Self::Lost => "connection_lost",
             Self::TimedOut => "timeout",
             Self::Unrelated => "request",
@@ -414,7 +412,7 @@ impl<'a> AttemptGuard<'a> {
     fn finish(mut self, outcome: Outcome) {
         self.is_finished = true;
         if let Some(error_type) = outcome.error_type() {
-            self.mark_span(error_type);
+            trace::record_error(self.span, error_type);
         }
         if matches!(outcome, Outcome::Success | Outcome::ServerError | Outcome::Misdirected) {
             self.pick.stats().count_response();
@@ -429,10 +427,6 @@ impl<'a> AttemptGuard<'a> {
             Outcome::NotProcessed | Outcome::Unrelated | Outcome::Misdirected => {}
         }
     }
-
-    fn mark_span(&self, error_type: &str) {
-        self.span.record("error.type", error_type).record("otel.status_code", "error");
-    }
 }
 
 impl Drop for AttemptGuard<'_> {
@@ -441,7 +435,7 @@ impl Drop for AttemptGuard<'_> {
             return;
         }
         let is_expired = self.limits.remaining().is_zero();
-        self.mark_span(if is_expired { "timeout" } else { "cancelled" });
+        trace::record_error(self.span, if is_expired { "timeout" } else { "cancelled" });
         let is_overdue = |after: Duration| self.started.elapsed() >= after.min(CANCELLED_UNANSWERED_AFTER);
         if is_expired || self.unanswered_after.is_some_and(is_overdue) {
             self.count_unanswered();

@@ -61,7 +61,7 @@ pub mod internal {
     pub use super::{
         attempts::{Attempt, Call, Calls, Limits, Outcome},
         http::FORWARDED,
-        trace::inject,
+        trace::{inject, record_http_status},
     };
     pub use crate::discovery::Route;
 }

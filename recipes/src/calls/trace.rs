@@ -28,13 +28,35 @@ pub async fn send_traced(
     describe_http(&span, &request);
     span.in_scope(|| inject(request.headers_mut()));
     let response = tracing::Instrument::instrument(next.run(request, extensions), span.clone()).await;
-    let status = response.as_ref().ok().map(reqwest::Response::status);
-    span.record("http.response.status_code", status.map(|status| i64::from(status.as_u16())));
-    if status.is_none_or(|status| status.is_server_error()) {
-        let error_type = if status.is_some() { "server_error" } else { "request" };
-        span.record("error.type", error_type).record("otel.status_code", "error");
+    match &response {
+        Ok(response) => record_http_status(&span, response.status()),
+        Err(_) => record_error(&span, "request"),
     }
     response
+}
+
+/// For a client, the conventions count 4xx as an error too.
+#[cfg(feature = "http")]
+pub fn record_http_status(span: &Span, status: http::StatusCode) {
+    span.record("http.response.status_code", i64::from(status.as_u16()));
+    if status.as_u16() >= 400 {
+        record_error(span, status.as_str());
+    }
+}
+
+/// For a client, every status other than `OK` is an error.
+#[cfg(feature = "grpc")]
+pub(super) fn record_grpc_status(span: &Span, code: tonic::Code) {
+    let name = quorate_common::otel::grpc_status_name(code as i64);
+    span.record("rpc.status_code", name).record("rpc.response.status_code", name);
+    span.record("rpc.grpc.status_code", i32::from(code));
+    if code != tonic::Code::Ok {
+        record_error(span, name);
+    }
+}
+
+pub(super) fn record_error(span: &Span, error_type: &str) {
+    span.record("error.type", error_type).record("otel.status_code", "error");
 }
 
 fn client_span(operation: &str) -> Span {
@@ -52,6 +74,7 @@ fn client_span(operation: &str) -> Span {
         http.response.status_code = Empty,
         rpc.system.name = Empty,
         rpc.method = Empty,
+        rpc.status_code = Empty,
         rpc.response.status_code = Empty,
         rpc.grpc.status_code = Empty,
         "error.type" = Empty,

@@ -121,7 +121,7 @@ impl Boot {
     /// Returns a client that balances requests for `http://SERVICE/...` over the instances of these services,
     /// configured by `quorate.calls.SERVICE`. The services do not have to be running yet.
     ///
-    /// A request for any other host without a dot or a port fails, except for `localhost`. Other URLs work as in
+    /// A request for any other host without a dot or a port fails, unless DNS resolves it. Other URLs work as in
     /// reqwest, and only they use the proxy of the environment. Requests time out after 10 s by default, which excludes
     /// the wait for the holder of a role. HTTPS needs the `https` feature. [`CalledService`](crate::CalledService) shows how to add middleware.
     ///
@@ -145,7 +145,7 @@ impl Boot {
         let mut services = Services::default();
         for name in names {
             let Callee { balancer, wait, timeout } = self.callee(&name).await?;
-            services.add(&name, balancer.http().wait_up_to(wait), timeout);
+            services.add(balancer.view(), balancer.http().wait_up_to(wait), timeout);
         }
         let client = ClientTls::of_settings(&self.settings.local)
             .and_then(|tls| services.into_client(&tls, self.client.metrics().clone()));

@@ -75,6 +75,22 @@ async fn idle_connections_are_closed_on_both_ports() {
 }
 
 #[tokio::test]
+async fn keep_alive_timeout_applies_only_after_the_first_request() {
+    let service = builder().set("server.tomcat.keep-alive-timeout", "100ms").start(wiring).await.unwrap();
+    let mut slow = open(&service.url(""), HALF_A_REQUEST).await;
+    // This takes the keep-alive timeout.
+    for _ in 0..2 {
+        drop(soon("the server to close", open(&service.url(""), ONE_REQUEST).await.read_to_end(&mut Vec::new())).await);
+    }
+
+    slow.write_all(b"\r\n").await.unwrap();
+
+    let mut response = String::new();
+    soon("the response", slow.read_to_string(&mut response)).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+}
+
+#[tokio::test]
 async fn idle_connections_yield_to_a_caller_at_the_limit() {
     for text in [SILENT, HALF_A_REQUEST, ONE_REQUEST] {
         let builder = builder().set("server.tomcat.max-connections", 1).set("server.tomcat.connection-timeout", -1);

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use axum::Router;
+use axum::{Router, response::Redirect, routing::get};
 use process::{Process, http};
 use quorate::Client;
 use quorate_recipes::{Discovery, Instance, Registry, config::replica_reports, discovery::RoundRobin};
@@ -198,10 +198,29 @@ async fn client_calls_only_declared_services_and_bypasses_the_proxy() {
     assert!(orders.post("/http", "http://stock/").await.contains("no instance is usable"));
     assert!(orders.post("/http", "http://payments/").await.contains("payments: it is not declared"));
     assert_eq!(orders.post("/http", "http://external.invalid/").await, "proxy");
+    // The only name without a dot that resolves on every machine.
+    assert_eq!(orders.post("/http", "http://localhost:80/").await, "proxy");
 
     let stock = Instance::builder("stock").http(respond_with("stock").await);
     let _registration = Registry::spring(&client).register(stock).await.unwrap();
     eventually("a direct call", async || orders.post("/http", "http://stock/").await == "stock").await;
+}
+
+#[tokio::test]
+async fn redirect_uses_the_proxy_unless_it_stays_within_the_service() {
+    let (ensemble, client) = ensemble().await;
+    let (listener, address) = silent().await;
+    let router: Router = Router::new()
+        .route("/outside", get(async || Redirect::to("http://external.invalid/")))
+        .route("/inside", get(async || Redirect::to("/")))
+        .route("/", get("stock"));
+    tokio::spawn(axum::serve(listener, router).into_future());
+    let _registration = Registry::spring(&client).register(Instance::builder("stock").http(address)).await.unwrap();
+    let proxy = format!("http://{}", respond_with("proxy").await);
+    let orders = Process::spawn(&ensemble.endpoint(1), "", &[("HTTP_PROXY", proxy.as_str())]);
+
+    assert_eq!(orders.post("/http", "http://stock/outside").await, "proxy");
+    assert_eq!(orders.post("/http", "http://stock/inside").await, "stock");
 }
 
 #[tokio::test]

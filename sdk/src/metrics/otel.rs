@@ -16,6 +16,9 @@ use super::{
 /// The labels that the semantic conventions define as integers.
 const INTEGER_ATTRIBUTES: [&str; 3] = ["http.response.status_code", "rpc.grpc.status_code", "server.port"];
 
+/// The buckets that the semantic conventions advise for HTTP and RPC, except for those that every histogram has.
+const ADVISED_BOUNDARIES: [f64; 5] = [0.075, 0.75, 2.5, 7.5, 10.0];
+
 /// A [`Recorder`] that exports through an OpenTelemetry meter. Requires the `otel` feature. Durations are in seconds.
 ///
 /// The meter must come from the same version of the `opentelemetry` crate that this crate depends on.
@@ -76,11 +79,20 @@ impl Recorder for OtelRecorder {
                 .f64_histogram(instrument_name(name))
                 .with_description(description(name).unwrap_or_default())
                 .with_unit("s")
-                .with_boundaries(BOUNDARIES.into())
+                .with_boundaries(boundaries(name))
                 .build()
         });
         histogram.record(time.as_secs_f64(), &attributes(labels));
     }
+}
+
+fn boundaries(name: &str) -> Vec<f64> {
+    let mut boundaries = BOUNDARIES.to_vec();
+    if name.starts_with("http.") || name.starts_with("rpc.") {
+        boundaries.extend(ADVISED_BOUNDARIES);
+        boundaries.sort_by(f64::total_cmp);
+    }
+    boundaries
 }
 
 /// Replaces the characters for which OpenTelemetry would discard the instrument.

@@ -15,7 +15,6 @@ use std::{
 use connection::{Channels, Settings};
 use futures_util::future::BoxFuture;
 use http::{Request, Response, StatusCode, request};
-use quorate_common::otel::grpc_status_name;
 use tls_guard::PlaintextRefused;
 use tokio::time::{Instant, timeout_at};
 use tonic::{
@@ -206,8 +205,12 @@ impl Call for GrpcCall {
                 let body = PrefetchedBody::read(body, attempt.buffer_for).await;
                 let code = body.trailers().unwrap_or(&head.headers).get("grpc-status");
                 let code = code.map(|code| Code::from_bytes(code.as_bytes()));
-                attempt.span.record("rpc.grpc.status_code", code.map(i32::from));
-                attempt.span.record("rpc.response.status_code", code.map(|code| grpc_status_name(code as i64)));
+                match code {
+                    Some(code) => trace::record_grpc_status(attempt.span, code),
+                    // An error from a proxy.
+                    None if head.status != StatusCode::OK => trace::record_error(attempt.span, head.status.as_str()),
+                    None => {}
+                }
                 // Removed, so that a handler which passes this response on does not refuse its own request.
                 let outcome = if head.headers.remove(RoleError::HEADER).is_some() {
                     Outcome::Misdirected

@@ -233,7 +233,7 @@ impl HttpCall<'_> {
             Ok(response) => response,
             Err(error) => return (delivery.classify(&error).await, Err(error)),
         };
-        attempt.span.record("http.response.status_code", i64::from(response.status().as_u16()));
+        trace::record_http_status(attempt.span, response.status());
         let (mut head, body) = split(response);
         let body = PrefetchedBody::read(body, attempt.buffer_for).await;
         // Removed, so that a handler which passes this response on does not refuse its own request.

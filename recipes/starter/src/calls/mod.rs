@@ -6,17 +6,26 @@ mod routing;
 pub(crate) mod strategy;
 pub(crate) mod tls;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use axum::http::Extensions;
+use parking_lot::Mutex;
 use quorate::metrics::Metrics;
-use quorate_recipes::calls::{Http, send_traced};
-use reqwest::{Client, Request, Response};
+use quorate_recipes::{
+    ServiceView,
+    calls::{Http, send_traced},
+};
+use reqwest::{Request, Response};
 use reqwest_middleware::{ClientBuilder, ClientWithMiddleware, Error, Middleware, Next};
+use tokio::net::lookup_host;
 
 pub(crate) use self::routing::CONNECT_TIMEOUT;
-use self::{duration::RecordDuration, tls::ClientTls};
+use self::{duration::RecordDuration, routing::ServiceCall, tls::ClientTls};
 use crate::{Result, Target};
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
@@ -72,21 +81,30 @@ impl CalledService {
 #[derive(Default)]
 pub(crate) struct Services {
     by_host: BTreeMap<String, Route>,
+    /// The other hosts without a dot that DNS has resolved.
+    resolved: Mutex<BTreeSet<String>>,
 }
 
 struct Route {
     service: CalledService,
+    view: ServiceView,
     balancer: Http,
     timeout: Option<Duration>,
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("cannot call service {0}: it is not declared; add it to `Boot::http`, or use a full domain name for DNS")]
+#[error("cannot call service {0}: it is not declared, and DNS does not resolve it; add it to `Boot::http`")]
 pub(crate) struct UndeclaredService(String);
 
 impl Services {
-    pub(crate) fn add(&mut self, service: &str, balancer: Http, timeout: Option<Duration>) {
-        let route = Route { service: CalledService(service.into()), balancer: balancer.bypasses_proxy(), timeout };
+    pub(crate) fn add(&mut self, view: &ServiceView, balancer: Http, timeout: Option<Duration>) {
+        let service = view.service();
+        let route = Route {
+            service: CalledService(service.into()),
+            view: view.clone(),
+            balancer: balancer.bypasses_proxy(),
+            timeout,
+        };
         self.by_host.insert(service.to_ascii_lowercase(), route);
     }
 
@@ -96,12 +114,15 @@ impl Services {
         Ok(ClientBuilder::new(client).with(RecordDuration(metrics)).with(self).build())
     }
 
-    fn route(&self, request: &Request) -> Result<Option<&Route>, UndeclaredService> {
-        let (Some(host), None) = (request.url().domain(), request.url().port()) else { return Ok(None) };
-        match self.by_host.get(host) {
-            None if !host.contains('.') && host != "localhost" => Err(UndeclaredService(host.to_owned())),
-            route => Ok(route),
+    async fn route(&self, url: &reqwest::Url) -> Result<Option<&Route>, UndeclaredService> {
+        let (Some(host), None) = (url.domain(), url.port()) else { return Ok(None) };
+        let route = self.by_host.get(host);
+        // A parsed URL has lost a default port, so only DNS distinguishes `http://minio:80/` from a forgotten service.
+        if route.is_none() && !host.contains('.') && !self.resolved.lock().contains(host) {
+            lookup_host((host, 0)).await.map(drop).map_err(|_| UndeclaredService(host.to_owned()))?;
+            self.resolved.lock().insert(host.to_owned());
         }
+        Ok(route)
     }
 }
 
@@ -113,19 +134,21 @@ impl Middleware for Services {
         extensions: &mut Extensions,
         next: Next<'_>,
     ) -> Result<Response, Error> {
-        let response = match self.route(&request).map_err(Error::middleware)? {
+        let response = match self.route(request.url()).await.map_err(Error::middleware)? {
             Some(route) => {
                 // The default would expire during a failover. The client's timeout still limits each attempt.
                 let is_for_role = extensions.get().is_some_and(Target::is_role);
                 let default = (!is_for_role).then_some(TIMEOUT_DEFAULT);
                 *request.timeout_mut() = request.timeout().copied().or(route.timeout).or(default);
                 extensions.insert(route.service.clone());
-                routing::TO_INSTANCE.scope(true, route.balancer.handle(request, extensions, next)).await
+                routing::CALL
+                    .scope(Some(ServiceCall::new(&route.view)), route.balancer.handle(request, extensions, next))
+                    .await
             }
             None => {
                 // A middleware can pass on the extensions of another request.
                 extensions.remove::<CalledService>();
-                routing::TO_INSTANCE.scope(false, send_traced(request, extensions, next)).await
+                routing::CALL.scope(None, send_traced(request, extensions, next)).await
             }
         };
         response.map_err(tls::explain_missing_feature)

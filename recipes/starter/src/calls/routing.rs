@@ -3,10 +3,11 @@
 //! A chain of middleware ends in a single client, so a second client for instances would skip the application's
 //! middleware. reqwest starts each connection in the task of its request, where a task-local value is visible.
 
-use std::{env, io, time::Duration};
+use std::{cell::Cell, env, io, time::Duration};
 
 use hyper_util::client::proxy::matcher::Matcher;
-use reqwest::{ClientBuilder, Proxy, Url};
+use quorate_recipes::ServiceView;
+use reqwest::{ClientBuilder, Proxy, Url, redirect::Policy};
 use tokio::time::timeout;
 use tower::util::MapFutureLayer;
 
@@ -16,19 +17,42 @@ use crate::Result;
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 tokio::task_local! {
-    /// Whether the current request is for an instance of a declared service.
-    pub(super) static TO_INSTANCE: bool;
+    /// `Some` while the current request is for a declared service.
+    pub(super) static CALL: Option<ServiceCall>;
+}
+
+pub(super) struct ServiceCall {
+    view: ServiceView,
+    is_redirected: Cell<bool>,
+}
+
+impl ServiceCall {
+    pub(super) fn new(view: &ServiceView) -> Self {
+        Self { view: view.clone(), is_redirected: Cell::new(false) }
+    }
+
+    /// Returns `false` outside of a call to a service.
+    fn check(condition: impl FnOnce(&Self) -> bool) -> bool {
+        CALL.try_with(|call| call.as_ref().is_some_and(condition)).unwrap_or(false)
+    }
+
+    /// `NO_PROXY` cannot list the changing addresses of instances.
+    fn bypasses_proxy(&self, url: &Url) -> bool {
+        let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+        !self.is_redirected.get() || self.view.all().iter().any(|instance| instance.address() == Some(host))
+    }
 }
 
 pub(super) fn configure(builder: ClientBuilder) -> ClientBuilder {
     let matcher = Matcher::from_env();
-    // `NO_PROXY` cannot list the changing addresses of instances.
-    let proxy = Proxy::custom(move |url| if is_to_instance() { None } else { proxy_for(&matcher, url) });
-    builder.proxy(proxy).connector_layer(MapFutureLayer::new(limit_connecting))
-}
-
-fn is_to_instance() -> bool {
-    TO_INSTANCE.try_get().unwrap_or(false)
+    let proxy = Proxy::custom(move |url| {
+        if ServiceCall::check(|call| call.bypasses_proxy(url)) { None } else { proxy_for(&matcher, url) }
+    });
+    let redirects = Policy::custom(|attempt| {
+        ServiceCall::check(|call| call.is_redirected.replace(true));
+        Policy::default().redirect(attempt)
+    });
+    builder.proxy(proxy).redirect(redirects).connector_layer(MapFutureLayer::new(limit_connecting))
 }
 
 /// Returns the text of the variable, because the matcher removes the proxy's credentials from its URL.
@@ -40,6 +64,6 @@ fn proxy_for(matcher: &Matcher, url: &Url) -> Option<String> {
 }
 
 fn limit_connecting<T, F: Future<Output = Result<T>>>(connecting: F) -> impl Future<Output = Result<T>> {
-    let limit = if is_to_instance() { CONNECT_TIMEOUT } else { Duration::MAX };
+    let limit = if ServiceCall::check(|call| !call.is_redirected.get()) { CONNECT_TIMEOUT } else { Duration::MAX };
     async move { timeout(limit, connecting).await.map_err(io::Error::from)? }
 }

@@ -13,7 +13,7 @@ use hyper_util::rt::TokioIo;
 use quorate_common::error_chain;
 use quorate_recipes::{
     CancellationToken, Instance, ServiceView, Target,
-    calls::internal::{Attempt, Call, Outcome, Route, inject},
+    calls::internal::{Attempt, Call, Outcome, Route, inject, record_http_status},
 };
 use tokio::{
     io::copy_bidirectional,
@@ -75,7 +75,7 @@ impl Call for Exchange<'_> {
         };
         match result {
             Ok(response) => {
-                attempt.span.record("http.response.status_code", i64::from(response.status().as_u16()));
+                record_http_status(attempt.span, response.status());
                 let is_refusal = response.headers().contains_key(RoleError::HEADER);
                 (if is_refusal { Outcome::Misdirected } else { Outcome::Success }, Ok(response))
             }

@@ -105,6 +105,7 @@ impl<'a> Observation<'a> {
             rpc.system.name = "grpc",
             rpc.service = service,
             rpc.method = Empty,
+            rpc.status_code = Empty,
             rpc.grpc.status_code = Empty,
             rpc.response.status_code = Empty,
             "error.type" = Empty,
@@ -145,12 +146,16 @@ impl Drop for Observation<'_> {
                 let method = self.observer.method_label(method, self.status);
                 let name = grpc_status_name(self.status);
                 self.span.record("rpc.grpc.status_code", self.status);
-                self.span.record("rpc.method", method).record("rpc.response.status_code", name);
+                self.span
+                    .record("rpc.method", method)
+                    .record("rpc.status_code", name)
+                    .record("rpc.response.status_code", name);
                 let labels = vec![
                     ("rpc.system.name", "grpc"),
                     ("rpc.method", method),
+                    ("rpc.status_code", name),
+                    // The conventions have deprecated these, but released versions have them.
                     ("rpc.response.status_code", name),
-                    // The conventions have deprecated these two, but released versions have them.
                     ("rpc.service", *service),
                     ("rpc.grpc.status_code", status.as_str()),
                 ];

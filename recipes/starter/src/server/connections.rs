@@ -34,7 +34,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::upload::Upload;
+use super::{keep_alive::KeepAliveTimer, upload::Upload};
 use crate::{Result, Shutdown, forwarding::Upstreams, settings::LocalSettings};
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
@@ -111,7 +111,7 @@ pub(crate) struct Port {
 impl Port {
     pub(crate) fn new(router: Router, limits: Limits, tls: Option<Acceptor>) -> Self {
         let mut http = Builder::new(TokioExecutor::new());
-        http.http1().timer(TokioTimer::new()).header_read_timeout(limits.keep_alive);
+        http.http1().header_read_timeout(limits.keep_alive);
         // As in tonic's server, because a call beyond the limit would wait for as long as the open streams last.
         http.http2().timer(TokioTimer::new()).keep_alive_interval(limits.keep_alive).max_concurrent_streams(None);
         if tls.is_none() {
@@ -237,7 +237,9 @@ impl Port {
                 response
             })
         });
-        let mut connection = pin!(self.http.serve_connection_with_upgrades(TokioIo::new(stream), service));
+        let mut http = self.http.clone();
+        http.http1().timer(KeepAliveTimer { first: usage.first.clone() });
+        let mut connection = pin!(http.serve_connection_with_upgrades(TokioIo::new(stream), service));
         let closing = async {
             usage.first.cancelled().await;
             stop.run_until_cancelled(self.until_displaced(usage)).await

@@ -2,6 +2,7 @@
 
 mod address;
 mod connections;
+mod keep_alive;
 mod tls;
 mod upload;
 

@@ -110,7 +110,8 @@ async fn grpc_panic_is_internal_and_an_unknown_service_is_unimplemented() {
     assert_eq!(unknown.headers()["grpc-status"], "12");
     let series = concat!(
         r#"_count{error_type="INTERNAL",rpc_grpc_status_code="13",rpc_method="grpc.health.v1.Health/Check","#,
-        r#"rpc_response_status_code="INTERNAL",rpc_service="grpc.health.v1.Health",rpc_system_name="grpc"} 1"#
+        r#"rpc_response_status_code="INTERNAL",rpc_service="grpc.health.v1.Health",rpc_status_code="INTERNAL","#,
+        r#"rpc_system_name="grpc"} 1"#
     );
     super::wait_for_text(service.management_url("/metrics"), series).await;
     service.stop().await.unwrap();

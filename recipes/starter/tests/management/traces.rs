@@ -67,11 +67,33 @@ async fn one_trace_continues_through_the_lock_to_the_called_service() {
         assert_eq!(spans[3].parent_span_id, [0xcd_u8; 8]);
         let has =
             |span: &Span, keys: &[&str]| keys.iter().all(|key| span.attributes.iter().any(|pair| pair.key == *key));
-        let rpc = ["rpc.system.name", "rpc.method", "rpc.response.status_code"];
+        let rpc = ["rpc.system.name", "rpc.method", "rpc.response.status_code", "rpc.status_code"];
         assert!(has(&spans[0], &["url.path", "url.scheme", "http.route"]) || has(&spans[0], &rpc), "{spans:?}");
         assert!(has(&spans[1], &["url.full", "http.request.method"]) || has(&spans[1], &rpc[..2]), "{spans:?}");
         assert!(has(&spans[1], &["server.address", "server.port"]), "{spans:?}");
     }
+}
+
+#[tokio::test]
+async fn client_span_has_an_error_status_as_its_type_and_the_resource_is_decoded() {
+    let ensemble = ensemble().await;
+    let collector = Collector::default();
+    let endpoint = collector.serve_http().await;
+    let attributes = ("OTEL_RESOURCE_ATTRIBUTES", "team%3Dname=a%2Cb%20c+d,share=100%");
+    let orders = Process::spawn(&ensemble, "orders", &[(ENDPOINT, endpoint.as_str()), OVER_HTTP, attributes]);
+    orders.ready().await;
+    let (listener, without_routes) = listen().await;
+    tokio::spawn(axum::serve(listener, Router::new()).into_future());
+
+    http().get(orders.url("/outside")).body(without_routes).send().await.unwrap();
+    orders.stop().await;
+
+    let span = ancestry(&collector, "orders GET").remove(0);
+    let error_type = span.attributes.iter().find(|pair| pair.key == "error.type");
+    assert!(format!("{error_type:?}").contains(r#"StringValue("404")"#), "{span:?}");
+    assert_eq!(span.status.unwrap().code(), StatusCode::Error);
+    let batch = &collector.batches()[0];
+    assert_eq!((attribute(batch, "team=name"), attribute(batch, "share")), (Some("a,b c+d"), Some("100%")));
 }
 
 #[tokio::test]

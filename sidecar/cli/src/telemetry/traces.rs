@@ -5,14 +5,14 @@
 
 use std::{env, path::PathBuf, time::Duration};
 
-use opentelemetry::trace::TracerProvider;
+use opentelemetry::{KeyValue, trace::TracerProvider};
 use opentelemetry_otlp::{
     ExporterBuildError, OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT, SpanExporter, WithExportConfig, WithTonicConfig,
 };
 use opentelemetry_sdk::{
     Resource,
     error::OTelSdkResult,
-    resource::{EnvResourceDetector, TelemetryResourceDetector},
+    resource::TelemetryResourceDetector,
     trace::{BatchConfigBuilder, BatchSpanProcessor, Sampler, SdkTracerProvider},
 };
 use quorate_common::otel::Variables;
@@ -90,10 +90,12 @@ where
 
 /// The resource attributes. OTEL_RESOURCE_ATTRIBUTES overrides the defaults, and OTEL_SERVICE_NAME overrides both.
 fn resource<F: Fn(&str) -> Option<String>>(variables: &Variables<F>) -> Resource {
-    let ours = [("service.name", "quorate"), ("service.version", super::VERSION)];
     let resource = Resource::builder_empty()
-        .with_attributes(ours.map(|(name, value)| opentelemetry::KeyValue::new(name, value)))
-        .with_detectors(&[Box::new(TelemetryResourceDetector), Box::new(EnvResourceDetector::new())]);
+        .with_detector(Box::new(TelemetryResourceDetector))
+        .with_service_name("quorate")
+        .with_attribute(KeyValue::new("service.version", super::VERSION))
+        .with_attribute(KeyValue::new("service.instance.id", uuid::Uuid::new_v4().to_string()))
+        .with_attributes(variables.resource_attributes().into_iter().map(|(key, value)| KeyValue::new(key, value)));
     match variables.get("OTEL_SERVICE_NAME") {
         Some(name) => resource.with_service_name(name).build(),
         None => resource.build(),

@@ -40,7 +40,7 @@ pub(crate) fn export_trace(command: &mut Command, server: Server, scheme: &str) 
 #[test]
 fn resource_attributes_override_defaults_and_service_name_overrides_both() {
     let attributes =
-        ("OTEL_RESOURCE_ATTRIBUTES", "service.name=orders,service.version=mine,deployment.environment=test");
+        ("OTEL_RESOURCE_ATTRIBUTES", "service.name=orders,service.version=mine,deployment.environment=a%2Cb");
 
     let told = resource(&[attributes]);
     assert_eq!(
@@ -48,10 +48,12 @@ fn resource_attributes_override_defaults_and_service_name_overrides_both() {
         (Some("orders"), Some("mine")),
         "{told:?}"
     );
-    assert_eq!(attribute(&told, "deployment.environment"), Some("test"));
+    assert_eq!(attribute(&told, "deployment.environment"), Some("a,b"));
+    let first = attribute(&told, "service.instance.id").unwrap().to_owned();
 
     let told = resource(&[attributes, ("OTEL_SERVICE_NAME", "named")]);
     assert_eq!(attribute(&told, "service.name"), Some("named"));
+    assert_ne!(attribute(&told, "service.instance.id").unwrap(), first);
 }
 
 #[test]
