@@ -16,7 +16,7 @@ static TRACES: OnceLock<SdkTracerProvider> = OnceLock::new();
 pub async fn run_step(step: &str) -> Result<()> {
     match step {
         "sqlx" => {
-            let error = PgConnection::connect(&env::var("POSTGRES_URL")?).await.expect_err("the mock admits nobody");
+            let error = PgConnection::connect(&env::var("POSTGRES_URL")?).await.expect_err("the mock rejects every client");
             assert!(error.to_string().contains("refused after the handshake"), "{error}");
         }
         "aws" => {
