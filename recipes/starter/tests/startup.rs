@@ -215,7 +215,9 @@ async fn redirect_uses_the_proxy_unless_it_stays_within_the_service() {
         .route("/inside", get(async || Redirect::to("/")))
         .route("/", get("stock"));
     tokio::spawn(axum::serve(listener, router).into_future());
-    let _registration = Registry::spring(&client).register(Instance::builder("stock").http(address)).await.unwrap();
+    // A URL spells this address differently.
+    let stock = Instance::builder("stock").address("LOCALHOST").port(address.port());
+    let _registration = Registry::spring(&client).register(stock).await.unwrap();
     let proxy = format!("http://{}", respond_with("proxy").await);
     let orders = Process::spawn(&ensemble.endpoint(1), "", &[("HTTP_PROXY", proxy.as_str())]);
 

@@ -23,6 +23,7 @@ tokio::task_local! {
 
 pub(super) struct ServiceCall {
     view: ServiceView,
+    /// Whether the last redirect has left the host of its instance.
     is_redirected: Cell<bool>,
 }
 
@@ -49,7 +50,8 @@ pub(super) fn configure(builder: ClientBuilder) -> ClientBuilder {
         if ServiceCall::check(|call| call.bypasses_proxy(url)) { None } else { proxy_for(&matcher, url) }
     });
     let redirects = Policy::custom(|attempt| {
-        ServiceCall::check(|call| call.is_redirected.replace(true));
+        let is_other_host = attempt.previous().first().is_some_and(|first| first.host() != attempt.url().host());
+        ServiceCall::check(|call| call.is_redirected.replace(is_other_host));
         Policy::default().redirect(attempt)
     });
     builder.proxy(proxy).redirect(redirects).connector_layer(MapFutureLayer::new(limit_connecting))
