@@ -7,6 +7,7 @@
 #[cfg(feature = "testing")]
 use std::collections::BTreeMap;
 use std::{
+    any::Any,
     fmt::{self, Display},
     net::SocketAddr,
     panic::{AssertUnwindSafe, resume_unwind},
@@ -334,7 +335,7 @@ impl Launcher {
         };
         let outcome = self.stop.run_until_cancelled(AssertUnwindSafe(wire).catch_unwind()).await;
         if let Some(Err(panic)) = &outcome {
-            calls::tls::explain_late_provider(&**panic);
+            explain_late_provider(&**panic);
         }
         let wired = match outcome {
             Some(Ok(result)) => Some(result),
@@ -405,6 +406,13 @@ impl Launcher {
         if let Some(signals) = &self.signals {
             signals.set_limit(limit);
         }
+    }
+}
+
+/// Explains the panic of `install_default().expect(..)`, whose message only lists the installed provider's algorithms.
+fn explain_late_provider(panic: &(dyn Any + Send)) {
+    if panic.downcast_ref::<String>().is_some_and(|message| message.contains("CryptoProvider {")) {
+        report_failure("rustls already has a default provider; call `install_default` before `Starter::new`");
     }
 }
 

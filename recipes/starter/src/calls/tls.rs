@@ -1,7 +1,7 @@
 //! The CAs and the client certificate for calls to other services and to a collector, and the process's
 //! default provider of rustls.
 
-use std::{any::Any, fs, path::PathBuf, sync::LazyLock};
+use std::{fs, path::PathBuf, sync::LazyLock};
 
 use quorate_tls::{Own, Sources};
 use reqwest::ClientBuilder;
@@ -9,7 +9,7 @@ use reqwest::ClientBuilder;
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
 use super::linked;
-use crate::{Result, error::context, settings::LocalSettings, telemetry::report_failure};
+use crate::{Result, error::context, settings::LocalSettings};
 
 const KEYS: [&str; 3] = ["quorate.calls.tls.ca", "quorate.calls.tls.cert", "quorate.calls.tls.key"];
 
@@ -115,13 +115,6 @@ pub(crate) fn install_provider() {
     let ring = || linked::reqwest_has_tls().then(rustls::crypto::ring::default_provider);
     if let Some(provider) = linked::aws_lc().or_else(ring) {
         drop(provider.install_default());
-    }
-}
-
-/// Explains the panic of `install_default().expect(..)`, whose message only lists the installed provider's algorithms.
-pub(crate) fn explain_late_provider(panic: &(dyn Any + Send)) {
-    if panic.downcast_ref::<String>().is_some_and(|message| message.contains("CryptoProvider {")) {
-        report_failure("rustls already has a default provider; call `install_default` before `Starter::new`");
     }
 }
 
