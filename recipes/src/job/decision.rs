@@ -116,7 +116,8 @@ impl Settings {
         if is_ahead(missed_after, now) {
             tracing::warn!(
                 path, until = %missed_after, %now,
-                "job waits for a time in the future; check the clocks, and run `quorate job reset` if one was ahead"
+                "job waits for a time in the future; check the clocks, and either wait or run `quorate job reset`, \
+                 which repeats the runs that were early"
             );
             // Due times before a resume are used up, as during the pause.
             if let Some(due) = self.schedule.latest(taken, now) {

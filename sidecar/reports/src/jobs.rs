@@ -185,7 +185,10 @@ fn overdue(info: &JobInfo, now: SystemTime) -> Judgment {
 fn blocked(info: &JobInfo, now: SystemTime) -> Judgment {
     let until = humantime::format_rfc3339_seconds(info.blocked_until(now)?);
     let what = format!("job {} does not run until {until}, because a clock was ahead or this one is behind", info.path);
-    let next = format!("correct the clocks, and run `quorate job reset {}`", shell_word(&info.path));
+    let next = format!(
+        "correct the clocks, and either wait or run `quorate job reset {}`, which repeats the runs that were early",
+        shell_word(&info.path)
+    );
     Some(("overdue", Problem::warning(Area::Jobs, &info.path, what, next)))
 }
 
