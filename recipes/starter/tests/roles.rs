@@ -1,5 +1,6 @@
 //! Calls to a leader, to the owner of a partition and to the instance of a key.
 
+mod grpc;
 mod refusals;
 mod test_kit;
 

@@ -100,8 +100,8 @@ impl LocalSettings {
         let with_address =
             ensemble.as_ref().filter(|import| matches!(&import.kind, Kind::Ensemble(address) if !address.is_empty()));
         check::reject_only_zookeeper_address(&config, with_address.is_some_and(|import| !import.is_optional))?;
-        if check::reject_only_zookeeper_address(&config, with_address.is_some()).is_err() {
-            ignored.push("the address in optional:zookeeper: (set quorate.endpoint to the gRPC address)".into());
+        if with_address.is_some_and(|import| import.is_optional) {
+            ignored.push("the address in optional:zookeeper: (the service connects to quorate.endpoint)".into());
         }
         ignored.extend(check::ignored_keys(&config));
         let bootstrap = ["bootstrap.yml", "bootstrap.yaml", "bootstrap.properties"];

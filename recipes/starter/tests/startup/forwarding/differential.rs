@@ -129,15 +129,11 @@ impl Caller {
         let mut headers: Vec<_> = head.headers.iter().filter(|(name, _)| *name != "date").collect();
         headers.sort_by_key(|(name, _)| name.as_str());
         writeln!(seen, "{headers:?}").unwrap();
-        match soon("the body", body.collect()).await {
-            Ok(body) => {
-                writeln!(seen, "trailers {:?}", body.trailers()).unwrap();
-                match body.to_bytes() {
-                    bytes if bytes.len() > MIB => seen + &format!("{} bytes", bytes.len()),
-                    bytes => seen + &String::from_utf8_lossy(&bytes),
-                }
-            }
-            Err(_) => seen + "the body failed",
+        let body = soon("the body", body.collect()).await.unwrap();
+        writeln!(seen, "trailers {:?}", body.trailers()).unwrap();
+        match body.to_bytes() {
+            bytes if bytes.len() > MIB => seen + &format!("{} bytes", bytes.len()),
+            bytes => seen + &String::from_utf8_lossy(&bytes),
         }
     }
 }
@@ -209,8 +205,6 @@ fn requests() -> Vec<(Request<Body>, &'static str)> {
         (chunked("POST", "/drained", Duration::ZERO), r#"trailers Some({"etag""#),
         (chunked("PUT", "/echo/a", Duration::from_millis(400)), r#"trailers Some({"etag""#),
         (get("/events"), "data: 2"),
-        // The last one, because it closes an HTTP/1 connection.
-        (get("/broken"), "the body failed"),
     ]);
     requests
 }
@@ -226,18 +220,20 @@ async fn compare_requests(replicas: &Replicas, is_http2: bool) {
         assert!(direct.contains(expected), "{request}: {direct}");
         assert_eq!(direct, forwarded, "{request}");
     }
-    replicas.follower.logged("response of the holder broke off").await;
 }
 
-/// The response starts, and each chunk returns, while the request is still being sent.
+/// The response starts, and each chunk returns, while the request is still being sent. A response that then fails does
+/// not look complete.
 async fn check_duplex(mut caller: Caller) {
     let (sender, mut receiver) = mpsc::channel::<&str>(1);
     let chunks = stream::poll_fn(move |cx| receiver.poll_recv(cx)).map(Ok::<_, Infallible>);
-    let mut body = caller.send(post("/mirror", Body::from_stream(chunks))).await.into_body();
+    let mut body = caller.send(post("/broken", Body::from_stream(chunks))).await.into_body();
     for chunk in ["one", "two"] {
         sender.send(chunk).await.unwrap();
         assert_eq!(soon(chunk, body.frame()).await.unwrap().unwrap().into_data().unwrap(), chunk);
     }
+    drop(sender);
+    assert!(soon("the failure", body.collect()).await.is_err());
 }
 
 async fn check_disconnects(replicas: &Replicas, replica: &Process, is_http2: bool) {
@@ -303,6 +299,7 @@ async fn compare(uses_tls: bool) {
         let stream = replicas.connect(replica, b"http/1.1").await;
         check_socket(tokio_tungstenite::client_async("ws://shop.example/socket", stream).await.unwrap().0).await;
     }
+    replicas.follower.logged("response of the holder broke off").await;
 }
 
 #[tokio::test]

@@ -56,7 +56,7 @@ pub(in crate::startup) async fn wiring(boot: Boot) -> Result<Service<Roles>> {
         .route("/mirror", forwarding.route(post(mirror)))
         .route("/download", forwarding.route(get(download)))
         .route("/events", forwarding.route(get(events)))
-        .route("/broken", forwarding.route(get(broken)))
+        .route("/broken", forwarding.route(post(broken)))
         .route("/endless/{id}", forwarding.route(get(endless)))
         .route("/hang/{id}", forwarding.route(any(hang)))
         .route("/socket", forwarding.route(any(socket)))
@@ -152,11 +152,9 @@ async fn events(State(roles): State<Roles>) -> Handled {
     roles.as_leader("relay", async |_| Ok(Sse::new(events).into_response())).await
 }
 
-async fn broken(State(roles): State<Roles>) -> Handled {
-    let chunks = stream::iter([Ok("start"), Err("the export failed")]).then(async |chunk| {
-        sleep(Duration::from_millis(200)).await;
-        chunk
-    });
+/// The response fails when the request body is complete.
+async fn broken(State(roles): State<Roles>, body: Body) -> Handled {
+    let chunks = body.into_data_stream().chain(stream::once(async { Err(axum::Error::new("the export failed")) }));
     roles.as_leader("relay", async |_| Ok(Response::new(Body::from_stream(chunks)))).await
 }
 
