@@ -98,6 +98,7 @@ fn audited_action(action: &proto::Action) -> Option<Box<Action>> {
         Kind::RunJob => "run_job",
         Kind::PauseJob => "pause_job",
         Kind::ResumeJob => "resume_job",
+        Kind::ResetJob => "reset_job",
     };
     Some(Box::new(Action::new(op, &action.about)))
 }
