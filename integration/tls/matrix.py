@@ -5,8 +5,8 @@
 
 QUORATE is the binary. A build is a list of the application's features, such as `aws-lc,https` or `none`. By default,
 all builds run. QUORATE_SOURCE names another checkout to test, such as a release, and PORT_BASE is that of `quorate dev`.
-The application reaches only servers that this script starts. It needs Linux with user namespaces, and
-OpenSSL's headers for the build `native-tls`.
+The application reaches only servers that this script starts. It needs Linux with user namespaces, and `openssl`.
+The build `native-tls` compiles OpenSSL with Perl and make, unless OPENSSL_NO_VENDOR=1 selects the system's.
 """
 
 import contextlib
@@ -49,7 +49,7 @@ path = "{here}/application/main.rs"
 none = []
 ring = ["rustls/ring", "reqwest/rustls-no-provider"]
 aws-lc = ["reqwest/default"]
-native-tls = ["reqwest/native-tls"]
+native-tls = ["reqwest/native-tls-vendored"]
 https = ["quorate-starter/https"]
 embedded = ["quorate-starter/embedded"]
 stack = [
@@ -155,6 +155,7 @@ class Matrix:
         for command in (["init"], ["issue", "both", "--host", "127.0.0.1"]):
             subprocess.run([quorate, "tls", *command], cwd=directory, check=True, capture_output=True)
         self.ca, self.cert, self.key = (str(directory / name) for name in ("ca.pem", "both.pem", "both-key.pem"))
+        self.write_other_keys()
         self.plaintext = "http://" + Mock(Http).address
         self.https = "https://" + Mock(Http, self.tls(ssl.CERT_NONE)).address
         self.mutual = "https://" + Mock(Http, self.tls(ssl.CERT_REQUIRED)).address
@@ -164,10 +165,23 @@ class Matrix:
         (directory / "Cargo.toml").write_text(MANIFEST.format(here=HERE, source=SOURCE))
         shutil.copy(SOURCE / "Cargo.lock", directory)
 
+    def write_other_keys(self):
+        """`quorate tls` writes PKCS#8, but other issuers, such as cert-manager, use the older formats."""
+        for name in ("sec1", "encrypted"):
+            shutil.copy(self.cert, self.directory / f"{name}.pem")
+        for command in (
+            "ec -in both-key.pem -out sec1-key.pem",
+            "pkcs8 -topk8 -in both-key.pem -passout pass:secret -out encrypted-key.pem",
+            "genrsa -traditional -out pkcs1-key.pem 2048",
+            "req -x509 -key pkcs1-key.pem -subj /CN=pkcs1 -out pkcs1.pem",
+        ):
+            subprocess.run(["openssl", *command.split()], cwd=self.directory, check=True, capture_output=True)
+
     def tls(self, verify_mode):
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(self.cert, self.key)
-        context.load_verify_locations(self.ca)
+        for trusted in (self.ca, self.directory / "pkcs1.pem"):
+            context.load_verify_locations(trusted)
         context.verify_mode = verify_mode
         return context
 
@@ -194,14 +208,18 @@ class Matrix:
         else:
             self.expect("before:redis")
             self.expect("before:reqwest", error="install_default()" if self.has_rustls else None)
-        self.expect("wiring:install", error="before `Starter::new`" if self.has_tls else None)
+        self.expect("wiring:install", error="before `Starter::new`" if self.has_rustls else None)
 
     def test_calls(self):
         missing = "enable the `https` feature"
         files = {"QUORATE_CALLS_TLS_CA": self.ca, "SSL_CERT_FILE": os.devnull}
         self.expect("", "quorate.calls.tls.ca", None if self.has_tls else missing, CALL_URL=self.https, **files)
         files |= {"QUORATE_CALLS_TLS_CERT": self.cert, "QUORATE_CALLS_TLS_KEY": self.key}
-        self.expect("", "quorate.calls.tls.cert", None if self.has_rustls else missing, CALL_URL=self.mutual, **files)
+        self.expect("", "quorate.calls.tls.cert", None if self.has_tls else missing, CALL_URL=self.mutual, **files)
+        if self.has_tls:
+            for name, error in (("sec1", None), ("pkcs1", None), ("encrypted", "private key")):
+                files |= {"QUORATE_CALLS_TLS_CERT": f"{name}.pem", "QUORATE_CALLS_TLS_KEY": f"{name}-key.pem"}
+                self.expect("", f"a key in the format {name}", error, CALL_URL=self.mutual, **files)
         if self.has_rustls:
             self.expect("", "an unknown CA", "UnknownIssuer", CALL_URL=self.https, SSL_CERT_FILE=os.devnull)
 

@@ -14,9 +14,14 @@
 use std::any::TypeId;
 
 use reqwest::ClientBuilder;
-use rustls::crypto::CryptoProvider;
+use rustls::{
+    crypto::CryptoProvider,
+    pki_types::{PrivateKeyDer, pem::PemObject as _},
+};
 
-use crate::Result;
+use crate::{Result, error::context};
+
+const PKCS8_LABEL: &[u8] = b"-----BEGIN PRIVATE KEY-----";
 
 pub(super) fn aws_lc() -> Option<CryptoProvider> {
     use rustls::crypto::*;
@@ -28,15 +33,26 @@ pub(crate) fn reqwest_has_tls() -> bool {
     TypeId::of::<Certificate>() != TypeId::of::<self::Certificate>()
 }
 
+pub(super) fn reqwest_has_rustls() -> bool {
+    Option::<ClientBuilder>::from(ClientBuilder::new().tls_crls_only([])).is_some()
+}
+
 pub(super) fn add_cas(builder: ClientBuilder, pem: &[u8]) -> Result<ClientBuilder> {
     use reqwest::*;
     Ok(builder.tls_certs_merge(Certificate::from_pem_bundle(pem)?))
 }
 
-pub(super) fn add_identity(builder: ClientBuilder, pem: &[u8]) -> Result<ClientBuilder> {
+pub(super) fn add_identity(builder: ClientBuilder, files @ [chain, key]: &[Vec<u8>; 2]) -> Result<ClientBuilder> {
     use reqwest::*;
-    // native-tls, which reqwest prefers if it has both, cannot use this kind of identity.
-    Ok(builder.tls_backend_rustls().identity(Identity::from_pem(pem)?))
+    if reqwest_has_rustls() {
+        // native-tls, which reqwest prefers if it has both, cannot use this kind of identity.
+        return Ok(builder.tls_backend_rustls().identity(Identity::from_pem(&files.join(&b'\n'))?));
+    }
+    // OpenSSL would prompt for the password of an encrypted key.
+    PrivateKeyDer::from_pem_slice(key).map_err(|error| context("cannot read an unencrypted private key", error))?;
+    // native-tls insists that the text starts with this label. OpenSSL reads every format, and skips a line with more text.
+    let key = if key.starts_with(PKCS8_LABEL) { key } else { &[PKCS8_LABEL, b" skipped\n", key].concat() };
+    Ok(builder.identity(Identity::from_pkcs8_pem(chain, key)?))
 }
 
 pub(super) fn without_system_cas(builder: ClientBuilder) -> ClientBuilder {
@@ -60,6 +76,14 @@ trait Fallback: Sized {
 
     fn from_pem_bundle(pem: &[u8]) -> Result<Self> {
         Self::from_pem(pem)
+    }
+
+    fn from_pkcs8_pem(pem: &[u8], _: &[u8]) -> Result<Self> {
+        Self::from_pem(pem)
+    }
+
+    fn tls_crls_only(self, _: [(); 0]) -> Option<Self> {
+        None
     }
 
     fn tls_backend_rustls(self) -> Self {

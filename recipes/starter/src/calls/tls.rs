@@ -19,8 +19,8 @@ static HAS_SYSTEM_CAS: LazyLock<bool> = LazyLock::new(|| ClientBuilder::new().bu
 /// The contents of PEM files. Not `Debug`, because they include a private key.
 pub(crate) struct ClientTls {
     ca: Option<Vec<u8>>,
-    /// The certificate chain, followed by its key.
-    identity: Option<Vec<u8>>,
+    /// The certificate chain and its key.
+    identity: Option<[Vec<u8>; 2]>,
 }
 
 impl ClientTls {
@@ -44,7 +44,7 @@ impl ClientTls {
         };
         let [ca, certificate, key] = names;
         let identity = match (read(certificate)?, read(key)?) {
-            (Some(certificate), Some(key)) => Some([certificate, key].join(&b'\n')),
+            (Some(certificate), Some(key)) => Some([certificate, key]),
             (None, None) => None,
             _ => return Err(format!("only one of {certificate} and {key} is set; set both").into()),
         };
@@ -94,8 +94,8 @@ impl ClientTls {
             Some(ca) => ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca)),
             None => ClientTlsConfig::new().with_native_roots(),
         };
-        match &self.identity {
-            Some(identity) => config.identity(Identity::from_pem(identity, identity)),
+        match self.identity.as_ref().map(|files| files.join(&b'\n')) {
+            Some(identity) => config.identity(Identity::from_pem(&identity, &identity)),
             None => config,
         }
     }
@@ -112,7 +112,7 @@ pub(crate) fn http_builder() -> ClientBuilder {
 /// rustls cannot choose between our ring and the application's aws-lc, and reqwest never chooses ring automatically.
 #[allow(deprecated, reason = "rustls 0.23.48 and later prefer a provider with post-quantum algorithms")]
 pub(crate) fn install_provider() {
-    let ring = || linked::reqwest_has_tls().then(rustls::crypto::ring::default_provider);
+    let ring = || linked::reqwest_has_rustls().then(rustls::crypto::ring::default_provider);
     if let Some(provider) = linked::aws_lc().or_else(ring) {
         drop(provider.install_default());
     }
