@@ -238,23 +238,26 @@ impl JobControl {
         let client = self.queue.client();
         let path = self.queue.path();
         if !self.exists().await? {
-            return Err(ControlError::NotFound { path: path.to_owned() });
+            return Err(self.missing(Action::ResetJob).await);
         }
         let held = Mutex::new(client, path)?.lock().await?;
         let node = client.get(path).await?;
         let mut record = Record::parse(&node);
         // Rewriting the record reveals the ensemble's time. The later clock decides, so one that is behind repeats no run.
         let written = held.fenced().set(path, node.data).await?;
-        let now = Timestamp::from_millisecond(written.mtime_ms).unwrap_or_default().max(Timestamp::now());
+        let ensemble_time = Timestamp::from_millisecond(written.mtime_ms).unwrap_or_default();
+        let now = ensemble_time.max(Timestamp::now());
+        let taken = record.taken();
         let mut ops = Vec::new();
         if Pause::read(&self.queue).await?.resumed.is_some_and(|resumed| is_ahead(resumed, now)) {
             ops.push(TxnOp::delete(self.queue.child(RESUMED)));
-        } else if !is_ahead(record.taken(), now) {
+        } else if !is_ahead(taken, now) {
             return Ok(false);
         }
-        record.set_taken(now);
+        // The local time would stop the job again if it is ahead.
+        record.set_taken(if is_ahead(taken, now) { ensemble_time } else { taken.max(ensemble_time) });
         ops.push(TxnOp::set(path, record.to_json()));
-        held.fenced().transact(ops).await?;
+        audited(Action::ResetJob, path, held.fenced().transact(ops)).await?;
         Ok(true)
     }
 

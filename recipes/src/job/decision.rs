@@ -114,11 +114,13 @@ impl Settings {
         let pause = self.pause().await?;
         let missed_after = taken.max(pause.resumed.unwrap_or(taken));
         if is_ahead(missed_after, now) {
-            tracing::warn!(
-                path, until = %missed_after, %now,
-                "job waits for a time in the future; check the clocks, and either wait or run `quorate job reset`, \
-                 which repeats the runs that were early"
-            );
+            if self.schedule.loses_due_time(missed_after, now) {
+                tracing::warn!(
+                    path, until = %missed_after, %now,
+                    "job waits for a time in the future; check the clocks, and either wait or run `quorate job reset`, \
+                     which repeats the runs that were early"
+                );
+            }
             // Due times before a resume are used up, as during the pause.
             if let Some(due) = self.schedule.latest(taken, now) {
                 self.skip(held, record, due).await?;

@@ -116,11 +116,14 @@ impl JobInfo {
         self.schedule.as_ref()?.next(self.taken).map(system_time)
     }
 
-    /// Returns the time up to which the job does not run, if a clock that was ahead has put it in the future.
+    /// Returns the time up to which the job does not run, if a clock that was ahead has put it in the future, and
+    /// the job loses a due time by waiting.
     #[doc(hidden)]
     pub fn blocked_until(&self, now: SystemTime) -> Option<SystemTime> {
         self.first_pending()?;
-        is_ahead(self.taken, timestamp(now)).then(|| system_time(self.taken))
+        let now = timestamp(now);
+        let is_blocked = is_ahead(self.taken, now) && self.schedule.as_ref()?.loses_due_time(self.taken, now);
+        is_blocked.then(|| system_time(self.taken))
     }
 }
 

@@ -121,6 +121,11 @@ impl Schedule {
         Some(latest)
     }
 
+    /// Whether a job that waits until `taken` loses a due time, other than the one at `taken`, which has run.
+    pub(super) fn loses_due_time(&self, taken: Timestamp, now: Timestamp) -> bool {
+        self.next(now).is_some_and(|next| next < taken)
+    }
+
     pub(super) fn is_due(&self, at: Timestamp) -> bool {
         at.checked_sub(SignedDuration::from_millis(1)).is_ok_and(|before| self.next(before) == Some(at))
     }

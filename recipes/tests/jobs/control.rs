@@ -159,6 +159,24 @@ async fn a_job_that_ran_in_the_future_warns_and_runs_again_after_a_reset() {
 }
 
 #[tokio::test]
+async fn a_job_that_ran_early_does_not_warn_if_it_loses_no_due_time() {
+    logs::capture();
+    let (_ensemble, client, _) = start().await;
+    let path = "/ran-early";
+    let cron = "0 0 0 1 1 * 2099-2101";
+    let record = serde_json::json!({"v": 1, "due": "2099-01-01T00:00:00Z", "schedule": {"cron": cron, "zone": "UTC"}});
+    client.create(path).data(record.to_string()).await.unwrap();
+    let replica = Replica::start(Job::builder(&client, path).cron(cron, "UTC"), Code::Succeeds);
+    eventually("a decision", async || client.get(path).await.unwrap().stat.version > 0).await;
+
+    // The run follows that decision.
+    soon("the run", JobControl::new(&client, path).unwrap().run(PATIENCE)).await.unwrap();
+
+    assert_eq!(logs::count(&[path, "quorate job reset"]), 0);
+    replica.stop().await;
+}
+
+#[tokio::test]
 async fn a_clock_that_is_set_back_is_reported_and_repeats_no_due_time() {
     logs::capture();
     let (_ensemble, client, _) = start().await;

@@ -267,6 +267,38 @@ async fn a_job_whose_last_due_time_is_in_the_future_is_a_problem_until_it_is_res
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_job_that_ran_early_is_no_problem_if_it_loses_no_due_time() {
+    let setup = Setup::start().await;
+    let client = setup.client("jobs").await;
+    for (due, state) in [("2099-01-01T00:00:00Z", "idle"), ("2100-01-01T00:00:00Z", "overdue")] {
+        let record = json!({"v": 1, "due": due, "schedule": {"cron": "0 0 0 1 1 * 2099-2101", "zone": "UTC"}});
+        client.set("/jobs/a", record.to_string()).or_create().await.unwrap();
+
+        assert_eq!(setup.json("job show a")["state"], state);
+        assert_eq!(setup.text("check").contains("quorate job reset"), state == "overdue");
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "second tier: needs libfaketime"]
+async fn a_reset_does_not_store_the_time_of_a_clock_that_is_ahead() {
+    use quorate_testkit::peers;
+
+    let setup = Setup::start().await;
+    let client = setup.client("jobs").await;
+    let record = json!({"v": 1, "due": "2999-01-01T00:00:00Z", "schedule": {"every_ms": 1000}});
+    client.set("/jobs/a", record.to_string()).or_create().await.unwrap();
+    let mut reset = setup.command("job reset a");
+    reset.env("LD_PRELOAD", peers::find(peers::FAKETIME).join("libfaketimeMT.so.1"));
+
+    let finished = run(reset.env("FAKETIME", "+1d").env("FAKETIME_DONT_FAKE_MONOTONIC", "1"));
+
+    assert!(finished.out.contains("reset job /jobs/a"), "{finished:?}");
+    assert_eq!(setup.json("job show a")["state"], "idle");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_session_is_shown_with_its_identity_and_what_it_owns_until_it_is_expired() {
     let setup = Setup::start().await;
     let builder = Client::builder(setup.ensemble.endpoint(1)).client_name(HOSTILE).auth("digest", &b"ann:secret"[..]);
