@@ -121,8 +121,8 @@ impl Boot {
     /// Returns a client that balances requests for `http://SERVICE/...` over the instances of these services,
     /// configured by `quorate.calls.SERVICE`. The services do not have to be running yet.
     ///
-    /// A request for any other host without a dot or a port fails, unless DNS resolves it. Other URLs work as in
-    /// reqwest, and only they use the proxy of the environment. Requests time out after 10 s by default, which excludes
+    /// Other URLs work as in reqwest, including those of a service that is missing from this list, and only they
+    /// use the proxy of the environment. Requests time out after 10 s by default, which excludes
     /// the wait for the holder of a role. HTTPS needs the `https` feature. [`CalledService`](crate::CalledService) shows how to add middleware.
     ///
     /// ```

@@ -6,15 +6,10 @@ mod routing;
 pub(crate) mod strategy;
 pub(crate) mod tls;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use axum::http::Extensions;
-use parking_lot::Mutex;
 use quorate::metrics::Metrics;
 use quorate_recipes::{
     ServiceView,
@@ -22,7 +17,6 @@ use quorate_recipes::{
 };
 use reqwest::{Request, Response};
 use reqwest_middleware::{ClientBuilder, ClientWithMiddleware, Error, Middleware, Next};
-use tokio::net::lookup_host;
 
 pub(crate) use self::routing::CONNECT_TIMEOUT;
 use self::{duration::RecordDuration, routing::ServiceCall, tls::ClientTls};
@@ -81,8 +75,6 @@ impl CalledService {
 #[derive(Default)]
 pub(crate) struct Services {
     by_host: BTreeMap<String, Route>,
-    /// The other hosts without a dot that DNS has resolved.
-    resolved: Mutex<BTreeSet<String>>,
 }
 
 struct Route {
@@ -93,8 +85,8 @@ struct Route {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("cannot call service {0}: it is not declared, and DNS does not resolve it; add it to `Boot::http`")]
-pub(crate) struct UndeclaredService(String);
+#[error("cannot call service {0}: it is not declared, and the DNS lookup failed; add it to `Boot::http`, or check DNS")]
+pub(crate) struct UndeclaredService(String, #[source] Error);
 
 impl Services {
     pub(crate) fn add(&mut self, view: &ServiceView, balancer: Http, timeout: Option<Duration>) {
@@ -111,18 +103,7 @@ impl Services {
     pub(crate) fn into_client(self, tls: &ClientTls, metrics: Metrics) -> Result<HttpClient> {
         let builder = tls.for_calls()?.timeout(TIMEOUT_DEFAULT).pool_idle_timeout(IDLE_TIMEOUT);
         let client = routing::configure(builder).build()?;
-        Ok(ClientBuilder::new(client).with(RecordDuration(metrics)).with(self).build())
-    }
-
-    async fn route(&self, url: &reqwest::Url) -> Result<Option<&Route>, UndeclaredService> {
-        let (Some(host), None) = (url.domain(), url.port()) else { return Ok(None) };
-        let route = self.by_host.get(host);
-        // A parsed URL has lost a default port, so only DNS distinguishes `http://minio:80/` from a forgotten service.
-        if route.is_none() && !host.contains('.') && !self.resolved.lock().contains(host) {
-            lookup_host((host, 0)).await.map(drop).map_err(|_| UndeclaredService(host.to_owned()))?;
-            self.resolved.lock().insert(host.to_owned());
-        }
-        Ok(route)
+        Ok(ClientBuilder::new(client).with(RecordDuration(metrics)).with(self).with(routing::scope_attempt).build())
     }
 }
 
@@ -134,7 +115,8 @@ impl Middleware for Services {
         extensions: &mut Extensions,
         next: Next<'_>,
     ) -> Result<Response, Error> {
-        let response = match self.route(request.url()).await.map_err(Error::middleware)? {
+        let host = request.url().domain().filter(|_| request.url().port().is_none());
+        let response = match host.and_then(|host| self.by_host.get(host)) {
             Some(route) => {
                 // The default would expire during a failover. The client's timeout still limits each attempt.
                 let is_for_role = extensions.get().is_some_and(Target::is_role);
@@ -148,7 +130,14 @@ impl Middleware for Services {
             None => {
                 // A middleware can pass on the extensions of another request.
                 extensions.remove::<CalledService>();
-                routing::CALL.scope(None, send_traced(request, extensions, next)).await
+                // A parsed URL has lost a default port, so only DNS distinguishes `http://minio:80/` from a forgotten service.
+                let name = host.filter(|host| !host.contains('.')).map(str::to_owned);
+                match (routing::CALL.scope(None, send_traced(request, extensions, next)).await, name) {
+                    (Err(error), Some(name)) if quorate_common::error_chain(&error).contains("dns error") => {
+                        Err(Error::middleware(UndeclaredService(name, error)))
+                    }
+                    (response, _) => response,
+                }
             }
         };
         response.map_err(tls::explain_missing_feature)

@@ -5,9 +5,12 @@
 
 use std::{cell::Cell, env, io, time::Duration};
 
+use axum::http::Extensions;
+use futures_util::future::BoxFuture;
 use hyper_util::client::proxy::matcher::Matcher;
 use quorate_recipes::ServiceView;
-use reqwest::{ClientBuilder, Proxy, Url, redirect::Policy};
+use reqwest::{ClientBuilder, Proxy, Request, Response, Url, redirect::Policy};
+use reqwest_middleware::{Error, Next};
 use tokio::time::timeout;
 use tower::util::MapFutureLayer;
 
@@ -21,6 +24,7 @@ tokio::task_local! {
     pub(super) static CALL: Option<ServiceCall>;
 }
 
+#[derive(Clone)]
 pub(super) struct ServiceCall {
     view: ServiceView,
     /// Whether the last redirect has left the host of its instance.
@@ -42,6 +46,15 @@ impl ServiceCall {
         let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
         !self.is_redirected.get() || self.view.all().iter().any(|instance| instance.address() == Some(host))
     }
+}
+
+/// A middleware that gives each attempt its own copy of [`CALL`], so that a redirect affects no retry or hedge.
+pub(super) fn scope_attempt<'a>(
+    request: Request,
+    extensions: &'a mut Extensions,
+    next: Next<'a>,
+) -> BoxFuture<'a, Result<Response, Error>> {
+    Box::pin(CALL.scope(CALL.get(), next.run(request, extensions)))
 }
 
 pub(super) fn configure(builder: ClientBuilder) -> ClientBuilder {
