@@ -65,6 +65,7 @@ pub struct ConfigBuilder {
     debounce: Duration,
     cache_directory: Option<PathBuf>,
     is_optional: bool,
+    skips_denied: bool,
     report: bool,
     is_viewer: bool,
 }
@@ -83,6 +84,7 @@ impl ConfigBuilder {
             debounce: DEBOUNCE,
             cache_directory: None,
             is_optional: false,
+            skips_denied: false,
             report: true,
             is_viewer: false,
         }
@@ -229,6 +231,13 @@ impl ConfigBuilder {
         self
     }
 
+    /// Sets whether a context that the client may not read has no settings until it may, instead of failing the start.
+    #[doc(hidden)]
+    pub fn skip_denied(mut self, skip: bool) -> Self {
+        self.skips_denied = skip;
+        self
+    }
+
     /// Sets whether this replica publishes the revision that it has applied or rejected, in an ephemeral node that
     /// [`replica_reports`](super::replica_reports) reads. Default: `true`.
     pub fn report(mut self, report: bool) -> Self {
@@ -274,6 +283,7 @@ impl ConfigBuilder {
         // Omitting a setting would apply its default. A viewer must not keep serving a value that its caller may not read.
         let mut mirror = Mirror::new(&client, &paths, usize::MAX, self.debounce)
             .require_known_nodes(!self.is_viewer)
+            .skip_denied(self.skips_denied)
             .cache_in(self.cache_directory.as_deref())
             .optional(self.is_optional);
         mirror.fill().await?;

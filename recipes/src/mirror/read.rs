@@ -20,7 +20,7 @@ pub(super) async fn get_all(
         .map(|path| async move {
             match client.get(&path).opt().await {
                 Err(Error::NoAuth { .. }) if !is_required(&path) => {
-                    tracing::warn!(path, "ignoring a node that this client is not permitted to read; check its ACL");
+                    warn_of_denial(&path);
                     Ok((path, None))
                 }
                 read => Ok((path, read?)),
@@ -29,6 +29,11 @@ pub(super) async fn get_all(
         .buffer_unordered(READS_MAX)
         .try_collect()
         .await
+}
+
+/// The client logs the missing grant itself.
+pub(super) fn warn_of_denial(path: &str) {
+    tracing::warn!(path, "ignoring a node that this client is not permitted to read; check its ACL");
 }
 
 /// Reads a whole subtree, level by level. Unreadable nodes below the root are omitted.

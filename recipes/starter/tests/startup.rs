@@ -18,7 +18,10 @@ use process::{Process, http};
 use quorate::Client;
 use quorate_recipes::{Discovery, Instance, Registry, config::replica_reports, discovery::RoundRobin};
 use quorate_sidecar::testing::TestEnsemble;
-use quorate_testkit::wait::{PATIENCE, eventually, soon};
+use quorate_testkit::{
+    silent::Silent,
+    wait::{PATIENCE, eventually, soon},
+};
 use quorate_tls::authority::{Authority, Request};
 use rustix::process::Signal;
 use tokio::net::TcpListener;
@@ -189,21 +192,51 @@ async fn plain_recipes_call_the_service_over_http_and_grpc() {
 }
 
 #[tokio::test]
-async fn client_calls_only_declared_services_and_bypasses_the_proxy() {
+async fn only_declared_services_bypass_the_proxy() {
     let (ensemble, client) = ensemble().await;
     let proxy = format!("http://{}", respond_with("proxy").await);
     let orders =
         Process::spawn(&ensemble.endpoint(1), "quorate.calls.stock.wait: 0s", &[("HTTP_PROXY", proxy.as_str())]);
 
     assert!(orders.post("/http", "http://stock/").await.contains("no instance is usable"));
-    assert!(orders.post("/http", "http://payments/").await.contains("payments: it is not declared"));
     assert_eq!(orders.post("/http", "http://external.invalid/").await, "proxy");
-    // The only name without a dot that resolves on every machine.
-    assert_eq!(orders.post("/http", "http://localhost:80/").await, "proxy");
+    assert_eq!(orders.post("/http", unresolvable_url()).await, "proxy");
 
     let stock = Instance::builder("stock").http(respond_with("stock").await);
     let _registration = Registry::spring(&client).register(stock).await.unwrap();
     eventually("a direct call", async || orders.post("/http", "http://stock/").await == "stock").await;
+}
+
+#[tokio::test]
+async fn failed_lookup_suggests_declaring_the_service_and_keeps_its_cause() {
+    let (ensemble, _client) = ensemble().await;
+    let orders = Process::spawn(&ensemble.endpoint(1), "", &[]);
+
+    let error = orders.post("/http", unresolvable_url()).await;
+
+    assert!(error.contains("it is not declared") && error.contains("dns error"), "{error}");
+}
+
+#[tokio::test]
+async fn retry_after_a_redirect_to_another_host_keeps_the_connect_timeout() {
+    let (ensemble, client) = ensemble().await;
+    let (closing, target) = silent().await;
+    let (listener, address) = silent().await;
+    let redirect = Redirect::to(&format!("http://localhost:{}/", target.port()));
+    tokio::spawn(axum::serve(listener, Router::new().fallback(async || redirect)).into_future());
+    let dropping = Silent::dropping("127.0.0.1:0");
+    let registry = Registry::spring(&client);
+    let _first = registry.register(Instance::builder("stock").http(address).zone("near")).await.unwrap();
+    let _second = registry.register(Instance::builder("stock").http(dropping.address())).await.unwrap();
+    let orders = Process::spawn(&ensemble.endpoint(1), "quorate.calls.stock: { zone: near, timeout: 30s }", &[]);
+
+    let (error, _) = tokio::join!(orders.post("/http", "http://stock/"), async {
+        soon("the redirected request", closing.accept()).await.map(drop).unwrap();
+        drop(closing);
+    });
+
+    // The call's own limit is reported as `operation timed out`.
+    assert!(error.contains("(Connect)") && !error.contains("operation timed out"), "{error}");
 }
 
 #[tokio::test]
@@ -372,6 +405,38 @@ async fn service_starts_offline_from_its_defaults_after_one_wait() {
 }
 
 #[tokio::test]
+async fn optional_import_skips_a_context_while_it_is_denied() {
+    let (ensemble, client) = ensemble().await;
+    store(&client, "color", "blue").await;
+    client.set("/config/application/color", "red").or_create().await.unwrap();
+    let admin = client.admin();
+    admin.finish_upgrade().await.unwrap();
+    let token = admin.issue_token("orders").await.unwrap();
+    let grant = async |context: &str| {
+        let operator = "mode = 'on'\n[local]\nwho = ['local']\nensemble = ['access']";
+        let rule = format!(
+            "[orders]\nwho = ['token:orders']\nwrite = ['/orders', '/services', '/jobs']\nread = ['{context}']"
+        );
+        admin.set_access(&format!("{operator}\n{rule}"), None).await.unwrap();
+    };
+    grant("/config/application").await;
+    let spawn = |file| Process::spawn(&ensemble.endpoint(1), file, &[("QUORATE_TOKEN", token.as_str())]);
+
+    let mut required = spawn("spring.config.import: 'zookeeper:'\nquorate.start-offline: defaults");
+    let mut optional = spawn("spring.config.import: 'optional:zookeeper:'");
+
+    assert_eq!((required.has_started().await, optional.has_started().await), (false, true));
+    assert_eq!(optional.post("/setting", "color").await, "red");
+    let warning = optional.logged(r#"does not grant token:orders read = [\"/config/orders\"]"#).await;
+    assert!(warning.contains("WARN"), "{warning}");
+    optional
+        .logged(r#"ignoring a node that this client is not permitted to read; check its ACL path="/config/orders""#)
+        .await;
+    grant("/config").await;
+    eventually("the granted context", async || optional.post("/setting", "color").await == "blue").await;
+}
+
+#[tokio::test]
 async fn untrusted_server_is_not_an_outage() {
     let (listener, address) = silent().await;
     let ca = Authority::new("Acme").unwrap();
@@ -440,6 +505,11 @@ async fn ensemble() -> (TestEnsemble, Client) {
 
 async fn store(client: &Client, key: &str, value: &'static str) {
     client.set(&format!("/config/orders/{key}"), value).or_create().await.unwrap();
+}
+
+/// Its host has no dot, and is too long for DNS, so that a lookup fails without a query.
+fn unresolvable_url() -> &'static str {
+    format!("http://{}:80/", "a".repeat(64)).leak()
 }
 
 /// A port that never responds.

@@ -61,6 +61,8 @@ pub(crate) struct LocalSettings {
     pub(crate) profiles: Vec<String>,
     /// The node below which services register.
     pub(crate) discovery_root: String,
+    /// Whether the import of the contexts is `optional:`.
+    is_optional: bool,
     sources: Sources,
     layers: Vec<Layer>,
     /// Spring's keys that have no effect.
@@ -117,10 +119,9 @@ impl LocalSettings {
         quorate::internal::path::check(&format!("/{name}"))
             .map_err(|error| context("spring.application.name is not valid in a path", error))?;
         let cache_dir: Option<PathBuf> = read(&config, "quorate.cache-dir")?;
+        let is_optional = ensemble.is_some_and(|import| import.is_optional);
         let (start_offline, cache_dir) = match (read(&config, "quorate.start-offline")?, cache_dir) {
-            (None, directory) if ensemble.is_some_and(|import| import.is_optional) => {
-                (StartOffline::Defaults, directory)
-            }
+            (None, directory) if is_optional => (StartOffline::Defaults, directory),
             (Some(StartOffline::Never), _) | (None, None) => (StartOffline::Never, None),
             (Some(StartOffline::Cache), None) => {
                 return Err("quorate.start-offline is `cache`, but there is no cache; set quorate.cache-dir".into());
@@ -135,6 +136,7 @@ impl LocalSettings {
             cache_dir,
             profiles: accepted,
             discovery_root,
+            is_optional,
             sources,
             layers,
             ignored,
@@ -175,7 +177,11 @@ impl LocalSettings {
         for key in ["enabled", "config.enabled"] {
             is_enabled &= self.get(&format!("{ZOOKEEPER}.{key}"))? != Some(false);
         }
-        let builder = Config::spring(client).root(&root).application(&name).default_context(&shared);
+        let builder = Config::spring(client)
+            .root(&root)
+            .application(&name)
+            .default_context(&shared)
+            .skip_denied(self.is_optional);
         let builder = builder.profile_separator(&separator).profiles(self.profiles.iter().cloned());
         let builder = builder.keep_unresolved(self.get("quorate.keep-unresolved")?.unwrap_or(false));
         let mut paths = BTreeSet::new();
