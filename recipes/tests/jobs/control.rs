@@ -4,7 +4,6 @@ use quorate_recipes::{
     Config,
     job::{ControlError, JobControl, JobInfo, JobSettings},
 };
-use quorate_testkit::wait::eventually;
 
 use super::*;
 

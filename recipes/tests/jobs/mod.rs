@@ -17,7 +17,7 @@ use quorate_recipes::{
     job::{JobBuilder, Missed, Outcome, Run, RunRecord},
 };
 use quorate_sidecar::testing::TestEnsemble;
-use quorate_testkit::wait::{PATIENCE, soon};
+use quorate_testkit::wait::{PATIENCE, eventually, soon};
 use tokio::{sync::mpsc, time::timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -403,6 +403,8 @@ async fn a_surviving_replica_logs_and_records_a_lost_run() {
 
         let survivor = survivor.unwrap_or_else(start_survivor);
         until_record(&client, path, |record| record["runs"][0]["outcome"] == "lost" && record["ok"] == false).await;
+        // The survivor logs only once it has the reply to its write.
+        eventually("the error", async || logs::count(&["job run was lost", path]) > 0).await;
         assert_eq!(survivor.stop().await, 0);
         assert_eq!(logs::count(&["job run was lost", path]), 1);
     }

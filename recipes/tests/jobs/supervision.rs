@@ -6,7 +6,6 @@ use quorate_recipes::{
     job::{JobControl, JobSettings},
     task::{TaskState, statuses},
 };
-use quorate_testkit::wait::eventually;
 
 use super::*;
 use crate::metrics::Recorded;
