@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use quorate::{Acl, Client, ClientBuilder, EphemeralFilter, Error::NoAuth, LostReason, Permissions};
+use quorate::{Acl, Client, ClientBuilder, EphemeralFilter, Error::NoAuth, LostReason, Permissions, Release};
 use quorate_recipes::{
     App, Cache, CancellationToken, Config, Discovery, Election, Error, Hold, Instance, Job, Mutex, Partition,
     Partitions, Registry, RwLock, Semaphore,
@@ -213,6 +213,24 @@ async fn a_denied_waiter_fails_and_leaves_the_queue() {
     assert!(matches!(soon("the waiter", waiter).await.unwrap(), Err(Error::Client(NoAuth { .. }))));
     holder.release().await.unwrap();
     eventually("an empty queue", async || setup.is_free("/lock").await).await;
+}
+
+/// This is the cleanup of a caller that gives up before it has learned the names of its nodes.
+#[tokio::test]
+async fn denied_session_removes_its_entry_by_prefix_and_learns_of_no_other() {
+    let setup = Setup::start(0).await;
+    let Setup { web, other, .. } = &setup;
+    web.create("/lock/own-").ephemeral().sequential().parents().await.unwrap();
+    web.create("/lock/own-nested/node").ephemeral().parents().await.unwrap();
+    let foreign = other.create("/lock/own-").ephemeral().sequential().await.unwrap();
+    setup.grant("/elsewhere").await;
+
+    web.janitor().reserve().await.unwrap().send(Release::protected("/lock", "own-"));
+
+    soon("the cleanup", web.janitor().idle()).await;
+    assert_eq!(other.children("/lock").await.unwrap().names, [foreign.name(), "own-nested"]);
+    assert!(other.exists("/lock/own-nested/node").await.unwrap().is_some());
+    assert!(matches!(web.children("/lock").await, Err(NoAuth { .. })));
 }
 
 #[tokio::test]

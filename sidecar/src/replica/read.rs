@@ -5,7 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_proto::v1::{Turn, TurnRequest};
 use quorate_tree::{
-    AccessRequest, Acl, ChildPiece, Identity, Readable, Refusal, Refused, Reply, SessionId, Stat, Tree, Zxid,
+    AccessRequest, Acl, ChildPiece, Identity, Readable, Refusal, Refused, Reply, SessionId, Stat, Tree, Zxid, name_of,
+    parent_of,
 };
 
 use super::{
@@ -498,7 +499,12 @@ impl ReadContext<'_> {
         let result = match *turn {
             Some(request) => turns.request(tree, (path, prefix, request), &caller, &mut work)?.map(RequestResult::Turn),
             None => {
-                let stat = tree.stat(path, identities)?;
+                let stat = match tree.stat(path, identities) {
+                    Err(denied) if denied.reason == Refusal::NoAuth && !*watch => {
+                        return self.own_children(path, prefix).ok_or(denied);
+                    }
+                    stat => stat?,
+                };
                 let names = turns.names(path, stat.num_children as usize, prefix);
                 work = names.as_ref().map_or(0, Vec::len);
                 names.map(|names| RequestResult::Children { names: NameList::Sorted(names), stat, part: None })
@@ -512,6 +518,20 @@ impl ReadContext<'_> {
             Some(result) => result,
             None => self.children(path, *watch, *from, identities),
         })
+    }
+
+    /// The session's own ephemeral children with this prefix, if there are any. They need no permission, so that a caller
+    /// that has given up can leave a queue without knowing its sequence number.
+    fn own_children(&mut self, path: &str, prefix: &str) -> Option<RequestResult> {
+        self.work += self.tree.ephemeral_count(self.session);
+        let owned = self.tree.ephemeral_paths(self.session, path).into_sorted();
+        let children = owned.iter().filter(|owned| parent_of(owned) == path).map(|owned| name_of(owned));
+        let names: Vec<_> = children.filter(|name| name.starts_with(prefix)).map(String::from).collect();
+        if names.is_empty() {
+            return None;
+        }
+        let result = RequestResult::Children { names: NameList::Sorted(names), stat: Stat::default(), part: None };
+        Some(result.within(self.reply_bytes_max))
     }
 
     /// Restores watches. Those whose node has changed since the client's last zxid fire immediately.
