@@ -8,6 +8,9 @@
 //! observer has stored registrations, and `cache` has an application's cache files. Since 0.4.0, the observer has the
 //! session of an HTTP lock, and the tree has a counter, a job and a history of settings.
 
+#[cfg(target_os = "linux")]
+mod disks;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     env,
@@ -50,7 +53,9 @@ const V0_3: Sample =
     Sample { commit: "ec4c2d4", backup: "snapshots/0000000000000002-00000000000001cd.snap", backup_zxid: 463 };
 const V0_4: Sample =
     Sample { commit: "6f03a1b", backup: "snapshots/0000000000000002-00000000000001df.snap", backup_zxid: 481 };
-const SAMPLES: [Sample; 3] = [V0_2, V0_3, V0_4];
+const V0_5: Sample =
+    Sample { commit: "655f3466", backup: "snapshots/0000000000000002-00000000000001d5.snap", backup_zxid: 468 };
+const SAMPLES: [Sample; 4] = [V0_2, V0_3, V0_4, V0_5];
 
 /// The sample of a version after 0.1.0.
 #[derive(Clone, Copy)]
@@ -503,7 +508,7 @@ fn released_sdks_and_the_queue_commands_exclude_each_other() {
             anyhow::Ok(())
         };
 
-        let commits = [V0_1, V0_2.commit, V0_3.commit, V0_4.commit];
+        let commits = [V0_1, V0_2.commit, V0_3.commit, V0_4.commit, V0_5.commit];
         tokio::try_join!(futures_util::future::try_join_all(commits.map(&released)), current)?;
         Ok(())
     });
