@@ -49,6 +49,18 @@ pub(crate) fn report_membership(index: u64, voters: &[BTreeSet<u64>]) {
     }
 }
 
+/// Called with the encoded vote whenever a member in this process grants one, before it responds.
+pub static ON_VOTE: OnceLock<fn(&[u8])> = OnceLock::new();
+
+/// Passes a vote to [`ON_VOTE`], if a test has set it.
+pub(crate) fn report_granted_vote(vote: &[u8]) {
+    if fail::has_failpoints()
+        && let Some(callback) = ON_VOTE.get()
+    {
+        callback(vote);
+    }
+}
+
 /// Whether a test, or the variable `INJECTED_BUG`, has injected the bug with this name.
 pub fn is_injected(bug: &str) -> bool {
     static NAMED: LazyLock<Option<String>> = LazyLock::new(|| std::env::var("INJECTED_BUG").ok());

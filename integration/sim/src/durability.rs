@@ -1,4 +1,5 @@
-//! Checks that a majority of the voters has each log entry on disk before any member applies it.
+//! Checks that a majority of the voters has each log entry on disk before any member applies it, and that a member has
+//! a vote on disk before it grants it.
 //!
 //! A member acknowledges a write only after applying it, so this covers every acknowledged write. The check searches the bytes
 //! that the simulated disks have synced. It does not rely on what a member reports as stored.
@@ -6,7 +7,7 @@
 use std::{collections::BTreeSet, sync::Mutex};
 
 use anyhow::anyhow;
-use quorate_sidecar::internal::{CommittedEntry, ON_COMMIT, ON_MEMBERSHIP};
+use quorate_sidecar::internal::{CommittedEntry, ON_COMMIT, ON_MEMBERSHIP, ON_VOTE};
 
 use crate::{
     machine::{self, Host},
@@ -23,6 +24,14 @@ static APPENDED_VOTERS: Mutex<BTreeSet<(u64, BTreeSet<u64>)>> = Mutex::new(BTree
 pub(crate) fn install() {
     ON_COMMIT.get_or_init(|| check);
     ON_MEMBERSHIP.get_or_init(|| record_voters);
+    ON_VOTE.get_or_init(|| check_vote);
+}
+
+fn check_vote(vote: &[u8]) {
+    let voter = machine::here();
+    if !machine::durable_copies(vote, |hosts| hosts.contains(&voter)).contains(&voter) {
+        verdict::fail(&anyhow!("member {} granted a vote that is not on its disk", voter.0));
+    }
 }
 
 fn record_voters(index: u64, voters: &[BTreeSet<u64>]) {

@@ -1,7 +1,7 @@
 //! The bugs that `--inject` can enable, to verify that the simulation finds them.
 
 /// Bugs in the product code, each at a call of `is_injected`. Each one violates a guarantee.
-pub const IN_THE_PRODUCT: [&str; 35] = [
+pub const IN_THE_PRODUCT: [&str; 36] = [
     "acknowledge-before-sync",
     "answer-before-events",
     "apply-twice",
@@ -35,6 +35,7 @@ pub const IN_THE_PRODUCT: [&str; 35] = [
     "skip-recovered-locks",
     "trust-an-expired-lease",
     "trust-foreign-members",
+    "vote-before-sync",
     "vote-during-a-read-lease",
     "vouch-without-the-leader",
 ];

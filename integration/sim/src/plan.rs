@@ -422,13 +422,13 @@ impl Plan {
             3 | 4 => (slow, random.usize(1..hosts.len())),
             _ => (slow, hosts.len()),
         };
-        // A member that stopped serving at a handover would lose its sessions within this time.
+        // Sessions that stayed on the member after a handover would expire within this time.
         let lasts = if kind == Kind::HungDisk && count == 1 { 22_000 } else { 14_000 };
         for host in &hosts[..count] {
             self.add(random.u64(..300), *host, kind, lasts);
         }
         if kind == Kind::HungDisk && count == 1 && random.u8(..3) == 0 {
-            // The member loses the entries that it has acknowledged to a new leader.
+            // The member loses the entries that it has applied but not stored.
             self.add(12_000, hosts[0], Kind::Kill, 3_000);
         }
         if kind == slow && random.u8(..3) == 0 {

@@ -2,8 +2,10 @@
 //!
 //! - With slow disks, no lock is lost, no write fails, reads stay fast, and the leader stays. Each client has only one
 //!   endpoint.
-//! - With hung disks, no lock is lost, and every member reports them in time, up to a majority. With one, each client has
-//!   only one endpoint. If the other voters are a quorum, one of them leads. Otherwise, no member claims to have a leader that can commit.
+//! - With hung disks, no lock is lost, and every member reports them in time, up to a majority. If the other voters are a
+//!   quorum, one of them leads. Otherwise, no member claims to have a leader that can commit.
+//! - With one hung disk on a follower, each client has only one endpoint. A leader with one stops serving when it hands
+//!   over, so its client must move.
 //! - If the leader is killed or replaced while disks are slow, an election succeeds before the disks recover.
 
 use std::{
@@ -47,10 +49,12 @@ pub(crate) async fn run(plan: &Plan, mut members: Members) -> Result<Report> {
         plan.faults.iter().filter(|fault| fault.kind == Kind::HungDisk).map(|fault| fault.host).collect();
     let has_election = plan.faults.iter().any(|fault| matches!(fault.kind, Kind::Kill | Kind::Transfer));
     let is_only_slow = hung.is_empty() && !has_election;
+    let first_leader = members.leader().await?;
+    let leader_stays = !has_election && hung.len() <= 1 && !hung.contains(&first_leader);
     let mut clients = Vec::new();
     let mut guards = Vec::new();
     for id in members.ids() {
-        let fallback = if hung.len() <= 1 && !has_election { Vec::new() } else { members.endpoints() };
+        let fallback = if leader_stays { Vec::new() } else { members.endpoints() };
         let client = connect_with_fallback(members.endpoint(id), fallback, SESSION_TIMEOUT).await?;
         client.create(&format!("/{id}")).await?;
         guards.push(Mutex::new(&client, format!("/locks/{id}"))?.lock().await?);
@@ -77,7 +81,7 @@ pub(crate) async fn run(plan: &Plan, mut members: Members) -> Result<Report> {
     if !has_election {
         ensure!(guards.iter().all(|guard| guard.is_held()), "a lock was lost");
         let changes = terms - first_term;
-        ensure!(changes <= u64::from(!is_only_slow), "the leader changed {changes} times");
+        ensure!(changes <= u64::from(!leader_stays), "the leader changed {changes} times");
     }
     Ok(Report { requests: load.requests.into_inner(), grants: guards.len() as u64, terms })
 }

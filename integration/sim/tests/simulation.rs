@@ -116,13 +116,20 @@ fn slow_and_hung_disks_lose_no_lock() {
     assert!(output.status.success(), "{}", text(&output));
 }
 
-/// The member has acknowledged its successor's first entry without storing it.
+/// The member has not stored its vote for its successor.
 #[test]
 #[ignore = "second tier: long"]
 fn a_leader_with_a_hung_disk_rejoins_after_it_is_killed() {
     let output = simulate(&["--seed", "60", "--scenario", "disks"]);
 
     assert!(output.status.success(), "{}", text(&output));
+}
+
+#[test]
+fn a_vote_that_is_not_durable_fails_the_seed() {
+    let output = simulate(&["--seed", "60", "--scenario", "disks", "--inject", "vote-before-sync"]);
+
+    assert!(text(&output).contains("granted a vote that is not on its disk"), "{}", text(&output));
 }
 
 #[test]

@@ -93,8 +93,6 @@ impl EnsembleConfig {
             enable_elect: false,
             // The commit index is not persisted, so a restarted leader must be elected again.
             enable_leader_restore: Some(false),
-            // A member with a stalled disk acknowledges some committed entries that a crash would lose.
-            allow_log_reversion: Some(true),
             // `raft/compaction.rs` triggers snapshots and purges the log, based on its size in bytes.
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,

@@ -248,7 +248,7 @@ impl StatusSource for Member {
                 }
                 // Restarting a quorum with stalled disks would not repair them, and would lose every session.
                 let status = self.ensemble.status();
-                let ok = status.may_fail.is_none() && status.pending_write_age >= STALLED_AFTER;
+                let ok = !status.has_healthy_quorum() && status.pending_write_age >= STALLED_AFTER;
                 let hint = if ok { "check the disks, and restart no member" } else { "check the disk, then restart" };
                 Check { name, ok, detail: Diagnostic::new(failing).with_hint(hint) }
             })

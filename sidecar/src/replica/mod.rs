@@ -373,6 +373,14 @@ impl Replica {
         report
     }
 
+    /// Disconnects every session from this server. The sessions stay open.
+    pub(crate) fn close_queues(&self, end: QueueEnd) {
+        let closed: Vec<_> = self.attached.lock().by_conn.values().filter(|queue| queue.close(end)).cloned().collect();
+        for queue in closed {
+            queue.wake();
+        }
+    }
+
     /// Replaces the tree with one from a snapshot, and closes every queue. Clients then reattach, and use their last
     /// zxid to learn which watch events they missed.
     pub(crate) fn install(&self, tree: Tree, log_index: u64) {
@@ -380,12 +388,7 @@ impl Replica {
         let access = tree.access().zxid();
         let mut current = self.tree.write();
         // Close the queues before the new tree is readable, or a response could show changes without their events.
-        let mut to_wake = Vec::new();
-        for queue in self.attached.lock().by_conn.values() {
-            if queue.close(QueueEnd::Replaced) {
-                to_wake.push(queue.clone());
-            }
-        }
+        self.close_queues(QueueEnd::Replaced);
         self.forget_waiting();
         let old_turns = std::mem::take(&mut self.attached.lock().watches.turns);
         let old = std::mem::replace(&mut *current, tree);
@@ -393,9 +396,6 @@ impl Replica {
         self.applied.send_replace(applied);
         self.access.send_replace(access);
         self.permissions.send_modify(|revision| *revision = applied.zxid.0.max(*revision + 1));
-        for queue in to_wake {
-            queue.wake();
-        }
         // Freeing a large tree is slow, so do it after releasing the locks and waking the queues.
         drop((old, old_turns));
     }

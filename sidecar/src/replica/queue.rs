@@ -136,6 +136,8 @@ pub(crate) enum QueueEnd {
     Replaced,
     /// The client's permissions changed, and its watches can catch up only by attaching again.
     PermissionsChanged,
+    /// This member cannot follow the new leader until its disk recovers.
+    DiskStalled,
 }
 
 /// A request to add to the queue. Its `tag` is returned with the response.

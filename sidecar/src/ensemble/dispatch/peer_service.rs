@@ -2,10 +2,7 @@
 
 use std::{
     io,
-    sync::{
-        Arc, Weak,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, Weak},
 };
 
 use futures_util::{FutureExt, SinkExt, StreamExt, stream::BoxStream};
@@ -13,7 +10,6 @@ use openraft::{
     errors::RaftError,
     raft::{AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest},
 };
-use parking_lot::Mutex;
 use quorate_proto::peer::{self, StreamKind, peer_server::Peer};
 use quorate_tree::{MemberId, Zxid};
 use tokio::{sync::watch, task::unconstrained, time::timeout};
@@ -44,13 +40,12 @@ use crate::{
             state_machine::{Raft, SnapshotFile, TypedSnapshot},
         },
         store::{
-            election_pause::ElectionPause,
             snapshot_writer,
             snapshots::{SnapshotPoint, SnapshotStore},
         },
         topology::slots::Slots,
     },
-    injection::is_injected,
+    injection::{is_injected, report_granted_vote},
     net::Connection,
     storage::{DataDir, DiskSpace, Log},
 };
@@ -71,14 +66,7 @@ pub(crate) struct PeerService {
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) contact: watch::Sender<Contact>,
     pub(crate) leader_changes: LeaderChanges,
-    /// The term of the latest heartbeat, and the index up to which that leader's log is committed.
-    pub(crate) committed: Mutex<(u64, u64)>,
     pub(crate) promise: Arc<VotePromise>,
-    pub(crate) election_pause: Arc<ElectionPause>,
-    /// The votes that Raft already takes as durable.
-    pub(crate) pending_votes: TaskTracker,
-    /// The highest index that was acknowledged without the disk.
-    pub(crate) unstored_index: AtomicU64,
     pub(crate) log: Log,
     pub(crate) leader: LeaderHandle,
     pub(crate) snapshot_store: Arc<SnapshotStore>,
@@ -161,13 +149,16 @@ impl PeerService {
         let (mut replies, mut requests) = caller.accept::<peer::AppendReply, peer::AppendRequest>().await?;
         let answering = async {
             while let Some(request) = requests.next().await.transpose()? {
-                let peer::AppendRequest { leader, committed_index, .. } = request;
+                if self.view.is_blocked_by_disk() {
+                    // The leader closes the stream when no response arrives. Waiting for Raft would keep it open.
+                    continue;
+                }
+                let leader = request.leader;
                 let request = append_from_proto(request).map_err(malformed_frame)?;
                 // A leader of an older term gets no vote promise, and Raft rejects its heartbeat.
                 let term = request.vote.leader_id.term;
                 if term >= self.leadership.borrow().term {
                     self.promise.renew();
-                    *self.committed.lock() = (term, committed_index);
                 }
                 let answer = self.heartbeat(request).await?;
                 let mut reply = append_reply(&answer);
@@ -214,16 +205,12 @@ impl PeerService {
     async fn append(&self, caller: Caller<PeerIo<Connection>>) -> io::Result<()> {
         let (replies, requests) = caller.accept::<peer::AppendReply, peer::AppendRequest>().await?;
         let results = BatchedReplies::new(self.submit_appends(requests.boxed()));
-        let reply = |result| peer::AppendReply {
-            unstored_index: self.unstored_index.load(Ordering::Acquire),
-            ..append_reply(&result)
-        };
-        let sending = results.map(|result| result.map(reply).map_err(io::Error::other)).forward(replies);
+        let sending = results.map(|result| result.map(|result| append_reply(&result)).map_err(io::Error::other));
         tokio::select! {
             biased;
             // Stop before Raft does: a request that is still waiting would make openraft log an error.
             () = self.stop.cancelled() => Ok(()),
-            sent = sending => sent,
+            sent = sending.forward(replies) => sent,
         }
     }
 
@@ -240,61 +227,8 @@ impl PeerService {
             std::future::ready(request.ok())
         });
         // The first poll submits a request. Tokio's budget must not defer that, or a later one could overtake it.
-        let results = requests.map(|request| {
-            let is_first = request.prev_log_id.is_none_or(|prev| prev.leader_id.term < request.vote.leader_id.term);
-            // After its search, the leader also waits for the response to a request without entries.
-            if is_first || (request.entries.is_empty() && self.view.is_disk_stalled()) {
-                unconstrained(self.probe(request).boxed().left_future())
-            } else {
-                unconstrained(self.append_durably(request).right_future())
-            }
-        });
+        let results = requests.map(|request| unconstrained(self.raft.append_entries(request)));
         results.buffered(APPENDS_IN_FLIGHT_MAX).boxed()
-    }
-
-    async fn append_durably(
-        &self,
-        request: AppendEntriesRequest<Types>,
-    ) -> Result<AppendResult<Types>, RaftError<Types>> {
-        let result = self.raft.append_entries(request).await?;
-        if result.is_ok() {
-            self.votes_stored().await;
-        }
-        Ok(result)
-    }
-
-    /// Waits until every vote that Raft has saved is durable, and with it all earlier entries.
-    async fn votes_stored(&self) {
-        // A wait can be woken by the completion of an earlier vote.
-        while !self.pending_votes.is_empty() {
-            self.pending_votes.wait().await;
-        }
-    }
-
-    /// Passes a request to Raft with which a new leader searches for the end of this member's log. The leader sends no
-    /// further entries before the response, so a member with a stalled disk responds once the others have committed the
-    /// entries. That response cannot commit anything.
-    async fn probe(&self, request: AppendEntriesRequest<Types>) -> Result<AppendResult<Types>, RaftError<Types>> {
-        let vote = request.vote;
-        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-        let mut answer = std::pin::pin!(self.append_durably(request));
-        loop {
-            if let Ok(answer) = timeout(self.timing.retry(), &mut answer).await {
-                return answer;
-            }
-            let (term, committed) = *self.committed.lock();
-            let Some(last) = last.filter(|last| term == vote.leader_id.term && last.index <= committed) else {
-                continue;
-            };
-            // Raft handles requests in order, so this sees whether it has accepted the entries.
-            let is_accepted = self
-                .raft
-                .with_raft_state(move |state| *state.vote_ref() == vote && state.log_ids.get(last.index) == Some(last));
-            if self.view.is_disk_stalled() && is_accepted.await? {
-                self.unstored_index.fetch_max(last.index, Ordering::Release);
-                return Ok(Ok(Some(last)));
-            }
-        }
     }
 
     /// Waits until the log and the memory budget have capacity for a request, and decodes it.
@@ -318,10 +252,6 @@ impl PeerService {
 
 pub(super) fn ended<E: std::fmt::Display>(fatal: E) -> Status {
     Status::unavailable(format!("cannot handle the peer request: {fatal}"))
-}
-
-fn shutting_down() -> Status {
-    ended("the member is shutting down")
 }
 
 fn malformed(error: codec::CodecError) -> Status {
@@ -386,10 +316,9 @@ impl Peer for PeerService {
         let asked = VoteRequest::<Types> { vote, last_log_id, leadership_transfer_from: is_offered.then_some(current) };
         let answer = if request.pre { self.raft.pre_vote(asked).await } else { self.raft.vote(asked).await };
         let answer = answer.map_err(ended)?;
-        let is_paused = request.pre && self.election_pause.is_active();
+        let is_paused = request.pre && self.view.election_pause.is_active();
         if answer.vote_granted && !request.pre {
-            // Raft does not wait for this write, so that a member with a hung disk still follows the winner.
-            self.stop.run_until_cancelled(self.votes_stored()).await.ok_or_else(shutting_down)?;
+            report_granted_vote(&codec::encode_vote(&answer.vote));
         }
         if answer.vote_granted && !request.pre && !is_offered {
             // The candidate can win as soon as it has this vote, so withhold it until the vote promise has expired.
@@ -414,6 +343,11 @@ impl Peer for PeerService {
         let vote = head.vote.ok_or_else(|| missing("snapshot header", "vote"))?;
         let vote = codec::vote_from_proto(&vote).map_err(malformed)?;
         let meta = head.meta.ok_or_else(|| missing("snapshot header", "metadata"))?;
+        // Store the leader's vote first. Otherwise, a restart could find the snapshot and still accept an earlier leader.
+        let heartbeat = AppendEntriesRequest { vote, prev_log_id: None, leader_commit: None, entries: Vec::new() };
+        if let Err(AppendError::HigherVote(vote)) = self.raft.append_entries(heartbeat).await.map_err(ended)? {
+            return Ok(Response::new(peer::SnapshotReply { vote: Some(codec::vote_to_proto(&vote)) }));
+        }
         info!(%peer, bytes = meta.bytes, "receiving snapshot");
         let point = SnapshotPoint::from_proto(&meta).map_err(malformed)?;
         let chunks = parts.map(|part| part.map(|part| part.data).map_err(io::Error::other));
@@ -426,7 +360,6 @@ impl Peer for PeerService {
         let meta = stored.meta.clone();
         let snapshot = SnapshotFile { stored, tree: Some(Box::new(tree)) };
         let answer = self.raft.install_full_snapshot(vote, TypedSnapshot { meta, snapshot }).await.map_err(ended)?;
-        self.stop.run_until_cancelled(self.votes_stored()).await.ok_or_else(shutting_down)?;
         Ok(Response::new(peer::SnapshotReply { vote: Some(codec::vote_to_proto(&answer.vote)) }))
     }
 
@@ -460,7 +393,7 @@ impl Peer for PeerService {
     ) -> Result<Response<peer::ObserverReports>, Status> {
         self.admit(request.metadata(), request.extensions()).await?;
         let reports = self.stop.run_until_cancelled(self.slots.report(&self.view.replica, request.into_inner())).await;
-        reports.map(Response::new).ok_or_else(shutting_down)
+        reports.map(Response::new).ok_or_else(|| ended("the member is shutting down"))
     }
 
     async fn compare_digest(&self, request: Request<peer::DigestMark>) -> Result<Response<peer::DigestMark>, Status> {

@@ -200,6 +200,7 @@ impl Ensemble {
     /// Whether heartbeats are held up because the local replica does not apply the log.
     pub(crate) fn is_stalled(&self) -> bool {
         self.parts.stall.is_stalled(&self.parts.replica, self.parts.timing)
+            || self.voter().is_ok_and(|voter| voter.view.is_blocked_by_disk())
     }
 
     /// Resolves with the read index: a local read is linearizable once the replica has applied it. Never resolves

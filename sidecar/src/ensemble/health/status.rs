@@ -17,7 +17,7 @@ use crate::{
         identity::{MemberIdentity, list, refusal::PeerRefusal},
         leadership::{Contact, Leadership, changes::LeaderChanges},
         raft::state_machine::Raft,
-        store::free_space::FreeSpace,
+        store::{election_pause::ElectionPause, free_space::FreeSpace},
     },
     injection::is_injected,
     replica::Replica,
@@ -152,6 +152,11 @@ impl Status {
         let is_stalled = |member: &MemberStatus| member.up == Some(true) && member.trouble.is_some();
         self.leader.is_some() && (self.may_fail.is_some() || !self.members.iter().any(is_stalled))
     }
+
+    /// Whether the voters that respond and have working disks form a quorum, even if this member knows no leader.
+    pub(crate) fn has_healthy_quorum(&self) -> bool {
+        may_fail(&self.members).is_some()
+    }
 }
 
 impl Readiness {
@@ -211,6 +216,7 @@ pub(crate) struct StatusView {
     pub(crate) client_address: Option<String>,
     pub(crate) raft: Raft,
     pub(crate) log: Log,
+    pub(crate) election_pause: Arc<ElectionPause>,
     pub(crate) replica: Arc<Replica>,
     pub(crate) identity: Arc<MemberIdentity>,
     pub(crate) peers: Arc<PeerHealth>,
@@ -259,6 +265,11 @@ impl StatusView {
     /// Whether a write to this member's disk has been pending for [`STALLED_AFTER`].
     pub(crate) fn is_disk_stalled(&self) -> bool {
         self.log.pending_write_age() >= STALLED_AFTER && !is_injected("hide-a-stalled-disk")
+    }
+
+    /// Whether Raft waits for a stalled disk to store a vote. It handles no request until then.
+    pub(crate) fn is_blocked_by_disk(&self) -> bool {
+        self.election_pause.is_storing_vote() && self.is_disk_stalled()
     }
 
     /// Clones openraft's metrics, because holding the borrow would block its core task.

@@ -40,8 +40,6 @@ pub(crate) struct RegisteredDisks {
     voters: AtomicUsize,
     /// Notified after each refresh from the tree.
     changed: Notify,
-    /// For each member, the highest index that it has acknowledged without storing it.
-    pub(crate) unstored: RwLock<BTreeMap<MemberId, u64>>,
 }
 
 #[derive(Debug, Default)]
@@ -57,13 +55,7 @@ struct Table {
 impl RegisteredDisks {
     /// Creates a table in which no disk is registered.
     pub(crate) fn new(known: Arc<KnownMembers>) -> Self {
-        Self {
-            known,
-            table: RwLock::default(),
-            voters: AtomicUsize::new(0),
-            changed: Notify::new(),
-            unstored: RwLock::default(),
-        }
+        Self { known, table: RwLock::default(), voters: AtomicUsize::new(0), changed: Notify::new() }
     }
 
     /// Reloads the table from the tree.

@@ -116,8 +116,7 @@ impl StaleDiskCheck {
     fn acknowledged_by(&self, member: MemberId) -> Option<u64> {
         let metrics = self.metrics.borrow_watched();
         let matched = metrics.replication.as_ref()?.get(&member.0.into())?.as_ref()?.index;
-        let is_stored = self.disks.unstored.read().get(&member).is_none_or(|unstored| matched > *unstored);
-        is_stored.then_some(matched.min(metrics.local_committed.as_ref()?.index))
+        Some(matched.min(metrics.local_committed.as_ref()?.index))
     }
 
     /// Checks this disk against the record in a peer's response. A mismatch can mark the disk as stale.

@@ -189,11 +189,6 @@ impl PeerLink {
         self.identity.votes_now()
     }
 
-    /// Records that the peer has acknowledged the entries up to `index` without storing them.
-    pub(crate) fn record_unstored(&self, index: u64) {
-        self.disks.unstored.write().insert(self.peer(), index);
-    }
-
     /// Whether the peer's host refuses connections, which means that the peer's process has exited.
     pub(crate) async fn refuses_connections(&self) -> bool {
         self.connector.is_refused().await

@@ -182,11 +182,6 @@ impl Compactor {
         });
         let point = point.await.map_err(|_fatal| SnapshotWriteError::Aborted("Raft has stopped".into()))?;
         let point = point.ok_or(SnapshotWriteError::Nothing)?;
-        // The vote of the snapshot's term must be durable first, or a restart could accept an earlier leader again.
-        if stop.run_until_cancelled(self.log.wait_for_writer()).await.is_none() {
-            self.replica.with_tree_mut(quorate_tree::Tree::thaw);
-            return Err(SnapshotWriteError::Stopped);
-        }
         let snapshot_store = self.snapshot_store.clone();
         let replica = self.replica.clone();
         let bytes_max = self.bytes_expected();

@@ -9,5 +9,5 @@ pub(super) mod heartbeats;
 pub(super) mod leader_watch;
 pub(super) mod network;
 mod replication_stream;
-mod snapshot_sender;
+pub(super) mod snapshot_sender;
 pub(super) mod state_machine;

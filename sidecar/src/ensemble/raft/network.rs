@@ -18,7 +18,7 @@ use openraft::{
 };
 use quorate_proto::peer;
 use quorate_tree::MemberId;
-use tokio::{sync::mpsc, sync::watch};
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status};
 
@@ -49,7 +49,6 @@ use crate::{
         },
     },
     injection::is_injected,
-    replica::AppliedTo,
     telemetry::metrics::EnsembleMetrics,
 };
 
@@ -62,7 +61,6 @@ pub(crate) struct Network {
     pub(crate) followers: Arc<HeartbeatQuorum>,
     pub(crate) promise: Arc<VotePromise>,
     pub(crate) election_pause: Arc<ElectionPause>,
-    pub(crate) applied: watch::Receiver<AppliedTo>,
     pub(crate) timing: Timing,
     pub(crate) metrics: EnsembleMetrics,
 }
@@ -119,9 +117,7 @@ impl PeerNetwork {
         if followers.heartbeats_suspended(term) {
             return Err(network_error("this leader is stepping down"));
         }
-        let committed_index = self.shared.applied.borrow().log_index;
-        let request =
-            peer::AppendRequest { leader: followers.leader_state(), committed_index, ..append_to_proto(request) };
+        let request = peer::AppendRequest { leader: followers.leader_state(), ..append_to_proto(request) };
         let heartbeats =
             self.heartbeats.as_mut().ok_or_else(|| network_error("this Raft client has no heartbeat stream"))?;
         let asked_at = Clock::now();
@@ -158,12 +154,7 @@ impl PeerNetwork {
         let requests = BatchedCommits::new(requests).map(append_to_proto);
         let replies = self.log.exchange(&link, disk_id, requests).await.map_err(rpc_error)?;
         let replies = replies.map(move |reply| match reply {
-            Ok(reply) => {
-                if reply.unstored_index != 0 {
-                    link.record_unstored(reply.unstored_index);
-                }
-                append_result(reply)
-            }
+            Ok(reply) => append_result(reply),
             Err(status) => Err(rpc_error(link.failed("replication", status))),
         });
         Ok(until_snapshot_is_needed(replies, needs_snapshot).boxed())
@@ -300,6 +291,7 @@ pub(crate) fn append_to_proto(request: AppendEntriesRequest<Types>) -> peer::App
         leader_commit: request.leader_commit.as_ref().map(codec::log_id_to_proto),
         entries: request.entries.iter().map(codec::entry_to_proto).collect(),
         leader: None,
+        // With this index, a follower that runs 0.5.0 would acknowledge entries that it has not stored.
         committed_index: 0,
     }
 }

@@ -51,8 +51,7 @@ use super::{
         state_machine::{Raft, StateMachine},
     },
     store::{
-        applied_log::AppliedLog, disk::EnsembleDisk, election_pause::ElectionPause, free_space::FreeSpace,
-        log::LogStore, snapshots::SnapshotRequest,
+        applied_log::AppliedLog, disk::EnsembleDisk, free_space::FreeSpace, log::LogStore, snapshots::SnapshotRequest,
     },
 };
 use crate::{net::Listener, opaque_arc::OpaqueArc, replica::Replica, storage::EntryId};
@@ -85,8 +84,6 @@ struct Member {
     links: Links,
     raft: Raft,
     promise: Arc<VotePromise>,
-    election_pause: Arc<ElectionPause>,
-    pending_votes: TaskTracker,
     /// The last entry that is durable on this disk.
     stored: watch::Receiver<Option<EntryId>>,
     digests: Arc<DigestMarks>,
@@ -128,10 +125,9 @@ impl Member {
             dir: Arc::downgrade(&disk.dir),
             digests: digests.clone(),
         };
-        let store = LogStore::new(disk.log.clone()).of_member(config.member).with_purge_limit(replica.applied());
+        let store = LogStore::new(disk.log.clone()).with_purge_limit(replica.applied());
         let stored = store.stored();
         let election_pause = store.election_pause();
-        let pending_votes = store.pending_votes();
         let network = Network {
             links: links.clone(),
             snapshot_store: disk.snapshots.clone(),
@@ -139,7 +135,6 @@ impl Member {
             followers: followers.clone(),
             promise: promise.clone(),
             election_pause: election_pause.clone(),
-            applied: replica.applied(),
             timing,
             metrics: config.metrics.clone(),
         };
@@ -161,6 +156,7 @@ impl Member {
             free_space: Arc::new(FreeSpace::new(disk.space.clone())),
             raft: raft.clone(),
             log: disk.log.clone(),
+            election_pause,
             replica: replica.clone(),
             identity: disk.identity.clone(),
             peers: Arc::new(PeerHealth::new(config.metrics.clone())),
@@ -209,21 +205,7 @@ impl Member {
             stop: CancellationToken::new(),
             hangup,
         });
-        let member = Self {
-            config,
-            timing,
-            disk,
-            parts,
-            links,
-            raft,
-            promise,
-            election_pause,
-            pending_votes,
-            stored,
-            digests,
-            view,
-            hand_over,
-        };
+        let member = Self { config, timing, disk, parts, links, raft, promise, stored, digests, view, hand_over };
 
         // Start the disk checks first, because every handshake uses the stale disk check.
         member.check_disk();
@@ -351,11 +333,7 @@ impl Member {
             leadership: self.view.leadership.clone(),
             leader_changes: self.view.leader_changes.clone(),
             contact,
-            committed: Mutex::default(),
             promise: self.promise.clone(),
-            election_pause: self.election_pause.clone(),
-            pending_votes: self.pending_votes.clone(),
-            unstored_index: AtomicU64::new(0),
             log: self.disk.log.clone(),
             leader: self.hand_over.leader.clone(),
             snapshot_store: self.disk.snapshots.clone(),

@@ -4,9 +4,8 @@
 //! saved: a restarted member applies its log again once a leader has confirmed that index. It must therefore not resume
 //! leadership without an election, so `enable_leader_restore` stays off.
 //!
-//! openraft handles no heartbeat while it waits for a method of this store, so only this member's vote for itself waits
-//! for the disk. openraft takes any saved vote as durable, together with all entries of earlier terms, so the peer service
-//! withholds votes and acknowledgements while a vote is being written.
+//! openraft handles no heartbeat while it waits for a method of this store. Only a vote waits for the disk, as openraft
+//! requires, so a member with a hung disk stops following at the next change of leader.
 //!
 //! Queuing an entry never waits. Instead, the leader task and a follower's replication stream wait for `Log::capacity`
 //! before they hand entries to Raft (`docs/decisions/0036-slow-disks.md`).
@@ -26,12 +25,7 @@ use openraft::{
     EntryPayload, LogState, OptionalSend, RaftLogReader,
     storage::{IOFlushed, RaftLogStorage},
 };
-use quorate_tree::MemberId;
-use tokio::{
-    sync::{oneshot, watch},
-    time::Instant,
-};
-use tokio_util::task::TaskTracker;
+use tokio::sync::{oneshot, watch};
 
 use super::election_pause::ElectionPause;
 use crate::{
@@ -51,27 +45,17 @@ const READ_BYTES_MAX: usize = 1 << 20;
 #[derive(Clone, Debug)]
 pub(crate) struct LogStore {
     log: Log,
-    /// The member whose Raft uses this store. Without one, every vote waits for the disk.
-    member: Option<MemberId>,
     /// The replica's applied index, which limits purging. If it is `None`, nothing can be purged.
     applied: Option<watch::Receiver<AppliedTo>>,
     /// The last entry that was written to disk.
     stored: watch::Sender<Option<EntryId>>,
     election_pause: Arc<ElectionPause>,
-    pending_votes: TaskTracker,
 }
 
 impl LogStore {
     pub(crate) fn new(log: Log) -> Self {
         let election_pause = Arc::new(ElectionPause::new(log.clone()));
-        let pending_votes = TaskTracker::new();
-        pending_votes.close();
-        Self { log, member: None, applied: None, stored: watch::Sender::new(None), election_pause, pending_votes }
-    }
-
-    /// Tracks the votes that are not durable yet. A vote whose write fails stays pending.
-    pub(crate) fn pending_votes(&self) -> TaskTracker {
-        self.pending_votes.clone()
+        Self { log, applied: None, stored: watch::Sender::new(None), election_pause }
     }
 
     /// The pause around each vote that this store writes.
@@ -82,11 +66,6 @@ impl LogStore {
     /// Subscribes to the last durable entry among those appended since the log was opened.
     pub(crate) fn stored(&self) -> watch::Receiver<Option<EntryId>> {
         self.stored.subscribe()
-    }
-
-    /// Makes only the votes of this member for itself wait for the disk.
-    pub(crate) fn of_member(self, member: MemberId) -> Self {
-        Self { member: Some(member), ..self }
     }
 
     /// Allows purging entries up to the replica's applied index.
@@ -152,26 +131,13 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        let began = Instant::now();
-        let pending = self.pending_votes.token();
-        // A committed vote only records who has won, for whom a majority has durable votes.
-        let pause = (!vote.committed).then(|| self.election_pause.clone()).inspect(|pause| pause.vote_queued());
         let (done, durable) = oneshot::channel();
-        self.log.save_vote(codec::encode_vote(vote), move |result| {
-            if let Some(pause) = pause {
-                pause.vote_stored(began.elapsed());
-            }
-            if result.is_err() {
-                // The log fails all later writes too, and the member stops.
-                std::mem::forget(pending);
-            }
-            // The send fails if nothing waits for the result.
-            _ = done.send(result);
-        });
-        if self.member.is_none_or(|member| !vote.committed && vote.leader_id.voted_for == u64::from(member.0)) {
-            durable.await.expect("the log reports the result of every write")?;
+        // The send fails only if Raft has been aborted.
+        self.log.save_vote(codec::encode_vote(vote), move |result| _ = done.send(result));
+        if is_injected("vote-before-sync") {
+            return Ok(());
         }
-        Ok(())
+        self.election_pause.around(durable).await.expect("the log reports the result of every write")
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
@@ -248,10 +214,13 @@ fn indexes(range: &impl RangeBounds<u64>) -> Range<u64> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use std::{fs, path::Path, time::Duration};
 
     use futures_util::{FutureExt, TryStreamExt};
     use openraft::{EntryPayload, type_config::TypeConfigExt};
+    use parking_lot::Mutex;
+    use quorate_tree::MemberId;
+    use tempfile::TempDir;
 
     use super::*;
     use crate::{
@@ -259,11 +228,11 @@ mod tests {
         storage::{DataDir, LogOptions},
     };
 
-    fn open(dir: &std::path::Path) -> (DataDir, LogStore) {
-        let data = DataDir::open(dir, MemberId(1), false, None).unwrap();
+    fn open(dir: &Path) -> (DataDir, LogStore) {
+        let data = DataDir::open(dir, MemberId(1), true, None).unwrap();
         let options = LogOptions { segment_bytes: 4096, cache_bytes: 500, ..LogOptions::default() };
         let log = data.open_log(options).unwrap();
-        (data, LogStore::new(log).of_member(MemberId(1)))
+        (data, LogStore::new(log))
     }
 
     fn entry(term: u64, index: u64, payload_bytes: usize) -> Entry {
@@ -277,28 +246,80 @@ mod tests {
         flushed.await.unwrap()
     }
 
+    /// Copies a data directory after each sync of its log. The latest copy is what a power loss would leave.
+    struct PowerLoss {
+        point: String,
+        image: Arc<Mutex<Option<TempDir>>>,
+    }
+
+    impl PowerLoss {
+        fn at(dir: &Path) -> Self {
+            let point = format!("log-after-sync@{}", dir.join("log").display());
+            let image = Arc::new(Mutex::new(None));
+            let latest = image.clone();
+            let dir = dir.to_owned();
+            fail::cfg_callback(&point, move || *latest.lock() = Some(copy_of(&dir))).unwrap();
+            Self { point, image }
+        }
+
+        /// Reopens the store from the latest copy.
+        async fn survivors(&self) -> (Option<Vote>, Vec<Entry>) {
+            let image = self.image.lock().take().expect("nothing was synced");
+            let (_data, mut store) = open(image.path());
+            (store.read_vote().await.unwrap(), store.try_get_log_entries(..).await.unwrap())
+        }
+    }
+
+    impl Drop for PowerLoss {
+        fn drop(&mut self) {
+            fail::remove(&self.point);
+        }
+    }
+
+    fn copy_of(dir: &Path) -> TempDir {
+        let copy = tempfile::tempdir().unwrap();
+        let mut open = vec![(dir.to_owned(), copy.path().to_owned())];
+        while let Some((from, to)) = open.pop() {
+            if from.is_dir() {
+                fs::create_dir_all(&to).unwrap();
+                let names = fs::read_dir(&from).unwrap().map(|entry| entry.unwrap().file_name());
+                open.extend(names.map(|name| (from.join(&name), to.join(&name))));
+            } else if let Err(error) = fs::copy(&from, &to) {
+                // The log renames spare segments in the background.
+                assert_eq!(error.kind(), io::ErrorKind::NotFound);
+            }
+        }
+        copy
+    }
+
     #[tokio::test]
-    async fn vote_and_entries_survive_a_crash() {
+    async fn every_completed_vote_and_append_survives_a_power_loss() {
         let dir = tempfile::tempdir().unwrap();
-        let (data, mut store) = open(dir.path());
-        let vote = Vote::new_committed(3, 2);
-        let entries = vec![entry(1, 0, 10), entry(3, 1, 2000), entry(3, 2, 0)];
-        store.save_vote(&vote).await.unwrap();
-        append(&mut store, entries.clone()).await.unwrap();
-        store.log.abandon().await;
-        drop((data, store));
-
         let (_data, mut store) = open(dir.path());
+        let power_loss = PowerLoss::at(dir.path());
+        let mut entries = Vec::new();
+        let votes = [Vote::new(1, 1), Vote::new_committed(1, 1), Vote::new(2, 2), Vote::new_committed(3, 3)];
 
-        assert_eq!(store.read_vote().await.unwrap(), Some(vote));
-        assert_eq!(store.try_get_log_entries(..).await.unwrap(), entries);
+        for vote in votes {
+            store.save_vote(&vote).await.unwrap();
+            assert_eq!(power_loss.survivors().await, (Some(vote), entries.clone()));
+
+            // Each new leader replaces the last entry, and the entries span several segments.
+            entries.pop();
+            store.truncate_after(entries.last().map(|last: &Entry| last.log_id)).await.unwrap();
+            let next = entries.len() as u64;
+            let added: Vec<_> = (next..next + 3).map(|index| entry(vote.leader_id.term, index, 1000)).collect();
+            append(&mut store, added.clone()).await.unwrap();
+            entries.extend(added);
+            assert_eq!(power_loss.survivors().await, (Some(vote), entries.clone()));
+        }
     }
 
     /// Pauses the writes of a log until it is dropped.
     struct HungDisk(String);
 
     impl HungDisk {
-        fn at(dir: &std::path::Path) -> Self {
+        fn at(dir: &Path) -> Self {
             let point = format!("log-before-write@{}", dir.join("log").display());
             fail::cfg(&point, "pause").unwrap();
             Self(point)
@@ -326,18 +347,6 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_vote_for_this_member_waits_for_the_disk() {
-        let dir = tempfile::tempdir().unwrap();
-        let (_data, mut store) = open(dir.path());
-        let _hung = HungDisk::at(dir.path());
-
-        for vote in [Vote::new(3, 2), Vote::new_committed(3, 2), Vote::new_committed(4, 3)] {
-            store.save_vote(&vote).now_or_never().expect("Raft would handle no heartbeat meanwhile").unwrap();
-        }
-        assert!(store.save_vote(&Vote::new(5, 1)).now_or_never().is_none());
-    }
-
-    #[tokio::test]
     async fn elections_pause_while_a_vote_is_stored_and_for_a_limited_time_afterwards() {
         let dir = tempfile::tempdir().unwrap();
         let (_data, mut store) = open(dir.path());
@@ -345,15 +354,17 @@ mod tests {
         let hung = HungDisk::at(dir.path());
         assert!(!pause.is_active());
 
-        store.save_vote(&Vote::new(3, 2)).await.unwrap();
-        assert!(pause.is_active());
+        let vote = Vote::new(3, 2);
+        let mut saved = std::pin::pin!(store.save_vote(&vote));
+        assert!(saved.as_mut().now_or_never().is_none());
+        assert!(pause.is_active() && pause.is_storing_vote());
         drop(hung);
-        store.log.wait_for_writer().await;
+        saved.await.unwrap();
+        assert!(!pause.is_storing_vote());
 
         tokio::time::pause();
-        pause.vote_queued();
-        pause.vote_stored(Duration::from_secs(100));
-        tokio::time::advance(Duration::from_secs(1)).await;
+        pause.around(tokio::time::sleep(Duration::from_secs(100))).await;
+        tokio::time::advance(Duration::from_secs(3)).await;
         assert!(pause.is_active());
         tokio::time::advance(Duration::from_secs(2)).await;
         assert!(!pause.is_active());

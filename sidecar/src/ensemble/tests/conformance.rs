@@ -1,4 +1,5 @@
-//! Runs openraft's storage conformance suite against the log store and the state machine.
+//! Runs openraft's storage conformance suite against the log store and the state machine, with synced writes as in
+//! production. The suite never reopens a store; `store/log.rs` tests that.
 
 use std::io;
 
@@ -134,9 +135,7 @@ impl StoreBuilder<Types, LogStore, SuiteMachine, Guard> for Builder {
             feed_address: None,
             session_timeout_max: Duration::from_secs(2),
         };
-        let disk = EnsembleDisk::open(host.path(), MEMBER, DiskOptions { unsynced: true, ..DiskOptions::default() })
-            .await
-            .unwrap();
+        let disk = EnsembleDisk::open(host.path(), MEMBER, DiskOptions::default()).await.unwrap();
         let identity = Arc::new(MemberIdentity::new(&config, disk.credentials(), None));
         let dir = Arc::new(disk.dir);
         let snapshot_store = Arc::new(SnapshotStore::new(disk.snapshots, Limits::DEFAULT));

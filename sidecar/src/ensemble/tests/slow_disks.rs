@@ -5,7 +5,7 @@ use quorate_proto::peer;
 use super::{held_disk::log_write, *};
 use crate::ensemble::{
     codec::{self, types::Vote},
-    raft::heartbeats::HeartbeatStream,
+    raft::{heartbeats::HeartbeatStream, snapshot_sender::SnapshotSender},
 };
 
 const MIB: usize = 1 << 20;
@@ -68,34 +68,6 @@ async fn heartbeat_is_answered_while_the_response_of_raft_waits_for_the_disk() {
     cluster.stop().await;
 }
 
-/// openraft takes a saved vote as proof that all entries of earlier terms are durable.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn new_term_acknowledges_no_entry_that_waits_for_the_disk() {
-    let cluster = Cluster::started(3).await;
-    let first = cluster.leader().await;
-    let leader = cluster.member(first);
-    let followers = cluster.followers(first);
-    let session = leader.open_session(40_000).await;
-    let hung = HungDisks::of(&cluster, &followers);
-    let last = |member| cluster.member(member).ensemble.parts.source.log().state().last.unwrap();
-    let before = last(first).index;
-    let _write = leader.propose(session, create("/held"));
-    quorate_testkit::wait::eventually("the entry to arrive", async || last(followers[0]).index > before).await;
-
-    let term = last(first).term + 1;
-    let vote = codec::vote_to_proto(&Vote::new_committed(term, followers[1].into()));
-    let link = cluster.member(followers[1]).link(followers[0]);
-    let request = peer::AppendRequest { vote: Some(vote), ..Default::default() };
-    HeartbeatStream::new(PATIENCE).ask(&link, request).await.unwrap();
-    quorate_testkit::wait::eventually("the leader to step down", async || leader.status().term >= term).await;
-
-    let raft = &leader.ensemble.voter().unwrap().raft;
-    let committed = raft.with_raft_state(|state| state.local_committed().unwrap().index).await.unwrap();
-    assert!(committed <= before, "an entry that only one disk has was committed");
-    drop(hung);
-    cluster.stop().await;
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_with_a_full_queue_renews_sessions_and_proposes_nothing() {
     let mut cluster = Cluster::new(3);
@@ -126,19 +98,58 @@ async fn leader_with_a_full_queue_renews_sessions_and_proposes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leader_with_a_hung_disk_hands_over_and_serves_its_sessions_as_a_follower() {
+async fn leader_with_a_hung_disk_hands_over_and_serves_again_when_its_disk_recovers() {
     let cluster = Cluster::started(3).await;
     let first = cluster.leader().await;
     let member = cluster.member(first);
+    let other = cluster.member(cluster.followers(first)[0]);
     let session = member.open_session(40_000).await;
     let hung = HungDisks::of(&cluster, &[first]);
     member.write(session, create("/before")).await;
 
-    let has_successor = async || member.status().leader.is_some_and(|leader| leader.0 != first);
-    quorate_testkit::wait::eventually("the member to follow its successor", has_successor).await;
+    let has_successor = async || other.status().leader.is_some_and(|leader| leader.0 != first);
+    quorate_testkit::wait::eventually("a successor", has_successor).await;
 
-    member.write(session, create("/after")).await;
-    timeout(PATIENCE, member.ensemble.touch(session)).await.unwrap().unwrap();
+    quorate_testkit::wait::eventually("the member to refuse sessions", async || member.ensemble.is_stalled()).await;
+    quorate_testkit::wait::eventually("the member to name no leader", async || member.status().leader.is_none()).await;
+    assert!(member.status().has_healthy_quorum(), "its liveness probe would keep passing");
     drop(hung);
+    member.write(session, create("/after")).await;
+    assert!(!member.ensemble.is_stalled());
+    cluster.stop().await;
+}
+
+/// After a power loss, the member could otherwise accept a leader of an earlier term than its snapshot's.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn received_snapshot_is_stored_after_the_vote_of_its_sender() {
+    let cluster = Cluster::started(3).await;
+    let leader = cluster.leader().await;
+    let follower = cluster.followers(leader)[0];
+    let sender = &cluster.member(leader).ensemble;
+    sender.take_snapshot().await.unwrap();
+    let snapshots = sender.parts.source.snapshots();
+    let vote = Vote::new_committed(sender.status().term + 1, leader.into());
+    let dir = cluster.hosts[&follower].data_dir.path();
+    let log = cluster.member(follower).ensemble.parts.source.log().clone();
+    let (events, mut happened) = tokio::sync::mpsc::unbounded_channel();
+    let synced = format!("log-after-sync@{}", dir.join("log").display());
+    let renamed = format!("snapshot-before-rename@{}", dir.join("snapshots").display());
+    let on_sync = events.clone();
+    let report_vote = move || {
+        if log.state().vote == Some(codec::encode_vote(&vote)) {
+            _ = on_sync.send("vote");
+        }
+    };
+    fail::cfg_callback(&synced, report_vote).unwrap();
+    fail::cfg_callback(&renamed, move || _ = events.send("snapshot")).unwrap();
+
+    let link = cluster.member(leader).link(follower);
+    let mut transfer = SnapshotSender::new(snapshots.clone(), sender.parts.snapshot_requests.clone());
+    transfer.send(&link, &vote, snapshots.current().unwrap()).await.unwrap();
+
+    fail::remove(&synced);
+    fail::remove(&renamed);
+    assert_eq!(happened.try_recv(), Ok("vote"));
+    assert!(std::iter::from_fn(|| happened.try_recv().ok()).any(|event| event == "snapshot"));
     cluster.stop().await;
 }

@@ -215,7 +215,7 @@ async fn snapshot_that_does_not_fit_on_the_disk_is_refused_before_it_is_written(
         bytes: u64::MAX,
         ..peer::SnapshotMeta::default()
     };
-    let vote = Some(codec::vote_to_proto(&Vote::new_committed(0, leader.into())));
+    let vote = Some(codec::vote_to_proto(&Vote::new_committed(cluster.member(leader).status().term, leader.into())));
     let head = peer::SnapshotPart { head: Some(peer::SnapshotHead { vote, meta: Some(meta) }), ..Default::default() };
     let parts = [head, peer::SnapshotPart { head: None, data: vec![7; 10].into() }];
     let request = cluster.member(leader).link(follower).request(futures_util::stream::iter(parts), 0);

@@ -523,6 +523,7 @@ fn goodbye_reason(end: QueueEnd) -> (Reason, &'static str) {
         QueueEnd::Moved => (Reason::Moved, "the session has moved to another connection; use the newer one"),
         QueueEnd::TooSlow => (Reason::TooSlow, "the client read its responses and events too slowly; attach again"),
         QueueEnd::Replaced => (Reason::GoElsewhere, "this member installed a snapshot; attach again"),
+        QueueEnd::DiskStalled => (Reason::GoElsewhere, "the disk of this member is stalled; attach to another member"),
         QueueEnd::PermissionsChanged => (Reason::GoElsewhere, "the client's permissions have changed; attach again"),
     }
 }

@@ -71,7 +71,7 @@ impl End {
             Self::Session(Ended::Queue(QueueEnd::Moved)) => DetachReason::Moved,
             Self::Client(StreamError::MemoryLimit)
             | Self::Session(Ended::LeaseNotRenewed | Ended::Queue(QueueEnd::Replaced | QueueEnd::Expiring))
-            | Self::Session(Ended::Queue(QueueEnd::PermissionsChanged))
+            | Self::Session(Ended::Queue(QueueEnd::PermissionsChanged | QueueEnd::DiskStalled))
             | Self::Stop => DetachReason::GoElsewhere,
         }
     }
