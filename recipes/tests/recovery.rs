@@ -2,16 +2,20 @@
 
 use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 
-use futures_util::StreamExt;
+use futures_util::{StreamExt, TryFutureExt};
 use quorate::Client;
 use quorate_recipes::{
-    Cache, Config, Counter, Discovery, Election, Error, Instance, Mutex, Registration, Registry, RwLock, Semaphore,
+    Cache, CancellationToken, Config, Counter, Discovery, Election, Error, Instance, Mutex, Registration, Registry,
+    RwLock, Semaphore,
     discovery::{RegistrationState, ServiceView},
     job::{ControlError, JobControl},
 };
 use quorate_sidecar::testing::TestEnsemble;
 use quorate_testkit::wait::{PATIENCE, eventually, soon};
-use tokio::time::sleep;
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::sleep,
+};
 
 const SESSION_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -75,6 +79,45 @@ async fn instances_register_again_while_their_client_waits_for_locks() {
     assert!(!waiter.is_finished(), "the lock was granted during the wait");
     ensemble.skip_lease_wait().await.unwrap();
     soon("the lock", waiter).await.unwrap().unwrap().release().await.unwrap();
+}
+
+/// The report's node is not created in the old session, and must not be created before the wait is over.
+#[tokio::test]
+async fn task_that_fails_during_the_outage_does_not_block_the_next_session() {
+    let mut ensemble = start(1).await;
+    let client = connect(&ensemble).await;
+    let old_session = client.session().unwrap();
+    let election = Election::builder(&client, "/leader").build().unwrap();
+    let (started, mut starts) = mpsc::unbounded_channel();
+    let task = election.try_run(CancellationToken::new(), |_| {
+        let (fail, failure) = oneshot::channel::<()>();
+        started.send(fail).unwrap();
+        failure.map_err(|_| "the task failed".to_owned())
+    });
+
+    let writes = async {
+        // The third failure in a row is reported.
+        for _ in 0..2 {
+            drop(soon("the task", starts.recv()).await);
+        }
+        let third = soon("the task", starts.recv()).await;
+        ensemble.kill(1);
+        drop(third);
+        ensemble.recover(1).await.unwrap();
+        old_session.lost().await;
+        client.ready(PATIENCE).await.unwrap();
+        // This outlasts the delay before a retry.
+        for _ in 0..20 {
+            put(&client, "/later", "1").await;
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::select! {
+        result = task => panic!("the election stopped: {result:?}"),
+        () = writes => {}
+    }
+
+    assert!(client.session().unwrap().is_in_lease_wait(), "the writes waited for the old leases");
 }
 
 #[tokio::test]

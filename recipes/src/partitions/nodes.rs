@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 
 use crate::{
     Error, Result,
-    retry::{check_lease_wait, is_over_limit, is_transient, retry_through_outages},
+    retry::{create_in_session, is_over_limit, is_transient, retry_through_outages},
 };
 
 /// The data of sibling nodes, by name.
@@ -35,12 +35,7 @@ pub(super) async fn list<T: DeserializeOwned + Default>(
 /// Creates an ephemeral node with a random name, which exists until the guard is dropped.
 pub(super) async fn create(client: &Client, parent: &str, data: Vec<u8>) -> Result<(Created, ReleaseOnDrop)> {
     let path = format!("{parent}/replica");
-    retry(client, parent, || async {
-        let slot = client.janitor().reserve().await?;
-        check_lease_wait(client, &path).await?;
-        Ok(client.create(&path).data(data.clone()).ephemeral().parents().guarded(slot).await?)
-    })
-    .await
+    retry(client, parent, || create_in_session(client, &path, client.create(&path).data(data.clone()))).await
 }
 
 /// Retries until a permanent error. A full disk or tree can outlast the client's retry policy, and must not stop the

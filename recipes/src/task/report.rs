@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use super::{TaskKind, TaskState, TaskStatus};
 use crate::{
     paths, process,
-    retry::{check_lease_wait, retry_through_outages},
+    retry::{create_in_session, retry_through_outages},
 };
 
 const ROOT: &str = "/tasks-status";
@@ -90,11 +90,7 @@ pub(super) async fn publish(client: &Client, service: &str, mut reports: watch::
     let mut _published = None;
     loop {
         let data = reports.borrow_and_update().clone();
-        let create = || async {
-            let slot = client.janitor().reserve().await?;
-            check_lease_wait(client, &path).await?;
-            Ok(client.create(&path).data(data.clone()).ephemeral().sequential().parents().guarded(slot).await?)
-        };
+        let create = || create_in_session(client, &path, client.create(&path).data(data.clone()).sequential());
         match retry_through_outages(client, create).await {
             Ok((node, guard)) => {
                 _published = Some(guard);
