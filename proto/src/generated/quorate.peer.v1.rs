@@ -579,7 +579,7 @@ pub struct AppendRequest {
     /// Only in a heartbeat. Earlier versions do not set it.
     #[prost(message, optional, tag = "5")]
     pub leader: ::core::option::Option<LeaderState>,
-    /// Only in a heartbeat: an index up to which the leader's log is committed. Versions before 0.5.0 do not set it.
+    /// Only version 0.5.0 sets and reads this, in a heartbeat: an index up to which the leader's log is committed.
     #[prost(uint64, tag = "6")]
     pub committed_index: u64,
 }
@@ -602,8 +602,8 @@ pub struct AppendReply {
     /// Only for a heartbeat: this member has been unable to open a forwarding stream to the leader for some time.
     #[prost(bool, tag = "5")]
     pub cannot_forward: bool,
-    /// Only for replication: the highest committed index that this process has acknowledged although its disk was stalled.
-    /// A restart may lose the entries up to it.
+    /// Only version 0.5.0 sets and reads this: the highest index that it has acknowledged without storing it, which it does
+    /// only for a leader that sets `committed_index`.
     #[prost(uint64, tag = "6")]
     pub unstored_index: u64,
     #[prost(oneof = "append_reply::Result", tags = "1, 2, 3")]

@@ -506,7 +506,9 @@ pub struct ChildrenRequest {
     /// list that exceeds the maximum reply size is rejected.
     #[prost(uint64, optional, tag = "4")]
     pub from: ::core::option::Option<u64>,
-    /// Lets the server omit the children whose names do not start with this.
+    /// Lets the server omit the children whose names do not start with this. Since version 0.6.0, a session that may not
+    /// read the node receives those of them that it owns, if there are any, with an empty stat. That does not apply to
+    /// requests with `watch` or `turn`.
     #[prost(string, tag = "5")]
     pub prefix: ::prost::alloc::string::String,
     /// Requests the turn of the contender whose node names are `prefix` and a sequence number, instead of the names. A

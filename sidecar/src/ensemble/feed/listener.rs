@@ -18,6 +18,7 @@ use crate::{
     config::{Address, limits},
     ensemble::{
         handle::Ensemble,
+        health::status::NotReady,
         identity::lineage::Lineage,
         peers::{socket::PeerIo, stream::Caller},
         topology::{member_feeds::ADDRESS_BYTES_MAX, slots::Slot},
@@ -209,7 +210,8 @@ impl Service {
     /// Checks that this server can serve an observer now. The first observer raises the feature level if necessary.
     async fn check(&self, observer: &peer::Observer) -> Result<(), String> {
         let parts = &self.ensemble.parts;
-        if let Some(missing) = parts.readiness.borrow().missing.first() {
+        let stall = self.ensemble.is_stalled().then_some(NotReady::CatchingUp);
+        if let Some(missing) = parts.readiness.borrow().missing.first().or(stall.as_ref()) {
             return Err(Diagnostic::from(missing).cause);
         }
         let path = self.ensemble.feed_state().path;

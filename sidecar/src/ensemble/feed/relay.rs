@@ -187,7 +187,6 @@ async fn renew_all(
     ensemble: &Ensemble,
     peer::Touch { number, sessions }: peer::Touch,
 ) -> Result<peer::DownFrame, Stopped> {
-    // The observer waits for its own replica to reach the index, so this server need not wait.
     let touch = |session| (session, ensemble.parts.keepalives.touch(SessionId(session)));
     let keepalives: Vec<_> = sessions.into_iter().map(touch).collect();
     let mut lapsed = Vec::new();
@@ -199,6 +198,9 @@ async fn renew_all(
             Err(KeepaliveError::Stopped) => return Err(Stopped),
         }
     }
+    // The observer cannot reach the index earlier, and waiting here detects that this replica is stalled.
+    let parts = &ensemble.parts;
+    parts.stall.wait_for(&parts.replica, touched_index, parts.timing).await;
     Ok(answer(peer::LeaderFrame { touched: Some(number), touched_index, lapsed, ..Default::default() }))
 }
 

@@ -121,7 +121,7 @@ impl Ensemble {
     /// What this sidecar reports to its observers.
     pub(super) fn feed_state(&self) -> peer::FeedState {
         let parts = &self.parts;
-        let serves = parts.readiness.borrow().is_ready();
+        let serves = parts.readiness.borrow().is_ready() && !self.is_stalled();
         let position = match &parts.kind {
             Kind::Voter(voter) => {
                 let Leadership { term, leader, leads } = *voter.view.leadership.borrow();

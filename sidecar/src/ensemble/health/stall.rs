@@ -3,7 +3,8 @@
 //! The leader's response to a keepalive carries its commit index. A client's heartbeat is answered only when the local
 //! replica has applied that index, so no client keeps its lease on a frozen replica and misses the loss of its lock.
 //!
-//! A replica that stays behind that index for one election timeout is stalled, and rejects new sessions. This happens
+//! A replica that stays behind that index for one election timeout is stalled. It rejects new sessions, and its
+//! observers move to another upstream. This happens
 //! if only the leader's connections to this member fail, for example. The readiness check cannot replace this one,
 //! because it tolerates a lag of 16 election timeouts (about 10 s by default), whatever the session timeout.
 

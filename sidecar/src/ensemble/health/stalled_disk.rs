@@ -47,19 +47,18 @@ impl StalledDiskMonitor {
             "disk is stalled; this member counts as failed until its write completes, so check the volume and stop no \
              other member"
         );
+        let mut has_disconnected = false;
         while self.view.is_disk_stalled() {
-            self.disconnect_if_blocked();
+            if !has_disconnected && self.view.is_blocked_by_disk() {
+                warn!(%member, "cannot follow the new leader until the disk recovers; disconnecting all clients");
+                self.view.replica.close_queues(QueueEnd::DiskStalled);
+                has_disconnected = true;
+            }
             let last_index = self.view.status().last_log_index;
             sleep_with_others(CHECK_INTERVAL).await;
             self.step_down_if_committed(last_index).await;
         }
         info!(%member, %dir, "disk is no longer stalled");
-    }
-
-    fn disconnect_if_blocked(&self) {
-        if self.view.is_blocked_by_disk() {
-            self.view.replica.close_queues(QueueEnd::DiskStalled);
-        }
     }
 
     /// Transfers leadership if the others have committed `index`. Their reports alone could be out of date.

@@ -125,8 +125,9 @@ impl From<&NotReady> for Diagnostic {
                 Self::new("this member has not joined the ensemble yet (its disk is not registered)")
                     .with_hint("start a majority of the members, and add a new member with `quorate member add`")
             }
-            NotReady::NoLeader => Self::new("no leader is known")
-                .with_hint("if this persists, check that a majority of the members is reachable"),
+            NotReady::NoLeader => Self::new("no leader is known").with_hint(
+                "if this persists, check this member's disk, and that a majority of the members is reachable",
+            ),
             NotReady::CatchingUp => Self::new("this member is catching up with the leader")
                 .with_hint("if this persists, check its disk, CPU and network"),
             NotReady::NoVote => Self::new("this member is not a voter")

@@ -57,6 +57,31 @@ async fn observers_move_back_up_when_a_member_returns_and_then_stay() {
     kit.shutdown().await;
 }
 
+/// The member still answers heartbeats, so it stays ready for longer than a session lasts.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn observer_leaves_a_ready_member_whose_replica_is_stalled() {
+    let kit = TestEnsemble::builder().members(3).observers(1).tick(Duration::from_secs(2)).start().await.unwrap();
+    let ensemble = |id| kit.parts(id).0.ensemble().clone();
+    let leader = kit.leader().await.unwrap();
+    let feeds_observer = |id: &u8| *id != leader && ensemble(*id).status().fed == 1;
+    until(|| (1..=3).any(|id| feeds_observer(&id))).await;
+    let upstream = ensemble((1..=3).find(feeds_observer).unwrap());
+    let observer = ensemble(4);
+    let op = Op::OpenSession { timeout_ms: 600_000, password: vec![7; 16].into(), client_name: "test".into() };
+    observer.ask(op).await.unwrap().outcome.unwrap();
+    let session = observer.parts.replica.read(|tree| tree.sessions().next().unwrap().session);
+    let (resume, resumed) = tokio::sync::oneshot::channel::<()>();
+    let raft = &upstream.voter().unwrap().raft;
+    raft.external_state_machine_request(|_machine| resumed.map(drop).boxed()).await.unwrap();
+    open_session(&ensemble(leader)).await;
+
+    timeout(PATIENCE, observer.touch(session)).await.unwrap().unwrap();
+
+    assert!(upstream.readiness().borrow().is_ready(), "the observer waited until the member was not ready");
+    drop(resume);
+    kit.shutdown().await;
+}
+
 #[tokio::test]
 async fn diverged_observer_replica_is_replaced() {
     let (kit, member, observer) = member_and_observer().await;
