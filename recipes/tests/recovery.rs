@@ -88,10 +88,10 @@ async fn task_that_fails_during_the_outage_does_not_block_the_next_session() {
     let client = connect(&ensemble).await;
     let old_session = client.session().unwrap();
     let election = Election::builder(&client, "/leader").build().unwrap();
-    let (started, mut starts) = mpsc::unbounded_channel();
+    let (started, mut starts) = mpsc::channel(8);
     let task = election.try_run(CancellationToken::new(), |_| {
         let (fail, failure) = oneshot::channel::<()>();
-        started.send(fail).unwrap();
+        started.try_send(fail).unwrap();
         failure.map_err(|_| "the task failed".to_owned())
     });
 

@@ -131,17 +131,17 @@ async fn received_snapshot_is_stored_after_the_vote_of_its_sender() {
     let vote = Vote::new_committed(sender.status().term + 1, leader.into());
     let dir = cluster.hosts[&follower].data_dir.path();
     let log = cluster.member(follower).ensemble.parts.source.log().clone();
-    let (events, mut happened) = tokio::sync::mpsc::unbounded_channel();
+    let (events, mut happened) = tokio::sync::mpsc::channel(1024);
     let synced = format!("log-after-sync@{}", dir.join("log").display());
     let renamed = format!("snapshot-before-rename@{}", dir.join("snapshots").display());
     let on_sync = events.clone();
     let report_vote = move || {
         if log.state().vote == Some(codec::encode_vote(&vote)) {
-            _ = on_sync.send("vote");
+            _ = on_sync.try_send("vote");
         }
     };
     fail::cfg_callback(&synced, report_vote).unwrap();
-    fail::cfg_callback(&renamed, move || _ = events.send("snapshot")).unwrap();
+    fail::cfg_callback(&renamed, move || _ = events.try_send("snapshot")).unwrap();
 
     let link = cluster.member(leader).link(follower);
     let mut transfer = SnapshotSender::new(snapshots.clone(), sender.parts.snapshot_requests.clone());
