@@ -437,7 +437,6 @@ pub mod action {
         RunJob = 4,
         PauseJob = 5,
         ResumeJob = 6,
-        ResetJob = 7,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -453,7 +452,6 @@ pub mod action {
                 Self::RunJob => "KIND_RUN_JOB",
                 Self::PauseJob => "KIND_PAUSE_JOB",
                 Self::ResumeJob => "KIND_RESUME_JOB",
-                Self::ResetJob => "KIND_RESET_JOB",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -466,7 +464,6 @@ pub mod action {
                 "KIND_RUN_JOB" => Some(Self::RunJob),
                 "KIND_PAUSE_JOB" => Some(Self::PauseJob),
                 "KIND_RESUME_JOB" => Some(Self::ResumeJob),
-                "KIND_RESET_JOB" => Some(Self::ResetJob),
                 _ => None,
             }
         }

@@ -238,7 +238,7 @@ impl JobControl {
         let client = self.queue.client();
         let path = self.queue.path();
         if !self.exists().await? {
-            return Err(self.missing(Action::ResetJob).await);
+            return Err(ControlError::NotFound { path: path.to_owned() });
         }
         let held = Mutex::new(client, path)?.lock().await?;
         let node = client.get(path).await?;
@@ -257,7 +257,7 @@ impl JobControl {
         // The local time would stop the job again if it is ahead.
         record.set_taken(if is_ahead(taken, now) { ensemble_time } else { taken.max(ensemble_time) });
         ops.push(TxnOp::set(path, record.to_json()));
-        audited(Action::ResetJob, path, held.fenced().transact(ops)).await?;
+        held.fenced().transact(ops).await?;
         Ok(true)
     }
 

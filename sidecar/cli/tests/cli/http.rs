@@ -137,11 +137,6 @@ async fn operator_actions_are_audited_once_from_http_and_the_command_line() {
     // The records of this edit are rejected, and it is repeated without them.
     command("create -p /zookeeper/quota/config.quorate-history/zookeeper_limits countHardLimit=1");
     command("config set web a=4");
-    client.set("/jobs/ahead", r#"{"v":1,"due":"2999-01-01T00:00:00Z"}"#).or_create().await.unwrap();
-    // The second has nothing to change.
-    command("job reset ahead");
-    command("job reset ahead");
-    exits(3, "job reset other");
     command("job resume report");
 
     let probe = || async {
@@ -173,8 +168,6 @@ async fn operator_actions_are_audited_once_from_http_and_the_command_line() {
         &format!("evict_lock /lock {first} failed"),
         "set_instance_status orders/b OUT_OF_SERVICE failed",
         "edit_settings web a",
-        "reset_job /jobs/ahead",
-        "reset_job /jobs/other failed",
         "resume_job /jobs/report",
     ];
     assert_eq!(actions.collect::<Vec<_>>(), expected);

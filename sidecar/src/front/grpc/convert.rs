@@ -98,7 +98,6 @@ fn audited_action(action: &proto::Action) -> Option<Box<Action>> {
         Kind::RunJob => "run_job",
         Kind::PauseJob => "pause_job",
         Kind::ResumeJob => "resume_job",
-        Kind::ResetJob => "reset_job",
     };
     Some(Box::new(Action::new(op, &action.about)))
 }
