@@ -73,20 +73,23 @@ pub(crate) async fn check_lease_wait(client: &Client, path: &str) -> Result<()> 
     if is_in_lease_wait(client) { Err(Error::LeaseWait { path: path.to_owned() }) } else { Ok(()) }
 }
 
-/// Creates a protected ephemeral node in the current session only, because the next one may belong to an ensemble that
-/// would [delay](check_lease_wait) it. Cancel safe.
+/// Creates a protected ephemeral node. Each session gets its own attempt, because the next one may belong to an ensemble
+/// that would [delay](check_lease_wait) it. Cancel safe.
 pub(crate) async fn create_in_session(
     client: &Client,
     path: &str,
     create: Create<'_>,
 ) -> Result<(Created, ReleaseOnDrop)> {
-    let slot = client.janitor().reserve().await?;
-    check_lease_wait(client, path).await?;
-    let session = client.session().expect("the check has waited for a session");
-    tokio::select! {
-        biased;
-        reason = session.lost() => Err(quorate::Error::SessionLost { reason, ambiguous: true }.into()),
-        created = create.ephemeral().parents().guarded(slot) => Ok(created?),
+    let create = create.ephemeral().parents();
+    loop {
+        let slot = client.janitor().reserve().await?;
+        check_lease_wait(client, path).await?;
+        let session = client.session().expect("the check has waited for a session");
+        tokio::select! {
+            biased;
+            _ = session.lost() => {}
+            created = create.clone().guarded(slot) => return Ok(created?),
+        }
     }
 }
 
