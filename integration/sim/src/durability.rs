@@ -14,8 +14,15 @@ use crate::{
     verdict,
 };
 
-/// The terms and indexes of the entries that have passed the check.
-static CHECKED: Mutex<BTreeSet<(u64, u64)>> = Mutex::new(BTreeSet::new());
+/// Identifies a log entry.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct EntryId {
+    pub(crate) term: u64,
+    index: u64,
+}
+
+/// The entries that have passed the check.
+static CHECKED: Mutex<BTreeSet<EntryId>> = Mutex::new(BTreeSet::new());
 
 /// Each set of voters that a member has appended to its log, with the index of that entry.
 static APPENDED_VOTERS: Mutex<BTreeSet<(u64, BTreeSet<u64>)>> = Mutex::new(BTreeSet::new());
@@ -25,6 +32,11 @@ pub(crate) fn install() {
     ON_COMMIT.get_or_init(|| check);
     ON_MEMBERSHIP.get_or_init(|| record_voters);
     ON_VOTE.get_or_init(|| check_vote);
+}
+
+/// The latest entry with commands that any member has started to apply.
+pub(crate) fn last_committed() -> EntryId {
+    CHECKED.lock().expect("a panic ends the run").last().copied().unwrap_or_default()
 }
 
 fn check_vote(vote: &[u8]) {
@@ -39,7 +51,7 @@ fn record_voters(index: u64, voters: &[BTreeSet<u64>]) {
 }
 
 fn check(CommittedEntry { term, index, voters, payload }: CommittedEntry<'_>) {
-    if !CHECKED.lock().expect("a panic ends the run").insert((term, index)) {
+    if !CHECKED.lock().expect("a panic ends the run").insert(EntryId { term, index }) {
         return;
     }
     // One set is enough. A leader that has appended a change of the voters commits earlier entries with the new set alone.

@@ -24,7 +24,7 @@ pub(crate) struct Hunt {
 }
 
 /// Log messages whose frequency is reported, so that a test notices when the simulation stops exercising something.
-const EVENTS: [&str; 12] = [
+const EVENTS: [&str; 17] = [
     "sending snapshot peer",
     "sending snapshot to observer",
     "putting back an old copy of a disk",
@@ -37,6 +37,11 @@ const EVENTS: [&str; 12] = [
     "an operator deleted the node of a lock holder",
     "the operator evicted a contender",
     "the operator rolled back action=Policy",
+    "a mutex was handed over early",
+    "an early handover coincided with an eviction",
+    "an early handover coincided with a reconnect",
+    "an early handover coincided with a leader change",
+    "an early handover coincided with a waiter of another session",
 ];
 
 /// The results of all seeds.

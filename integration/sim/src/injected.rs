@@ -1,7 +1,7 @@
 //! The bugs that `--inject` can enable, to verify that the simulation finds them.
 
 /// Bugs in the product code, each at a call of `is_injected`. Each one violates a guarantee.
-pub const IN_THE_PRODUCT: [&str; 36] = [
+pub const IN_THE_PRODUCT: [&str; 37] = [
     "acknowledge-before-sync",
     "answer-before-events",
     "apply-twice",
@@ -16,6 +16,7 @@ pub const IN_THE_PRODUCT: [&str; 36] = [
     "forget-watches",
     "grant-a-reader-behind-a-writer",
     "grant-an-extra-permit",
+    "hand-over-past-a-waiter",
     "heartbeat-from-stalled-replica",
     "heartbeat-waits-for-the-disk",
     "hide-a-stalled-disk",

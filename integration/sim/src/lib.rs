@@ -19,6 +19,7 @@ mod disaster;
 mod disks;
 mod durability;
 mod fault;
+mod handover;
 mod health;
 mod http_locks;
 mod hunt;

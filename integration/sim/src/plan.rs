@@ -209,6 +209,7 @@ impl Plan {
             Scenario::Memory => plan.memory(random),
             Scenario::Crash => plan.crash(random),
             Scenario::Disks => plan.disks(random),
+            Scenario::Handover => plan.handover(random),
         }
         let drifts = random.bool();
         plan.clocks = (0..plan.clients_host()).map(|_| drift(drifts, random)).collect();
@@ -436,6 +437,23 @@ impl Plan {
                 true => self.add(random.u64(500..1_500), 1, Kind::Kill, 13_000),
                 false => self.add(random.u64(500..1_500), 2, Kind::Transfer, 1),
             }
+        }
+    }
+
+    /// Most faults are brief, so that the sessions survive them. A slow network keeps the releases in flight for longer.
+    fn handover(&mut self, random: &mut Rng) {
+        self.observers = u8::from(random.u8(..4) == 0);
+        self.tick = millis(200..400, random);
+        self.election_timeout = millis(300..600, random);
+        self.latency_max = Duration::from_micros(pick(&[1_000, 5_000, 5_000, 20_000], random));
+        for _ in 0..random.u8(12..=18) {
+            self.add(random.u64(..TROUBLE_MS), random.u8(1..self.clients_host()), Kind::Reset, 1);
+        }
+        for _ in 0..random.u8(6..=10) {
+            self.add(random.u64(..TROUBLE_MS), random.u8(1..=self.members), Kind::Transfer, 1);
+        }
+        for _ in 0..random.u8(..3) {
+            self.add_short(random.u8(1..self.clients_host()), pick(&OUTAGES, random), random);
         }
     }
 

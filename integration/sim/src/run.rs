@@ -9,7 +9,7 @@ use tracing::info;
 
 use crate::{
     clients::Clients,
-    crashes, durability,
+    crashes, durability, handover,
     http_locks::HttpLocks,
     lease::FastClients,
     liveness::Liveness,
@@ -46,6 +46,7 @@ pub(crate) async fn run(plan: &Plan) -> Result<Report> {
         None if plan.scenario == Scenario::Memory => memory::run(plan, members).await,
         None if plan.scenario == Scenario::Crash => crashes::run(plan, members).await,
         None if plan.scenario == Scenario::Disks => slow_disks::run(plan, members).await,
+        None if plan.scenario == Scenario::Handover => handover::run(plan, members).await,
         None => with_all_workloads(plan, members).await,
     }
 }

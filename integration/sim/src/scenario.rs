@@ -27,11 +27,13 @@ pub(crate) enum Scenario {
     Crash,
     /// Slow or hung disks with the default timeouts, under which no lock may be lost
     Disks,
+    /// Evictions, reconnects and leader changes while several callers in each session contend for one mutex
+    Handover,
 }
 
 impl Scenario {
     /// The first ten seeds include every scenario except `Memory`, `Crash`,
-    /// `Disks` and `HttpRestart`.
+    /// `Disks`, `Handover` and `HttpRestart`.
     pub(crate) fn of(seed: u64) -> Self {
         match seed % 25 {
             0 | 5 | 10 | 15 => Self::Operations,
@@ -43,6 +45,7 @@ impl Scenario {
             13 => Self::Memory,
             17 => Self::Crash,
             20 => Self::Disks,
+            21 => Self::Handover,
             23 => Self::HttpRestart,
             _ => Self::Mixed,
         }

@@ -116,6 +116,33 @@ fn slow_and_hung_disks_lose_no_lock() {
     assert!(output.status.success(), "{}", text(&output));
 }
 
+#[test]
+#[ignore = "second tier: long"]
+fn early_handovers_violate_no_guarantee_and_coincide_with_every_event() {
+    let output = simulate(&["--seeds", "12", "--scenario", "handover"]);
+
+    let text = text(&output);
+    assert!(output.status.success(), "{text}");
+    for event in ["an eviction", "a reconnect", "a leader change", "a waiter of another session"] {
+        let message = format!("seeds: an early handover coincided with {event}");
+        assert!(text.contains(&message) && !text.contains(&format!(" in 0 {message}")), "{event}: {text}");
+    }
+}
+
+#[test]
+fn an_early_handover_violates_no_guarantee_unless_it_overtakes_a_waiter() {
+    let arguments = ["--seed", "46", "--inject", "hand-over-past-a-waiter"];
+
+    let correct = simulate(&arguments[..2]);
+    let injected = simulate(&arguments);
+
+    assert!(correct.status.success(), "{}", text(&correct));
+    assert!(text(&correct).contains("a mutex was handed over early"), "{}", text(&correct));
+    // The checks of order and of overlap can both reveal the bug, and their messages share these words.
+    let verdict = text(&injected).lines().last().unwrap_or_default().to_owned();
+    assert!(verdict.contains(" fails after ") && verdict.contains(" was granted "), "{verdict}");
+}
+
 /// The member has not stored its vote for its successor.
 #[test]
 #[ignore = "second tier: long"]
