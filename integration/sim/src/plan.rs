@@ -446,7 +446,7 @@ impl Plan {
         self.tick = millis(200..400, random);
         self.election_timeout = millis(300..600, random);
         self.latency_max = Duration::from_micros(pick(&[1_000, 5_000, 5_000, 20_000], random));
-        for _ in 0..random.u8(12..=18) {
+        for _ in 0..random.u8(2..=6) {
             self.add(random.u64(..TROUBLE_MS), random.u8(1..self.clients_host()), Kind::Reset, 1);
         }
         for _ in 0..random.u8(6..=10) {

@@ -16,6 +16,7 @@ use futures_util::{
     future::{join, join_all},
 };
 use quorate::Client;
+use quorate_integration::load::pause;
 use quorate_recipes::{CancellationToken, Hold, Locks, SharedGuard};
 use tokio::{
     task::JoinHandle,
@@ -142,6 +143,9 @@ impl Replica {
         let work = Work { history: self.history.clone(), index, is_successful: false };
         self.grants.fetch_add(1, Relaxed);
         self.read(index);
+        if self.history.lock().is_handed_over(index) && random.u8(..15) == 0 {
+            tokio::spawn(reset_connections(Duration::from_millis(random.u64(..4))));
+        }
         match random.u8(..4) {
             0 => sleep(Duration::from_millis(random.u64(10..25))).await,
             1 | 2 => sleep(Duration::from_millis(random.u64(..5))).await,
@@ -240,4 +244,10 @@ impl Drop for Work {
     fn drop(&mut self) {
         self.history.lock().end(self.index, self.is_successful);
     }
+}
+
+/// Disconnects all clients while a release is in flight. The faults of a plan rarely hit that moment.
+async fn reset_connections(delay: Duration) {
+    pause(delay).await;
+    machine::here().reset_connections();
 }

@@ -143,6 +143,10 @@ impl History {
         Ok(self.grants.len() - 1)
     }
 
+    pub(super) fn is_handed_over(&self, index: usize) -> bool {
+        self.grants[index].handed_over_by.is_some()
+    }
+
     pub(super) fn end(&mut self, index: usize, is_successful: bool) {
         self.grants[index].end = Some(End { is_successful, last_committed: durability::last_committed() });
     }

@@ -1,5 +1,6 @@
 //! Several callers in each of several sessions contend for one mutex, so that it is often handed over within a session before the
-//! release commits. Meanwhile, an operator deletes nodes at the front of the queue.
+//! release commits. Meanwhile, an operator deletes nodes at the front of the queue, and connections are reset right after
+//! some handovers. Neither is a fault of the plan, so `--no-faults` keeps both.
 //!
 //! [`history`] lists the checks of safety. After the faults, every session must be granted the mutex again, every caller must
 //! finish, and the queue must become empty.
