@@ -17,7 +17,7 @@
 //! Limits: each client proposal holds a permit of the write scheduler in its completion. The member's own commands
 //! need none.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, ops::Range};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -85,6 +85,9 @@ struct Open {
     /// One more than the highest sequence number that was ever sent.
     sent_below: u64,
     proposals: VecDeque<Proposal>,
+    /// The previous incarnation, and the numbers with which the first pending proposals were sent in it. Until the
+    /// initial no-op is applied, a second copy of the previous one can revive that stream, and the tree then applies them.
+    moved: Option<(u64, Range<u64>)>,
     closed: bool,
 }
 
@@ -130,6 +133,18 @@ impl Open {
         }
     }
 
+    /// Replaces the moved proposal that was sent at `earlier` with a no-op, and returns its completion.
+    fn take_moved(&mut self, earlier: &StreamPosition) -> Option<Completion> {
+        let (incarnation, sent) = self.moved.as_ref()?;
+        if self.first > 1 || *incarnation != earlier.incarnation || !sent.contains(&earlier.seq) {
+            return None;
+        }
+        let index = 1 + earlier.seq - sent.start;
+        let nothing = no_op(StreamPosition { incarnation: self.incarnation, seq: 1 + index, ..*earlier });
+        let proposal = self.proposals.get_mut(usize::try_from(index).ok()?)?;
+        Some(std::mem::replace(proposal, nothing).completion)
+    }
+
     /// Removes and returns the proposals before `next`. The caller must drop them after releasing the lock.
     fn split_below(&mut self, next: u64) -> VecDeque<Proposal> {
         let count = next.saturating_sub(self.first).min(self.proposals.len() as u64);
@@ -151,6 +166,7 @@ impl ProposalStream {
             unsent: 1,
             sent_below: 1,
             proposals: VecDeque::new(),
+            moved: None,
             closed: false,
         };
         Self {
@@ -170,7 +186,7 @@ impl ProposalStream {
         let stream = Self::new(member, incarnation);
         let mut open = stream.open.lock();
         open.stage = Stage::Silent;
-        open.proposals.push_back(beginning(member, incarnation));
+        open.proposals.push_back(no_op(StreamPosition { member, incarnation, seq: 1 }));
         drop(open);
         stream
     }
@@ -291,7 +307,8 @@ impl ProposalStream {
             proposal.bytes =
                 renumber_proposal(&proposal.bytes, StreamPosition { member: self.member, incarnation, seq });
         }
-        open.proposals.push_front(beginning(self.member, incarnation));
+        open.proposals.push_front(no_op(StreamPosition { member: self.member, incarnation, seq: 1 }));
+        open.moved = Some((open.incarnation, open.first..open.sent_below));
         open.incarnation = incarnation;
         open.stage = Stage::Beginning;
         open.first = 1;
@@ -309,7 +326,7 @@ impl ProposalStream {
         }
         let mut open = self.open.lock();
         if position.incarnation != open.incarnation {
-            return None;
+            return open.take_moved(position);
         }
         if position.seq >= open.sent_below {
             self.foreign_proposal.notify_one();
@@ -344,6 +361,13 @@ impl ProposalStream {
         if next.is_none_or(|next| next > self.reached().1) {
             self.foreign_proposal.notify_one();
         }
+        // The snapshot may include moved proposals in their previous incarnation, so their outcome is unknown.
+        let mut open = self.open.lock();
+        let (incarnation, sent) = open.moved.clone().unwrap_or_default();
+        let take = |seq| open.take_moved(&StreamPosition { member: self.member, incarnation, seq });
+        let unknown: Vec<_> = sent.filter_map(take).collect();
+        drop(open);
+        drop(unknown);
         if let Some(next) = next {
             self.forget_below(next);
         }
@@ -449,11 +473,10 @@ impl ProposalStream {
     }
 }
 
-/// The first proposal of a member's stream: a no-op that closes a nonexistent session.
-fn beginning(member: MemberId, incarnation: u64) -> Proposal {
+/// A proposal that closes a nonexistent session.
+fn no_op(position: StreamPosition) -> Proposal {
     let nothing = Op::ExpireSession { session: SessionId(0), attachment: 0, nodes_max: 1 };
-    let bytes =
-        encode_proposal(StreamPosition { member, incarnation, seq: 1 }, Author::default(), nothing, String::new());
+    let bytes = encode_proposal(position, Author::default(), nothing, String::new());
     Proposal { proposed_at: Clock::now(), bytes, completion: Completion::Nobody }
 }
 
@@ -597,8 +620,8 @@ mod tests {
         assert!(stream.next_frame().is_empty(), "the open stream belongs to the earlier incarnation");
         stream.begin_stream(8);
         assert_eq!(seqs(&stream.next_frame()), [1]);
-        assert!(stream.take(&of(2)).is_none(), "a proposal of the earlier incarnation completes no ticket");
         drop(stream.take(&StreamPosition { incarnation: 8, ..of(1) }));
+        assert!(stream.take(&of(2)).is_none(), "a proposal of the earlier incarnation completes no ticket");
         stream.registered(false);
 
         let frame = stream.next_frame();
@@ -610,6 +633,56 @@ mod tests {
         ticket.send(Settled { zxid: Zxid(5), outcome: Ok(Reply::Done), denial: None }).unwrap();
         assert_eq!(tickets[1].try_recv().unwrap().zxid, Zxid(5));
         assert!(is(&mut tickets[2], TryRecvError::Empty));
+    }
+
+    /// Returns a stream that has sent two of three proposals in incarnation 7, and has moved them to incarnation 8.
+    fn moved_after_its_first_no_op() -> (ProposalStream, [oneshot::Receiver<Settled>; 3]) {
+        let stream = ProposalStream::for_member(ME, 7);
+        stream.announce();
+        stream.next_frame();
+        drop(stream.take(&of(1)));
+        stream.registered(false);
+        let sent = [propose(&stream), propose(&stream)];
+        assert_eq!(seqs(&stream.next_frame()), [2, 3]);
+        let unsent = propose(&stream);
+        stream.start_over(8);
+        let [first, second] = sent;
+        (stream, [first, second, unsent])
+    }
+
+    /// Applies the no-op of incarnation 8, and returns which of the following proposals are no-ops.
+    fn no_ops_after_the_move(stream: &ProposalStream) -> Vec<bool> {
+        stream.begin_stream(8);
+        stream.next_frame();
+        drop(stream.take(&StreamPosition { incarnation: 8, ..of(1) }));
+        stream.registered(false);
+        let frame = stream.next_frame();
+        assert_eq!(seqs(&frame), [2, 3, 4]);
+        let is_no_op =
+            |(bytes, seq): (&Bytes, u64)| *bytes == no_op(StreamPosition { incarnation: 8, ..of(seq) }).bytes;
+        frame.iter().zip(2..).map(is_no_op).collect()
+    }
+
+    #[test]
+    fn moved_proposal_that_a_revived_stream_applies_is_not_sent_again() {
+        let (stream, _tickets) = moved_after_its_first_no_op();
+
+        assert!(stream.take(&of(1)).is_none(), "this is the second copy of the no-op");
+        let applied = stream.take(&of(2));
+
+        assert!(matches!(applied, Some(Completion::Ticket(_))));
+        assert_eq!(no_ops_after_the_move(&stream), [true, false, false]);
+    }
+
+    #[test]
+    fn snapshot_drops_the_moved_proposals_that_were_sent() {
+        let (stream, mut tickets) = moved_after_its_first_no_op();
+
+        stream.skip_to(Some(1));
+
+        assert!(is(&mut tickets[1], TryRecvError::Closed));
+        assert!(is(&mut tickets[2], TryRecvError::Empty));
+        assert_eq!(no_ops_after_the_move(&stream), [true, true, false]);
     }
 
     #[test]
