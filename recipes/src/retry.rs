@@ -32,7 +32,7 @@ where
             settled => return settled,
         };
         let delay = if is_outage(&error) {
-            // Fails if the client has stopped permanently.
+            // Fails if the client has stopped permanently, or if its credentials are rejected, which `is_denied`.
             Box::pin(client.ready(Duration::MAX)).await?;
             outage_delays.get_or_insert_with(|| RetryPolicy::forever().delays()).next_delay()
         } else if is_transient(&error) {
@@ -93,12 +93,14 @@ pub(crate) async fn create_in_session(
     }
 }
 
-/// Whether the access policy or an ACL denied the request. A recipe that has started retries, because the permission can
-/// return.
+/// Whether the access policy or an ACL denied the request, or the client cannot connect with its token or certificate. A
+/// recipe that has started retries, because the permission can return and credentials are reloaded.
 pub(crate) fn is_denied(error: &Error) -> bool {
+    use quorate::Error as Of;
     match error {
-        Error::Client(quorate::Error::Txn { source, .. }) => matches!(**source, quorate::Error::NoAuth { .. }),
-        error => matches!(error, Error::Client(quorate::Error::NoAuth { .. })),
+        Error::Client(Of::Txn { source, .. }) => matches!(**source, Of::NoAuth { .. }),
+        Error::Client(error) => matches!(error, Of::NoAuth { .. } | Of::NotPermitted { .. } | Of::Tls { .. }),
+        _ => false,
     }
 }
 

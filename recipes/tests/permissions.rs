@@ -2,7 +2,7 @@
 
 #![expect(deprecated, reason = "`run` is `try_run` for a task that has no result")]
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use futures_util::StreamExt;
 use quorate::{Acl, Client, ClientBuilder, EphemeralFilter, Error::NoAuth, LostReason, Permissions, Release};
@@ -348,6 +348,52 @@ async fn elections_partitions_and_jobs_stop_while_denied_and_resume() {
     };
     tokio::select! {
         result = recipes() => panic!("a restarted recipe gave up: {result:?}"),
+        () = soon("the recovery", operator) => {}
+    }
+}
+
+#[tokio::test]
+async fn elections_partitions_and_jobs_outlast_a_revoked_token() {
+    let setup = Setup::start(0).await;
+    let admin = setup.other.admin();
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("token");
+    std::fs::write(&file, admin.issue_token("web").await.unwrap()).unwrap();
+    let web = Client::builder(setup.ensemble.endpoint(1)).token_file(&file).request_timeout(Duration::from_secs(1));
+    let web = web.retry(quorate::RetryPolicy::never()).session_timeout(Duration::from_secs(6)).connect().await.unwrap();
+    let shutdown = CancellationToken::new();
+    let election = Election::builder(&web, "/election").build().unwrap();
+    let partitions = Partitions::new(&web, "/partitions", ["a"]).unwrap();
+    let job = Job::builder(&web, "/job").every(Duration::from_millis(200)).build().unwrap();
+    let (started, mut starts) = mpsc::channel(64);
+    let work = |name: &'static str| {
+        started.try_send(name).unwrap();
+        std::future::pending::<Result<(), String>>()
+    };
+    let operator = async {
+        for _ in 0..3 {
+            starts.recv().await.unwrap();
+        }
+        admin.end_tokens("web", None).await.unwrap();
+        let denied = parking_lot::Mutex::new(BTreeSet::new());
+        eventually("a denial of each task", async || {
+            let tasks = task::statuses(&web).into_iter().filter(|task| task.state.name() == "denied");
+            let mut denied = denied.lock();
+            denied.extend(tasks.map(|task| task.name));
+            denied.len() == 3
+        })
+        .await;
+        std::fs::write(&file, admin.issue_token("web").await.unwrap()).unwrap();
+        let mut resumed = BTreeSet::new();
+        while resumed.len() < 3 {
+            resumed.insert(starts.recv().await.unwrap());
+        }
+    };
+
+    tokio::select! {
+        result = election.run(shutdown.clone(), |_| work("election")) => panic!("the election gave up: {result:?}"),
+        result = partitions.run(shutdown.clone(), |_| work("partition")) => panic!("partitions gave up: {result:?}"),
+        result = job.run(shutdown.clone(), |_| work("job")) => panic!("the job gave up: {result:?}"),
         () = soon("the recovery", operator) => {}
     }
 }
