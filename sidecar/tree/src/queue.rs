@@ -28,22 +28,26 @@ impl Tree {
     fn create_entry(&mut self, join: &Join, work: &mut Work<'_>) -> Result<Reply, Refusal> {
         let Join { first, second, if_empty } = join;
         let mut node = Create { data: Some(Default::default()), mode: CreateMode::Parent, ..first.clone() };
-        for ancestor in self.missing_ancestors(&first.path).into_iter().rev() {
+        let missing = self.missing_ancestors(&first.path);
+        let mut parent = self.nodes.find(parent_of(missing.last().unwrap_or(&first.path.as_str())));
+        for ancestor in missing.into_iter().rev() {
             ancestor.clone_into(&mut node.path);
             // The client then creates the ancestors itself, and gets an error that names the right one.
-            if self.access.would_refuse(&work.author.identities, to_create(&node)) || self.create(&node, work).is_err()
+            if self.access.would_refuse(&work.author.identities, to_create(&node))
+                || self.create_in(parent, &node, work).is_err()
             {
                 return Err(Refusal::NoNode);
             }
+            parent = parent.and_then(|above| self.nodes.child(above, name_of(ancestor)));
         }
-        let reply = self.create(first, work)?;
-        if *if_empty && self.nodes.find(parent_of(&first.path)).is_some_and(|id| self.nodes.get(id).child_count() > 1) {
+        let reply = self.create_in(parent, first, work)?;
+        if *if_empty && parent.is_some_and(|id| self.nodes.get(id).child_count() > 1) {
             return Err(Refusal::NotEmpty);
         }
         if !second.is_empty() {
             let directory = &first.path[..first.path.len() - name_of(&first.path).len()];
             let path = [directory, second].concat();
-            self.create(&Create { path, data: first.data.clone(), mode: first.mode, acl: node.acl }, work)?;
+            self.create_in(parent, &Create { path, data: first.data.clone(), mode: first.mode, acl: node.acl }, work)?;
         }
         Ok(reply)
     }

@@ -65,6 +65,16 @@ impl Tree {
     }
 
     pub(crate) fn create(&mut self, create: &Create, work: &mut Work<'_>) -> Result<Reply, Refusal> {
+        self.create_in(self.nodes.find(parent_of(&create.path)), create, work)
+    }
+
+    /// Creates a node whose `parent` has been looked up.
+    pub(crate) fn create_in(
+        &mut self,
+        parent: Option<NodeId>,
+        create: &Create,
+        work: &mut Work<'_>,
+    ) -> Result<Reply, Refusal> {
         let (kind, is_sequential) = kind_of(create, work.author.session)?;
         if create.data.as_ref().is_some_and(|data| data.len() > self.limits.node_bytes_max) {
             return Err(Refusal::LimitExceeded);
@@ -73,7 +83,7 @@ impl Tree {
             return Err(Refusal::BadArguments);
         }
         let acl = acl::normalize(&create.acl, &work.author.identities, &self.limits, self.level())?;
-        let parent = self.nodes.find(parent_of(&create.path)).ok_or(Refusal::NoNode)?;
+        let parent = parent.ok_or(Refusal::NoNode)?;
         self.check_access(parent, Permissions::CREATE, work)?;
         self.check_new_record(create, &work.author.identities)?;
 
