@@ -112,3 +112,23 @@ fn waiters_for_one_permit_share_the_free_ones_but_do_not_pass_other_waiters() {
     assert_eq!(granted(&[ONE_PERMIT; 4], u64::MAX), [0]);
     assert_eq!(granted(&[ONE_PERMIT, "lock-", ONE_PERMIT], 0), [0]);
 }
+
+#[test]
+fn predecessor_is_named_only_between_adjacent_entries_of_a_mutex() {
+    let name = |id: u8, label: &str| format!("_c_0000000{id}-0000-8000-8000-000000000000-{label}000000000{id}");
+    let predecessor = |ahead: &[String], label: &str| {
+        let own = name(9, label);
+        let queue = Queue::new(ahead.iter().chain([&own]));
+        queue.turn(prefix_of(&own), &TurnRequest { nodes: 1, ..TurnRequest::default() }, 0).predecessor
+    };
+    let mutexes = [name(1, "lock-"), name(3, "lock-")];
+
+    assert_eq!(predecessor(&mutexes, "lock-"), mutexes[1]);
+    assert_eq!(predecessor(&[], "lock-"), "");
+    for label in ["__READ__", "__WRIT__", "latch-", ONE_PERMIT] {
+        assert_eq!(predecessor(&mutexes, label), "", "{label}");
+        assert_eq!(predecessor(&[name(1, "lock-"), name(3, label)], "lock-"), "", "{label}");
+    }
+    let incompatible = "_c_00000000-0000-4000-8000-000000000000-latch-0000000000".to_owned();
+    assert_eq!(predecessor(&[incompatible, name(1, "lock-")], "lock-"), "");
+}

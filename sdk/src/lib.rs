@@ -158,7 +158,7 @@ pub mod internal {
         operations::entry::{Join, leave},
         operations::identity::audit_failure,
         operations::readable::read_denial,
-        operations::turn::{TurnEvents, TurnMode, TurnQuery, TurnWatch},
+        operations::turn::{TurnMode, TurnQuery, TurnWatch, hand_over},
         trace::current as traceparent,
         transport::unix::socket_endpoint,
     };

@@ -551,12 +551,16 @@ pub struct Turn {
     /// Whether it is followed, and the data of its nodes has never been set.
     #[prost(bool, tag = "6")]
     pub unchanged: bool,
-    /// If it is followed, how many holders of this queue have lost their sessions in quick succession.
+    /// If it is granted, and `notify` was set, how many holders of this queue have lost their sessions in quick succession.
     #[prost(uint32, tag = "7")]
     pub crashes: u32,
     /// For how long a supervised task waits because of them.
     #[prost(uint32, tag = "8")]
     pub start_delay_ms: u32,
+    /// If the contender waits for a mutex directly behind another entry of a mutex, the name of that entry's first node.
+    /// Servers before version 0.6.0 do not set it.
+    #[prost(string, tag = "9")]
+    pub predecessor: ::prost::alloc::string::String,
 }
 /// Nested message and enum types in `Turn`.
 pub mod turn {
@@ -648,6 +652,10 @@ pub struct Join {
     /// Fail with NOT_EMPTY if the parent already has a child.
     #[prost(bool, tag = "2")]
     pub if_empty: bool,
+    /// Requests the new entry's turn in the reply. The server omits it if the session may not read the queue, and before
+    /// version 0.6.0. Request it with a ChildrenRequest then.
+    #[prost(message, optional, tag = "3")]
+    pub turn: ::core::option::Option<TurnRequest>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetDataRequest {
@@ -675,9 +683,9 @@ pub struct DeleteRequest {
     pub path: ::prost::alloc::string::String,
     #[prost(int32, tag = "2")]
     pub version: i32,
-    /// Leaves a wait queue: deletes this ephemeral node and those that the same write created, and ends a holder's
-    /// subscription without an event. It needs no permission, ignores `version`, and fails with NO_NODE unless the session
-    /// owns the node. Allowed only after `ServerFrame.queue_commands`, and not in a transaction.
+    /// Leaves a wait queue: deletes this ephemeral node and those that the same write created. It needs no permission,
+    /// ignores `version`, and fails with NO_NODE unless the session owns the node. Allowed only after
+    /// `ServerFrame.queue_commands`, and not in a transaction.
     #[prost(bool, tag = "3")]
     pub leave: bool,
 }
@@ -955,6 +963,9 @@ pub struct CreateReply {
     pub path: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
     pub stat: ::core::option::Option<Stat>,
+    /// See `Join.turn`.
+    #[prost(message, optional, tag = "3")]
+    pub turn: ::core::option::Option<Turn>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TransactionReply {

@@ -117,11 +117,15 @@ impl Queue {
         let (ahead, is_granted) = self.evaluate(class, own.as_ref(), request.limit, permits_taken);
         let incompatible = self.incompatible(label);
         let first = self.rivals(class).iter().filter_map(VecDeque::front).min().filter(|_| own.is_none());
+        // Only the holder of a mutex is certain to be first, so only its release grants the next entry.
+        let blocker =
+            own.as_ref().filter(|own| own.is_mutex() && incompatible.is_none()).and_then(|own| self.blocker(own));
         Turn {
             state: if is_granted && incompatible.is_none() { State::Granted } else { State::Waiting }.into(),
             ahead: ahead as u32,
             incompatible: incompatible.unwrap_or_default().to_owned(),
             first: first.map_or("", Contender::name).to_owned(),
+            predecessor: blocker.filter(|blocker| blocker.is_mutex()).map_or("", Contender::name).to_owned(),
             ..Turn::default()
         }
     }
@@ -199,6 +203,10 @@ impl Contender {
 
     pub fn is_permit(&self) -> bool {
         self.class == Class::Permit
+    }
+
+    fn is_mutex(&self) -> bool {
+        self.class == Class::Exclusive && self.name[..self.key_at].ends_with(Label::LOCK.as_str())
     }
 
     /// Parses a name as a queue with this label sees it.

@@ -31,6 +31,8 @@ impl LockGuard {
 
     /// Releases the lock and waits for the ensemble to confirm it.
     ///
+    /// If the next waiter for a mutex uses the same client, it starts without waiting for that confirmation.
+    ///
     /// # Errors
     ///
     /// Returns [`Error::Lost`](crate::Error::Lost) if the lock had already been lost, so `Ok` proves that it was held
@@ -40,6 +42,7 @@ impl LockGuard {
     ///
     /// This method is cancel safe. If the future is dropped, the release continues in the background.
     pub async fn release(self) -> Result<()> {
+        self.held.allow_handover();
         self.held.release().await
     }
 

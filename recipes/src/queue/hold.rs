@@ -6,7 +6,7 @@ use std::{
     future::{Future, poll_fn},
     pin::pin,
     sync::{
-        Arc, OnceLock, Weak,
+        Arc, LazyLock, OnceLock, Weak,
         atomic::{AtomicBool, Ordering},
     },
     task::Poll,
@@ -15,12 +15,15 @@ use std::{
 
 use bytes::Bytes;
 use futures_core::Stream;
-use futures_util::{StreamExt, future::try_join_all};
+use futures_util::{
+    FutureExt, StreamExt,
+    future::{join, try_join_all},
+};
 use parking_lot::Mutex;
 use quorate::{
     Client, Declared, LostReason, ReleaseOnDrop, SessionView, TxnOp,
     clock::{BootInstant, Clock},
-    internal::{Deferred, TurnEvents, TurnWatch, spawn_deferred},
+    internal::{Deferred, hand_over, spawn_deferred},
 };
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
@@ -100,10 +103,6 @@ pub(super) struct Inner {
     token: FencingToken,
     session: SessionView,
     state: watch::Sender<HoldState>,
-    /// Shows a loss before the monitor has started.
-    events: Option<TurnEvents>,
-    /// The first loss that a turn has shown. A later event does not undo it.
-    pub(super) loss: OnceLock<LostReason>,
     recipe: &'static str,
     /// Whether the next process continues the hold when the client has stopped. See [`tagged`](crate::tagged).
     is_resumable: bool,
@@ -114,13 +113,14 @@ pub(super) struct Inner {
     declared: Mutex<Option<Declared>>,
     /// Cancelled when the hold is over, when the holder is asked to stop, and when the client starts closing.
     cancellation: CancellationToken,
-    /// Stops the task.
-    pub(super) over: CancellationToken,
-    pub(super) revocation: CancellationToken,
+    /// Lazy, because short holds never use it.
+    pub(super) revocation: LazyLock<CancellationToken>,
     /// Taken by the first caller that releases the entry.
     pub(super) release: Mutex<Option<ReleaseOnDrop>>,
     /// Whether the hold is released when its task has been dropped, so that closing the client must not do it earlier.
     pub(super) is_supervised: AtomicBool,
+    /// Whether the work has finished normally, so that the release may [hand over](Hold::allow_handover).
+    may_hand_over: AtomicBool,
     /// The node's data, to restore after a revocation request has overwritten it.
     kept_data: Mutex<Option<Bytes>>,
     /// The other holds that this one stands for. See [`Hold::link`].
@@ -163,7 +163,6 @@ impl Hold {
         let recipe = queue.recipe;
         let turn = entry.turn.as_ref().map(|watch| &watch.turn);
         let crashes = turn.map(|turn| (turn.crashes, Duration::from_millis(turn.start_delay_ms.into())));
-        let may_be_revoked = turn.is_none_or(|turn| !turn.unchanged);
         let declared = client.declare(recipe, entry.nodes.first(), format!("token {}", entry.token));
         let inner = Arc::new(Inner {
             client: client.unowned(),
@@ -171,18 +170,16 @@ impl Hold {
             token: entry.token,
             session: entry.session,
             state: watch::Sender::new(HoldState::Held),
-            events: entry.turn.as_ref().and_then(TurnWatch::events),
-            loss: OnceLock::new(),
             recipe,
             is_resumable,
             since: client.clock().now(),
             crashes: crashes.unwrap_or_default(),
             declared: Mutex::new(Some(declared)),
             cancellation: client.shutdown_token(),
-            over: CancellationToken::new(),
-            revocation: CancellationToken::new(),
+            revocation: LazyLock::default(),
             release: Mutex::new(Some(entry.release)),
             is_supervised: AtomicBool::new(false),
+            may_hand_over: AtomicBool::new(false),
             kept_data: Mutex::new(queue.id.clone()),
             linked: OnceLock::new(),
             representative: OnceLock::new(),
@@ -190,11 +187,8 @@ impl Hold {
         tracing::debug!(path = inner.nodes.first(), token = %inner.token, "granted");
         let hold = Self { inner };
         let monitored = hold.handle();
-        let start = move || monitored.client().spawn_keeper(monitor(monitored.handle(), entry.limit, entry.turn));
+        let start = move || monitored.client().spawn_keeper(monitor(monitored.handle(), entry.limit));
         let task = spawn_deferred(&client, start);
-        if may_be_revoked {
-            task.start();
-        }
         OwnedHold { hold, work: None, _monitor: task, _client: client }
     }
 
@@ -282,7 +276,7 @@ impl Hold {
     pub fn lost(&self) -> impl Future<Output = LostReason> + Send + use<> {
         let hold = self.handle();
         async move {
-            let mut over = pin!(hold.inner.over.cancelled());
+            let mut over = pin!(hold.over().fuse());
             poll_fn(|cx| {
                 // This only registers the waker. The lease can expire before the monitor notices, so every poll checks it.
                 let _ = over.as_mut().poll(cx);
@@ -413,7 +407,7 @@ impl Hold {
 
     /// Waits until the hold is lost or released. Cancel safe.
     pub(crate) async fn over(&self) {
-        self.inner.over.cancelled().await;
+        self.watch_state().wait_for(|state| state.is_over()).await.expect("`self` keeps the sender");
     }
 
     /// Asks the holder to stop. The hold lasts until it is released.
@@ -451,7 +445,26 @@ impl Hold {
     /// Releases the hold, and leaves the deletion to the janitor.
     pub(crate) fn release_in_background(&self) {
         self.finish_by_release();
-        drop(self.inner.release.lock().take());
+        let release = self.inner.release.lock().take();
+        if let Some(release) = release {
+            drop(release);
+            self.wake_successor();
+        }
+    }
+
+    /// Lets the release grant the next entry of a mutex without waiting for a commit, if that has the same session.
+    ///
+    /// Call this only after work that has finished normally. Other work may have left requests in flight.
+    pub(crate) fn allow_handover(&self) {
+        // The callers of resumable holds do not send their requests through this session.
+        self.inner.may_hand_over.store(!self.inner.is_resumable, Ordering::Release);
+    }
+
+    /// The deletion must be in the outbox, so that the successor's requests follow it.
+    fn wake_successor(&self) {
+        if self.inner.may_hand_over.load(Ordering::Acquire) && self.now() == HoldState::Released {
+            hand_over(self.client(), self.path());
+        }
     }
 
     /// If the lease has expired and the monitor has not noticed yet, the hold was lost rather than released.
@@ -467,7 +480,9 @@ impl Hold {
         let outcome = if let HoldState::Lost(reason) = self.now() { Err(self.lost_for(reason)) } else { before };
         let Some(release) = self.inner.release.lock().take() else { return outcome };
         outcome?;
-        let result = match self.inner.nodes.delete(self.client()).await {
+        // The first poll queues the deletion.
+        let (deleted, ()) = join(self.inner.nodes.delete(self.client()), async { self.wake_successor() }).await;
+        let result = match deleted {
             Ok(()) => Ok(()),
             Err(quorate::Error::NoNode { .. }) => Err(self.lost_with_node()),
             // The delete was never sent, and the node is deleted with the session.
@@ -492,17 +507,13 @@ impl Hold {
         self.inner.session.lost_reason().unwrap_or(LostReason::NodeDeleted)
     }
 
-    /// Returns the state, or `Lost` if the monitor has yet to notice a loss. If the hold is over, this cancels
+    /// Returns the state, or `Lost` if the monitor has yet to notice an expired lease. If the hold is over, this cancels
     /// the token, which must agree with the result. It never publishes a state, because the caller may be borrowing one.
     pub(crate) fn now(&self) -> HoldState {
-        let Inner { session, state, events, loss, cancellation, .. } = &*self.inner;
+        let Inner { session, state, cancellation, .. } = &*self.inner;
         let mut state = *state.borrow();
         if !state.is_over() && !session.is_live() {
             state = HoldState::Lost(session.lost_reason().unwrap_or(LostReason::LocalDeadline));
-        }
-        if !state.is_over() {
-            let in_event = || events.as_ref()?.latest(|turn| self.note_loss(turn));
-            state = loss.get().copied().or_else(in_event).map_or(state, HoldState::Lost);
         }
         if state.is_over() {
             cancellation.cancel();
@@ -532,7 +543,6 @@ impl Hold {
         }
         // First, because logging can block.
         self.inner.cancellation.cancel();
-        self.inner.over.cancel();
         let loss = match last {
             HoldState::Lost(LostReason::ClientClosed) if self.inner.is_resumable => None,
             HoldState::Lost(reason) => Some(reason),

@@ -1,11 +1,10 @@
-//! Joins the wait queue, and requests the new entry's turn in the same round trip.
+//! Joins the wait queue. The reply has the new entry's turn.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use futures_util::future::join;
 use quorate::{
     Created, Release, ReleaseSlot,
-    internal::{Join, TurnMode, TurnQuery, TurnWatch, queue::ONE_PERMIT},
+    internal::{Join, TurnQuery, TurnWatch, queue::ONE_PERMIT},
 };
 
 use super::{
@@ -34,7 +33,7 @@ pub(super) struct Joined {
     pub(super) paths: Arc<[String]>,
     /// The last node with the queue's label.
     pub(super) last: Created,
-    /// The turn, if the pipelined request for it succeeded.
+    /// The turn, unless it must be requested.
     pub(super) turn: Option<TurnWatch>,
 }
 
@@ -127,24 +126,14 @@ impl<'a> Plan<'a> {
     }
 
     async fn join(&self) -> quorate::Result<Joined> {
-        let Self { queue, request, first, second } = self;
-        let client = queue.client();
-        let command = Join {
-            path: queue.child(first),
-            second: second.as_deref(),
-            data: request.data.clone(),
-            if_empty: request.if_empty,
-        };
-        // Pinned in place, because each combinator would otherwise copy these large futures.
-        let created = pin!(command.send(client));
-        let turn = pin!(self.query().read(client, TurnMode::WatchTurn));
-        // Requests are sent in the order in which they are first polled.
-        let (created, turn) = client.pipeline(pin!(join(created, turn))).await;
-        let last = created?;
+        let Self { queue, request, second, .. } = self;
+        let data = request.data.clone();
+        let command = Join { first: self.query(), second: second.as_deref(), data, if_empty: request.if_empty };
+        let (last, turn) = command.send(queue.client()).await?;
         let next = last.sequence().unwrap_or_default() + 1;
         let second = second.iter().map(|name| queue.child(&format!("{name}{next:010}")));
         let paths = std::iter::once(last.path.clone()).chain(second).collect();
-        Ok(Joined { paths, last, turn: turn.ok() })
+        Ok(Joined { paths, last, turn })
     }
 }
 

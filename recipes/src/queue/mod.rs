@@ -3,9 +3,9 @@
 //! An exclusive contender holds when it is first, a reader when only readers are ahead, and the permits of a semaphore
 //! when they are within its limit. Contenders of other recipes and client libraries share the queue.
 //!
-//! A contender requests its turn together with the creation of its nodes, and the server notifies it when that changes,
-//! so its cost does not depend on the length of the queue. A holder keeps that subscription, and knows that it still holds
-//! from the session's lease.
+//! A contender gets its turn with the creation of its nodes, and the server notifies a waiter when that changes, so its
+//! cost does not depend on the length of the queue. Within a session, the holder of a mutex can also
+//! [wake its successor](Hold::allow_handover). A holder knows that it still holds from the session's lease.
 //!
 //! Each hold that lasts for more than a few milliseconds has one task, [`monitor`], owned by the client. Waiting needs no
 //! task: dropping its future deletes the nodes through the janitor.

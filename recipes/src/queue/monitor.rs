@@ -1,14 +1,14 @@
 //! The task that keeps the state of a hold up to date.
 //!
-//! It starts within 10 ms unless the hold has been dropped by then, and exits when the hold is over. Events that arrive
-//! before it starts wait for it. It is spawned on the client, so closing the client waits for it.
+//! It starts within 10 ms unless the hold has been dropped by then, and exits when the hold is over. It first subscribes
+//! to the holder's turn, which also shows what has happened since the grant. It is spawned on the client, so closing the client waits for it.
 
 use std::{convert::Infallible, future::pending, pin::pin, sync::atomic::Ordering};
 
 use futures_util::{StreamExt, future::join_all};
 use quorate::{
     LostReason, SessionState,
-    internal::{Turn, TurnState, TurnWatch, shutdown},
+    internal::{TurnState, shutdown},
 };
 
 use super::{Hold, HoldState, REVOKE};
@@ -18,15 +18,15 @@ use crate::{
     session::states_from_now,
 };
 
-/// Updates the hold's state until it is over. `watch` has the turn that granted it, for a semaphore's `limit`.
-pub(super) async fn monitor(hold: Hold, limit: usize, watch: Option<TurnWatch>) {
+/// Updates the hold's state until it is over. `limit` is that of a semaphore.
+pub(super) async fn monitor(hold: Hold, limit: usize) {
     let client = hold.client();
     let session = hold.session();
     let mut states = states_from_now(client);
-    let mut over = pin!(hold.inner.over.cancelled());
+    let mut over = pin!(hold.over());
     let mut closing = pin!(shutdown(client).cancelled());
     let mut lost = pin!(async { session.lost().await });
-    let mut ended = pin!(follow(&hold, limit, watch));
+    let mut ended = pin!(follow(&hold, limit));
     loop {
         tokio::select! {
             biased;
@@ -51,23 +51,29 @@ pub(super) async fn monitor(hold: Hold, limit: usize, watch: Option<TurnWatch>) 
 }
 
 /// Follows the holder's turn until the hold must end. A holder that cannot read its turn would not notice an eviction.
-async fn follow(hold: &Hold, limit: usize, mut watch: Option<TurnWatch>) -> LostReason {
-    let mut known = watch.as_ref().map(|watch| watch.turn.clone());
+async fn follow(hold: &Hold, limit: usize) -> LostReason {
+    let mut watch = None;
     let mut is_written = false;
     loop {
-        let turn = match known.take() {
-            Some(turn) => Ok(turn),
-            None => tokio::select! {
-                biased;
-                turn = hold.inner.nodes.next_turn(hold.client(), limit, &mut watch) => turn,
-                never = async { Box::pin(check_revocation(hold)).await }, if is_written => match never {},
-            },
+        let turn = tokio::select! {
+            biased;
+            turn = hold.inner.nodes.next_turn(hold.client(), limit, &mut watch) => turn,
+            never = async { Box::pin(check_revocation(hold)).await }, if is_written => match never {},
         };
         match turn {
-            Ok(turn) => match hold.note_loss(&turn) {
-                Some(reason) => return reason,
-                None => is_written = !turn.unchanged,
-            },
+            Ok(turn) if turn.state() == TurnState::Missing => return LostReason::NodeDeleted,
+            Ok(turn) if !turn.incompatible.is_empty() => {
+                // That contender considers itself the holder, which cannot be prevented.
+                tracing::error!(
+                    path = hold.path(),
+                    other = turn.incompatible,
+                    "giving up the lock or leadership because an incompatible contender ignores it; give each kind of \
+                     lock or election its own path"
+                );
+                return LostReason::Disregarded;
+            }
+            // After a handover, the turn is that of a waiter for as long as the predecessor's deletion is retried.
+            Ok(turn) => is_written = !turn.unchanged,
             Err(error) if is_denied(&error) => return LostReason::PermissionDenied,
             Err(Error::Client(quorate::Error::Closed)) => return LostReason::ClientClosed,
             Err(error) => {
@@ -75,25 +81,6 @@ async fn follow(hold: &Hold, limit: usize, mut watch: Option<TurnWatch>) -> Lost
                 return LostReason::Unobservable;
             }
         }
-    }
-}
-
-impl Hold {
-    /// Records the loss that this turn shows, if any. Returns the first loss that any turn has shown.
-    pub(super) fn note_loss(&self, turn: &Turn) -> Option<LostReason> {
-        let loss = &self.inner.loss;
-        if turn.state() == TurnState::Missing {
-            loss.get_or_init(|| LostReason::NodeDeleted);
-        } else if !turn.incompatible.is_empty() && loss.set(LostReason::Disregarded).is_ok() {
-            // That contender considers itself the holder, which cannot be prevented.
-            tracing::error!(
-                path = self.path(),
-                other = turn.incompatible,
-                "giving up the lock or leadership because an incompatible contender ignores it; give each kind of lock \
-                 or election its own path"
-            );
-        }
-        loss.get().copied()
     }
 }
 

@@ -118,6 +118,8 @@ impl Permits {
             return Ok(Err(waiter.session.lost_reason().unwrap_or(LostReason::LocalDeadline)));
         };
         let evicted = async {
+            // The subscription may have ended with the grant.
+            waiter.turn = None;
             while waiter.nodes.next_turn(client, waiter.limit, &mut waiter.turn).await?.state() != TurnState::Missing {}
             Ok::<_, Error>(LostReason::NodeDeleted)
         };

@@ -63,7 +63,11 @@ impl Active {
         let grace = async {
             // Work under a lock has a caller that waits for its result.
             let revocable = hold.filter(|_| self.supervisor.kind != TaskKind::Lock);
-            attempt.stop.run_until_cancelled(if_some(revocable.map(|hold| hold.revocation_requested()))).await;
+            tokio::select! {
+                biased;
+                () = if_some(attempt.stop.as_ref().map(|stop| stop.cancelled())) => {}
+                () = if_some(revocable.map(Hold::revocation_requested)) => {}
+            }
             if let Some(hold) = hold {
                 hold.stop();
             }

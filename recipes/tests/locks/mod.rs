@@ -8,6 +8,7 @@ mod exclusion;
 mod fallback;
 mod fence;
 mod foreign_contenders;
+mod handover;
 mod inspect;
 mod lock;
 mod long_queues;

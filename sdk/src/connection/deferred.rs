@@ -23,14 +23,7 @@ const DELAY: Duration = Duration::from_millis(10);
 /// A task that may not have been spawned yet. Dropping this prevents or aborts it.
 #[must_use]
 pub struct Deferred {
-    state: Arc<dyn Startable>,
-}
-
-impl Deferred {
-    /// Spawns the task now, unless it has been spawned.
-    pub fn start(&self) {
-        self.state.start();
-    }
+    _state: Arc<dyn Startable>,
 }
 
 /// The tasks of one client that have not been spawned yet.
@@ -59,7 +52,7 @@ impl Core {
     pub(crate) fn defer(self: &Arc<Self>, spawn: impl FnOnce() -> JoinHandle<()> + Send + 'static) -> Deferred {
         let state: Arc<dyn Startable> = Arc::new(Mutex::new(TaskState { spawn: Some(spawn), task: None }));
         self.enqueue(Arc::downgrade(&state));
-        Deferred { state }
+        Deferred { _state: state }
     }
 
     fn enqueue(self: &Arc<Self>, task: Weak<dyn Startable>) {

@@ -7,7 +7,7 @@
 //! The link task feeds in replies and events in stream order, and requests are queued under the table's lock. An
 //! unwatch therefore never removes the watch of a later watcher.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, future::pending, sync::Arc};
 
 use parking_lot::Mutex;
 use quorate_proto::v1::{self, reply, request::Op, unwatch_request::Kind as UnwatchKind};
@@ -31,13 +31,15 @@ pub(crate) enum Kind {
     /// Everything at and below the node.
     Recursive,
     /// The turn of the contender whose nodes start with the path. The server removes this watch with those nodes.
+    ///
+    /// With the path of a whole node, the [handover](WatchTable::hand_over) by its holder, which involves no server.
     Turn,
 }
 
 /// The notification that watchers of a path receive.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Fired {
-    /// For a data watch, the number of deletions so far.
+    /// For a data watch or a handover, the number of deletions so far.
     pub(crate) deletions: u64,
     /// The parent's remaining children, if the last event was a deletion that included them.
     pub(crate) siblings: Option<Vec<String>>,
@@ -231,6 +233,11 @@ impl WatchTable {
         }
     }
 
+    /// Reports that this client is deleting the node at `path`, with which it has held a mutex.
+    pub(crate) fn hand_over(&self, path: &str) {
+        self.tables.lock().notify(Kind::Turn, path, true, None);
+    }
+
     /// Disarms all watches and makes their watchers read again, after a switch to another ensemble.
     pub(crate) fn forget(&self) {
         let mut tables = self.tables.lock();
@@ -314,6 +321,18 @@ pub(crate) struct Watcher {
     pub(crate) fired: watch::Receiver<Fired>,
     pub(crate) tree: Option<broadcast::Receiver<TreeChange>>,
     table: Arc<WatchTable>,
+}
+
+impl Watcher {
+    /// Completes when this client [hands over](WatchTable::hand_over) the sibling with this name. Cancel safe.
+    pub(crate) fn handover(&self, name: &str) -> impl Future<Output = ()> + use<> {
+        let parent = path::parent(&self.path).filter(|_| !name.is_empty());
+        let sibling = parent.map(|parent| self.table.join(Kind::Turn, &path::join(parent, name)));
+        async move {
+            let Some(mut sibling) = sibling else { return pending().await };
+            sibling.fired.wait_for(|fired| fired.deletions > 0).await.expect("the watcher keeps its entry");
+        }
+    }
 }
 
 impl Drop for Watcher {

@@ -1,19 +1,25 @@
 //! Creates and deletes an entry of a wait queue, with one small write each from feature level 7.
 
 use bytes::Bytes;
-use quorate_proto::v1::{self, request::Op};
+use quorate_proto::v1::{self, reply, request::Op};
 
 use super::{
     call::Call,
     create::{CreateMode, CreateOptions, Created, finish_create},
+    turn::{TurnQuery, TurnWatch},
 };
-use crate::{client::Client, connection::cleanup::delete_entry, error::Error};
+use crate::{
+    client::Client,
+    connection::{cleanup::delete_entry, watches::Kind},
+    error::{Error, Result},
+    model::path,
+};
 
 /// A request to create the ephemeral sequential nodes of an entry, and their missing ancestors.
 #[derive(Debug)]
 pub struct Join<'a> {
-    /// The path of the first node, without its sequence number.
-    pub path: String,
+    /// The queue, and the name of the first node.
+    pub first: TurnQuery<'a>,
     /// The name of a second node, without its sequence number.
     pub second: Option<&'a str>,
     /// The data of both nodes.
@@ -28,13 +34,25 @@ impl Join<'_> {
         client.core.outbox.has_queue_commands()
     }
 
-    /// Returns the first node. Fails with [`Error::NoNode`] if the server cannot create the ancestors. Not cancel safe.
-    pub fn send(self, client: &Client) -> Call<'_, Created> {
+    /// Returns the first node, and its turn if the server reports that. Only a waiter is subscribed, until it is granted.
+    /// Fails with [`Error::NoNode`] if the server cannot create the ancestors. Not cancel safe.
+    pub async fn send(self, client: &Client) -> Result<(Created, Option<TurnWatch>)> {
         let mode = CreateMode::EphemeralSequential;
         let options = CreateOptions { data: self.data, mode, acl: client.acl.clone(), ..CreateOptions::default() };
-        let join = Some(v1::Join { second: self.second.unwrap_or_default().to_owned(), if_empty: self.if_empty });
-        let op = options.request(&client.ns, self.path).map(|first| Op::Create(v1::CreateRequest { join, ..first }));
-        Call::single(&client.core, &client.ns, op, finish_create)
+        let first = options.request(&client.ns, path::join(self.first.path, self.first.prefix))?;
+        let watcher = client.core.watches.join(Kind::Turn, &first.path);
+        let second = self.second.unwrap_or_default().to_owned();
+        let join = Some(v1::Join { second, if_empty: self.if_empty, turn: Some(self.first.request()) });
+        let op = Ok(Op::Create(v1::CreateRequest { join, ..first }));
+        let (created, turn) = Call::single(&client.core, &client.ns, op, |mut reply, ns| {
+            let turn = match &mut reply {
+                Ok(v1::Reply { result: Some(reply::Result::Create(created)), .. }) => created.turn.take(),
+                _ => None,
+            };
+            Ok((finish_create(reply, ns)?, turn))
+        })
+        .await?;
+        Ok((created, turn.map(|turn| TurnWatch::new(turn, watcher))))
     }
 }
 

@@ -10,14 +10,13 @@ use quorate_proto::{
     queue::Queue,
     v1::{self, reply, request::Op, turn::State},
 };
-use tokio::sync::watch;
 
 use super::watch::ChildrenEvent;
 use crate::{
     client::Client,
     connection::{
         children::{ChildList, ListOptions, list_children},
-        watches::{Fired, Kind, Watcher},
+        watches::{Kind, Watcher},
     },
     error::{Error, Result},
     model::{
@@ -60,16 +59,15 @@ pub struct TurnWatch {
     fallback: Option<BoxFuture<'static, ()>>,
 }
 
-/// Reads the events of a [`TurnWatch`] without waiting for them.
-#[derive(Debug)]
-pub struct TurnEvents(watch::Receiver<Fired>);
-
-impl TurnEvents {
-    /// Applies `read` to the turn in the latest event, if there is one.
-    pub fn latest<T>(&self, read: impl FnOnce(&v1::Turn) -> Option<T>) -> Option<T> {
-        // A copy, so that `read` does not block the connection's task.
-        let turn = self.0.borrow().turn.clone()?;
-        read(&turn)
+/// Grants the waiter of this client whose predecessor is the mutex entry at `first`, if there is one.
+///
+/// That entry must have held the mutex, and its deletion must be in the outbox. While the client is disconnected, this
+/// does nothing, because the waiter would not learn of an eviction.
+pub fn hand_over(client: &Client, first: &str) {
+    if let Ok(path) = client.ns.full(first)
+        && client.state().is_connected()
+    {
+        client.core.watches.hand_over(&path);
     }
 }
 
@@ -79,7 +77,7 @@ impl TurnQuery<'_> {
         let path = client.ns.full(self.path)?;
         let notify = mode == TurnMode::WatchTurn;
         let watcher = notify.then(|| client.core.watches.join(Kind::Turn, &path::join(&path, self.prefix)));
-        let turn = v1::TurnRequest { nodes: self.nodes as u32, limit: self.limit as u64, notify, follow: notify };
+        let turn = v1::TurnRequest { notify, follow: notify, ..self.request() };
         let request = v1::ChildrenRequest {
             path,
             watch: false,
@@ -108,6 +106,10 @@ impl TurnQuery<'_> {
         Ok(TurnWatch { turn, watcher, fallback })
     }
 
+    pub(super) fn request(self) -> v1::TurnRequest {
+        v1::TurnRequest { nodes: self.nodes as u32, limit: self.limit as u64, notify: true, follow: false }
+    }
+
     /// Waits until the contender or its blocker is deleted. If there is no blocker, or a node cannot be watched, waits
     /// until the children differ from those that were `listed`.
     fn fallback(self, client: &Client, queue: &Queue, listed: Stat) -> Option<BoxFuture<'static, ()>> {
@@ -132,9 +134,8 @@ impl TurnQuery<'_> {
 }
 
 impl TurnWatch {
-    /// Returns a reader of this watch's events, if it has subscribed.
-    pub fn events(&self) -> Option<TurnEvents> {
-        self.watcher.as_ref().map(|watcher| TurnEvents(watcher.fired.clone()))
+    pub(super) fn new(turn: v1::Turn, watcher: Watcher) -> Self {
+        Self { turn, watcher: Some(watcher), fallback: None }
     }
 
     /// Waits for a change. Returns `true` if [`TurnWatch::turn`] was updated. Otherwise, drop this watch and read the turn
@@ -145,9 +146,14 @@ impl TurnWatch {
             self.fallback.as_mut()?.await;
             self.fallback.take()
         };
+        let handed_over = watcher.handover(&self.turn.predecessor);
         tokio::select! {
             biased;
             _ = watcher.fired.changed() => {}
+            () = handed_over => {
+                self.turn = v1::Turn { state: State::Granted.into(), ..v1::Turn::default() };
+                return true;
+            }
             Some(_) = fallback => return false,
         }
         watcher.fired.borrow_and_update().turn.clone().map(|turn| self.turn = turn).is_some()

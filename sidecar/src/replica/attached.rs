@@ -131,7 +131,11 @@ impl Attached {
                 let result = match (rejection, settled.outcome, settled.denial) {
                     (Some(declined), ..) => RequestResult::Declined(declined),
                     (None, Err(refused), Some(denial)) => RequestResult::Denied(refused, denial),
-                    (None, outcome, _) => outcome.map_or_else(RequestResult::Refused, RequestResult::Wrote),
+                    (None, Err(refused), None) => RequestResult::Refused(refused),
+                    (None, Ok(reply), _) => match settled.turn {
+                        Some(turn) => RequestResult::Joined(reply, turn),
+                        None => RequestResult::Wrote(reply),
+                    },
                 };
                 if queue.complete(slot, settled.zxid, result, &mut Run { tree, watches: Some(&mut self.watches) }) {
                     to_wake.push(queue);

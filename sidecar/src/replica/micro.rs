@@ -230,6 +230,7 @@ impl Member {
                 permit: Some(Box::new(self.writes.clone().try_acquire_owned().unwrap())),
                 rejection: None,
                 action: None,
+                turn: None,
             })
             .collect();
         (commands, completions.into_iter())

@@ -15,6 +15,7 @@ use std::{collections::HashMap, convert::Infallible, sync::Arc, time::Duration};
 
 use parking_lot::{Mutex, RwLock};
 use quorate_common::development;
+use quorate_proto::v1::{Turn, TurnRequest};
 use quorate_tree::{
     AccessMode, Applied, Command, Identity, MemberId, Op, Outcome, Refusal, Refused, SessionId, StreamPosition, Tree,
     Zxid,
@@ -113,6 +114,8 @@ pub(crate) enum Completion {
         /// The response to send if the write was replaced with a placeholder, which fails with `InvalidAcl`.
         rejection: Option<Declined>,
         action: Option<Box<Action>>,
+        /// The turn to return with the outcome of a [`Op::Join`].
+        turn: Option<TurnRequest>,
     },
     /// A task that awaits the outcome. If the sender is dropped, the outcome is unknown.
     Ticket(oneshot::Sender<Settled>),
@@ -137,6 +140,8 @@ pub(crate) struct Settled {
     pub(crate) outcome: Outcome,
     /// The reason for an outcome of `NoAuth`.
     pub(crate) denial: Option<String>,
+    /// The turn of a new entry in a wait queue, if it was requested.
+    pub(crate) turn: Option<Box<Turn>>,
 }
 
 /// What the caller of [`Replica::apply`] must act on.
@@ -320,11 +325,6 @@ impl Replica {
                         self.metrics.locks_expired.add(vacated.len() as u64);
                     }
                     attached.watches.turns.crashes.apply(command.stamp_ms, expiry, &vacated);
-                    if let (Op::Leave { path }, [_, ..]) = (&command.op, &changes[..])
-                        && let Some(Completion::Write { queue, .. }) = &completion
-                    {
-                        attached.watches.turns.unsubscribe(path, queue.conn);
-                    }
                     attached.fire(&changes, &tree, &mut to_wake, &self.metrics);
                     if matches!(command.op, Op::SetAccess { .. } | Op::SetAcl(_)) && outcome.is_ok() {
                         self.permissions.send_modify(|revision| *revision = zxid.0.max(*revision + 1));
@@ -338,7 +338,17 @@ impl Replica {
                         }
                         _ => None,
                     };
-                    let settled = Settled { zxid, outcome, denial };
+                    let turn = match (&command.op, &completion) {
+                        (Op::Join(join), Some(Completion::Write { queue, turn: Some(request), .. }))
+                            if outcome.is_ok() =>
+                        {
+                            let identities = &command.author.identities;
+                            let caller = turns::Caller { conn: queue.conn, session: queue.session, identities };
+                            attached.watches.turns.joined(&tree, (join, *request), &caller, !changes.is_empty())
+                        }
+                        _ => None,
+                    };
+                    let settled = Settled { zxid, outcome, denial, turn: turn.map(Box::new) };
                     match (completion, told_after) {
                         (Some(completion), None) => attached.complete(completion, settled, &tree, &mut to_wake),
                         (Some(completion), Some(ending)) => attached.wait(ending, completion, settled),

@@ -471,7 +471,7 @@ impl SessionQueue {
         if bytes > SMALL_ANSWER_BYTES && self.common.waiting_bytes.load(Relaxed) > self.common.limits.waiting_bytes_max
         {
             // A write has already taken effect, so its response must be sent. A read can be retried.
-            answer = if matches!(answer, RequestResult::Wrote(_)) {
+            answer = if matches!(answer, RequestResult::Wrote(_) | RequestResult::Joined(..)) {
                 answer
             } else {
                 RequestResult::Declined(Declined::Busy)

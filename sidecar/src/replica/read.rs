@@ -103,6 +103,8 @@ pub(crate) enum RequestResult {
     Many(Vec<RequestResult>),
     /// The outcome of a write.
     Wrote(Reply),
+    /// The creation of an entry in a wait queue, and its turn.
+    Joined(Reply, Box<Turn>),
     Done,
     Refused(Refused),
     /// Rejected with `NoAuth`, for this reason.
@@ -219,12 +221,16 @@ impl Event {
     /// The size of the names that the event carries in addition to its path.
     pub(crate) fn name_bytes(&self) -> usize {
         let listed = self.siblings.iter().flat_map(|names| names.iter());
-        listed.chain(self.turn.iter().flat_map(|turn| [&turn.incompatible, &turn.first])).map(String::len).sum()
+        listed.map(String::len).chain(self.turn.as_deref().map(turn_bytes)).sum()
     }
 }
 
 /// An upper bound for the encoded size of a response header and a stat.
 const STAT: usize = 80;
+
+fn turn_bytes(turn: &Turn) -> usize {
+    turn.incompatible.len() + turn.first.len() + turn.predecessor.len()
+}
 
 fn children_bytes(count: usize, name_bytes: usize) -> usize {
     STAT + name_bytes + 4 * count
@@ -243,16 +249,21 @@ impl RequestResult {
             Self::Identities(identities) => {
                 identities.iter().map(|identity| identity.scheme.len() + identity.id.len() + 8).sum()
             }
-            Self::Turn(turn) => STAT + turn.incompatible.len() + turn.first.len(),
+            Self::Turn(turn) => STAT + turn_bytes(turn),
+            Self::Joined(Reply::Created { path, .. }, turn) => 2 * STAT + path.len() + turn_bytes(turn),
             Self::Many(answers) => answers.iter().map(Self::bytes).sum(),
             Self::Acl { acl, .. } => {
                 STAT + acl.iter().map(|a| a.identity.scheme.len() + a.identity.id.len() + 12).sum::<usize>()
             }
             Self::Wrote(Reply::Created { path, .. }) => STAT + path.len(),
             Self::Wrote(Reply::Multi(replies)) => replies.len() * STAT,
-            Self::Exists(_) | Self::Count(_) | Self::Wrote(_) | Self::Done | Self::Refused(_) | Self::Declined(_) => {
-                STAT
-            }
+            Self::Exists(_)
+            | Self::Count(_)
+            | Self::Wrote(_)
+            | Self::Joined(..)
+            | Self::Done
+            | Self::Refused(_)
+            | Self::Declined(_) => STAT,
         }
     }
 

@@ -109,6 +109,7 @@ impl Member {
                 permit: Some(Box::new(permit)),
                 rejection: None,
                 action: None,
+                turn: None,
             },
         )
     }

@@ -15,7 +15,7 @@ use quorate_proto::{
     queue::{Contender, ENTRY_NODES_MAX, LEASES, Label, Queue, WAITERS, has_entry_id, prefix_of},
     v1::{Turn, TurnRequest, turn::State},
 };
-use quorate_tree::{Change, Identity, Refused, SessionId, Stat, Tree, name_of, parent_of};
+use quorate_tree::{AccessRequest, Change, Identity, Join, Refused, SessionId, Stat, Tree, name_of, parent_of};
 
 use super::{conn_id::ConnId, crashes::Crashes};
 use crate::injection::is_injected;
@@ -133,27 +133,33 @@ impl Turns {
         Ok(Some(turn))
     }
 
+    /// Like [`Turns::request`], for the entry of a [`Join`]. `is_new` is false if that was a repetition, whose nodes may
+    /// be gone. Returns `None` if the caller must request the turn itself, which reports and audits a denial.
+    pub(super) fn joined(
+        &mut self,
+        tree: &Tree,
+        (join, request): (&Join, TurnRequest),
+        caller: &Caller<'_>,
+        is_new: bool,
+    ) -> Option<Turn> {
+        let path = parent_of(&join.first.path);
+        if tree.access().would_refuse(caller.identities, AccessRequest::Read(path)) {
+            return None;
+        }
+        let (count, _) = tree.children_extent(path, caller.identities).ok()?;
+        if is_new && !request.follow && count == 1 + usize::from(!join.second.is_empty()) {
+            let (crashes, start_delay_ms) = self.crashes.of(path);
+            return Some(Turn { state: State::Granted.into(), crashes, start_delay_ms, ..Turn::default() });
+        }
+        self.request(tree, (path, name_of(&join.first.path), request), caller, &mut 0).ok()?
+    }
+
     /// The children of `path` that start with `prefix`, if the index has all `count` children and one entry can have that
     /// many nodes.
     pub(super) fn names(&self, path: &str, count: usize, prefix: &str) -> Option<Vec<String>> {
         let queue = Some(&self.indexes.get(path)?.queue).filter(|queue| queue.name_count() == count)?;
         let names: Vec<_> = queue.names(prefix).take(ENTRY_NODES_MAX + 1).map(ToString::to_string).collect();
         (names.len() <= ENTRY_NODES_MAX).then_some(names)
-    }
-
-    /// Ends the subscription of a holder that has left through `conn`, which needs no event. Call this before
-    /// [`Turns::apply`].
-    pub(super) fn unsubscribe(&mut self, first: &str, conn: ConnId) {
-        let parent = parent_of(first);
-        let prefix = prefix_of(name_of(first));
-        let Some(indexed) = self.indexes.get_mut(parent) else { return };
-        if indexed.holders.get(prefix).is_some_and(|holder| holder.conn == conn) {
-            indexed.holders.remove(prefix);
-        }
-        let is_unused = indexed.holders.is_empty() && indexed.waiters.iter().all(BTreeMap::is_empty);
-        if is_unused && indexed.queue.name_count() <= SHORT_QUEUE {
-            self.indexes.remove(parent);
-        }
     }
 
     /// Updates the indexes after a command. Turns are evaluated only after its last change, because it is atomic.
@@ -320,9 +326,12 @@ fn evaluate(queue: &Queue, around: Surroundings<'_>, prefix: &str, mut request: 
     }
     let is_unchanged =
         |node: Contender| stat(around.tree, &join(around.path, node.name())).is_some_and(|stat| stat.version == 0);
-    if request.notify && request.follow && turn.state() == State::Granted {
-        turn.followed = true;
-        turn.unchanged = queue.entry(prefix).all(is_unchanged);
+    if is_injected("hand-over-past-a-waiter") && !turn.predecessor.is_empty() {
+        turn.predecessor = queue.turn(prefix, &TurnRequest::default(), 0).first;
+    }
+    if request.notify && turn.state() == State::Granted {
+        turn.followed = request.follow;
+        turn.unchanged = request.follow && queue.entry(prefix).all(is_unchanged);
         (turn.crashes, turn.start_delay_ms) = around.crashes.of(around.path);
     }
     turn

@@ -273,6 +273,7 @@ impl Attachment {
                             op,
                             traceparent: Some(request.traceparent).filter(|trace| !trace.is_empty()),
                             action: request.action,
+                            turn: request.turn,
                         });
                         SubmitKind::Write
                     }

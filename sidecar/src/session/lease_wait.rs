@@ -81,7 +81,7 @@ impl Write {
             MultiOp::Delete(Delete { path: copy, version: -1 }),
         ]);
         let author = Author { write: None, identities: identities.into(), ..self.author.clone() };
-        Some(Self { author, op, traceparent: None, action: None, slot: None })
+        Some(Self { author, op, traceparent: None, action: None, turn: None, slot: None })
     }
 }
 

@@ -1,6 +1,7 @@
 //! The protocol-independent requests that the frontends submit.
 
 use bytes::Bytes;
+use quorate_proto::v1::TurnRequest;
 use quorate_tree::{Op, WriteNumber};
 
 use crate::{
@@ -19,6 +20,8 @@ pub(crate) struct Request {
     pub(crate) traceparent: String,
     /// The operator action that a write performs, or that has failed if the request is [`RequestKind::WhoAmI`].
     pub(crate) action: Option<Box<Action>>,
+    /// The turn to return with the outcome of a [`Op::Join`].
+    pub(crate) turn: Option<TurnRequest>,
     pub(crate) kind: RequestKind,
 }
 

@@ -183,7 +183,9 @@ impl Access {
     }
 
     /// Like [`Access::refuses`], but also in trial mode.
-    pub(crate) fn would_refuse(&self, identities: &[Identity], action: AccessRequest<'_>) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn would_refuse(&self, identities: &[Identity], action: AccessRequest<'_>) -> bool {
         self.mode() != AccessMode::Off && self.granted_by(identities, action).is_none()
     }
 

@@ -539,7 +539,7 @@ mod tests {
         let mut second = propose(&stream);
 
         let Some(Completion::Ticket(ticket)) = stream.take(&of(1)) else { panic!() };
-        ticket.send(Settled { zxid: Zxid(5), outcome: Ok(Reply::Done), denial: None }).unwrap();
+        ticket.send(Settled { zxid: Zxid(5), outcome: Ok(Reply::Done), denial: None, turn: None }).unwrap();
 
         assert_eq!(first.try_recv().unwrap().zxid, Zxid(5));
         assert!(second.try_recv().is_err());
@@ -630,7 +630,7 @@ mod tests {
         let Some(Completion::Ticket(ticket)) = stream.take(&StreamPosition { incarnation: 8, ..of(2) }) else {
             panic!()
         };
-        ticket.send(Settled { zxid: Zxid(5), outcome: Ok(Reply::Done), denial: None }).unwrap();
+        ticket.send(Settled { zxid: Zxid(5), outcome: Ok(Reply::Done), denial: None, turn: None }).unwrap();
         assert_eq!(tickets[1].try_recv().unwrap().zxid, Zxid(5));
         assert!(is(&mut tickets[2], TryRecvError::Empty));
     }

@@ -40,6 +40,7 @@ pub(super) fn request(request: proto::Request) -> Result<Request, Malformed> {
 
     let proto::Request { seq, write, answered, traceparent, action, op } = request;
     let read = |read, linearizable| RequestKind::Read { read, linearizable };
+    let mut turn = None;
     let kind = match op.ok_or(Malformed::NoOperation)? {
         ProtoOp::Get(r) => read(Read::Get { path: r.path, watch: r.watch }, r.linearizable),
         ProtoOp::Exists(r) => read(Read::Exists { path: r.path, watch: r.watch }, r.linearizable),
@@ -56,7 +57,10 @@ pub(super) fn request(request: proto::Request) -> Result<Request, Malformed> {
         ProtoOp::Unwatch(r) => read(unwatch(r)?, false),
         ProtoOp::Rearm(r) => read(Read::Rearm(Box::new(rearm(r))), false),
         ProtoOp::Create(mut r) => RequestKind::Write(match r.join.take() {
-            Some(proto::Join { second, if_empty }) => Op::Join(Join { first: create(r)?, second, if_empty }),
+            Some(join) => {
+                turn = join.turn;
+                Op::Join(Join { first: create(r)?, second: join.second, if_empty: join.if_empty })
+            }
             None => Op::Create(create(r)?),
         }),
         ProtoOp::Delete(r) if r.leave && !is_injected("leave-only-the-first-node") => {
@@ -76,7 +80,7 @@ pub(super) fn request(request: proto::Request) -> Result<Request, Malformed> {
         ProtoOp::Heartbeat(proto::HeartbeatRequest {}) => RequestKind::Heartbeat,
         ProtoOp::Close(proto::CloseRequest {}) => {
             let kind = RequestKind::Write(Op::CloseSession { nodes_max: EPHEMERALS_AT_ONCE });
-            return Ok(Request { tag: seq, write: None, traceparent, action: None, kind });
+            return Ok(Request { tag: seq, write: None, traceparent, action: None, turn, kind });
         }
     };
     let write = match (&kind, write) {
@@ -84,7 +88,7 @@ pub(super) fn request(request: proto::Request) -> Result<Request, Malformed> {
         (RequestKind::Write(_), number) => Some(WriteNumber { number, answered }),
         _ => None,
     };
-    Ok(Request { tag: seq, write, traceparent, action: action.as_ref().and_then(audited_action), kind })
+    Ok(Request { tag: seq, write, traceparent, action: action.as_ref().and_then(audited_action), turn, kind })
 }
 
 fn audited_action(action: &proto::Action) -> Option<Box<Action>> {
@@ -229,7 +233,8 @@ pub(super) fn reply_item(
             let readable = Some(proto::ReadableReply { subtrees, all_nodes, all_sequential_ephemerals, denial });
             ProtoResult::GetAcl(proto::GetAclReply { readable, ..Default::default() })
         }
-        RequestResult::Wrote(reply) => wrote(reply),
+        RequestResult::Wrote(reply) => wrote(reply, None),
+        RequestResult::Joined(reply, turn) => wrote(reply, Some(*turn)),
         RequestResult::Done => ProtoResult::Done(proto::Done {}),
         RequestResult::Names(_) | RequestResult::Count(_) | RequestResult::Many(_) => {
             unreachable!("the gRPC frontend never requests these")
@@ -263,11 +268,13 @@ pub(super) fn item(item: proto::server_item::Item) -> proto::ServerItem {
     proto::ServerItem { item: Some(item) }
 }
 
-fn wrote(reply: Reply) -> proto::reply::Result {
+fn wrote(reply: Reply, turn: Option<proto::Turn>) -> proto::reply::Result {
     use proto::reply::Result as ProtoResult;
 
     match reply {
-        Reply::Created { path, stat: s } => ProtoResult::Create(proto::CreateReply { path, stat: Some(stat(&s)) }),
+        Reply::Created { path, stat: s } => {
+            ProtoResult::Create(proto::CreateReply { path, stat: Some(stat(&s)), turn })
+        }
         Reply::Stat(s) => ProtoResult::Stat(stat(&s)),
         Reply::Multi(replies) => ProtoResult::Transaction(proto::TransactionReply {
             results: replies.into_iter().map(|reply| proto::TransactionResult { result: Some(part(reply)) }).collect(),
@@ -280,7 +287,7 @@ fn part(reply: Reply) -> proto::transaction_result::Result {
     use proto::transaction_result::Result as Part;
 
     match reply {
-        Reply::Created { path, stat: s } => Part::Create(proto::CreateReply { path, stat: Some(stat(&s)) }),
+        Reply::Created { path, stat: s } => Part::Create(proto::CreateReply { path, stat: Some(stat(&s)), turn: None }),
         Reply::Stat(s) => Part::Stat(stat(&s)),
         Reply::Done | Reply::Multi(_) | Reply::Opened { .. } | Reply::Attached { .. } => Part::Done(proto::Done {}),
     }

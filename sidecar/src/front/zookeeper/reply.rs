@@ -92,7 +92,9 @@ fn response(op: OpCode, answer: RequestResult, context: Option<ResponseContext>)
         }
         RequestResult::Names(names) => Response::Names(names.into_vec()),
         RequestResult::Denied(refused, _) => return response(op, RequestResult::Refused(refused), context),
-        RequestResult::Readable(..) | RequestResult::Turn(_) => return Err(ErrorCode::UNIMPLEMENTED),
+        RequestResult::Readable(..) | RequestResult::Turn(_) | RequestResult::Joined(..) => {
+            return Err(ErrorCode::UNIMPLEMENTED);
+        }
         RequestResult::Count(count) => Response::Count(count as i32),
         RequestResult::Identities(mut identities) => {
             // List the IP address last, as ZooKeeper does.

@@ -125,7 +125,7 @@ fn refusal(xid: i32, op: Option<OpCode>, error: ErrorCode) -> ParsedRequest {
 }
 
 pub(super) fn request_of(tag: Tag, kind: RequestKind) -> Request {
-    Request { tag: tag.pack(), write: None, traceparent: String::new(), action: None, kind }
+    Request { tag: tag.pack(), write: None, traceparent: String::new(), action: None, turn: None, kind }
 }
 
 fn convert(

@@ -25,6 +25,7 @@ pub(super) use admission::admits_session;
 use admission::{Admission, Charges};
 pub(super) use cost::cost;
 use parking_lot::{Mutex, MutexGuard};
+use quorate_proto::v1::TurnRequest;
 use quorate_tree::{Author, Op, Tree};
 use tokio::{sync::Notify, time::Instant};
 use tracing::warn;
@@ -60,6 +61,7 @@ pub(super) struct Write {
     pub(super) op: Op,
     pub(super) traceparent: Option<String>,
     pub(super) action: Option<Box<Action>>,
+    pub(super) turn: Option<TurnRequest>,
     /// The slot of its response, or `None` if the server writes on the session's behalf.
     pub(super) slot: Option<SlotId>,
 }
@@ -206,7 +208,7 @@ impl WriteScheduler {
                     let next = ready.peek_mut().filter(|(write, _)| write.slot.is_some());
                     let is_passed_on = next.is_some_and(|(_, next)| permit.pass_to(next));
                     let permit = (!is_passed_on).then(|| Box::new(permit) as _);
-                    Completion::Write { queue, slot, permit, rejection, action: write.action }
+                    Completion::Write { queue, slot, permit, rejection, action: write.action, turn: write.turn }
                 });
                 let traceparent = write.traceparent.unwrap_or_default();
                 proposals.push(NewProposal { author: write.author, op: write.op, traceparent, completion });
