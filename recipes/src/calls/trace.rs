@@ -130,5 +130,6 @@ pub fn inject(headers: &mut http::HeaderMap) {
     }
 }
 
+/// Does nothing without the `otel` feature.
 #[cfg(not(feature = "otel"))]
 pub fn inject(_: &mut http::HeaderMap) {}

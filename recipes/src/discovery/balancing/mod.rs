@@ -26,6 +26,10 @@ const DRAWS_MAX: usize = 4;
 /// What is known of the request that an instance is picked for.
 #[doc(hidden)]
 #[derive(Clone, Copy, Default)]
+#[cfg_attr(
+    not(any(feature = "grpc", feature = "http")),
+    expect(unreachable_pub, reason = "only those features export it")
+)]
 pub struct Route<'a> {
     pub target: Option<&'a Target>,
     pub request: Option<RequestHead<'a>>,
