@@ -156,12 +156,45 @@ impl TurnWatch {
             }
             Some(_) = fallback => return false,
         }
-        watcher.fired.borrow_and_update().turn.clone().map(|turn| self.turn = turn).is_some()
+        let Some(turn) = watcher.fired.borrow_and_update().turn.clone() else { return false };
+        // After a handover, the last event of the waiter's subscription can precede the reply that starts the holder's.
+        self.turn = v1::Turn { followed: turn.followed || self.turn.followed, ..turn };
+        true
     }
 }
 
 impl fmt::Debug for TurnWatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TurnWatch").field("turn", &self.turn).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::{
+        clock::Clock,
+        connection::{outbox::Outbox, watches::WatchTable},
+    };
+
+    #[tokio::test]
+    async fn event_of_the_waiters_subscription_does_not_end_that_of_the_holder() {
+        let table = Arc::new(WatchTable::new(Arc::new(Outbox::new(1, Clock::system()))));
+        let watcher = table.join(Kind::Turn, "/lock/a-lock-");
+        let granted = v1::Turn { state: State::Granted.into(), ..v1::Turn::default() };
+        let kind = v1::EventKind::Resync.into();
+        table.event(v1::Event {
+            kind,
+            path: "/lock/a-lock-".into(),
+            turn: Some(granted.clone()),
+            ..v1::Event::default()
+        });
+        let mut watch = TurnWatch::new(v1::Turn { followed: true, ..granted }, watcher);
+
+        assert!(watch.changed().await);
+
+        assert!(watch.turn.followed, "the holder would poll instead of waiting for events");
     }
 }
