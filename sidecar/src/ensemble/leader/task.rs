@@ -119,11 +119,10 @@ impl LeaderTask {
                 self.answer_reads(leading).await;
                 self.confirm(leading);
             }
-            let announces_durable = leading.is_some() && self.followers.is_far();
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
-                Ok(()) = self.stored.changed(), if announces_durable => {
+                Ok(()) = self.stored.changed(), if leading.is_some() => {
                     let stored = *self.stored.borrow_and_update();
                     if let (Some(leading), Some(stored)) = (&mut leading, stored) {
                         self.announce_durable(leading, stored);
