@@ -398,6 +398,26 @@ async fn elections_partitions_and_jobs_outlast_a_revoked_token() {
     }
 }
 
+/// With the default retry policy, the campaign itself fails only after more than a minute.
+#[tokio::test]
+async fn task_is_reported_as_denied_soon_after_its_token_is_revoked() {
+    let setup = Setup::start(0).await;
+    let election = Election::builder(&setup.web, "/election").build().unwrap();
+    let has_state = async |state| task::statuses(&setup.web).iter().any(|task| task.state.name() == state);
+    let operator = async {
+        eventually("a leader", async || has_state("running").await).await;
+        setup.other.admin().end_tokens("web", None).await.unwrap();
+        eventually("the denial", async || has_state("denied").await).await;
+    };
+
+    tokio::select! {
+        result = election.try_run(CancellationToken::new(), |_| std::future::pending::<Result<(), String>>()) => {
+            panic!("the election gave up: {result:?}")
+        }
+        () = operator => {}
+    }
+}
+
 #[tokio::test]
 async fn denied_tasks_are_reported_without_failing_a_probe_and_recover() {
     let setup = Setup::start(0).await;

@@ -31,7 +31,7 @@ impl LockGuard {
 
     /// Releases the lock and waits for the ensemble to confirm it.
     ///
-    /// If the next waiter for a mutex uses the same client, it starts without waiting for that confirmation.
+    /// If the next waiter for a mutex uses the same client, it usually starts without waiting for that confirmation.
     ///
     /// # Errors
     ///

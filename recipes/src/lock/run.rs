@@ -167,7 +167,8 @@ impl Locks {
     /// held. If the process exits without dropping the client, because it calls `process::exit` or keeps the client in a
     /// static, call [`Client::close`] first. The lock may otherwise stay held until the session expires.
     ///
-    /// After work that returns `Ok`, the next waiter starts immediately if it uses the same client.
+    /// After work that returns `Ok`, the next waiter usually starts immediately if it uses the same client. Short work can
+    /// return `Ok` before it has noticed an eviction.
     ///
     /// The work inherits the caller's span, but not its task-local values.
     ///

@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::{StreamExt, future::join, stream};
 use parking_lot::Mutex;
 use quorate::{
     Client,
@@ -102,7 +103,8 @@ impl Supervisor {
     ) -> Result<()> {
         self.update(|health| health.is_stopped = false);
         let probe = self.clone().probe(application_runtime(&self.client), policy);
-        let _probe = AbortOnDropHandle::new(timer_runtime(&self.client).spawn(probe));
+        let checks = join(probe, self.clone().report_rejected_credentials());
+        let _checks = AbortOnDropHandle::new(timer_runtime(&self.client).spawn(checks));
         let result = main.await;
         if let Some(error) = result.as_ref().err().filter(|_| !self.client.shutdown_token().is_cancelled()) {
             let kind = self.kind.name();
@@ -117,6 +119,19 @@ impl Supervisor {
             self.mark_stopped();
         }
         result
+    }
+
+    /// Reports the task as denied while its client's credentials are rejected. Its own requests take minutes to fail.
+    async fn report_rejected_credentials(self: Arc<Self>) {
+        let mut states = stream::iter([()]).chain(self.client.states().map(drop));
+        while states.next().await.is_some() {
+            // A rejection is returned only after some seconds, which paces this loop.
+            while let Err(error) = self.client.ready(Duration::MAX).await.map_err(Error::from)
+                && is_denied(&error)
+            {
+                self.report_denial(&error, DENIAL_MARGIN);
+            }
+        }
     }
 
     pub(crate) fn mark_stopped(self: &Arc<Self>) {

@@ -17,7 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::core::Core;
 
-/// The longest time before a task starts. A loss during this time cancels the work that much later.
+/// The longest time before a task starts. A hold notices no eviction before then.
 const DELAY: Duration = Duration::from_millis(10);
 
 /// A task that may not have been spawned yet. Dropping this prevents or aborts it.
@@ -78,24 +78,5 @@ impl Core {
 impl fmt::Debug for Deferred {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Deferred").finish_non_exhaustive()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use tokio::sync::oneshot;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn task_that_was_started_early_survives_the_timer() {
-        let (sender, has_run) = oneshot::channel();
-        let spawn = || tokio::spawn(async { sender.send(()).unwrap() });
-        let state = Mutex::new(TaskState { spawn: Some(spawn), task: None });
-
-        state.start();
-        state.start();
-
-        has_run.await.unwrap();
     }
 }

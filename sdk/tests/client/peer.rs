@@ -241,7 +241,7 @@ impl Conn {
     /// Replies to a get.
     pub(crate) async fn node(&self, request: &v1::Request, data: &str, mzxid: u64) {
         let stat = v1::Stat { czxid: 1, mzxid, ..v1::Stat::default() };
-        let get = v1::GetReply { data: data.to_owned().into(), stat: Some(stat), turn: None };
+        let get = v1::GetReply { data: data.to_owned().into(), stat: Some(stat) };
         self.answer(request, reply::Result::Get(get)).await;
     }
 
@@ -259,7 +259,7 @@ impl Conn {
 
     /// Replies to a create.
     pub(crate) async fn created(&self, request: &v1::Request, path: &str, stat: v1::Stat) {
-        let created = v1::CreateReply { path: path.to_owned(), stat: Some(stat) };
+        let created = v1::CreateReply { path: path.to_owned(), stat: Some(stat), turn: None };
         self.answer(request, reply::Result::Create(created)).await;
     }
 
