@@ -89,16 +89,17 @@ async fn run_hands_over_only_after_work_that_returned_ok() {
                 _ => std::future::pending().await,
             }
         });
+        let mut waiter = None;
         let prepare = async {
             eventually("the run is queued", async || entries(&client, PATH).await.len() == 2).await;
-            let waiter = queued(&client).await;
+            waiter = Some(queued(&client).await);
             first.release().await.unwrap();
             started.await.unwrap();
             ensemble.pause(1).await.unwrap();
             finish.send(()).unwrap();
-            waiter
         };
-        let (result, mut waiter) = in_time(async { tokio::join!(&mut run, prepare) }).await;
+        let (result, ()) = in_time(async { tokio::join!(&mut run, prepare) }).await;
+        let mut waiter = waiter.unwrap();
 
         assert_eq!(result.is_ok(), ending == "ok");
         let early = (&mut waiter).now_or_never();
