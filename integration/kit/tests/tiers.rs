@@ -8,7 +8,7 @@ use std::{
 
 use serde_json::Value;
 
-/// How the reason of an ignored test may start. CONTRIBUTING.md says what runs each kind.
+/// How the reason of an ignored test may start. `integration/README.md` says what runs each kind.
 const REASONS: [&str; 5] = ["second tier: ", "slow", "scripts/released", "measures", "run as a child process"];
 
 /// The directories and files whose slow tests `.ci/slow` runs.
