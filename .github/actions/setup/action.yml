@@ -1,0 +1,8 @@
+name: Set up
+description: Prepares an Ubuntu runner for the scripts in .ci
+runs:
+  using: composite
+  steps:
+    - run: .github/scripts/install-tools tests
+      shell: bash
+    - uses: mamba-org/setup-micromamba@v2
