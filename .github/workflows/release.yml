@@ -92,18 +92,18 @@ jobs:
       - uses: actions/setup-node@v4
         with:
           node-version: 22
-          # Makes npm read NODE_AUTH_TOKEN.
-          registry-url: https://registry.npmjs.org
       - uses: actions/download-artifact@v4
         with:
           path: target/upload
           merge-multiple: true
       - run: scripts/artifacts --tag "$GITHUB_REF_NAME" --out target/upload checksums
       - run: scripts/publish --dry-run target/upload
+      - id: image
+        run: echo "registry=$(scripts/artifacts --print image | cut -d/ -f1)" >>"$GITHUB_OUTPUT"
       # Buildah and Helm read Docker's credentials.
       - uses: docker/login-action@v3
         with:
-          registry: ghcr.io
+          registry: ${{ steps.image.outputs.registry }}
           username: ${{ github.actor }}
           password: ${{ github.token }}
       - run: scripts/publish target/upload image chart github
