@@ -2,7 +2,7 @@
 //!
 //! - work does not overlap, and starts in the order of its tokens, unless an entry was evicted or a session was lost;
 //! - work starts before the previous release commits only in the same session, and only after work that succeeded;
-//! - a holder's first read finds no earlier entry in the queue, so it has overtaken nobody and follows the previous release;
+//! - a holder's first read finds no earlier entry in the queue, so it has overtaken none and follows the previous release;
 //! - that read sees every write of the earlier holders, whether or not they awaited it;
 //! - writes are applied in the order of their tokens, except for the unfenced writes of an evicted holder.
 //!
