@@ -67,10 +67,14 @@ def packages(workspace: Path) -> list[Json]:
     return list(json.loads(cargo(workspace, "metadata", "--no-deps", "--format-version=1"))["packages"])
 
 
+def is_published(package: Json) -> bool:
+    # The manifests of 0.1.0 all have `publish = false`.
+    return package["name"] in {it["name"] for it in [package, *packages(ROOT)] if it["publish"] != []}
+
+
 def has_stable_api(package: Json) -> bool:
-    # The manifests of 0.1.0 all have `publish = false`. The Rust items of these crates are internal.
-    published = {it["name"] for it in [package, *packages(ROOT)] if it["publish"] != []}
-    return package["name"] in published - {"quorate-common", "quorate-gateway", "quorate-reports"}
+    # The Rust items of these crates are internal.
+    return is_published(package) and package["name"] not in {"quorate-common", "quorate-gateway", "quorate-reports"}
 
 
 def build(workspace: Path, **environment: str) -> Build:
@@ -92,7 +96,7 @@ def extract(commit: str, source: Path) -> None:
     manifest = source / "Cargo.toml"
     manifest.write_text(profiles.sub("", manifest.read_text()) + "".join(profiles.findall((ROOT / "Cargo.toml").read_text())))
     # The other packages are selected only for the features that they enable.
-    for target in [target for package in packages(source) if not has_stable_api(package) for target in package["targets"]]:
+    for target in [target for package in packages(source) if not is_published(package) for target in package["targets"]]:
         Path(target["src_path"]).write_text("pub fn main() {}\n")
 
 
