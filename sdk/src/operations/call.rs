@@ -29,7 +29,10 @@ pub struct Call<'a, T> {
 
 type Finish<T> = fn(Result<v1::Reply>, &Namespace) -> Result<T>;
 
-#[expect(clippy::large_enum_variant, reason = "`Single` is the common case, and a box would cost each call an allocation")]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "`Single` is the common case, and a box would cost each call an allocation"
+)]
 enum CallKind<'a, T> {
     /// One request.
     Single { request: ReplyFuture, ns: &'a Namespace, finish: Finish<T> },
