@@ -354,6 +354,7 @@ async fn elections_partitions_and_jobs_stop_while_denied_and_resume() {
 
 #[tokio::test]
 async fn elections_partitions_and_jobs_outlast_a_revoked_token() {
+    logs::capture();
     let setup = Setup::start(0).await;
     let admin = setup.other.admin();
     let directory = tempfile::tempdir().unwrap();
@@ -361,10 +362,11 @@ async fn elections_partitions_and_jobs_outlast_a_revoked_token() {
     std::fs::write(&file, admin.issue_token("web").await.unwrap()).unwrap();
     let web = Client::builder(setup.ensemble.endpoint(1)).token_file(&file).request_timeout(Duration::from_secs(1));
     let web = web.retry(quorate::RetryPolicy::never()).session_timeout(Duration::from_secs(6)).connect().await.unwrap();
+    let session = web.session().unwrap();
     let shutdown = CancellationToken::new();
-    let election = Election::builder(&web, "/election").build().unwrap();
-    let partitions = Partitions::new(&web, "/partitions", ["a"]).unwrap();
-    let job = Job::builder(&web, "/job").every(Duration::from_millis(200)).build().unwrap();
+    let election = Election::builder(&web, "/revoked/election").build().unwrap();
+    let partitions = Partitions::new(&web, "/revoked/partitions", ["a"]).unwrap();
+    let job = Job::builder(&web, "/revoked/job").every(Duration::from_millis(200)).build().unwrap();
     let (started, mut starts) = mpsc::channel(64);
     let work = |name: &'static str| {
         started.try_send(name).unwrap();
@@ -375,14 +377,11 @@ async fn elections_partitions_and_jobs_outlast_a_revoked_token() {
             starts.recv().await.unwrap();
         }
         admin.end_tokens("web", None).await.unwrap();
-        let denied = parking_lot::Mutex::new(BTreeSet::new());
-        eventually("a denial of each task", async || {
-            let tasks = task::statuses(&web).into_iter().filter(|task| task.state.name() == "denied");
-            let mut denied = denied.lock();
-            denied.extend(tasks.map(|task| task.name));
-            denied.len() == 3
-        })
-        .await;
+        // A token that is replaced before the recipes' own requests have failed would interrupt nothing.
+        for path in ["/revoked/election", "/revoked/partitions", "/revoked/job"] {
+            eventually(path, async || logs::count(&[path, "retrying", "cannot authenticate"]) > 0).await;
+        }
+        eventually("the loss of the session", async || !session.is_live()).await;
         std::fs::write(&file, admin.issue_token("web").await.unwrap()).unwrap();
         let mut resumed = BTreeSet::new();
         while resumed.len() < 3 {
