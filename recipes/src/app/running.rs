@@ -234,9 +234,9 @@ impl Running {
         let health = self.health();
         self.spawn_loop(async move {
             while app.leaving.run_until_cancelled(health.ready()).await.is_some() {
-                let mut attempt = app.attempt("is not restarted, unless it was asked to stop");
+                let attempt = app.attempt("is not restarted, unless it was asked to stop");
                 let stop = app.leaving();
-                let grace = attempt.stop.get_or_insert_default().clone();
+                let grace = attempt.stop.clone();
                 let mut run = supervisor.run(attempt, (), || code(work.clone()(stop.clone())));
                 tokio::select! {
                     biased;

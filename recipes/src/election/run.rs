@@ -158,7 +158,7 @@ impl Election {
         }
         let attempt = Attempt {
             hold: Some(leadership.handle()),
-            stop: Some(shutdown.clone()),
+            stop: shutdown.clone(),
             policy: self.shared.stop_policy,
             consequence: "is restarted on this or another replica",
             partition: partition.map(|partition| partition.name.to_owned()),

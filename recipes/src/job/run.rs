@@ -385,7 +385,7 @@ impl Settings {
         let attempt = Attempt {
             is_complete: Some(is_complete.clone()),
             hold: Some(held.handle()),
-            stop: Some(shutdown.clone()),
+            stop: shutdown.clone(),
             policy: self.stop_policy,
             consequence: self.retry_note(is_requested),
             due: Some(due.to_string()),

@@ -135,7 +135,7 @@ impl<G> Lock<G> {
         match &self.data {
             _ if self.revocable => Bytes::new(),
             Some(data) => data.clone(),
-            None => HolderInfo::current_json(),
+            None => HolderInfo::current().into(),
         }
     }
 

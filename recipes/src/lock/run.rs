@@ -229,17 +229,16 @@ impl Locks {
         let admitted = self.admit(mutex, &enclosing).await;
         self.record_acquisition(admitted.as_ref().err());
         let guard = admitted?;
+        let abort = enclosing.last().map_or_else(CancellationToken::new, |outer| outer.abort.child_token());
+        enclosing.push(Enclosing { guard: guard.clone(), abort: abort.clone() });
         let hold = guard.handle();
-        let mut attempt = Attempt {
+        let attempt = Attempt {
             hold: Some(guard.handle()),
+            abort,
             policy: self.policy,
             consequence: "is not retried",
             ..Attempt::default()
         };
-        if let Some(outer) = enclosing.last() {
-            attempt.abort = outer.abort.child_token();
-        }
-        enclosing.push(Enclosing { guard: guard.clone(), abort: attempt.abort.clone() });
         // The task drops the last clone of the guard, which queues the release, before it finishes.
         let task =
             self.supervisor.spawn(attempt, enclosing.clone(), || ENCLOSING.scope(enclosing, work(guard)).boxed());
@@ -309,7 +308,7 @@ impl Locks {
         let options =
             WaitOptions { timeout: Some(self.wait), cancel: None, listeners: Listeners(vec![Box::new(on_event)]) };
         let request = options.run(&self.client, mutex.path(), "mutex", |mode, mut listeners| async move {
-            acquire(&mutex.queue, HolderInfo::current_json(), mode, &mut listeners).await
+            acquire(&mutex.queue, HolderInfo::current().into(), mode, &mut listeners).await
         });
         match request.await.map(LockGuard::new) {
             Err(Error::Timeout { .. }) if is_queued.load(Relaxed) && self.client.state().is_connected() => Ok(None),

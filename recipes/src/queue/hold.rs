@@ -6,7 +6,7 @@ use std::{
     future::{Future, poll_fn},
     pin::pin,
     sync::{
-        Arc, LazyLock, OnceLock, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, Ordering},
     },
     task::Poll,
@@ -113,8 +113,7 @@ pub(super) struct Inner {
     declared: Mutex<Option<Declared>>,
     /// Cancelled when the hold is over, when the holder is asked to stop, and when the client starts closing.
     cancellation: CancellationToken,
-    /// Lazy, because short holds never use it.
-    pub(super) revocation: LazyLock<CancellationToken>,
+    pub(super) revocation: CancellationToken,
     /// Taken by the first caller that releases the entry.
     pub(super) release: Mutex<Option<ReleaseOnDrop>>,
     /// Whether the hold is released when its task has been dropped, so that closing the client must not do it earlier.
@@ -176,7 +175,7 @@ impl Hold {
             crashes: crashes.unwrap_or_default(),
             declared: Mutex::new(Some(declared)),
             cancellation: client.shutdown_token(),
-            revocation: LazyLock::default(),
+            revocation: CancellationToken::new(),
             release: Mutex::new(Some(entry.release)),
             is_supervised: AtomicBool::new(false),
             may_hand_over: AtomicBool::new(false),

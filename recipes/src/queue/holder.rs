@@ -1,9 +1,6 @@
 //! The description that a contender stores in its node. Curator ignores it.
 
-use std::{
-    cell::RefCell,
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -60,18 +57,6 @@ impl HolderInfo {
             since_ms: since.and_then(|since| u64::try_from(since.as_millis()).ok()),
             trace: None,
         }
-    }
-
-    /// Returns [`HolderInfo::current`] as JSON. The locks that a thread requests within one millisecond share it.
-    pub(crate) fn current_json() -> Bytes {
-        thread_local!(static LATEST: RefCell<(Option<u128>, Bytes)> = RefCell::default());
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).ok().map(|since| since.as_millis());
-        LATEST.with_borrow_mut(|latest| {
-            if now.is_none() || latest.0 != now {
-                *latest = (now, Self::current().into());
-            }
-            latest.1.clone()
-        })
     }
 
     /// Sets the service name.

@@ -32,7 +32,7 @@ pub(crate) struct Attempt {
     /// The code is aborted if this is lost, and asked to stop if it is revoked.
     pub(crate) hold: Option<Hold>,
     /// Asks the code to stop, through the hold, and starts the grace period.
-    pub(crate) stop: Option<CancellationToken>,
+    pub(crate) stop: CancellationToken,
     /// Aborts the code. It is also cancelled when the code is aborted for another reason.
     pub(crate) abort: CancellationToken,
     pub(crate) policy: StopPolicy,
@@ -198,8 +198,7 @@ impl Active {
     fn is_cut_short(&self) -> bool {
         let Attempt { hold, stop, is_complete, .. } = &self.attempt;
         is_complete.as_ref().is_some_and(|is_complete| !is_complete.load(Ordering::Acquire))
-            && (stop.as_ref().is_some_and(CancellationToken::is_cancelled)
-                || hold.as_ref().is_some_and(Hold::is_stopping))
+            && (stop.is_cancelled() || hold.as_ref().is_some_and(Hold::is_stopping))
     }
 
     fn record(&self, ended: &Ended) {

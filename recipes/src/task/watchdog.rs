@@ -63,11 +63,7 @@ impl Active {
         let grace = async {
             // Work under a lock has a caller that waits for its result.
             let revocable = hold.filter(|_| self.supervisor.kind != TaskKind::Lock);
-            tokio::select! {
-                biased;
-                () = if_some(attempt.stop.as_ref().map(|stop| stop.cancelled())) => {}
-                () = if_some(revocable.map(Hold::revocation_requested)) => {}
-            }
+            attempt.stop.run_until_cancelled(if_some(revocable.map(|hold| hold.revocation_requested()))).await;
             if let Some(hold) = hold {
                 hold.stop();
             }
