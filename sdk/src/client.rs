@@ -8,9 +8,9 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     admin::Admin,
     connection::{
-        cleanup::Janitor,
         closing::{self, Drained, Owner},
         core::Core,
+        janitor::Janitor,
         session::SessionView,
         state::{SessionState, StateStream},
     },

@@ -8,7 +8,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use crate::{
     Acl, ClientBuilder,
     client::Client,
-    connection::{cleanup::Deletions, deferred::Deferred, saved::SavedSession},
+    connection::{deferred::Deferred, janitor::Deletions, saved::SavedSession},
 };
 
 /// Returns the value of type `T` that all handles of the client share. It must not contain a handle, or neither is freed.

@@ -103,8 +103,8 @@ pub use crate::{
     client::Client,
     connection::{
         children::ChildList,
-        cleanup::{Janitor, Release, ReleaseOnDrop, ReleaseSlot},
         closing::Drained,
+        janitor::{Janitor, Release, ReleaseOnDrop, ReleaseSlot},
         session::SessionView,
         state::{ChangeReason, SessionState, StateChange, StateStream},
     },
@@ -145,8 +145,8 @@ pub mod internal {
     pub use crate::{
         action::audited,
         connection::{
-            cleanup::{Deletions, release_of_entry},
             deferred::Deferred,
+            janitor::{Deletions, release_of_entry},
             saved::SavedSession,
         },
         duration::parse as parse_duration,

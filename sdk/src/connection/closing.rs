@@ -19,7 +19,7 @@ use std::{
 use futures_util::future::join;
 use tokio::runtime::Handle;
 
-use super::{cleanup::Janitor, core::Core, state::SessionState};
+use super::{core::Core, janitor::Janitor, state::SessionState};
 
 /// How long a drop may block an async thread, and how long it waits while disconnected.
 const BRIEFLY: Duration = Duration::from_millis(200);

@@ -5,6 +5,7 @@ pub(crate) mod cleanup;
 pub(crate) mod closing;
 pub(crate) mod core;
 pub(crate) mod deferred;
+pub(crate) mod janitor;
 pub(crate) mod link;
 mod membership;
 pub(crate) mod outbox;

@@ -31,7 +31,7 @@ use prost::Message;
 use quorate_proto::v1::{self, reply, request::Op};
 use tokio::sync::oneshot;
 
-use super::cleanup::FirstAttempt;
+use super::janitor::FirstAttempt;
 use crate::{
     clock::{BootInstant, Clock},
     error::{Error, LostReason, Result},

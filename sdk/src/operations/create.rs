@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::{call::Call, nodes::ROUNDS_MAX};
 use crate::{
     client::Client,
-    connection::cleanup::{Release, ReleaseOnDrop, ReleaseSlot},
+    connection::janitor::{Release, ReleaseOnDrop, ReleaseSlot},
     error::{Error, Result},
     model::{
         acl::Acl,

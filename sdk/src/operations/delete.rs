@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     client::Client,
-    connection::cleanup::Release,
+    connection::janitor::Release,
     error::{Error, Result},
     model::path,
 };

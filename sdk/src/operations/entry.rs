@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     client::Client,
-    connection::{cleanup::delete_entry, watches::Kind},
+    connection::{janitor::delete_entry, watches::Kind},
     error::{Error, Result},
     model::path,
 };
