@@ -1,5 +1,5 @@
-//! Checks the direction of imports in the server, the SDK and the recipes by reading their sources. Test code is
-//! exempt, except from the order of the server's top-level layers.
+//! Checks the direction of imports in the workspace's crates by reading their sources. Test code is exempt, except
+//! from the order of the server's top-level layers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,6 +27,9 @@ const ENSEMBLE_LAYERS: [&[&str]; 13] = [
 ];
 /// Each of these paths may be used only in the given folder.
 const ONLY_IN: [(&str, &str); 2] = [("openraft", "ensemble"), ("tonic::transport::Channel", "ensemble")];
+/// The one larger import cycle. Each of the first three files defines the type of a field of `Tree`, together with the
+/// methods of `Tree` that use its private parts.
+const TREE_CYCLE: [&str; 4] = ["reaping", "state::quotas", "state::snapshot::walk", "tree"];
 
 #[test]
 fn layers_import_only_downwards() {
@@ -98,10 +101,14 @@ fn modules_that_read_settings_do_not_import_those_that_edit_them() {
 /// Files that import each other, directly or not, can only be understood together.
 #[test]
 fn no_import_cycle_has_more_than_two_files() {
-    let server = ["src", "cli/src", "gateway/src", "reports/src", "../integration/sim/src"];
-    for sources in server.into_iter().chain(["../recipes/src", "../recipes/starter/src"]) {
-        let found = describe_cycles(&Sources::read(sources).files(), 2);
-        assert!(found.is_empty(), "in {sources}:\n{found}");
+    let manifest = include_str!("../../Cargo.toml");
+    let members = manifest.lines().find(|line| line.starts_with("members = ")).expect("the workspace has members");
+    // The tour is a single file, without `src`.
+    for member in members.split('"').skip(1).step_by(2).filter(|member| *member != "examples/tour") {
+        let found = describe_cycles(&Sources::read(&format!("../{member}/src")).files(), 2);
+        let files: BTreeSet<&str> = found.lines().filter_map(|line| line.split(' ').next()).collect();
+        let expected: &[&str] = if member == "sidecar/tree" { &TREE_CYCLE } else { &[] };
+        assert_eq!(Vec::from_iter(files), expected, "in {member}:\n{found}");
     }
 }
 

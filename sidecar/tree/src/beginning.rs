@@ -3,7 +3,7 @@
 use crate::{
     Author, Create, CreateMode, Identity, MemberId, SessionEnd, SessionId, Tree, Zxid,
     state::{digest::Digest, members::Members, node::NodeId, nodes::Nodes, sessions::SessionRecord},
-    writes::Work,
+    work::Work,
 };
 
 /// The parameters of a new ensemble that starts from an existing state.

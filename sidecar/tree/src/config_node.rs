@@ -4,7 +4,8 @@
 use crate::{
     Change, Tree,
     state::node::{Data, NodeId},
-    writes::{CONFIG, Work},
+    work::Work,
+    writes::CONFIG,
 };
 
 /// The data version that ZooKeeper reports for this node after an update.

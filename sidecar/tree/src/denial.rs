@@ -3,7 +3,7 @@
 
 use crate::{
     AccessRequest, Create, Identity, Join, MultiOp, Op, Permissions, Tree, access::to_create, allows,
-    history::is_history_record, not_a_write, record_author, writes::parent_of,
+    is_history_record, not_a_write, path::parent_of, record_author,
 };
 
 /// Describes a client in a denial.

@@ -4,53 +4,16 @@
 //! have the context's grants in the access policy. A record's first line must name the client that creates it, and its
 //! data cannot be replaced. Because those grants are implicit, the history must not be a way around a quota.
 
-use crate::{Create, Identity, Refusal, Tree, caller_name, state::node::NodeId, writes::parent_of};
-
-/// The feature level from which the rules apply.
-pub(crate) const HISTORY_LEVEL: u32 = 6;
-
-/// Follows the path of the settings' root, to form the root of their history.
-const SUFFIX: &str = ".quorate-history";
+use crate::{
+    Create, HISTORY_LEVEL, Identity, Refusal, Tree, caller_name,
+    history_path::{HistoryPath, SUFFIX},
+    path::parent_of,
+    state::node::NodeId,
+};
 
 /// The limits of one context's directory. Clients prune it well below them.
 const DIRECTORY_NODES_MAX: u64 = 4096;
 const DIRECTORY_BYTES_MAX: u64 = 8 << 20;
-
-/// A path at or below the root of a history.
-pub(crate) struct HistoryPath<'a> {
-    /// The settings' root, without a trailing slash.
-    root: &'a str,
-    /// The name of the context, or `None` for the root of the history.
-    context: Option<&'a str>,
-    /// The path below the context's directory.
-    record: Option<&'a str>,
-}
-
-impl<'a> HistoryPath<'a> {
-    pub(crate) fn parse(path: &'a str) -> Option<Self> {
-        // Almost every path fails this check, which is much cheaper than searching for positions.
-        if !path.contains(SUFFIX) {
-            return None;
-        }
-        let mut splits = path.match_indices(SUFFIX).map(|(at, _)| (&path[..at], &path[at + SUFFIX.len()..]));
-        let (root, rest) = splits.find(|(_, rest)| rest.is_empty() || rest.starts_with('/'))?;
-        let mut below = rest.splitn(3, '/').skip(1);
-        Some(Self { root: root.strip_suffix('/').unwrap_or(root), context: below.next(), record: below.next() })
-    }
-
-    pub(crate) fn has_context(&self) -> bool {
-        self.context.is_some()
-    }
-
-    /// The path of the context, or of the settings' root, whose grants apply.
-    pub(crate) fn settings(&self) -> String {
-        match self.context {
-            Some(context) => format!("{}/{context}", self.root),
-            None if self.root.is_empty() => "/".to_owned(),
-            None => self.root.to_owned(),
-        }
-    }
-}
 
 impl Tree {
     /// Rejects a record that does not name its creator or fit into its directory, and a node below a record, which would
@@ -92,12 +55,6 @@ impl Tree {
         }
         HistoryPath::parse(path)?.record.filter(|_| identities.iter().all(|identity| identity.scheme != "super"))
     }
-}
-
-/// Whether `path` is that of a record in the history of settings.
-#[must_use]
-pub fn is_history_record(path: &str) -> bool {
-    HistoryPath::parse(path).is_some_and(|history| history.record.is_some())
 }
 
 /// Returns the first line of the history records of a client with these identities: its [`caller_name`], with control

@@ -17,6 +17,7 @@ mod command;
 mod config_node;
 mod denial;
 mod history;
+mod history_path;
 mod ids;
 mod limits;
 mod listing;
@@ -32,6 +33,7 @@ mod space;
 mod stat;
 mod state;
 mod tree;
+mod work;
 mod writes;
 
 pub use crate::{
@@ -44,13 +46,14 @@ pub use crate::{
         SetData, StreamPosition, WriteNumber,
     },
     denial::requester_name,
-    history::{is_history_record, record_author},
+    history::record_author,
+    history_path::is_history_record,
     ids::{MemberId, SessionId, Zxid},
     limits::Limits,
     listing::ChildPiece,
     membership::{DesiredMembership, VOTERS_MAX},
     memory::{Growth, GrowthKind, MemoryUse},
-    path::{Path, PathError},
+    path::{Path, PathError, name_of, parent_of},
     queue::{JOIN_ANCESTORS_MAX, QUEUE_LEVEL},
     read::SessionView,
     readable::Readable,
@@ -59,12 +62,11 @@ pub use crate::{
     state::{
         names::Names,
         nodes::NODE_BYTES,
-        outcome::{Applied, Outcome, Refusal, Refused, Reply},
+        outcome::{Outcome, Refusal, Refused, Reply},
         quotas::QuotaView,
         snapshot::{LoadError, TreeLoader},
     },
-    tree::Tree,
-    writes::{name_of, parent_of},
+    tree::{Applied, Tree},
 };
 
 // The names of these types before 0.5.0. Unlike a type alias, a re-export allows importing the variants of an enum.
@@ -89,6 +91,9 @@ pub const LEVEL_MAX: u32 = 7;
 
 /// The feature level that observers require.
 pub const OBSERVER_LEVEL: u32 = 4;
+
+/// The feature level from which the rules for the history of settings apply.
+const HISTORY_LEVEL: u32 = 6;
 
 /// The maximum number of observer proposal streams. An observer whose stream was closed opens another when it writes.
 pub const OBSERVER_LANES_MAX: usize = 16_384;

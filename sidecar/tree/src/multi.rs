@@ -1,38 +1,11 @@
 //! Multis: their operations are applied in sequence, and rolled back if one of them fails.
 
 use crate::{
-    MultiOp, Outcome, Refusal, Refused, Reply, Tree, Zxid,
-    state::node::{Data, Kind, Life, Node, NodeId, Retention},
-    writes::{Work, parent_of},
+    MultiOp, Outcome, Refusal, Refused, Reply, Tree,
+    path::parent_of,
+    state::node::{Kind, Life, Node, Retention},
+    work::{Undo, Work},
 };
-
-/// An undo record for one change.
-pub(crate) enum Undo {
-    Create {
-        id: NodeId,
-        parent_pzxid: Zxid,
-    },
-    /// The node is unlinked from its parent, but keeps its slot until the multi can no longer roll back.
-    Delete {
-        id: NodeId,
-        parent_pzxid: Zxid,
-    },
-    /// The data of a quota's usage node before the quota took effect. Precedes the `Create` of its limits node.
-    Usage {
-        id: NodeId,
-        data: Data,
-    },
-    SetData {
-        id: NodeId,
-        data: Data,
-        mzxid: Zxid,
-        mtime_ms: i64,
-    },
-    /// An implicit parent was protected from reaping.
-    Keep {
-        id: NodeId,
-    },
-}
 
 impl Tree {
     pub(crate) fn multi(&mut self, ops: &[MultiOp], work: &mut Work<'_>) -> Outcome {

@@ -1,4 +1,4 @@
-//! Validation of node paths.
+//! Validates and splits node paths.
 
 use std::fmt;
 
@@ -50,6 +50,21 @@ impl fmt::Display for Path {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
+}
+
+/// The path before the last slash, without validation. The root is its own parent.
+#[must_use]
+pub fn parent_of(path: &str) -> &str {
+    match path.rfind('/') {
+        None | Some(0) => "/",
+        Some(slash) => &path[..slash],
+    }
+}
+
+/// The last component of a path.
+#[must_use]
+pub fn name_of(path: &str) -> &str {
+    &path[path.rfind('/').map_or(0, |slash| slash + 1)..]
 }
 
 /// Like [`Path::parse`], but without allocating.

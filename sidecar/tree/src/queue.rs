@@ -5,8 +5,9 @@ use std::iter::successors;
 use crate::{
     Create, CreateMode, Join, Refusal, Reply, Tree,
     access::to_create,
+    path::{name_of, parent_of},
     state::node::NodeId,
-    writes::{Work, name_of, parent_of},
+    work::Work,
 };
 
 /// The feature level of [`Op::Join`](crate::Op::Join) and [`Op::Leave`](crate::Op::Leave).

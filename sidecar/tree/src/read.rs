@@ -319,12 +319,3 @@ fn hide_secret(entry: &mut Acl) {
         entry.identity.id = format!("{user}:x");
     }
 }
-
-/// Compares two passwords in constant time.
-pub(crate) fn is_same(password: &[u8], given: &[u8]) -> bool {
-    if password.len() != given.len() {
-        return false;
-    }
-    let difference = password.iter().zip(given).fold(0, |difference, (a, b)| difference | (a ^ b));
-    std::hint::black_box(difference) == 0
-}

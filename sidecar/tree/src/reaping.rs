@@ -14,8 +14,8 @@ use std::{
 
 use crate::{
     Create, CreateMode, MultiOp, Op, Reap, Tree, Zxid, not_a_write,
+    path::{name_of, parent_of},
     state::node::{Kind, NodeId, Retention},
-    writes::{name_of, parent_of},
 };
 
 /// Whether `data` is the note that the 0.3.0 SDK writes to the parent of a long wait queue. It is not a user's data.

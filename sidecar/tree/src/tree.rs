@@ -14,19 +14,18 @@
 use std::fmt;
 
 use crate::{
-    Access, Applied, Author, Change, Command, DesiredMembership, Limits, OBSERVER_LEVEL, Op, Outcome, Refusal, Reply,
+    Access, Author, Change, Command, DesiredMembership, Limits, OBSERVER_LEVEL, Op, Outcome, Refusal, Reply,
     SessionEnd, SessionId, Zxid, not_a_write,
-    read::is_same,
     reaping::Reaping,
     state::{
         digest::{Digest, access_item},
         members::{Members, Sequence},
         nodes::Nodes,
         quotas::Quotas,
-        sessions::{SessionRecord, Sessions, Settled, password_hash},
+        sessions::{SessionRecord, Sessions, Settled, is_same, password_hash},
         snapshot::Walk,
     },
-    writes::Work,
+    work::Work,
 };
 
 /// The feature level from which session passwords are stored as hashes.
@@ -44,6 +43,27 @@ pub struct Tree {
     pub(crate) access: Access,
     pub(crate) digest: Digest,
     pub(crate) walk: Option<Walk>,
+}
+
+/// The result of [`Tree::apply`].
+#[derive(Clone, Debug, PartialEq)]
+pub enum Applied {
+    /// The command was the next in its proposal stream, and was evaluated.
+    Fresh {
+        /// The zxid to report to the client: this command's, or for a retried write that of its first execution.
+        zxid: Zxid,
+        /// The response for the command's author.
+        outcome: Outcome,
+        /// The changes that the command made, in order.
+        changes: Vec<Change>,
+        /// Set if the command concerns an ending session. The outcome must then be withheld until
+        /// [`Change::SessionEnded`], so that no client learns of the end before the session's nodes are deleted.
+        told_after: Option<SessionId>,
+    },
+    /// The proposal is a duplicate or belongs to a replaced stream. It was ignored.
+    Repeat,
+    /// An earlier proposal of the stream is missing. This one was ignored, and the member must resend both.
+    Gap,
 }
 
 impl Tree {

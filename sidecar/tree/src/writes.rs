@@ -1,47 +1,21 @@
 //! Client writes. Each runs all of its checks before it changes anything, in the order that determines ZooKeeper's
 //! error precedence. The operations of a multi are applied in sequence, and rolled back if one fails.
 
-use std::collections::HashMap;
-
 use crate::{
-    AccessMode, Acl, Author, Change, Check, Create, CreateMode, Delete, MultiOp, Op, Outcome, Reap, Refusal, Reply,
-    SessionEnd, SessionId, SetAcl, SetData, Tree, Zxid,
+    AccessMode, Acl, Change, Check, Create, CreateMode, Delete, MultiOp, Op, Outcome, Reap, Refusal, Reply, SessionEnd,
+    SessionId, SetAcl, SetData, Tree, Zxid,
     acl::{self, Permissions},
-    multi::Undo,
-    not_a_write, path,
+    not_a_write,
+    path::{self, name_of, parent_of},
     reaping::{is_lock_note, relies_on_parent},
     state::{
-        acl_lists::AclId,
         digest::PathHash,
         node::{Data, Kind, Life, Name, Node, NodeId, Retention, TTL_MS_MAX},
         nodes::Nodes,
         quotas,
     },
+    work::{Undo, Work},
 };
-
-/// The context of the command that is being applied.
-pub(crate) struct Work<'a> {
-    pub(crate) zxid: Zxid,
-    pub(crate) stamp_ms: i64,
-    pub(crate) author: &'a Author,
-    pub(crate) changes: Vec<Change>,
-    /// The undo log of a multi, oldest first.
-    pub(crate) undo: Option<Vec<Undo>>,
-    /// Cached results of expensive ACL checks. An interned ACL does not change during a command.
-    checked: HashMap<(AclId, Permissions), bool>,
-}
-
-impl<'a> Work<'a> {
-    pub(crate) fn new(zxid: Zxid, stamp_ms: i64, author: &'a Author) -> Self {
-        Self { zxid, stamp_ms, author, changes: Vec::new(), undo: None, checked: HashMap::new() }
-    }
-
-    fn remember(&mut self, undo: impl FnOnce() -> Undo) {
-        if let Some(log) = &mut self.undo {
-            log.push(undo());
-        }
-    }
-}
 
 impl Tree {
     /// Checks a write against the access policy, and executes it.
@@ -431,21 +405,6 @@ pub(crate) const CONFIG: &str = "/zookeeper/config";
 /// The nodes that every tree has, parents first.
 pub(crate) const RESERVED: [&str; 4] = ["/", "/zookeeper", "/zookeeper/quota", CONFIG];
 
-/// The path before the last slash, without validation. The root is its own parent.
-#[must_use]
-pub fn parent_of(path: &str) -> &str {
-    match path.rfind('/') {
-        None | Some(0) => "/",
-        Some(slash) => &path[..slash],
-    }
-}
-
-/// The last component of a path.
-#[must_use]
-pub fn name_of(path: &str) -> &str {
-    &path[path.rfind('/').map_or(0, |slash| slash + 1)..]
-}
-
 fn kind_of(create: &Create, author: SessionId) -> Result<(Kind, bool), Refusal> {
     Ok(match create.mode {
         CreateMode::Persistent => (Kind::Persistent, false),
@@ -476,7 +435,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::{Applied, Command, Limits, MemberId, MultiOp, StreamPosition};
+    use crate::{Applied, Author, Command, Limits, MemberId, MultiOp, StreamPosition};
 
     #[test]
     fn sequence_numbers_continue_past_i32_max() {

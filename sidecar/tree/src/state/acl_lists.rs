@@ -3,12 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::digest::acl_hash;
+use super::{digest::acl_hash, node::AclId};
 use crate::Acl;
-
-/// The id of an interned ACL.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct AclId(u32);
 
 /// The distinct ACLs in use, with their reference counts.
 #[derive(Debug, Default)]

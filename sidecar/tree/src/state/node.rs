@@ -5,12 +5,16 @@ use std::sync::Arc;
 
 use hashbrown::HashTable;
 
-use super::{acl_lists::AclId, usage::Usage};
+use super::usage::Usage;
 use crate::{SessionId, Zxid};
 
 /// A node's index in the arena. It is local to this replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct NodeId(pub(crate) u32);
+
+/// The id of an interned ACL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct AclId(pub(super) u32);
 
 #[derive(Debug)]
 pub(crate) struct Node {

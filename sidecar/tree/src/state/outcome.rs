@@ -1,27 +1,6 @@
 //! The results of applying a command.
 
-use crate::{Change, SessionId, Stat, Zxid};
-
-/// The result of [`Tree::apply`](crate::Tree::apply).
-#[derive(Clone, Debug, PartialEq)]
-pub enum Applied {
-    /// The command was the next in its proposal stream, and was evaluated.
-    Fresh {
-        /// The zxid to report to the client: this command's, or for a retried write that of its first execution.
-        zxid: Zxid,
-        /// The response for the command's author.
-        outcome: Outcome,
-        /// The changes that the command made, in order.
-        changes: Vec<Change>,
-        /// Set if the command concerns an ending session. The outcome must then be withheld until
-        /// [`Change::SessionEnded`], so that no client learns of the end before the session's nodes are deleted.
-        told_after: Option<SessionId>,
-    },
-    /// The proposal is a duplicate or belongs to a replaced stream. It was ignored.
-    Repeat,
-    /// An earlier proposal of the stream is missing. This one was ignored, and the member must resend both.
-    Gap,
-}
+use crate::{SessionId, Stat};
 
 /// The response to a command. Rejections are stored and replayed like successes.
 pub type Outcome = Result<Reply, Refused>;

@@ -15,7 +15,7 @@ use super::{
     nodes::Nodes,
     usage::Usage,
 };
-use crate::{Change, Refusal, Tree, writes::parent_of};
+use crate::{Change, Refusal, Tree, path::parent_of};
 
 const QUOTAS: &str = "/zookeeper/quota";
 const LIMITS: &str = "zookeeper_limits";

@@ -335,3 +335,12 @@ impl Session {
 pub(crate) fn password_hash(password: &[u8]) -> [u8; 16] {
     *crate::secret_hash(password).first_chunk().expect("a hash has 32 bytes")
 }
+
+/// Compares two passwords in constant time.
+pub(crate) fn is_same(password: &[u8], given: &[u8]) -> bool {
+    if password.len() != given.len() {
+        return false;
+    }
+    let difference = password.iter().zip(given).fold(0, |difference, (a, b)| difference | (a ^ b));
+    std::hint::black_box(difference) == 0
+}

@@ -9,10 +9,9 @@ use crate::{
     Access, Acl, DesiredMembership, LEVEL_MAX, Limits, MemberId, SessionEnd, SessionId, Tree, Zxid,
     reaping::is_lock_note,
     state::{
-        acl_lists::AclId,
         digest::{PathHash, end_code},
         members::StreamState,
-        node::{Data, Kind as NodeKind, Life, Name, Node, NodeId, Retention, TTL_MS_MAX},
+        node::{AclId, Data, Kind as NodeKind, Life, Name, Node, NodeId, Retention, TTL_MS_MAX},
         nodes::Nodes,
         quotas::Quotas,
         sessions::SessionRecord,
