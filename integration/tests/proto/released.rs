@@ -15,6 +15,7 @@ const RELEASED: &str = concat!(
     include_str!("released/01deaf8.txt"),
     include_str!("released/ec4c2d4.txt"),
     include_str!("released/6f03a1b.txt"),
+    include_str!("released/655f3466.txt"),
 );
 const FILES: [&str; 6] = [
     "quorate/v1/tree.proto",
