@@ -174,6 +174,8 @@ async fn forged_history_or_digest_does_not_stop_a_member() {
     }
     super::divergence::pass_a_mark(cluster.member(leader), "/a").await;
     cluster.agreed("/").await;
+    // The target records the mark after its replica shows it, but before it applies a later entry.
+    cluster.member(target).open_session(40_000).await;
     for member in [leader, other] {
         let zxid = crate::replica::DIGEST_MARK_EVERY;
         let mark = peer::DigestMark { zxid, digest: 7, known: true };
