@@ -285,3 +285,41 @@ async fn policy_in_trial_mode_denies_nothing_until_it_is_turned_on() {
     }
     assert!(admin.access().await.unwrap().tokens.is_empty());
 }
+
+/// Local plaintext clients may perform every other operation, but must not take backups.
+#[tokio::test]
+async fn backup_requires_an_operator_or_a_backup_grant() {
+    // The digest of super:secret.
+    let builder = TestEnsemble::builder()
+        .members(1)
+        .settings(|config| config.super_digest = "super:lK75jTNcA+U9vtVEw5vB51mj/w4=".parse().ok());
+    let ensemble = builder.start().await.unwrap();
+    let local = || Admin::new(ensemble.endpoints()).unwrap();
+    local().finish_upgrade().await.unwrap();
+    let nightly = local().issue_token("nightly").await.unwrap();
+
+    for (who, admin) in [
+        ("no credential", local()),
+        ("a user", local().user("ann:her-password")),
+        ("a wrong password", local().user("super:wrong")),
+        ("a token", local().token(&nightly)),
+    ] {
+        let outcome = admin.backup().await.map(drop);
+        assert!(matches!(outcome, Err(Error::NotPermitted { .. })), "{who}: {outcome:?}");
+    }
+
+    // In trial mode, the policy denies nothing, but its grants already apply.
+    let rules = "mode = 'trial'\n[backups]\nwho = ['token:nightly']\nensemble = ['backup']\n\
+                 [operators]\nwho = ['local']\nensemble = ['access']\n";
+    local().set_access(rules, None).await.unwrap();
+    assert!(matches!(local().backup().await, Err(Error::NotPermitted { .. })), "a trial opens no backups");
+    for admin in [local().user("super:secret"), local().token(&nightly)] {
+        let mut backup = admin.backup().await.unwrap();
+        let mut bytes = 0;
+        while let Some(piece) = backup.next().await.unwrap() {
+            bytes += piece.len() as u64;
+        }
+        assert!(bytes > 0);
+        assert_eq!(bytes, backup.bytes());
+    }
+}

@@ -190,9 +190,9 @@ fn data_directory_of_0_1_can_be_recovered() {
     });
 }
 
-/// Local plaintext clients may perform every other operation, but must not take backups.
+/// A test ensemble has no TLS. `sidecar/tests/access_policy.rs` covers passwords, tokens and grants.
 #[test]
-fn backup_requires_an_operator_or_a_backup_grant() {
+fn backup_from_a_member_with_tls_requires_an_operator() {
     on_processes(Options { members: 1, ..Options::default() }, async |cluster| {
         let pki = Pki::new().await?;
         let mut arguments = pki.member_arguments();
@@ -205,17 +205,9 @@ fn backup_requires_an_operator_or_a_backup_grant() {
         let by_tls = |tls| Ok::<_, Error>(Admin::new(by_tls(cluster))?.tls(tls));
         let web = pki.issue("web").await?;
         let operator = pki.issue("operator").await?;
-        plain()?.finish_upgrade().await?;
-        let nightly = plain()?.issue_token("nightly").await?;
 
-        let refused = [
-            ("nobody", plain()?),
-            ("a user", plain()?.user("ann:her-password")),
-            ("a guess", plain()?.user("root:a-guess")),
-            ("a token", plain()?.token(&nightly)),
-            ("nobody by TLS", by_tls(pki.nobody())?),
-            ("a certificate", by_tls(web)?),
-        ];
+        let refused =
+            [("plaintext", plain()?), ("no certificate", by_tls(pki.nobody())?), ("a certificate", by_tls(web)?)];
         for (who, admin) in refused {
             let refused = admin.backup().await;
             ensure!(matches!(&refused, Err(Error::NotPermitted { .. })), "{who}: {refused:?}");
@@ -225,11 +217,7 @@ fn backup_requires_an_operator_or_a_backup_grant() {
         ensure!(code == Some(9) && said["message"].to_string().contains("--super-digest"), "{said}");
         ensure!(!Path::new(&file).exists());
 
-        // In trial mode, the policy denies nothing, but its grants already apply.
-        let rules = "mode = \"trial\"\n[backups]\nwho = [\"token:nightly\"]\nensemble = [\"backup\"]\n\
-                     [operators]\nwho = [\"local\"]\nensemble = [\"access\"]\n";
-        plain()?.set_access(rules, None).await?;
-        for admin in [plain()?.user(ROOT), plain()?.token(&nightly), by_tls(operator)?] {
+        for admin in [plain()?.user(ROOT), by_tls(operator)?] {
             let mut backup = admin.backup().await?;
             let mut bytes = 0;
             while let Some(piece) = backup.next().await? {

@@ -150,7 +150,7 @@ async fn try_lock_acquires_a_free_lock_and_does_not_queue_for_a_held_one() {
 }
 
 #[tokio::test]
-async fn concurrent_try_locks_have_at_most_one_winner_and_leave_no_other_nodes() {
+async fn concurrent_try_locks_have_one_winner_and_leave_no_other_nodes() {
     for level in [6, 7] {
         let ensemble = ensemble_at_level(level).await;
         let client = client(&ensemble).await;
@@ -165,8 +165,8 @@ async fn concurrent_try_locks_have_at_most_one_winner_and_leave_no_other_nodes()
             guards.extend(in_time(tried).await.unwrap());
         }
 
-        assert!(guards.len() <= 1);
-        assert_eq!(entries(&client, PATH).await.len(), guards.len());
+        assert_eq!(guards.len(), 1, "level {level}");
+        assert_eq!(entries(&client, PATH).await.len(), 1, "level {level}");
     }
 }
 

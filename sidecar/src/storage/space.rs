@@ -162,6 +162,12 @@ mod tests {
         assert!(DiskSpace::new(dir.path(), 0).check_room(1).is_ok());
         assert!(DiskSpace::new(dir.path(), 0).check_room(u64::MAX).is_err());
         assert!(DiskSpace::new(dir.path(), u64::MAX).check_room(1).is_err());
+
+        // Other programs use the disk too, so the sizes keep their distance from the boundary.
+        let free_bytes = DiskSpace::new(dir.path(), 0).measure().unwrap().free_bytes;
+        let space = DiskSpace::new(dir.path(), free_bytes);
+        space.check_room(free_bytes / 4).unwrap();
+        assert_eq!(space.check_room(free_bytes / 4 * 3).unwrap_err().kept_bytes, free_bytes / 2);
     }
 
     #[test]

@@ -230,7 +230,7 @@ async fn a_paused_job_is_a_problem_only_if_an_old_replica_runs_it() {
     let client = setup.client("jobs").await;
     let mut record = json!({"v": 1, "due": "2020-01-01T03:00:00Z", "schedule": {"every_ms": 1000}});
     client.set("/jobs/a", record.to_string()).or_create().await.unwrap();
-    setup.fails("job pause other", 3, "there is no job");
+    setup.fails("job pause other", 3, "quorate job list");
     assert_eq!(setup.json("job resume a")["changed"], false);
     assert_eq!(setup.json("job show a")["state"], "overdue");
 
@@ -257,7 +257,7 @@ async fn a_job_whose_last_due_time_is_in_the_future_is_a_problem_until_it_is_res
     client.set("/jobs/a", record.to_string()).or_create().await.unwrap();
     assert_eq!(setup.json("job show a")["state"], "overdue");
     assert!(setup.text("check").contains("quorate job reset /jobs/a"));
-    setup.fails("job reset other", 3, "there is no job");
+    setup.fails("job reset other", 3, "quorate job list");
 
     assert_eq!(setup.json("job reset a")["changed"], true);
 
@@ -557,7 +557,7 @@ async fn a_team_prunes_its_own_retired_service_and_fails_for_the_rest() {
         let denied = run(&mut setup.command(line));
         assert!(denied.code == Some(9) && !denied.err.contains("nothing to prune"), "{line}: {denied:?}");
     }
-    setup.fails("service prune --older-than 0s web", 0, "nothing to prune");
+    assert_eq!(setup.json("service prune --older-than 0s web"), json!([]));
     client.sync("/").await.unwrap();
     assert!(client.exists("/services-overrides/web/a").await.unwrap().is_none());
     assert!(client.exists("/services-overrides/rival/a").await.unwrap().is_some());

@@ -128,7 +128,7 @@ fn an_import_of_several_profiles_is_one_transaction() {
     for path in ["/config/orders/hosts[0]", "/config/orders,prod/pool.max"] {
         assert_eq!(fixture.runtime.block_on(fixture.client.get(path).into_future()).unwrap().stat.mzxid, revision);
     }
-    assert_eq!(fixture.out(&["import", "orders", "application.yml"]), "no changes\n");
+    assert_eq!(fixture.json(&["import", "orders", "application.yml"])["changes"], json!([]));
     assert_eq!(fixture.out(&["diff", "orders", "application.yml", "--prune"]), "/config/orders\n- old=1\n");
     fixture.write("application-eu.properties", "a=1");
     assert_eq!(fixture.out(&["diff", "orders", "application-eu.properties"]), "/config/orders,eu\n+ a=1\n");

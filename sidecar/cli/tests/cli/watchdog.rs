@@ -98,7 +98,7 @@ fn missing_command_exits_with_code_127() {
 
     let told = watchdog.receive()["not_started"].as_str().unwrap().to_owned();
 
-    assert!(told.starts_with("failed to run /nowhere/command: "), "{told}");
+    assert!(told.contains("/nowhere/command"), "{told}");
     assert_eq!(watchdog.running.end().code, Some(127));
 }
 

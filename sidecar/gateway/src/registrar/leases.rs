@@ -80,10 +80,10 @@ impl Leases {
         Err(ApiError::limit(message).without_operation())
     }
 
-    pub(super) fn renew(&mut self, worker: WorkerId, definition: &Definition, now: Instant) {
+    pub(super) fn renew(&mut self, worker: WorkerId, definition: &Definition, expires: Instant) {
         let lease = Lease {
             worker,
-            expires: now + WORKER_TTL,
+            expires,
             definition: Sha256::digest(serde_json::to_vec(definition).expect("its maps have string keys")).into(),
             is_failing: definition.checks.iter().any(|check| check.passing == Some(false)),
         };
@@ -108,8 +108,8 @@ impl Leases {
     }
 
     /// Gives the workers of an instance that an earlier process registered the time to repeat their registration.
-    pub(super) fn await_unknown(&mut self, now: Instant) {
-        self.unknown_until = Some(now + WORKER_TTL);
+    pub(super) fn await_unknown(&mut self, until: Instant) {
+        self.unknown_until = Some(until);
     }
 
     /// Drops the leases that have expired.
@@ -160,7 +160,7 @@ mod tests {
     fn two_workers(now: Instant) -> Leases {
         let mut leases = Leases::default();
         for worker in [A, B] {
-            leases.renew(worker, &Definition::default(), now);
+            leases.renew(worker, &Definition::default(), now + WORKER_TTL);
         }
         leases
     }
@@ -180,7 +180,7 @@ mod tests {
         let now = Instant::now();
         let mut leases = two_workers(now);
         leases.release(A);
-        leases.renew(B, &Definition::default(), now);
+        leases.renew(B, &Definition::default(), now + WORKER_TTL);
         assert!(!leases.is_vacant(false));
 
         leases.advance(now + WORKER_TTL);

@@ -16,7 +16,7 @@ mod store;
 mod table;
 mod worker;
 
-use std::{io, path::PathBuf, sync::Arc};
+use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use ipnet::IpNet;
@@ -26,7 +26,7 @@ use tokio::sync::{mpsc, oneshot};
 use self::{
     change::Change,
     definition::{Key, check_names},
-    leases::WorkerId,
+    leases::{WORKER_TTL, WorkerId},
     record::Origin,
     store::Store,
     table::{Command, Entry, Reply, Shared, unknown_check},
@@ -59,6 +59,9 @@ pub struct RegistrarSettings {
     pub check_networks: Vec<IpNet>,
     /// Whether a graceful shutdown removes the instances, instead of leaving them in place for a restart.
     pub deregister_on_stop: bool,
+    /// Replaces the TTL of workers, so that a test need not wait as long for one to expire.
+    #[doc(hidden)]
+    pub worker_ttl: Option<Duration>,
 }
 
 impl RegistrarSettings {
@@ -102,6 +105,7 @@ impl Registrar {
             gateway: gateway.clone(),
             prober,
             store,
+            worker_ttl: settings.worker_ttl.unwrap_or(WORKER_TTL),
             entries: Default::default(),
             departed: Default::default(),
         });

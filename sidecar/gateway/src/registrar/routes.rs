@@ -12,7 +12,7 @@ use quorate_recipes::discovery::Status;
 use quorate_reports::services::InstanceJson;
 use serde::{Deserialize, Serialize};
 
-use super::{Definition, Registrar, leases::WORKER_TTL};
+use super::{Definition, Registrar};
 use crate::{ApiError, Caller, Json};
 
 pub(crate) fn routes(registrar: Registrar) -> Router {
@@ -42,7 +42,7 @@ async fn register(
     Caller(caller): Caller,
     Json(definition): Json<Definition>,
 ) -> Result<Response, ApiError> {
-    let worker_ttl_ms = definition.worker.as_ref().map(|_| WORKER_TTL.as_millis() as u64);
+    let worker_ttl_ms = definition.worker.as_ref().map(|_| registrar.shared.worker_ttl.as_millis() as u64);
     let clamped = (definition.checks.iter().zip(0..))
         .flat_map(|(check, index)| check.clamped().map(move |(field, ms)| (format!("checks[{index}].{field}"), ms)))
         .collect();

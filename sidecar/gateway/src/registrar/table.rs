@@ -1,6 +1,6 @@
 //! The table of this sidecar's instances, and the requests that their tasks accept.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use quorate_recipes::discovery::Instance;
@@ -80,6 +80,8 @@ pub(super) struct Shared {
     pub(super) gateway: Gateway,
     pub(super) prober: Arc<Prober>,
     pub(super) store: Store,
+    /// How long a worker counts without repeating its registration.
+    pub(super) worker_ttl: Duration,
     /// One entry per running task. Commands are sent under this lock, so a task cannot exit and lose one.
     pub(super) entries: Mutex<BTreeMap<Key, Entry>>,
     pub(super) departed: Mutex<Departed>,

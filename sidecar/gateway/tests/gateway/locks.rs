@@ -8,7 +8,11 @@ use quorate::Client;
 use quorate_recipes::{Election, Mutex};
 use quorate_sidecar::testing::TestEnsemble;
 use serde_json::{Value, json};
-use tokio::task::JoinHandle;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+    task::JoinHandle,
+};
 
 use crate::harness::{Harness, Http, Reply, eventually};
 
@@ -195,19 +199,28 @@ async fn a_disconnected_waiter_gets_no_new_ttl_with_the_grant() {
     let client = harness.client().await;
     let mutex = Mutex::new(&client, PATH).unwrap();
     let guard = mutex.lock().await.unwrap();
-    tokio::select! {
-        reply = post(&http, "acquire", json!({"id": "a", "path": PATH, "ttl_ms": 4000, "wait_ms": 60_000})) => {
-            panic!("{}", reply.text)
-        }
-        _ = queue_has(&client, 2) => {}
-    }
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    let address = harness.address(1, "http");
+    let body = json!({"id": "a", "path": PATH, "ttl_ms": 4000, "wait_ms": 60_000}).to_string();
+    let request = format!(
+        "POST /api/v1/locks/acquire HTTP/1.1\r\nhost: {address}\r\ncontent-type: application/json\r\n\
+         content-length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let mut socket = TcpStream::connect(address).await.unwrap();
+    socket.write_all(request.as_bytes()).await.unwrap();
+    queue_has(&client, 2).await;
+    socket.shutdown().await.unwrap();
+    // The gateway closes its side once it has seen the disconnection, so the TTL is running from here on.
+    assert_eq!(socket.read(&mut [0]).await.unwrap(), 0);
+    tokio::time::sleep(Duration::from_secs(2)).await;
 
-    let released = Instant::now();
     guard.release().await.unwrap();
-    let _next = mutex.lock().await.unwrap();
+    // More than the TTL since the disconnection, but less since the grant.
+    tokio::time::sleep(Duration::from_millis(2500)).await;
 
-    assert!(released.elapsed() < Duration::from_secs(4), "{:?}", released.elapsed());
+    let renewal = post(&http, "renew", json!({"id": "a"})).await;
+    assert_eq!(renewal.code(), "lock_lost", "{}", renewal.text);
+    let _next = mutex.lock().await.unwrap();
 }
 
 #[tokio::test]

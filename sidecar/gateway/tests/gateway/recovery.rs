@@ -151,11 +151,18 @@ async fn acquire_honors_its_timeout_during_the_lease_wait_and_reports_the_cause(
         http.post("/api/v1/locks/acquire", json!({"id": id, "path": "/locks/a", "wait_ms": wait_ms})).await
     };
 
-    for (id, wait_ms) in [("try", 0), ("wait", 100)] {
-        let started = Instant::now();
-        let reply = acquire(id, wait_ms).await;
-        assert!(reply.status == 503 && reply.text.contains("restored or recovered"), "{reply:?}");
-        assert!(started.elapsed() < Duration::from_secs(4), "{id} took {:?}", started.elapsed());
+    // A request that also waited for the ensemble's confirmation would always take over 5 s. One faster attempt rules
+    // that out, and a slow machine only needs more attempts.
+    let mut attempts = 0_u32;
+    for wait_ms in [0, 100] {
+        eventually("a prompt response", async || {
+            attempts += 1;
+            let started = Instant::now();
+            let reply = acquire(&attempts.to_string(), wait_ms).await;
+            assert!(reply.status == 503 && reply.text.contains("restored or recovered"), "{reply:?}");
+            started.elapsed() < Duration::from_secs(5)
+        })
+        .await;
     }
 
     let (granted, skipped) = tokio::join!(acquire("patient", 30_000), harness.ensemble.skip_lease_wait());

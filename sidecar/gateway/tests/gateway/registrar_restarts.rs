@@ -35,7 +35,7 @@ pub(crate) async fn start_with_short_sessions() -> (Harness, Client) {
     start_with(|_, settings| settings.session_timeout = Some(SHORT_SESSION)).await
 }
 
-async fn start_with(change: fn(u8, &mut quorate_gateway::Settings)) -> (Harness, Client) {
+pub(crate) async fn start_with(change: fn(u8, &mut quorate_gateway::Settings)) -> (Harness, Client) {
     let h = Harness::with(builder(1).observers(1), change).await;
     let client = Client::builder(h.ensemble.endpoint(1)).connect().await.unwrap();
     (h, client)

@@ -12,10 +12,11 @@ use crate::{
     consul_agent::put,
     harness::{Harness, Http, Reply, eventually},
     registrar::{REGISTER, disappears, node, orders, status_becomes, with},
-    registrar_restarts::{OBSERVER, start},
+    registrar_restarts::{OBSERVER, start_with},
 };
 
 const WORKER_TTL: Duration = Duration::from_secs(10);
+const SHORT_WORKER_TTL: Duration = Duration::from_secs(3);
 
 async fn join(http: &Http, worker: &str, definition: &Value) -> Reply {
     http.post(REGISTER, with(definition.clone(), "worker", worker.into())).await
@@ -96,10 +97,11 @@ async fn expired_leases_remove_an_instance_only_if_the_other_workers_have_left()
 #[tokio::test]
 async fn after_a_restart_an_instance_waits_for_its_other_workers() {
     let outlasts_a_departure = async |is_wiped| {
-        let (mut h, client) = start().await;
+        let (mut h, client) = start_with(|_, settings| settings.registrar.worker_ttl = Some(SHORT_WORKER_TTL)).await;
         let definition = orders(json!([]));
         for worker in ["1", "2"] {
-            join(&h.http(OBSERVER), worker, &definition).await.ok();
+            let registered = join(&h.http(OBSERVER), worker, &definition).await.ok();
+            assert_eq!(registered["worker_ttl_ms"], SHORT_WORKER_TTL.as_millis() as u64);
         }
         h.ensemble.kill(OBSERVER);
         if is_wiped {
@@ -113,7 +115,7 @@ async fn after_a_restart_an_instance_waits_for_its_other_workers() {
         leave(&h.http(OBSERVER), "orders", "1").await.ok();
 
         eventually("the removal", async || node(&client).await.is_none().then_some(())).await;
-        assert!(restarted.elapsed() >= WORKER_TTL);
+        assert!(restarted.elapsed() >= SHORT_WORKER_TTL);
     };
     tokio::join!(outlasts_a_departure(false), outlasts_a_departure(true));
 }

@@ -55,7 +55,7 @@ fn rollback_detects_conflicts_and_is_safe_to_repeat() {
     assert!(undone.out.starts_with("/config/orders\n- max=3\n+ max=2\n"), "{undone:?}");
     assert!(undone.err.starts_with(&format!("the latest change is revision {third} ")), "{undone:?}");
     fixture.run(&["rollback", "orders"]).refused(1, "is a rollback");
-    assert_eq!(fixture.out(&["rollback", "orders", &third]), "no changes\n");
+    assert_eq!(fixture.json(&["rollback", "orders", &third])["changes"], json!([]));
     assert!(fixture.out(&["history", "orders"]).contains(&format!("(undoes revision {third})\n    too high\n")));
     assert_eq!(max(), "2\n");
 

@@ -25,7 +25,7 @@ impl Worker {
         self.leases.check_capacity(worker)?;
         if !self.is_admitted(&caller, worker) {
             let instance = self.change(caller, Change::Repeat(spec.clone()), None).await?;
-            self.leases.renew(worker, &spec.definition, Instant::now());
+            self.leases.renew(worker, &spec.definition, Instant::now() + self.shared.worker_ttl);
             return Ok(instance);
         }
         // A definition that will be rejected must not take precedence over those of the other workers.
@@ -47,7 +47,7 @@ impl Worker {
     /// Renews a lease, and reports for the TTL checks that the worker shares with the instance.
     fn renew(&mut self, worker: WorkerId, spec: &Spec) {
         let now = Instant::now();
-        self.leases.renew(worker, &spec.definition, now);
+        self.leases.renew(worker, &spec.definition, now + self.shared.worker_ttl);
         let record = self.active.as_mut().map(|active| &mut active.record);
         let Some(record) = record.or(self.pending.as_mut().map(|pending| &mut pending.record)) else { return };
         for (check, sent) in spec.checks.iter().zip(&spec.definition.checks) {

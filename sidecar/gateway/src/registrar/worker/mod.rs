@@ -141,7 +141,7 @@ impl Worker {
             Command::Stage(record) => {
                 if record.session.is_some() {
                     self.saved = Some((record.health.snapshot(), record.health.absence()));
-                    self.leases.await_unknown(Instant::now());
+                    self.leases.await_unknown(Instant::now() + self.shared.worker_ttl);
                 }
                 self.pending = Some(Pending::new(self.inherit(*record), Instant::now()));
             }

@@ -104,7 +104,7 @@ impl Worker {
         };
         if listed.is_some() && self.record().is_none() {
             // The data directory was lost.
-            self.leases.await_unknown(Instant::now());
+            self.leases.await_unknown(Instant::now() + self.shared.worker_ttl);
         }
         if record.session.is_some() && self.active.is_none() {
             record.health.resume(listed.is_some(), Instant::now());
