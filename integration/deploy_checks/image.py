@@ -21,6 +21,7 @@ SETTINGS = {
 
 def check(image: Path) -> str:
     """Returns the metrics of the members and an observer."""
+    assert (image / "tmp").stat().st_mode & 0o7777 == 0o1777, "`quorate lock` and `quorate dev` need a writable /tmp"
     with engine(image) as host:
         keys = create_keys(host)
         servers = start_servers(host, keys)
