@@ -5,7 +5,7 @@ verify:
     .ci/run
 
 # `verify` without the steps that the changes since a revision cannot affect.
-affected REV="main":
+affected REV="origin/main":
     .ci/affected {{quote(REV)}}
 
 # Everything, the slow suites included.
