@@ -23,7 +23,9 @@ import subprocess
 import sys
 import tempfile
 import threading
+from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
 HERE = Path(__file__).resolve().parent
 SOURCE = Path(os.environ.get("QUORATE_SOURCE", HERE.parents[1])).resolve()
@@ -89,40 +91,40 @@ exec unshare --map-user=54321 --map-group=54321 --root="$root" --wd=/ "$@"
 """
 
 # The path and body of each POST request that a mock has received.
-posted = []
+posted: list[tuple[str, bytes]] = []
 
 
 class Http(http.server.BaseHTTPRequestHandler):
     """An outside service, a collector, and AWS STS."""
 
-    def do_GET(self):
+    def do_GET(self) -> None:
         self.respond(b"mock")
 
-    def do_POST(self):
+    def do_POST(self) -> None:
         body = self.rfile.read(int(self.headers["content-length"]))
         posted.append((self.path, body))
         result = b"<GetCallerIdentityResult><Account>mock</Account></GetCallerIdentityResult>"
         self.respond(b"<GetCallerIdentityResponse>%b</GetCallerIdentityResponse>" % result if self.path == "/" else b"")
 
-    def respond(self, body):
+    def respond(self, body: bytes) -> None:
         self.send_response(200)
         self.send_header("content-length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)
 
-    def log_message(self, *_):
+    def log_message(self, format: str, *args: object) -> None:
         pass
 
 
 class Redis(socketserver.StreamRequestHandler):
-    def handle(self):
+    def handle(self) -> None:
         for line in self.rfile:
             if line.startswith(b"*"):
                 self.wfile.write(b"+OK\r\n")
 
 
 class Postgres(socketserver.BaseRequestHandler):
-    def handle(self):
+    def handle(self) -> None:
         self.request.recv(1024)
         fields = b"SFATAL\0VFATAL\0C28000\0Mrefused after the handshake\0\0"
         self.request.sendall(b"E" + struct.pack("!I", len(fields) + 4) + fields)
@@ -131,13 +133,13 @@ class Postgres(socketserver.BaseRequestHandler):
 class Mock(socketserver.ThreadingTCPServer):
     daemon_threads = True
 
-    def __init__(self, handler, tls=None):
+    def __init__(self, handler: type[socketserver.BaseRequestHandler], tls: ssl.SSLContext | None = None) -> None:
         super().__init__(("127.0.0.1", 0), handler)
         self.tls = tls
         self.address = f"127.0.0.1:{self.server_address[1]}"
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
-    def finish_request(self, request, client_address):
+    def finish_request(self, request: Any, client_address: Any) -> None:
         if self.RequestHandlerClass is Postgres:
             request.recv(8)
             request.sendall(b"S")
@@ -147,7 +149,7 @@ class Mock(socketserver.ThreadingTCPServer):
 
 
 class Matrix:
-    def __init__(self, quorate, directory):
+    def __init__(self, quorate: Path, directory: Path) -> None:
         self.quorate = quorate
         self.directory = directory
         self.numbers = itertools.count()
@@ -165,7 +167,7 @@ class Matrix:
         (directory / "Cargo.toml").write_text(MANIFEST.format(here=HERE, source=SOURCE))
         shutil.copy(SOURCE / "Cargo.lock", directory)
 
-    def write_other_keys(self):
+    def write_other_keys(self) -> None:
         """`quorate tls` writes PKCS#8, but other issuers, such as cert-manager, use the older formats."""
         for name in ("sec1", "encrypted"):
             shutil.copy(self.cert, self.directory / f"{name}.pem")
@@ -177,7 +179,7 @@ class Matrix:
         ):
             subprocess.run(["openssl", *command.split()], cwd=self.directory, check=True, capture_output=True)
 
-    def tls(self, verify_mode):
+    def tls(self, verify_mode: ssl.VerifyMode) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(self.cert, self.key)
         for trusted in (self.ca, self.directory / "pkcs1.pem"):
@@ -185,7 +187,7 @@ class Matrix:
         context.verify_mode = verify_mode
         return context
 
-    def test(self, build):
+    def test(self, build: str) -> None:
         print(f"== {build}", flush=True)
         environment = {**os.environ, "CARGO_TARGET_DIR": str(TARGET)}
         subprocess.run(["cargo", "build", "--quiet", "--features", build], cwd=self.directory, env=environment, check=True)
@@ -198,7 +200,7 @@ class Matrix:
         if "stack" in self.features:
             self.test_stack()
 
-    def test_providers(self):
+    def test_providers(self) -> None:
         for phase in ("after", "wiring"):
             self.expect(f"{phase}:redis {phase}:reqwest")
         self.expect("before:install before:redis before:reqwest wiring:has-own-provider")
@@ -210,7 +212,7 @@ class Matrix:
             self.expect("before:reqwest", error="install_default()" if self.has_rustls else None)
         self.expect("wiring:install", error="before `Starter::new`" if self.has_rustls else None)
 
-    def test_calls(self):
+    def test_calls(self) -> None:
         missing = "enable the `https` feature"
         files = {"QUORATE_CALLS_TLS_CA": self.ca, "SSL_CERT_FILE": os.devnull}
         self.expect("", "quorate.calls.tls.ca", None if self.has_tls else missing, CALL_URL=self.https, **files)
@@ -223,7 +225,7 @@ class Matrix:
         if self.has_rustls:
             self.expect("", "an unknown CA", "UnknownIssuer", CALL_URL=self.https, SSL_CERT_FILE=os.devnull)
 
-    def test_slim_image(self):
+    def test_slim_image(self) -> None:
         """The image has no CA certificates, time zones, /tmp, /etc or /dev."""
         root = self.directory / "image"
         shutil.rmtree(root, ignore_errors=True)
@@ -246,12 +248,12 @@ class Matrix:
         )
         self.report("its metrics are exported", any(path == "/v1/metrics" for path, _ in posted), posted)
         if "embedded" not in self.features:
-            command = [self.quorate, "job", "list", "--output", "json", "--endpoint", f"http://127.0.0.1:{PORT_BASE + 1}"]
+            command = [str(self.quorate), "job", "list", "--output", "json", "--endpoint", f"http://127.0.0.1:{PORT_BASE + 1}"]
             jobs = subprocess.check_output(command, text=True)
             job = jobs.partition(f"/{name}/")[2]
             self.report("its job has the host name", f"{socket.gethostname()}[" in job, jobs)
 
-    def test_stack(self):
+    def test_stack(self) -> None:
         clients = "{0}:sqlx {0}:aws {0}:axum {0}:reqwest"
         self.expect(clients.format("before") + " " + clients.format("running") + " running:redis")
         for phase in ("before", "wiring"):
@@ -262,7 +264,9 @@ class Matrix:
                 self.report(f"its exporter sends {name.decode()}", name in spans, spans)
         self.expect("before:subscriber telemetry", error="remove it, or `.telemetry()`")
 
-    def expect(self, steps, claim=None, error=None, command=None, **variables):
+    def expect(
+        self, steps: str, claim: str | None = None, error: str | None = None, command: Sequence[str | Path] = (), **variables: str
+    ) -> str:
         """Runs the application, which must succeed, or else fail with `error`. Returns the name of the service."""
         name = f"application-{next(self.numbers)}"
         environment = {
@@ -296,17 +300,17 @@ class Matrix:
         self.report((claim or steps) + (f" fails with {error}" if error else ""), holds, output)
         return name
 
-    def report(self, claim, holds, details):
+    def report(self, claim: str, holds: bool, details: object) -> None:
         print("ok    " if holds else "FAILED", claim, flush=True)
         if not holds:
             self.failures += 1
             print(str(details)[-1500:], flush=True)
 
 
-def run(command, environment, directory):
+def run(command: Sequence[str | Path], environment: dict[str, str], directory: Path) -> tuple[int, str]:
     """Returns the exit code and output. A process that hosts a member outlives a failed start, so it is killed."""
-    streams = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
-    with subprocess.Popen(command, env=environment, cwd=directory, **streams) as process:
+    with subprocess.Popen(command, env=environment, cwd=directory, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
+        assert process.stdout is not None
         limit = threading.Timer(60, process.kill)
         limit.start()
         output = ""
@@ -318,11 +322,13 @@ def run(command, environment, directory):
     return process.returncode, output
 
 
-def main(quorate, *builds):
-    quorate = Path(quorate).resolve()
-    command = [quorate, "dev", "--members", "1", "--port-base", str(PORT_BASE)]
-    quiet = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
-    with tempfile.TemporaryDirectory() as directory, subprocess.Popen(command, **quiet) as ensemble:
+def main(binary: str, *builds: str) -> None:
+    quorate = Path(binary).resolve()
+    command = [str(quorate), "dev", "--members", "1", "--port-base", str(PORT_BASE)]
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as ensemble,
+    ):
         try:
             matrix = Matrix(quorate, Path(directory))
             for build in builds or BUILDS:
