@@ -42,10 +42,23 @@ def close_enums(value: Any) -> None:
             close_enums(child)
 
 
+def widen_request_integers(value: Any, is_request: bool = False) -> None:
+    """The format `int64` selects a type in generated clients. The server also accepts larger values, and clamps them."""
+    if isinstance(value, dict):
+        if is_request and value.get("format") == "int64":
+            del value["format"]
+        for key, child in value.items():
+            widen_request_integers(child, is_request or key in ("parameters", "requestBody"))
+    elif isinstance(value, list):
+        for child in value:
+            widen_request_integers(child, is_request)
+
+
 @schemathesis.hook  # type: ignore[untyped-decorator]
 def before_load_schema(context: schemathesis.HookContext, raw_schema: dict[str, Any]) -> None:
     """A server sends only the values that its own document lists. The comparison with released documents relies on that."""
     close_enums(raw_schema)
+    widen_request_integers(raw_schema)
 
 
 @schemathesis.hook  # type: ignore[untyped-decorator]
