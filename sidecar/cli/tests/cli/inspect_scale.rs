@@ -58,8 +58,11 @@ async fn commands_and_routes_are_complete_for_a_large_fleet() {
         assert_eq!(out.lines().count(), lines, "{line}");
     }
     timed("quorate check", || output(command("check")));
-    let stuck = output(command("check --stuck-after 1ms"));
-    assert_eq!(stuck.lines().filter(|line| line.starts_with("warning: lock ")).count(), 500);
+    let problems: Vec<Value> = serde_json::from_str(&output(command("check --stuck-after 1ms -o json"))).unwrap();
+    assert_eq!(problems.iter().filter(|problem| problem["area"] == "locks").count(), 500);
+    let summary = output(command("check --stuck-after 1ms"));
+    assert_eq!(summary.lines().filter(|line| line.starts_with("warning: lock ")).count(), 10);
+    assert!(summary.contains("warning: 490 more about locks"), "{summary}");
 
     for state in ["first", "cached"] {
         let counts = &timed(&format!("GET overview ({state})"), || get(&http, "overview"))["counts"];
