@@ -196,7 +196,14 @@ fn an_unknown_bug_name_is_rejected() {
 #[ignore = "slow"]
 fn injected_bugs_are_found() {
     for bug in IN_THE_PRODUCT {
-        let output = simulate(&["--until-failure", "--seeds", "500", "--inject", bug]);
+        let mut arguments = vec!["--until-failure", "--seeds", "500", "--inject", bug];
+        // These show in only a few runs of one scenario, which 500 seeds of all scenarios can miss.
+        match bug {
+            "ignore-the-session-lease" => arguments.extend(["--scenario", "http-lock"]),
+            "join-during-the-lease-wait" => arguments.extend(["--scenario", "recovery"]),
+            _ => {}
+        }
+        let output = simulate(&arguments);
         println!("== {bug}\n{}", text(&output));
 
         assert!(!output.status.success(), "{bug} was not found");
