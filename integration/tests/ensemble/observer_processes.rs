@@ -1,9 +1,8 @@
 //! Observers that run as real processes, started from the command line.
 
-use std::{collections::BTreeSet, fs, future::ready, net::SocketAddr, path::PathBuf, time::Duration};
+use std::{fs, future::ready, net::SocketAddr, path::PathBuf, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use futures_util::future::try_join_all;
 use quorate::Client;
 use quorate_integration::{
     admin,
@@ -253,7 +252,9 @@ fn tls_feed_accepts_only_observer_and_allowlisted_certificates() {
 /// outstanding while the leader is paused repeatedly, for this many `seconds`.
 #[cfg(target_os = "linux")]
 fn crowd(count: usize, feed_max: usize, in_flight: usize, seconds: u64) {
-    use std::cell::Cell;
+    use std::{cell::Cell, collections::BTreeSet};
+
+    use futures_util::future::try_join_all;
 
     on_processes(Options { election_timeout_ms: 3_000, ..Options::default() }, async |cluster| {
         let join = open_feeds(cluster, &format!("--feed-max {feed_max}")).await?;

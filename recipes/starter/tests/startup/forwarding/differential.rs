@@ -19,7 +19,7 @@ use quorate_tls::{Certificates, Connector, Own, Sources, Stream};
 use tempfile::TempDir;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
-    net::{TcpSocket, TcpStream},
+    net::TcpStream,
     sync::mpsc,
     time::sleep,
 };
@@ -383,7 +383,7 @@ async fn handler_learns_the_callers_address_which_the_caller_cannot_choose() {
     let forged = "quorate-forwarded: 203.0.113.7:1\r\n";
 
     for (replica, header) in [(&replicas.holder, ""), (&replicas.follower, ""), (&replicas.holder, forged)] {
-        let socket = TcpSocket::new_v4().unwrap();
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, 2], 0).into()).unwrap();
         let mut stream = socket.connect(address(replica).await.parse().unwrap()).await.unwrap();
         stream.write_all(format!("GET /caller HTTP/1.0\r\n{header}\r\n").as_bytes()).await.unwrap();
