@@ -22,9 +22,8 @@ SERVICES = ["stock", "shop"]
 APPLICATIONS = [*HOLDERS, *SERVICES, "customer"]
 POD_FIELDS = {"POD_NAME": "metadata.name", "POD_IP": "status.podIP"}
 SERVICE_SETTINGS = {"SERVER_ADDRESS": "0.0.0.0", "SERVER_PORT": "8080", "MANAGEMENT_SERVER_PORT": "8081", "NO_COLOR": "1"}
-# The library's default. An HTTP lock outlives a pod of the DaemonSet only if the next one starts within four fifths of it.
+# The library's default. It must cover the replacement of an observer; see "Sidecar restarts" in docs/guides/http.md.
 HTTP_TTL = os.environ.get("QUORATE_KUBE_HTTP_TTL", "10")
-SETTINGS = {"shop": SERVICE_SETTINGS, "stock": SERVICE_SETTINGS, "holder-http": {"TTL": HTTP_TTL}}
 JAVA_OPTIONS = (
     "-Dzookeeper.client.secure=true -Dzookeeper.clientCnxnSocket=org.apache.zookeeper.ClientCnxnSocketNetty "
     "-Dzookeeper.ssl.keyStore.location=/etc/web/store.pem -Dzookeeper.ssl.trustStore.location=/etc/web/ca.pem"
@@ -79,6 +78,7 @@ class Load:
         self.shop = site.shop
         self.connection = connection
         self.java_settings = java_settings or {}
+        self.http_ttl = HTTP_TTL
         self.started: list[str] = []
         self.shop.apply({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "shop"}})
 
@@ -95,6 +95,7 @@ class Load:
         container.setdefault("env", []).extend(
             {"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}} for name, path in POD_FIELDS.items()
         )
+        settings = {"shop": SERVICE_SETTINGS, "stock": SERVICE_SETTINGS, "holder-http": {"TTL": self.http_ttl}}
         spread = {"maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "ScheduleAnyway"}
         return {
             "serviceAccountName": "shop",
@@ -103,7 +104,7 @@ class Load:
             # The customer does not handle SIGTERM.
             "terminationGracePeriodSeconds": 1 if app == "customer" else 60,
             "topologySpreadConstraints": [spread | {"labelSelector": {"matchLabels": labels(app)}}],
-        } | with_variables(spec, SETTINGS.get(app, {}))
+        } | with_variables(spec, settings.get(app, {}))
 
     def start(self, apps: list[str] = APPLICATIONS, replicas: int = 2) -> None:
         self.deploy(apps, replicas)

@@ -12,7 +12,6 @@ from ..load import (
     APPLICATIONS,
     CERTIFICATE,
     HOLDERS,
-    HTTP_TTL,
     Load,
     documented_connection,
     documented_zookeeper,
@@ -60,7 +59,7 @@ def rollouts(site: Installation) -> None:
     with harmless(load, "a rollout of the observers"), replacing(site, "quorate-observer"):
         site.members.kubectl("rollout", "restart", OBSERVERS)
         site.members.wait_for(OBSERVERS)
-        say(f"the observers were down for {observer_outages(site)} s, and HTTP locks have a TTL of {HTTP_TTL} s")
+        say(f"the observers were down for {observer_outages(site)} s, and HTTP locks have a TTL of {load.http_ttl} s")
     with harmless(load, "a rollout of the application"), replacing(site, *APPLICATIONS):
         site.shop.kubectl("rollout", "restart", "deployment")
         wait_for_application(site)
@@ -150,6 +149,7 @@ def upgrade(site: Installation) -> None:
     with harmless(load, "the upgrade"), replacing(site, "quorate", "quorate-observer"):
         site.sh(site.manual.block("Upgrade and restart").partition("quorate upgrade finish")[0])
         site.members.wait_for(OBSERVERS)
+        say(f"the observers were down for {observer_outages(site)} s, and HTTP locks have a TTL of {load.http_ttl} s")
         site.operator("quorate upgrade finish")
     with harmless(load, "moving the members to their new names"):
         site.operator(Manual(ROOT, "upgrading.md").block("On Kubernetes", "member move"))
@@ -186,5 +186,7 @@ def start_previous_installation(site: Installation) -> Load:
     # Curator also adopts member names that do not resolve, and then loses its session at the first reconnect.
     zookeeper = ",".join(f"quorate-{member}.quorate-members.{domain}:2181" for member in [1, 2, 3])
     load = Load(site, with_variables(CERTIFICATE, settings), {"ZOOKEEPER": zookeeper, "ENSEMBLE_TRACKER": "false"})
+    # The manual's advice for an upgrade. Helm starts a member, an observer and a Job at once, which is slow on shared cores.
+    load.http_ttl = "40"
     load.start()
     return load
