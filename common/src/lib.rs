@@ -3,6 +3,7 @@
 mod backoff;
 pub mod development;
 mod forward;
+mod host_name;
 mod log_throttle;
 pub mod otel;
 #[cfg(all(feature = "process", unix))]
@@ -13,6 +14,7 @@ use std::{error::Error, iter};
 
 pub use self::{
     backoff::Backoff,
+    host_name::{HostName, LookupStatus},
     log_throttle::LogThrottle,
     race::{Race, connect},
 };

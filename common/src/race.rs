@@ -9,7 +9,7 @@ use tokio::{
 };
 
 /// The head start of an attempt over the next one. RFC 8305 recommends this value.
-const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+pub(crate) const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// Runs attempts in order, and starts the next one when an earlier one has finished or is slow. Slow attempts continue.
 #[derive(Debug)]
