@@ -57,10 +57,6 @@ impl Streams {
         self.0.remove(&stream);
     }
 
-    pub(super) fn end_all(&mut self) {
-        self.0.clear();
-    }
-
     /// Whether the disk of each connected member is below its reserve.
     pub(super) fn disks_low(&self) -> BTreeMap<MemberId, bool> {
         self.0.values().map(|open| (open.from.member, open.disk_low)).collect()
@@ -91,7 +87,7 @@ mod tests {
         assert_eq!(streams.heard(STREAM, &frame), Some(FROM));
         assert_eq!(streams.disks_low(), [(FROM.member, true)].into());
 
-        streams.end_all();
+        streams.end(STREAM);
 
         assert_eq!(streams.heard(STREAM, &frame), None);
         assert_eq!(answers.try_recv(), Err(TryRecvError::Disconnected));

@@ -4,9 +4,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesOrdered};
 use openraft::{
-    Instant as _, ReadPolicy, async_runtime::watch::WatchReceiver, impls::OneshotResponder, raft::ClientWriteResult,
+    Instant as _, LinearizerOption, ReadPolicy,
+    async_runtime::watch::WatchReceiver,
+    errors::{ClientWriteError, ForwardReason},
+    impls::OneshotResponder,
+    raft::ClientWriteResult,
 };
 use quorate_proto::peer;
 use quorate_tree::{MemberId, Tree};
@@ -69,7 +73,7 @@ pub(crate) struct LeaderTask {
 struct Leading {
     engine: LeaderEngine,
     streams: Streams,
-    in_flight: FuturesUnordered<BoxFuture<'static, EntryEnd>>,
+    in_flight: FuturesOrdered<BoxFuture<'static, EntryEnd>>,
     confirmation: Option<BoxFuture<'static, Result<u64, Unconfirmed>>>,
     applied: watch::Receiver<AppliedTo>,
     /// When an extra heartbeat was last triggered to renew the read lease.
@@ -85,8 +89,15 @@ enum Completed {
     Confirmation(Result<u64, Unconfirmed>),
 }
 
-/// The outcome of an entry: applied, or rejected with a reason.
-type EntryEnd = (EntryInFlight, Result<(), String>);
+type EntryEnd = (EntryInFlight, Result<(), Rejection>);
+
+/// Why an entry was not applied.
+enum Rejection {
+    /// No quorum has responded recently, so the entry was not appended.
+    LeaseExpired,
+    /// This member is losing its leadership or shutting down. The entry may still be committed.
+    TermEnding,
+}
 
 /// The reason why a quorum did not confirm this leader.
 struct Unconfirmed(String);
@@ -139,15 +150,9 @@ impl LeaderTask {
                 }
                 Some((leading, completed)) = next_completed(&mut leading) => match completed {
                     Completed::Entry((entry, Ok(()))) => leading.engine.entry_applied(&entry, Clock::now()),
-                    Completed::Entry((entry, Err(reason))) => {
-                        if leading.engine.entry_refused(&entry) {
-                            debug!(
-                                term = leading.engine.term(), reason,
-                                "log entry was rejected; members will resend their proposals"
-                            );
-                            leading.streams.end_all();
-                        }
-                    }
+                    Completed::Entry((entry, Err(Rejection::LeaseExpired))) => leading.engine.entry_refused(&entry),
+                    // The entry stays in flight, so no read that waits for it is answered in this term.
+                    Completed::Entry((_, Err(Rejection::TermEnding))) => leading.engine.cannot_propose(),
                     Completed::Confirmation(answer) => self.answer(leading, answer),
                 },
                 _ = expiry.tick() => {
@@ -200,7 +205,7 @@ impl LeaderTask {
         Leading {
             engine: LeaderEngine::new(settings),
             streams: Streams::default(),
-            in_flight: FuturesUnordered::new(),
+            in_flight: FuturesOrdered::new(),
             confirmation: None,
             applied: self.replica.applied(),
             renewed_at: None,
@@ -274,12 +279,16 @@ impl LeaderTask {
                 let _open = spans;
                 let end = match end.await {
                     Ok(Ok(_applied)) => Ok(()),
-                    Ok(Err(refused)) => Err(refused.to_string()),
-                    Err(_dropped) => Err("Raft has stopped".into()),
+                    Ok(Err(ClientWriteError::ForwardToLeader(refused)))
+                        if refused.reason == ForwardReason::LeaseExpired =>
+                    {
+                        Err(Rejection::LeaseExpired)
+                    }
+                    Ok(Err(_)) | Err(_) => Err(Rejection::TermEnding),
                 };
                 (entry, end)
             };
-            in_flight.push(end.boxed());
+            in_flight.push_back(end.boxed());
         }
     }
 
@@ -342,7 +351,8 @@ impl LeaderTask {
                 tokio::time::sleep(delay).await;
             }
             let since = Clock::now();
-            let confirmed = raft.get_read_linearizer(ReadPolicy::ReadIndex).await;
+            let read_index = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(timeout);
+            let confirmed = raft.get_read_linearizer(read_index).await;
             let confirmed = confirmed.map_err(|error| Unconfirmed(error.to_string()))?;
             let voters = raft.metrics().borrow_watched().membership_config.membership().get_joint_config().clone();
             let majority = tokio::time::timeout(timeout, followers.majority_since(since, leader, &voters)).await;

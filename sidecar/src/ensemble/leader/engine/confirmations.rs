@@ -79,16 +79,14 @@ impl Confirmations {
     }
 
     /// Pauses proposals after a rejected entry, because further entries would be rejected until the lease is renewed.
-    /// Drops the waiting requests, which the members resend on new streams.
     pub(super) fn restart(&mut self) {
-        self.asked.retain(|waiter| *waiter == Waiter::Leader);
         if !self.unconfirmed {
             self.unconfirmed = true;
             self.asked.push(Waiter::Leader);
         }
     }
 
-    /// Pauses proposals permanently, because Raft has stopped.
+    /// Pauses proposals because this term is ending.
     pub(super) fn give_up(&mut self) {
         self.unconfirmed = true;
     }
@@ -191,7 +189,7 @@ mod tests {
         confirmations.succeeded();
         assert!(confirmations.is_unconfirmed());
         assert_eq!(confirmations.begin(), Some(false));
-        assert_eq!(confirmations.succeeded(), [Waiter::Leader], "members resend their requests");
+        assert_eq!(confirmations.succeeded(), [touch(2), Waiter::Leader]);
         assert!(!confirmations.is_unconfirmed());
     }
 

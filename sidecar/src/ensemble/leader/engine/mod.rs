@@ -6,8 +6,8 @@
 //! - Linearizable reads need no confirmation while the leader holds a read lease, and otherwise share one too.
 //! - Sessions without keepalives are expired, and container and TTL nodes are deleted when they are due.
 //!
-//! If openraft rejects an entry, because the lease has lapsed or there is a new leader, all streams are closed and all
-//! waiting requests are dropped. The members then resend their pending proposals in order.
+//! If openraft rejects an entry because the lease has lapsed, the leader proposes its contents again after the next
+//! confirmation. The streams stay open, because they also carry the keepalives.
 
 mod confirmations;
 mod deadlines;
@@ -247,20 +247,16 @@ impl LeaderEngine {
         self.proposals.in_flight_since().is_some_and(|since| now.since(since) > self.settings.slow_commit)
     }
 
-    /// Records that openraft rejected an entry. It may still be committed, and the members resend its proposals either
-    /// way. Returns whether the caller must close all streams.
-    pub(crate) fn entry_refused(&mut self, entry: &EntryInFlight) -> bool {
-        self.proposals.ended(entry);
-        let restarts = self.proposals.is_current(entry);
-        if restarts {
+    /// Records that openraft did not append an entry. The outcomes of entries must be reported in order.
+    pub(crate) fn entry_refused(&mut self, entry: &EntryInFlight) {
+        if self.proposals.is_current(entry) {
             self.proposals.restart();
             self.confirmations.restart();
-            self.reads.clear();
         }
-        restarts
+        self.proposals.ended(entry);
     }
 
-    /// Records that Raft has stopped, so no further entry can be proposed.
+    /// Records that this term is ending, so no further entry can be proposed.
     pub(crate) fn cannot_propose(&mut self) {
         self.confirmations.give_up();
     }

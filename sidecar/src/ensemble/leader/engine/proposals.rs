@@ -52,12 +52,13 @@ pub(super) struct Proposals {
 /// The members' proposals in a log entry, and the streams that they arrived on.
 #[derive(Debug)]
 struct EntryContents {
-    proposals: Vec<Bytes>,
+    proposals: Vec<MemberProposal>,
+    /// Only the streams that are still open.
     streams: Vec<StreamId>,
     proposed_at: Moment,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct MemberProposal {
     pub(super) stream: StreamId,
     pub(super) position: StreamPosition,
@@ -155,13 +156,13 @@ impl Proposals {
                 self.own.sent_one();
             } else {
                 let Some(next) = self.of_members.pop() else { break };
-                contents.push(next.proposal);
                 if !streams.contains(&next.stream) {
                     streams.push(next.stream);
                 }
                 if !next.span.is_disabled() {
                     spans.push(next.span);
                 }
+                contents.push(MemberProposal { span: Span::none(), ..next });
             }
         }
         let (batch, _) = batch?;
@@ -202,7 +203,7 @@ impl Proposals {
     /// The members' proposals that are in the log but may not be applied yet. Only these precede a command that the leader
     /// adds now.
     pub(super) fn in_flight(&self) -> impl Iterator<Item = &Bytes> {
-        self.entries_in_flight.values().flat_map(|entry| &entry.proposals)
+        self.entries_in_flight.values().flat_map(|entry| &entry.proposals).map(|sent| &sent.proposal)
     }
 
     /// Whether this entry was built after the last restart. The entries after a rejected one are usually rejected too,
@@ -211,15 +212,24 @@ impl Proposals {
         entry.restarts == self.restarts
     }
 
-    /// Discards the members' proposals, which they resend, and restarts the leader's own stream.
+    /// Queues the contents of all entries in flight again, ahead of the waiting proposals. The oldest entry was
+    /// rejected, so the tree may ignore the proposals of a later one as following a gap. It applies none twice.
     pub(super) fn restart(&mut self) {
         self.restarts += 1;
-        self.of_members = FairQueue::default();
+        let entries = self.entries_in_flight.values();
+        let sent = entries.flat_map(|entry| entry.proposals.iter().filter(|sent| entry.streams.contains(&sent.stream)));
+        let again: Vec<_> = sent.cloned().chain(std::iter::from_fn(|| self.of_members.pop())).collect();
+        for proposal in again {
+            self.add(proposal);
+        }
         self.own.send_again();
     }
 
     pub(super) fn drop_stream(&mut self, gone: StreamId) {
         self.of_members.retain(|proposal| proposal.stream != gone);
+        for entry in self.entries_in_flight.values_mut() {
+            entry.streams.retain(|stream| *stream != gone);
+        }
     }
 }
 
@@ -396,12 +406,13 @@ mod tests {
     }
 
     #[test]
-    fn restart_drops_member_proposals_and_keeps_leader_commands() {
+    fn restart_keeps_leader_commands_and_drops_the_proposals_of_closed_streams() {
         let mut proposals = Proposals::new(1);
         let expire = Op::ExpireSession { session: quorate_tree::SessionId(1), attachment: 1, nodes_max: 1 };
         proposals.add_own(expire.clone(), i64::MIN);
+        proposals.add(proposal(1, 1));
         let refused = propose(&mut proposals);
-        add(&mut proposals, 1);
+        proposals.drop_stream(StreamId(1));
         assert!(proposals.is_current(&refused[0]));
 
         proposals.restart();

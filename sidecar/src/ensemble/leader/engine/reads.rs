@@ -50,10 +50,6 @@ impl Reads {
         self.0.retain(|waiting| waiting.read.stream != gone);
     }
 
-    pub(super) fn clear(&mut self) {
-        self.0.clear();
-    }
-
     /// Removes the reads that are ready, and returns their replies. `applied` is this replica's applied index.
     pub(super) fn answer(&mut self, proposals: &Proposals, applied: u64) -> Vec<(StreamId, peer::BarrierReply)> {
         let ready = self.0.extract_if(.., |waiting| proposals.all_ended_up_to(waiting.behind));

@@ -172,23 +172,28 @@ fn new_leader_proposes_nothing_before_a_majority_has_confirmed_it() {
 }
 
 #[test]
-fn rejected_entry_closes_streams_once_and_pauses_proposals_until_confirmed() {
-    let mut world = World::confirmed();
-    let refused = [0, 1].map(|_| {
-        world.propose(ME, set()).unwrap();
-        world.next_entry().unwrap().in_flight
-    });
-    world.propose(ME, set()).unwrap();
-    world.take(OTHER, barrier()).unwrap();
+fn rejected_entry_is_proposed_again_with_its_successors_in_order_after_a_confirmation() {
+    let ops = [1, 2, 3].map(|session| Op::ExpireSession { session: SessionId(session), attachment: 1, nodes_max: 1 });
+    for is_second_rejected in [true, false] {
+        let mut world = World::confirmed();
+        let [first, second] = [0, 1].map(|nth| {
+            world.propose(ME, ops[nth].clone()).unwrap();
+            world.next_entry().unwrap().in_flight
+        });
+        world.propose(ME, ops[2].clone()).unwrap();
+        world.take(OTHER, barrier()).unwrap();
 
-    assert!(world.engine.entry_refused(&refused[0]));
-    assert!(!world.engine.entry_refused(&refused[1]), "the first rejection already restarted the streams");
+        world.engine.entry_refused(&first);
+        if is_second_rejected {
+            world.engine.entry_refused(&second);
+        } else {
+            world.engine.entry_applied(&second, Clock::now());
+        }
 
-    let again = Op::ExpireSession { session: SessionId(1), attachment: 1, nodes_max: 1 };
-    assert!(world.engine.propose_own(7, vec![again.clone()]));
-    assert!(world.next_entry().is_none());
-    assert_eq!(world.confirm(), [], "the waiting read was dropped");
-    assert_eq!(world.next_ops(), [again], "the waiting member proposal was dropped");
+        assert!(world.next_entry().is_none());
+        assert_eq!(world.confirm().len(), 1, "the waiting read is answered");
+        assert_eq!(world.next_ops(), ops);
+    }
 }
 
 #[test]
