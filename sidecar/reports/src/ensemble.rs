@@ -60,7 +60,14 @@ pub fn problems(answers: &[(String, Result<MemberStatus, Error>)], indirect: &[M
     let leader = members.iter().find(|member| member.role == Role::Leader);
     let Some(best) = leader.or(members.first()) else { return found };
     let voters = best.members.iter().filter(|member| member.voter).count();
+    let is_running = |other: &MemberInfo| other.up == Some(true) || members.iter().any(|member| member.id == other.id);
+    let running = best.members.iter().filter(|member| member.voter && is_running(member)).count();
     match best.may_fail {
+        None if running > voters / 2 => report(
+            Severity::Fault,
+            "quorum is lost, although a majority of the voters are running".into(),
+            "check the network between the members, DNS, their CPU and their disks",
+        ),
         None if voters > 0 => report(
             Severity::Fault,
             "quorum is lost: fewer than a majority of the voters are reachable and can write".into(),
@@ -69,7 +76,7 @@ pub fn problems(answers: &[(String, Result<MemberStatus, Error>)], indirect: &[M
         Some(0) if voters > 2 => report(
             Severity::Warning,
             "the ensemble cannot tolerate another member failure".into(),
-            "start the members that are down, and repair stalled disks, before doing any other maintenance",
+            "make sure that all members run, reach each other and have working disks before doing any other maintenance",
         ),
         _ => {}
     }
@@ -84,10 +91,15 @@ pub fn problems(answers: &[(String, Result<MemberStatus, Error>)], indirect: &[M
     }
     for other in best.members.iter().chain(indirect).filter(|member| member.up == Some(false)) {
         let trouble = other.trouble.as_deref().unwrap_or("no response");
+        let (state, next) = if is_running(other) {
+            ("running, but unreachable for a peer", "check the network between the members, DNS and their CPU")
+        } else {
+            ("down", "check its log; run `quorate check serve` with its settings to see whether it would start")
+        };
         report(
             if other.voter { Severity::Fault } else { Severity::Warning },
-            format!("member {} at {} is down: {trouble}", other.id, other.peer_address),
-            "check its log; run `quorate check serve` with its settings to see whether it would start",
+            format!("member {} at {} is {state}: {trouble}", other.id, other.peer_address),
+            next,
         );
     }
     between(&members, best, &mut report);
