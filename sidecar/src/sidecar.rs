@@ -227,7 +227,7 @@ async fn build_subsystems(
     context.tracker.spawn(context.stop_clients.clone().run_until_cancelled_owned(sweep).map(drop).boxed());
     let sessions = context.sessions.clone();
     let ensemble = context.member.ensemble().clone();
-    let background = async move { tokio::join!(sessions.writes().run(), ensemble.monitor_memory()) };
+    let background = async move { tokio::join!(sessions.writes().run(), ensemble.monitor()) };
     context
         .tracker
         .spawn(context.stop_clients.clone().run_until_cancelled_owned(background).map(drop).in_current_span().boxed());

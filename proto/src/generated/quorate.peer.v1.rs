@@ -586,12 +586,15 @@ pub struct AppendRequest {
 /// The state of the leader, for members that have no requests to forward to it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaderState {
-    /// The time since the leader sent the latest request that a quorum has acknowledged.
+    /// The time since a quorum last responded to the leader.
     #[prost(uint32, tag = "1")]
     pub silent_ms: u32,
     /// Writes are rejected, because the disks that a quorum needs are nearly full.
     #[prost(bool, tag = "2")]
     pub writes_refused: bool,
+    /// The leader is sending entries that this follower has not acknowledged. Versions before 0.7.0 do not set it.
+    #[prost(bool, tag = "3")]
+    pub awaits_entries: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendReply {
@@ -599,7 +602,7 @@ pub struct AppendReply {
     /// other candidate, unless the leader requests it. Earlier versions grant no lease.
     #[prost(uint32, tag = "4")]
     pub promise_ms: u32,
-    /// Only for a heartbeat: this member has been unable to open a forwarding stream to the leader for some time.
+    /// Only for a heartbeat: this member has been unable to forward to the leader, or to get its entries, for some time.
     #[prost(bool, tag = "5")]
     pub cannot_forward: bool,
     /// Only version 0.5.0 sets and reads this: the highest index that it has acknowledged without storing it, which it does

@@ -505,7 +505,7 @@ mod tests {
         );
         warned(
             |c| c.tick = Duration::from_millis(200),
-            &["--election-timeout-ms 600 is not below the minimum session timeout (400 ms), so clients with short \
+            &["--election-timeout-ms 1200 is not below the minimum session timeout (400 ms), so clients with short \
                  session timeouts may be disconnected at every leader change; lower --election-timeout-ms or raise \
                  --session-timeout-min-ms"],
         );

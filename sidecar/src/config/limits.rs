@@ -81,7 +81,7 @@ pub const REAP_PERIOD_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 /// fsync, which sets the minimum.
 pub const ELECTION_TIMEOUT_MS_MIN: u64 = 50;
 pub const ELECTION_TIMEOUT_MS_MAX: u64 = 60_000;
-pub const ELECTION_TIMEOUT_MS: u64 = 600;
+pub const ELECTION_TIMEOUT_MS: u64 = 1_200;
 
 /// Maximum number of connections per client listener. Further connections are rejected.
 pub const CLIENT_CONNECTIONS_MAX: usize = 16 * 1024;

@@ -73,7 +73,7 @@ pub struct EnsembleSettings {
     pub peer_addr: Address,
     /// The listener from which observers replicate. Default: none.
     pub feed: Option<Feed>,
-    /// The time within which an unresponsive leader is replaced. Default: 600 ms.
+    /// The time within which an unresponsive leader is replaced. Default: 1.2 s.
     pub election_timeout: Duration,
     /// The interval at which the leader deletes empty container nodes and expired TTL nodes. Default: one minute.
     pub reap_period: Duration,

@@ -152,6 +152,7 @@ impl Member {
         });
         failed
             .chain(alone)
+            .chain(self.ensemble.slowness())
             .chain(scarce)
             .chain(full)
             .chain(self.ensemble.memory().warning().map(|warning| warning.to_string()))

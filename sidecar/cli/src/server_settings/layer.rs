@@ -329,7 +329,7 @@ pub(crate) struct Layer {
     #[arg(long, env = "QUORATE_SESSION_TIMEOUT_MAX_MS", millis())]
     pub(crate) session_timeout_max_ms: Option<u64>,
 
-    /// Time within which an unresponsive leader is replaced, in milliseconds [default: 600]
+    /// Time within which an unresponsive leader is replaced, in milliseconds [default: 1200]
     #[arg(long, env = "QUORATE_ELECTION_TIMEOUT_MS", millis())]
     pub(crate) election_timeout_ms: Option<u64>,
 

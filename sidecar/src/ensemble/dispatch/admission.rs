@@ -121,7 +121,7 @@ impl PeerService {
     pub(super) async fn check_vote(&self) -> Result<(), Status> {
         // Wait briefly, because during a bootstrap this member may be slightly behind the candidate.
         let mut may_vote = self.identity.may_vote();
-        let wait = self.timing.call_timeout() / 2;
+        let wait = self.timing.lease() / 2;
         // Drop the returned guard immediately: `votes_now` takes the same lock below.
         let may_vote = tokio::time::timeout(wait, may_vote.wait_for(|may_vote| *may_vote)).await.is_ok();
         let member = self.identity.member();

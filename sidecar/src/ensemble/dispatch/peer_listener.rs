@@ -51,7 +51,7 @@ pub(crate) async fn serve(listener: Listener, sockets: PeerSockets, service: Pee
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .http2_keepalive_interval(Some(service.timing.ping()))
-        .http2_keepalive_timeout(Some(service.timing.ping_timeout()))
+        .http2_keepalive_timeout(Some(service.timing.give_up()))
         // A member that was paused finds many cancelled requests, which must not look like a rapid reset attack.
         .http2_max_pending_accept_reset_streams(Some(RESETS_PENDING_MAX));
     let serving = serve_grpc(server, Routes::new(peer_server), calls.boxed(), service.stop.clone());

@@ -2,7 +2,10 @@
 
 use std::{
     io,
-    sync::{Arc, Weak},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use futures_util::{FutureExt, SinkExt, StreamExt, stream::BoxStream};
@@ -12,7 +15,11 @@ use openraft::{
 };
 use quorate_proto::peer::{self, StreamKind, peer_server::Peer};
 use quorate_tree::{MemberId, Zxid};
-use tokio::{sync::watch, task::unconstrained, time::timeout};
+use tokio::{
+    sync::watch,
+    task::unconstrained,
+    time::{Instant, timeout},
+};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::{Request, Response, Status, Streaming};
@@ -24,10 +31,14 @@ use crate::{
         codec::{self, types::Types},
         config::Timing,
         forward::stream::serve_stream,
-        health::{divergence::DigestMarks, status::StatusView},
+        health::{
+            divergence::DigestMarks,
+            progress::{ProgressCheck, ReplicationProgress},
+            status::StatusView,
+        },
         identity::{MemberIdentity, handshake, registered_disks::RegisteredDisks},
         leader::queue::{LeaderGone, LeaderHandle, Sender},
-        leadership::{Contact, Leadership, changes::LeaderChanges, vote_promise::VotePromise},
+        leadership::{Contact, Leadership, Stuck, changes::LeaderChanges, vote_promise::VotePromise},
         peers::{
             links::Links,
             socket::{PeerAtSocket, PeerIo},
@@ -74,6 +85,8 @@ pub(crate) struct PeerService {
     pub(crate) digests: Arc<DigestMarks>,
     pub(crate) slots: Arc<Slots>,
     pub(crate) append_memory: Arc<AppendMemory>,
+    /// See [`ReplicationProgress::activity`].
+    pub(crate) append_activity: Arc<AtomicU64>,
     pub(crate) timing: Timing,
     pub(crate) tasks: TaskTracker,
     /// Closes all streams when it is cancelled.
@@ -147,6 +160,7 @@ impl PeerService {
     /// Serves a leader's heartbeat stream, and records the leader state that the heartbeats carry.
     async fn heartbeats(&self, caller: Caller<PeerIo<Connection>>) -> io::Result<()> {
         let (mut replies, mut requests) = caller.accept::<peer::AppendReply, peer::AppendRequest>().await?;
+        let mut progress = ProgressCheck::new(self.timing, Instant::now());
         let answering = async {
             while let Some(request) = requests.next().await.transpose()? {
                 if self.view.is_blocked_by_disk() {
@@ -160,13 +174,17 @@ impl PeerService {
                 if term >= self.leadership.borrow().term {
                     self.promise.renew();
                 }
+                let stuck =
+                    self.check_progress(&mut progress, &request, leader.is_some_and(|leader| leader.awaits_entries));
                 let answer = self.heartbeat(request).await?;
                 let mut reply = append_reply(&answer);
                 if !matches!(answer, Err(AppendError::HigherVote(_))) {
                     reply.promise_ms = u32::try_from(self.promise.lasts().as_millis()).unwrap_or(0);
-                    reply.cannot_forward = self.contact.borrow().cannot_forward(term, self.timing);
-                    // A member that cannot forward must not look ready, even though it receives heartbeats.
-                    if let Some(leader) = leader.filter(|_| !reply.cannot_forward) {
+                    reply.cannot_forward = stuck.is_some();
+                    self.view.election_pause.leader_heard();
+                    if stuck.is_some() {
+                        self.contact.send_modify(|contact| contact.stuck = stuck);
+                    } else if let Some(leader) = leader {
                         Contact::record(&self.contact, &leader, self.timing);
                     }
                 }
@@ -179,6 +197,22 @@ impl PeerService {
             () = self.stop.cancelled() => Ok(()),
             ended = answering => ended,
         }
+    }
+
+    fn check_progress(
+        &self,
+        check: &mut ProgressCheck,
+        heartbeat: &AppendEntriesRequest<Types>,
+        awaits_entries: bool,
+    ) -> Option<Stuck> {
+        let progress = (awaits_entries && self.log.pending_write_age().is_zero()).then(|| ReplicationProgress {
+            matched: heartbeat.prev_log_id.map(|matched| matched.index),
+            applied: self.view.replica.applied().borrow().log_index,
+            activity: self.append_activity.load(Ordering::Relaxed),
+        });
+        let unreachable =
+            self.contact.borrow().unreachable_since.filter(|(term, _)| *term == heartbeat.vote.leader_id.term);
+        check.heartbeat(progress, unreachable.map(|(_, since)| since), Instant::now())
     }
 
     /// Passes a heartbeat to Raft. At the start of a term or during a snapshot's installation, Raft's response can wait
@@ -202,9 +236,14 @@ impl PeerService {
 
     /// Serves a leader's replication stream: passes AppendEntries requests to Raft, and sends back the replies. The
     /// stream closes after a rejected request.
-    async fn append(&self, caller: Caller<PeerIo<Connection>>) -> io::Result<()> {
+    async fn append(&self, mut caller: Caller<PeerIo<Connection>>) -> io::Result<()> {
+        caller.count_partial_reads(self.append_activity.clone());
         let (replies, requests) = caller.accept::<peer::AppendReply, peer::AppendRequest>().await?;
-        let results = BatchedReplies::new(self.submit_appends(requests.boxed()));
+        let results = BatchedReplies::new(self.submit_appends(requests.boxed())).inspect(|result| {
+            if matches!(result, Ok(Err(AppendError::Conflict { .. }))) {
+                self.append_activity.fetch_add(1, Ordering::Relaxed);
+            }
+        });
         let sending = results.map(|result| result.map(|result| append_reply(&result)).map_err(io::Error::other));
         tokio::select! {
             biased;
@@ -316,8 +355,15 @@ impl Peer for PeerService {
         let asked = VoteRequest::<Types> { vote, last_log_id, leadership_transfer_from: is_offered.then_some(current) };
         let answer = if request.pre { self.raft.pre_vote(asked).await } else { self.raft.vote(asked).await };
         let answer = answer.map_err(ended)?;
-        let is_paused = request.pre && self.view.election_pause.is_active();
+        let pause = &self.view.election_pause;
+        // Over a long round trip, openraft's lease lapses between two heartbeats of a healthy leader.
+        let has_quorum = self.leadership.borrow().leads && self.contact.borrow().is_held(self.timing);
+        let is_paused = request.pre && (pause.is_active() || has_quorum);
+        if answer.vote_granted && request.pre && !is_paused && peer < self.identity.member() {
+            pause.yield_to_other();
+        }
         if answer.vote_granted && !request.pre {
+            pause.voted(vote.leader_id.term);
             report_granted_vote(&codec::encode_vote(&answer.vote));
         }
         if answer.vote_granted && !request.pre && !is_offered {

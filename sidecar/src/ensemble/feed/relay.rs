@@ -26,7 +26,7 @@ use crate::ensemble::{
 const REQUESTS_MAX: usize = 64;
 
 /// An observer that misses this many heartbeats loses its slot, because a paused process keeps its connections open.
-const MISSED_HEARTBEATS_MAX: u32 = 6;
+const MISSED_HEARTBEATS_MAX: u32 = 12;
 
 /// The upstream side of one observer's uplink.
 pub(super) struct Relay<'a> {

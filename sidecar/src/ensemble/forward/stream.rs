@@ -8,10 +8,10 @@
 //! The follower opens this stream, whereas the leader opens those for replication and heartbeats, so a firewall or
 //! proxy can break one direction only:
 //!
-//! - A follower that cannot open the stream for two election timeouts becomes not ready, and reports that in its
-//!   heartbeat responses (`leader/reachability.rs`). It does not campaign, so one broken route cannot depose a healthy
+//! - A follower that cannot open the stream, or whose streams keep breaking, becomes not ready, and reports that in its
+//!   heartbeat responses (`health/progress.rs`). It does not campaign, so one broken route cannot depose a healthy
 //!   leader.
-//! - The stream is reopened if heartbeats still arrive, but for four to eight election timeouts a keepalive or read
+//! - The stream is reopened if heartbeats still arrive, but for a whole period of the watchdog a keepalive or read
 //!   barrier gets no response and the oldest proposal stays pending. That timeout doubles on each repeat, up to 16
 //!   times its initial value, because a slow link may need longer for one large frame.
 
@@ -111,12 +111,15 @@ impl Forwarder {
         let mut last_leader = None;
         let backoff = Backoff::new(self.timing.lag_checked_every(), self.timing.lag_max() * 4);
         let mut stalls = 0;
+        let mut has_broken = false;
         while let Some((term, leader)) = self.leader(&mut leadership, &stop).await {
             if last_leader.replace((term, leader)) != Some((term, leader)) {
                 stalls = 0;
+                has_broken = false;
             }
             let begun = Instant::now();
-            let end = self.serve((term, leader), backoff.delay(stalls), &mut leadership, &stop).await;
+            let end = self.serve((term, leader), backoff.delay(stalls), has_broken, &mut leadership, &stop).await;
+            has_broken |= matches!(end, StreamEnd::Broken(_) | StreamEnd::Unresponsive(_));
             if matches!(end, StreamEnd::Unresponsive(_)) {
                 // A slow link may need longer for one large frame.
                 stalls += 1;
@@ -181,10 +184,12 @@ impl Forwarder {
         &self,
         (term, leader): (u64, MemberId),
         stall_timeout: Duration,
+        has_broken: bool,
         leadership: &mut watch::Receiver<Leadership>,
         stop: &CancellationToken,
     ) -> StreamEnd {
         let incarnation = self.proposals.incarnation();
+        self.set_unreachable(term, true);
         let opened = tokio::select! {
             biased;
             () = stop.cancelled() => return StreamEnd::Stopped,
@@ -193,21 +198,20 @@ impl Forwarder {
         };
         match opened {
             Ok(stream) => {
-                self.set_unreachable(term, false);
+                // A stream can open and then break at its first large frame every time, so after a failure only a
+                // response counts. Until then, opening suffices, because a term's first response waits for the disks.
+                self.set_unreachable(term, has_broken);
                 self.proposals.begin_stream(incarnation);
                 self.relayed.rewind();
                 self.keepalives.rewind();
                 self.barriers.rewind();
                 self.exchange(stream, incarnation, stall_timeout, leadership, stop).await
             }
-            Err(reason) => {
-                self.set_unreachable(term, true);
-                StreamEnd::Unreachable(reason)
-            }
+            Err(reason) => StreamEnd::Unreachable(reason),
         }
     }
 
-    /// Records whether a stream to the leader can be opened. The response to the leader's next heartbeat reports it.
+    /// Records whether a working stream to the leader is missing. The response to the leader's next heartbeat reports it.
     fn set_unreachable(&self, term: u64, is_unreachable: bool) {
         self.contact.send_if_modified(|contact| {
             let earlier = contact.unreachable_since.filter(|(of, _)| *of == term);
@@ -307,7 +311,7 @@ impl Forwarder {
                 () = self.proposals.gap() => {
                     // Most gaps predate the last resend. A gap is real only if the oldest proposal stays pending.
                     if gap.is_none() {
-                        gap = self.proposals.oldest().map(|oldest| (Instant::now() + self.timing.gap_timeout(), oldest));
+                        gap = self.proposals.oldest().map(|oldest| (Instant::now() + self.timing.stuck_after(), oldest));
                     }
                 }
                 room = stream.frames.reserve(), if work => {
@@ -324,7 +328,7 @@ impl Forwarder {
                     room.send(peer::ForwardFrame { proposals, touch, barrier, disk_low });
                 }
                 // This cannot fail, because `self` owns the sender.
-                Ok(_) = contact.wait_for(|contact| contact.is_overdue), if !asks_for_leader => {
+                Ok(_) = contact.wait_for(|contact| contact.is_overdue), if !asks_for_leader && self.keepalives.unanswered() == 0 => {
                     asks_for_leader = true;
                 }
                 Ok(()) = low.changed(), if is_told => low.mark_changed(),
@@ -345,7 +349,10 @@ impl Forwarder {
             self.barriers.answered(number, log_index);
         }
         let heard = Some(Instant::now());
-        self.contact.send_replace(Contact { heard, writes_refused: frame.writes_refused, ..Contact::default() });
+        self.contact.send_modify(|contact| {
+            *contact =
+                Contact { heard, writes_refused: frame.writes_refused, stuck: contact.stuck, ..Contact::default() };
+        });
         self.proposals.announce();
         if let Some(stored) = frame.stored {
             let term = stored.leader.unwrap_or_default().term;

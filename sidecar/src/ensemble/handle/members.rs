@@ -239,7 +239,7 @@ impl Ensemble {
     pub(crate) async fn current_member_list(&self) -> MemberList {
         let Ok(Voter { view, links, .. }) = self.voter() else { return self.applied_member_list() };
         if !view.identity.is_removed() && view.contact.borrow().is_held(view.timing) {
-            _ = tokio::time::timeout(view.timing.call_timeout(), self.catch_up()).await;
+            _ = tokio::time::timeout(view.timing.lease(), self.catch_up()).await;
         }
         let mut list = self.member_list();
         let committed = view.raft.metrics().borrow_watched().committed_membership_config.clone();

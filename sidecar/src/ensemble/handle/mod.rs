@@ -20,6 +20,7 @@ use super::{
     health::{
         liveness::{Liveness, Part},
         memory::{MemoryStatus, monitor_memory},
+        slowness::Slowness,
         stall::StallDetector,
         status::{NotReady, Readiness, Status, StatusView},
     },
@@ -77,6 +78,7 @@ pub(super) struct Parts {
     pub(super) readiness: watch::Receiver<Readiness>,
     pub(super) liveness: Arc<Liveness>,
     pub(super) stall: StallDetector,
+    pub(super) slowness: Slowness,
     pub(super) member_feeds: Arc<FeedDirectory>,
     pub(super) snapshot_requests: mpsc::Sender<SnapshotRequest>,
     pub(super) failure: Arc<Failure>,
@@ -246,9 +248,20 @@ impl Ensemble {
         }
     }
 
-    /// Logs while the tree is near its budget. Never resolves.
-    pub(crate) async fn monitor_memory(&self) {
-        monitor_memory(|| self.memory()).await;
+    /// Logs while the tree is near its budget, or while something slows this server down. Never resolves.
+    pub(crate) async fn monitor(&self) {
+        let view = self.voter().ok().map(|voter| &voter.view);
+        let causes = || {
+            let round_trip = view.and_then(|view| view.peers.slow_round_trip());
+            let stuck = view.and_then(|view| view.contact.borrow().stuck);
+            [self.parts.sockets.names.check(), round_trip, stuck.map(|stuck| stuck.to_string())]
+        };
+        tokio::join!(monitor_memory(|| self.memory()), self.parts.slowness.monitor(causes));
+    }
+
+    /// What currently slows this server down.
+    pub(crate) fn slowness(&self) -> Vec<String> {
+        self.parts.slowness.warnings()
     }
 
     /// The current status of this server.

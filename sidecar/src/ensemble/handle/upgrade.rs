@@ -75,10 +75,10 @@ impl Voter {
         }
         let silent = |reason: String| UpgradeError::Silent { member, reason };
         let link = self.links.get(member).ok_or_else(|| silent("no address is known for it yet; retry".into()))?;
-        let mut response = link.handshake(None).await;
+        let mut response = link.poll_handshake(None).await;
         for _ in 1..ATTEMPTS_MAX {
             if response.is_err() {
-                response = link.handshake(None).await;
+                response = link.poll_handshake(None).await;
             }
         }
         let theirs = response.map_err(|error| silent(error.to_string()))?;

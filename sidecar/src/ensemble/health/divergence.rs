@@ -256,9 +256,10 @@ impl DigestExchange {
 
     async fn call(&self, member: MemberId, zxid: Zxid, digest: u64) -> Option<peer::DigestMark> {
         let link = self.links.get(member)?;
-        let disk_id = link.disk_id().await.ok()?;
+        // The next comparison waits for this one, so a silent member must not hold it up for long.
+        let disk_id = tokio::time::timeout(self.timing.lease(), link.disk_id()).await.ok()?.ok()?;
         let mut request = link.request(peer::DigestMark { zxid: zxid.0, digest, known: true }, disk_id);
-        request.set_timeout(self.timing.call_timeout());
+        request.set_timeout(self.timing.contact_lost());
         let answer = link.prompt().compare_digest(request).await;
         Some(answer.map_err(|status| link.failed("state digest", status)).ok()?.into_inner())
     }

@@ -4,12 +4,12 @@
 //!
 //! Task: [`monitor_peers`], with one handshake in flight per peer.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use quorate_proto::peer::Greeting;
 use quorate_tree::MemberId;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -50,6 +50,8 @@ struct Health {
     trouble: Option<String>,
     /// The peer's last report. Older versions send none.
     report: Option<PeerReport>,
+    /// The duration of the fastest recent poll, if even that was slow.
+    slow_round_trip: Option<Duration>,
 }
 
 impl PeerHealth {
@@ -60,7 +62,7 @@ impl PeerHealth {
     /// Returns whether a peer is up, why it is down, and its last report.
     pub(crate) fn of(&self, peer: MemberId) -> (Option<bool>, Option<String>, Option<PeerReport>) {
         match self.peers.lock().get(&peer) {
-            Some(Health { up, trouble, report }) => (Some(*up), trouble.clone(), report.clone()),
+            Some(Health { up, trouble, report, .. }) => (Some(*up), trouble.clone(), report.clone()),
             None => (None, None, None),
         }
     }
@@ -70,10 +72,21 @@ impl PeerHealth {
         self.peers.lock().iter().filter_map(|(peer, health)| Some((health.report.as_ref()?.budget?, *peer))).min()
     }
 
-    fn answered(&self, peer: MemberId, handshake: Greeting) {
+    /// A warning about the slowest peer, if any is slow.
+    pub(crate) fn slow_round_trip(&self) -> Option<String> {
+        let (took, peer) =
+            self.peers.lock().iter().filter_map(|(peer, health)| Some((health.slow_round_trip?, *peer))).max()?;
+        Some(format!(
+            "a round trip to member {peer} takes {} ms; check the network and both members' CPU, or raise \
+             --election-timeout-ms to ten round trips",
+            took.as_millis()
+        ))
+    }
+
+    fn answered(&self, peer: MemberId, handshake: Greeting, slow_round_trip: Option<Duration>) {
         let report = handshake.report.and_then(PeerReport::from_proto);
         let stalled_disk = report.as_ref().and_then(|report| report.stalled_disk.clone());
-        let before = self.peers.lock().insert(peer, Health { up: true, trouble: None, report });
+        let before = self.peers.lock().insert(peer, Health { up: true, trouble: None, report, slow_round_trip });
         // The peer's own log may be on that disk.
         if let Some(dir) = stalled_disk
             && before.and_then(|before| before.report?.stalled_disk).is_none()
@@ -92,7 +105,7 @@ impl PeerHealth {
     fn is_down(&self, peer: MemberId, trouble: &str) {
         let mut peers = self.peers.lock();
         let report = peers.remove(&peer).and_then(|before| before.report);
-        peers.insert(peer, Health { up: false, trouble: Some(trouble.to_owned()), report });
+        peers.insert(peer, Health { up: false, trouble: Some(trouble.to_owned()), report, slow_round_trip: None });
         drop(peers);
         self.metrics.peer_is_up(peer, false);
     }
@@ -149,12 +162,28 @@ async fn watch_peer(link: Arc<PeerLink>, view: &StatusView, feeds: &FeedDirector
     let mut heard = Instant::now();
     let mut unanswered = 0;
     let mut warned = false;
+    let mut round_trips = [Duration::ZERO; 3];
     loop {
-        match link.handshake(None).await {
+        let asked_at = Instant::now();
+        let mut handshake = pin!(link.handshake(None));
+        let overdue_after = view.timing.silence_max();
+        let response = match timeout(overdue_after, &mut handshake).await {
+            Ok(response) => response,
+            // Operators must learn of a silent peer soon, but the handshake may still succeed.
+            Err(_elapsed) => {
+                health.is_down(peer, &link.silent_for(overdue_after).to_string());
+                unanswered += UNANSWERED_MAX;
+                handshake.await
+            }
+        };
+        match response {
             Ok(handshake) => {
+                round_trips.rotate_right(1);
+                round_trips[0] = asked_at.elapsed();
+                let slow = round_trips.into_iter().min().filter(|took| *took >= view.timing.slow_round_trip());
                 feeds.set(peer, &handshake.feed_address, view.identity.known().now().address(peer));
                 feeds.set_free_slot_depth(peer, handshake.free_slot_depth);
-                health.answered(peer, handshake);
+                health.answered(peer, handshake, slow);
                 link.keep_connections_ready();
                 if std::mem::take(&mut warned) {
                     info!(%peer, silent_s = heard.elapsed().as_secs(), "peer is reachable again");

@@ -59,7 +59,8 @@ impl ReadinessWatcher {
             if waiting.map(|(seq, _)| seq) != oldest {
                 waiting = oldest.map(|seq| (seq, Instant::now()));
             }
-            let stuck = waiting.is_some_and(|(_, since)| since.elapsed() >= self.timing.lag_max());
+            let stuck =
+                contact.stuck.is_some() || waiting.is_some_and(|(_, since)| since.elapsed() >= self.timing.lag_max());
             self.publish(connected, caught_up, stuck);
             tokio::select! {
                 biased;

@@ -6,7 +6,7 @@
 //! A replica that stays behind that index for one election timeout is stalled. It rejects new sessions, and its
 //! observers move to another upstream. This happens
 //! if only the leader's connections to this member fail, for example. The readiness check cannot replace this one,
-//! because it tolerates a lag of 16 election timeouts (about 10 s by default), whatever the session timeout.
+//! because it tolerates a lag of about 10 s by default, whatever the session timeout.
 
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};

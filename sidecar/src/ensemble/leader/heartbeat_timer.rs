@@ -19,6 +19,7 @@ use crate::{
         config::Timing,
         leadership::{Contact, Leadership, heartbeat_quorum::HeartbeatQuorum},
         raft::state_machine::Raft,
+        store::election_pause::ElectionPause,
     },
 };
 
@@ -26,6 +27,7 @@ use crate::{
 pub(crate) struct HeartbeatTimer {
     pub(crate) member: MemberId,
     pub(crate) raft: Raft,
+    pub(crate) election_pause: Arc<ElectionPause>,
     pub(crate) followers: Arc<HeartbeatQuorum>,
     pub(crate) contact: watch::Sender<Contact>,
     pub(crate) leadership: watch::Receiver<Leadership>,
@@ -70,14 +72,20 @@ impl HeartbeatTimer {
                 (metrics.membership_config.membership().nodes().count() == 1, count)
             };
             let state = self.followers.leader_state();
-            if let Some(state) = &state {
+            if self.followers.heartbeats_suspended(term) {
+                // A leader that is stepping down must not attract the clients and observers of its followers.
+                let heard = Instant::now().checked_sub(self.timing.contact_lost());
+                self.contact.send_modify(|contact| contact.heard = heard);
+            } else if let Some(state) = &state {
                 Contact::record(&self.contact, state, self.timing);
+                self.election_pause.leader_heard();
                 known_at = Instant::now();
             }
             let silent = state.map_or(known_at.elapsed(), |state| Duration::from_millis(state.silent_ms.into()));
-            let should_suspend = voters > 3 && should_suspend(silent, self.timing);
-            self.followers.suspend_heartbeats(term, should_suspend);
-            if !is_alone && !should_suspend && self.raft.trigger().heartbeat().await.is_err() {
+            if voters > 3 && should_suspend(silent, self.timing) {
+                self.followers.suspend_heartbeats(term, self.timing.heartbeat_every() * 2);
+            }
+            if !is_alone && self.raft.trigger().heartbeat().await.is_err() {
                 return;
             }
             sleep_with_others(self.timing.heartbeat_every()).await;
@@ -106,7 +114,7 @@ impl HeartbeatTimer {
 /// periods. It may still reach a member that the majority needs, and its heartbeats would stop that member from voting.
 /// This cannot happen with three voters, so the caller skips it there.
 fn should_suspend(silent: Duration, timing: Timing) -> bool {
-    let lost_for = silent.saturating_sub(timing.lease());
+    let lost_for = silent.saturating_sub(timing.contact_lost());
     !lost_for.is_zero() && (lost_for.as_nanos() / timing.contact_lost().as_nanos()).is_multiple_of(2)
 }
 
@@ -119,7 +127,7 @@ mod tests {
         let timing = Timing::of(Duration::from_millis(600));
         let still = |silent_ms| should_suspend(Duration::from_millis(silent_ms), timing);
 
-        let suspended: Vec<bool> = [0, 299, 301, 899, 901, 1499, 1501].map(still).into();
+        let suspended: Vec<bool> = [0, 599, 601, 1199, 1201, 1799, 1801].map(still).into();
         assert_eq!(suspended, [false, false, true, true, false, false, true]);
     }
 }

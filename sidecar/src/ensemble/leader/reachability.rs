@@ -1,10 +1,10 @@
-//! Transfers leadership away from a leader that its followers cannot connect to.
+//! Moves leadership away from a leader under which the followers are stuck.
 //!
-//! Such a leader still sends heartbeats on the connections that it opened, so no follower starts an election, yet
-//! followers cannot forward writes or renew sessions. They report this in their heartbeat responses.
+//! Such a leader still sends heartbeats, so no follower starts an election, yet followers cannot forward to it or do
+//! not get its entries. They report this in their heartbeat responses (`health/progress.rs`).
 //!
-//! The leader transfers leadership if fewer than a majority of the voters can serve clients under it. The followers
-//! cannot request its vote, so it keeps its role unless they form a quorum without it.
+//! The leader steps down if fewer than a majority of the voters can serve clients under it. The followers may not get
+//! its vote, so it keeps its role unless they form a quorum without it.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use tracing::warn;
 use super::transfer::LeadershipTransfer;
 use crate::injection::is_injected;
 
-/// Runs until stopped. Idle unless a follower reports that it cannot forward.
+/// Runs until stopped. Idle unless a follower reports that it is stuck.
 pub(crate) async fn transfer_when_unreachable(transfer: LeadershipTransfer, stop: CancellationToken) {
     let mut reports = transfer.followers.cannot_forward();
     while let Some(Ok(())) = stop.run_until_cancelled(reports.changed()).await {
@@ -28,9 +28,9 @@ pub(crate) async fn transfer_when_unreachable(transfer: LeadershipTransfer, stop
         }
         warn!(
             followers = ?blocked.iter().map(|member| member.0).collect::<Vec<_>>(),
-            "transferring leadership because followers cannot connect to this leader; check its peer address, DNS and the network"
+            "transferring leadership because followers cannot connect to this leader or replication to them is stuck; check its peer address, the network and its MTU"
         );
-        if let Some(Err(error)) = stop.run_until_cancelled(transfer.run(None)).await {
+        if let Some(Err(error)) = stop.run_until_cancelled(transfer.step_down(leadership.term)).await {
             warn!(%error, "failed to transfer leadership; retrying");
         }
     }

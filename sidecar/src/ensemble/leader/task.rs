@@ -342,7 +342,7 @@ impl LeaderTask {
         let raft = self.raft.clone();
         let followers = self.followers.clone();
         let leader = self.member;
-        let timeout = self.timing.call_timeout();
+        let timeout = self.timing.give_up();
         let mut applied = once_applied.then(|| self.replica.applied());
         let delay = later.then(|| self.timing.retry());
         let answer = async move {

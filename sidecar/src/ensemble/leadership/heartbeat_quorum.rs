@@ -32,16 +32,16 @@ const MARGIN: u32 = 8;
 #[derive(Debug, Default)]
 pub(crate) struct HeartbeatQuorum {
     answers: watch::Sender<BTreeMap<MemberId, HeartbeatAck>>,
-    /// The latest time such that a quorum has acknowledged heartbeats sent at or after it.
+    /// The latest time such that a quorum has responded at or after it. No lease or confirmation depends on it.
     confirmed_at: Mutex<Option<Moment>>,
     writes_refused: AtomicBool,
     is_far: AtomicBool,
     /// The last term in which this leader started a leadership transfer. The target may take over at any time,
     /// regardless of vote promises, so there is no read lease in that term.
     offered_in: AtomicU64,
-    /// The term in which this leader has suspended its heartbeats so that the others can elect a leader; 0 if none.
-    suspended_in: AtomicU64,
-    /// The followers whose last response reported that they cannot connect to this leader.
+    /// A term, and until when its leader sends no heartbeats so that the others can elect a leader.
+    suspended: Mutex<Option<(u64, Moment)>>,
+    /// The followers whose last response reported that they are stuck under this leader.
     cannot_forward: watch::Sender<BTreeSet<MemberId>>,
 }
 
@@ -49,6 +49,7 @@ pub(crate) struct HeartbeatQuorum {
 struct HeartbeatAck {
     term: u64,
     asked_at: Moment,
+    answered_at: Moment,
     promise: Duration,
     distance: Distance,
 }
@@ -58,7 +59,8 @@ impl HeartbeatQuorum {
     /// for another member for `promise`. Older versions send a zero promise.
     pub(crate) fn answered(&self, member: MemberId, term: u64, asked_at: Moment, promise: Duration) {
         let took = Clock::now().since(asked_at);
-        let answer = HeartbeatAck { term, asked_at, promise, distance: Distance::new(took) };
+        let answer =
+            HeartbeatAck { term, asked_at, answered_at: asked_at + took, promise, distance: Distance::new(took) };
         self.answers.send_modify(|all| {
             let last = all.entry(member).or_insert(answer);
             let mut distance = last.distance;
@@ -78,16 +80,16 @@ impl HeartbeatQuorum {
         });
     }
 
-    /// Subscribes to the followers that cannot connect to this leader.
+    /// Subscribes to the followers that are stuck under this leader.
     pub(crate) fn cannot_forward(&self) -> watch::Receiver<BTreeSet<MemberId>> {
         self.cannot_forward.subscribe()
     }
 
-    /// The followers that responded to a heartbeat which was sent in `term`, at most `within` ago.
+    /// The followers that responded to a heartbeat of `term` at most `within` ago.
     pub(crate) fn responsive(&self, term: u64, within: Duration) -> BTreeSet<MemberId> {
         let answers = self.answers.borrow();
         let now = Clock::now();
-        let recent = answers.iter().filter(|(_, last)| last.term == term && now.since(last.asked_at) <= within);
+        let recent = answers.iter().filter(|(_, last)| last.term == term && now.since(last.answered_at) <= within);
         recent.map(|(member, _)| *member).collect()
     }
 
@@ -126,20 +128,20 @@ impl HeartbeatQuorum {
     /// Recomputes the time of the last quorum confirmation, and whether the quorum is distant.
     pub(crate) fn confirm(&self, term: u64, leader: MemberId, voters: &[BTreeSet<u64>]) {
         let answers = self.answers.borrow();
-        let asked_at = |member| answers.get(&member).filter(|last| last.term == term).map(|last| last.asked_at);
-        let asked_at = majority(leader, voters, asked_at);
-        *self.confirmed_at.lock() = asked_at.map(|asked_at| asked_at.unwrap_or_else(Clock::now));
+        let answered_at = |member| answers.get(&member).filter(|last| last.term == term).map(|last| last.answered_at);
+        *self.confirmed_at.lock() = majority(leader, voters, answered_at).map(|at| at.unwrap_or_else(Clock::now));
         let distance = majority(leader, voters, |member| answers.get(&member).map(|last| Reverse(last.distance)));
         self.is_far.store(distance.flatten().is_some_and(|Reverse(distance)| distance.is_far()), Ordering::Relaxed);
     }
 
-    /// Suspends or resumes all heartbeats of `term`, including those that keepalives and reads request.
-    pub(crate) fn suspend_heartbeats(&self, term: u64, still: bool) {
-        self.suspended_in.store(if still { term } else { 0 }, Ordering::Relaxed);
+    /// Suspends all heartbeats of `term`, including those that keepalives and reads request.
+    pub(crate) fn suspend_heartbeats(&self, term: u64, duration: Duration) {
+        let mut suspended = self.suspended.lock();
+        *suspended = suspended.max(Some((term, Clock::now() + duration)));
     }
 
     pub(crate) fn heartbeats_suspended(&self, term: u64) -> bool {
-        self.suspended_in.load(Ordering::Relaxed) == term
+        self.suspended.lock().is_some_and(|(of, until)| of == term && Clock::now() < until)
     }
 
     /// Whether the round trip to the nearest quorum is long enough that requests should be pipelined.
@@ -161,6 +163,7 @@ impl HeartbeatQuorum {
         Some(peer::LeaderState {
             silent_ms: u32::try_from(silent.as_millis()).unwrap_or(u32::MAX),
             writes_refused: self.refuses_writes(),
+            awaits_entries: false,
         })
     }
 }

@@ -31,8 +31,21 @@ pub(crate) struct Contact {
     pub(crate) writes_refused: bool,
     /// Whether the leader's next heartbeat is overdue.
     pub(crate) is_overdue: bool,
-    /// A term, and since when every attempt to open a forwarding stream to its leader has failed.
+    /// A term, and since when this member has had no working forwarding stream to its leader.
     pub(crate) unreachable_since: Option<(u64, Instant)>,
+    /// Why this member cannot serve clients although the leader's heartbeats arrive.
+    pub(crate) stuck: Option<Stuck>,
+}
+
+/// The direction in which a follower and its leader make no progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Stuck {
+    #[error(
+        "forwarding to the leader is stuck although its heartbeats arrive; check the network path to its peer port"
+    )]
+    Forwarding,
+    #[error("replication from the leader is stuck although its heartbeats arrive; check the network path and its MTU")]
+    Replication,
 }
 
 impl Contact {
@@ -44,12 +57,8 @@ impl Contact {
             known.heard = known.heard.max(heard);
             known.writes_refused = leader.writes_refused;
             known.is_overdue = false;
+            known.stuck = None;
         });
-    }
-
-    /// Whether this member has been unable to connect to the leader of `term` for two election timeouts.
-    pub(crate) fn cannot_forward(self, term: u64, timing: Timing) -> bool {
-        self.unreachable_since.is_some_and(|(of, since)| of == term && since.elapsed() >= timing.contact_lost() * 2)
     }
 
     /// The time at which the leader counts as lost unless it is heard again; `None` if no leader was heard yet.

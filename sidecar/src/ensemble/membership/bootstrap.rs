@@ -128,8 +128,7 @@ impl Bootstrap {
                     tokio::time::sleep(WRITE_RETRY_DELAY).await;
                 }
                 // Poll less often while waiting to be added, which may take days.
-                let pause =
-                    if self.identity.may_bootstrap() { self.timing.retry() } else { self.timing.call_timeout() };
+                let pause = if self.identity.may_bootstrap() { self.timing.retry() } else { self.timing.lease() };
                 tokio::time::sleep(pause).await;
             }
         };
@@ -160,7 +159,7 @@ impl Bootstrap {
     async fn poll_members(&self, known: &mut Evidence, began: Instant) -> Others {
         let leader = self.leadership.borrow().leader;
         let links = self.links.all();
-        let answers = join_all(links.values().map(|link| link.handshake(leader))).await;
+        let answers = join_all(links.values().map(|link| link.poll_handshake(leader))).await;
         let mut present = vec![self.identity.member()];
         let mut silent = Vec::new();
         for ((member, link), answer) in links.iter().zip(answers) {

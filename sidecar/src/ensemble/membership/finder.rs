@@ -6,7 +6,6 @@ use std::{sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use quorate_proto::peer::Greeting;
 use tokio::{
-    net::lookup_host,
     sync::watch,
     time::{sleep, timeout},
 };
@@ -60,7 +59,7 @@ impl MemberFinder {
                 continue;
             }
             if !self.contact.borrow().is_held(self.timing) {
-                let found = ask_at(addresses, &self.identity, &self.sockets, self.timing).await;
+                let found = ask_at(addresses, &self.identity, &self.sockets, self.timing.give_up()).await;
                 for answer in found.iter().flatten().filter(|answer| answer.joined) {
                     // Only the member list matters here. The peer's link later decides whether to accept it.
                     _ = self.identity.hear(answer);
@@ -98,18 +97,18 @@ pub(super) async fn ask_at(
     addresses: impl IntoIterator<Item = &String>,
     identity: &MemberIdentity,
     sockets: &PeerSockets,
-    timing: Timing,
+    within: Duration,
 ) -> Vec<Result<Greeting, String>> {
     let mut asked = Vec::new();
     for address in addresses {
         asked.push(async move {
-            let Ok(Ok(resolved)) = timeout(RESOLVE_TIMEOUT, lookup_host(address.clone())).await else {
+            let Ok(Ok(resolved)) = timeout(RESOLVE_TIMEOUT, sockets.names.get(address).resolve()).await else {
                 return vec![Err(format!("{address}: failed to resolve the host name"))];
             };
             let handshake = |at| {
-                link::handshake_with_any(sockets.connector_to_any(address, at), identity.handshake(None, 0), timing)
+                link::handshake_with_any(sockets.connector_to_any(address, at), identity.handshake(None, 0), within)
             };
-            let answers = join_all(resolved.take(ADDRESSES_PER_NAME_MAX).map(handshake)).await.into_iter();
+            let answers = join_all(resolved.into_iter().take(ADDRESSES_PER_NAME_MAX).map(handshake)).await.into_iter();
             answers
                 .map(|answer| answer.map_err(|status| format!("{address}: {}", truncate(status.message()))))
                 .collect()

@@ -31,7 +31,7 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The number of attempts to reach another member before startup continues without a response.
-const STARTUP_ATTEMPTS_MAX: usize = 3;
+const STARTUP_ATTEMPTS_MAX: u32 = 3;
 
 /// Fails if this disk belongs to another ensemble than the configured members. If it came from a single-member
 /// ensemble, it would otherwise serve its own data to their clients.
@@ -48,8 +48,8 @@ pub(crate) async fn refuse_foreign(
     let others = config.peers.iter().filter(|(member, _)| **member != config.member);
     let others: Vec<&String> = others.map(|(_, address)| address).collect();
     let mut answers = Vec::new();
-    for _ in 0..STARTUP_ATTEMPTS_MAX {
-        answers = ask_at(others.clone(), identity, sockets, config.timing()).await;
+    for attempt in 1..=STARTUP_ATTEMPTS_MAX {
+        answers = ask_at(others.clone(), identity, sockets, config.timing().lease() * attempt).await;
         if answers.iter().any(Result::is_ok) {
             break;
         }
@@ -140,7 +140,7 @@ async fn serving(config: &EnsembleConfig, identity: &MemberIdentity, sockets: &P
     let me = u32::from(config.member.0);
     let addresses: BTreeSet<&String> =
         known.members.values().chain(config.peers.values()).chain(&config.join).collect();
-    let answers = ask_at(addresses, identity, sockets, config.timing()).await;
+    let answers = ask_at(addresses, identity, sockets, config.timing().give_up()).await;
     let answers: BTreeMap<u32, Greeting> =
         answers.into_iter().flatten().map(|answer| (answer.member_id, answer)).collect();
     let serves = |answer: &&Greeting| {

@@ -274,7 +274,7 @@ impl MembershipReconciler {
             let known = link.known().filter(|handshake| handshake.joined);
             let handshake = match known {
                 Some(handshake) => handshake,
-                None => link.handshake(leader).await.ok()?,
+                None => link.poll_handshake(leader).await.ok()?,
             };
             Some((*member, handshake.disk_id))
         });

@@ -64,7 +64,7 @@ impl Removal {
         let mut known = self.identity.known().subscribe();
         while known.wait_for(|known| self.identity.joined() && !known.members.contains_key(&me)).await.is_ok() {
             // Poll all peers, because any of them may be the leader by now. The identity processes the responses.
-            join_all(self.links.all().values().map(|link| link.handshake(None))).await;
+            join_all(self.links.all().values().map(|link| link.poll_handshake(None))).await;
             tokio::time::sleep(self.timing.reconcile_every()).await;
         }
     }

@@ -4,6 +4,7 @@ use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream::BoxStream};
+use quorate_common::Backoff;
 use quorate_proto::peer::{self, follow_frame::Content};
 use quorate_tree::Tree;
 use tokio::{
@@ -72,6 +73,8 @@ pub(super) struct Follower {
     no_snapshot_before: Instant,
     /// The time since which the upstream has been ahead without sending anything.
     starved_since: Option<Instant>,
+    /// The number of streams that have starved since this replica last caught up.
+    starvations: u32,
     /// The number of consecutive snapshot fetches, and the time of the last one.
     fetches: (u32, Instant),
 }
@@ -108,6 +111,7 @@ impl Follower {
             log_bytes_min,
             writing: None,
             starved_since: None,
+            starvations: 0,
             no_snapshot_before: now,
             fetches: (0, now),
         }
@@ -116,6 +120,7 @@ impl Follower {
     /// Runs until stopped, or until a fatal error.
     pub(super) async fn run(mut self, mut inbox: Inbox) -> Result<(), EnsembleError> {
         let mut member_feeds = self.parts.member_feeds.subscribe();
+        let mut link = self.view.link();
         let mut stream = None;
         loop {
             let is_writing = self.writing.is_some();
@@ -126,7 +131,7 @@ impl Follower {
                 Some(asked) = inbox.liveness_probes.recv() => {
                     // The liveness probe may have been cancelled.
                     _ = asked.send(());
-                    self.check_starvation(stream.as_ref())
+                    Ok(())
                 }
                 Some(written) = written(&mut self.writing) => {
                     self.end_snapshot(written).await;
@@ -146,6 +151,7 @@ impl Follower {
                     Ok(())
                 }
                 Some((stream, content)) = next(&mut stream) => self.take(content, stream).await,
+                Ok(()) = link.changed() => self.check_starvation(stream.as_ref()),
             };
             let Err(end) = taken else { continue };
             stream = None;
@@ -168,12 +174,21 @@ impl Follower {
 
     /// Fails a stream that delivers nothing although the upstream is ahead, as happens behind a hung proxy.
     fn check_starvation(&mut self, stream: Option<&LogStream>) -> Result<(), End> {
+        let is_behind = self.view.upstream_state().applied_index >= self.local.next_index();
         // Before the first entries, the stream may be queued for a snapshot.
-        let is_starved = stream.is_some_and(|stream| *stream.in_step.borrow())
-            && self.view.upstream_state().applied_index >= self.local.next_index();
+        let is_starved = stream.is_some_and(|stream| *stream.in_step.borrow()) && is_behind;
+        if !is_behind {
+            self.starvations = 0;
+        }
         self.starved_since = is_starved.then(|| self.starved_since.unwrap_or_else(Instant::now));
+        // A slow link may need longer for one large frame.
+        let timeouts = Backoff::new(self.parts.timing.stuck_after(), self.parts.timing.lag_max() * 4);
         match self.starved_since {
-            Some(since) if since.elapsed() > self.parts.timing.lag_max() => {
+            Some(since) if since.elapsed() > timeouts.delay(self.starvations) => {
+                self.starvations += 1;
+                warn!(
+                    "replication from the upstream is stuck although its heartbeats arrive; reconnecting (if this repeats, check the network path)"
+                );
                 Err(broken("the upstream sends no log entries"))
             }
             Some(_) | None => Ok(()),

@@ -13,5 +13,6 @@ mod follower;
 mod health;
 mod replica;
 mod search;
+mod selection;
 mod start;
 mod uplink;

@@ -1,19 +1,25 @@
 //! Finds an upstream: the first sidecar that responds and has a free slot. A full sidecar redirects to its relays.
 //!
-//! The leader is chosen only if no other sidecar has a slot. The members' feed addresses are tried only if the `--join`
-//! addresses lead to no slot. A sidecar of another ensemble is accepted only if that ensemble is a successor.
+//! The leader, or the upstream that has just failed, is chosen only if no other sidecar offers a slot soon. The members'
+//! feed addresses are tried only if the `--join` addresses lead to no slot. Searches can overlap, and skip the addresses
+//! for which an earlier one is waiting, so a silent address delays no other. A sidecar of another ensemble is accepted only if that ensemble is a successor.
 
-use std::{collections::BTreeSet, io, net::SocketAddr, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    sync::{Arc, Weak},
+};
 
 use futures_util::{
     FutureExt, StreamExt,
     future::BoxFuture,
     stream::{BoxStream, FuturesUnordered},
 };
+use parking_lot::Mutex;
 use prost::Message;
 use quorate_proto::peer::{self, StreamKind};
 use rand::seq::IteratorRandom;
-use tokio::{net::lookup_host, sync::mpsc, time::timeout};
+use tokio::{sync::mpsc, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
@@ -46,6 +52,10 @@ pub(super) struct Search {
     pub(super) me: peer::Observer,
     /// Set when moving up: the greatest acceptable depth of this observer. The leader is not acceptable then.
     pub(super) depth_max: Option<usize>,
+    /// The upstream that is being replaced.
+    pub(super) previous: Option<SocketAddr>,
+    /// The addresses with a request in flight, which holds the strong reference.
+    pub(super) in_flight: Arc<Mutex<BTreeMap<SocketAddr, Weak<()>>>>,
 }
 
 /// A configured feed address, and one of the socket addresses that it resolves to.
@@ -60,8 +70,6 @@ pub(super) struct Candidate {
     pub(super) target: Target,
     pub(super) offer: peer::Offer,
     pub(super) state: peer::FeedState,
-    /// Whether the offered slot has been taken.
-    pub(super) has_slot: bool,
     pub(super) up: mpsc::Sender<peer::UpFrame>,
     pub(super) down: BoxStream<'static, Result<peer::DownFrame, Status>>,
 }
@@ -72,19 +80,6 @@ enum Finding {
 }
 
 type Lookup<'a> = BoxFuture<'a, Result<Finding, String>>;
-
-impl Candidate {
-    /// Takes the offered slot, unless that has been done.
-    pub(super) async fn take_slot(&mut self) -> io::Result<()> {
-        if !self.has_slot {
-            self.up.send(peer::UpFrame::default()).await.map_err(io::Error::other)?;
-            let state = self.down.next().await.and_then(|frame| frame.ok()?.state);
-            self.state = state.ok_or_else(|| io::Error::other("another observer took the last free slot"))?;
-            self.has_slot = true;
-        }
-        Ok(())
-    }
-}
 
 impl Search {
     /// Returns a sidecar that offers a slot, or why each one was unsuitable. Cancel safe.
@@ -108,13 +103,21 @@ impl Search {
     ) -> Option<Candidate> {
         let mut open: FuturesUnordered<_> = names.into_iter().map(|name| self.resolve(name)).collect();
         let mut relays = BTreeSet::new();
-        let mut leader = None;
-        while let Some(finding) = open.next().await {
+        let mut fallback: Option<Candidate> = None;
+        loop {
+            let finding = match timeout(self.parts.timing.redial_after(), open.next()).await {
+                Ok(Some(finding)) => finding,
+                Err(_elapsed) if fallback.is_none() => continue,
+                Ok(None) | Err(_) => return fallback,
+            };
             let mut candidate = match finding {
                 Ok(Finding::Candidate(candidate)) => *candidate,
                 Ok(Finding::Addresses(targets)) => {
                     open.extend(
-                        targets.into_iter().filter(|target| asked.insert(target.at)).map(|target| self.ask(target)),
+                        targets
+                            .into_iter()
+                            .filter(|target| asked.insert(target.at))
+                            .filter_map(|target| self.ask(target)),
                     );
                     continue;
                 }
@@ -142,45 +145,47 @@ impl Search {
             }
             if !candidate.offer.refusal.is_empty() {
                 reasons.insert(format!("{}: {}", candidate.target.name, truncate(&candidate.offer.refusal)));
+            } else if Some(candidate.target.at) == self.previous {
+                fallback = fallback.or(Some(candidate));
             } else if candidate.state.leads {
-                leader = Some(candidate).filter(|_| self.depth_max.is_none());
+                fallback = Some(candidate).filter(|_| self.depth_max.is_none());
             } else {
                 return Some(candidate);
             }
         }
-        leader
     }
 
     fn resolve(&self, name: String) -> Lookup<'_> {
         async move {
-            let found = timeout(self.parts.timing.lag_max(), lookup_host(name.clone())).await;
-            let found = found
-                .unwrap_or_else(|late| Err(late.into()))
-                .map_err(|error| format!("failed to resolve {name}: {error}"))?;
-            let targets = found.map(|at| Target { name: name.clone(), at });
+            let found = timeout(self.parts.timing.give_up(), self.parts.sockets.names.get(&name).resolve()).await;
+            let found = found.map_err(|_elapsed| format!("failed to resolve {name}: the DNS lookup timed out"))?;
+            let targets =
+                found.map_err(|error| error.to_string())?.into_iter().map(|at| Target { name: name.clone(), at });
             Ok(Finding::Addresses(targets.choose_multiple(&mut rand::rng(), ADDRESSES_MAX)))
         }
         .boxed()
     }
 
-    fn ask(&self, target: Target) -> Lookup<'_> {
-        async move {
+    /// Requests an offer, unless another search is waiting for one from this address.
+    fn ask(&self, target: Target) -> Option<Lookup<'_>> {
+        let mut in_flight = self.in_flight.lock();
+        in_flight.retain(|_, request| request.strong_count() > 0);
+        if in_flight.contains_key(&target.at) {
+            return None;
+        }
+        let request = Arc::new(());
+        in_flight.insert(target.at, Arc::downgrade(&request));
+        let lookup = async move {
+            let _request = request;
             let asking = async {
                 let (up, mut down) = self.open::<_, peer::DownFrame>(&target, StreamKind::Uplink).await?;
                 let first = down.next().await.transpose()?.unwrap_or_default();
                 let (offer, state) = first.offer.zip(first.state).ok_or_else(|| {
                     Status::unavailable("the upstream closed the connection without responding; check its log")
                 })?;
-                Ok(Finding::Candidate(Box::new(Candidate {
-                    target: target.clone(),
-                    offer,
-                    state,
-                    has_slot: false,
-                    up,
-                    down,
-                })))
+                Ok(Finding::Candidate(Box::new(Candidate { target: target.clone(), offer, state, up, down })))
             };
-            let within = self.parts.timing.upstream_lost();
+            let within = self.parts.timing.give_up();
             let answer = timeout(within, asking).await;
             let answer = answer.unwrap_or_else(|_late| {
                 Err(Status::deadline_exceeded(format!(
@@ -188,8 +193,8 @@ impl Search {
                 )))
             });
             answer.map_err(|status| format!("{}: {}", target.name, truncate(status.message())))
-        }
-        .boxed()
+        };
+        Some(lookup.boxed())
     }
 
     /// Opens a stream to `target`. Outgoing messages are sent only while the responses are being polled.

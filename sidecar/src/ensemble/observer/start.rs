@@ -22,7 +22,7 @@ use crate::{
         health::status::{NotReady, Readiness},
         identity::lineage::Lineage,
         peers::{faults::Faults, socket::PeerSockets},
-        pending::{barriers::PendingBarriers, keepalives::PendingKeepalives, proposal_stream::ProposalStream},
+        pending::{barriers::PendingBarriers, proposal_stream::ProposalStream},
         store::applied_log::AppliedLog,
         topology::upstream::UpstreamView,
     },
@@ -63,7 +63,7 @@ impl Ensemble {
             replica,
             proposals,
             relayed: Arc::default(),
-            keepalives: Arc::new(PendingKeepalives::pipelined()),
+            keepalives: Arc::default(),
             barriers: Arc::new(PendingBarriers::pipelined()),
             source: Arc::new(AppliedLog::new(local.cache.log.clone(), local.cache.snapshots.clone())),
             slots: Default::default(),
@@ -72,6 +72,7 @@ impl Ensemble {
             readiness: readiness.subscribe(),
             liveness: Arc::default(),
             stall: Default::default(),
+            slowness: Default::default(),
             member_feeds: Arc::default(),
             snapshot_requests: snapshots.0,
             failure: Arc::default(),
@@ -107,7 +108,15 @@ impl Ensemble {
             only_free_slot: false,
             memory_limit_bytes: parts.replica.budget().limit(),
         };
-        let search = Search { parts: parts.clone(), view: view.clone(), join: config.join, me, depth_max: None };
+        let search = Search {
+            parts: parts.clone(),
+            view: view.clone(),
+            join: config.join,
+            me,
+            depth_max: None,
+            previous: None,
+            in_flight: Arc::default(),
+        };
         parts.spawn(
             "uplink",
             Uplink { parts: parts.clone(), view: view.clone(), search, follower: streams.0, metrics }.run(),

@@ -1,22 +1,18 @@
 //! The uplink, which carries an observer's proposals, keepalives and read barriers to its upstream. If the upstream is
 //! lost, the observer finds another one and resends all pending requests. Its clients stay connected meanwhile.
 
-use std::{convert::Infallible, io, pin::pin, sync::Arc, time::Duration};
+use std::{convert::Infallible, io, pin::pin, sync::Arc};
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
-use quorate_common::Backoff;
-use quorate_proto::peer::{self, StreamKind};
+use quorate_proto::peer;
 use quorate_tree::StreamPosition;
 use tokio::{
-    sync::{mpsc, watch},
-    time::{Instant, sleep, sleep_until, timeout},
+    sync::mpsc,
+    time::{Instant, sleep, sleep_until},
 };
-use tracing::{info, warn};
+use tracing::info;
 
-use super::{
-    follower::LogStream,
-    search::{Candidate, Search},
-};
+use super::{follower::LogStream, search::Search, selection::Upstream};
 use crate::{
     ensemble::{
         codec::command::decode_head,
@@ -26,19 +22,12 @@ use crate::{
             proposal_stream::NOT_ENROLLED,
             relayed::{WINDOW_BYTES, Window},
         },
-        topology::upstream::{Link, UpstreamView},
+        topology::upstream::UpstreamView,
     },
     opaque_arc::OpaqueArc,
-    telemetry::{LogThrottle, metrics::EnsembleMetrics},
+    telemetry::metrics::EnsembleMetrics,
 };
 
-/// The longest pause between searches for a better upstream.
-const IMPROVE_PAUSE_MAX: Duration = Duration::from_secs(10);
-
-/// A free slot may be unreachable from this host. The pause between attempts then grows by up to this factor.
-const MOVE_UP_BACKOFF_MAX: u32 = 128;
-/// The longest pause between two such attempts.
-const MOVE_UP_PAUSE_MAX: Duration = Duration::from_secs(5 * 60);
 /// Requests for the list of observers that are served concurrently. Further ones are ignored.
 const LISTINGS_MAX: usize = 16;
 
@@ -74,130 +63,33 @@ impl Uplink {
     }
 
     async fn stay_connected(&self) {
-        let mut upstream = self.find().await;
+        let mut upstream = self.search.find_better().await;
         loop {
-            let at = upstream.target.at;
-            let began = Instant::now();
+            let at = upstream.uplink.target.at;
+            let search = Search { previous: Some(at), ..self.search.clone() };
+            let serve = async {
+                let Err(reason) = self.exchange(upstream).await;
+                info!(upstream = %at, %reason, "lost connection to upstream");
+                self.view.lost(format!("{at}: {reason}"));
+                std::future::pending().await
+            };
             upstream = tokio::select! {
                 biased;
-                Err(reason) = self.exchange(upstream) => {
-                    info!(upstream = %at, %reason, "lost connection to upstream");
-                    self.view.lost(format!("{at}: {reason}"));
-                    sleep_until(began + jittered(self.parts.timing.retry())).await;
-                    self.find().await
-                }
-                better = self.find_better() => better,
-                closer = self.move_up() => closer,
+                never = serve => never,
+                better = search.find_better() => better,
+                closer = self.search.move_up() => closer,
             };
         }
-    }
-
-    async fn find(&self) -> Candidate {
-        let timing = self.parts.timing;
-        let mut backoff = Backoff::new(timing.retry(), timing.upstream_lost());
-        let began = Instant::now();
-        let log = LogThrottle::default();
-        loop {
-            let reasons = match self.search.run().await {
-                Ok(found) => return found,
-                Err(reasons) => reasons,
-            };
-            if began.elapsed() >= timing.lag_checked_every() && log.is_due() {
-                warn!(
-                    reasons,
-                    "no upstream is available for this observer; retrying (if this repeats, check that --join lists \
-                     the --feed-addr of running members or relays)"
-                );
-            }
-            self.view.lost(reasons);
-            sleep(jittered(backoff.next_delay())).await;
-        }
-    }
-
-    /// Searches for a better upstream while the current one does not serve, or is the leader. The connection stays open
-    /// meanwhile: if the quorum is lost, there is no better one, and thousands of observers need not reconnect together.
-    async fn find_better(&self) -> Candidate {
-        let mut backoff = Backoff::new(self.parts.timing.lease(), IMPROVE_PAUSE_MAX);
-        let mut link = self.view.link();
-        let mut served = true;
-        loop {
-            // This cannot fail, because the view owns the sender.
-            _ = link.wait_for(|link| link.upstream.is_some() && (!link.serves() || link.state.leads)).await;
-            _ = timeout(jittered(backoff.next_delay()), link.wait_for(|link| link.serves() != served)).await;
-            let (serves, leads) = {
-                let link = link.borrow();
-                (link.serves(), link.state.leads)
-            };
-            if std::mem::replace(&mut served, serves) != serves || serves && !leads {
-                backoff.reset();
-                continue;
-            }
-            if let Ok(found) = self.search.run().await
-                && link.borrow().is_worse_than(&found.state)
-            {
-                return found;
-            }
-        }
-    }
-
-    /// Takes a free slot that is one hop closer to the members, when the upstream reports that there is one.
-    ///
-    /// Each move reduces the depth and displaces no other observer, so the tree cannot oscillate. The freed slot is
-    /// reported to the next level. The current connection stays until the new slot is taken, so losing a race is safe.
-    async fn move_up(&self) -> Candidate {
-        let can_move = |link: &Link| {
-            let free = link.state.free_slot_depth as usize;
-            link.serves() && free > 0 && free + 1 == link.state.path.len()
-        };
-        let mut link = self.view.link();
-        let window = self.parts.timing.lag_checked_every();
-        let mut backoff = Backoff::new(window, window * MOVE_UP_BACKOFF_MAX);
-        loop {
-            if !can_move(&link.borrow()) {
-                backoff.reset();
-                // This cannot fail, because the view owns the sender.
-                _ = link.wait_for(can_move).await;
-            }
-            // The more observers compete for the slot, the further their attempts are spread.
-            let pause = backoff.next_delay() * (1 + link.borrow().state.downstream / 2);
-            sleep(pause.min(MOVE_UP_PAUSE_MAX).mul_f64(rand::random_range(0.1..1.0))).await;
-            let Some(path) = Some(link.borrow()).filter(|link| can_move(link)).map(|link| link.state.path.clone())
-            else {
-                continue;
-            };
-            let mut search = Search { depth_max: Some(path.len() - 1), ..self.search.clone() };
-            search.me.only_free_slot = true;
-            if let Ok(mut found) = search.run().await
-// The current upstream may itself have moved up.
-&& found.state.path.last() != path.last()
-&& let Ok(Ok(())) = timeout(self.parts.timing.upstream_lost(), found.take_slot()).await
-            {
-                return found;
-            }
-        }
-    }
-
-    /// Takes the offered slot, opens the replication stream, and passes it to the follower task.
-    async fn connect(&self, upstream: &mut Candidate) -> io::Result<watch::Receiver<bool>> {
-        self.view.follow((&upstream.offer).into()).map_err(io::Error::other)?;
-        let taking = async {
-            upstream.take_slot().await?;
-            let opened = self.search.open(&upstream.target, StreamKind::Follow).await;
-            opened.map_err(|status| io::Error::other(status.message()))
-        };
-        let (request, frames) = timeout(self.parts.timing.upstream_lost(), taking).await??;
-        let (in_step, is_in_step) = watch::channel(false);
-        let stream = LogStream { ensemble_id: upstream.offer.ensemble_id, request, frames, in_step };
-        self.follower.send(stream).await.map_err(|_ended| io::Error::other("this observer is shutting down"))?;
-        info!(upstream = %upstream.target.at, hops = upstream.state.path.len(), "connected to upstream");
-        self.metrics.upstream_changes.increment();
-        self.view.connected(upstream.target.at, upstream.state.clone());
-        Ok(is_in_step)
     }
 
     /// Exchanges requests with one upstream until the connection fails. Cancel safe: pending requests stay queued.
-    async fn exchange(&self, mut upstream: Candidate) -> io::Result<Infallible> {
-        let mut in_step = self.connect(&mut upstream).await?;
+    async fn exchange(&self, Upstream { uplink: mut upstream, log }: Upstream) -> io::Result<Infallible> {
+        self.view.follow((&upstream.offer).into()).map_err(io::Error::other)?;
+        self.view.connected(upstream.target.at, upstream.state.clone());
+        let mut in_step = log.in_step.subscribe();
+        self.follower.send(log).await.map_err(|_ended| io::Error::other("this observer is shutting down"))?;
+        info!(upstream = %upstream.target.at, hops = upstream.state.path.len(), "connected to upstream");
+        self.metrics.upstream_changes.increment();
         let Parts { proposals, relayed, keepalives, barriers, replica, timing, .. } = &*self.parts;
         proposals.rewind();
         relayed.rewind();
@@ -213,7 +105,8 @@ impl Uplink {
         let mut listings = FuturesUnordered::new();
         let mut reports = None;
         let mut applied = replica.applied();
-        let mut silence = pin!(sleep(timing.upstream_lost()));
+        let mut heard_at = Instant::now();
+        let mut silence = pin!(sleep(timing.upstream_overdue()));
         loop {
             // Wait until the logs match: stream numbers and log indexes are meaningless in another history.
             let may_send = *in_step.borrow_and_update();
@@ -231,9 +124,16 @@ impl Uplink {
                         listings.push(self.list(request));
                     }
                     self.take(frame, &mut sent)?;
-                    silence.as_mut().reset(Instant::now() + timing.upstream_lost());
+                    heard_at = Instant::now();
+                    silence.as_mut().reset(heard_at + timing.upstream_overdue());
                 }
-                () = &mut silence => return Err(io::Error::other("upstream heartbeat timed out")),
+                () = &mut silence => {
+                    if heard_at.elapsed() >= timing.give_up() {
+                        return Err(io::Error::other("upstream heartbeat timed out"));
+                    }
+                    self.view.set_overdue();
+                    silence.as_mut().reset(heard_at + timing.give_up());
+                }
                 changed = in_step.changed() => changed.map_err(|_ended| io::Error::other("replication stream closed"))?,
                 Some(listed) = listings.next(), if reports.is_none() => reports = Some(listed),
                 Ok(room) = upstream.up.reserve(), if work || sent.heartbeats >= 2 || reports.is_some() => {
@@ -299,6 +199,12 @@ impl Uplink {
             }
         }
         parts.member_feeds.adopt(&frame.member_feeds);
+        if !frame.member_feeds.is_empty() {
+            // Resolve the names now, because DNS may fail together with the upstream.
+            for address in parts.member_feeds.current().values() {
+                parts.sockets.names.get(address).refresh();
+            }
+        }
         if let Some(number) = frame.enrolled
             && std::mem::take(&mut sent.is_enrolling)
         {
@@ -319,9 +225,4 @@ impl Uplink {
         self.view.update(state);
         Ok(())
     }
-}
-
-/// Randomizes a pause, so that observers do not all reconnect at the same moment.
-fn jittered(pause: Duration) -> Duration {
-    pause.mul_f64(rand::random_range(0.5..1.0))
 }

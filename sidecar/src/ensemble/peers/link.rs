@@ -4,13 +4,14 @@
 //! snapshots. Each is opened on first use, and reopened if it breaks or reaches another member. Replication, heartbeats
 //! and forwarding each use a dedicated connection ([`stream`]).
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
-use futures_util::Stream;
+use futures_util::{Stream, future::select_ok};
 use parking_lot::Mutex;
 use prost::Message;
 use quorate_proto::peer::{Greeting, StreamKind, StreamOpening, peer_client::PeerClient};
 use quorate_tree::MemberId;
+use tokio::time::timeout;
 use tonic::{
     Code, Status,
     transport::{Channel, Endpoint},
@@ -51,6 +52,8 @@ pub(crate) struct PeerLink {
     early: EarlyConnections,
     calls: Mutex<Calls>,
     handshake: Mutex<Option<Greeting>>,
+    /// Held by the request that fetches a missing handshake, so that the others share its result.
+    fetching: tokio::sync::Mutex<()>,
     proof: CallerProof,
 }
 
@@ -90,19 +93,18 @@ pub(crate) enum LinkError {
 pub(crate) async fn handshake_with_any(
     connector: PeerConnector,
     handshake: Greeting,
-    timing: Timing,
+    within: Duration,
 ) -> Result<Greeting, Status> {
     let channel = Endpoint::from_static("http://member").connect_with_connector_lazy(connector);
     let mut client = PeerClient::new(channel).max_decoding_message_size(HANDSHAKE_BYTES_MAX);
-    let asked = tokio::time::timeout(timing.call_timeout(), client.greet(handshake)).await;
-    Ok(asked.unwrap_or_else(|_elapsed| Err(timed_out("peer handshake", timing)))?.into_inner())
+    let asked = timeout(within, client.greet(handshake)).await;
+    Ok(asked.unwrap_or_else(|_elapsed| Err(timed_out("peer handshake", within)))?.into_inner())
 }
 
-fn timed_out(operation: &str, timing: Timing) -> Status {
+fn timed_out(operation: &str, after: Duration) -> Status {
     Status::deadline_exceeded(format!(
-        "{operation} timed out after {:?}; the member may be down or unreachable, and if its address is a host \
-         name, a stale DNS record is a likely cause",
-        timing.call_timeout()
+        "{operation} timed out after {after:?}; the member may be down or unreachable, and if its address is a host \
+         name, a stale DNS record is a likely cause"
     ))
 }
 
@@ -133,7 +135,7 @@ impl PeerLink {
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .http2_keep_alive_interval(timing.ping())
-            .keep_alive_timeout(timing.ping_timeout());
+            .keep_alive_timeout(timing.give_up());
         let connector = sockets.connector(peer, addresses);
         let calls = Mutex::new(Calls::new(&endpoint, &connector));
         let handshake = Mutex::default();
@@ -148,6 +150,7 @@ impl PeerLink {
             early: EarlyConnections::default(),
             calls,
             handshake,
+            fetching: Default::default(),
             proof,
         }
     }
@@ -233,16 +236,46 @@ impl PeerLink {
         Ok(theirs)
     }
 
-    async fn ask(&self, mut client: PeerClient<Channel>, leader: Option<MemberId>) -> Result<Greeting, Status> {
+    /// Like [`Self::handshake`], for a task that polls and must not wait long for a silent peer. A slow connection
+    /// attempt continues, and serves a later call.
+    pub(crate) async fn poll_handshake(&self, leader: Option<MemberId>) -> Result<Greeting, LinkError> {
+        let within = self.timing.lease();
+        timeout(within, self.handshake(leader)).await.unwrap_or_else(|_elapsed| Err(self.silent_for(within)))
+    }
+
+    /// The error for a handshake that has had no response for this long.
+    pub(crate) fn silent_for(&self, waited: Duration) -> LinkError {
+        let status = timed_out("peer handshake", waited);
+        LinkError::Unreachable { peer: self.peer, address: self.connector.address(), status }
+    }
+
+    /// Sends a handshake. If the response is late, also sends it on a new connection, and keeps the one that responds.
+    async fn greet(&self, client: PeerClient<Channel>, leader: Option<MemberId>) -> Result<Greeting, Status> {
+        let send = |mut client: PeerClient<Channel>| async move {
+            let theirs = client.greet(self.own_handshake(leader, 0)).await?;
+            Ok::<_, Status>((theirs.into_inner(), client))
+        };
+        let address = self.connector.address();
+        let mut first = Box::pin(send(client));
+        if let Ok(answer) = timeout(self.timing.second_handshake_after(), &mut first).await {
+            return Ok(answer?.0);
+        }
+        let second = Box::pin(send(Calls::new(&self.endpoint, &self.connector).prompt));
+        let ((theirs, client), _slower) = select_ok([first, second]).await?;
+        if self.connector.address() == address {
+            self.calls.lock().prompt = client;
+        }
+        Ok(theirs)
+    }
+
+    async fn ask(&self, client: PeerClient<Channel>, leader: Option<MemberId>) -> Result<Greeting, Status> {
         let tried = self.connector.address();
-        let mut request = tonic::Request::new(self.own_handshake(leader, 0));
-        request.set_timeout(self.timing.call_timeout());
-        let asked = tokio::time::timeout(self.timing.call_timeout(), client.greet(request)).await;
-        let answer = asked.unwrap_or_else(|_elapsed| Err(timed_out("peer handshake", self.timing)));
+        let asked = timeout(self.timing.give_up(), self.greet(client, leader)).await;
+        let answer = asked.unwrap_or_else(|_elapsed| Err(timed_out("peer handshake", self.timing.give_up())));
         if answer.is_err() && self.connector.try_next_address(&tried) {
             self.reconnect();
         }
-        let theirs = answer?.into_inner();
+        let theirs = answer?;
         // Record the key hash even if the handshake is rejected later: the member id matches the address.
         if theirs.member_id == u32::from(self.peer.0) {
             self.proof.learn(&theirs.call_key_hash);
@@ -262,11 +295,11 @@ impl PeerLink {
 
     /// Fetches the hash of the key with which the peer calls this member. The error is the reason for the failure.
     pub(crate) async fn fetch_key_hash(&self) -> Result<(), String> {
-        // Try the existing connection first. Opening a new one may take longer than the caller waits.
-        let soon = self.timing.call_timeout() / 2;
+        // Try the existing connection first, which takes only one round trip.
+        let soon = self.timing.lease();
         let is_peer = |theirs: &Greeting| theirs.member_id == u32::from(self.peer.0);
         let before = self.proof.expected_hash();
-        if let Ok(Ok(theirs)) = tokio::time::timeout(soon, self.ask(self.prompt(), None)).await
+        if let Ok(Ok(theirs)) = timeout(soon, self.ask(self.prompt(), None)).await
             && is_peer(&theirs)
             && self.proof.expected_hash() != before
         {
@@ -298,7 +331,18 @@ impl PeerLink {
         if let Some(handshake) = self.known() {
             return Ok(handshake.disk_id);
         }
-        Ok(self.handshake(None).await?.disk_id)
+        let within = self.timing.give_up();
+        let _fetching = timeout(within, self.fetching.lock()).await.map_err(|_elapsed| self.silent_for(within))?;
+        if let Some(handshake) = self.known() {
+            return Ok(handshake.disk_id);
+        }
+        let mut handshake = pin!(self.handshake(None));
+        if let Ok(handshake) = timeout(self.timing.redial_after(), &mut handshake).await {
+            return Ok(handshake?.disk_id);
+        }
+        // Connecting is slow, so the streams that follow should not start only afterwards.
+        self.expect_streams(STREAMS_OF_A_LEADER);
+        Ok(handshake.await?.disk_id)
     }
 
     /// Returns the peer's disk id, or fails if this member must not replicate to that disk.
@@ -319,7 +363,7 @@ impl PeerLink {
 
     /// Starts connecting for `count` streams that are about to be opened.
     pub(crate) fn expect_streams(&self, count: usize) {
-        self.early.fill(&self.connector, count, self.timing.lease());
+        self.early.fill(&self.connector, count, self.timing.give_up());
     }
 
     /// With TLS, keeps the connections open that this member would need as the leader.
@@ -370,8 +414,8 @@ impl PeerLink {
         kind: StreamKind,
         opening: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, LinkError> {
-        let opened = tokio::time::timeout(self.timing.call_timeout(), opening).await;
-        let opened = opened.unwrap_or_else(|_elapsed| Err(timed_out("opening the stream", self.timing)));
+        let opened = timeout(self.timing.give_up(), opening).await;
+        let opened = opened.unwrap_or_else(|_elapsed| Err(timed_out("opening the stream", self.timing.give_up())));
         let request = match kind {
             StreamKind::Heartbeat => "heartbeat",
             StreamKind::Forward => "proposal stream",

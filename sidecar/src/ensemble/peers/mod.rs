@@ -5,5 +5,6 @@ mod early_connections;
 pub(super) mod faults;
 pub(super) mod link;
 pub(super) mod links;
+mod names;
 pub(super) mod socket;
 pub(super) mod stream;

@@ -27,14 +27,17 @@ use quorate_tree::MemberId;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::{TcpStream, lookup_host},
-    time::{Sleep, sleep},
+    net::TcpStream,
+    time::{Sleep, sleep, timeout},
 };
 use tokio_stream::wrappers::WatchStream;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::codegen::{Service, http::Uri};
 
-use super::faults::{FaultState, Faults};
+use super::{
+    faults::{FaultState, Faults},
+    names::HostNames,
+};
 use crate::{
     ensemble::config::Timing,
     net::{Admission, Connection, PeerSecurity},
@@ -49,9 +52,8 @@ pub(crate) struct PeerSockets {
     hangup: CancellationToken,
     /// The injected faults; set only in tests.
     faults: Option<Arc<Faults>>,
-    connect_timeout: Duration,
-    /// The TCP user timeout: how long sent data may stay unacknowledged, or blocked by the peer's receive window.
-    silence_max: Duration,
+    timing: Timing,
+    pub(crate) names: Arc<HostNames>,
     /// Set if peer connections use TLS.
     security: Option<PeerSecurity>,
 }
@@ -127,7 +129,7 @@ impl PeerSockets {
         timing: Timing,
         security: Option<PeerSecurity>,
     ) -> Self {
-        Self { hangup, faults, connect_timeout: timing.connect_timeout(), silence_max: timing.silence_max(), security }
+        Self { hangup, faults, timing, names: Arc::default(), security }
     }
 
     /// Creates a connector for a peer with these candidate addresses, in order of preference.
@@ -166,17 +168,19 @@ impl PeerSockets {
         let certificate = connection.caller().certificate;
         let own = self.security.as_ref().map(PeerSecurity::current);
         let peer = PeerAtSocket { admission, faults, certificate, own, ..PeerAtSocket::default() };
+        self.limit_silence(&connection.as_socket());
         self.wrap(connection, peer)
     }
 
-    fn wrap<S: PeerSocket>(&self, socket: S, peer: PeerAtSocket) -> PeerIo<S> {
+    fn limit_silence(&self, socket: &SockRef<'_>) {
         // Without TCP keepalives, a side that only reads would never notice that the peer has vanished.
-        let _ = socket
-            .as_socket()
-            .set_tcp_keepalive(&TcpKeepalive::new().with_time(PROBE_AFTER).with_interval(PROBE_AFTER));
+        let _ = socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(PROBE_AFTER).with_interval(PROBE_AFTER));
         // On other systems, or if this fails, TCP retransmits for minutes before it gives up.
         #[cfg(target_os = "linux")]
-        let _ = socket.as_socket().set_tcp_user_timeout(Some(self.silence_max));
+        let _ = socket.set_tcp_user_timeout(Some(self.timing.silence_max()));
+    }
+
+    fn wrap<S: PeerSocket>(&self, socket: S, peer: PeerAtSocket) -> PeerIo<S> {
         PeerIo { socket, reading: self.direction(), writing: self.direction(), peer }
     }
 
@@ -187,7 +191,11 @@ impl PeerSockets {
             let resets_at_open = state.count_of_resets();
             FaultGate { changes: WatchStream::from_changes(changes), state, resets_at_open, timeout: None }
         });
-        Direction { hangup: Box::pin(self.hangup.clone().cancelled_owned()), silence_max: self.silence_max, gate }
+        Direction {
+            hangup: Box::pin(self.hangup.clone().cancelled_owned()),
+            silence_max: self.timing.silence_max(),
+            gate,
+        }
     }
 }
 
@@ -335,7 +343,6 @@ impl Service<Uri> for PeerConnector {
         Poll::Ready(Ok(()))
     }
 
-    /// Opens a new connection. The address is resolved again, because the peer may have moved.
     fn call(&mut self, _uri: Uri) -> Self::Future {
         let connector = self.clone();
         Box::pin(async move { connector.connect().await.map(TokioIo::new) })
@@ -392,7 +399,7 @@ impl PeerConnector {
     pub(crate) async fn is_refused(&self) -> bool {
         let ask = async {
             let address = self.target().address;
-            let Ok(addresses) = lookup_host(&*address).await else { return false };
+            let Ok(addresses) = self.sockets.names.get(&address).resolve().await else { return false };
             let mut refused = false;
             for address in addresses {
                 match self.dial(address).await {
@@ -402,13 +409,12 @@ impl PeerConnector {
             }
             refused
         };
-        tokio::time::timeout(self.sockets.connect_timeout, ask).await.unwrap_or(false)
+        timeout(self.sockets.timing.lease(), ask).await.unwrap_or(false)
     }
 
     /// Whether a TCP connection to the peer can be established.
     pub(crate) async fn accepts_connections(&self) -> bool {
-        let dial = async { self.dial_any(lookup_host(&*self.target().address).await?).await };
-        tokio::time::timeout(self.sockets.connect_timeout, dial).await.is_ok_and(|dialled| dialled.is_ok())
+        timeout(self.sockets.timing.lease(), self.reach(&self.address())).await.is_ok_and(|dialled| dialled.is_ok())
     }
 
     async fn dial(&self, address: SocketAddr) -> io::Result<TcpStream> {
@@ -420,14 +426,9 @@ impl PeerConnector {
 
     /// Returns the first connection that succeeds. All addresses are tried concurrently, because one of them may
     /// silently drop packets.
-    async fn dial_any(&self, addresses: impl Iterator<Item = SocketAddr>) -> io::Result<TcpStream> {
-        let attempts: Vec<_> = addresses.map(|address| Box::pin(self.dial(address))).collect();
-        if attempts.is_empty() {
-            return Err(io::Error::new(
-                io::ErrorKind::NotFound,
-                "the peer's host name resolved to no addresses; check its DNS records",
-            ));
-        }
+    async fn dial_any(&self, name: &str) -> io::Result<TcpStream> {
+        let addresses = self.sockets.names.get(name).resolve().await?;
+        let attempts = addresses.into_iter().map(|address| Box::pin(self.dial(address)));
         select_ok(attempts).await.map(|(socket, _others)| socket)
     }
 
@@ -449,21 +450,31 @@ impl PeerConnector {
         Err(io::Error::new(error.kind(), problem))
     }
 
+    /// Opens a TCP connection. The first attempt continues however long the round trip is. Short ones run alongside it,
+    /// because they notice the end of an outage before TCP retransmits, and use the result of a slow lookup.
     async fn reach(&self, address: &str) -> io::Result<TcpStream> {
-        let unresolved = |error: io::Error| {
-            io::Error::new(
-                error.kind(),
-                format!("failed to resolve {}: {error}; check the peer address and DNS", host_of(address)),
-            )
+        let interval = self.sockets.timing.redial_after();
+        let redial = async {
+            sleep(interval).await;
+            loop {
+                if let Ok(dialled) = timeout(interval, self.dial_any(address)).await {
+                    return dialled;
+                }
+            }
         };
-        let socket = self.dial_any(lookup_host(address).await.map_err(unresolved)?).await?;
+        let socket = tokio::select! {
+            biased;
+            dialled = self.dial_any(address) => dialled?,
+            dialled = redial => dialled?,
+        };
+        self.sockets.limit_silence(&SockRef::from(&socket));
         socket.set_nodelay(true)?;
         Ok(socket)
     }
 
     /// Opens a new connection to the peer, within the connect timeout.
     pub(crate) async fn connect(&self) -> io::Result<PeerIo<Stream>> {
-        let opened = tokio::time::timeout(self.sockets.connect_timeout, self.open()).await;
+        let opened = timeout(self.sockets.timing.give_up(), self.open()).await;
         let socket = opened.unwrap_or_else(|_elapsed| Err(io::ErrorKind::TimedOut.into()))?;
         let peer = PeerAtSocket::default();
         peer.set(self.peer);
@@ -489,21 +500,55 @@ mod tests {
         (socket, address)
     }
 
+    const PATIENCE: Duration = Duration::from_secs(60);
+    const NAME: &str = "peer.test:1";
+
+    fn connector(resolver: fn(&str) -> io::Result<Vec<SocketAddr>>) -> PeerConnector {
+        let sockets = PeerSockets::new(CancellationToken::new(), None, Timing::of(Duration::from_millis(600)), None);
+        sockets.names.set_resolver(NAME, resolver);
+        sockets.connector(MemberId(2), &[NAME.to_owned()])
+    }
+
+    async fn reached(connector: &PeerConnector) -> SocketAddr {
+        timeout(PATIENCE, connector.reach(NAME)).await.unwrap().unwrap().peer_addr().unwrap()
+    }
+
     #[tokio::test]
-    async fn unresponsive_address_does_not_delay_the_next_one() {
+    async fn unresponsive_address_delays_neither_the_next_one_nor_one_from_a_later_lookup() {
+        static LOOKUPS: Mutex<Vec<Vec<SocketAddr>>> = Mutex::new(Vec::new());
         let (_listener, silent) = black_hole();
         let _waits = std::net::TcpStream::connect(silent).unwrap();
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let answering = listener.local_addr().unwrap();
-        let within = Duration::from_secs(60);
-        let hangup = CancellationToken::new();
-        let sockets =
-            PeerSockets { hangup, faults: None, connect_timeout: within, silence_max: within, security: None };
-        let connector = sockets.connector(MemberId(2), &["not looked up".to_owned()]);
+        *LOOKUPS.lock() = vec![vec![silent, answering], vec![silent]];
+        let connector = connector(|_| LOOKUPS.lock().pop().ok_or(io::ErrorKind::NotFound.into()));
 
-        let dialled = connector.dial_any([silent, answering].into_iter());
+        assert_eq!(reached(&connector).await, answering);
+    }
 
-        let socket = tokio::time::timeout(within, dialled).await.unwrap().unwrap();
-        assert_eq!(socket.peer_addr().unwrap(), answering);
+    #[tokio::test]
+    async fn last_known_address_is_dialed_with_a_warning_until_dns_recovers() {
+        static RECORD: Mutex<Option<SocketAddr>> = Mutex::new(None);
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let connector = connector(|_| Ok(vec![RECORD.lock().ok_or(io::Error::other("no name server"))?]));
+        let names = &connector.sockets.names;
+        *RECORD.lock() = Some(address);
+        reached(&connector).await;
+
+        *RECORD.lock() = None;
+
+        assert_eq!(reached(&connector).await, address);
+        names.get(NAME).refreshed().await.unwrap();
+        let warning = names.check().unwrap();
+        assert!(warning.contains("DNS lookup of peer.test:1 fails (no name server)"), "{warning}");
+
+        *RECORD.lock() = Some(address);
+        let cleared = async {
+            while names.check().is_some() {
+                sleep(Duration::from_millis(5)).await;
+            }
+        };
+        timeout(PATIENCE, cleared).await.unwrap();
     }
 }

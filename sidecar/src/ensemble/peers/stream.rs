@@ -9,6 +9,10 @@ use std::{
     io,
     marker::PhantomData,
     pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     task::{Context, Poll},
     time::Duration,
 };
@@ -46,12 +50,14 @@ pub(crate) type Frames<Io, Out, In> = Framed<Io, Messages<Out, In>>;
 #[derive(Debug)]
 pub(crate) struct Messages<Out, In> {
     bytes_max: usize,
+    /// Counts the reads that have delivered only a part of a message.
+    partial_reads: Arc<AtomicU64>,
     direction: PhantomData<fn(Out) -> In>,
 }
 
 impl<Out, In> Messages<Out, In> {
     fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, direction: PhantomData }
+        Self { bytes_max, partial_reads: Arc::default(), direction: PhantomData }
     }
 
     fn check_size(&self, bytes: usize) -> io::Result<()> {
@@ -91,6 +97,7 @@ impl<Out, In: Message + Default> Decoder for Messages<Out, In> {
         self.check_size(bytes)?;
         let missing = (LENGTH_BYTES + bytes).saturating_sub(buffer.len());
         if missing > 0 {
+            self.partial_reads.fetch_add(1, Ordering::Relaxed);
             buffer.reserve(missing.min(RESERVE_BYTES_MAX));
             return Ok(None);
         }
@@ -236,6 +243,11 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Caller<Io> {
         self.opening.kind()
     }
 
+    /// Increments `counter` whenever a part of a request arrives, which distinguishes a slow stream from a stuck one.
+    pub(crate) fn count_partial_reads(&mut self, counter: Arc<AtomicU64>) {
+        self.frames.codec_mut().partial_reads = counter;
+    }
+
     /// Rejects the stream with `status`, and closes the connection.
     pub(crate) async fn refuse(mut self, status: &Status) -> io::Result<()> {
         let reason = status.message().to_owned();
@@ -251,7 +263,10 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Caller<Io> {
         Io: 'static,
     {
         self.frames.send(StreamAnswer { code: Code::Ok as i32, reason: String::new() }).await?;
-        let mut frames = self.frames.map_codec(|_| Messages::<Out, In>::new(MESSAGE_BYTES_MAX));
+        let mut frames = self.frames.map_codec(|Messages { partial_reads, .. }| Messages::<Out, In> {
+            partial_reads,
+            ..Messages::new(MESSAGE_BYTES_MAX)
+        });
         frames.set_backpressure_boundary(WRITE_BYTES);
         Ok(frames.split())
     }

@@ -1,7 +1,7 @@
 //! Sessions that this server has heard from, until the leader has renewed them.
 //!
-//! A member has one keepalive (`peer.Touch`) in flight and an observer has several. Sessions that are heard in the
-//! meantime share the next one, as do those of a keepalive that was in flight when the leader changed.
+//! Keepalives (`peer.Touch`) are pipelined, because their latency would otherwise double at every hop. Sessions that
+//! are heard between two of them share the next one, as do those of a keepalive that was in flight when the leader changed.
 //!
 //! The leader confirms its leadership with a quorum, once for all waiting keepalives, and responds with its commit
 //! index.
@@ -20,7 +20,7 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::injection::is_injected;
 
-/// The maximum number of keepalives that an observer has in flight.
+/// The maximum number of keepalives in flight.
 const UNANSWERED_MAX: usize = 16;
 
 /// Why a session's lease was not renewed.
@@ -45,23 +45,17 @@ pub(crate) struct PendingKeepalives {
 struct Keepalives {
     waiting: Tickets,
     unanswered: BTreeMap<u64, Tickets>,
-    is_pipelined: bool,
     last_number: u64,
     closed: bool,
 }
 
 impl Keepalives {
     fn may_send(&self) -> bool {
-        self.unanswered.len() < if self.is_pipelined { UNANSWERED_MAX } else { 1 }
+        self.unanswered.len() < UNANSWERED_MAX
     }
 }
 
 impl PendingKeepalives {
-    /// Pipelines keepalives. Observers need this, because the latency would otherwise double at every hop.
-    pub(crate) fn pipelined() -> Self {
-        Self { keepalives: Mutex::new(Keepalives { is_pipelined: true, ..Keepalives::default() }), wake: Notify::new() }
-    }
-
     /// Asks the leader to renew a session, and resolves with the leader's commit index at that time. The session is
     /// renewed even if the future is dropped.
     pub(crate) fn touch(
@@ -166,10 +160,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn renewals_share_the_next_keepalive_while_one_is_in_flight() {
+    fn renewals_share_the_next_keepalive_while_too_many_are_in_flight() {
         let pending = PendingKeepalives::default();
         let first = pending.touch(SessionId(1));
         let sent = pending.next().unwrap();
+        assert_eq!(std::iter::from_fn(|| pending.next()).count(), UNANSWERED_MAX - 1);
         let second = pending.touch(SessionId(2));
         let third = pending.touch(SessionId(3));
 

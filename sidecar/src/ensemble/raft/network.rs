@@ -18,7 +18,7 @@ use openraft::{
 };
 use quorate_proto::peer;
 use quorate_tree::MemberId;
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, time::Instant};
 use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status};
 
@@ -40,7 +40,7 @@ use crate::{
         identity::handshake::truncate,
         leadership::{heartbeat_quorum::HeartbeatQuorum, vote_promise::VotePromise},
         peers::{
-            link::{LinkError, PeerLink},
+            link::{LinkError, PeerLink, STREAMS_OF_A_LEADER},
             links::Links,
         },
         store::{
@@ -49,6 +49,7 @@ use crate::{
         },
     },
     injection::is_injected,
+    storage::Log,
     telemetry::metrics::EnsembleMetrics,
 };
 
@@ -56,6 +57,7 @@ use crate::{
 #[derive(Clone, Debug)]
 pub(crate) struct Network {
     pub(crate) links: Links,
+    pub(crate) log: Log,
     pub(crate) snapshot_store: Arc<SnapshotStore>,
     pub(crate) snapshot_requests: mpsc::Sender<SnapshotRequest>,
     pub(crate) followers: Arc<HeartbeatQuorum>,
@@ -96,7 +98,7 @@ impl RaftNetworkFactory<Types> for Network {
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &BasicNode) -> PeerNetwork {
-        self.client(target, node, Some(HeartbeatStream::new(self.timing.silence_max())))
+        self.client(target, node, Some(HeartbeatStream::new(self.timing.give_up())))
     }
 
     async fn new_snapshot_client(&mut self, target: u64, node: &BasicNode) -> PeerNetwork {
@@ -112,12 +114,17 @@ impl PeerNetwork {
 
     async fn heartbeat(&mut self, request: AppendEntriesRequest<Types>) -> RpcResult<AppendResult<Types>> {
         let link = self.link()?.clone();
-        let Network { followers, metrics, .. } = &self.shared;
+        let Network { followers, metrics, log, snapshot_store, .. } = &self.shared;
         let term = request.vote.leader_id.term;
         if followers.heartbeats_suspended(term) {
             return Err(network_error("this leader is stepping down"));
         }
-        let request = peer::AppendRequest { leader: followers.leader_state(), ..append_to_proto(request) };
+        // A heartbeat names the last entry that the follower has acknowledged.
+        let next = request.prev_log_id.map(|matched| matched.index + 1);
+        let last = log.state().last.map(|last| last.index);
+        let awaits_entries = next <= last && next.is_some_and(|next| snapshot_store.keeps_in_log(next));
+        let leader = followers.leader_state().map(|state| peer::LeaderState { awaits_entries, ..state });
+        let request = peer::AppendRequest { leader, ..append_to_proto(request) };
         let heartbeats =
             self.heartbeats.as_mut().ok_or_else(|| network_error("this Raft client has no heartbeat stream"))?;
         let asked_at = Clock::now();
@@ -175,14 +182,16 @@ impl PeerNetwork {
             pre,
         };
         let request = link.request(request, disk_id);
-        let timeout = if pre { self.shared.timing.call_timeout() } else { self.shared.timing.vote_timeout() };
+        let timeout = if pre { self.shared.timing.contact_lost() } else { self.shared.timing.vote_timeout() };
+        let asked_at = Instant::now();
         let reply = call(link, "vote", timeout, link.prompt().vote(request)).await?;
         let vote = required_vote(reply.vote.as_ref())?;
         let last_log_id = codec::optional_log_id_from_proto(reply.last_log_id.as_ref()).map_err(garbled)?;
         // Ignore the vote of an unregistered disk, which lacks what its replacement has acknowledged. Also ignore all
         // votes if this member's own disk has turned out to be stale.
         let counts = link.may_replicate_to(disk_id) || is_injected("let-an-empty-disk-vote");
-        let granted = reply.granted && counts && link.votes_now();
+        let has_yielded = pre && self.shared.election_pause.has_yielded_since(asked_at);
+        let granted = reply.granted && counts && link.votes_now() && !has_yielded;
         Ok(VoteResponse::new(vote, last_log_id, granted))
     }
 }
@@ -218,6 +227,8 @@ impl RaftNetworkV2<Types> for PeerNetwork {
     }
 
     async fn vote(&mut self, rpc: VoteRequest<Types>, _option: RPCOption) -> RpcResult<VoteResponse<Types>> {
+        self.shared.election_pause.voted(rpc.vote.leader_id.term);
+        self.link()?.expect_streams(STREAMS_OF_A_LEADER);
         self.ask_for_vote(rpc, false).await
     }
 
@@ -259,7 +270,7 @@ impl RaftNetworkV2<Types> for PeerNetwork {
             last_log_id: request.last_log_id().map(codec::log_id_to_proto),
         };
         let message = link.request(message, disk_id);
-        let timeout = self.shared.timing.call_timeout();
+        let timeout = self.shared.timing.give_up();
         let reply = call(link, "leadership transfer", timeout, link.prompt().transfer_leadership(message)).await?;
         if reply.refused.is_empty() {
             return Ok(Ok(()));

@@ -129,6 +129,7 @@ impl Member {
         let stored = store.stored();
         let election_pause = store.election_pause();
         let network = Network {
+            log: disk.log.clone(),
             links: links.clone(),
             snapshot_store: disk.snapshots.clone(),
             snapshot_requests: snapshot_requests.clone(),
@@ -198,6 +199,7 @@ impl Member {
             readiness,
             liveness: Arc::default(),
             stall: Default::default(),
+            slowness: Default::default(),
             member_feeds: Arc::default(),
             snapshot_requests,
             failure: Arc::default(),
@@ -250,6 +252,7 @@ impl Member {
 
     fn schedule_heartbeats(&self, contact: watch::Sender<Contact>) {
         let timer = HeartbeatTimer {
+            election_pause: self.view.election_pause.clone(),
             member: self.config.member,
             raft: self.raft.clone(),
             followers: self.hand_over.followers.clone(),
@@ -324,6 +327,7 @@ impl Member {
 
     fn serve_peers(&self, listener: Listener, contact: watch::Sender<Contact>) {
         let service = PeerService {
+            append_activity: Arc::default(),
             raft: self.raft.clone(),
             identity: self.disk.identity.clone(),
             dir: Arc::downgrade(&self.disk.dir),

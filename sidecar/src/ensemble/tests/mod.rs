@@ -48,6 +48,7 @@ mod peer_health;
 mod proposal_streams;
 mod sessions;
 mod slow_disks;
+mod slow_network;
 mod snapshots;
 
 /// The timeout for every wait, which is far longer than any of them should take.
@@ -76,6 +77,8 @@ fn replica(member: MemberId) -> Replica {
 struct Cluster {
     hosts: BTreeMap<u8, Host>,
     peers: BTreeMap<MemberId, String>,
+    /// The listen addresses of the members whose peer addresses lead to a proxy.
+    behind_proxy: BTreeMap<MemberId, String>,
     snapshot_log_bytes_min: u64,
     /// Whether members start with their disks reported as below the reserve.
     disks_low: bool,
@@ -112,6 +115,7 @@ impl Cluster {
         Self {
             hosts,
             peers,
+            behind_proxy: BTreeMap::new(),
             snapshot_log_bytes_min: SNAPSHOT_LOG_BYTES_MIN,
             disks_low: false,
             from_backup: None,
@@ -146,7 +150,7 @@ impl Cluster {
         assert!(host.running.is_none());
         let id = MemberId(member);
         let faults = Arc::<Faults>::default();
-        let address = self.peers[&id].parse::<Address>().unwrap();
+        let address = self.behind_proxy.get(&id).unwrap_or(&self.peers[&id]).parse::<Address>().unwrap();
         let config = EnsembleConfig {
             member: id,
             peers,

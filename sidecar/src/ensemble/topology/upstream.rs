@@ -43,6 +43,8 @@ pub(crate) struct Link {
     pub(crate) state: peer::FeedState,
     /// When an upstream last reported that it serves; `None` if one has since reported that it does not.
     pub(crate) heard: Option<Instant>,
+    /// Whether the upstream's next heartbeat is overdue.
+    pub(crate) is_overdue: bool,
     /// Whether this replica's digest has been verified against an upstream's.
     pub(crate) is_verified: bool,
 }
@@ -50,7 +52,7 @@ pub(crate) struct Link {
 impl Link {
     /// Whether the upstream serves clients and is connected to a member, directly or through relays.
     pub(crate) fn serves(&self) -> bool {
-        self.state.serves && !self.state.path.is_empty()
+        self.state.serves && !self.state.path.is_empty() && !self.is_overdue
     }
 
     pub(crate) fn is_worse_than(&self, other: &peer::FeedState) -> bool {
@@ -59,6 +61,7 @@ impl Link {
 
     fn take(&mut self, state: peer::FeedState) {
         self.state = state;
+        self.is_overdue = false;
         // A relay that is searching for a new upstream keeps serving briefly, and so do its downstream observers.
         self.heard = if self.serves() { Some(Instant::now()) } else { self.heard.filter(|_| self.state.serves) };
     }
@@ -106,6 +109,10 @@ impl UpstreamView {
 
     pub(crate) fn update(&self, state: peer::FeedState) {
         self.link.send_modify(|link| link.take(state));
+    }
+
+    pub(crate) fn set_overdue(&self) {
+        self.link.send_modify(|link| link.is_overdue = true);
     }
 
     pub(crate) fn lost(&self, trouble: String) {

@@ -1,10 +1,13 @@
-//! The settings of the consensus layer, and the timeouts that are derived from the election timeout.
+//! The settings of the consensus layer.
+
+mod timing;
 
 use std::{collections::BTreeMap, time::Duration};
 
 use openraft::{Config, SnapshotPolicy};
 use quorate_tree::{Limits, MemberId};
 
+pub(crate) use self::timing::Timing;
 use super::error::EnsembleError;
 use crate::{config::Address, net::PeerSecurity, telemetry::metrics::EnsembleMetrics};
 
@@ -46,12 +49,6 @@ pub(crate) struct EnsembleConfig {
     pub(crate) security: Option<PeerSecurity>,
 }
 
-/// The timeouts and intervals that are derived from the election timeout.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Timing {
-    election: Duration,
-}
-
 impl EnsembleConfig {
     pub(crate) fn check(&self) -> Result<(), EnsembleError> {
         let listed = self.peers.keys().find(|member| [0, 255].contains(&member.0));
@@ -72,7 +69,7 @@ impl EnsembleConfig {
     }
 
     pub(crate) fn timing(&self) -> Timing {
-        Timing { election: Duration::from_millis(self.election_timeout_ms) }
+        Timing::of(Duration::from_millis(self.election_timeout_ms))
     }
 
     /// Derives openraft's configuration.
@@ -132,124 +129,4 @@ pub(super) fn list_hash(list: &str, limits: Limits) -> u64 {
         client_name_bytes_max,
     ];
     xxhash_rust::xxh3::xxh3_64(format!("{list} {limits:?}").as_bytes())
-}
-
-impl Timing {
-    #[cfg(test)]
-    pub(crate) fn of(election: Duration) -> Self {
-        Self { election }
-    }
-
-    /// The duration of openraft's leader lease after a quorum has responded.
-    pub(crate) fn lease(self) -> Duration {
-        self.election / 2
-    }
-
-    /// The timeout for establishing a peer connection.
-    pub(crate) fn connect_timeout(self) -> Duration {
-        self.election / 2
-    }
-
-    /// The delay before a failed request to a peer is retried.
-    pub(crate) fn retry(self) -> Duration {
-        self.election / 20
-    }
-
-    /// The interval between the followers' campaigns after the leader has exited. An election takes less time.
-    pub(crate) fn turn(self) -> Duration {
-        self.election / 20
-    }
-
-    /// How long a gRPC peer connection may be silent before it is pinged. This exceeds the interval between
-    /// handshakes, so a healthy idle connection is never pinged.
-    pub(crate) fn ping(self) -> Duration {
-        self.election * 8
-    }
-
-    /// A connection that does not respond to a ping within this time is closed.
-    pub(crate) fn ping_timeout(self) -> Duration {
-        self.election
-    }
-
-    /// How long sent data may remain unacknowledged by the peer's TCP stack, or blocked by a full receive buffer.
-    pub(crate) fn silence_max(self) -> Duration {
-        self.election * 3 / 2
-    }
-
-    /// The timeout of a peer request that is normally answered immediately.
-    pub(crate) fn call_timeout(self) -> Duration {
-        self.election / 2
-    }
-
-    /// The timeout of a vote request, which waits for the voter's disk.
-    pub(crate) fn vote_timeout(self) -> Duration {
-        self.election * 16
-    }
-
-    /// The minimum interval between keepalives. Each needs a quorum confirmation, so many sessions should share one.
-    pub(crate) fn keepalive_spacing(self) -> Duration {
-        self.election / 10
-    }
-
-    /// An entry that takes longer than this to commit shows that disks are slow, so reads stop waiting for entries.
-    pub(crate) fn slow_commit(self) -> Duration {
-        self.election / 5
-    }
-
-    /// How long a follower refuses to vote for another member after it has answered a heartbeat. The cap is about the
-    /// time it takes to detect that the leader's process has exited, so that the promise does not delay a failover.
-    pub(crate) fn vote_promise(self) -> Duration {
-        (self.election / 15).min(Duration::from_millis(40))
-    }
-
-    /// The interval between the leader's heartbeats while no request is waiting for a confirmation.
-    pub(crate) fn heartbeat_every(self) -> Duration {
-        self.election / 5
-    }
-
-    /// A member that has not heard from the leader for this long considers it lost.
-    pub(crate) fn contact_lost(self) -> Duration {
-        self.election
-    }
-
-    /// How often a member checks whether it has caught up with the commit index.
-    pub(crate) fn lag_checked_every(self) -> Duration {
-        self.election * 4
-    }
-
-    /// How long a member may take to reach a given commit index before it becomes unready. With the default settings,
-    /// this is about as long as ZooKeeper's followers may lag.
-    pub(crate) fn lag_max(self) -> Duration {
-        self.election * 16
-    }
-
-    /// The interval between an upstream's heartbeats to an observer.
-    pub(crate) fn upstream_heartbeat_every(self) -> Duration {
-        self.election / 2
-    }
-
-    /// An observer disconnects from an upstream that is silent for this long.
-    pub(crate) fn upstream_lost(self) -> Duration {
-        self.election * 2
-    }
-
-    /// How long an observer stays ready without a serving upstream, which gives it time to find another one.
-    pub(crate) fn observer_contact_lost(self) -> Duration {
-        self.election * 3
-    }
-
-    /// The minimum interval between an observer's keepalives. Every hop can add it to a client's heartbeat latency.
-    pub(crate) fn observer_keepalive_spacing(self) -> Duration {
-        self.election / 60
-    }
-
-    /// How long a gap in this server's proposal stream may persist before all pending proposals are resent.
-    pub(crate) fn gap_timeout(self) -> Duration {
-        self.election / 2
-    }
-
-    /// The interval of the periodic checks that compare the desired state with the actual state.
-    pub(crate) fn reconcile_every(self) -> Duration {
-        self.election / 6
-    }
 }
