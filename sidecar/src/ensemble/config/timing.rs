@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn slowest_rescue_fits_into_the_default_lease() {
+    fn rescue_after_a_broken_connection_fits_into_the_default_lease() {
         let timing = default();
         // A client of version 0.6.0 has a lease of 9 s, which it renews every 2 s.
         let remaining = Duration::from_secs(7);

@@ -96,10 +96,10 @@ enum StreamEnd {
     #[error("reconnecting after the stream failed: {0}")]
     Broken(String),
     #[error(
-        "the leader sends heartbeats but has not responded on this stream for {0:?}; reconnecting (if this repeats, \
-         check the network path to the leader)"
+        "the leader sends heartbeats but has not responded on this stream for {after:?}; reconnecting (if this \
+         repeats, check the network path to the leader)"
     )]
-    Unresponsive(Duration),
+    Unresponsive { after: Duration, has_responded: bool },
     /// The stream could not be opened.
     #[error("{0}")]
     Unreachable(String),
@@ -119,8 +119,8 @@ impl Forwarder {
             }
             let begun = Instant::now();
             let end = self.serve((term, leader), backoff.delay(stalls), has_broken, &mut leadership, &stop).await;
-            has_broken |= matches!(end, StreamEnd::Broken(_) | StreamEnd::Unresponsive(_));
-            if matches!(end, StreamEnd::Unresponsive(_)) {
+            has_broken |= matches!(end, StreamEnd::Broken(_) | StreamEnd::Unresponsive { has_responded: true, .. });
+            if matches!(end, StreamEnd::Unresponsive { .. }) {
                 // A slow link may need longer for one large frame.
                 stalls += 1;
             }
@@ -134,7 +134,7 @@ impl Forwarder {
                     | StreamEnd::Gap
                     | StreamEnd::Restarted
                     | StreamEnd::Disputed
-                    | StreamEnd::Unresponsive(_)
+                    | StreamEnd::Unresponsive { .. }
                     | StreamEnd::Stopped => {}
                     // Reopen a long-lived stream immediately, because that reveals whether the leader has exited.
                     StreamEnd::EndedByLeader | StreamEnd::Broken(_) => {
@@ -261,6 +261,7 @@ impl Forwarder {
         let mut watchdog = std::pin::pin!(tokio::time::sleep(stall_timeout));
         // The oldest pending proposal at the last check, if a request was in flight then and has had no response.
         let mut silent_with: Option<Option<u64>> = None;
+        let mut has_responded = false;
         loop {
             if self.proposals.incarnation() != incarnation {
                 return StreamEnd::Restarted;
@@ -294,6 +295,7 @@ impl Forwarder {
                 answer = stream.answers.next() => match answer {
                     Some(Ok(frame)) => {
                         silent_with = None;
+                        has_responded = true;
                         self.answered(frame);
                     }
                     Some(Err(status)) => return StreamEnd::Broken(status.message().to_owned()),
@@ -301,9 +303,11 @@ impl Forwarder {
                 },
                 () = &mut watchdog => {
                     let is_waiting = self.keepalives.unanswered() + self.barriers.unanswered() > 0;
-                    let state = (is_waiting && self.contact.borrow().is_held(self.timing)).then(|| self.proposals.oldest());
+                    let contact = *self.contact.borrow();
+                    let gets_heartbeats = contact.is_held(self.timing) || contact.stuck.is_some();
+                    let state = (is_waiting && gets_heartbeats).then(|| self.proposals.oldest());
                     if state.is_some() && state == silent_with {
-                        return StreamEnd::Unresponsive(stall_timeout);
+                        return StreamEnd::Unresponsive { after: stall_timeout, has_responded };
                     }
                     silent_with = state;
                     watchdog.as_mut().reset(Instant::now() + stall_timeout);

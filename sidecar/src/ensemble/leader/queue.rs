@@ -18,7 +18,7 @@ use super::session_changes::SessionChanges;
 const EVENTS_MAX: usize = 256;
 
 /// The capacity of a stream's response channel. Half of it suffices for all keepalives and barriers in flight.
-const ANSWERS_MAX: usize = 40;
+const ANSWERS_MAX: usize = 64;
 
 /// Identifies a forwarding stream from a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

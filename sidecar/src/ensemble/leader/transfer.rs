@@ -118,11 +118,12 @@ impl LeadershipTransfer {
     /// Gives up the leadership of `term`. A transfer needs a successor with the whole log. If there is none, this leader
     /// stays silent for long enough that the others hold an election.
     pub(super) async fn step_down(&self, term: u64) -> Result<(), TransferError> {
-        let last = self.raft.metrics().borrow_watched().last_log_index;
-        if let Some(successor) = self.most_advanced().filter(|member| self.matched_index(*member) >= last) {
+        self.leader.hold(self.time_limit()).await;
+        if let Some(successor) = self.most_advanced()
+            && timeout(self.timing.slow_commit(), self.matched(successor)).await.is_ok()
+        {
             return self.run(Some(successor)).await;
         }
-        self.leader.hold(self.time_limit()).await;
         self.followers.suspend_heartbeats(term, self.time_limit());
         tokio::time::sleep(self.time_limit()).await;
         Ok(())

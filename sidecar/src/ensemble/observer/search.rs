@@ -86,12 +86,14 @@ impl Search {
     pub(super) async fn run(&self) -> Result<Candidate, String> {
         let mut asked = BTreeSet::new();
         let mut reasons = BTreeSet::new();
+        let mut previous = None;
         for names in [self.join.clone(), self.parts.member_feeds.current().into_values().collect()] {
-            if let Some(candidate) = self.ask_all(names, &mut asked, &mut reasons).await {
-                return Ok(candidate);
+            match self.ask_all(names, &mut asked, &mut reasons, previous.take()).await {
+                Some(candidate) if Some(candidate.target.at) != self.previous => return Ok(candidate),
+                fallback => previous = fallback,
             }
         }
-        Err(reasons.into_iter().take(ADDRESSES_MAX).collect::<Vec<_>>().join("; "))
+        previous.ok_or_else(|| reasons.into_iter().take(ADDRESSES_MAX).collect::<Vec<_>>().join("; "))
     }
 
     /// Tries the addresses of `names` that are not in `asked` yet, and the relays to which they redirect.
@@ -100,10 +102,10 @@ impl Search {
         names: Vec<String>,
         asked: &mut BTreeSet<SocketAddr>,
         reasons: &mut BTreeSet<String>,
+        mut fallback: Option<Candidate>,
     ) -> Option<Candidate> {
         let mut open: FuturesUnordered<_> = names.into_iter().map(|name| self.resolve(name)).collect();
         let mut relays = BTreeSet::new();
-        let mut fallback: Option<Candidate> = None;
         loop {
             let finding = match timeout(self.parts.timing.redial_after(), open.next()).await {
                 Ok(Some(finding)) => finding,

@@ -237,7 +237,7 @@ impl PeerLink {
     }
 
     /// Like [`Self::handshake`], for a task that polls and must not wait long for a silent peer. A slow connection
-    /// attempt continues, and serves a later call.
+    /// attempt is kept, and the next call continues it.
     pub(crate) async fn poll_handshake(&self, leader: Option<MemberId>) -> Result<Greeting, LinkError> {
         let within = self.timing.lease();
         timeout(within, self.handshake(leader)).await.unwrap_or_else(|_elapsed| Err(self.silent_for(within)))
@@ -251,19 +251,21 @@ impl PeerLink {
 
     /// Sends a handshake. If the response is late, also sends it on a new connection, and keeps the one that responds.
     async fn greet(&self, client: PeerClient<Channel>, leader: Option<MemberId>) -> Result<Greeting, Status> {
-        let send = |mut client: PeerClient<Channel>| async move {
+        let send = |mut client: PeerClient<Channel>, is_new: bool| async move {
             let theirs = client.greet(self.own_handshake(leader, 0)).await?;
-            Ok::<_, Status>((theirs.into_inner(), client))
+            Ok::<_, Status>((theirs.into_inner(), is_new.then_some(client)))
         };
         let address = self.connector.address();
-        let mut first = Box::pin(send(client));
+        let mut first = Box::pin(send(client, false));
         if let Ok(answer) = timeout(self.timing.second_handshake_after(), &mut first).await {
             return Ok(answer?.0);
         }
-        let second = Box::pin(send(Calls::new(&self.endpoint, &self.connector).prompt));
-        let ((theirs, client), _slower) = select_ok([first, second]).await?;
-        if self.connector.address() == address {
+        let second = Box::pin(send(Calls::new(&self.endpoint, &self.connector).prompt, true));
+        let ((theirs, new_client), _slower) = select_ok([first, second]).await?;
+        if let Some(client) = new_client.filter(|_| self.connector.address() == address) {
             self.calls.lock().prompt = client;
+            // Whatever silenced the old connection has probably silenced the idle ones too.
+            self.early.close();
         }
         Ok(theirs)
     }

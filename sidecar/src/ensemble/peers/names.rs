@@ -48,7 +48,8 @@ impl HostNames {
             };
             name.refresh();
             Some(format!(
-                "the DNS lookup of {address} {problem}, so connections use its last known address; check the name servers"
+                "the DNS lookup of {address} {problem}, so connections use its last known address; check the name \
+                 servers, unless that server is stopped"
             ))
         })
     }
