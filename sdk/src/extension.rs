@@ -21,6 +21,11 @@ pub fn shared_state<T: Any + Default + Send + Sync>(client: &Client) -> Arc<T> {
     })
 }
 
+/// The configured endpoints, except for loopback and Unix sockets, as `host:port`.
+pub fn remote_endpoints(client: &Client) -> Vec<String> {
+    client.core.endpoints.seeds().iter().filter(|seed| !seed.is_loopback()).map(|seed| seed.authority()).collect()
+}
+
 /// The work that [`Client::close`] lets finish before it releases anything. No such work may start once this is closed.
 pub fn locked_work(client: &Client) -> &TaskTracker {
     &client.core.locked_work

@@ -285,7 +285,7 @@ impl<'a> App<Check<'a>> {
             self;
         let names = checks.iter().map(|check| check.name().to_owned()).collect();
         let (mut registrar, state) =
-            Registrar::new(registry.on_conflict(OnConflict::Steal), instance.with_host_port_id(), names)?;
+            Registrar::new(registry.on_conflict(OnConflict::Steal), instance.with_host_port_id(), names).await?;
         state.update(|state| {
             state.initial = self.initial_status;
             state.was_registered = !self.register;

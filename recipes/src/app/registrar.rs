@@ -32,12 +32,12 @@ enum Interruption {
 
 impl Registrar {
     /// Fails only if the instance is invalid.
-    pub(super) fn new(
+    pub(super) async fn new(
         registry: Registry,
         instance: InstanceBuilder,
         checks: Vec<String>,
     ) -> Result<(Self, SharedState), DiscoveryError> {
-        let instance = registry.build(instance)?;
+        let instance = registry.build(instance).await?;
         let state = SharedState::new(State::new(instance.name(), instance.id(), instance.parsed_status(), checks));
         Ok((Self { registry, instance, registration: None, state: state.clone() }, state))
     }
@@ -53,7 +53,7 @@ impl Registrar {
             }
             // The process that registers last keeps the id, because it cannot know whether the earlier one is alive.
             let renamed = InstanceBuilder::from(self.instance.clone()).with_unique_id();
-            self.instance = self.registry.build(renamed).expect("a suffix keeps a valid id valid");
+            self.instance = self.registry.build(renamed).await.expect("a suffix keeps a valid id valid");
             let id = self.instance.id();
             tracing::warn!(new_id = id, "another process has registered with the same id; switching to a new id");
             state.update(|state| {

@@ -64,6 +64,8 @@ pub use balancing::{Balancer, Candidates, LeastBusy, Pick, Random, RequestHead, 
 #[cfg(any(feature = "grpc", feature = "http"))]
 pub(crate) use endpoints::stats::{EndpointStats, backoff};
 pub use error::{DiscoveryError, NoInstances};
+#[doc(hidden)]
+pub use instance::AddressHints;
 pub(crate) use instance::key::CANDIDACIES;
 pub use instance::{
     Instance, InstanceBuilder, InstanceError, Listener, Payload, PayloadProfile, ServiceType, Status, UriSpec,

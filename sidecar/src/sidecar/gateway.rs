@@ -35,7 +35,7 @@ pub(super) async fn start(
         connections_max: listener.as_ref().map_or(0, |listener| listener.occupancy().connections_max()),
         connections_per_address_max: settings.listeners.connections_per_address,
     };
-    let (host, in_process) = Host::new(context, settings.storage.data_dir.clone(), addresses, http_limits);
+    let (host, in_process) = Host::new(context, settings, addresses, http_limits);
     if let Some(listener) = &listener {
         host.announce("http", listener.address());
     }

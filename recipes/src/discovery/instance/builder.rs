@@ -2,10 +2,12 @@
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
+use futures_util::FutureExt;
 use uuid::Uuid;
 
 use super::{
-    Instance, InstanceError, Listener, Payload, PayloadProfile, ServiceType, Status, UriSpec, address, advertise, key,
+    AddressHints, Instance, InstanceError, Listener, Payload, PayloadProfile, ServiceType, Status, UriSpec, address,
+    advertise, key,
 };
 use crate::process;
 
@@ -75,9 +77,12 @@ impl InstanceBuilder {
 
     /// Derives the address and the port from a listening socket. The first of these that exists is used: the
     /// environment variable `QUORATE_ADVERTISE` (`host` or `host:port`), the environment variable `POD_IP`, the address
-    /// of the listener unless it is a wildcard, and the machine's only non-loopback address. The port is that of the
+    /// of the listener unless it is a wildcard, and an address of the machine. The port is that of the
     /// listener, unless `QUORATE_ADVERTISE` includes one. [`InstanceBuilder::port`] overrides the port, and with
     /// [`InstanceBuilder::address`] both variables are ignored.
+    ///
+    /// Among several addresses, a registration uses that of the route to the ensemble, or else of the default route.
+    /// Without either, it uses loopback if the ensemble is for development.
     ///
     /// ```
     /// # use quorate_recipes::discovery::Instance;
@@ -224,6 +229,21 @@ impl InstanceBuilder {
 
     /// Builds the instance with the payload of this profile.
     pub fn build_for(self, profile: &PayloadProfile) -> Result<Instance, InstanceError> {
+        self.build_keeping(profile, None)
+    }
+
+    pub(crate) fn build_keeping(
+        self,
+        profile: &PayloadProfile,
+        address: Option<String>,
+    ) -> Result<Instance, InstanceError> {
+        let hints = AddressHints { registered: Vec::from_iter(address), ..AddressHints::default() };
+        self.build_with(profile, &hints).now_or_never().expect("there is no host name to resolve")
+    }
+
+    /// Builds the instance for a known ensemble. This method is cancel safe.
+    #[doc(hidden)]
+    pub async fn build_with(self, profile: &PayloadProfile, hints: &AddressHints) -> Result<Instance, InstanceError> {
         if let Some(error) = self.error {
             return Err(error);
         }
@@ -231,7 +251,7 @@ impl InstanceBuilder {
         super::check_names(&self.name, &id)?;
         let (address, published) = match (self.address.filter(|address| !address.is_empty()), self.listening) {
             (Some(address), _) => (address, None),
-            (None, Some(at)) => advertise::address(at.ip())?,
+            (None, Some(at)) => advertise::address(at.ip(), hints).await?,
             (None, None) => return Err(InstanceError::NoAddress),
         };
         let address = address::check(&address)?.to_owned();

@@ -36,7 +36,7 @@ pub enum InstanceError {
         /// What is wrong with it.
         reason: &'static str,
     },
-    /// The service listens on all addresses, and the machine has several, or none.
+    /// The service listens on all addresses, and the machine has none, or several and no route that selects one.
     #[error("cannot determine the address to register (found: {found}); set QUORATE_ADVERTISE or POD_IP")]
     #[non_exhaustive]
     Unclear {

@@ -11,7 +11,7 @@ mod uri;
 
 use std::{borrow::Cow, collections::BTreeMap};
 
-pub use advertise::Listener;
+pub use advertise::{AddressHints, Listener};
 pub use builder::InstanceBuilder;
 pub use error::InstanceError;
 use packed::PackedPayload;

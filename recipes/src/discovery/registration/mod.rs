@@ -279,7 +279,7 @@ impl Registration {
         let _serialized = self.updating.lock();
         // Works on a copy, so that `change` does not block readers.
         let before = self.desired.borrow().own_instance();
-        let mut after = change(before.clone().into()).build_for(&self.profile)?;
+        let mut after = change(before.clone().into()).build_keeping(&self.profile, before.address.clone())?;
         // `change` may return a new builder.
         after.set_metadata(key::NONCE, before.metadata(key::NONCE));
         if (after.name(), after.id()) != (before.name(), before.id()) {

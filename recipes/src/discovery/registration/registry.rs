@@ -4,8 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use quorate::{
     Client, Error,
-    internal::{Action, audit_failure, audited},
+    internal::{Action, audit_failure, audited, remote_endpoints},
 };
+use quorate_common::development;
 
 use super::{
     HealthStatus, OnConflict, Registration, Timeouts,
@@ -15,7 +16,8 @@ use super::{
 };
 use crate::{
     discovery::{
-        DiscoveryError, Instance, InstanceBuilder, InstanceError, PayloadProfile, SPRING_ROOT, Status, deletion,
+        AddressHints, DiscoveryError, Instance, InstanceBuilder, InstanceError, PayloadProfile, SPRING_ROOT, Status,
+        deletion,
         instance::{check_names, json, key},
     },
     paths::join,
@@ -23,6 +25,8 @@ use crate::{
 
 /// Must fit into the 30 s that Kubernetes allows for a shutdown.
 const LEAVE_WITHIN: Duration = Duration::from_secs(10);
+/// How long a host without an address waits to learn whether the ensemble is for development.
+const IDENTIFY_WITHIN: Duration = Duration::from_secs(5);
 
 /// Registers instances under one root path.
 #[derive(Debug, Clone)]
@@ -98,7 +102,7 @@ impl Registry {
     /// # Cancel safety
     /// Dropping the future removes any partial registration in the background.
     pub async fn register(&self, instance: InstanceBuilder) -> Result<Registration, DiscoveryError> {
-        let registration = self.start(self.build(instance)?);
+        let registration = self.start(self.build(instance).await?);
         registration.established(self.within).await?;
         Ok(registration)
     }
@@ -127,7 +131,7 @@ impl Registry {
         instance: InstanceBuilder,
         health: HealthStatus,
     ) -> Result<Registration, DiscoveryError> {
-        let instance = self.build(instance)?;
+        let instance = self.build(instance).await?;
         let mut overridden = Override { is_loaded: self.initial_override.is_some(), ..Override::default() };
         overridden.adopt(self.initial_override);
         let inputs = StatusInputs { own: instance.parsed_status(), health, overridden };
@@ -219,8 +223,16 @@ impl Registry {
     }
 
     /// Builds an instance in the payload format of this registry.
-    pub(crate) fn build(&self, instance: InstanceBuilder) -> Result<Instance, InstanceError> {
-        instance.build_for(&self.profile)
+    pub(crate) async fn build(&self, instance: InstanceBuilder) -> Result<Instance, InstanceError> {
+        let mut hints = AddressHints { ensemble: remote_endpoints(&self.client), ..AddressHints::default() };
+        match instance.clone().build_with(&self.profile, &hints).await {
+            Err(InstanceError::Unclear { .. }) if self.client.ready(IDENTIFY_WITHIN).await.is_ok() => {
+                hints.is_development =
+                    self.client.session().is_some_and(|session| development::is_marked(session.ensemble_id()));
+                instance.build_with(&self.profile, &hints).await
+            }
+            built => built,
+        }
     }
 
     /// Starts to register an instance in the background.

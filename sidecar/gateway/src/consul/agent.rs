@@ -51,7 +51,8 @@ pub(super) async fn services(State(consul): State<Consul>, Caller(caller): Calle
 pub(super) async fn register(State(consul): State<Consul>, Caller(caller): Caller, request: Request) -> Result<()> {
     let replaces_checks = Params::new(request.uri(), &[])?.flag("replace-existing-checks")? == Some(true);
     let fields = Fields::parse(&body(request, BODY_BYTES_MAX).await?)?;
-    let (id, definition) = definition::parse(fields, Trust::Caller(caller.address()))?;
+    let (id, definition) =
+        definition::parse(fields, Trust::Caller(caller.address()), &consul.registrar.surroundings()).await?;
     let earlier = consul.registered_as(&caller, &id).await?;
     let checks = definition.checks.len();
     for old in &earlier {

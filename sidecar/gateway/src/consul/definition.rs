@@ -11,10 +11,18 @@ use super::{
     fields::Fields,
     render,
 };
-use crate::{ApiError, checks::Trust, registrar::Definition};
+use crate::{
+    ApiError,
+    checks::Trust,
+    registrar::{Definition, Surroundings},
+};
 
 /// Returns the id in Consul, and the definition.
-pub(super) fn parse(mut fields: Fields, trust: Trust) -> Result<(String, Definition), ApiError> {
+pub(super) async fn parse(
+    mut fields: Fields,
+    trust: Trust,
+    surroundings: &Surroundings,
+) -> Result<(String, Definition), ApiError> {
     let service: String = fields.require("Name")?;
     let id = fields.take("ID")?.unwrap_or_else(|| service.clone());
     let mut definition = Definition { service, address: fields.take("Address")?, ..Definition::default() };
@@ -42,6 +50,7 @@ pub(super) fn parse(mut fields: Fields, trust: Trust) -> Result<(String, Definit
     }
     fields.ignore(&["Token", "Locality"]);
     fields.finish()?;
+    definition.fill_address(trust, surroundings).await;
     let translate = |error| ApiError::from(error).rename_field(|field| consul_field(field, count));
     let address = definition.resolve_address(trust).map_err(translate)?;
     definition.id = Some(render::instance_id(&id, &address));

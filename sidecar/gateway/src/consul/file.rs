@@ -8,7 +8,7 @@ use super::{check, definition, fields::Fields};
 use crate::{
     ApiError,
     checks::{CheckDefinition, Trust},
-    registrar::Definition,
+    registrar::{Definition, Surroundings},
 };
 
 /// The services and separate checks of one file, each with the id of its service. An error affects only that service.
@@ -27,14 +27,14 @@ pub(crate) struct MergedService<'a> {
 
 impl AgentFile {
     /// Ignores the settings of the agent itself.
-    pub(crate) fn parse(text: &str) -> Result<Self, ApiError> {
+    pub(crate) async fn parse(text: &str, surroundings: &Surroundings) -> Result<Self, ApiError> {
         let invalid = |error| ApiError::bad_request(format!("invalid JSON: {error}"));
         let mut fields = Fields::root("file", serde_json::from_str(text).map_err(invalid)?)?;
         let mut file = Self::default();
         for (name, service) in fields.objects("service", "services")? {
             let mut names = Fields::new(&name, service.clone())?;
             let id = names.take("ID")?.unwrap_or(names.require("Name")?);
-            let parsed = definition::parse(Fields::new(name, service)?, Trust::File);
+            let parsed = definition::parse(Fields::new(name, service)?, Trust::File, surroundings).await;
             file.services.push((id, parsed.map(|(_, service)| service).map_err(|error| error.to_string())));
         }
         for (name, check) in fields.objects("check", "checks")? {

@@ -7,10 +7,13 @@ use std::{
     sync::Arc,
 };
 
-use quorate_recipes::discovery::{Instance, InstanceBuilder, InstanceError, Listener};
+use quorate_recipes::discovery::{AddressHints, Instance, InstanceBuilder, InstanceError, Listener, PayloadProfile};
 use serde::{Deserialize, Serialize};
 
-use crate::checks::{Check, CheckDefinition, Invalid, Target, Trust};
+use crate::{
+    Host,
+    checks::{Check, CheckDefinition, Invalid, Target, Trust},
+};
 
 const CHECKS_MAX: usize = 4;
 const CONSUL_CHECKS_MAX: usize = 16;
@@ -68,7 +71,27 @@ pub(super) struct Spec {
     pub(super) checks: Vec<Check>,
 }
 
+/// What decides between the addresses of this host.
+pub(crate) struct Surroundings {
+    pub(super) host: Host,
+    /// The instances of this sidecar, the newest first.
+    pub(super) instances: Vec<Arc<Instance>>,
+}
+
 impl Definition {
+    /// Fills in a missing address. If there is none to use, the validation reports that.
+    pub(crate) async fn fill_address(&mut self, trust: Trust, Surroundings { host, instances }: &Surroundings) {
+        let same = instances.iter().filter(|other| other.name() == self.service && other.port() == Some(self.port));
+        let hints = AddressHints {
+            registered: same.filter_map(|other| other.address().map(str::to_owned)).collect(),
+            ensemble: host.ensemble_addresses(),
+            is_development: host.is_development(),
+        };
+        if let Ok(instance) = self.endpoint(trust).build_with(&PayloadProfile::None, &hints).await {
+            self.address = instance.address().map(str::to_owned);
+        }
+    }
+
     pub(super) fn validate(mut self, trust: Trust) -> Result<Spec, Invalid> {
         if self.port == 0 {
             return Err(Invalid::new("port", "expected a number from 1 to 65535, not 0"));
@@ -106,22 +129,26 @@ impl Definition {
         Ok(Spec { checks: checks.collect::<Result<_, _>>()?, instance: Arc::new(instance), definition: self })
     }
 
-    /// The given address in its registered form, or else the caller's. For a local caller, that is the one that this host
-    /// advertises.
-    pub(crate) fn resolve_address(&self, trust: Trust) -> Result<String, Invalid> {
+    /// Has the given address, or else the caller's. For a local caller, that is the one that this host advertises.
+    fn endpoint(&self, trust: Trust) -> InstanceBuilder {
         let instance = Instance::builder("any").port(self.port);
-        let instance = match (&self.address, trust) {
+        match (&self.address, trust) {
             (Some(address), _) => instance.address(address),
             (None, Trust::Caller(caller)) if !caller.to_canonical().is_loopback() => {
                 instance.address(caller.to_canonical().to_string())
             }
             (None, _) => instance.listener(&AllInterfaces),
-        };
+        }
+    }
+
+    /// The address in its registered form.
+    pub(crate) fn resolve_address(&self, trust: Trust) -> Result<String, Invalid> {
         let expected = "expected the host name or IP address that callers connect to";
-        let instance = instance.build().map_err(|error| match error {
-            InstanceError::Unclear { found, .. } => {
-                Invalid::new("address", format!("this host has no single address (found: {found}); set this field"))
-            }
+        let instance = self.endpoint(trust).build().map_err(|error| match error {
+            InstanceError::Unclear { found, .. } => Invalid::new(
+                "address",
+                format!("no route selects an address of this host (found: {found}); set this field"),
+            ),
             InstanceError::Unspecified { address } => Invalid::new("address", format!("{expected}, not {address}")),
             InstanceError::NoAddress => Invalid::new("address", format!("{expected}, not an empty string")),
             // The recipe's next step for these is an option of its builder.

@@ -2,8 +2,8 @@
 
 use toml::de::{DeTable, DeValue};
 
-use super::definition::{Definition, Spec};
-use crate::{checks::Trust, consul::AgentFile, error::reword_type};
+use super::definition::{Definition, Spec, Surroundings};
+use crate::{checks::Trust, error::reword_type};
 
 pub(super) const FILE_BYTES_MAX: usize = 64 * 1024;
 
@@ -24,24 +24,32 @@ impl FileError {
     }
 }
 
-pub(super) fn parse_consul(bytes: &[u8]) -> Result<AgentFile, Box<dyn std::error::Error>> {
-    Ok(AgentFile::parse(&text(bytes)?)?)
+pub(super) async fn load(bytes: &[u8], surroundings: &Surroundings) -> Result<Spec, FileError> {
+    let text = text(bytes)?;
+    let mut definition = deserialize(&text)?;
+    definition.fill_address(Trust::File, surroundings).await;
+    validate(&text, definition)
 }
 
-pub(super) fn parse(bytes: &[u8]) -> Result<Spec, FileError> {
-    let text = text(bytes)?;
-    let before = |offset: usize| &text.as_bytes()[..offset.min(text.len())];
-    let definition: Definition = toml::from_str(&text).map_err(|error| {
+fn deserialize(text: &str) -> Result<Definition, FileError> {
+    toml::from_str(text).map_err(|error| {
         let offset = error.span().map_or(0, |span| span.start);
         // An error about a missing or unknown field already names it.
-        let key = key_at(&text, offset).filter(|_| !error.message().contains(" field `"));
+        let key = key_at(text, offset).filter(|_| !error.message().contains(" field `"));
         let key = key.map(|key| format!(" (in `{key}`)")).unwrap_or_default();
-        FileError::after(before(offset), reword_type(&omit_value(error.message().trim_end())) + &key)
-    })?;
-    definition.validate(Trust::File).map_err(|error| FileError::after(before(locate(&text, &error.field)), error))
+        FileError::after(before(text, offset), reword_type(&omit_value(error.message().trim_end())) + &key)
+    })
 }
 
-fn text(bytes: &[u8]) -> Result<String, FileError> {
+fn validate(text: &str, definition: Definition) -> Result<Spec, FileError> {
+    definition.validate(Trust::File).map_err(|error| FileError::after(before(text, locate(text, &error.field)), error))
+}
+
+fn before(text: &str, offset: usize) -> &[u8] {
+    &text.as_bytes()[..offset.min(text.len())]
+}
+
+pub(super) fn text(bytes: &[u8]) -> Result<String, FileError> {
     if bytes.len() > FILE_BYTES_MAX {
         let message = format!("the file exceeds the limit of {FILE_BYTES_MAX} bytes; shorten it");
         return Err(FileError::after(&bytes[..FILE_BYTES_MAX], message));
@@ -107,6 +115,11 @@ mod tests {
 
     const FILE: &str =
         "# Café\nservice = \"web\"\naddress = \"127.0.0.1\"\nport = 8080\n\n[[checks]]\nhttp = \"/health\"\n";
+
+    fn parse(bytes: &[u8]) -> Result<Spec, FileError> {
+        let text = text(bytes)?;
+        validate(&text, deserialize(&text)?)
+    }
 
     fn error(text: impl AsRef<[u8]>) -> String {
         parse(text.as_ref()).unwrap_err().to_string()

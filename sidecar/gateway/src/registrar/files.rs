@@ -74,7 +74,7 @@ pub(super) async fn follow(registrar: Registrar, directory: PathBuf, restored: V
     let mut reported = Vec::new();
     loop {
         let problems = match files.list().await {
-            Ok(listing) => [files.parse(listing), files.apply()].concat(),
+            Ok(listing) => [files.parse(listing).await, files.apply()].concat(),
             Err(error) => vec![format!(
                 "failed to list {}: {error}; keeping its instances and retrying",
                 files.directory.display()
@@ -108,14 +108,14 @@ impl Files {
     }
 
     /// Updates the good definitions, and returns the problems.
-    fn parse(&mut self, listing: Listing) -> Vec<String> {
+    async fn parse(&mut self, listing: Listing) -> Vec<String> {
         self.good.retain(|name, _| listing.contains_key(name));
         self.has_unread_json = false;
         let mut problems = Vec::new();
         for (name, contents) in listing {
             let parsed = match contents {
                 Ok(bytes) if self.good.get(&name).is_some_and(|good| good.bytes.as_ref() == Some(&bytes)) => continue,
-                Ok(bytes) => self.load(&name, bytes),
+                Ok(bytes) => self.load(&name, bytes).await,
                 Err(error) if error.raw_os_error().is_some() => Err(format!("{error}; make the file readable")),
                 Err(error) => Err(error.to_string()),
             };
@@ -132,12 +132,15 @@ impl Files {
         problems
     }
 
-    fn load(&self, name: &str, bytes: Vec<u8>) -> Result<Loaded, String> {
+    async fn load(&self, name: &str, bytes: Vec<u8>) -> Result<Loaded, String> {
+        let surroundings = self.registrar.surroundings();
         if is_json(name) {
-            let agent_file = file::parse_consul(&bytes).map_err(|error| printable(&error.to_string()))?;
+            let text = file::text(&bytes).map_err(|error| error.to_string())?;
+            let agent_file =
+                AgentFile::parse(&text, &surroundings).await.map_err(|error| printable(&error.to_string()))?;
             return Ok(Loaded { specs: Vec::new(), agent_file: Some(agent_file), bytes: Some(bytes) });
         }
-        let spec = self.admit(file::parse(&bytes).map_err(|error| error.to_string())?)?;
+        let spec = self.admit(file::load(&bytes, &surroundings).await.map_err(|error| error.to_string())?)?;
         Ok(Loaded { specs: vec![spec], agent_file: None, bytes: Some(bytes) })
     }
 

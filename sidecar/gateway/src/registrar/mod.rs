@@ -33,7 +33,7 @@ use self::{
     worker::Worker,
 };
 pub(crate) use self::{
-    definition::{CONSUL_KEY, Definition},
+    definition::{CONSUL_KEY, Definition, Surroundings},
     record::Record,
     routes::routes,
 };
@@ -141,7 +141,11 @@ impl Registrar {
         predecessor: Option<Arc<Record>>,
     ) -> Result<Instance, ApiError> {
         let worker = definition.worker.take();
-        let spec = Arc::new(definition.validate(Trust::Caller(caller.address()))?);
+        let trust = Trust::Caller(caller.address());
+        if definition.address.is_none() {
+            definition.fill_address(trust, &self.surroundings()).await;
+        }
+        let spec = Arc::new(definition.validate(trust)?);
         let is_new = !self.shared.entries.lock().contains_key(&spec.key());
         let instance = if let Some(worker) = worker {
             let worker = WorkerId::new(caller, &spec.key(), &worker)?;
@@ -275,6 +279,13 @@ impl Registrar {
     /// Returns all instances, without an access check.
     pub(crate) fn records(&self) -> Vec<Arc<Record>> {
         self.shared.entries.lock().values().filter_map(|entry| entry.record.clone()).collect()
+    }
+
+    pub(crate) fn surroundings(&self) -> Surroundings {
+        let mut records = self.records();
+        records.sort_by_key(|record| record.registered_at_ms);
+        let instances = records.iter().rev().map(|record| record.spec.instance.clone()).collect();
+        Surroundings { host: self.shared.gateway.host().clone(), instances }
     }
 
     async fn request<T>(&self, key: Key, command: impl FnOnce(Reply<T>) -> Command) -> Result<T, ApiError> {

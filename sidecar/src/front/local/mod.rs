@@ -9,7 +9,7 @@ use std::{
     fmt,
     net::{Ipv4Addr, SocketAddr},
     ops::RangeInclusive,
-    path::{Path, PathBuf},
+    path::Path,
     sync::Arc,
     time::Duration,
 };
@@ -27,7 +27,7 @@ use super::{
     admin,
 };
 use crate::{
-    config::MemoryBudget,
+    config::{MemoryBudget, Settings},
     net::{Caller, ListenerLimits},
     opaque_arc::OpaqueArc,
     session::Right,
@@ -92,7 +92,7 @@ pub struct Host(OpaqueArc<Inner>);
 #[derive(Debug)]
 struct Inner {
     context: Context,
-    data_dir: PathBuf,
+    settings: Settings,
     addresses: Vec<SocketAddr>,
     http_limits: ListenerLimits,
     availability: Arc<Availability>,
@@ -104,7 +104,7 @@ impl Host {
     /// Returns the host and the task that serves its connections until `context.stop_clients` is cancelled.
     pub(crate) fn new(
         context: &Context,
-        data_dir: PathBuf,
+        settings: &Settings,
         addresses: Vec<SocketAddr>,
         http_limits: ListenerLimits,
     ) -> (Self, impl Future<Output = ()> + use<>) {
@@ -114,7 +114,7 @@ impl Host {
         let following = context.stop_clients.clone().run_until_cancelled_owned(availability.clone().follow());
         let inner = Inner {
             context: context.clone(),
-            data_dir,
+            settings: settings.clone(),
             addresses,
             http_limits,
             availability,
@@ -357,7 +357,21 @@ impl Host {
     /// Returns the sidecar's data directory.
     #[must_use]
     pub fn data_dir(&self) -> &Path {
-        &self.0.data_dir
+        &self.0.settings.storage.data_dir
+    }
+
+    /// Returns the servers that the sidecar's settings name, as `host:port`.
+    #[must_use]
+    pub fn ensemble_addresses(&self) -> Vec<String> {
+        let ensemble = &self.0.settings.ensemble;
+        let voters = ensemble.voters.iter().map(|(_, address)| address);
+        voters.chain(&ensemble.join).map(ToString::to_string).collect()
+    }
+
+    /// Returns whether the ensemble is for development.
+    #[must_use]
+    pub fn is_development(&self) -> bool {
+        self.0.settings.ensemble.is_development
     }
 
     /// Returns the addresses of the sidecar's own listeners, including those of the gateway.
