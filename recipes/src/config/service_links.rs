@@ -51,8 +51,7 @@ pub(super) fn names(variables: &BTreeMap<String, String>) -> BTreeSet<&str> {
         }
     }
 
-    let is_of = |service: &str, endpoints: &BTreeSet<Endpoint<'_>>, name: &str, text: &str| {
-        let Some(what) = name.strip_prefix(service).and_then(|rest| rest.strip_prefix('_')) else { return false };
+    let is_of = |endpoints: &BTreeSet<Endpoint<'_>>, what: &str, text: &str| {
         endpoints.iter().any(|endpoint| {
             let Endpoint { protocol, host, port } = endpoint;
             let of_port = format!("PORT_{port}_{}", protocol.to_uppercase());
@@ -67,8 +66,10 @@ pub(super) fn names(variables: &BTreeMap<String, String>) -> BTreeSet<&str> {
             }
         })
     };
-    let is_set_for_a_service =
-        |name: &str, text: &str| services.iter().any(|(service, endpoints)| is_of(service, endpoints, name, text));
+    let is_set_for_a_service = |name: &str, text: &str| {
+        let mut splits = name.match_indices('_').map(|(at, _)| (&name[..at], &name[at + 1..]));
+        splits.any(|(service, what)| services.get(service).is_some_and(|endpoints| is_of(endpoints, what, text)))
+    };
     variables.iter().filter(|(name, text)| is_set_for_a_service(name, text)).map(|(name, _)| &**name).collect()
 }
 

@@ -1,5 +1,7 @@
 //! The list of keys that the starter reads.
 
+use std::sync::LazyLock;
+
 use Scope::{Live, Local, Startup};
 
 /// Where and when a key is read.
@@ -117,7 +119,17 @@ pub(super) const KEYS: &[(&str, Scope)] = &[
     ("quorate.calls.tls.key", Local),
 ];
 /// A key below one of these is either in the list, or is reported.
-const SPRING: [&str; 5] = ["spring.config.", "spring.profiles.", "spring.cloud.zookeeper.", "server.", "management."];
+const SPRING: [&str; 6] = [
+    "spring.config.",
+    "spring.profiles.",
+    "spring.cloud.inetutils.",
+    "spring.cloud.zookeeper.",
+    "server.",
+    "management.",
+];
+
+static RELAXED: LazyLock<Vec<Pattern>> = LazyLock::new(|| Pattern::all(relaxed));
+static SQUEEZED: LazyLock<Vec<Pattern>> = LazyLock::new(|| Pattern::all(squeezed));
 
 /// A key that is in the list.
 pub(super) struct Known {
@@ -131,11 +143,11 @@ pub(super) fn find(key: &str) -> Option<Known> {
     let key = relaxed(key);
     let is_index = |rest: &str| rest.strip_suffix(']').is_some_and(|index| index.parse::<usize>().is_ok());
     let key = key.split_once('[').filter(|(_, rest)| is_index(rest)).map_or(&*key, |(list, _)| list);
-    KEYS.iter().find_map(|&(pattern, scope)| {
+    KEYS.iter().zip(&*RELAXED).find_map(|(&(pattern, scope), normalized)| {
         if let Some(map) = pattern.strip_suffix('*') {
             return key.replace('[', ".").starts_with(map).then_some(Known { scope, owner: None });
         }
-        let name = capture(pattern, key, relaxed)?;
+        let name = normalized.capture(key)?.to_owned();
         let group = pattern.split('.').nth(1).filter(|_| !name.is_empty());
         Some(Known { scope, owner: group.map(|group| (group, name)) })
     })
@@ -143,7 +155,8 @@ pub(super) fn find(key: &str) -> Option<Known> {
 
 /// Whether Spring would interpret the key, and the starter does not.
 pub(super) fn is_ignored(key: &str) -> bool {
-    SPRING.iter().any(|prefix| relaxed(key).starts_with(prefix)) && find(key).is_none()
+    let key = relaxed(key);
+    SPRING.iter().any(|prefix| key.starts_with(prefix)) && find(&key).is_none()
 }
 
 /// Returns advice for an ignored key without which the service would serve in plaintext, or at other paths.
@@ -166,7 +179,9 @@ pub(super) fn unsupported(key: &str, value: Option<&str>) -> Option<&'static str
 /// The key that an environment variable sets. An underscore can stand for a dot or a hyphen.
 pub(super) fn of_variable(variable: &str) -> Option<String> {
     let variable = squeezed(variable);
-    KEYS.iter().find_map(|(pattern, _)| Some(pattern.replace(NAME, &capture(pattern, &variable, squeezed)?)))
+    KEYS.iter()
+        .zip(&*SQUEEZED)
+        .find_map(|((pattern, _), normalized)| Some(pattern.replace(NAME, normalized.capture(&variable)?)))
 }
 
 /// Whether a variable starts like the keys with a name, as `QUORATE_JOBS_` does.
@@ -193,11 +208,23 @@ fn candidates(key: &str) -> impl Iterator<Item = String> {
     KEYS.iter().map(move |(pattern, _)| pattern.replace(NAME, name))
 }
 
-/// Matches a normalized key. Returns its name, which is empty if the pattern has none.
-fn capture(pattern: &str, key: &str, normalize: fn(&str) -> String) -> Option<String> {
-    let Some((before, after)) = pattern.split_once(NAME) else { return (normalize(pattern) == key).then(String::new) };
-    let name = key.strip_prefix(&normalize(before))?.strip_suffix(&normalize(after))?;
-    (!name.is_empty()).then(|| name.to_owned())
+/// A key of the list in a normalized form, split at its name if it has one.
+struct Pattern {
+    before: String,
+    after: Option<String>,
+}
+
+impl Pattern {
+    fn all(normalize: fn(&str) -> String) -> Vec<Self> {
+        let parts = KEYS.iter().map(|(pattern, _)| pattern.split(NAME).map(normalize));
+        parts.map(|mut parts| Self { before: parts.next().unwrap_or_default(), after: parts.next() }).collect()
+    }
+
+    /// Matches a normalized key. Returns its name, which is empty if the pattern has none.
+    fn capture<'a>(&self, key: &'a str) -> Option<&'a str> {
+        let Some(after) = &self.after else { return (self.before == key).then_some("") };
+        key.strip_prefix(&self.before)?.strip_suffix(after).filter(|name| !name.is_empty())
+    }
 }
 
 /// The form in which keys are compared: `run-within`, `runWithin` and `RUN_WITHIN` are equal.

@@ -11,6 +11,7 @@ use std::{
 };
 
 use quorate_recipes::{
+    Config,
     config::files::{self, Document, Format},
     task::describe,
 };
@@ -60,10 +61,15 @@ pub(super) struct Loader<'a> {
 }
 
 impl<'a> Loader<'a> {
-    pub(super) fn load(sources: &'a Sources, profiles: Option<&'a [String]>, first: Loaded) -> Result<Loaded> {
-        let initial = sources.local(&[], false)?;
-        let list = |key| read::<Vec<String>>(&initial, key);
-        let on_not_found: Option<String> = read(&initial, "spring.config.on-not-found")?;
+    /// `initial` has the settings of `sources` without any file.
+    pub(super) fn load(
+        sources: &'a Sources,
+        initial: &Config,
+        profiles: Option<&'a [String]>,
+        first: Loaded,
+    ) -> Result<Loaded> {
+        let list = |key| read::<Vec<String>>(initial, key);
+        let on_not_found: Option<String> = read(initial, "spring.config.on-not-found")?;
         let mut loader = Self {
             sources,
             profiles,
@@ -73,7 +79,7 @@ impl<'a> Loader<'a> {
             seen: Vec::new(),
             loaded: Loaded::default(),
         };
-        let mut groups = match (loader.list(&[], "spring.config.location")?, &sources.file) {
+        let mut groups = match (loader.list(initial, &[], "spring.config.location")?, &sources.file) {
             (Some(entries), _) => loader.parse(&entries, Path::new("")),
             (None, Some(file)) => {
                 let name = list("spring.config.name")?.map(|_| format!("spring.config.name for {}", file.display()));
@@ -83,7 +89,7 @@ impl<'a> Loader<'a> {
             (None, None) => loader.parse(&[DEFAULT_LOCATIONS.into()], Path::new("")),
         };
         for key in ["spring.config.additional-location", "spring.config.import"] {
-            groups.extend(loader.parse(&loader.list(&[], key)?.unwrap_or_default(), Path::new("")));
+            groups.extend(loader.parse(&loader.list(initial, &[], key)?.unwrap_or_default(), Path::new("")));
         }
         for group in groups.into_iter().rev() {
             let found = loader.import(&[group], false)?;
@@ -95,12 +101,13 @@ impl<'a> Loader<'a> {
     }
 
     /// Reads a list. As in Spring, an optional location keeps a placeholder without a value, and is then not found.
-    fn list(&self, layers: &[Layer], key: &str) -> Result<Option<Vec<String>>> {
-        let entries: Option<Vec<String>> = self.sources.local(layers, true)?.snapshot().get(key)?;
-        if entries.iter().flatten().any(|entry| entry.starts_with("optional:") && entry.contains("${")) {
-            return Ok(entries);
-        }
-        read(&self.sources.local(layers, false)?, key)
+    fn list(&self, config: &Config, layers: &[Layer], key: &str) -> Result<Option<Vec<String>>> {
+        read(config, key).or_else(|error| {
+            let entries: Option<Vec<String>> = self.sources.local(layers, true)?.snapshot().get(key)?;
+            let is_optional =
+                entries.iter().flatten().any(|entry| entry.starts_with("optional:") && entry.contains("${"));
+            if is_optional { Ok(entries) } else { Err(error) }
+        })
     }
 
     /// Each entry is a group of locations, in which a later profile has precedence over a later location.
@@ -270,7 +277,7 @@ impl<'a> Loader<'a> {
         own.settings.iter_mut().for_each(|setting| setting.key.insert_str(0, "own."));
         let earlier = if is_conditional { &self.first.layers[..] } else { &[] };
         let layers = [earlier, &self.seen, &self.loaded.layers, &[Layer::Document(own)]].concat();
-        Ok(self.list(&layers, &format!("own.{key}"))?.unwrap_or_default())
+        Ok(self.list(&self.sources.local(&layers, false)?, &layers, &format!("own.{key}"))?.unwrap_or_default())
     }
 
     /// The contexts of a `zookeeper:` import. Their names are resolved once all files are read.

@@ -88,16 +88,20 @@ pub(crate) enum Dev {
 
 impl LocalSettings {
     pub(crate) fn load(sources: Sources) -> Result<Self> {
-        let first = Loader::load(&sources, None, Loaded::default())?;
+        let initial = sources.local(&[], false)?;
+        let first = Loader::load(&sources, &initial, None, Loaded::default())?;
         let Profiles { active, accepted } =
             Profiles::select(&sources.local(&first.layers, false)?, first.included.clone())?;
-        let Loaded { mut layers, ensemble, mut ignored, .. } = Loader::load(&sources, Some(&accepted), first)?;
+        let Loaded { mut layers, ensemble, mut ignored, .. } =
+            Loader::load(&sources, &initial, Some(&accepted), first)?;
         if ensemble.is_none() {
             // As with Spring's bootstrap context.
             layers.extend(Layer::contexts(&active));
         }
-        let keep_unresolved = read(&sources.local(&layers, true)?, "quorate.keep-unresolved")?.unwrap_or(false);
-        let config = sources.local(&layers, keep_unresolved)?;
+        let mut config = sources.local(&layers, false)?;
+        if read(&config, "quorate.keep-unresolved")? == Some(true) {
+            config = sources.local(&layers, true)?;
+        }
         check::reject_mistakes(&config, None)?;
         let with_address =
             ensemble.as_ref().filter(|import| matches!(&import.kind, Kind::Ensemble(address) if !address.is_empty()));

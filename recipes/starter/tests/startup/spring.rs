@@ -181,6 +181,7 @@ async fn weekday_in_the_style_of_quartz_logs_a_warning() {
 async fn one_warning_names_all_ignored_keys() {
     let (ensemble, _client) = ensemble().await;
     let file = "server: { compression.enabled: true, ssl: { enabled: false, key-store-password: hunter2 } }\n\
+        spring.cloud.inetutils.ignored-interfaces: docker0\n\
         management.endpoints.web.exposure.include: health\n\
         spring: { cloud.zookeeper.connect-string: 'a:2181', config: { location: a.yml, import: 'optional:vault://hunter2' } }";
 
@@ -188,7 +189,16 @@ async fn one_warning_names_all_ignored_keys() {
 
     orders.ready().await;
     let warning = orders.logged("ignores these Spring settings").await;
-    for key in ["compression", "key-store", "exposure", "connect-string", "location in", "vault:", "server.shutdown"] {
+    for key in [
+        "compression",
+        "inetutils",
+        "key-store",
+        "exposure",
+        "connect-string",
+        "location in",
+        "vault:",
+        "server.shutdown",
+    ] {
         assert!(warning.contains(key), "{key}");
     }
     assert!(orders.log().matches("ignores these").count() == 1 && !orders.log().contains("hunter2"));
