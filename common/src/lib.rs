@@ -2,6 +2,8 @@
 
 mod backoff;
 pub mod development;
+#[cfg(all(feature = "files", unix))]
+pub mod files;
 mod forward;
 mod host_name;
 mod log_throttle;

@@ -1,6 +1,7 @@
 //! The integration tests of the starter, in one binary.
 
 mod lifecycle;
+mod machine;
 mod management;
 mod reference;
 mod released;

@@ -1,6 +1,6 @@
 //! Divides the open file limit of the process between the listeners.
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{Resource, getrlimit};
 
 /// File descriptors reserved for the log, snapshots, peers and other listeners, so that clients cannot exhaust them.
 const FILES_RESERVED: u64 = 1024;
@@ -39,8 +39,7 @@ impl Shares {
 /// Raises the soft limit on open files to the hard limit, which determines how many clients a member can serve. Call it
 /// before [`Sidecar::start`](crate::Sidecar::start).
 pub fn raise_open_files() {
-    let limit = getrlimit(Resource::Nofile);
-    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
+    if let Err(error) = quorate_common::files::raise_limit() {
         tracing::warn!(
             %error,
             "failed to raise the open file limit; raise it with `ulimit -n` or systemd's LimitNOFILE"

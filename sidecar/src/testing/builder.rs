@@ -185,6 +185,8 @@ impl TestEnsembleBuilder {
     /// # Cancel safety
     /// Dropping the future kills the members that were started.
     pub async fn start(self) -> Result<TestEnsemble, TestError> {
+        // Parallel tests share the limit of one process.
+        crate::net::raise_open_files();
         let (root, temporary) = match &self.data_dir {
             Some(dir) => (dir.clone(), None),
             None => {

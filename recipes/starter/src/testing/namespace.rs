@@ -28,6 +28,11 @@ pub(super) struct Namespace {
 
 impl Namespace {
     pub(super) async fn create(endpoints: Option<Vec<String>>) -> Result<Self, TestError> {
+        // Parallel tests share the limit of one process.
+        #[cfg(unix)]
+        if let Err(error) = quorate_common::files::raise_limit() {
+            tracing::warn!(%error, "failed to raise the open file limit; raise it with `ulimit -n`");
+        }
         let variable = env::var("QUORATE_TEST_ENDPOINT").ok().filter(|value| !value.trim().is_empty());
         let (endpoints, _server) = match endpoints.or(variable.map(|value| vec![value])) {
             Some(endpoints) => (endpoints, None),
