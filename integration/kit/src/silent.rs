@@ -12,7 +12,8 @@ pub struct Silent {
 }
 
 impl Silent {
-    /// Drops connection attempts, like the address of a deleted pod. The kernel does so once the backlog is full.
+    /// Drops connection attempts, like the address of a deleted pod. Linux does so once the backlog is full.
+    /// Other systems may treat a backlog of 0 as their default, and behave like [`Self::accepting`].
     pub fn dropping(address: &str) -> Self {
         Self::listen(address, 0)
     }

@@ -18,10 +18,7 @@ use process::{Process, http};
 use quorate::Client;
 use quorate_recipes::{Discovery, Instance, Registry, config::replica_reports, discovery::RoundRobin};
 use quorate_sidecar::testing::TestEnsemble;
-use quorate_testkit::{
-    silent::Silent,
-    wait::{PATIENCE, eventually, soon},
-};
+use quorate_testkit::wait::{PATIENCE, eventually, soon};
 use quorate_tls::authority::{Authority, Request};
 use rustix::process::Signal;
 use tokio::net::TcpListener;
@@ -218,13 +215,14 @@ async fn failed_lookup_suggests_declaring_the_service_and_keeps_its_cause() {
 }
 
 #[tokio::test]
+#[cfg(target_os = "linux")]
 async fn retry_after_a_redirect_to_another_host_keeps_the_connect_timeout() {
     let (ensemble, client) = ensemble().await;
     let (closing, target) = silent().await;
     let (listener, address) = silent().await;
     let redirect = Redirect::to(&format!("http://localhost:{}/", target.port()));
     tokio::spawn(axum::serve(listener, Router::new().fallback(async || redirect)).into_future());
-    let dropping = Silent::dropping("127.0.0.1:0");
+    let dropping = quorate_testkit::silent::Silent::dropping("127.0.0.1:0");
     let registry = Registry::spring(&client);
     let _first = registry.register(Instance::builder("stock").http(address).zone("near")).await.unwrap();
     let _second = registry.register(Instance::builder("stock").http(dropping.address())).await.unwrap();

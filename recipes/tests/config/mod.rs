@@ -389,13 +389,13 @@ async fn a_live_value_follows_the_settings_that_its_placeholders_name() {
     let client = client(&ensemble).await;
     let url = "${db.host}:${db.port:5432}/${unknown}";
     put(&client, "/config/application/url", url).await;
-    put(&client, "/config/application/package", "${CARGO_PKG_NAME}").await;
+    put(&client, "/config/application/package", "${CARGO_PKG_NAME:none}").await;
     put(&client, "/config/orders/db/host", "db1").await;
     let config = orders(&client).await;
     let live = config.live::<String>("url").await.unwrap();
     let mut values = live.changes();
     assert_eq!(*live.load(), "db1:5432/${unknown}");
-    let package = std::env::var("CARGO_PKG_NAME").unwrap_or_else(|_| "${CARGO_PKG_NAME}".into());
+    let package = std::env::var("CARGO_PKG_NAME").unwrap_or_else(|_| "none".into());
     assert_eq!(config.get::<String>("package").unwrap(), package);
 
     put(&client, "/config/orders/db/port", 6543).await;

@@ -33,6 +33,7 @@ impl Setup {
         command
     }
 
+    #[cfg(target_os = "linux")]
     fn lock_under_nohup(&self, script: &str) -> Command {
         let lock = self.lock(&[], script);
         let mut command = Command::new("nohup");
@@ -146,7 +147,9 @@ fn signals_are_forwarded_and_the_lock_is_released_on_exit() {
     assert_eq!(run(&mut setup.lock(&["--try"], "exit 0")).code, Some(0));
 }
 
+/// The command reads its ignored signals from /proc.
 #[test]
+#[cfg(target_os = "linux")]
 fn sighup_is_ignored_under_nohup() {
     let setup = Setup::start(1);
     let script = "trap 'echo usr1 > got' USR1; echo > ready; while [ ! -e go ]; do sleep 0.05; done; exit 4";

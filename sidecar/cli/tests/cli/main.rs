@@ -1,7 +1,7 @@
 //! Tests of the CLI. They share one binary, so that it is linked once and they run concurrently.
 
-#[cfg(target_os = "linux")]
 mod access;
+#[cfg(target_os = "linux")]
 mod addresses;
 mod backups;
 mod bench;

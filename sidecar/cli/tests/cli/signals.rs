@@ -4,7 +4,7 @@ use quorate_sidecar::testing::TestEnsemble;
 use rustix::process::Signal;
 use tokio::runtime::Runtime;
 
-use crate::process::{Process, eventually_blocking, quorate, start};
+use crate::process::{Process, quorate, start};
 
 /// A timeout that outlasts any test, so that only the signal can stop the command.
 const FOREVER: &str = "1h";
@@ -38,8 +38,9 @@ impl Drop for Setup {
 }
 
 /// Waits until the command has installed a handler for this signal.
+#[cfg(target_os = "linux")]
 fn takes(command: &Process, signal: Signal) {
-    eventually_blocking("the signal handler is installed", || {
+    crate::process::eventually_blocking("the signal handler is installed", || {
         let status = std::fs::read_to_string(format!("/proc/{}/status", command.pid().as_raw_nonzero())).ok()?;
         let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:"))?;
         let caught = u64::from_str_radix(caught.trim(), 16).ok()?;
@@ -48,6 +49,7 @@ fn takes(command: &Process, signal: Signal) {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn command_waiting_for_quorum_exits_on_a_signal() {
     let mut setup = Setup::start();
     setup.lose_the_majority();
