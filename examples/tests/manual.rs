@@ -32,7 +32,8 @@ fn pages_mentioned_in_code_and_messages_exist() {
     // Files under `released` record the output of earlier versions.
     for (file, text) in files("").into_iter().filter(|(file, _)| !file.iter().any(|part| part == "released")) {
         let text = text.replace("/usr/share/doc/quorate/", "docs/");
-        for word in text.split(|c: char| !c.is_ascii_alphanumeric() && !"/._-#".contains(c)) {
+        let lines = text.lines().filter(|line| line.contains("docs/"));
+        for word in lines.flat_map(|line| line.split(|c: char| !c.is_ascii_alphanumeric() && !"/._-#".contains(c))) {
             let word = word.trim_matches(['.', '/']);
             let (path, anchor) = split_anchor(word);
             if path.starts_with("docs/") && has_extension(Path::new(path), "md") {

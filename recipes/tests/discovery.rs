@@ -216,6 +216,7 @@ async fn crashed_instance_is_removed_only_when_its_session_expires() {
             if !alive {
                 break;
             }
+            tokio::time::sleep(Duration::from_millis(20)).await;
         }
     })
     .await;

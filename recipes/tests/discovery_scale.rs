@@ -64,6 +64,7 @@ fn cost(others: &Runtime, ensemble: &TestEnsemble, instances: usize) -> (Allocat
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn a_change_costs_about_the_same_with_a_hundred_times_the_instances() {
     let others = Runtime::new().unwrap();
     // Opening the large view blocks the caller's heartbeats. A short session would be lost, and the view read again.

@@ -190,7 +190,7 @@ impl Process {
         while !self.has_ended() {
             let late = Instant::now() >= deadline;
             assert!(!late, "the process did not exit: {:#?}, {:#?}", self.out.now(), self.err.now());
-            std::thread::park_timeout(Duration::from_millis(1));
+            std::thread::park_timeout(Duration::from_millis(5));
         }
         let status = self.child.wait().expect("the process is our child");
         Finished { code: status.code(), out: self.out.all(), err: self.err.all() }

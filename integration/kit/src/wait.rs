@@ -9,8 +9,9 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 /// How long a test waits for something that must happen. It is generous, so that a slow machine does not fail a test.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The interval between two polls.
+/// The shortest interval between two polls.
 const PAUSE: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Waits for `future`, and panics with `what` after [`PATIENCE`].
 pub async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
@@ -21,11 +22,12 @@ pub async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
 pub async fn eventually<C: Condition>(what: &str, mut check: impl AsyncFnMut() -> C) -> C::Value {
     // A closure around `check` for `try_eventually` would keep the compiler from proving that this future is `Send`.
     let polling = async {
+        let started = Instant::now();
         loop {
             if let Some(value) = check().await.met() {
                 return value;
             }
-            sleep(PAUSE).await;
+            sleep(pause_after(started.elapsed())).await;
         }
     };
     soon(what, polling).await
@@ -34,12 +36,12 @@ pub async fn eventually<C: Condition>(what: &str, mut check: impl AsyncFnMut() -
 /// Like [`eventually`], for a test without a runtime.
 #[track_caller]
 pub fn eventually_blocking<C: Condition>(what: &str, mut check: impl FnMut() -> C) -> C::Value {
-    let deadline = std::time::Instant::now() + PATIENCE;
-    while std::time::Instant::now() < deadline {
+    let started = std::time::Instant::now();
+    while started.elapsed() < PATIENCE {
         if let Some(value) = check().met() {
             return value;
         }
-        thread::park_timeout(PAUSE);
+        thread::park_timeout(pause_after(started.elapsed()));
     }
     timed_out(what)
 }
@@ -79,6 +81,11 @@ pub async fn never<T, E: fmt::Display>(
         Ok(_) => anyhow::bail!("unexpectedly, {what}"),
         Err(_) => Ok(()),
     }
+}
+
+/// A poll often sends a request or starts a process, so a long wait polls less often.
+fn pause_after(waited: Duration) -> Duration {
+    (waited / 4).clamp(PAUSE, PAUSE_MAX)
 }
 
 #[track_caller]

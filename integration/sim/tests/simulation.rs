@@ -49,16 +49,16 @@ fn a_seed_produces_the_same_log_in_any_environment() {
 }
 
 #[test]
-fn a_few_seeds_violate_no_guarantee() {
-    let output = simulate(&["--seeds", "3"]);
+fn one_seed_violates_no_guarantee() {
+    let output = simulate(&["--seeds", "1"]);
 
     assert!(output.status.success(), "{}", text(&output));
 }
 
 #[test]
 #[ignore = "second tier: long"]
-fn twenty_more_seeds_violate_no_guarantee() {
-    let output = simulate(&["--seed", "4", "--seeds", "20"]);
+fn twenty_two_more_seeds_violate_no_guarantee() {
+    let output = simulate(&["--seed", "2", "--seeds", "22"]);
 
     assert!(output.status.success(), "{}", text(&output));
 }
@@ -110,6 +110,7 @@ fn http_locks_survive_restarts() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn slow_and_hung_disks_lose_no_lock() {
     let output = simulate(&["--seeds", "4", "--scenario", "disks"]);
 
@@ -130,6 +131,7 @@ fn early_handovers_violate_no_guarantee_and_coincide_with_every_event() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn an_early_handover_violates_no_guarantee_unless_it_overtakes_a_waiter() {
     let arguments = ["--seed", "46", "--inject", "hand-over-past-a-waiter"];
 
@@ -160,6 +162,7 @@ fn a_vote_that_is_not_durable_fails_the_seed() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn a_member_that_exits_without_a_fault_fails_the_seed() {
     let output = simulate(&["--seed", "1", "--no-faults", "--plant", "end-without-a-fault"]);
 

@@ -253,6 +253,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "second tier: long"]
     fn applying_changes_one_by_one_equals_merging_everything() {
         let names =
             "a a/b a.b a/b/c l l[0] l[1] l[0].x l/0 h[X-y] h.x-y max-size maxSize max/size m[0] m/0 m[1] n-l[0] t u";

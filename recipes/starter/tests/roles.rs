@@ -152,6 +152,7 @@ async fn send(caller: &HttpClient, path: &str, target: Target, body: &str) -> Re
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
 async fn rolling_restart_fails_no_request_and_processes_each_once_under_its_role() {
     let record = Arc::default();
     let shop = TestService::builder().set("spring.application.name", "shop");

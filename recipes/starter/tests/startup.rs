@@ -26,6 +26,7 @@ use tonic::transport::{Identity, Server, ServerTlsConfig, server::TcpIncoming};
 use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn mistakes_fail_the_start_with_advice_and_without_secrets() {
     let (ensemble, _client) = ensemble().await;
     let (_listener, busy) = silent().await;

@@ -210,6 +210,7 @@ fn assert_denied<T, E: std::error::Error + Send + Sync + 'static>(what: &str, re
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn another_team_can_neither_read_nor_change_nor_block_a_service() {
     let teams = Teams::start("on").await;
     let rival = teams.rival().await;

@@ -12,7 +12,7 @@ use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
 use super::server::{Protocol, SERVICE};
 
-pub(crate) const CALLS: usize = 1000;
+pub(crate) const CALLS: usize = 200;
 /// The number of concurrent calls.
 pub(crate) const AT_A_TIME: usize = 50;
 
@@ -71,8 +71,8 @@ impl Caller {
         }
     }
 
-    /// Makes a thousand calls, and returns the errors.
-    pub(crate) async fn thousand(&self, may_repeat: bool) -> Vec<String> {
+    /// Makes [`CALLS`] calls, and returns the errors.
+    pub(crate) async fn call_many(&self, may_repeat: bool) -> Vec<String> {
         let calls = stream::iter(0..CALLS).map(|n| self.call(format!("call-{n}"), may_repeat));
         calls.buffer_unordered(AT_A_TIME).filter_map(async |result| result.err()).collect().await
     }

@@ -82,7 +82,7 @@ async fn one_is_dead_from_the_start(protocol: Protocol) -> Outcome {
     let mut world = World::new(protocol, [Answers; 3]).await;
     world.servers.remove(1).kill();
     assert_eq!(world.view.instances().len(), 3, "the instance's session has not expired");
-    (world.caller.thousand(true).await, world)
+    (world.caller.call_many(true).await, world)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -103,7 +103,7 @@ async fn one_is_killed_in_mid_call(protocol: Protocol, may_repeat: bool) -> Outc
         victim.says("holding");
         victim.kill();
     });
-    let failed = world.caller.thousand(may_repeat).await;
+    let failed = world.caller.call_many(may_repeat).await;
     killed.await.unwrap();
     (failed, world)
 }
@@ -149,9 +149,9 @@ async fn non_idempotent_http_calls_run_at_most_once() {
 async fn one_hangs(protocol: Protocol) -> Outcome {
     let world = World::new(protocol, [Answers; 3]).await;
     // Open the connections first.
-    assert!(world.caller.thousand(true).await.is_empty());
+    assert!(world.caller.call_many(true).await.is_empty());
     world.servers[2].pause();
-    (world.caller.thousand(true).await, world)
+    (world.caller.call_many(true).await, world)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -166,7 +166,7 @@ async fn http_calls_fail_over_from_a_hung_instance() {
 
 async fn one_answers_errors(protocol: Protocol) -> Outcome {
     let world = World::new(protocol, [Refuses, Answers, Answers]).await;
-    (world.caller.thousand(true).await, world)
+    (world.caller.call_many(true).await, world)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -181,12 +181,12 @@ async fn http_calls_are_retried_when_an_instance_returns_errors() {
 
 async fn all_are_replaced_while_nobody_calls(protocol: Protocol) -> Outcome {
     let mut world = World::new(protocol, [Answers; 3]).await;
-    assert!(world.caller.thousand(true).await.is_empty());
+    assert!(world.caller.call_many(true).await.is_empty());
     for _ in 0..3 {
         world.start(Answers).await;
     }
     world.servers.drain(..3).for_each(Server::kill);
-    (world.caller.thousand(true).await, world)
+    (world.caller.call_many(true).await, world)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -208,7 +208,7 @@ async fn all_are_restarted(protocol: Protocol) -> Outcome {
     let calls = async {
         let mut failed = Vec::new();
         while !enough.is_cancelled() {
-            failed.extend(caller.thousand(true).await);
+            failed.extend(caller.call_many(true).await);
         }
         failed
     };
@@ -225,11 +225,13 @@ async fn all_are_restarted(protocol: Protocol) -> Outcome {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "second tier: long"]
 async fn grpc_calls_succeed_during_a_rolling_restart() {
     nothing_fails(all_are_restarted(Grpc).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "second tier: long"]
 async fn http_calls_succeed_during_a_rolling_restart() {
     nothing_fails(all_are_restarted(Http).await).await;
 }
@@ -242,23 +244,25 @@ async fn ensemble_outage(protocol: Protocol) -> Outcome {
 
     let mut failed = Vec::new();
     while Instant::now() < back {
-        failed.extend(world.caller.thousand(true).await);
+        failed.extend(world.caller.call_many(true).await);
     }
     assert!(!world.view.freshness().is_fresh());
     world.ensemble.restart(1).await.unwrap();
     while !world.view.freshness().is_fresh() {
-        failed.extend(world.caller.thousand(true).await);
+        failed.extend(world.caller.call_many(true).await);
     }
-    failed.extend(world.caller.thousand(true).await);
+    failed.extend(world.caller.call_many(true).await);
     (failed, world)
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "second tier: long"]
 async fn grpc_calls_succeed_during_an_ensemble_outage() {
     nothing_fails(ensemble_outage(Grpc).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "second tier: long"]
 async fn http_calls_succeed_during_an_ensemble_outage() {
     nothing_fails(ensemble_outage(Http).await).await;
 }

@@ -117,6 +117,7 @@ async fn a_cache_starts_from_its_file_unless_it_is_corrupt() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn a_revision_includes_all_earlier_writes_even_if_a_node_keeps_changing() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;

@@ -236,6 +236,7 @@ async fn keys_changed_in_one_transaction_appear_atomically() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn latest_value_arrives_despite_member_crashes() {
     let mut ensemble = ensemble(3).await;
     let reader = client(&ensemble).await;

@@ -50,6 +50,7 @@ async fn metered(endpoint: &str) -> (Client, Arc<AtomicUsize>) {
 
 /// One listing of such a queue has at least 17 KB.
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn a_contender_receives_few_bytes_however_long_the_queue_is() {
     const WAITERS: usize = 300;
     let ensemble = patient_ensemble(1).await;

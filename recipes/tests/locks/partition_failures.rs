@@ -158,6 +158,7 @@ async fn restarted_replica_takes_no_share_until_its_crashed_process_has_left() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn repeated_crashes_delay_only_the_partitions_that_were_affected_twice() {
     // The sessions must time out, because an expiry on request is not a crash. This tick limits them to 5 s.
     let ensemble = TestEnsemble::builder().members(1).tick(Duration::from_millis(250)).start().await.unwrap();

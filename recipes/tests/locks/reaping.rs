@@ -55,6 +55,7 @@ async fn data_in_an_implicit_parent_survives_but_an_explicit_container_is_reaped
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn write_that_races_with_the_reaper_is_rejected_or_survives() {
     let ensemble = fast_reaping(3).await;
     let client = client(&ensemble).await;

@@ -45,6 +45,7 @@ fn expected(failure: Failure, kind: TaskKind) -> (&'static str, &'static [&'stat
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn every_kind_of_task_copes_with_every_failure() {
     logs::capture();
     let ensemble = ensemble().await;

@@ -262,6 +262,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "second tier: long"]
     fn dropping_a_long_unread_backlog_does_not_overflow_the_stack() {
         let log = StateLog::new(Metrics::default());
         let unread = log.subscribe();

@@ -266,6 +266,7 @@ async fn admin_reports_status_and_lists_and_expires_sessions() {
 
 /// The sessions own more ephemeral nodes than one log entry deletes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
 async fn close_and_expire_return_only_after_all_ephemerals_are_deleted() {
     const NODES: usize = 3000;
     // The timeouts are long because heartbeats queue behind all these writes.
@@ -297,6 +298,7 @@ async fn close_and_expire_return_only_after_all_ephemerals_are_deleted() {
 
 /// Kills and restarts members in turn while writes are in flight.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
 async fn writes_are_applied_once_and_in_order_while_members_die() {
     let mut ensemble = TestEnsemble::start(3).await.unwrap();
     let client = Client::builder(ensemble.endpoints())

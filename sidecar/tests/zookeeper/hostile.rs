@@ -170,6 +170,7 @@ async fn partial_frames_do_not_block_other_clients() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn partial_frames_share_a_memory_limit() {
     let ensemble = member().await;
     let address = ensemble.zookeeper_endpoint(1);
@@ -246,6 +247,7 @@ async fn client_that_does_not_read_is_disconnected_without_affecting_others() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn repeated_requests_for_oversized_replies_do_not_block_other_clients() {
     let ensemble = member().await;
     let address = ensemble.zookeeper_endpoint(1);

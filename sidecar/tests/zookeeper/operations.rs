@@ -533,6 +533,7 @@ fn hex(bytes: &[u8]) -> String {
 
 /// The list exceeds the reply size limit of the gRPC listener.
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn long_lists_of_children_and_ephemerals_are_not_truncated() {
     let ensemble = member().await;
     let mut client = Client::open(&ensemble.zookeeper_endpoint(1)).await;

@@ -397,6 +397,7 @@ mod tests {
 
     /// With quadratic time, this would take hours.
     #[test]
+    #[ignore = "second tier: long"]
     fn repetitive_values_take_linear_time() {
         for piece in ["${a:", "${key:", "key:", "key=\"", " ", "://", "a:@", "; key=true", ".", "RequestHeader="] {
             let text = piece.repeat((256 << 10) / piece.len());

@@ -236,6 +236,7 @@ async fn replicas_with_members_keep_their_guarantees_through_restarts_and_faults
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn move_to_separate_members_loses_no_lock_and_lets_replicas_restart() {
     // Six members can stall a busy machine for longer than the default.
     let group = Replicas { session_timeout: "30s", ..Replicas::new() };
@@ -283,6 +284,7 @@ async fn move_to_separate_members_loses_no_lock_and_lets_replicas_restart() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn members_outlive_a_failed_start_and_the_replicas_recover_when_the_setting_is_corrected() {
     let group = Replicas::new();
     let mut replicas = group.start().await;
@@ -370,6 +372,7 @@ async fn voter_that_drops_out_of_the_list_does_not_serve_until_it_is_removed() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn added_and_moved_replicas_name_the_missing_command_and_serve_after_it() {
     let mut group = Replicas::new();
     let [_first, _second, mut third] = group.start().await;

@@ -104,6 +104,7 @@ where
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn grpc_call_behaves_like_a_direct_call() {
     let received = Received::default();
     let (_socket, dead) = closed_port();

@@ -241,6 +241,7 @@ fn a_rejected_token_gets_its_own_reason() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn only_those_who_may_list_sessions_learn_the_names_of_clients() {
     let teams = Teams::start();
     let _zebra = teams.start_zebra();
@@ -301,6 +302,7 @@ fn only_those_who_may_list_sessions_learn_the_names_of_clients() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn no_command_or_route_reads_or_changes_the_state_of_another_team() {
     let teams = Teams::start();
     let (_connection, token) = teams.start_zebra();

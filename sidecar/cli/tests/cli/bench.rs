@@ -18,6 +18,7 @@ fn ensemble() -> (Runtime, TestEnsemble) {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn every_workload_runs_over_both_protocols_and_leaves_nothing_behind() {
     let (runtime, ensemble) = ensemble();
     // With `--keys`, the last workload supports only the ZooKeeper protocol.
@@ -90,6 +91,7 @@ fn idle_workload_with_keys_requires_the_zookeeper_protocol() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn latency_is_measured_next_to_many_children_ephemerals_and_watches() {
     let (runtime, ensemble) = ensemble();
     let mut command =
@@ -119,6 +121,7 @@ fn latency_is_measured_next_to_many_children_ephemerals_and_watches() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn keep_leaves_the_nodes_in_the_reported_folder() {
     let (runtime, ensemble) = ensemble();
     let mut command = quorate(["bench", "memory", "-o", "json", "--keys", "1001", "--value-size", "7", "--keep"]);

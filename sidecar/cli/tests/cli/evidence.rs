@@ -27,6 +27,7 @@ fn post(address: &str, route: &str, body: &Value) {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn a_transfer_and_a_dead_leader_are_explained_and_the_dead_member_is_a_fault() {
     let mut members = Members::started();
     let leader =
@@ -65,6 +66,7 @@ fn a_transfer_and_a_dead_leader_are_explained_and_the_dead_member_is_a_fault() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn http_losses_are_logged_and_retired_services_are_summarized_and_pruned() {
     let dir = tempfile::tempdir().unwrap();
     let [client, admin, http] = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));

@@ -285,6 +285,7 @@ fn subtree_import_includes_ancestors_but_not_siblings() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn tree_of_2000_nodes_is_imported_completely() {
     let both = Move::start();
     both.runtime.block_on(async {

@@ -329,6 +329,7 @@ async fn a_session_is_shown_with_its_identity_and_what_it_owns_until_it_is_expir
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "second tier: long"]
 async fn check_warns_of_the_problems_of_applications_and_still_succeeds() {
     let setup = Setup::start().await;
     let client = setup.client("orders").await;

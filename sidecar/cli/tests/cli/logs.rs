@@ -47,6 +47,7 @@ fn json_log_format_applies_to_every_line() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn graceful_restarts_log_no_errors() {
     let mut members = Members::started();
 

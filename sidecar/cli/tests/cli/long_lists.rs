@@ -17,6 +17,7 @@ async fn crowd(client: &Client) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn sdk_lists_watches_and_deletes_a_huge_child_list() {
     let ensemble = TestEnsemble::start(1).await.unwrap();
     let client = Client::builder(ensemble.endpoints()).connect().await.unwrap();

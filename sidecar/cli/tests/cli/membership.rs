@@ -51,6 +51,7 @@ fn voters(members: &Members) -> Vec<u64> {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn an_interrupted_removal_blocks_other_changes_until_it_is_cancelled() {
     let members = with_member_3_down();
     let mut removing = start(&mut at(&members, "member remove 2"));

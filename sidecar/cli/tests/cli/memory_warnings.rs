@@ -9,6 +9,7 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "second tier: long"]
 async fn check_warns_of_a_small_observer_and_a_full_tree_until_data_is_deleted() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let [address, admin, feed, at_observer] = [(); 4].map(|()| format!("127.0.0.1:{}", free_port()));

@@ -79,6 +79,7 @@ fn all_are_listed_and_a_paused_one_is_flagged(count: u8, feed_max: usize, electi
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn observers_behind_relays_are_listed_and_a_paused_one_is_flagged() {
     all_are_listed_and_a_paused_one_is_flagged(4, 1, Duration::from_millis(600));
 }

@@ -316,6 +316,7 @@ fn logs_are_json_without_a_terminal() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn member_keeps_serving_when_its_log_pipe_is_full() {
     let dir = tempfile::tempdir().unwrap();
     let mut member = serve_alone(dir.path()).arg("--log-level=trace").stderr(Stdio::piped()).spawn().unwrap();

@@ -193,6 +193,7 @@ async fn the_server_answers_only_queries_for_its_zone() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn a_thousand_instances_are_truncated_over_udp_and_complete_over_tcp() {
     let (harness, dns) = start(1).await;
     let client = harness.client().await;

@@ -69,6 +69,7 @@ async fn a_caller_without_a_worker_deregisters_all_workers() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn expired_leases_remove_an_instance_only_if_the_other_workers_have_left() {
     let h = Harness::start(1).await;
     let mock = Mock::start("200 OK", None).await;

@@ -27,6 +27,7 @@ pub(super) async fn pass_a_mark(running: &Running, node: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
 async fn diverged_member_stops_and_cannot_restart_with_its_data() {
     let mut cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;

@@ -61,6 +61,7 @@ async fn reconnecting_peer_cannot_exhaust_a_stalled_members_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
 async fn follower_catches_up_after_a_disk_stall_with_connection_resets() {
     let cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;
@@ -85,6 +86,7 @@ async fn follower_catches_up_after_a_disk_stall_with_connection_resets() {
 
 /// A follower that is always behind must not make the leader's log grow until its disk is full.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
 async fn slow_follower_gets_a_snapshot_and_does_not_block_log_compaction() {
     let mut cluster = Cluster::new(3);
     cluster.snapshot_log_bytes_min = MIB as u64;

@@ -8,6 +8,7 @@ fn is_voter(cluster: &Cluster, seen_by: u8, member: u8) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
 async fn wiped_member_rejoins_under_load_and_restores_redundancy() {
     let mut cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;

@@ -54,6 +54,7 @@ async fn keepalive_for_an_expired_session_fails() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
 async fn closing_a_large_session_completes_across_a_failover() {
     const PARTS: u32 = 16;
     let cluster = Cluster::started(3).await;

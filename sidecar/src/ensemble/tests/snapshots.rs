@@ -73,6 +73,7 @@ async fn idle_member_writes_a_snapshot_below_the_size_threshold() {
 
 /// On a nearly full disk, a snapshot of a small tree must free the space of a large log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
 async fn nearly_full_disk_triggers_a_snapshot_and_purges_the_whole_log() {
     let mut cluster = Cluster::new(1);
     cluster.disks_low = true;
@@ -164,6 +165,7 @@ async fn writing_until(cluster: &Cluster, member: u8, session: SessionId, done: 
 
 /// Entries that a snapshot covers are purged, so openraft must not select them for applying.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
 async fn follower_survives_repeated_snapshot_installs_under_load() {
     let (cluster, session) = with_small_snapshots().await;
     let leader = cluster.leader().await;

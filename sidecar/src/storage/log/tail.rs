@@ -320,6 +320,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 40, ..ProptestConfig::default() })]
 
         #[test]
+        #[ignore = "second tier: long"]
         fn file_contains_the_written_bytes_followed_by_zeros(
             // The last size is not a multiple of the block size, so it uses the page cache.
             segment_bytes in prop::sample::select(vec![1 << 20, 256 << 10, (1 << 20) + 1]),

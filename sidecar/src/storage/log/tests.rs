@@ -621,6 +621,7 @@ mod model {
         #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
         #[test]
+        #[ignore = "second tier: long"]
         fn log_matches_an_in_memory_model(steps in proptest::collection::vec(step(), 1..60)) {
             let dir = tempfile::tempdir().unwrap();
             let options = || LogOptions { cache_bytes: 400, ..small() };

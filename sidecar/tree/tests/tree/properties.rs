@@ -535,7 +535,13 @@ fn bytes(length: u8) -> Bytes {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 300, max_shrink_iters: 20_000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 300,
+        max_shrink_iters: 20_000,
+        // The default generator is slow without optimization.
+        rng_algorithm: proptest::test_runner::RngAlgorithm::XorShift,
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn tree_matches_the_reference_model(steps in prop::collection::vec(step(), 1..200)) {

@@ -207,6 +207,7 @@ proptest! {
 
     /// If a corrupt snapshot loads at all, the result must be the original tree.
     #[test]
+    #[ignore = "second tier: long"]
     fn corrupt_parts_are_rejected_or_harmless(
         nodes_max in prop_oneof![Just(3_usize), Just(usize::MAX)],
         which in any::<prop::sample::Index>(),

@@ -68,6 +68,7 @@ async fn starter_resolves_and_registers_as_spring_boot_does() {
 
 /// The comparison with Spring checks that it starts with each of these too, and with the same values.
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn optional_import_does_not_fail_the_start() {
     let (ensemble, _client) = ensemble().await;
     let address = "spring.config.import: optional:zookeeper:zk:2181\nquorate.endpoint: ''";

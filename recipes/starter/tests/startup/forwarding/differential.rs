@@ -303,11 +303,13 @@ async fn compare(uses_tls: bool) {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn forwarded_requests_have_the_same_results_as_direct_ones() {
     compare(false).await;
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn forwarded_requests_have_the_same_results_over_mutual_tls() {
     compare(true).await;
 }
@@ -363,6 +365,7 @@ async fn forwarding_follows_the_rules_for_an_intermediary() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn body_that_was_read_beyond_the_limit_is_refused_and_not_truncated() {
     let replicas = Replicas::start(false).await;
     let mut caller = replicas.caller(&replicas.follower, false).await;

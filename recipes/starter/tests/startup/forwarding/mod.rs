@@ -37,6 +37,7 @@ async fn address(replica: &Process) -> String {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn rolling_restart_fails_no_slow_request_and_runs_none_twice() {
     let (ensemble, client) = ensemble().await;
     let settings = "quorate.drain: 1s";
@@ -79,6 +80,7 @@ async fn rolling_restart_fails_no_slow_request_and_runs_none_twice() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn default_wait_outlasts_the_expiry_of_a_crashed_leader_but_a_set_timeout_does_not() {
     let (ensemble, client) = ensemble().await;
     // One second more than the default, which stands for the time that the expiry and the election take.
@@ -133,6 +135,7 @@ async fn replica_that_shuts_down_stops_waiting_for_a_holder_in_time_to_respond()
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn connection_limit_leaves_a_descriptor_for_each_forwarded_connection() {
     let (ensemble, client) = ensemble().await;
     let _leader = leader(&ensemble, &client, "").await;

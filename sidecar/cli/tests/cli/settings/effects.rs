@@ -207,6 +207,7 @@ fn keys_that_relaxed_binding_confuses_are_kept_apart_or_reported() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn an_edit_without_its_intended_effect_fails_or_warns() {
     let fixture = Fixture::start();
     fixture.out(&["set", "shop", "hosts[0]=a", "hosts[1].name=b", "ports.0=1", "ports.1=2", "codes.404=x", "pool=1"]);

@@ -293,6 +293,7 @@ fn unused_keys_do_not_hide_one_that_needs_a_restart() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn a_key_that_does_not_fit_into_a_report_is_not_applied() {
     let fixture = Fixture::start();
     let keys = long_keys(200);
@@ -310,6 +311,7 @@ fn a_key_that_does_not_fit_into_a_report_is_not_applied() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn replicas_of_other_applications_count_if_they_are_named() {
     let fixture = Fixture::start();
     fixture.out(&["set", "orders", "pool.max=1"]);
@@ -417,6 +419,7 @@ fn a_value_that_another_context_overrides_is_not_tested() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn a_profile_that_overrides_many_keys_does_not_fill_the_report() {
     let fixture = Fixture::start();
     let settings: Vec<_> = long_keys(100).iter().map(|key| format!("{key}=1")).collect();
