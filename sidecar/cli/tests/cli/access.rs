@@ -120,7 +120,7 @@ impl Teams {
     fn start_zebra(&self) -> (Process, Value) {
         self.ok("zebra", "config set zebra size=1");
         self.ok("zebra", r#"create -p /jobs/zebra/report {"v":1}"#);
-        let instance = json!({ "service": "zebra", "id": "zebra-1", "port": 80, "checks": [] });
+        let instance = json!({ "service": "zebra", "id": "zebra-1", "address": "127.0.0.1", "port": 80, "checks": [] });
         assert_eq!(self.post("zebra", "services/register", &instance).0, 200);
         let lock = json!({ "id": "a", "path": "/locks/zebra/a", "ttl_ms": 40_000, "holder": { "name": "zebra" } });
         let (_, held) = self.post("zebra", "locks/acquire", &lock);
@@ -155,7 +155,7 @@ fn show_and_can_explain_a_short_rule_which_stays_short() {
 #[test]
 fn the_routes_of_the_libraries_cause_no_denial_under_a_short_rule() {
     let teams = Teams::start();
-    let instance = json!({ "service": "heron", "id": "a", "port": 80, "checks": [] });
+    let instance = json!({ "service": "heron", "id": "a", "address": "127.0.0.1", "port": 80, "checks": [] });
 
     for (route, body) in [
         ("services/register", instance),
@@ -374,7 +374,10 @@ fn no_command_or_route_reads_or_changes_the_state_of_another_team() {
         ("config/rollback", json!({ "application": "zebra", "mode": "undo", "revision": 1 })),
         ("locks/acquire", json!({ "id": "b", "path": "/locks/zebra/b" })),
         ("locks/evict", json!({ "path": "/locks/zebra/a", "token": token })),
-        ("services/register", json!({ "service": "zebra", "id": "zebra-1", "port": 81, "checks": [] })),
+        (
+            "services/register",
+            json!({ "service": "zebra", "id": "zebra-1", "address": "127.0.0.1", "port": 81, "checks": [] }),
+        ),
         ("services/deregister", json!({ "service": "zebra", "id": "zebra-1" })),
         ("services/status", json!({ "service": "zebra", "id": "zebra-1", "status": "OUT_OF_SERVICE" })),
         ("sessions/expire", json!({ "id": session })),

@@ -1,6 +1,11 @@
 //! `quorate lock` runs its command only while it holds the lock.
 
-use std::{fs, path::PathBuf, process::Command, time::Duration};
+use std::{
+    fs,
+    path::PathBuf,
+    process::Command,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use quorate_sidecar::testing::TestEnsemble;
 use rustix::process::{Pid, Signal};
@@ -81,6 +86,7 @@ fn command_gets_lock_details_in_its_environment_and_sets_the_exit_code() {
     let setup = Setup::start(1);
     let script = "echo $QUORATE_LOCK_NAME $QUORATE_LOCK_PATH $QUORATE_LOCK_TOKEN $QUORATE_SESSION_ID \
                   $QUORATE_LOCK_DEADLINE_UNIX_MS; exit 42";
+    let started = UNIX_EPOCH.elapsed().unwrap();
 
     let first = run(&mut setup.lock(&[], script));
     let second = run(&mut setup.lock(&[], script));
@@ -89,7 +95,7 @@ fn command_gets_lock_details_in_its_environment_and_sets_the_exit_code() {
     let words: Vec<_> = first.out.split_whitespace().collect();
     assert_eq!(words[..2], ["job", "/locks/job"]);
     assert!(words[3].starts_with("0x"), "{words:?}");
-    assert!(words[4].parse::<u64>().unwrap() > 1_700_000_000_000);
+    assert!(words[4].parse::<u128>().unwrap() > started.as_millis());
     let token = |said: &crate::process::Finished| said.out.split_whitespace().nth(2).unwrap().parse::<u64>().unwrap();
     assert!(token(&second) > token(&first), "tokens grow");
     assert_eq!(setup.quorate(&["ls", "/locks/job"]).out, "", "the lock is free again");

@@ -103,6 +103,7 @@ struct Running {
 impl Cluster {
     /// Creates the hosts of an ensemble without starting any member.
     fn new(members: u8) -> Self {
+        crate::net::raise_open_files();
         // `RUST_LOG=quorate_sidecar=debug` shows what the members do.
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
