@@ -353,6 +353,7 @@ async fn elections_partitions_and_jobs_stop_while_denied_and_resume() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn elections_partitions_and_jobs_outlast_a_revoked_token() {
     logs::capture();
     let setup = Setup::start(0).await;

@@ -183,6 +183,7 @@ async fn view_without_a_grace_period_keeps_instances_during_the_lease_wait() {
 
 /// The recovered state lacks `late`, and has `stopped`, which the callers know to be gone.
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn views_keep_their_own_instances_rather_than_those_of_an_older_state() {
     let mut ensemble = start(3).await;
     let provider = connect(&ensemble).await;

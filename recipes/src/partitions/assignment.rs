@@ -211,6 +211,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "second tier: long"]
     fn thirty_replicas_grow_from_2048_to_4096_partitions() {
         let mut offered: ByReplica = (0..30).map(|n| (format!("{n}-old"), names(2048))).collect();
         let mut assignment = rebalance(&ByReplica::new(), &offered);

@@ -56,6 +56,7 @@ fn http() -> reqwest::Client {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn a_restarted_service_serves_from_its_cache_until_the_members_return() {
     let mut ensemble = ensemble(3).await;
     let operator = client(&ensemble).await;

@@ -93,6 +93,7 @@ async fn a_client_that_may_not_create_the_key_locks_an_existing_one() {
 
 /// The periodic sweep does not run during this test.
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn empty_keys_do_not_pile_up() {
     const KEYS: usize = 10_500;
     let ensemble = quorate_sidecar::testing::TestEnsemble::builder()

@@ -120,11 +120,13 @@ async fn leader_task_waits_after_its_second_crash() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn partition_waits_after_its_second_crash() {
     second_crash_is_delayed_and_reported(Kind::Partition).await;
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn job_waits_after_its_second_crash() {
     second_crash_is_delayed_and_reported(Kind::Job).await;
 }

@@ -83,6 +83,7 @@ async fn client_fails_over_and_back_when_its_preferred_member_crashes() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn client_fails_over_and_back_when_its_preferred_member_hangs() {
     let ensemble = ensemble(3).await;
     fail_over_and_back(connect_apart(&ensemble).await, ensemble, async |ensemble| {
@@ -92,6 +93,7 @@ async fn client_fails_over_and_back_when_its_preferred_member_hangs() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn client_fails_over_and_back_when_its_preferred_member_is_partitioned() {
     let ensemble = ensemble(3).await;
     fail_over_and_back(connect_apart(&ensemble).await, ensemble, async |ensemble| ensemble.cut_off(1).unwrap()).await;

@@ -133,7 +133,8 @@ async fn contenders_do_not_list_the_other_children_of_their_path() {
 }
 
 #[tokio::test]
-async fn waiters_are_granted_in_order_through_a_failover() {
+#[ignore = "second tier: long"]
+async fn queued_waiters_keep_their_order_through_a_failover() {
     grant_in_order(300).await;
 }
 

@@ -39,6 +39,7 @@ async fn a_large_request_gets_all_its_permits_before_a_later_small_one() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn concurrent_requests_never_exceed_the_limit_or_deadlock() {
     let ensemble = patient_ensemble(3).await;
     let in_use = AtomicUsize::new(0);

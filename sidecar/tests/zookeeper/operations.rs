@@ -355,6 +355,7 @@ async fn closing_a_session_deletes_its_ephemerals_and_then_disconnects() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn session_with_15000_ephemerals_can_be_closed() {
     let (ensemble, mut other) = client().await;
     let mut owner = Client::open(&ensemble.zookeeper_endpoint(1)).await;

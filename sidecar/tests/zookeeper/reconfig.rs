@@ -189,6 +189,7 @@ async fn invalid_reconfig_is_rejected_and_changes_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn reconfig_is_rejected_if_quorum_would_depend_on_a_failed_member() {
     let first = Member::first().await;
     let (second, third) = tokio::join!(first.joiner(2), first.joiner(3));

@@ -317,6 +317,7 @@ async fn legacy_set_watches_delivers_missed_events() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn watcher_gets_every_event_of_the_largest_multi() {
     let (_ensemble, mut watcher, mut writer) = pair().await;
     writer.create_empty("/r").await;

@@ -150,6 +150,7 @@ async fn killed_service_is_replaced_without_a_session_timeout_or_a_crash_delay()
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn restart_of_the_member_keeps_settings_and_running_sessions_and_tokens_never_go_back() {
     let machine = Machine::new();
     let mut service = machine.spawn(&[]);

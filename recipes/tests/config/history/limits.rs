@@ -6,6 +6,7 @@ use quorate_recipes::config::{HistoryError, HistoryWarning};
 use super::{DIRECTORY, client, ensemble, history, history_error, nodes, orders, put, summary, undo_latest};
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn concurrent_edits_of_different_keys_succeed_and_leave_a_bounded_tree() {
     check_bounded(160).await;
 }

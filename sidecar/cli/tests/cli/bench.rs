@@ -48,6 +48,7 @@ fn every_workload_runs_over_both_protocols_and_leaves_nothing_behind() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn keyed_locks_report_their_nodes_over_time_and_leave_nothing_behind() {
     let (runtime, ensemble) = ensemble();
     let ask = |args: &[&str]| run(quorate(args).env("QUORATE_ENDPOINT", ensemble.endpoint(1)));

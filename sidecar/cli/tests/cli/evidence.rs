@@ -177,6 +177,7 @@ fn an_http_holder_is_still_named_after_its_sidecar_has_restarted() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn certificates_and_the_observer_of_a_client_are_named() {
     let dir = tempfile::tempdir().unwrap();
     let here = |line: &str| {

@@ -91,6 +91,7 @@ fn unsafe_or_unreadable_gateway_settings_fail_the_check_and_the_start() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "second tier: long"]
 async fn operator_actions_are_audited_once_from_http_and_the_command_line() {
     let dir = tempfile::tempdir().unwrap();
     let address = format!("127.0.0.1:{}", free_port());

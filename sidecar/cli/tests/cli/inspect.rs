@@ -444,6 +444,7 @@ async fn a_team_lists_its_own_state_and_is_warned_of_the_rest() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "second tier: long"]
 async fn every_change_by_a_caller_that_may_only_read_fails() {
     let mut setup = Setup::start().await;
     setup.endpoint = setup.ensemble.endpoint(1);
@@ -629,6 +630,7 @@ async fn config_commands_warn_when_an_acl_hides_a_setting() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "second tier: long"]
 async fn top_ranks_the_clients_of_all_servers_and_names_those_it_cannot_reach() {
     let builder = TestEnsemble::builder().members(3).observers(1).tick(Duration::from_secs(2));
     let ensemble = builder.start().await.unwrap();
@@ -684,6 +686,7 @@ async fn du_finds_a_subtree_that_a_quota_then_limits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "second tier: long"]
 async fn du_distinguishes_a_lost_quorum_from_an_unreachable_server() {
     let mut setup = Setup::start().await;
 

@@ -77,6 +77,7 @@ fn an_interrupted_removal_blocks_other_changes_until_it_is_cancelled() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn the_server_completes_two_removals_only_if_the_first_is_confirmed() {
     let members = with_member_3_down();
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -101,6 +102,7 @@ fn the_server_completes_two_removals_only_if_the_first_is_confirmed() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn cancel_reverts_a_pending_replacement_and_a_pending_move() {
     let members = with_member_3_down();
     let before = list(&members);
@@ -126,6 +128,7 @@ fn joiner(members: &Members, id: &str, dir: &std::path::Path) -> (Process, Strin
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn a_joining_member_does_not_report_a_lost_quorum_when_one_member_is_down() {
     let members = with_member_3_down();
     let dir = tempfile::tempdir().unwrap();
@@ -135,6 +138,7 @@ fn a_joining_member_does_not_report_a_lost_quorum_when_one_member_is_down() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn two_servers_that_wait_with_one_id_are_both_listed_and_neither_is_promoted() {
     let members = Members::started();
     let dir = tempfile::tempdir().unwrap();
@@ -159,6 +163,7 @@ fn two_servers_that_wait_with_one_id_are_both_listed_and_neither_is_promoted() {
 
 #[cfg(target_os = "linux")]
 #[test]
+#[ignore = "second tier: long"]
 fn a_terminal_shows_how_far_a_new_member_has_caught_up() {
     let members = Members::started();
     let dir = tempfile::tempdir().unwrap();

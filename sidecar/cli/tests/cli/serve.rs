@@ -482,6 +482,7 @@ fn second_dev_on_the_same_ports_suggests_port_base() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn fencing_tokens_of_dev_do_not_go_back_with_temporary_data() {
     let temporary = tempfile::tempdir().unwrap();
     let tokens = ["3", "2", "1"].map(|members| {

@@ -88,6 +88,7 @@ fn settings_are_shown_with_their_origin() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn waiting_fails_when_a_replica_rejects_the_value_or_does_not_read_it() {
     let fixture = Fixture::start();
     fixture.out(&["set", "orders", "pool.max", "1", "--wait"]);

@@ -56,6 +56,7 @@ fn status_of_one_endpoint_covers_all_members_and_warns_of_failed_ones() {
 /// As through a port forward, the command reaches one member. It does not recognize `127.1` as a loopback address, so
 /// it takes the loopback addresses of the other members for those of another machine.
 #[test]
+#[ignore = "second tier: long"]
 fn check_through_the_only_reachable_member_covers_the_others() {
     let mut members = Members::started();
     let endpoint = members.endpoint(1).replace("127.0.0.1", "127.1");
@@ -151,6 +152,7 @@ fn nearly_full_disk_is_reported_in_logs_status_and_readiness() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn a_restarted_member_is_not_reported_as_down_in_the_table_that_shows_it_ready() {
     let mut members = Members::started();
     members.kill(3);

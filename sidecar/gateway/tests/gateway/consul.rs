@@ -69,6 +69,7 @@ async fn the_index_of_a_deleted_service_grows_across_a_restart() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn consistent_reads_include_every_acknowledged_write_and_need_a_quorum() {
     let mut harness = Harness::start(3).await;
     let writer = harness.http(1);

@@ -121,6 +121,7 @@ async fn the_overview_reports_rejected_settings_and_failing_jobs() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn the_overview_groups_task_reports_and_follows_their_removal() {
     let h = start().await;
     let http = h.http(1);

@@ -231,6 +231,7 @@ async fn the_release_of_a_waiter_succeeds_only_once_its_node_is_deleted() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn a_late_restart_or_a_damaged_or_missing_file_loses_the_lock_only_after_its_deadline() {
     for fault in ["late", "damaged", "missing"] {
         let (mut harness, client) = start_with_observers().await;

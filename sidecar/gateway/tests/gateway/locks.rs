@@ -294,6 +294,7 @@ async fn an_election_is_shared_with_rust_candidates() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn shutdown_or_partition_frees_the_lock_only_after_its_lease_expires() {
     for is_shutdown in [true, false] {
         let mut harness = start(3).await;

@@ -148,6 +148,7 @@ async fn full_tree_rejects_edits_with_429_and_still_grants_locks() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn load_covers_all_servers_and_names_those_that_do_not_respond() {
     // Four observers do not fit on three members, so at least one is behind a relay.
     let builder = TestEnsemble::builder().members(3).observers(4).feed_max(1).tick(Duration::from_secs(3));

@@ -43,6 +43,7 @@ async fn an_outage_longer_than_the_session_timeout_leaves_no_gap() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn consul_requests_without_a_quorum_take_effect_when_it_returns() {
     let (mut h, _) = start_with_short_sessions().await;
     for name in ["old", "drained"] {

@@ -165,6 +165,7 @@ async fn an_edited_check_keeps_the_instance_up_until_it_fails() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn an_instance_survives_the_rotation_of_its_token_but_not_the_last_revocation() {
     let (h, client) = start().await;
     let admin = client.admin();

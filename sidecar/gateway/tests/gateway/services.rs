@@ -117,6 +117,7 @@ async fn blocked_readers_return_with_the_next_change_and_write_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn views_open_without_a_quorum_and_catch_up_when_it_returns() {
     let mut h = Harness::with(TestEnsemble::builder().members(3).observers(1), |_, _| {}).await;
     register_persistently(&h).await;

@@ -96,6 +96,7 @@ async fn expired_leases_remove_an_instance_only_if_the_other_workers_have_left()
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn after_a_restart_an_instance_waits_for_its_other_workers() {
     let outlasts_a_departure = async |is_wiped| {
         let (mut h, client) = start_with(|_, settings| settings.registrar.worker_ttl = Some(SHORT_WORKER_TTL)).await;

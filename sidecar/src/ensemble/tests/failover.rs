@@ -156,6 +156,7 @@ async fn lagging_follower_is_not_ready_although_connected() {
 
 /// A regression test for <https://github.com/databendlabs/openraft/issues/2080>.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
 async fn majority_elects_a_leader_although_one_voter_still_hears_the_old_one() {
     let mut cluster = Cluster::started(5).await;
     let leader = cluster.leader().await;
@@ -304,6 +305,7 @@ async fn crashed_leader_is_replaced_without_an_election_timeout() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
 async fn five_members_survive_two_successive_leader_crashes() {
     let (mut cluster, first, session) = started_with_long_turns(5).await;
 

@@ -158,6 +158,7 @@ async fn replayed_handshake_does_not_authenticate_a_caller() {
 
 /// If it were trusted, a forged history or digest would stop a member and mark its directory as unusable.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
 async fn forged_history_or_digest_does_not_stop_a_member() {
     let mut cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;
@@ -217,6 +218,7 @@ async fn oversized_handshake_is_rejected_and_long_text_is_truncated() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
 async fn flooding_the_peer_ports_does_not_lock_members_out() {
     let mut cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;

@@ -71,6 +71,7 @@ async fn wiped_member_cannot_help_elect_a_leader_that_lacks_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
 async fn vote_of_a_replaced_disk_does_not_count_when_it_returns() {
     let mut cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;

@@ -95,6 +95,7 @@ async fn ensemble_grows_to_three_and_replaces_every_member_without_data_loss() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
 async fn two_failed_members_of_five_are_replaced_in_one_change() {
     let mut cluster = Cluster::started(5).await;
     let leader = cluster.leader().await;
@@ -124,6 +125,7 @@ async fn two_failed_members_of_five_are_replaced_in_one_change() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
 async fn removed_member_stops_and_can_be_added_again_with_an_empty_disk() {
     let mut cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;

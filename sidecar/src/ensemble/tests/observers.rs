@@ -36,6 +36,7 @@ async fn open_session(through: &Ensemble) {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn observers_move_back_up_when_a_member_returns_and_then_stay() {
     let mut kit = TestEnsemble::builder().members(3).observers(4).feed_max(1).start().await.unwrap();
     // The depths of the observers, and the depth of the free slot that each of them knows.

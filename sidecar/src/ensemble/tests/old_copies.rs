@@ -124,6 +124,7 @@ async fn member_stops_voting_once_its_disk_is_suspected_stale() {
 
 /// The later copies record restarts that the earlier ones lack, so those look stale without `--from-backup`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
 async fn directory_copies_from_different_times_need_from_backup() {
     let mut cluster = Cluster::started(3).await;
     let session = cluster.member(1).open_session(40_000).await;
@@ -157,6 +158,7 @@ async fn directory_copies_from_different_times_need_from_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
 async fn consistent_directory_copies_of_all_members_can_be_restored() {
     let mut cluster = Cluster::started(3).await;
     let session = cluster.member(1).open_session(40_000).await;

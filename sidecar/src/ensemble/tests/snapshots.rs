@@ -188,6 +188,7 @@ async fn follower_survives_repeated_snapshot_installs_under_load() {
 
 /// The leader must not keep resending the damaged file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
 async fn leader_replaces_a_damaged_snapshot_for_a_lagging_follower() {
     let (cluster, session) = with_small_snapshots().await;
     let leader = cluster.leader().await;

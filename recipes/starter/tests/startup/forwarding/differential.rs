@@ -327,6 +327,7 @@ async fn websocket_over_http2_is_forwarded() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn stalled_downloads_do_not_block_the_other_streams_of_a_connection() {
     let replicas = Replicas::start(false).await;
     let mut caller = replicas.caller(&replicas.follower, true).await;

@@ -104,6 +104,7 @@ async fn default_wait_outlasts_the_expiry_of_a_crashed_leader_but_a_set_timeout_
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn request_to_a_paused_holder_fails_when_its_session_has_expired() {
     let (ensemble, client) = ensemble().await;
     let paused = leader(&ensemble, &client, "quorate.session-timeout: 4s").await;
@@ -185,6 +186,7 @@ async fn error_distinguishes_an_unregistered_leader_from_a_wrong_name() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn error_names_a_lost_quorum() {
     let mut ensemble = TestEnsemble::start(3).await.unwrap();
     let client = Client::builder(ensemble.endpoints()).connect().await.unwrap();

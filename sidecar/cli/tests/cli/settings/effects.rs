@@ -116,6 +116,7 @@ fn an_export_and_a_purge_warn_if_the_policy_may_hide_profiles() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn a_file_whose_name_suggests_a_profile_does_not_overwrite_other_settings() {
     let fixture = Fixture::start();
     fixture.out(&["set", "shop", "url=base"]);

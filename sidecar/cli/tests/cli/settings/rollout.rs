@@ -83,6 +83,7 @@ fn a_rejected_edit_is_rolled_back_with_its_reason() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn a_rejection_is_attributed_to_the_edit_that_caused_it() {
     let fixture = Fixture::start();
     fixture.out(&["set", "orders", "pool.max=1"]);
@@ -176,6 +177,7 @@ fn deploys_earlier_failures_and_other_profiles_do_not_cause_a_rollback() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn an_edit_stays_if_its_outcome_is_not_known() {
     let mut fixture = Fixture::start();
     fixture.out(&["set", "orders", "pool.max=1"]);
@@ -205,6 +207,7 @@ fn an_edit_stays_if_its_outcome_is_not_known() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn waiting_warns_of_keys_that_no_replica_binds() {
     let fixture = Fixture::start();
     fixture.out(&["set", "orders", "pool.max=${size:1}"]);
@@ -232,6 +235,7 @@ fn waiting_warns_of_keys_that_no_replica_binds() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn waiting_says_whether_a_value_is_in_use_needs_a_restart_or_is_overridden() {
     let fixture = Fixture::start();
     fixture.out(&["set", "orders", "pool.max=1", "db.url=${db.host}/orders", "db.host=one", "color=red"]);
@@ -283,6 +287,7 @@ fn long_keys(count: usize) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn unused_keys_do_not_hide_one_that_needs_a_restart() {
     let fixture = Fixture::start();
     let _config = fixture.reader(Config::spring(&fixture.client), &["url".into()]);
@@ -346,6 +351,7 @@ impl Fixture {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn reports_and_instances_of_another_application_do_not_decide_about_an_edit() {
     let fixture = Fixture::start();
     fixture.out(&["set", "orders", "pool.max=1"]);
@@ -402,6 +408,7 @@ fn a_context_from_a_report_is_quoted_in_a_suggested_command() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn a_value_that_another_context_overrides_is_not_tested() {
     let fixture = Fixture::start();
     fixture.out(&["set", "orders", "pool.max=1"]);
@@ -433,6 +440,7 @@ fn a_profile_that_overrides_many_keys_does_not_fill_the_report() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn a_replica_that_leaves_during_the_wait_has_not_applied_the_edit() {
     let fixture = Fixture::start();
     fixture.out(&["set", "orders", "pool.max=1"]);
@@ -452,6 +460,7 @@ fn a_replica_that_leaves_during_the_wait_has_not_applied_the_edit() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn a_replica_that_returns_within_the_health_window_can_reject_the_edit() {
     let fixture = Fixture::start();
     fixture.out(&["set", "orders", "limit=1"]);
