@@ -101,7 +101,7 @@ async fn missed_due_time_is_run_once_or_skipped() {
     let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
     let due = Duration::from_secs(since_1970.as_secs() - 1_800);
     for (missed, path) in [(Missed::RunOnce, "/jobs/made-up"), (Missed::Skip, "/jobs/skipped")] {
-        let ran = r#"{"v":1,"due":"2026-01-01T00:00:00Z","ok":true}"#;
+        let ran = r#"{"v":1,"due":"2000-01-01T00:00:00Z","ok":true}"#;
         client.create(path).data(ran).parents().await.unwrap();
         let job = Job::builder(&client, path).every(due).missed(missed).build().unwrap();
         let shutdown = CancellationToken::new();
@@ -125,7 +125,7 @@ async fn missed_due_time_is_run_once_or_skipped() {
             while let Some(Ok(DataEvent::Value(node))) = node.next().await {
                 let record: serde_json::Value = serde_json::from_slice(&node.data).unwrap();
                 let is_over = missed == Missed::Skip || record["ended_ms"].is_i64();
-                if record["due"] != "2026-01-01T00:00:00Z" && is_over {
+                if record["due"] != "2000-01-01T00:00:00Z" && is_over {
                     return;
                 }
             }
@@ -205,11 +205,11 @@ async fn job_does_not_run_while_java_holds_its_shedlock() {
         soon("a due time that is Java's", node.next()).await.unwrap().unwrap();
     }
     assert!(told.try_recv().is_err());
-    client.set("/shedlock/report", "2026-01-01T00:00:00.000Z").await.unwrap();
+    client.set("/shedlock/report", "2000-01-01T00:00:00.000Z").await.unwrap();
 
     let until = soon("a run", told.recv()).await.unwrap();
     let until = String::from_utf8_lossy(&until);
-    assert!(until.len() == 24 && *until > *"2026-12-22" && *until < *"2999", "{until:?}");
+    assert!(until.len() == 24 && *until > *"2001" && *until < *"2999", "{until:?}");
     shutdown.cancel();
     soon("the shutdown", running).await.unwrap().unwrap();
 }

@@ -118,7 +118,8 @@ fn output_has_build_and_process_metrics_but_no_otel_metadata() {
     let version = env!("CARGO_PKG_VERSION");
     assert_eq!(value(&text, &format!(r#"quorate_build_info{{member="1",version="{version}"}}"#)), 1.0);
     assert!(value(&text, "process_cpu_seconds_total") > 0.0);
-    assert!(value(&text, "process_start_time_seconds") > 1.7e9);
+    let age = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs_f64() - value(&text, "process_start_time_seconds");
+    assert!(age.abs() < 86_400.0, "{age}");
     if cfg!(target_os = "linux") {
         assert!(value(&text, "process_resident_memory_bytes") > 1e6);
         assert!(value(&text, "process_open_fds") > 2.0);
