@@ -6,6 +6,7 @@ const { readFileSync } = require('node:fs');
 const http = require('node:http');
 const https = require('node:https');
 const { createSecureContext } = require('node:tls');
+const { Addresses } = require('./addresses.js');
 const { callLater } = require('./callbacks.js');
 const { QuorateError, hasCode, messageOf } = require('./errors.js');
 const { after, now, onAbort, pause } = require('./waiting.js');
@@ -21,6 +22,7 @@ const AGENT_OPTIONS = { keepAlive: true, autoSelectFamily: true };
 class Sidecar {
   #base;
   #agent;
+  #addresses = new Addresses();
   #authorization;
   #hasTokenFile;
   #onWarning;
@@ -82,7 +84,15 @@ class Sidecar {
       const authorization = this.#authorization();
       const headers = { 'content-type': 'application/json', ...(authorization && { authorization }) };
       const protocol = this.#agent instanceof https.Agent ? https : http;
-      request = protocol.request(new URL(route, this.#base), { method: body ? 'POST' : 'GET', headers, agent: this.#agent });
+      const acceptsKnown = () => {
+        if (protocol === https) return true;
+        // Without TLS, nothing rejects another server at an outdated address. It gets only a renewal, which it cannot grant.
+        if (!request || route !== 'locks/renew') return false;
+        request.shouldKeepAlive = false;
+        return true;
+      };
+      const lookup = this.#addresses.lookup(acceptsKnown, () => request?.socket?.connecting && stop.abort('its address has changed'));
+      request = protocol.request(new URL(route, this.#base), { method: body ? 'POST' : 'GET', headers, agent: this.#agent, lookup });
       stop.signal.onabort = () => request?.destroy(new Error(messageOf(stop.signal.reason)));
       request.on('finish', leaveLane);
       /** @type {http.IncomingMessage} */
@@ -138,7 +148,7 @@ class Sidecar {
   async backOff(error, failures, signal) {
     // A single failure is ordinary, for example on a connection that the sidecar has closed.
     if (failures > 0 && !signal.aborted) this.warn(error instanceof QuorateError ? error.code : 'retry', `retrying: ${messageOf(error)}`);
-    await pause(Math.min(50 * 2 ** failures, hasCode(error, 'limit', 'forbidden') ? 1000 : 400) * (1 - Math.random() / 2), signal);
+    await pause(Math.min(50 * 2 ** failures, hasCode(error, 'limit', 'forbidden') ? 1000 : 250) * (1 - Math.random() / 2), signal);
   }
 
   /**

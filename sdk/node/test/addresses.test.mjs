@@ -5,7 +5,7 @@ import dns from 'node:dns';
 import { once } from 'node:events';
 import { createConnection, setDefaultAutoSelectFamily } from 'node:net';
 import { after, test } from 'node:test';
-import { connect } from './clients.mjs';
+import { connect, hold } from './clients.mjs';
 import { Member, launch, until } from './harness.mjs';
 
 const [member] = await Member.ensemble(1);
@@ -47,3 +47,26 @@ test('addresses that drop packets are skipped, whatever the default of the proce
     assert.equal(await client.lock(`default-${isDefault}`, () => 'held', { waitMs: 20_000, ttlMs: 40_000 }), 'held');
   }
 });
+
+for (const failure of ['fails', 'hangs']) {
+  test(`while DNS ${failure}, only renewals use the last known addresses without TLS`, async (t) => {
+    let works = true;
+    /** @type {import('node:net').LookupFunction} */
+    const lookup = (_host, _options, found) => {
+      if (works) process.nextTick(found, null, [{ address: '127.0.0.1', family: 4 }]);
+      else if (failure === 'fails') process.nextTick(found, new Error('no name server'));
+    };
+    t.mock.method(dns, 'lookup', lookup);
+    const client = connect(t, { address: `localhost:${port}` });
+    const { lock, result } = await hold(client, failure);
+
+    works = false;
+    await member.stop();
+    await member.start();
+    await assert.rejects(client.lock('other', () => {}, { waitMs: 100 }), { code: 'unavailable' });
+    const evicted = assert.rejects(result, { reason: 'evicted' });
+    await member.api('locks/evict', { path: lock.path, token: lock.token });
+
+    await evicted;
+  });
+}

@@ -2,15 +2,18 @@
 
 import asyncio
 import contextlib
+import signal
 import socket
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
-from processes import Sidecar, cli, free_port
+from processes import Sidecar, cli, eventually, free_port
 
-from quorate import Client, QuorateError, _http
+from quorate import Client, LockUnavailableError, QuorateError, _http
+from quorate._threads import Event
 
 
 @contextlib.contextmanager
@@ -59,3 +62,49 @@ def test_addresses_that_ignore_the_tls_handshake_are_skipped(tmp_path: Path, mon
         resolve_to([silent, silent, port_of(sidecar)], monkeypatch)
         with Client(address).lock("a", wait=20) as lock:
             assert lock.held
+
+
+@pytest.mark.parametrize("delay", [0, 3600])
+def test_without_dns_and_tls_only_renewals_use_known_addresses(own_sidecar: Sidecar, monkeypatch: pytest.MonkeyPatch, delay: int) -> None:
+    over = Event()
+
+    async def fail(host: str, port: int) -> list[Any]:
+        await over.wait_async(delay)
+        raise socket.gaierror("no name server")
+
+    client = Client(f"localhost:{port_of(own_sidecar)}")
+    resolve_to([port_of(own_sidecar)], monkeypatch)
+    with client.lock("/locks/a", wait=20, ttl=20) as lock:
+        monkeypatch.setattr(_http, "resolve", fail)
+        own_sidecar.stop(signal.SIGKILL)
+        deadline = time.monotonic() + lock.remaining
+        own_sidecar.start()
+        eventually(lambda: time.monotonic() + lock.remaining > deadline + 1)
+
+        with pytest.raises(LockUnavailableError), client.lock("b", wait=0.1):
+            pass
+        monkeypatch.undo()
+        over.set()
+
+
+def test_without_dns_tls_requests_use_known_addresses(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    over = Event()
+    lookups: list[int] = []
+
+    async def hang(host: str, port: int) -> list[Any]:
+        lookups.append(port)
+        await over.wait_async()
+        raise socket.gaierror("no name server")
+
+    cli(tmp_path, "tls", "init")
+    cli(tmp_path, "tls", "issue", "web")
+    for name, file in {"CA": "ca.pem", "CERT": "web.pem", "KEY": "web-key.pem"}.items():
+        monkeypatch.setenv(f"QUORATE_TLS_{name}", str(tmp_path / file))
+    monkeypatch.setattr(_http, "IDLE_CONNECTIONS_MAX", 0)
+    with Sidecar(tmp_path, "--tls-authority", "authority.pem") as sidecar:
+        client = Client(f"https://{sidecar.address}")
+        with client.lock("a", wait=20):
+            monkeypatch.setattr(_http, "resolve", hang)
+        with client.lock("a", wait=20):
+            assert lookups.count(port_of(sidecar)) == 1
+    over.set()

@@ -210,3 +210,10 @@ def test_forked_child_has_its_own_connections_and_leaves_the_parent_intact(sidec
     program.communicate("\n")
     assert program.returncode == 0
     sidecar.wait_for_queue(path, 0)
+
+
+def test_renewals_leave_most_of_the_ttl_for_an_outage(client: Client, path: str) -> None:
+    with client.lock(path, ttl=20) as lock:
+        for _ in range(90):
+            lock.sleep(0.1)
+            assert lock.remaining > 11

@@ -20,6 +20,8 @@ IDLE_TIME_MAX = 60
 HANDSHAKES_MAX = 8
 # How long one address of a host name may be silent before the next one is tried too.
 ATTEMPT_DELAY = 0.25
+# The head start of a lookup over the known addresses, so that an outdated address is not dialed while DNS is healthy.
+LOOKUP_HEAD_START = 0.05
 
 
 class Pool:
@@ -30,6 +32,8 @@ class Pool:
         self._port = port
         self._idle: list[Connection] = []
         self._handshakes: dict[str, asyncio.Semaphore] = {}
+        self._known: list[Any] = []
+        self._lookup: asyncio.Task[list[Any]] | None = None
 
     async def take(self, route: str, tls: Callable[[], ssl.SSLContext | None], timeout: float) -> "Connection":
         if connection := self._take_idle():
@@ -62,13 +66,47 @@ class Pool:
 
     async def _connect_in_turn(self, route: str, tls: Callable[[], ssl.SSLContext | None]) -> "Connection":
         if route == "locks/renew":
-            return await self._connect(tls())
+            return await self._connect(tls(), is_renewal=True)
         async with self._handshakes.setdefault(route, asyncio.Semaphore(HANDSHAKES_MAX)):
             return self._take_idle() or await self._connect(tls())
 
-    async def _connect(self, tls: ssl.SSLContext | None) -> "Connection":
+    async def _connect(self, tls: ssl.SSLContext | None, is_renewal: bool = False) -> "Connection":
+        """Also dials the last known addresses if DNS is slow or fails.
+
+        They may belong to another server by now. TLS rejects it. Without TLS, they get only a renewal, which no other server grants.
+        """
+        lookup = self._look_up()
+        await asyncio.wait([lookup], timeout=LOOKUP_HEAD_START)
+        known = self._known
+        if (lookup.done() and not lookup.exception()) or not known or not (tls or is_renewal):
+            return await self._race(await asyncio.shield(lookup), tls)
+        dialing = asyncio.create_task(self._race(known, tls))
+        try:
+            await asyncio.wait([dialing, lookup], return_when=asyncio.FIRST_COMPLETED)
+        except asyncio.CancelledError:
+            if not dialing.cancel() and not dialing.exception():
+                dialing.result().close()
+            raise
+        if set(self._known) != set(known) and dialing.cancel():
+            return await self._race(self._known, tls)
+        connection = await dialing
+        connection.is_single_use = not tls
+        return connection
+
+    def _look_up(self) -> "asyncio.Task[list[Any]]":
+        """One lookup runs at a time, and it outlives its callers."""
+        if not self._lookup or self._lookup.done():
+            self._lookup = asyncio.create_task(resolve(self._host, self._port))
+            self._lookup.add_done_callback(self._remember)
+        return self._lookup
+
+    def _remember(self, lookup: "asyncio.Task[list[Any]]") -> None:
+        if not lookup.cancelled() and not lookup.exception():
+            self._known = lookup.result()
+
+    async def _race(self, addresses: list[Any], tls: ssl.SSLContext | None) -> "Connection":
         """Staggers the attempts as in RFC 8305. `open_connection` can do so too, but it would use an executor and a patched socket."""
-        attempts = [partial(self._open, address, tls) for address in await resolve(self._host, self._port)]
+        attempts = [partial(self._open, address, tls) for address in addresses]
         connection, _, errors = await staggered_race(attempts, ATTEMPT_DELAY)
         if isinstance(connection, Connection):
             return connection
@@ -84,6 +122,7 @@ class Connection:
     """Carries one request at a time."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.is_single_use = False
         self._reader = reader
         self._writer = writer
         self._loop = asyncio.get_running_loop()
@@ -92,7 +131,7 @@ class Connection:
     @property
     def is_reusable(self) -> bool:
         is_broken = self._reader.at_eof() or self._reader.exception() or self._writer.is_closing()
-        return not is_broken and self._loop.time() < self._reusable_until
+        return not is_broken and not self.is_single_use and self._loop.time() < self._reusable_until
 
     async def exchange(self, request: bytes, timeout: float) -> tuple[int, bytes]:
         """Returns the status and the body of the response. After a failure or a cancellation, the connection is not reusable."""

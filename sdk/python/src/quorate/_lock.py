@@ -248,8 +248,8 @@ class Lease:
         await asyncio.sleep(min(0.1, self.remaining() / 4))
         pauses, has_failed = backoff(), False
         while remaining := self.remaining():
-            # The wait leaves time for a slow response, and the timeout leaves time for a retry on a new connection.
-            body = {"id": self._id, "wait_ms": 0 if has_failed else int(remaining * 1000 / 3)}
+            # A longer wait would leave less of the TTL for an outage. The timeout leaves time for a retry on a new connection.
+            body = {"id": self._id, "wait_ms": 0 if has_failed else int(min(self.ttl / 10, remaining / 3) * 1000)}
             sent, timeout = now(), max(remaining * 0.8, min(remaining, 1))
             try:
                 grant, has_failed = await self._sidecar.request("locks/renew", timeout, body), False

@@ -144,7 +144,7 @@ def backoff() -> Iterator[float]:
     pause = 0.05
     while True:
         yield pause * random.uniform(0.5, 1)
-        pause = min(pause * 2, 0.5)
+        pause = min(pause * 2, 0.25)
 
 
 def variable(name: str) -> str | None:
