@@ -15,7 +15,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use quorate::Client;
 use quorate_integration::{admin, ensemble::Ensemble, load::connect, work::connect_with_fallback};
 use quorate_recipes::Mutex;
@@ -44,6 +44,9 @@ const READS_FAST_AFTER: Duration = Duration::from_secs(6);
 /// Less than a write takes on the fastest of the slow disks, and more than three round trips.
 const READ_TIME_MAX: Duration = Duration::from_millis(250);
 
+/// The number of writes that each holder sends together while disks are hung.
+const BURST: usize = 200;
+
 pub(crate) async fn run(plan: &Plan, mut members: Members) -> Result<Report> {
     let hung: BTreeSet<u8> =
         plan.faults.iter().filter(|fault| fault.kind == Kind::HungDisk).map(|fault| fault.host).collect();
@@ -61,7 +64,13 @@ pub(crate) async fn run(plan: &Plan, mut members: Members) -> Result<Report> {
         clients.push((id, client, connect(vec![members.endpoint(id)], SESSION_TIMEOUT).await?));
     }
     let first_term = members.status(1).await?.term;
-    let load = Load { started: Instant::now(), rest: plan.rest, is_only_slow, requests: AtomicUsize::new(0) };
+    let load = Load {
+        started: Instant::now(),
+        rest: plan.rest,
+        is_only_slow,
+        has_hung_disk: !hung.is_empty(),
+        requests: AtomicUsize::new(0),
+    };
     let requests = clients.iter().map(|(id, writer, reader)| load.run(*id, writer, reader));
     let reports = async {
         match hung.is_empty() {
@@ -91,6 +100,7 @@ struct Load {
     rest: Duration,
     /// Whether requests must succeed.
     is_only_slow: bool,
+    has_hung_disk: bool,
     requests: AtomicUsize,
 }
 
@@ -106,6 +116,14 @@ impl Load {
                 sleep(self.rest).await;
             }
         };
+        // More writes than the server's window, which must not hold back the heartbeats behind them.
+        let burst = async {
+            if self.has_hung_disk {
+                sleep(Duration::from_secs(3)).await;
+                join_all((0..BURST).map(|_| writer.set(&path, "burst").into_future())).await;
+            }
+            Ok(())
+        };
         let reads = async {
             if !self.is_only_slow {
                 return Ok(());
@@ -118,7 +136,7 @@ impl Load {
                 sleep(self.rest * 3).await;
             }
         };
-        tokio::try_join!(biased; writes, reads).map(|((), ())| ())
+        tokio::try_join!(biased; writes, burst, reads).map(|((), (), ())| ())
     }
 }
 

@@ -69,6 +69,11 @@ impl MemoryBudget {
         self.share(16).clamp(limits::FRAME_BYTES_MAX, limits::RECEIVED_BYTES_MAX)
     }
 
+    /// The writes that wait for their turn while their connections are still read.
+    pub(crate) fn backlog(self) -> usize {
+        self.requests() / 2
+    }
+
     /// The writes that this server has proposed but not applied. They are copied several times on their way.
     pub(crate) fn proposals(self) -> usize {
         self.share(128)

@@ -65,7 +65,7 @@ pub(crate) enum Output {
     Items(Vec<Item>),
     /// The response to a heartbeat, which is not ordered with the items.
     Heartbeat { tag: u64 },
-    /// The session's queued writes have been proposed, so the frontend may read again.
+    /// Enough of the session's queued writes have been proposed, so the frontend may read again.
     Drained,
     /// The attachment is over, and the frontend must close the connection.
     End(Ended),
@@ -105,8 +105,8 @@ pub(crate) struct Attachment {
     keepalive_sent_at: Moment,
     delayed: DelayedWrites,
     writer: Arc<Writer>,
-    /// Whether writes have been queued since the last [`Output::Drained`].
-    has_backlog: bool,
+    /// Whether the queued writes have reached their limit since the last [`Output::Drained`].
+    is_backlog_full: bool,
     _permit: Option<OwnedSemaphorePermit>,
     /// The number of the first declined write. Later writes are declined too until it is retried, so that none
     /// overtakes it.
@@ -152,7 +152,7 @@ impl Attachment {
         let first_check = asked_at + LeaseLimits::of(granted.timeout_ms).without_quorum;
         Self {
             writer: sessions.writes.writer(queue.clone(), granted.next_write),
-            has_backlog: false,
+            is_backlog_full: false,
             _permit: client.permit,
             sessions,
             queue,
@@ -222,7 +222,7 @@ impl Attachment {
         self.queue.in_flight() < limits::SESSION_INFLIGHT_MAX
             && self.keepalives.len() < HEARTBEATS_MAX
             && self.delayed.has_room()
-            && !self.has_backlog
+            && !self.is_backlog_full
     }
 
     /// Counts the bytes of the session's connection.
@@ -315,7 +315,7 @@ impl Attachment {
 
     fn schedule(&mut self, writes: Vec<Write>) {
         self.sessions.writes.submit(&self.writer, writes);
-        self.has_backlog |= self.writer.has_backlog();
+        self.is_backlog_full |= self.sessions.writes.is_full(&self.writer);
     }
 
     /// Waits for the next output to send.
@@ -332,8 +332,8 @@ impl Attachment {
             if let Some(writes) = self.delayed.release(&self.sessions) {
                 self.schedule(writes);
             }
-            if self.has_backlog && !self.writer.has_backlog() {
-                self.has_backlog = false;
+            if self.is_backlog_full && !self.sessions.writes.is_full(&self.writer) {
+                self.is_backlog_full = false;
                 return Output::Drained;
             }
             if std::mem::take(&mut self.should_yield) {

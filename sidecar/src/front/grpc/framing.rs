@@ -62,7 +62,7 @@ impl ReceiveBudget {
 pub(super) struct Received {
     pub(super) frame: ClientFrame,
     pub(super) bytes: usize,
-    /// Held until the frame's writes are proposed.
+    /// Held until the frame's writes are proposed, or fit into the budget of the backlog.
     pub(super) memory: Option<OwnedSemaphorePermit>,
 }
 

@@ -1,7 +1,8 @@
 //! Shares the ensemble's write capacity fairly between the sessions of this server.
 //!
-//! Only a short [`Window`] of writes is in flight. The others wait in a fair queue, and their connections are not read
-//! meanwhile, so a session's backlog is at most one frame. A session with only a few small writes bypasses the window.
+//! Only a short [`Window`] of writes is in flight. The others wait in a fair queue. Their connections are still read,
+//! so that heartbeats get through, until a session's backlog is as large as the free part of the server's budget. A
+//! session with only a few small writes bypasses the window.
 //!
 //! Lock order: the backlog, the tree, the window. Task: [`WriteScheduler::run`].
 
@@ -48,6 +49,8 @@ pub(crate) struct WriteScheduler {
     ensemble: Ensemble,
     replica: Arc<Replica>,
     backlog: Mutex<FairQueue<u32, (Arc<Writer>, Write)>>,
+    /// The cost of all queued writes.
+    waiting: AtomicUsize,
     in_flight: Arc<InFlight>,
     /// See [`Admission::persistent_min`].
     persistent_min: AtomicU64,
@@ -72,6 +75,7 @@ pub(super) struct Writer {
     queue: Arc<SessionQueue>,
     /// Writes with a lower number were applied before this attachment, and only fetch their stored outcome.
     first_write: u64,
+    /// The cost of its queued writes.
     waiting: AtomicUsize,
     cost_in_flight: AtomicUsize,
     charges: Charges,
@@ -104,6 +108,7 @@ impl WriteScheduler {
             ensemble,
             replica,
             backlog: Mutex::default(),
+            waiting: 0.into(),
             in_flight,
             persistent_min: u64::MAX.into(),
             rejection_warning: LogThrottle::default(),
@@ -137,7 +142,8 @@ impl WriteScheduler {
             } else if backlog.len() == 0 && window.is_open() {
                 ready.push((write, Permit::new(writer.clone(), cost, Some(&mut window))));
             } else {
-                writer.waiting.fetch_add(1, AcqRel);
+                writer.waiting.fetch_add(cost, AcqRel);
+                self.waiting.fetch_add(cost, Relaxed);
                 backlog.push(writer.queue.conn.0, cost, (writer.clone(), write));
             }
         }
@@ -145,10 +151,17 @@ impl WriteScheduler {
         self.propose(ready);
     }
 
+    /// Whether the session has queued so much that its connection must not be read.
+    pub(super) fn is_full(&self, writer: &Writer) -> bool {
+        let own = writer.waiting.load(Acquire);
+        own > 0 && own + self.waiting.load(Relaxed) >= self.replica.budget().backlog() / BYTES_PER_COST
+    }
+
     /// Discards the queued writes of a closed connection.
     pub(super) fn cancel(&self, writer: &Arc<Writer>) {
         if writer.has_backlog() {
             self.backlog.lock().retain(|(of, ..)| !Arc::ptr_eq(of, writer));
+            self.waiting.fetch_sub(writer.waiting.swap(0, AcqRel), Relaxed);
         }
     }
 
@@ -170,10 +183,12 @@ impl WriteScheduler {
         while window.is_open()
             && let Some((writer, write)) = backlog.pop()
         {
-            if writer.waiting.fetch_sub(1, AcqRel) == 1 {
+            let cost = cost(&write.op);
+            self.waiting.fetch_sub(cost, Relaxed);
+            if writer.waiting.fetch_sub(cost, AcqRel) == cost {
                 writer.queue.wake();
             }
-            let permit = Permit::new(writer, cost(&write.op), Some(&mut window));
+            let permit = Permit::new(writer, cost, Some(&mut window));
             ready.push((write, permit));
         }
         drop(window);
@@ -243,7 +258,7 @@ impl WriteScheduler {
 }
 
 impl Writer {
-    pub(super) fn has_backlog(&self) -> bool {
+    fn has_backlog(&self) -> bool {
         self.waiting.load(Acquire) > 0
     }
 }
