@@ -107,11 +107,21 @@ impl HostName {
         }
         let state = changes.borrow();
         if state.known.is_empty() {
-            let reason = state.last.error.as_ref().map_or("it has no address".into(), ToString::to_string);
-            let message = format!("failed to resolve {}: {reason}; check the address and DNS", self.name);
-            return Err(io::Error::new(io::ErrorKind::NotFound, message));
+            return Err(self.failure(&state.last));
         }
         Ok(state.known.clone())
+    }
+
+    /// Waits for a lookup, for a caller that cannot check who responds at an outdated address.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the lookup does.
+    pub async fn look_up(&self) -> io::Result<Vec<SocketAddr>> {
+        self.refresh();
+        let addresses = self.refreshed().await?;
+        let status = self.status();
+        if status.error.is_some() { Err(self.failure(&status)) } else { Ok(addresses) }
     }
 
     /// Starts a lookup, and returns its result if DNS is fast or no address is known. Otherwise, returns the known
@@ -163,6 +173,12 @@ impl HostName {
         };
         race.waiting.extend(fresh?.into_iter().filter(|address| !known.contains(address)).map(&attempt));
         race.first_ok(error).await
+    }
+
+    fn failure(&self, status: &LookupStatus) -> io::Error {
+        let reason = status.error.as_ref().map_or("it has no address".into(), ToString::to_string);
+        let message = format!("failed to resolve {}: {reason}; check the address and DNS", self.name);
+        io::Error::new(io::ErrorKind::NotFound, message)
     }
 
     fn finish(&self, started: Instant, result: io::Result<Vec<SocketAddr>>) {
@@ -250,6 +266,7 @@ mod tests {
         name.refresh();
         assert_eq!(name.refreshed().await.unwrap(), [OLD]);
         assert!(name.status().error.is_some());
+        assert!(name.look_up().await.is_err());
 
         let error = HostName::with_resolver("member:1", name.resolver).resolve().await.unwrap_err();
         assert!(error.to_string().contains("member:1: no name server"), "{error}");

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use quorate::{Admin, ChangeReason, Client, DataEvent, Error};
+use quorate::{Admin, Client, DataEvent, Error};
 use quorate_recipes::Mutex;
 use quorate_sidecar::testing::TestEnsemble;
 use quorate_testkit::wait::PATIENCE;
@@ -112,14 +112,17 @@ async fn preferred_member_shuts_down_without_waiting_for_a_client_with_a_fallbac
 async fn preferred_member_of_another_ensemble_does_not_cause_session_loss() {
     let (ours, mut other) = tokio::join!(ensemble(1), ensemble(1));
     other.kill(1);
-    let client = Client::builder(other.endpoints()).fallback(ours.endpoints()).await.unwrap();
+    let builder = Client::builder(other.endpoints()).fallback(ours.endpoints());
+    let client = builder.session_timeout(Duration::from_secs(20)).await.unwrap();
     let mut states = client.states();
 
     other.restart(1).await.unwrap();
+    other.ready().await.unwrap();
 
-    for reason in [ChangeReason::Returning, ChangeReason::Resumed] {
-        assert_eq!(timeout(PATIENCE, states.next()).await.unwrap().unwrap().reason, reason);
-    }
+    // The client probes at least every 1.5 s, and does not even suspend its session.
+    let change = timeout(Duration::from_secs(4), states.next()).await;
+    assert!(change.is_err(), "{change:?}");
+    client.create("/still-connected").await.unwrap();
 }
 
 #[test]

@@ -54,6 +54,7 @@ impl<'a> MemberTracker<'a> {
             Ok(Ok(status)) => {
                 if let Some(endpoints) = self.endpoints.discover(&status.members, address) {
                     tracing::info!(?endpoints, "discovered the ensemble's members");
+                    self.endpoints.refresh();
                 }
             }
             Ok(Err(failure)) => tracing::debug!(%address, %failure, "failed to fetch the member list"),

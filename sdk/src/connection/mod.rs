@@ -14,4 +14,5 @@ pub(crate) mod request;
 pub(crate) mod saved;
 pub(crate) mod session;
 pub(crate) mod state;
+mod timing;
 pub(crate) mod watches;

@@ -81,7 +81,7 @@ impl Entry {
     }
 
     /// A write that was sent at least once.
-    fn is_numbered(&self) -> bool {
+    pub(crate) fn is_numbered(&self) -> bool {
         self.request.write != 0
     }
 
@@ -234,20 +234,14 @@ impl Outbox {
         }
     }
 
-    /// Returns the frame source for a new stream. It yields `attach`, and then nothing until [`Outbox::open`].
-    pub(crate) fn begin_stream(self: &Arc<Self>, attach: v1::AttachRequest) -> Outgoing {
+    /// Returns the frame source for a new stream. It yields nothing until [`Outbox::open`].
+    pub(crate) fn begin_stream(self: &Arc<Self>) -> Outgoing {
         let mut flight = self.flight.lock();
         flight.stream += 1;
         flight.next_seq = 1;
         flight.open = false;
         flight.heartbeat_due = false;
-        let attach = v1::ClientFrame { attach: Some(attach), requests: Vec::new() };
-        Outgoing {
-            outbox: self.clone(),
-            stream: flight.stream,
-            attach: Some(attach.encode_to_vec().into()),
-            yielded: false,
-        }
+        Outgoing { outbox: self.clone(), stream: flight.stream, yielded: false }
     }
 
     /// Continues the write numbers of a session that another process has used. No write may have been sent yet.
@@ -545,6 +539,11 @@ impl Flight {
         if self.room() > 0 { self.waker.take() } else { None }
     }
 
+    /// Whether no request is waiting for its reply.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.sent.is_empty()
+    }
+
     /// How many requests may be sent now.
     fn room(&self) -> usize {
         let may_send = self.open && self.declined.is_none() && self.in_flight < self.in_flight_max;
@@ -567,7 +566,6 @@ fn put(frame: &mut BytesMut, request: &v1::Request) {
 pub(crate) struct Outgoing {
     outbox: Arc<Outbox>,
     stream: u64,
-    attach: Option<Bytes>,
     yielded: bool,
 }
 
@@ -575,10 +573,7 @@ impl Stream for Outgoing {
     type Item = Bytes;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
-        if let Some(attach) = self.attach.take() {
-            return Poll::Ready(Some(attach));
-        }
-        let Self { outbox, stream, yielded, .. } = &mut *self;
+        let Self { outbox, stream, yielded } = &mut *self;
         outbox.poll_frame(*stream, yielded, cx)
     }
 }
@@ -592,8 +587,8 @@ mod tests {
 
     fn outbox() -> (Arc<Outbox>, Outgoing) {
         let outbox = Arc::new(Outbox::new(100, Clock::default()));
-        let mut stream = outbox.begin_stream(v1::AttachRequest::default());
-        assert!(next_frame(&mut stream).attach.is_some());
+        let mut stream = outbox.begin_stream();
+        assert_eq!(try_frame(&mut stream), None);
         outbox.open(&attached(1), Vec::new()).unwrap();
         (outbox, stream)
     }
@@ -657,8 +652,7 @@ mod tests {
         drop(outbox.flight().settle(disk_full(1)));
 
         outbox.end_stream();
-        let mut stream = outbox.begin_stream(v1::AttachRequest::default());
-        drop(next_frame(&mut stream));
+        let mut stream = outbox.begin_stream();
         outbox.open(&attached(1), Vec::new()).unwrap();
 
         assert_eq!(writes(&next_frame(&mut stream)), [1, 2]);

@@ -25,26 +25,23 @@ pub(super) struct Probe<'a> {
     tls: Option<&'a Arc<Connector>>,
     authorization: &'a Authorization,
     within: Duration,
+    verifies: bool,
     warns: bool,
 }
 
 impl<'a> Probe<'a> {
-    /// The timeout is short, so that an unresponsive member leaves enough of the lease to try the others.
+    /// `verifies` is as for [`Seed::resolve`].
     pub(super) fn new(
         tls: Option<&'a Arc<Connector>>,
         authorization: &'a Authorization,
-        session_timeout: Duration,
+        within: Duration,
+        verifies: bool,
     ) -> Self {
-        Self {
-            tls,
-            authorization,
-            within: (session_timeout / 10).clamp(Duration::from_millis(50), Duration::from_secs(1)),
-            warns: false,
-        }
+        Self { tls, authorization, within, verifies, warns: false }
     }
 
     /// Whether the member reports that it is ready. `None` if it does not respond in time.
-    pub(super) async fn is_ready(&self, seed: &Seed, address: &Address) -> Option<bool> {
+    async fn is_ready(&self, seed: &Seed, address: &Address) -> Option<bool> {
         let probe = async {
             Connection::open(seed, address, self.tls, self.authorization, self.within).await?.is_ready().await
         };
@@ -69,19 +66,21 @@ impl<'a> Probe<'a> {
     }
 
     async fn ready_address(&self, seed: &Seed, except: Option<&Address>) -> Option<Address> {
-        let addresses = seed.resolve().await.ok()?.into_iter().filter(|address| Some(address) != except);
+        let addresses = seed.resolve(self.verifies).await.ok()?.into_iter().filter(|address| Some(address) != except);
         let probe =
             addresses.map(|address| async move { self.is_ready(seed, &address).await?.then_some(address) }).collect();
         first(probe).await
     }
 
-    /// Resolves when a preferred member is ready, but not before `after`.
-    pub(super) async fn serves_again(&self, endpoints: &Endpoints, mut after: Duration) {
-        for probes in 1.. {
+    /// Returns a preferred member when one is ready, but not before `after`.
+    pub(super) async fn serves_again(&self, endpoints: &Endpoints, mut after: Duration) -> (Seed, Address) {
+        let mut probes = 0;
+        loop {
+            probes += 1;
             // Jitter keeps the clients of one sidecar from all returning at the same moment.
             tokio::time::sleep(after.mul_f64(1.0 + fastrand::f64() / 2.0)).await;
-            if (Self { warns: probes == WARNING_PROBE, ..*self }).find(endpoints, None).await.is_some() {
-                return;
+            if let Some(found) = (Self { warns: probes == WARNING_PROBE, ..*self }).find(endpoints, None).await {
+                return found;
             }
             after = PROBE_INTERVAL;
         }

@@ -179,7 +179,7 @@ impl SessionView {
 }
 
 /// How much earlier than the ensemble the client considers the session expired.
-fn lease_margin(timeout: Duration) -> Duration {
+pub(super) fn lease_margin(timeout: Duration) -> Duration {
     (timeout / 10).max(Duration::from_millis(500)).min(timeout / 3)
 }
 

@@ -8,6 +8,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use quorate_common::HostName;
 use quorate_proto::v1;
 use quorate_tls::Connector;
 
@@ -85,7 +86,7 @@ pub(crate) struct Seed {
 /// How a seed is reached. Except with TCP, its host and port are only the HTTP/2 authority.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Route {
-    Tcp,
+    Tcp(HostName),
     Unix {
         path: Arc<Path>,
         /// Whether connections identify this process, for crash detection.
@@ -126,6 +127,11 @@ impl std::fmt::Display for Address {
 impl Seed {
     fn local(route: Route) -> Self {
         Self { is_secured: false, host: "localhost".into(), port: 80, route }
+    }
+
+    fn tcp(is_secured: bool, host: String, port: u16) -> Self {
+        let route = Route::Tcp(HostName::new(&authority(&host, port)));
+        Self { is_secured, host, port, route }
     }
 
     fn parse(given: &str) -> Result<Self> {
@@ -183,7 +189,7 @@ impl Seed {
                 ));
             }
         }
-        Ok(Self { is_secured, host: host.to_ascii_lowercase(), port, route: Route::Tcp })
+        Ok(Self::tcp(is_secured, host.to_ascii_lowercase(), port))
     }
 
     /// The client endpoint of `member`, with this seed's scheme and, unless the member reports one, its port.
@@ -196,7 +202,7 @@ impl Seed {
         let port = listener.as_ref().map_or(self.port, |listener| listener.port);
         let is_on_this_machine = is_local && peer.is_loopback();
         let host = listener.filter(|listener| !listener.is_wildcard()).unwrap_or(peer).host;
-        let seed = Self { is_secured: self.is_secured, host, port, route: Route::Tcp };
+        let seed = Self::tcp(self.is_secured, host, port);
         (!seed.is_wildcard() && (is_on_this_machine || !seed.is_loopback())).then_some(seed)
     }
 
@@ -215,8 +221,7 @@ impl Seed {
 
     /// The host and port, for messages.
     pub(crate) fn authority(&self) -> String {
-        let Self { host, port, .. } = self;
-        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+        authority(&self.host, self.port)
     }
 
     /// The scheme, host and port.
@@ -229,9 +234,9 @@ impl Seed {
     }
 
     /// The only address of a seed that has no host name to resolve.
-    fn local_address(&self) -> Option<Address> {
+    pub(super) fn local_address(&self) -> Option<Address> {
         match &self.route {
-            Route::Tcp => None,
+            Route::Tcp(_) => None,
             Route::Unix { path, .. } => Some(Address::Unix(path.clone())),
             Route::Connector(_) => Some(Address::Connector),
         }
@@ -241,17 +246,10 @@ impl Seed {
     pub(crate) fn host(&self) -> &str {
         &self.host
     }
+}
 
-    /// Resolves the host, and returns its addresses in random order.
-    pub(crate) async fn resolve(&self) -> std::io::Result<Vec<Address>> {
-        if let Some(address) = self.local_address() {
-            return Ok(vec![address]);
-        }
-        let mut addresses: Vec<_> =
-            tokio::net::lookup_host((self.host.as_str(), self.port)).await?.map(Address::Tcp).collect();
-        fastrand::shuffle(&mut addresses);
-        Ok(addresses)
-    }
+fn authority(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 impl std::fmt::Display for Seed {
@@ -333,13 +331,15 @@ impl Endpoints {
     /// they changed.
     pub(crate) fn discover(&self, members: &[v1::Member], source: &Address) -> Option<Vec<String>> {
         // The scheme comes from the configuration, so that a server cannot downgrade the client to plaintext.
-        let remote = || self.seeds[self.preferred..].iter().filter(|seed| seed.route == Route::Tcp);
+        let remote = || self.seeds[self.preferred..].iter().filter(|seed| matches!(seed.route, Route::Tcp(_)));
         let template = remote().find(|seed| seed.is_secured).or_else(|| remote().next())?;
         let mut discovered = self.discovered.lock();
         let endpoint = |member: &v1::Member| {
             // An address that was reported earlier is better than an assumed port.
             let known = discovered.get(&member.peer_address).filter(|_| member.client_address.is_empty());
             let seed = known.cloned().or_else(|| template.of_member(member, source.is_local()))?;
+            // An equal seed has the last known addresses.
+            let seed = self.seeds.iter().chain(discovered.values()).find(|old| **old == seed).cloned().unwrap_or(seed);
             Some((member.peer_address.clone(), seed))
         };
         let current: BTreeMap<_, _> = members.iter().filter_map(endpoint).collect();
@@ -348,6 +348,15 @@ impl Endpoints {
         }
         *discovered = current;
         Some(discovered.values().map(Seed::to_string).collect())
+    }
+
+    /// Looks up all host names in the background, so that their addresses are known before a failover.
+    pub(crate) fn refresh(&self) {
+        for seed in self.seeds.iter().chain(self.discovered.lock().values()) {
+            if let Route::Tcp(name) = &seed.route {
+                name.refresh();
+            }
+        }
     }
 
     /// The TLS connector, if any endpoint uses TLS.

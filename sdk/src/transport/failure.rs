@@ -1,5 +1,7 @@
 //! Classifies transport failures and gRPC statuses, and converts them into public errors.
 
+use std::time::Duration;
+
 use quorate_tls::TlsError;
 use tonic::{Code, Status};
 
@@ -47,6 +49,15 @@ impl Failure {
             Self::Unreachable(_) | Self::Unavailable(_) | Self::Tls(_) | Self::Protocol(_) => false,
         }
     }
+}
+
+/// Applies a timeout to a request.
+pub(crate) async fn respond_within<T>(
+    within: Duration,
+    request: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let response = tokio::time::timeout(within, request).await;
+    response.map_err(|_| Failure::Unreachable(format!("no response within {within:?}")))?
 }
 
 impl From<Status> for Failure {

@@ -15,7 +15,6 @@ use bytes::{Buf, BufMut, Bytes};
 use futures_util::{StreamExt, stream};
 use hyper_util::rt::TokioIo;
 use prost::Message;
-use quorate_common::Race;
 use quorate_proto::v1;
 use quorate_tls::{Connector, TlsError};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -181,7 +180,7 @@ async fn open_stream(
         }
         (_, Route::Unix { path, identifies }) => unix::connect(path, *identifies).await,
         (_, Route::Connector(connector)) => connector.connect().await,
-        (_, Route::Tcp) => unreachable!("a TCP seed resolves to TCP addresses"),
+        (_, Route::Tcp(_)) => unreachable!("a TCP seed resolves to TCP addresses"),
     };
     Ok((stream.map_err(|error| Failure::Unreachable(error.to_string()))?, Arc::default()))
 }
@@ -219,13 +218,12 @@ pub(crate) async fn admin(
     authorization: &Authorization,
     within: Duration,
 ) -> Result<Connection, Failure> {
-    let addresses = seed.resolve().await.map_err(|error| Failure::Unreachable(error.to_string()))?;
-    let has_choice = addresses.len() > 1;
-    let attempts = addresses.into_iter().map(|address| async move {
+    let attempt = |address| async move {
         let connection = Connection::open(seed, &address, tls, authorization, within).await?;
+        let has_choice = matches!(seed.route(), Route::Tcp(name) if name.known().len() > 1);
         if has_choice { connection.responsive(within).await } else { Ok(connection) }
-    });
-    Race::new(attempts).first_ok(Failure::Unreachable("the host name has no address in DNS".into())).await
+    };
+    seed.connect(seed.is_secured(), attempt).await
 }
 
 /// The receiving half of a session stream.

@@ -5,6 +5,7 @@ pub(crate) mod connector;
 pub(crate) mod endpoints;
 pub(crate) mod failure;
 pub(crate) mod grpc;
+mod resolve;
 mod socket;
 pub(crate) mod tls;
 pub(crate) mod unix;

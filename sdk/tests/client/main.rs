@@ -3,6 +3,7 @@
 mod calls;
 mod connector;
 mod ensemble;
+mod moving;
 mod other_ensemble;
 mod peer;
 mod runtime;

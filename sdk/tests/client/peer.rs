@@ -17,13 +17,21 @@ use quorate_proto::v1::{self, reply, request::Op, server_item::Item, session_ser
 pub(crate) use quorate_testkit::wait::{PATIENCE, eventually, soon};
 use tokio::{net::TcpListener, sync::mpsc, task::JoinHandle};
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
-use tonic::{Request, Response, Status, Streaming, transport::Server};
+use tonic::{Code, Request, Response, Status, Streaming, transport::Server};
 
 /// A gRPC server that hands each session stream to the test.
 pub(crate) struct Peer {
     address: SocketAddr,
     streams: mpsc::Receiver<Conn>,
     server: JoinHandle<()>,
+    probes: Arc<Probes>,
+}
+
+/// The requests to resume session 0, with which a client searches for a better server.
+#[derive(Default)]
+struct Probes {
+    count: AtomicU64,
+    pass: AtomicBool,
 }
 
 impl Peer {
@@ -33,10 +41,11 @@ impl Peer {
         let listener = TcpListener::bind(address).await.unwrap();
         // When this channel is full, attach requests wait, as they do on a slow member.
         let (taken, streams) = mpsc::channel(16);
-        let service = session_server::SessionServer::new(Service { taken });
+        let probes = Arc::<Probes>::default();
+        let service = session_server::SessionServer::new(Service { taken, probes: probes.clone() });
         let server = Server::builder().add_service(service).serve_with_incoming(TcpListenerStream::new(listener));
         let server = tokio::spawn(async move { server.await.unwrap() });
-        Self { address, streams, server }
+        Self { address, streams, server, probes }
     }
 
     pub(crate) fn endpoint(&self) -> String {
@@ -69,6 +78,15 @@ impl Peer {
         assert!(opened.is_err(), "a stream was opened: {:?}", opened.unwrap().map(|conn| conn.attach));
     }
 
+    pub(crate) fn probes(&self) -> u64 {
+        self.probes.count.load(Ordering::Relaxed)
+    }
+
+    /// Answers further probes as a member does that is in contact with the quorum.
+    pub(crate) fn pass_probes(&self) {
+        self.probes.pass.store(true, Ordering::Relaxed);
+    }
+
     /// Stops the server.
     pub(crate) fn vanish(&self) {
         self.server.abort();
@@ -83,6 +101,7 @@ impl Drop for Peer {
 
 struct Service {
     taken: mpsc::Sender<Conn>,
+    probes: Arc<Probes>,
 }
 
 #[tonic::async_trait]
@@ -96,6 +115,11 @@ impl session_server::Session for Service {
         let mut frames = request.into_inner();
         let first = frames.message().await?.expect("the client sends a first frame");
         let attach = first.attach.expect("the first frame attaches");
+        if attach.resume == Some(v1::SessionKey::default()) {
+            self.probes.count.fetch_add(1, Ordering::Relaxed);
+            let code = if self.probes.pass.load(Ordering::Relaxed) { Code::NotFound } else { Code::Unavailable };
+            return Err(Status::with_details(code, "probe", "details".into()));
+        }
         // When this channel is full, the test waits for the client, as a member would.
         let (replies, outgoing) = mpsc::channel(1024);
         let (arrived, requests) = mpsc::channel(4096);

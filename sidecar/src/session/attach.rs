@@ -41,6 +41,11 @@ pub(crate) struct AttachRequest {
 }
 
 impl AttachRequest {
+    /// Whether the client only checks that this server is in contact with the quorum, by resuming session 0.
+    fn is_probe(&self) -> bool {
+        self.resume.as_ref().is_some_and(|resume| resume.session == SessionId::NONE)
+    }
+
     fn is_operator(&self) -> bool {
         self.principal.identities.contains(&Identity::superuser())
     }
@@ -159,8 +164,9 @@ impl Sessions {
     fn attachment_permit(&self, request: &AttachRequest) -> Result<OwnedSemaphorePermit, AttachError> {
         let owns_nodes = |resume: &Resume| self.replica.read(|tree| tree.ephemeral_count(resume.session)) > 0;
         let limit = self.replica.budget().sessions();
-        let reserved =
-            if request.resume.as_ref().is_some_and(owns_nodes) || request.is_operator() { 0 } else { limit / 4 };
+        let may_use_reserve =
+            request.resume.as_ref().is_some_and(owns_nodes) || request.is_operator() || request.is_probe();
+        let reserved = if may_use_reserve { 0 } else { limit / 4 };
         let permit = self.attachments.clone().try_acquire_owned().ok();
         permit
             .filter(|_| self.attachments.available_permits() >= reserved)
@@ -183,7 +189,9 @@ impl Sessions {
         disconnect: CancellationToken,
         permit: Option<OwnedSemaphorePermit>,
     ) -> Result<Attachment, AttachError> {
-        self.admit()?;
+        if !request.is_probe() {
+            self.admit()?;
+        }
         // Only the gateway has no permit. It serves its callers until the sidecar stops.
         if permit.is_some() {
             self.check_not_leaving(&request)?;

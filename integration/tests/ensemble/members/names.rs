@@ -1,8 +1,14 @@
 //! Host names that resolve late or change. Each member runs in a mount namespace with the test's own hosts file.
 
-use std::{fs, path::PathBuf, process::Command, time::Duration};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
 
 use quorate_integration::{pki::Pki, process};
+use quorate_sidecar::testing::TestEnsemble;
 use quorate_tls::authority::{Authority, Request};
 
 use super::*;
@@ -16,9 +22,8 @@ struct Names {
 }
 
 impl Names {
-    /// Wipes all members and configures them with host names.
-    async fn of(cluster: &mut Cluster) -> Result<Self> {
-        let [hosts, sources] = ["hosts", "nsswitch.conf"].map(|name| cluster.data(1).with_file_name(name));
+    fn create(directory: &Path) -> Result<Self> {
+        let [hosts, sources] = ["hosts", "nsswitch.conf"].map(|name| directory.join(name));
         fs::write(&hosts, "")?;
         fs::write(&sources, "hosts: files\n")?;
         let names = Self { hosts, sources };
@@ -27,6 +32,12 @@ impl Names {
             probe.is_ok_and(|output| output.status.success()),
             "this test needs `unshare` and unprivileged mount namespaces"
         );
+        Ok(names)
+    }
+
+    /// Wipes all members and configures them with host names.
+    async fn of(cluster: &mut Cluster) -> Result<Self> {
+        let names = Self::create(&cluster.data(1).with_file_name(""))?;
         cluster.kill_all().await?;
         for id in cluster.ids() {
             cluster.wipe(id).await?;
@@ -134,4 +145,42 @@ fn follower_restarting_with_a_new_ip_address_causes_no_election() {
         ensure!(cluster.converged().await?.term == term, "there was an election");
         Ok(())
     });
+}
+
+#[test]
+fn client_uses_the_last_known_addresses_only_for_its_own_ensemble() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let names = Names::create(directory.path())?;
+    let mut child = names.command();
+    child.arg(std::env::current_exe()?).args(["--ignored", "client_whose_names_stop_resolving"]);
+    let output = child.env("HOSTS_FILE", &names.hosts).output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "run as a child process, with its own hosts file"]
+async fn client_whose_names_stop_resolving() -> Result<()> {
+    let Some(hosts) = std::env::var_os("HOSTS_FILE") else { return Ok(()) };
+    let entry = "127.0.0.1 q.acme.test\n";
+    fs::write(&hosts, entry)?;
+    let mut ensemble = TestEnsemble::builder().members(1).tick(Duration::from_secs(60)).start().await?;
+    let client = quorate::Client::builder(ensemble.endpoint(1).replace("127.0.0.1", "q.acme.test")).connect().await?;
+    let session = client.session().expect("the client is connected");
+
+    fs::write(&hosts, "")?;
+    ensemble.kill(1);
+    ensemble.restart(1).await?;
+    client.create("/resumed").await?;
+
+    ensemble.kill(1);
+    ensemble.wipe(1)?;
+    ensemble.restart(1).await?;
+    ensemble.ready().await?;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    ensure!(session.is_live(), "the client followed an outdated address to another ensemble");
+
+    fs::write(&hosts, entry)?;
+    assert_eq!(session.lost().await, quorate::LostReason::OtherEnsemble);
+    Ok(())
 }

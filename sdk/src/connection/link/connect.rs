@@ -3,17 +3,19 @@
 //! Connection attempts overlap, so that a silent address cannot use up the lease. Attach requests never do, because
 //! each one moves the session.
 
-use std::time::Duration;
+use std::{future::pending, time::Duration};
 
-use futures_util::{FutureExt as _, future::BoxFuture};
+use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream};
+use prost::Message as _;
 use quorate_common::Race;
 use quorate_proto::v1::{self, goodbye, reply, request::Op, server_item::Item};
+use tokio::sync::oneshot;
 
-use super::{Attached, Link, LinkOptions, Responders, Stream, StreamEnd};
+use super::{Attached, Link, LinkOptions, Responders, Stream, StreamEnd, Target};
 use crate::{
     clock::BootInstant,
     connection::{
-        outbox::{Entry, Waiter},
+        outbox::{Entry, Outgoing, Waiter},
         probe::Probe,
         saved::SavedSession,
         session::SessionView,
@@ -23,7 +25,7 @@ use crate::{
     model::stat::SessionId,
     transport::{
         endpoints::{Address, Seed},
-        failure::Failure,
+        failure::{Failure, respond_within},
         grpc::{self, Connection, Incoming},
     },
 };
@@ -33,33 +35,40 @@ use crate::{
 const AVOID_LEAVING_MEMBER_FOR: Duration = Duration::from_secs(1);
 
 /// A stream on which a member has attached the session.
-struct Accepted {
+pub(super) struct Accepted {
+    target: Target,
+    /// Connects the outbox to this stream. Until then, the outbox can serve the previous one.
+    requests: oneshot::Sender<Outgoing>,
     incoming: Incoming,
     asked_at: BootInstant,
-    attached: v1::Attached,
+    pub(super) attached: v1::Attached,
     /// The further items of the first frame.
     rest: v1::ServerFrame,
 }
 
 /// The result of one step in a round of attempts.
 enum Step {
-    Resolved(Seed, Result<Vec<Address>, String>),
-    Dialled { seed: Seed, address: Address, opened: Result<Connection, Failure>, is_retry: bool },
+    Resolved(Seed, Result<Vec<Address>, Failure>),
+    /// A slow lookup has found further addresses.
+    Added(Seed, Vec<Address>),
+    Dialled {
+        seed: Seed,
+        address: Address,
+        opened: Result<Connection, Failure>,
+        is_retry: bool,
+    },
 }
 
 impl LinkOptions {
-    fn resolve(&self, seed: Seed) -> BoxFuture<'_, Step> {
-        Box::pin(async {
-            let addresses = match tokio::time::timeout(self.connect_timeout, seed.resolve()).await {
-                Ok(resolved) => resolved.map_err(|error| error.to_string()),
-                Err(_) => Err(format!("DNS resolution timed out after {:?}", self.connect_timeout)),
-            };
-            Step::Resolved(seed, addresses)
-        })
+    async fn resolve(&self, seed: &Seed, verifies: bool) -> Result<Vec<Address>, Failure> {
+        let within = self.connect_timeout;
+        let resolved = tokio::time::timeout(within, seed.resolve(verifies)).await;
+        resolved.map_err(|_| Failure::Unreachable(format!("DNS resolution timed out after {within:?}")))?
     }
 
     /// Connects, and waits until the server responds.
-    async fn dial(&self, seed: &Seed, address: &Address, within: Duration) -> Result<Connection, Failure> {
+    pub(super) async fn dial(&self, seed: &Seed, address: &Address, within: Duration) -> Result<Connection, Failure> {
+        let within = within.min(self.connect_timeout);
         Connection::open(seed, address, self.tls.as_ref(), &self.authorization, within).await?.responsive(within).await
     }
 }
@@ -76,7 +85,12 @@ impl Link {
             }
             // One member of another ensemble is no reason to give up a session that other members may still accept.
             let responders = std::mem::take(&mut self.responders);
-            if responders.others && !(responders.ours && self.attached.is_some()) {
+            if let Some(other) = responders.other
+                && !(responders.ours && self.attached.is_some())
+                // Another ensemble may have taken over an address that the endpoint no longer has.
+                && let Ok(current) = self.supervise(self.options.resolve(&other.seed, false)).await?
+                && current.contains(&other.address)
+            {
                 return Err(StreamEnd::Lost(LostReason::OtherEnsemble));
             }
             self.pause().await?;
@@ -91,18 +105,19 @@ impl Link {
     async fn try_all(&mut self) -> Result<Option<Stream>, StreamEnd> {
         let core = self.core.clone();
         let options = &self.options.clone();
-        let within = options.connect_timeout.min(self.attempt_timeout());
+        let within = self.timing().attempt();
+        let verifies = self.ensemble_id != 0;
+        let probe = Probe::new(options.tls.as_ref(), &options.authorization, self.timing().status(), verifies);
         let mut tried = None;
         if core.endpoints.has_fallback()
-            && let Some((seed, address)) =
-                self.supervise(self.probe().find(&core.endpoints, self.avoided.as_ref())).await?
+            && let Some((seed, address)) = self.supervise(probe.find(&core.endpoints, self.avoided.as_ref())).await?
         {
             let opened = self.supervise(options.dial(&seed, &address, within)).await?;
             if let Some(stream) = self.try_member(&seed, tried.insert(address), opened).await? {
                 return Ok(Some(stream));
             }
         }
-        let retry_delay = self.timeout() / 20;
+        let retry_delay = self.timing().retry();
         let dial = |seed, address, is_retry| {
             async move {
                 if is_retry {
@@ -116,14 +131,18 @@ impl Link {
         let mut seeds = core.endpoints.shuffled();
         seeds.sort_by_key(|seed| core.endpoints.is_preferred(seed));
         let mut unfinished = seeds.len();
-        let mut race = Race::new(seeds.into_iter().map(|seed| options.resolve(seed)));
+        let resolve = |seed: Seed| async move { Step::Resolved(seed.clone(), options.resolve(&seed, verifies).await) };
+        let mut race = Race::new(seeds.into_iter().map(|seed| resolve(seed).boxed()));
         while unfinished > 0
             && let Some(step) = self.supervise(race.finished()).await?
         {
-            unfinished -= usize::from(!matches!(step, Step::Dialled { is_retry: true, .. }));
+            unfinished -= usize::from(!matches!(step, Step::Dialled { is_retry: true, .. } | Step::Added(..)));
+            if let Step::Resolved(seed, Ok(known)) = &step {
+                race.running.push(added_addresses(seed.clone(), known.clone()).boxed());
+            }
             match step {
-                Step::Resolved(seed, Err(reason)) => self.failed(&seed.to_string(), Failure::Unreachable(reason)),
-                Step::Resolved(seed, Ok(addresses)) => {
+                Step::Resolved(seed, Err(failure)) => self.failed(&seed.to_string(), failure),
+                Step::Resolved(seed, Ok(addresses)) | Step::Added(seed, addresses) => {
                     for address in addresses.into_iter().filter(|address| Some(address) != tried.as_ref()) {
                         unfinished += 1;
                         let position = if Some(&address) == self.avoided.as_ref() { race.waiting.len() } else { 0 };
@@ -151,8 +170,11 @@ impl Link {
     ) -> Result<Option<Stream>, StreamEnd> {
         self.redirected_at.take_if(|at| at.elapsed() >= AVOID_LEAVING_MEMBER_FOR);
         let must_be_ready = self.redirected_at.is_some();
-        if opened.is_ok() && self.attached.is_some() && (must_be_ready || self.core.endpoints.is_preferred(seed)) {
-            let is_ready = self.supervise(self.probe().is_ready(seed, address)).await?;
+        if let Ok(connection) = &opened
+            && self.attached.is_some()
+            && (must_be_ready || self.core.endpoints.is_preferred(seed))
+        {
+            let is_ready = self.supervise(respond_within(self.timing().status(), connection.is_ready())).await?.ok();
             if is_ready.is_none_or(|is_ready| must_be_ready && !is_ready) {
                 self.responders.ours |= is_ready.is_some();
                 self.failed(
@@ -165,20 +187,12 @@ impl Link {
         self.try_member(seed, address, opened).await
     }
 
-    fn attempt_timeout(&self) -> Duration {
-        (self.timeout() / 3).max(Duration::from_millis(500))
-    }
-
-    fn probe(&self) -> Probe<'_> {
-        Probe::new(self.options.tls.as_ref(), &self.options.authorization, self.timeout())
-    }
-
     async fn pause(&mut self) -> Result<(), StreamEnd> {
         let delay = self.delays.next_delay().expect("these delays do not end");
         self.supervise(tokio::time::sleep(delay)).await
     }
 
-    fn failed(&mut self, member: &str, failure: Failure) {
+    pub(super) fn failed(&mut self, member: &str, failure: Failure) {
         let message = failure.to_string();
         // A single failed attempt is routine, so warnings are rate-limited.
         if self.failure_log.is_due() {
@@ -207,42 +221,25 @@ impl Link {
         address: &Address,
         opened: Result<Connection, Failure>,
     ) -> Result<Option<Stream>, StreamEnd> {
-        let within = self.attempt_timeout();
-        let connect_within = self.options.connect_timeout.min(within);
         let is_there = matches!(opened, Ok(_) | Err(Failure::Unavailable(_)));
+        let target = Target { seed: seed.clone(), address: address.clone() };
         let attempt = async {
             let connection = opened?;
             if let Some(key) = &self.lost_session {
                 self.close_lost_session(&connection, key.clone()).await?;
             }
-            self.attach(&connection).await
+            self.attach(target.clone(), connection).await
         };
-        let has_lost_session = self.lost_session.is_some();
-        let is_preferred = self.core.endpoints.is_preferred(seed);
-        // Leave enough of the lease to return to the fallback.
-        let within = if is_preferred { within } else { within + connect_within };
-        let attempt = tokio::time::timeout(within, attempt);
-        let failure = match self.supervise(attempt).await? {
-            Ok(Ok(Accepted { incoming, asked_at, attached, rest })) => {
-                if has_lost_session {
-                    self.lost_session = None;
-                }
-                let is_fallback = self.core.endpoints.has_fallback() && !is_preferred;
-                let stream = Stream {
-                    incoming,
-                    address: address.clone(),
-                    is_fallback,
-                    heartbeat_at: asked_at,
-                    proven_at: asked_at,
-                };
-                return self.attached(stream, attached, rest).map(Some);
+        let failure = match self.supervise(respond_within(self.attach_timeout(seed), attempt)).await? {
+            Ok(accepted) => {
+                self.lost_session = None;
+                return self.attached(accepted).map(Some);
             }
-            Ok(Err(failure)) => failure,
-            Err(_) => Failure::Unreachable(format!("no response within {within:?}")),
+            Err(failure) => failure,
         };
         self.core.outbox.end_stream();
         if failure.is_other_ensemble() {
-            self.responders.others = true;
+            self.responders.other = Some(target);
         } else {
             self.responders.ours |= is_there;
         }
@@ -253,28 +250,42 @@ impl Link {
         Ok(None)
     }
 
+    pub(super) fn attach_timeout(&self, seed: &Seed) -> Duration {
+        let within = self.timing().attempt();
+        // Leave enough of the lease to return to the fallback.
+        if self.core.endpoints.is_preferred(seed) { within } else { within + self.options.connect_timeout.min(within) }
+    }
+
     /// Resumes the current session, or opens a new one.
-    async fn attach(&self, connection: &Connection) -> Result<Accepted, Failure> {
+    pub(super) fn attach(
+        &self,
+        target: Target,
+        connection: Connection,
+    ) -> BoxFuture<'static, Result<Accepted, Failure>> {
         let key = self.attached.as_ref().map(|attached| &attached.key).or(self.inherited.as_ref());
-        let request = self.attach_request(key.cloned());
+        let frame = v1::ClientFrame { attach: Some(self.attach_request(key.cloned())), requests: Vec::new() };
         // Read before sending, so that the lease never starts too late.
         let asked_at = self.core.clock.now();
-        let outgoing = self.core.outbox.begin_stream(request);
-        let mut incoming = grpc::attach(connection, outgoing).await?;
-        let first = incoming.next().await?.unwrap_or_default();
-        let mut items = first.items.into_iter();
-        match items.next().and_then(|item| item.item) {
-            Some(Item::Attached(attached)) => {
-                let rest = v1::ServerFrame { items: items.collect(), ..first };
-                Ok(Accepted { incoming, asked_at, attached, rest })
+        let (requests, outgoing) = oneshot::channel();
+        let outgoing = stream::once(outgoing).flat_map(stream::iter).flatten();
+        let frames = stream::iter([frame.encode_to_vec().into()]).chain(outgoing).boxed();
+        Box::pin(async move {
+            let mut incoming = grpc::attach(&connection, frames).await?;
+            let first = incoming.next().await?.unwrap_or_default();
+            let mut items = first.items.into_iter();
+            match items.next().and_then(|item| item.item) {
+                Some(Item::Attached(attached)) => {
+                    let rest = v1::ServerFrame { items: items.collect(), ..first };
+                    Ok(Accepted { target, requests, incoming, asked_at, attached, rest })
+                }
+                Some(Item::Goodbye(goodbye)) => Err(match goodbye.reason() {
+                    goodbye::Reason::Expired | goodbye::Reason::Closed => Failure::NoSession(goodbye.message),
+                    _ => Failure::Unreachable(goodbye.message),
+                }),
+                Some(_) => Err(Failure::Protocol("expected `attached` as the first item of the stream".into())),
+                None => Err(Failure::Unreachable("the member closed the stream".into())),
             }
-            Some(Item::Goodbye(goodbye)) => Err(match goodbye.reason() {
-                goodbye::Reason::Expired | goodbye::Reason::Closed => Failure::NoSession(goodbye.message),
-                _ => Failure::Unreachable(goodbye.message),
-            }),
-            Some(_) => Err(Failure::Protocol("expected `attached` as the first item of the stream".into())),
-            None => Err(Failure::Unreachable("the member closed the stream".into())),
-        }
+        })
     }
 
     fn attach_request(&self, resume: Option<v1::SessionKey>) -> v1::AttachRequest {
@@ -327,7 +338,13 @@ impl Link {
     }
 
     /// Completes the attachment after the member has accepted the session.
-    fn attached(&mut self, stream: Stream, attached: v1::Attached, rest: v1::ServerFrame) -> Result<Stream, StreamEnd> {
+    pub(super) fn attached(&mut self, accepted: Accepted) -> Result<Stream, StreamEnd> {
+        let Accepted { target, requests, incoming, asked_at, attached, rest } = accepted;
+        let is_fallback = self.core.endpoints.has_fallback() && !self.core.endpoints.is_preferred(&target.seed);
+        let mut stream =
+            Stream { incoming, target, is_fallback, heartbeat_at: asked_at, proven_at: asked_at, silent_since: None };
+        // If the connection has closed, the next read reports that.
+        _ = requests.send(self.core.outbox.begin_stream());
         let key = attached.key.clone().unwrap_or_default();
         let session = SessionId(key.session_id);
         // Older servers send no ensemble ID. If one resumed the session, the known ID is still correct.
@@ -368,7 +385,7 @@ impl Link {
                 ChangeReason::Opened
             }
         };
-        tracing::info!(%session, member = attached.member_id, address = %stream.address, ?reason, "session attached");
+        tracing::info!(%session, member = attached.member_id, address = %stream.target.address, ?reason, "session attached");
         let mut setup: Vec<Entry> = self
             .options
             .credentials
@@ -388,10 +405,17 @@ impl Link {
         self.redirected_at = None;
         self.responders = Responders::default();
         self.core.states.push(SessionState::Connected { session }, reason);
-        let mut stream = stream;
+        let latency = self.core.clock.now().saturating_duration_since(asked_at);
+        self.suspect_after = self.suspect_after.max(self.timing().suspicion(latency));
         match self.take(&mut stream, rest) {
             Some(end) => Err(end),
             None => Ok(stream),
         }
     }
+}
+
+/// Stays pending if the lookup adds nothing, because each finished step starts the next attempt of the race.
+async fn added_addresses(seed: Seed, known: Vec<Address>) -> Step {
+    let added = seed.added_to(&known).await;
+    if added.is_empty() { pending().await } else { Step::Added(seed, added) }
 }

@@ -4,11 +4,9 @@
 //! There is one task per client. It handles items in stream order and never waits for a consumer. It exits when the
 //! client is closed, or when the session is lost and no new one may be opened.
 //!
-//! Only replies to heartbeats and attach requests renew the lease, so a heartbeat is sent every fifth of the session
-//! timeout, even on a busy stream. That leaves more than half of the timeout for an election when a member fails. The
-//! client abandons a member that has not renewed the lease for two thirds of the timeout. If the lease runs out, the
-//! client declares the session lost, and closes it before opening the next so that none of its requests can still take
-//! effect.
+//! Only replies to heartbeats and attach requests renew the lease, so heartbeats are sent even on a busy stream. If
+//! the lease runs out, the client declares the session lost, and closes it before opening the next so that none of its
+//! requests can still take effect.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,15 +22,21 @@ use super::{
     probe::PROBE_INTERVAL,
     session::SessionView,
     state::{ChangeReason, SessionState},
+    timing::Timing,
 };
 use crate::{
     clock::BootInstant,
     error::LostReason,
     retry::Delays,
-    transport::{authorization::Authorization, endpoints::Address, grpc::Incoming},
+    transport::{
+        authorization::Authorization,
+        endpoints::{Address, Seed},
+        grpc::Incoming,
+    },
 };
 
 mod connect;
+mod search;
 mod serve;
 
 /// A credential, resent on every stream.
@@ -68,7 +72,7 @@ pub(crate) struct LinkOptions {
 /// Starts the task.
 pub(crate) fn start(core: &Arc<Core>, options: LinkOptions) {
     let session_timeout = options.session_timeout;
-    let delays = core.retry.endless(options.session_timeout / 8).delays();
+    let delays = core.retry.endless(Timing(session_timeout).retry()).delays();
     let inherited = core.saved_session.read().clone();
     let link = Link {
         core: core.clone(),
@@ -82,6 +86,7 @@ pub(crate) fn start(core: &Arc<Core>, options: LinkOptions) {
         avoided: None,
         redirected_at: None,
         return_after: PROBE_INTERVAL,
+        suspect_after: Duration::ZERO,
         is_unconfirmed: false,
         delays,
         failure_log: LogThrottle::every(Duration::from_secs(10)),
@@ -105,7 +110,7 @@ async fn enforce_timeouts(core: Arc<Core>, session_timeout: Duration) {
 
 /// The timer for checking timeouts and the lease.
 fn ticks(session_timeout: Duration) -> Interval {
-    let period = (session_timeout / 12).clamp(Duration::from_millis(1), Duration::from_millis(500));
+    let period = Timing(session_timeout).tick();
     let mut ticks = interval_at(Instant::now() + period, period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks
@@ -132,6 +137,8 @@ struct Link {
     redirected_at: Option<Instant>,
     /// The minimum time that the session stays on a fallback endpoint.
     return_after: Duration,
+    /// How long a heartbeat may go unanswered. Each move doubles it, so that a slow upload eventually finishes.
+    suspect_after: Duration,
     /// Whether the last stream closed before its first heartbeat reply. If so, the next attempt backs off.
     is_unconfirmed: bool,
     delays: Delays,
@@ -147,8 +154,8 @@ struct Link {
 /// Members that responded but did not accept the session.
 #[derive(Debug, Default)]
 struct Responders {
-    /// A member of another ensemble responded.
-    others: bool,
+    /// The last member of another ensemble that responded.
+    other: Option<Target>,
     /// A member that may belong to this client's ensemble responded.
     ours: bool,
 }
@@ -158,16 +165,25 @@ struct Attached {
     view: SessionView,
 }
 
+/// One address of an endpoint.
+#[derive(Clone, Debug)]
+struct Target {
+    seed: Seed,
+    address: Address,
+}
+
 /// A stream on which the session is attached.
 struct Stream {
     incoming: Incoming,
-    address: Address,
+    target: Target,
     /// Whether this member is a fallback endpoint.
     is_fallback: bool,
     /// The last time a heartbeat was due.
     heartbeat_at: BootInstant,
     /// When the last acknowledged heartbeat was sent.
     proven_at: BootInstant,
+    /// When the first heartbeat was due since the server last acknowledged a heartbeat or a write.
+    silent_since: Option<BootInstant>,
 }
 
 /// Why a stream closed or could not be opened.
@@ -191,22 +207,25 @@ impl Drop for Link {
 
 impl Link {
     async fn run(mut self) {
+        let mut next = Ok(None);
         loop {
-            let end = match self.open().await {
-                Ok(stream) => self.serve(stream).await,
-                Err(end) => end,
-            };
-            match end {
+            next = match next {
+                Ok(None) => self.open().await.map(Some),
+                Ok(Some(stream)) => self.serve(stream).await,
                 // An abandoned client must not reconnect to close its session.
-                _ if self.core.is_shut() => return,
-                StreamEnd::Broken(reason, message) => self.suspend(reason, &message),
-                StreamEnd::Lost(reason) => {
+                Err(_) if self.core.is_shut() => return,
+                Err(StreamEnd::Broken(reason, message)) => {
+                    self.suspend(reason, &message);
+                    Ok(None)
+                }
+                Err(StreamEnd::Lost(reason)) => {
                     if !self.lose(reason) {
                         return;
                     }
+                    Ok(None)
                 }
-                StreamEnd::Closed | StreamEnd::Stop => return,
-            }
+                Err(StreamEnd::Closed | StreamEnd::Stop) => return,
+            };
         }
     }
 
@@ -272,18 +291,22 @@ impl Link {
         let mut work = std::pin::pin!(work);
         let mut tick = ticks(self.timeout());
         loop {
+            // Before the first tick too, because attempts and their pauses can all be shorter than a tick.
+            self.core.outbox.sweep(self.core.request_timeout);
+            if self.attached.as_ref().is_some_and(|attached| !attached.view.is_live()) {
+                return Err(StreamEnd::Lost(LostReason::LocalDeadline));
+            }
             tokio::select! {
                 biased;
                 () = self.core.stop.cancelled() => return Err(StreamEnd::Stop),
                 done = &mut work => return Ok(done),
-                _ = tick.tick() => {
-                    self.core.outbox.sweep(self.core.request_timeout);
-                    if self.attached.as_ref().is_some_and(|attached| !attached.view.is_live()) {
-                        return Err(StreamEnd::Lost(LostReason::LocalDeadline));
-                    }
-                }
+                _ = tick.tick() => {}
             }
         }
+    }
+
+    fn timing(&self) -> Timing {
+        Timing(self.timeout())
     }
 
     fn timeout(&self) -> Duration {

@@ -1,72 +1,166 @@
 //! Serves an attached stream: dispatches replies and events in order, sends heartbeats and renews the lease.
+//!
+//! While a heartbeat is overdue, the client searches for a better server. The stream is served until that server has
+//! attached the session, because attaching is a write, and stalled disks would leave the client without heartbeats.
 
 use std::time::Duration;
 
+use futures_util::{
+    FutureExt as _,
+    future::{BoxFuture, Fuse, FusedFuture as _, ready},
+};
 use quorate_proto::v1::{self, goodbye, reply, request::Op, server_item::Item};
 
-use super::{Link, Stream, StreamEnd, ticks};
+use super::{Link, Stream, StreamEnd, Target, connect::Accepted, search::Search, ticks};
 use crate::{
     clock::BootInstant,
     connection::{
         membership::MemberTracker,
         outbox::{Settled, Waiter},
-        probe::{PROBE_INTERVAL, Probe},
+        probe::PROBE_INTERVAL,
         session::SessionView,
         state::ChangeReason,
         watches,
     },
     error::LostReason,
     op,
+    transport::{
+        endpoints::Address,
+        failure::{Failure, respond_within},
+        grpc::Connection,
+    },
 };
 
-/// More frequent heartbeats keep the remaining lease closer to the full timeout.
-const HEARTBEATS_PER_TIMEOUT: u32 = 5;
+/// How often the endpoints are resolved, so that a failover finds recent addresses.
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The maximum backoff for returning to a preferred member that reports ready but fails to keep the session.
 const RETURN_AFTER_MAX: Duration = Duration::from_secs(60);
 
+/// A request to attach the session at another address.
+type Move = BoxFuture<'static, (Address, Result<Accepted, Failure>)>;
+
 impl Link {
-    /// Serves the stream until it closes.
-    pub(super) async fn serve(&mut self, mut stream: Stream) -> StreamEnd {
+    /// Serves the stream until it closes or the session moves. After a move, returns the new stream if it is usable.
+    pub(super) async fn serve(&mut self, mut stream: Stream) -> Result<Option<Stream>, StreamEnd> {
         let timeout = self.timeout();
-        let mut tick = ticks(self.timeout());
+        let mut tick = ticks(timeout);
+        let mut lookups = tokio::time::interval(LOOKUP_INTERVAL);
+        lookups.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let core = self.core.clone();
         let options = self.options.clone();
-        let after = self.return_after;
-        let probe = Probe::new(options.tls.as_ref(), &options.authorization, timeout);
-        let mut preferred_ready = std::pin::pin!(probe.serves_again(&core.endpoints, after));
+        let search = Search {
+            endpoints: &core.endpoints,
+            options: &options,
+            timing: self.timing(),
+            ensemble_id: self.ensemble_id,
+        };
         let tracker =
-            MemberTracker::new(&core.endpoints, stream.incoming.connection(), stream.address.clone(), timeout);
+            MemberTracker::new(&core.endpoints, stream.incoming.connection(), stream.target.address.clone(), timeout);
         let mut tracking = std::pin::pin!(tracker.run());
-        loop {
+        let mut better = Fuse::terminated();
+        let mut preferred = Fuse::terminated();
+        let mut moving = Fuse::terminated();
+        let mut reason = ChangeReason::ConnectionLost;
+        let end = loop {
+            if stream.silent_since.is_none() {
+                better = Fuse::terminated();
+            }
+            if stream.is_fallback && preferred.is_terminated() {
+                preferred = search.preferred(self.return_after).boxed().fuse();
+            }
+            let may_move = moving.is_terminated();
             let end = tokio::select! {
                 biased;
-                () = self.core.stop.cancelled() => return StreamEnd::Stop,
+                () = self.core.stop.cancelled() => return Err(StreamEnd::Stop),
                 frame = stream.incoming.next() => match frame {
                     Ok(Some(frame)) => self.take(&mut stream, frame),
                     Ok(None) => Some(broken("the member closed the stream")),
                     Err(failure) => Some(broken(&failure.to_string())),
                 },
-                _ = tick.tick() => self.tick(&mut stream, timeout),
-                never = &mut tracking, if options.follow_members => match never {},
-                () = &mut preferred_ready, if stream.is_fallback && !core.shutdown.is_cancelled() => {
-                    self.return_after = (2 * after).min(RETURN_AFTER_MAX);
-                    self.is_unconfirmed = false;
-                    return StreamEnd::Broken(ChangeReason::Returning, "a preferred endpoint is ready again".into());
-                }
-            };
-            match end {
-                None => {}
-                Some(end) => {
-                    self.avoided = Some(stream.address.clone());
-                    if options.follow_members
-                        && matches!(end, StreamEnd::Broken(ChangeReason::MemberLeft, _))
-                        && let Err(worse) = self.supervise(tracker.refresh_before_leaving()).await
-                    {
-                        return worse;
+                _ = tick.tick() => {
+                    if better.is_terminated() && self.suspects(&stream) {
+                        better = search.any(stream.target.clone()).boxed().fuse();
                     }
-                    return end;
+                    self.tick(&mut stream)
                 }
+                (target, connection) = &mut better, if may_move => {
+                    self.suspect_after = (2 * self.suspect_after).min(timeout);
+                    reason = ChangeReason::ConnectionLost;
+                    moving = self.begin_move(target, connection).fuse();
+                    None
+                }
+                (target, connection) = &mut preferred, if may_move && !core.shutdown.is_cancelled() => {
+                    self.return_after = (2 * self.return_after).min(RETURN_AFTER_MAX);
+                    reason = ChangeReason::Returning;
+                    moving = self.begin_move(target, connection).fuse();
+                    None
+                }
+                (address, result) = &mut moving => match result {
+                    Ok(_) => return self.finish_move(reason, ready((address, result)).boxed()).await,
+                    Err(Failure::NoSession(message)) if reason != ChangeReason::Returning => Some(broken(&message)),
+                    Err(failure) => {
+                        tracing::debug!(%address, %failure, "failed to move the session; keeping its connection");
+                        None
+                    }
+                },
+                _ = lookups.tick() => {
+                    core.endpoints.refresh();
+                    None
+                }
+                never = &mut tracking, if options.follow_members => match never {},
+            };
+            if let Some(end) = end {
+                break end;
+            }
+        };
+        self.avoided = Some(stream.target.address.clone());
+        // The old server can report the move before the new one does.
+        if matches!(end, StreamEnd::Broken(..)) && !moving.is_terminated() {
+            return self.finish_move(reason, moving.boxed()).await;
+        }
+        if options.follow_members && matches!(end, StreamEnd::Broken(ChangeReason::MemberLeft, _)) {
+            self.supervise(tracker.refresh_before_leaving()).await?;
+        }
+        Err(end)
+    }
+
+    /// Whether a heartbeat is overdue. An inherited session never moves, because it would take that as a loss.
+    fn suspects(&self, stream: &Stream) -> bool {
+        let Some(since) = stream.silent_since.filter(|_| self.inherited.is_none()) else { return false };
+        self.has_passed(self.suspect_after, since)
+            && (!self.core.outbox.flight().is_idle() || self.has_passed(self.timing().idle_suspicion(), since))
+    }
+
+    /// Rounds to the nearest tick, so that jitter does not cost a whole one.
+    fn has_passed(&self, time: Duration, since: BootInstant) -> bool {
+        self.core.clock.now() + self.timing().tick() / 2 >= since + time
+    }
+
+    fn begin_move(&self, target: Target, connection: Connection) -> Move {
+        let address = target.address.clone();
+        let within = self.attach_timeout(&target.seed);
+        respond_within(within, self.attach(target, connection)).map(|result| (address, result)).boxed()
+    }
+
+    /// Leaves the old stream, and waits for the new one.
+    async fn finish_move(&mut self, reason: ChangeReason, moving: Move) -> Result<Option<Stream>, StreamEnd> {
+        if self.core.is_shut() {
+            return Err(StreamEnd::Stop);
+        }
+        let message = match reason {
+            ChangeReason::Returning => "a preferred endpoint is ready again",
+            _ => "a heartbeat is overdue, and another connection reaches the quorum",
+        };
+        self.suspend(reason, message);
+        match self.supervise(moving).await? {
+            // The old stream has continued since the request, and reads must not go back in time.
+            (_, Ok(accepted)) if accepted.attached.zxid < self.seen_zxid => Ok(None),
+            (_, Ok(accepted)) => self.attached(accepted).map(Some),
+            (address, Err(failure)) => {
+                self.failed(&address.to_string(), failure);
+                self.avoided = Some(address);
+                Ok(None)
             }
         }
     }
@@ -75,18 +169,20 @@ impl Link {
         &self.attached.as_ref().expect("a stream is served for a session").view
     }
 
-    fn tick(&mut self, stream: &mut Stream, timeout: Duration) -> Option<StreamEnd> {
+    fn tick(&mut self, stream: &mut Stream) -> Option<StreamEnd> {
         self.core.outbox.sweep(self.core.request_timeout);
         if !self.view().is_live() {
             return Some(StreamEnd::Lost(LostReason::LocalDeadline));
         }
         let now = self.core.clock.now();
-        if now.saturating_duration_since(stream.proven_at) >= timeout * 2 / 3 {
+        if now.saturating_duration_since(stream.proven_at) >= self.timing().silence_max() {
             return Some(broken("heartbeats timed out"));
         }
-        // A reply also shows whether the wait for old leases is over.
-        let polls = self.view().is_in_lease_wait() && stream.proven_at >= stream.heartbeat_at;
-        if polls || now.saturating_duration_since(stream.heartbeat_at) >= timeout / HEARTBEATS_PER_TIMEOUT {
+        // A reply also shows whether the wait for old leases is over, and whether a request waits for a silent server.
+        let is_waiting = self.view().is_in_lease_wait() || !self.core.outbox.flight().is_idle();
+        let polls = is_waiting && stream.proven_at >= stream.heartbeat_at;
+        if polls || self.has_passed(self.timing().heartbeat(), stream.heartbeat_at) {
+            stream.silent_since.get_or_insert(now);
             stream.heartbeat_at = now;
             self.core.outbox.heartbeat();
         }
@@ -113,6 +209,9 @@ impl Link {
                         Settled::Reply(entry, reply) => {
                             self.seen_zxid = self.seen_zxid.max(reply.zxid);
                             complete_to = complete_to.max(reply.zxid);
+                            if entry.is_numbered() {
+                                stream.silent_since = None;
+                            }
                             match entry.waiter {
                                 Waiter::Caller(_) | Waiter::Release(_) => {
                                     if watches::may_arm(entry.op()) {
@@ -132,7 +231,7 @@ impl Link {
                         Settled::Expired => Some(StreamEnd::Lost(LostReason::SessionExpired)),
                         Settled::OutOfOrder { expected, received } => {
                             tracing::error!(
-                                member = %stream.address, expected, received,
+                                member = %stream.target.address, expected, received,
                                 "received a reply out of order, so the client reconnects; report this as a bug"
                             );
                             Some(broken("received a reply out of order"))
@@ -212,6 +311,8 @@ impl Link {
         if !stream.is_fallback {
             self.return_after = PROBE_INTERVAL;
         }
+        stream.silent_since = None;
+        self.suspect_after = self.timing().suspicion(self.core.clock.now().saturating_duration_since(asked_at));
         stream.proven_at = stream.proven_at.max(asked_at);
         if self.view().prove(asked_at) { None } else { Some(StreamEnd::Lost(LostReason::LocalDeadline)) }
     }
@@ -230,7 +331,7 @@ fn on_goodbye(goodbye: &v1::Goodbye, stream: &Stream) -> StreamEnd {
         goodbye::Reason::GoElsewhere => StreamEnd::Broken(ChangeReason::MemberLeft, message.to_owned()),
         goodbye::Reason::Protocol => {
             tracing::error!(
-                member = %stream.address, reason = message,
+                member = %stream.target.address, reason = message,
                 "the member reported a protocol violation by this client, which reconnects; report this as a bug"
             );
             broken(message)

@@ -1,0 +1,105 @@
+//! A client whose server has become silent or slow.
+
+use std::time::Duration;
+
+use quorate::{Client, SessionState};
+use quorate_sidecar::testing::TestEnsemble;
+use tonic::Status;
+
+use crate::peer::{Conn, Peer, eventually, soon};
+
+/// With this session timeout, only suspicion can move a session before the test times out.
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// Opens a session whose server answers neither its heartbeats nor its one write.
+async fn silenced(peer: &mut Peer) -> (Client, Conn) {
+    let (client, mut conn) = peer.opened(peer.client().session_timeout(HOUR)).await;
+    conn.mute(true);
+    tokio::select! {
+        result = client.set("/a", "x").into_future() => panic!("{result:?}"),
+        _ = conn.write() => {}
+    }
+    (client, conn)
+}
+
+#[tokio::test]
+async fn client_leaves_a_member_that_is_paused_or_cut_off() {
+    for is_paused in [true, false] {
+        let mut ensemble = TestEnsemble::builder().tick(Duration::from_secs(60)).start().await.unwrap();
+        let member = ensemble.leader().await.unwrap() % 3 + 1;
+        let builder = Client::builder(ensemble.endpoint(member)).fallback(ensemble.endpoints());
+        let client = builder.session_timeout(HOUR).connect().await.unwrap();
+        let session = client.session().unwrap();
+
+        if is_paused {
+            ensemble.pause(member).await.unwrap();
+        } else {
+            ensemble.cut_off(member).unwrap();
+        }
+
+        soon("a write", client.create("/a").into_future()).await.unwrap();
+        assert!(session.is_live());
+    }
+}
+
+#[tokio::test]
+async fn session_moves_only_once_a_server_reaches_the_quorum() {
+    let mut peer = Peer::start().await;
+    let (client, _old) = silenced(&mut peer).await;
+
+    eventually("several probes", async || peer.probes() > 2).await;
+    assert!(matches!(client.state(), SessionState::Connected { .. }));
+    peer.assert_no_stream(Duration::ZERO).await;
+
+    peer.pass_probes();
+    let mut new = peer.stream().await;
+    new.attached(1).await;
+    assert_eq!(new.write().await.0, 1);
+}
+
+/// Attaching is a write, so it does not finish while the disks are stalled.
+#[tokio::test]
+async fn old_stream_is_served_during_a_move_and_after_it_has_failed() {
+    let mut peer = Peer::start().await;
+    peer.pass_probes();
+    let (client, mut old) = silenced(&mut peer).await;
+
+    peer.stream().await.refuse(Status::unavailable("timed out")).await;
+    let _pending = peer.stream().await;
+
+    tokio::select! {
+        result = client.set("/b", "x").into_future() => panic!("{result:?}"),
+        (number, _) = old.write() => assert_eq!(number, 2),
+    }
+    assert!(matches!(client.state(), SessionState::Connected { .. }));
+}
+
+#[tokio::test]
+async fn move_continues_if_the_old_stream_closes_first() {
+    let mut peer = Peer::start().await;
+    peer.pass_probes();
+    let (client, old) = silenced(&mut peer).await;
+    let mut new = peer.stream().await;
+
+    drop(old);
+    eventually("a suspension", async || matches!(client.state(), SessionState::Suspended { .. })).await;
+    new.attached(1).await;
+
+    assert_eq!(new.write().await.0, 1);
+}
+
+#[tokio::test]
+async fn slow_write_causes_no_probe_while_heartbeats_are_answered() {
+    let mut peer = Peer::start().await;
+    let (client, _conn) = peer.opened(peer.client().session_timeout(HOUR)).await;
+    let session = client.session().unwrap();
+    let renewed = session.lease_until() + Duration::from_secs(2);
+
+    tokio::select! {
+        result = client.set("/a", "x").into_future() => panic!("{result:?}"),
+        () = eventually("several renewals", async || session.lease_until() > renewed) => {}
+    }
+
+    // A busy machine can delay a heartbeat, whereas a search would have sent five probes by now.
+    assert!(peer.probes() < 3);
+}
