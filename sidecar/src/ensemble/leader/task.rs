@@ -50,6 +50,9 @@ use crate::{
 /// How often a follower samples whether its replica is current, for tracking the leader's clock.
 const FOLLOWER_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The number of quorum confirmations that may overlap while they are slow.
+const CONFIRMATIONS_MAX: usize = 16;
+
 /// The leader task, which is mostly idle on followers.
 pub(crate) struct LeaderTask {
     pub(crate) member: MemberId,
@@ -74,7 +77,9 @@ struct Leading {
     engine: LeaderEngine,
     streams: Streams,
     in_flight: FuturesOrdered<BoxFuture<'static, EntryEnd>>,
-    confirmation: Option<BoxFuture<'static, Result<u64, Unconfirmed>>>,
+    confirmations: FuturesOrdered<BoxFuture<'static, Result<u64, Unconfirmed>>>,
+    /// When the last confirmation started.
+    confirming_since: Moment,
     applied: watch::Receiver<AppliedTo>,
     /// When an extra heartbeat was last triggered to renew the read lease.
     renewed_at: Option<Moment>,
@@ -119,12 +124,14 @@ impl LeaderTask {
         reaping.reset();
         reaping.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut backlog = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
+        let mut metrics = self.raft.metrics();
         self.leadership.mark_changed();
         loop {
             let has_capacity = self.log.has_capacity();
+            let awaits_lease = leading.is_some() && self.has_lease_lapsed();
             if let Some(leading) = &mut leading {
                 self.end_sessions(leading);
-                if has_capacity {
+                if has_capacity && !awaits_lease {
                     self.propose(leading).await;
                 }
                 self.answer_reads(leading).await;
@@ -140,6 +147,7 @@ impl LeaderTask {
                     }
                 }
                 () = self.log.capacity(), if !has_capacity => {}
+                Ok(()) = metrics.changed(), if awaits_lease => {}
                 // The sender outlives this task, because the ensemble stops the task first.
                 Ok(()) = self.leadership.changed() => {
                     let now = *self.leadership.borrow_and_update();
@@ -206,7 +214,8 @@ impl LeaderTask {
             engine: LeaderEngine::new(settings),
             streams: Streams::default(),
             in_flight: FuturesOrdered::new(),
-            confirmation: None,
+            confirmations: FuturesOrdered::new(),
+            confirming_since: Clock::now(),
             applied: self.replica.applied(),
             renewed_at: None,
             lease_wait_started: false,
@@ -337,8 +346,12 @@ impl LeaderTask {
     }
 
     /// Starts a quorum confirmation of leadership, if any request is waiting for one.
-    fn confirm(&self, Leading { engine, confirmation, .. }: &mut Leading) {
-        let Some(Confirmation { later, once_applied }) = engine.next_confirmation() else { return };
+    fn confirm(&self, Leading { engine, confirmations, confirming_since, .. }: &mut Leading) {
+        // Waiting for a fast confirmation batches the requests. Waiting for a slow one would double their latency.
+        let is_slow =
+            !confirmations.is_empty() && Clock::now().since(*confirming_since) >= self.timing.keepalive_spacing();
+        let in_flight_max = if is_slow { CONFIRMATIONS_MAX } else { 1 };
+        let Some(Confirmation { later, once_applied }) = engine.next_confirmation(in_flight_max) else { return };
         let raft = self.raft.clone();
         let followers = self.followers.clone();
         let leader = self.member;
@@ -364,7 +377,8 @@ impl LeaderTask {
             }
             Ok(index)
         };
-        *confirmation = Some(answer.boxed());
+        confirmations.push_back(answer.boxed());
+        *confirming_since = Clock::now();
     }
 
     fn answer(&self, leading: &mut Leading, answer: Result<u64, Unconfirmed>) {
@@ -420,6 +434,13 @@ impl LeaderTask {
         expiry_log.record(&overdue, &self.replica);
     }
 
+    /// Whether openraft would probably reject an entry. Waiting for the next acknowledgement is faster than the
+    /// confirmation that follows a rejection.
+    fn has_lease_lapsed(&self) -> bool {
+        let acked = self.raft.metrics().borrow_watched().last_quorum_acked;
+        acked.is_some_and(|acked| acked.elapsed() >= self.timing.lease()) && self.voters() > 1
+    }
+
     /// The time since a quorum last responded to this leader.
     fn silent_for(&self) -> Option<Duration> {
         if self.voters() == 1 {
@@ -439,23 +460,14 @@ fn send(Leading { engine, streams, .. }: &mut Leading, answers: Vec<(StreamId, p
     }
 }
 
-/// Waits for an entry or the confirmation in flight to complete. Pends forever if there is none. Cancel safe.
+/// Waits for an entry or a confirmation to complete. Returns `None` if none is in flight. Cancel safe.
 async fn next_completed(leading: &mut Option<Leading>) -> Option<(&mut Leading, Completed)> {
-    let Some(leading) = leading else { return std::future::pending().await };
-    let Leading { in_flight, confirmation, .. } = leading;
-    let confirmed = async {
-        match confirmation {
-            Some(answer) => answer.await,
-            None => std::future::pending().await,
-        }
-    };
+    let leading = leading.as_mut()?;
     let completed = tokio::select! {
         biased;
-        Some(end) = in_flight.next() => Completed::Entry(end),
-        answer = confirmed => Completed::Confirmation(answer),
+        Some(end) = leading.in_flight.next() => Completed::Entry(end),
+        Some(answer) = leading.confirmations.next() => Completed::Confirmation(answer),
+        else => return None,
     };
-    if matches!(completed, Completed::Confirmation(_)) {
-        leading.confirmation = None;
-    }
     Some((leading, completed))
 }

@@ -2,15 +2,17 @@
 //!
 //! Limits: the keepalives and read barriers that each stream has in flight.
 
+use std::collections::VecDeque;
+
 use super::reads::Read;
 use crate::ensemble::leader::queue::StreamId;
 
 /// The requests that wait for a quorum confirmation, and whether the leader may propose.
 #[derive(Debug)]
 pub(super) struct Confirmations {
-    /// The requests that arrived after the confirmation in flight started. They need the next one.
+    /// The requests that arrived after the last confirmation started. They need the next one.
     asked: Vec<Waiter>,
-    in_flight: Option<Vec<Waiter>>,
+    in_flight: VecDeque<Vec<Waiter>>,
     /// Whether proposals are paused until the next confirmation, because the leader is new or an entry was rejected.
     unconfirmed: bool,
     /// Whether the last confirmation failed, so the next one must be delayed.
@@ -32,7 +34,7 @@ pub(super) enum Waiter {
 impl Confirmations {
     /// The state of a new leader. It has no lease until a quorum responds, so openraft would reject its entries.
     pub(super) fn new() -> Self {
-        Self { asked: vec![Waiter::Leader], in_flight: None, unconfirmed: true, failed: false }
+        Self { asked: vec![Waiter::Leader], in_flight: VecDeque::new(), unconfirmed: true, failed: false }
     }
 
     pub(super) fn is_unconfirmed(&self) -> bool {
@@ -54,19 +56,19 @@ impl Confirmations {
         taken.filter_map(|waiter| if let Waiter::Read(read) = waiter { Some(read) } else { None }).collect()
     }
 
-    /// Starts a confirmation if requests are waiting and none is in flight. Returns whether the previous one failed, in
+    /// Starts a confirmation if requests are waiting and there is capacity. Returns whether the previous one failed, in
     /// which case the caller must delay it: attempts fail instantly while a new leader is not yet known here.
-    pub(super) fn begin(&mut self) -> Option<bool> {
-        if self.in_flight.is_some() || self.asked.is_empty() {
+    pub(super) fn begin(&mut self, in_flight_max: usize) -> Option<bool> {
+        if self.in_flight.len() >= in_flight_max || self.asked.is_empty() {
             return None;
         }
-        self.in_flight = Some(std::mem::take(&mut self.asked));
+        self.in_flight.push_back(std::mem::take(&mut self.asked));
         Some(self.failed)
     }
 
-    /// Completes the confirmation in flight, and returns the requests that it covers.
+    /// Completes the oldest confirmation in flight, and returns the requests that it covers.
     pub(super) fn succeeded(&mut self) -> Vec<Waiter> {
-        let answered = self.in_flight.take().unwrap_or_default();
+        let answered = self.in_flight.pop_front().unwrap_or_default();
         self.failed = false;
         self.unconfirmed &= !answered.contains(&Waiter::Leader);
         answered
@@ -74,7 +76,7 @@ impl Confirmations {
 
     /// Requeues the requests of a failed confirmation, ahead of those that arrived meanwhile.
     pub(super) fn failed(&mut self) {
-        self.asked.splice(0..0, self.in_flight.take().unwrap_or_default());
+        self.asked.splice(0..0, self.in_flight.pop_front().unwrap_or_default());
         self.failed = true;
     }
 
@@ -114,7 +116,7 @@ mod tests {
     /// The state of a leader after its first confirmation.
     fn confirmed() -> Confirmations {
         let mut confirmations = Confirmations::new();
-        confirmations.begin();
+        confirmations.begin(1);
         confirmations.succeeded();
         confirmations
     }
@@ -123,12 +125,24 @@ mod tests {
     fn new_leader_is_unconfirmed_until_a_quorum_responds() {
         let mut confirmations = Confirmations::new();
 
-        assert_eq!(confirmations.begin(), Some(false), "the first confirmation starts without a request");
+        assert_eq!(confirmations.begin(1), Some(false), "the first confirmation starts without a request");
         assert!(confirmations.is_unconfirmed());
         confirmations.succeeded();
 
         assert!(!confirmations.is_unconfirmed());
-        assert_eq!(confirmations.begin(), None);
+        assert_eq!(confirmations.begin(1), None);
+    }
+
+    #[test]
+    fn overlapping_confirmations_cover_only_the_requests_that_precede_them() {
+        let mut confirmations = confirmed();
+        for stream in 1..=3 {
+            confirmations.ask(touch(stream));
+            assert_eq!(confirmations.begin(2).is_some(), stream <= 2);
+        }
+
+        assert_eq!(confirmations.succeeded(), [touch(1)]);
+        assert_eq!(confirmations.succeeded(), [touch(2)]);
     }
 
     #[test]
@@ -138,16 +152,16 @@ mod tests {
         confirmations.ask(touch(2));
         confirmations.ask(barrier(3));
 
-        assert_eq!(confirmations.begin(), None);
+        assert_eq!(confirmations.begin(1), None);
         assert_eq!(confirmations.succeeded(), [barrier(1)]);
-        assert_eq!(confirmations.begin(), Some(false));
+        assert_eq!(confirmations.begin(1), Some(false));
         assert_eq!(confirmations.succeeded(), [touch(2), barrier(3)]);
     }
 
     fn confirmations_in_flight() -> Confirmations {
         let mut confirmations = confirmed();
         confirmations.ask(barrier(1));
-        confirmations.begin();
+        confirmations.begin(1);
         confirmations
     }
 
@@ -162,7 +176,7 @@ mod tests {
         assert_eq!(confirmations.take_reads(), [Read { stream: StreamId(2), number: 1, proposed: 0, announced: 0 }]);
 
         assert_eq!(confirmations.succeeded(), [barrier(1)]);
-        confirmations.begin();
+        confirmations.begin(1);
         assert_eq!(confirmations.succeeded(), [touch(2)]);
     }
 
@@ -173,10 +187,10 @@ mod tests {
 
         confirmations.failed();
 
-        assert_eq!(confirmations.begin(), Some(true));
+        assert_eq!(confirmations.begin(1), Some(true));
         assert_eq!(confirmations.succeeded(), [barrier(1), barrier(2)]);
         confirmations.ask(barrier(3));
-        assert_eq!(confirmations.begin(), Some(false));
+        assert_eq!(confirmations.begin(1), Some(false));
     }
 
     #[test]
@@ -188,7 +202,7 @@ mod tests {
 
         confirmations.succeeded();
         assert!(confirmations.is_unconfirmed());
-        assert_eq!(confirmations.begin(), Some(false));
+        assert_eq!(confirmations.begin(1), Some(false));
         assert_eq!(confirmations.succeeded(), [touch(2), Waiter::Leader]);
         assert!(!confirmations.is_unconfirmed());
     }
@@ -200,7 +214,7 @@ mod tests {
 
         confirmations.drop_stream(StreamId(1));
 
-        confirmations.begin();
+        confirmations.begin(1);
         assert_eq!(confirmations.succeeded(), [barrier(2)]);
     }
 }

@@ -261,9 +261,9 @@ impl LeaderEngine {
         self.confirmations.give_up();
     }
 
-    /// Starts a confirmation for all waiting requests, unless one is in flight or no request is waiting.
-    pub(crate) fn next_confirmation(&mut self) -> Option<Confirmation> {
-        let later = self.confirmations.begin()?;
+    /// Starts a confirmation for all waiting requests, unless too many are in flight or no request is waiting.
+    pub(crate) fn next_confirmation(&mut self, in_flight_max: usize) -> Option<Confirmation> {
+        let later = self.confirmations.begin(in_flight_max)?;
         Some(Confirmation { later, once_applied: self.sessions.is_none() })
     }
 
@@ -287,7 +287,7 @@ impl LeaderEngine {
         answers.map(|(stream, barrier)| (stream, frame(barrier))).collect()
     }
 
-    /// Completes the confirmation in flight. `read_index` is Raft's read index from when it started.
+    /// Completes the oldest confirmation in flight. `read_index` is Raft's read index from when it started.
     pub(crate) fn confirmed(
         &mut self,
         read_index: u64,
@@ -317,7 +317,7 @@ impl LeaderEngine {
         Confirmed { is_first, answers: self.confirmations.succeeded().into_iter().filter_map(&mut answer).collect() }
     }
 
-    /// Records that the confirmation in flight failed.
+    /// Records that the oldest confirmation in flight failed.
     pub(crate) fn not_confirmed(&mut self) {
         self.confirmations.failed();
     }

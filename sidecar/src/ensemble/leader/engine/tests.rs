@@ -96,7 +96,7 @@ impl World {
 
     /// Confirms the leader, and returns the resulting responses.
     fn confirm(&mut self) -> Vec<(StreamId, peer::LeaderFrame)> {
-        assert!(self.engine.next_confirmation().is_some());
+        assert!(self.engine.next_confirmation(1).is_some());
         let Confirmed { mut answers, .. } = self.engine.confirmed(0, false, self.now, &self.copy);
         answers.extend(self.read());
         answers
@@ -163,7 +163,7 @@ fn new_leader_proposes_nothing_before_a_majority_has_confirmed_it() {
     world.propose(ME, set()).unwrap();
     assert!(world.next_entry().is_none());
 
-    let first = world.engine.next_confirmation();
+    let first = world.engine.next_confirmation(1);
     assert_eq!(first, Some(Confirmation { later: false, once_applied: true }));
     let confirmed = world.engine.confirmed(0, false, world.now, &world.copy);
 
@@ -265,7 +265,7 @@ fn keepalives_and_read_barriers_share_a_confirmation() {
     world.take(ME, touch(&[live.session, ended.session])).unwrap();
     world.take(OTHER, barrier()).unwrap();
 
-    let wanted = world.engine.next_confirmation();
+    let wanted = world.engine.next_confirmation(1);
     assert_eq!(wanted, Some(Confirmation { later: false, once_applied: false }));
     let confirmed = world.engine.confirmed(5, true, world.now, &world.copy);
     let read = world.engine.answer_reads(9, true);
@@ -291,7 +291,7 @@ fn reads_need_no_confirmation_while_the_leader_has_a_lease() {
     world.engine.trust_lease();
 
     assert_eq!(world.read(), [(STREAM, peer::LeaderFrame { barrier: READ, ..Default::default() })]);
-    assert_eq!(world.engine.next_confirmation(), None);
+    assert_eq!(world.engine.next_confirmation(1), None);
 }
 
 /// The follower that proposed an entry in flight may already have acknowledged the write.
@@ -321,7 +321,7 @@ fn confirmed_read_gets_the_commit_index_without_waiting_for_entries() {
     world.propose(ME, set()).unwrap();
     world.next_entry().unwrap();
     world.take(ME, barrier()).unwrap();
-    world.engine.next_confirmation();
+    world.engine.next_confirmation(1);
 
     world.engine.confirmed(12, false, world.now, &world.copy);
 
@@ -397,12 +397,12 @@ fn confirmed_read_waits_for_no_entry_with_more_than_three_voters() {
 fn failed_confirmation_is_retried_after_a_delay() {
     let mut world = World::new();
     world.take(ME, barrier()).unwrap();
-    world.engine.next_confirmation();
+    world.engine.next_confirmation(1);
 
     world.engine.not_confirmed();
 
     assert!(world.next_entry().is_none());
-    assert_eq!(world.engine.next_confirmation(), Some(Confirmation { later: true, once_applied: true }));
+    assert_eq!(world.engine.next_confirmation(1), Some(Confirmation { later: true, once_applied: true }));
     world.engine.confirmed(0, false, world.now, &world.copy);
     assert_eq!(world.read().len(), 1);
 }
@@ -416,7 +416,7 @@ fn closing_a_stream_drops_its_waiting_requests() {
     world.engine.drop_stream(STREAM);
 
     assert!(world.next_entry().is_none());
-    assert_eq!(world.engine.next_confirmation(), None);
+    assert_eq!(world.engine.next_confirmation(1), None);
 }
 
 /// While the new leader's replica is catching up, no session can be served or renewed.
