@@ -160,8 +160,13 @@ impl WriteScheduler {
     /// Discards the queued writes of a closed connection.
     pub(super) fn cancel(&self, writer: &Arc<Writer>) {
         if writer.has_backlog() {
-            self.backlog.lock().retain(|(of, ..)| !Arc::ptr_eq(of, writer));
+            let mut backlog = self.backlog.lock();
             self.waiting.fetch_sub(writer.waiting.swap(0, AcqRel), Relaxed);
+            backlog.retain(|(of, ..)| {
+                // The freed budget may allow another session's connection to be read again.
+                of.queue.wake();
+                !Arc::ptr_eq(of, writer)
+            });
         }
     }
 
