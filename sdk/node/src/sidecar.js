@@ -70,6 +70,7 @@ class Sidecar {
     const payload = body && JSON.stringify(body);
     /** @type {http.ClientRequest | undefined} */
     let request;
+    let isUnverified = false;
     let status, text = '', leaveLane = () => {};
     const stop = new AbortController();
     const cancel = after(timeoutMs, () => stop.abort(`timed out after ${Math.round(timeoutMs)} ms`));
@@ -89,6 +90,7 @@ class Sidecar {
         // Without TLS, nothing rejects another server at an outdated address. It gets only a renewal, which it cannot grant.
         if (!request || route !== 'locks/renew') return false;
         request.shouldKeepAlive = false;
+        isUnverified = true;
         return true;
       };
       const lookup = this.#addresses.lookup(acceptsKnown, () => request?.socket?.connecting && stop.abort('its address has changed'));
@@ -107,7 +109,12 @@ class Sidecar {
       cancel();
       unsubscribe();
     }
-    return this.#parse(status, text);
+    try {
+      return this.#parse(status, text);
+    } catch (error) {
+      if (!isUnverified || !hasCode(error, 'lock_lost') || error.reason !== 'unknown') throw error;
+      throw new QuorateError('unreachable', `the server at the last known address of ${this.#base.origin} does not know this lock`);
+    }
   }
 
   /**

@@ -5,6 +5,7 @@ import dns from 'node:dns';
 import { once } from 'node:events';
 import { createConnection, setDefaultAutoSelectFamily } from 'node:net';
 import { after, test } from 'node:test';
+import { Sidecar } from '../src/sidecar.js';
 import { connect, hold } from './clients.mjs';
 import { Member, launch, until } from './harness.mjs';
 
@@ -70,3 +71,19 @@ for (const failure of ['fails', 'hangs']) {
     await evicted;
   });
 }
+
+test('another sidecar at a known address cannot revoke a lock', async (t) => {
+  let lookups = 0;
+  /** @type {import('node:net').LookupFunction} */
+  const lookup = (_host, _options, found) => {
+    process.nextTick(found, lookups++ ? new Error('no name server') : null, [{ address: '127.0.0.1', family: 4 }]);
+  };
+  t.mock.method(dns, 'lookup', lookup);
+  const sidecar = new Sidecar({ address: `localhost:${port}` });
+  const renew = () => sidecar.request('locks/renew', { id: 'held-elsewhere' }, 20_000, t.signal);
+  await assert.rejects(renew(), { code: 'lock_lost' });
+
+  sidecar.close();
+
+  await assert.rejects(renew(), { code: 'unreachable' });
+});

@@ -87,6 +87,24 @@ def test_without_dns_and_tls_only_renewals_use_known_addresses(own_sidecar: Side
         over.set()
 
 
+def test_another_sidecar_at_a_known_address_cannot_revoke_a_lock(own_sidecar: Sidecar, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def fail(host: str, port: int) -> list[Any]:
+        raise socket.gaierror("no name server")
+
+    sidecar = Client(f"localhost:{port_of(own_sidecar)}")._sidecar
+    monkeypatch.setattr(_http, "IDLE_CONNECTIONS_MAX", 0)
+    resolve_to([port_of(own_sidecar)], monkeypatch)
+
+    async def renew_before_and_after_dns_fails() -> None:
+        for code in "lock_lost", "unreachable":
+            with pytest.raises(QuorateError) as raised:
+                await sidecar.request("locks/renew", 20, {"id": "held-elsewhere"})
+            assert raised.value.code == code
+            monkeypatch.setattr(_http, "resolve", fail)
+
+    asyncio.run(renew_before_and_after_dns_fails())
+
+
 def test_without_dns_tls_requests_use_known_addresses(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     over = Event()
     lookups: list[int] = []

@@ -253,6 +253,8 @@ class Lease:
             sent, timeout = now(), max(remaining * 0.8, min(remaining, 1))
             try:
                 grant, has_failed = await self._sidecar.request("locks/renew", timeout, body), False
+                if not isinstance(grant, dict) or grant.get("token") != self.token:
+                    raise QuorateError("the response to a renewal is not for this lock", "invalid")
             except QuorateError as error:
                 has_failed = True
                 if error.code == "lock_lost":

@@ -71,6 +71,8 @@ class Sidecar:
             reply = json.loads(content)
             if status == 200:
                 return reply
+            if connection.is_single_use and reply["code"] == "lock_lost" and reply["reason"] == "unknown":
+                raise QuorateError(f"the server at the last known address of {self._url} does not know this lock", "unreachable")
             raise QuorateError(reply["error"], reply["code"], reply.get("reason"))
         except (ValueError, LookupError, TypeError):
             # Without a length, only the unfinished JSON shows that the connection broke.
