@@ -131,8 +131,8 @@ def cpu_shortages() -> Iterator[Cell]:
     cause = replace(CPU, is_required=False)
     yield Cell("starved-all-200ms-blip", [starve(200), sleep(5), blip, wait(25)], stall=6, cause=cause)
     yield Cell("quota-10", [faults.cpu_quota(10), wait(30)], stall=5, cause=cause, needs_cgroups=True)
-    yield Cell("quota-20-blip", [faults.cpu_quota(20), sleep(5), blip, wait(20)], stall=6, cause=cause, needs_cgroups=True)
-    yield Cell("quota-20-leader-restarts", [faults.cpu_quota(20), restart_leader, wait(20)], stall=6, cause=cause, needs_cgroups=True)
+    yield Cell("quota-10-blip", [faults.cpu_quota(10), sleep(5), blip, wait(20)], stall=6, cause=cause, needs_cgroups=True)
+    yield Cell("quota-10-leader-restarts", [faults.cpu_quota(10), restart_leader, wait(20)], stall=6, cause=cause, needs_cgroups=True)
 
 
 def restarts() -> Iterator[Cell]:
