@@ -419,6 +419,7 @@ async fn task_is_reported_as_denied_soon_after_its_token_is_revoked() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn denied_tasks_are_reported_without_failing_a_probe_and_recover() {
     let setup = Setup::start(0).await;
     let web = &setup.web;

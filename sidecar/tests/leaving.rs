@@ -34,6 +34,7 @@ async fn stopped(stopping: JoinHandle<TestEnsemble>) -> TestEnsemble {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn client_with_one_endpoint_can_clean_up_while_its_member_shuts_down() {
     let ensemble = cleans_up_during_sidecar_shutdown(patient().await, 1).await;
 

@@ -334,6 +334,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "second tier: long"]
     fn expansion_is_limited() {
         let levels: Vec<_> = (0..8).map(|n| (format!("k{n}"), format!("${{k{}:}}", n + 1).repeat(50))).collect();
         let levels: Vec<_> = levels.iter().map(|(key, value)| (&**key, &**value)).collect();

@@ -181,6 +181,7 @@ impl Teams {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn a_service_with_every_declaration_causes_no_denial() {
     for mode in ["trial", "on"] {
         let teams = Teams::start(mode).await;

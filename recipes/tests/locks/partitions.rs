@@ -101,6 +101,7 @@ impl Fleet {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn five_processes_share_60_partitions_through_joins_leaves_and_kills() {
     if let Ok(endpoints) = env::var(ENDPOINTS) {
         return replica(&endpoints).await;

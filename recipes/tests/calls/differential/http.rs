@@ -105,6 +105,7 @@ fn describe(error: &reqwest::Error) -> String {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn http_call_behaves_like_a_direct_call() {
     let received = Received::default();
     let (_socket, dead) = closed_port();

@@ -162,6 +162,7 @@ fn failover_time_is_measured_over_both_protocols() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn open_loop_does_not_exceed_its_rate() {
     let (runtime, ensemble) = ensemble();
     for zookeeper in [false, true] {

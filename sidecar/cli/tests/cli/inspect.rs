@@ -225,6 +225,7 @@ async fn job_run_reports_the_outcome_or_why_there_is_none() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "second tier: long"]
 async fn a_paused_job_is_a_problem_only_if_an_old_replica_runs_it() {
     let setup = Setup::start().await;
     let client = setup.client("jobs").await;
@@ -412,6 +413,7 @@ async fn the_commands_obey_acls_and_the_access_policy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "second tier: long"]
 async fn a_team_lists_its_own_state_and_is_warned_of_the_rest() {
     let mut setup = Setup::start().await;
     setup.endpoint = setup.ensemble.endpoint(1);

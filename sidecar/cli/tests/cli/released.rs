@@ -5,7 +5,7 @@
 //! this test with its binary, then remove the lines that earlier files contain:
 //!
 //! ```text
-//! QUORATE_BINARY=.../quorate QUORATE_RECORD=integration/released/COMMIT.txt cargo test -p quorate-cli --test cli released
+//! QUORATE_BINARY=.../quorate QUORATE_RECORD=integration/released/COMMIT.txt cargo test -p quorate-cli --test cli -- --ignored released
 //! ```
 
 use std::{
@@ -32,6 +32,7 @@ const RELEASED: &str = concat!(
 );
 
 #[test]
+#[ignore = "second tier: long"]
 fn interfaces_of_released_versions_still_exist() {
     let mut offered = BTreeSet::new();
     commands(&mut offered);

@@ -148,6 +148,7 @@ fn an_import_of_several_profiles_is_one_transaction() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn any_text_survives_an_export_and_is_escaped_in_the_terminal() {
     let fixture = Fixture::start();
     let key = "#a b:\u{202e}c";

@@ -55,6 +55,7 @@ fn files(harness: &Harness, sidecar: u8) -> Vec<PathBuf> {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn holders_keep_their_tokens_through_restarts_of_members_and_observers() {
     let builder = TestEnsemble::builder().members(3).observers(1).tick(Duration::from_secs(2));
     let mut harness = Harness::with(builder, |_, _| {}).await;

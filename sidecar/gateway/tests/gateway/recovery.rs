@@ -77,6 +77,7 @@ async fn restarted_member_and_observer_serve_instances_that_have_not_registered_
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn observer_never_lists_no_instances_while_it_replaces_its_replica() {
     let mut harness = start().await;
     let provider = harness.client().await;

@@ -68,6 +68,7 @@ async fn becomes(http: &Http, route: &str, (list, field): (&str, &str), expected
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn the_policy_of_the_security_guide_covers_every_recipe() {
     let h = start_with_policy().await;
     let (web, _) = team(&h, "web").await;
@@ -116,6 +117,7 @@ async fn the_policy_of_the_security_guide_covers_every_recipe() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn a_team_sees_its_own_state_and_no_other_names() {
     let h = start_with_policy().await;
     let (web, http) = team(&h, "web").await;

@@ -83,6 +83,7 @@ fn disk_ordered_against(member: u8, other: u64, is_later: bool) -> TempDir {
 
 /// The returning disk's initial no-op may precede its registration, and is then either ignored or forgotten.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
 async fn member_can_write_after_its_previous_disk_returns() {
     let mut cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;

@@ -47,6 +47,7 @@ fn pages_list_every_child_once_within_the_size_limit() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn surviving_children_are_listed_once_despite_writes_between_pages() {
     let (mut driver, author) = family(600);
     let stays: BTreeSet<String> = (0..600).filter(|at| at % 3 == 0).map(name).collect();

@@ -40,6 +40,7 @@ fn history_shows_authors_messages_and_direct_changes_without_secrets() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn rollback_detects_conflicts_and_is_safe_to_repeat() {
     let fixture = Fixture::start();
     let max = || fixture.out(&["get", "orders", "max"]);

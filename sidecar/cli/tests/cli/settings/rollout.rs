@@ -113,6 +113,7 @@ fn a_rejection_is_attributed_to_the_edit_that_caused_it() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn an_edit_without_a_history_record_is_rolled_back() {
     let fixture = Fixture::start();
     fixture.out(&["set", "orders", "pool.max=1"]);
@@ -129,6 +130,7 @@ fn an_edit_without_a_history_record_is_rolled_back() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn instances_that_fail_or_crash_cause_a_rollback() {
     let fixture = Fixture::start();
     fixture.out(&["set", "orders", "pool.max=1"]);
@@ -157,6 +159,7 @@ fn instances_that_fail_or_crash_cause_a_rollback() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn deploys_earlier_failures_and_other_profiles_do_not_cause_a_rollback() {
     let fixture = Fixture::start();
     let [leaving, failing, other] = ["leaving", "failing", "other"].map(|id| fixture.instance(id));
@@ -377,6 +380,7 @@ fn reports_and_instances_of_another_application_do_not_decide_about_an_edit() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn waiting_needs_the_reports_of_the_named_applications() {
     let fixture = Fixture::start();
     fixture.block_on(fixture.client.admin().finish_upgrade()).unwrap();

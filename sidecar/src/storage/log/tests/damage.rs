@@ -304,6 +304,7 @@ fn write_torn_at_any_byte_is_discarded() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn write_with_any_sectors_missing_is_discarded() {
     const SECTOR: usize = 32;
     for background in [zeros(), recycled_contents()] {
