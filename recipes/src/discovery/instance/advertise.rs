@@ -90,21 +90,29 @@ struct Interface {
     is_up: bool,
 }
 
+impl Interface {
+    /// Such a bridge is the only interface left while the network is down. A registration must not stay there.
+    fn is_container_bridge(&self) -> bool {
+        ["docker", "br-", "podman", "cni", "virbr", "lxcbr", "lxdbr"].iter().any(|prefix| self.name.starts_with(prefix))
+    }
+}
+
 async fn choose(
     listening: IpAddr,
     mut found: Vec<Interface>,
     hints: &AddressHints,
     source_address: fn(SocketAddr) -> Option<IpAddr>,
 ) -> Result<IpAddr, InstanceError> {
-    let mut registered = hints.registered.iter().filter_map(|address| address.parse().ok());
-    let can_keep = |ip: &IpAddr| found.iter().any(|one| one.ip == *ip) && (hints.is_development || !ip.is_loopback());
-    if let Some(kept) = registered.find(can_keep) {
-        return Ok(kept);
-    }
     found.retain(|one| one.is_up && !one.ip.is_loopback() && !is_link_local(one.ip));
     // A listener on `::` also accepts IPv4, which more callers can reach.
     if listening.is_ipv4() || found.iter().any(|one| one.ip.is_ipv4()) {
         found.retain(|one| one.ip.is_ipv4());
+    }
+    let can_keep = |ip: &IpAddr| {
+        found.iter().any(|one| one.ip == *ip && !one.is_container_bridge()) || hints.is_development && ip.is_loopback()
+    };
+    if let Some(kept) = hints.registered.iter().filter_map(|address| address.parse().ok()).find(can_keep) {
+        return Ok(kept);
     }
     if let [only] = &*found {
         return Ok(only.ip);
@@ -113,7 +121,10 @@ async fn choose(
     let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
     let route = |target| source_address(target).filter(|ip| found.iter().any(|one| one.ip == *ip));
     let servers = join_all(hints.ensemble.iter().map(|server| timeout(RESOLVE_WITHIN, lookup_host(server)))).await;
-    let mut servers = servers.into_iter().filter_map(|resolved| resolved.ok()?.ok()).flatten();
+    let mut servers = servers.into_iter().filter_map(|resolved| resolved.ok()?.ok()).flatten().peekable();
+    if servers.peek().is_none() && !hints.ensemble.is_empty() {
+        tracing::warn!(servers = ?hints.ensemble, "failed to resolve the ensemble's names in time, so the registered address may be on another network; set QUORATE_ADVERTISE");
+    }
     let (address, reason) = if let Some(ip) = servers.find_map(route) {
         (ip, "the route to the ensemble")
     } else if let Some(ip) = BEYOND_DEFAULT_ROUTE.iter().find_map(|target| route(target.parse().ok()?)) {
@@ -245,8 +256,15 @@ mod tests {
         let hints = AddressHints { registered: vec!["10.8.0.2".into()], ..AddressHints::default() };
 
         assert_eq!(chosen(EVERY, &LAPTOP, &hints).await, Ok("10.8.0.2".into()));
-        assert_eq!(chosen(EVERY, &[LAPTOP[1], ("10.8.0.2", "down")], &hints).await, Ok("10.8.0.2".into()));
+        assert_eq!(chosen(EVERY, &[LAPTOP[3], ("10.8.0.2", "down")], &hints).await, Ok("192.168.1.5".into()));
         assert_eq!(chosen(EVERY, &[LAPTOP[1], LAPTOP[3]], &hints).await, Ok("192.168.1.5".into()));
+    }
+
+    #[tokio::test]
+    async fn registration_keeps_neither_a_container_bridge_nor_an_address_that_it_would_never_choose() {
+        let hints = AddressHints { registered: vec!["172.17.0.1".into(), "fd00::9".into()], ..AddressHints::default() };
+
+        assert_eq!(chosen("::", &[LAPTOP[1], LAPTOP[3], ("fd00::9", "wlan0")], &hints).await, Ok("192.168.1.5".into()));
     }
 
     #[tokio::test]
