@@ -2,6 +2,8 @@
 
 #[cfg(target_os = "linux")]
 fn main() -> anyhow::Result<()> {
+    // All simulated hosts share the limit of one process.
+    quorate_sidecar::raise_open_files();
     quorate_sim::main()
 }
 
