@@ -3,9 +3,9 @@
 import assert from 'node:assert/strict';
 import dns from 'node:dns';
 import { once } from 'node:events';
+import { createServer } from 'node:http';
 import { createConnection, setDefaultAutoSelectFamily } from 'node:net';
 import { after, test } from 'node:test';
-import { Sidecar } from '../src/sidecar.js';
 import { connect, hold } from './clients.mjs';
 import { Member, launch, until } from './harness.mjs';
 
@@ -73,17 +73,24 @@ for (const failure of ['fails', 'hangs']) {
 }
 
 test('another sidecar at a known address cannot revoke a lock', async (t) => {
-  let lookups = 0;
+  let works = true;
   /** @type {import('node:net').LookupFunction} */
   const lookup = (_host, _options, found) => {
-    process.nextTick(found, lookups++ ? new Error('no name server') : null, [{ address: '127.0.0.1', family: 4 }]);
+    process.nextTick(found, works ? null : new Error('no name server'), [{ address: '127.0.0.1', family: 4 }]);
   };
   t.mock.method(dns, 'lookup', lookup);
-  const sidecar = new Sidecar({ address: `localhost:${port}` });
-  const renew = () => sidecar.request('locks/renew', { id: 'held-elsewhere' }, 20_000, t.signal);
-  await assert.rejects(renew(), { code: 'lock_lost' });
+  const { lock, result } = await hold(connect(t, { address: `localhost:${port}` }), 'moved');
+  const evicted = assert.rejects(result, { reason: 'evicted' });
+  const other = createServer((_request, response) => {
+    response.writeHead(410).end(JSON.stringify({ code: 'lock_lost', reason: 'unknown', error: 'no such lock' }));
+  });
 
-  sidecar.close();
+  works = false;
+  await member.stop();
+  await once(other.listen(Number(port)), 'request');
+  await once(other.close(), 'close');
+  await member.start();
+  await member.api('locks/evict', { path: lock.path, token: lock.token });
 
-  await assert.rejects(renew(), { code: 'unreachable' });
+  await evicted;
 });
