@@ -192,7 +192,7 @@ impl Sessions {
         if !request.is_probe() {
             self.admit()?;
         } else if self.ensemble.status().pending_write_age >= ATTACH_WITHIN_MIN {
-            // Moving is a write. If it commits after the client has given up, it ends the connection that still works.
+            // Moving is a write. If it commits after the client has given up, that closes the working stream.
             return Err(AttachError::NotReady(NotReady::CatchingUp));
         }
         // Only the gateway has no permit. It serves its callers until the sidecar stops.

@@ -82,6 +82,18 @@ pub(crate) struct PeerNetwork {
 type RpcResult<T> = Result<T, RPCError<Types>>;
 
 impl Network {
+    /// Resolves when a purge has been announced but not performed, though not before a healthy follower would have
+    /// responded. openraft keeps a follower's entries for as long as a stream to it is being opened.
+    async fn purge_is_waiting(&self) {
+        loop {
+            tokio::time::sleep(self.timing.lease()).await;
+            let first = self.log.state().purged.map_or(0, |purged| purged.index + 1);
+            if !self.snapshot_store.keeps_in_log(first) {
+                return;
+            }
+        }
+    }
+
     fn client(&self, target: u64, node: &BasicNode, heartbeats: Option<HeartbeatStream>) -> PeerNetwork {
         let member = u8::try_from(target).ok().map(MemberId);
         let link = member.and_then(|member| self.links.to(member, &node.addr));
@@ -218,7 +230,12 @@ impl RaftNetworkV2<Types> for PeerNetwork {
     {
         Box::pin(async move {
             if self.heartbeats.is_none() {
-                return self.log_stream(input).await;
+                let shared = self.shared.clone();
+                return tokio::select! {
+                    biased;
+                    opened = self.log_stream(input) => opened,
+                    () = shared.purge_is_waiting() => Err(network_error("the follower is silent, and the log must be purged")),
+                };
             }
             let Some(request) = input.next().await else { return Ok(stream::empty().boxed()) };
             let result = self.heartbeat(request).await?;
