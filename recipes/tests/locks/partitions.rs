@@ -59,7 +59,7 @@ struct Fleet {
 impl Fleet {
     fn join(&mut self) {
         let mut command = Command::new(env::current_exe().unwrap());
-        command.args(["--exact", std::thread::current().name().unwrap(), "--nocapture"]);
+        command.args(["--include-ignored", "--exact", std::thread::current().name().unwrap(), "--nocapture"]);
         command.env(ENDPOINTS, &self.endpoints).stdout(Stdio::piped()).kill_on_drop(true);
         let mut process = command.spawn().unwrap();
         let pid = process.id().unwrap();
