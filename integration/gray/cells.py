@@ -136,7 +136,7 @@ def cpu_shortages() -> Iterator[Cell]:
 
 
 def restarts() -> Iterator[Cell]:
-    for seconds in (3, 8, 30):
+    for seconds in (3, 7, 8, 30):
         yield Cell(
             f"members-down-{seconds}s",
             [faults.members_down(seconds)],

@@ -325,6 +325,23 @@ async fn earlier_deregistrations_do_not_explain_an_expired_session() {
 }
 
 #[tokio::test]
+async fn one_of_several_instances_is_retained_if_the_caller_has_lost_its_session_too() {
+    let ensemble = ensemble(1).await;
+    let provider = client(&ensemble).await;
+    let consumer = client(&ensemble).await;
+    let instance = r#"{"address":"10.0.0.7","port":1}"#;
+    provider.create(&path("a")).data(instance).parents().await.unwrap();
+    provider.create(&path("b")).data(instance).ephemeral().await.unwrap();
+    let view = Discovery::spring(&consumer).service("payments").grace(PATIENCE).watch().await.unwrap();
+
+    ensemble.expire_session(session(&consumer).0).await.unwrap();
+    ensemble.expire_session(session(&provider).0).await.unwrap();
+
+    soon("a refresh", async { while view.refresh().await.is_err() {} }).await;
+    assert_eq!(view.instances().len(), 2);
+}
+
+#[tokio::test]
 async fn deregistration_preserves_a_service_node_with_data_or_an_acl() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;

@@ -1,5 +1,5 @@
-//! Keeps instances in the view when their disappearance suggests a registry problem: all of them after this client also
-//! lost its session, or most of them simultaneously.
+//! Keeps instances in the view when their disappearance suggests a registry problem: any of them soon after an outage
+//! that this client noticed too, or most of them simultaneously.
 //!
 //! After a long outage of the ensemble, the sessions of healthy instances expire. They register again within seconds,
 //! but a caller that trusted the empty list would fail until then.
@@ -37,14 +37,14 @@ impl Protection {
         self.deregistrations = 0;
     }
 
-    /// Applies changes that were observed together: for each node, its new instance or `None`. `lost_session` is true if
-    /// this client lost its session recently.
+    /// Applies changes that were observed together: for each node, its new instance or `None`. `follows_outage` is true
+    /// if this client has recently lost its session or been disconnected for long.
     pub(super) fn apply(
         &mut self,
         contents: &mut Contents,
         changes: Vec<(String, Option<Instance>)>,
         filter: impl Fn(&Instance) -> bool,
-        lost_session: bool,
+        follows_outage: bool,
         grace: Duration,
         now: Instant,
     ) {
@@ -67,9 +67,8 @@ impl Protection {
         let deregistered = self.deregistrations.min(vanished.len());
         self.deregistrations -= deregistered;
         let unexplained = vanished.len() - deregistered;
-        let all_vanished = lost_session && contents.len() == self.retained.len() + vanished.len();
         let most_vanished = unexplained > 1 && unexplained * 2 > were_up - deregistered;
-        if unexplained > 0 && (all_vanished || most_vanished) && !grace.is_zero() {
+        if unexplained > 0 && (follows_outage || most_vanished) && !grace.is_zero() {
             self.retained.extend(vanished);
             self.since.get_or_insert(now);
             self.until = Some(now + grace);
@@ -131,9 +130,9 @@ mod tests {
             self.protection.apply(&mut self.contents, changes, |_| true, false, self.grace, self.now);
         }
 
-        fn delete(&mut self, ids: &str, lost_session: bool) -> String {
+        fn delete(&mut self, ids: &str, follows_outage: bool) -> String {
             let changes = ids.chars().map(|id| (id.to_string(), None)).collect();
-            self.protection.apply(&mut self.contents, changes, |_| true, lost_session, self.grace, self.now);
+            self.protection.apply(&mut self.contents, changes, |_| true, follows_outage, self.grace, self.now);
             self.ids_after(Duration::ZERO)
         }
 
@@ -164,9 +163,9 @@ mod tests {
     }
 
     #[test]
-    fn the_last_instance_is_retained_after_a_session_loss() {
+    fn any_instance_is_retained_after_an_outage() {
         assert_eq!(View::of("a", Status::Up).delete("a", true), "a");
-        assert_eq!(View::of("ab", Status::Up).delete("a", true), "b");
+        assert_eq!(View::of("ab", Status::Up).delete("a", true), "ab");
     }
 
     #[test]
@@ -184,13 +183,13 @@ mod tests {
 
     #[test]
     fn only_deletions_beyond_the_deregistrations_count() {
-        for (deregistrations, lost_session, left) in
+        for (deregistrations, follows_outage, left) in
             [(4, true, ""), (3, false, ""), (3, true, "abcd"), (2, false, "abcd")]
         {
             let mut view = View::of("abcd", Status::Up);
             view.protection.add_deregistrations(deregistrations);
 
-            assert_eq!(view.delete("abcd", lost_session), left, "{deregistrations} {lost_session}");
+            assert_eq!(view.delete("abcd", follows_outage), left, "{deregistrations} {follows_outage}");
         }
     }
 
