@@ -72,6 +72,8 @@ pub(super) struct Candidate {
     pub(super) state: peer::FeedState,
     pub(super) up: mpsc::Sender<peer::UpFrame>,
     pub(super) down: BoxStream<'static, Result<peer::DownFrame, Status>>,
+    /// Keeps other searches away from this address until its slot has been taken.
+    pub(super) in_flight: Option<Arc<()>>,
 }
 
 enum Finding {
@@ -178,14 +180,21 @@ impl Search {
         let request = Arc::new(());
         in_flight.insert(target.at, Arc::downgrade(&request));
         let lookup = async move {
-            let _request = request;
+            let in_flight = Some(request);
             let asking = async {
                 let (up, mut down) = self.open::<_, peer::DownFrame>(&target, StreamKind::Uplink).await?;
                 let first = down.next().await.transpose()?.unwrap_or_default();
                 let (offer, state) = first.offer.zip(first.state).ok_or_else(|| {
                     Status::unavailable("the upstream closed the connection without responding; check its log")
                 })?;
-                Ok(Finding::Candidate(Box::new(Candidate { target: target.clone(), offer, state, up, down })))
+                Ok(Finding::Candidate(Box::new(Candidate {
+                    target: target.clone(),
+                    offer,
+                    state,
+                    up,
+                    down,
+                    in_flight,
+                })))
             };
             let within = self.parts.timing.give_up();
             let answer = timeout(within, asking).await;

@@ -72,28 +72,21 @@ impl Search {
             let began = Instant::now();
             let mut due = began + jittered(backoff.next_delay());
             while Reason::of(&link.borrow_and_update()) == reason {
-                let found: Result<Candidate, String> = tokio::select! {
+                let found: Result<Option<Upstream>, String> = tokio::select! {
                     biased;
                     // This cannot fail, because the view owns the sender.
                     _ = link.changed() => continue,
                     Some(found) = searches.next() => found,
                     () = sleep_until(due), if reason.is_some() => {
-                        searches.push(self.run());
+                        searches.push(self.try_better());
                         // A search that is merely slow gets a head start over the next one.
                         due = Instant::now() + timing.redial_after() + jittered(backoff.next_delay());
                         continue;
                     }
                 };
                 let reasons = match found {
-                    // The upstream has recovered, and is about to report that on the current connection.
-                    Ok(found) if reason == Some(Reason::NotServing) && Some(found.target.at) == self.previous => {
-                        continue;
-                    }
-                    Ok(found) if link.borrow().is_worse_than(&found.state) => match self.take_slot(found).await {
-                        Ok(upstream) => return upstream,
-                        Err(reason) => reason,
-                    },
-                    Ok(_) => continue,
+                    Ok(Some(upstream)) => return upstream,
+                    Ok(None) => continue,
                     Err(reasons) => reasons,
                 };
                 if searches.is_empty() {
@@ -112,6 +105,19 @@ impl Search {
                 self.view.lost(reasons);
             }
         }
+    }
+
+    /// Runs one search, and takes the slot that it finds if that is an improvement.
+    async fn try_better(&self) -> Result<Option<Upstream>, String> {
+        let found = self.run().await?;
+        let link = self.view.link();
+        // The upstream is about to report that on the current connection.
+        let has_recovered =
+            Reason::of(&link.borrow()) == Some(Reason::NotServing) && Some(found.target.at) == self.previous;
+        if has_recovered || !link.borrow().is_worse_than(&found.state) {
+            return Ok(None);
+        }
+        self.take_slot(found).await.map(Some)
     }
 
     /// Takes a free slot that is one hop closer to the members, when the upstream reports that there is one.
@@ -154,6 +160,7 @@ impl Search {
     /// Takes the offered slot, and opens the replication stream.
     async fn take_slot(&self, mut uplink: Candidate) -> Result<Upstream, String> {
         let at = uplink.target.at;
+        let _in_flight = uplink.in_flight.take();
         let taking = async move {
             uplink.up.send(peer::UpFrame::default()).await.map_err(io::Error::other)?;
             let state = uplink.down.next().await.and_then(|frame| frame.ok()?.state);
