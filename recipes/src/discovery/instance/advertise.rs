@@ -104,8 +104,9 @@ async fn choose(
     source_address: fn(SocketAddr) -> Option<IpAddr>,
 ) -> Result<IpAddr, InstanceError> {
     found.retain(|one| one.is_up && !one.ip.is_loopback() && !is_link_local(one.ip));
-    // A listener on `::` also accepts IPv4, which more callers can reach.
-    if listening.is_ipv4() || found.iter().any(|one| one.ip.is_ipv4()) {
+    // A listener on `::` also accepts IPv4, which more callers can reach, unless only a bridge has it.
+    let best = found.iter().min_by_key(|one| (one.is_container_bridge(), one.ip.is_ipv6()));
+    if listening.is_ipv4() || best.is_some_and(|one| one.ip.is_ipv4()) {
         found.retain(|one| one.ip.is_ipv4());
     }
     let can_keep = |ip: &IpAddr| {
@@ -168,7 +169,7 @@ mod tests {
             "127" => "127.0.0.1",
             "10" => "10.8.0.2",
             _ if target.is_ipv4() => "192.168.1.5",
-            _ => return None,
+            _ => "fd00::9",
         };
         source.parse().ok()
     }
@@ -232,6 +233,13 @@ mod tests {
         assert_eq!(chosen(EVERY, &container, &hints).await, Ok("10.0.0.9".into()));
         assert_eq!(chosen("::", &container, &hints).await, Ok("10.0.0.9".into()));
         assert_eq!(chosen("::", &container[2..], &hints).await, Ok("fd00::9".into()));
+    }
+
+    #[tokio::test]
+    async fn container_bridge_does_not_hide_the_address_of_an_ipv6_host() {
+        let interfaces = [LAPTOP[1], ("fd00::9", "eth0")];
+
+        assert_eq!(chosen("::", &interfaces, &AddressHints::default()).await, Ok("fd00::9".into()));
     }
 
     #[tokio::test]
