@@ -56,6 +56,8 @@ const V0_4: Sample =
 const V0_5: Sample =
     Sample { commit: "655f3466", backup: "snapshots/0000000000000002-00000000000001d5.snap", backup_zxid: 468 };
 const SAMPLES: [Sample; 4] = [V0_2, V0_3, V0_4, V0_5];
+/// This version has the formats of 0.5.0, and starts from its sample.
+const V0_6: &str = "c7323e47";
 
 /// The sample of a version after 0.1.0.
 #[derive(Clone, Copy)]
@@ -418,36 +420,57 @@ fn backups_verify_and_restore_whole() {
 #[ignore = "scripts/released runs it"]
 fn rolling_upgrade_and_rollback_lose_nothing_under_load() {
     for sample in SAMPLES {
-        let released = released_binary(sample.commit);
-        on_sample_ports(sample_options(4), async |cluster| {
-            let current = process::binary()?.into_os_string();
-            start_sample(cluster, sample, &released).await?;
-
-            // The access policy allows local clients to write below /second.
-            let creators = Creators::start(cluster, "/second/upgrade", 4).await?;
-            // The observer runs the current version under released voters, and the released version under current ones.
-            for binary in [&current, &released, &current] {
-                for id in cluster.ids() {
-                    cluster.stop(id).await?;
-                    start_in_sample(cluster, id, binary)?;
-                    cluster.all_ready().await?;
-                    creators.more(100).await?;
-                }
-            }
-            creators.finish().await?.check(cluster).await?;
-            has_policy_and_token(cluster, sample).await
-        });
+        upgrade_and_roll_back(sample, sample.commit);
     }
+}
+
+#[test]
+#[ignore = "scripts/released runs it"]
+fn rolling_upgrade_from_0_6_and_rollback_lose_nothing_under_load() {
+    upgrade_and_roll_back(V0_5, V0_6);
+}
+
+fn upgrade_and_roll_back(sample: Sample, commit: &str) {
+    let released = released_binary(commit);
+    on_sample_ports(sample_options(4), async |cluster| {
+        let current = process::binary()?.into_os_string();
+        start_sample(cluster, sample, &released).await?;
+
+        // The access policy allows local clients to write below /second.
+        let creators = Creators::start(cluster, "/second/upgrade", 4).await?;
+        // The observer runs the current version under released voters, and the released version under current ones.
+        for binary in [&current, &released, &current] {
+            for id in cluster.ids() {
+                cluster.stop(id).await?;
+                start_in_sample(cluster, id, binary)?;
+                cluster.all_ready().await?;
+                creators.more(100).await?;
+            }
+        }
+        creators.finish().await?.check(cluster).await?;
+        has_policy_and_token(cluster, sample).await
+    });
 }
 
 /// 0.4.0 has a prerelease of the Raft library, which marks the votes of a leadership transfer differently.
 #[test]
 #[ignore = "scripts/released runs it"]
 fn mixed_versions_elect_and_transfer_to_each_other_under_load() {
-    let released = released_binary(V0_4.commit);
+    elect_and_transfer(V0_4, V0_4.commit);
+}
+
+/// 0.6.0 has a shorter election timeout, and gives up on requests sooner.
+#[test]
+#[ignore = "scripts/released runs it"]
+fn members_of_0_6_and_current_ones_elect_and_transfer_to_each_other_under_load() {
+    elect_and_transfer(V0_5, V0_6);
+}
+
+fn elect_and_transfer(sample: Sample, commit: &str) {
+    let released = released_binary(commit);
     on_sample_ports(sample_options(4), async |cluster| {
         let current = process::binary()?.into_os_string();
-        start_sample(cluster, V0_4, &released).await?;
+        start_sample(cluster, sample, &released).await?;
         let admin = Admin::new(VOTERS.map(|id| cluster.endpoint(id)))?.user(ROOT);
         let creators = Creators::start(cluster, "/second/mixed", 2).await?;
 
@@ -508,7 +531,7 @@ fn released_sdks_and_the_queue_commands_exclude_each_other() {
             anyhow::Ok(())
         };
 
-        let commits = [V0_1, V0_2.commit, V0_3.commit, V0_4.commit, V0_5.commit];
+        let commits = [V0_1, V0_2.commit, V0_3.commit, V0_4.commit, V0_5.commit, V0_6];
         tokio::try_join!(futures_util::future::try_join_all(commits.map(&released)), current)?;
         Ok(())
     });
