@@ -59,6 +59,12 @@ impl Call for Exchange<'_> {
         let Some(request) = self.request() else {
             return (Outcome::Unrelated, Err("the request body cannot be sent again".into()));
         };
+        // On a busy host, loading the system's CAs can outlast the timeout, which would restart it for each attempt.
+        if attempt.pick.instance().uri().starts_with("https:")
+            && let Err(error) = self.dialer.certificates().await
+        {
+            return (Outcome::NotConnected, Err(error));
+        }
         let upstreams = self.head.extensions.get::<Upstreams>().cloned().unwrap_or_default();
         let exchange =
             match timeout(CONNECT_TIMEOUT, upstreams.start(self.dialer, attempt.pick.instance(), request)).await {

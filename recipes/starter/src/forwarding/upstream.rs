@@ -144,7 +144,7 @@ impl Dialer {
         }
     }
 
-    async fn certificates(&self) -> Result<Arc<Certificates>> {
+    pub(super) async fn certificates(&self) -> Result<Arc<Certificates>> {
         let load = async || -> Result<_> {
             let files = self.files.clone();
             let mut options = Options::default();
