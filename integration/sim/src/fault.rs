@@ -9,7 +9,7 @@ use std::{
 use fastrand::Rng;
 use quorate::Permissions;
 
-use crate::machine::{Block, Direction};
+use crate::machine::{Block, Direction, Dns};
 
 /// One fault of a plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +57,16 @@ pub(crate) enum Kind {
     ResetOne,
     /// The packets of one connection of the host are dropped.
     StallOne(Direction),
+    /// All packets between all hosts are dropped.
+    NetworkDown,
+    /// Round trips between all hosts take this many more milliseconds.
+    RoundTrip(u64),
+    /// New connections between all hosts take this many more milliseconds.
+    SlowHandshakes(u64),
+    /// The lookups of all hosts are slow or fail.
+    Lookups(Dns),
+    /// The host runs for 20 ms at a time, and is suspended for up to this many milliseconds in between.
+    Starved(u64),
     /// The disk is full.
     FullDisk,
     /// A sync takes up to this many milliseconds.

@@ -11,6 +11,7 @@ use clap::{ArgGroup, Parser};
 use quorate_sim_machine as machine;
 use tokio::runtime;
 
+mod availability;
 mod case;
 mod causes;
 mod clients;

@@ -38,6 +38,8 @@ pub(crate) struct Members {
     serving: Vec<u8>,
     has_http: bool,
     has_sockets: bool,
+    /// The address by which peers and clients know a listener.
+    dialed: fn(Listener, u8) -> Address,
     memory_limit: Option<u64>,
     initial_level: u32,
     rest: Duration,
@@ -66,6 +68,7 @@ impl Members {
     pub(crate) fn new(plan: &Plan) -> Self {
         let initial = (1..=plan.members).collect::<Vec<_>>();
         let observers = plan.observer_ids();
+        let dialed = if plan.scenario == Scenario::Slow { named } else { address };
         let member = |id| {
             let mut feed = Feed::new(address(Listener::Feed, id));
             feed.observers_max = 1;
@@ -73,10 +76,10 @@ impl Members {
                 .snapshot_log_bytes(plan.snapshot_log_bytes)
                 .segment_bytes(plan.segment_bytes)
                 .feed((plan.observers > 0).then_some(feed));
-            let mut config = Config::new(MemberId(id), format!("member-{id}"), voters(&initial));
+            let mut config = Config::new(MemberId(id), format!("member-{id}"), voters(&initial, dialed));
             if observers.contains(&id) {
                 config = Config::observer(format!("observer-{id}"));
-                options = options.join((1..observers.start).map(|id| address(Listener::Feed, id)));
+                options = options.join((1..observers.start).map(|id| dialed(Listener::Feed, id)));
             }
             config.client_addr = Some(address(Listener::Client, id));
             config.peer_addr = address(Listener::Peer, id);
@@ -95,7 +98,8 @@ impl Members {
             wanted: initial,
             serving,
             has_http: plan.has_http_locks,
-            has_sockets: plan.scenario == Scenario::Crash,
+            has_sockets: matches!(plan.scenario, Scenario::Crash | Scenario::Slow),
+            dialed,
             memory_limit: plan.has_little_memory().then_some(MemoryBudget::LIMIT_MIN),
             initial_level: plan.upgrade.initial_level(plan.scenario),
             rest: plan.rest,
@@ -117,7 +121,7 @@ impl Members {
 
     /// Sets `--ensemble` for the next start of a member.
     pub(crate) fn set_list(&mut self, id: u8, list: &[u8]) {
-        self.member(id).config.ensemble = voters(list);
+        self.member(id).config.ensemble = voters(list, self.dialed);
     }
 
     /// Sets `--join` for the next start of a member.
@@ -251,8 +255,13 @@ pub(crate) fn socket(id: u8) -> String {
     format!("socket-{id}")
 }
 
-fn voters(ids: &[u8]) -> Voters {
-    ids.iter().map(|id| (MemberId(*id), address(Listener::Peer, *id))).collect()
+/// An address that needs a lookup.
+fn named(listener: Listener, id: u8) -> Address {
+    format!("localhost:{}", listener.port(id)).parse().expect("the address is valid")
+}
+
+fn voters(ids: &[u8], dialed: fn(Listener, u8) -> Address) -> Voters {
+    ids.iter().map(|id| (MemberId(*id), dialed(Listener::Peer, *id))).collect()
 }
 
 /// The main function of a sidecar process.
@@ -294,7 +303,7 @@ impl Ensemble for Members {
     }
 
     fn endpoint(&self, id: u8) -> String {
-        format!("http://{}", address(Listener::Client, id))
+        format!("http://{}", (self.dialed)(Listener::Client, id))
     }
 
     fn endpoints(&self) -> Vec<String> {

@@ -8,6 +8,7 @@ use quorate_integration::{
 use tracing::info;
 
 use crate::{
+    availability,
     clients::Clients,
     crashes, durability, handover,
     http_locks::HttpLocks,
@@ -47,6 +48,7 @@ pub(crate) async fn run(plan: &Plan) -> Result<Report> {
         None if plan.scenario == Scenario::Crash => crashes::run(plan, members).await,
         None if plan.scenario == Scenario::Disks => slow_disks::run(plan, members).await,
         None if plan.scenario == Scenario::Handover => handover::run(plan, members).await,
+        None if plan.scenario == Scenario::Slow => availability::run(plan, members).await,
         None => with_all_workloads(plan, members).await,
     }
 }

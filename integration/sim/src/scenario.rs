@@ -29,20 +29,23 @@ pub(crate) enum Scenario {
     Disks,
     /// Evictions, reconnects and leader changes while several callers in each session contend for one mutex
     Handover,
+    /// Lasting delays and short outages with the default timeouts, under which no client may lose anything
+    Slow,
 }
 
 impl Scenario {
     /// The first ten seeds include every scenario except `Memory`, `Crash`,
-    /// `Disks`, `Handover` and `HttpRestart`.
+    /// `Disks`, `Handover`, `Slow` and `HttpRestart`.
     pub(crate) fn of(seed: u64) -> Self {
         match seed % 25 {
-            0 | 5 | 10 | 15 => Self::Operations,
-            4 | 8 | 12 | 16 | 24 => Self::Recovery,
+            0 | 5 | 10 => Self::Operations,
+            4 | 8 | 12 | 16 => Self::Recovery,
             2 | 18 | 22 => Self::OneWay,
             6 | 14 => Self::Membership,
             7 => Self::Lease,
             9 => Self::HttpLock,
             13 => Self::Memory,
+            15 | 19 | 24 => Self::Slow,
             17 => Self::Crash,
             20 => Self::Disks,
             21 => Self::Handover,

@@ -10,7 +10,7 @@ use quorate_integration::{
     load::{close, connect},
 };
 use quorate_sidecar::SidecarError;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use tracing::info;
 
 use crate::{
@@ -20,7 +20,7 @@ use crate::{
     fault::{Fault, Kind, Listener},
     health::Health,
     level::Upgrade,
-    machine::{Block, End, Host, PortRule},
+    machine::{self, Block, Dns, End, Host, PortRule},
     members::Members,
     plan::Plan,
     upgrade::PendingUpgrade,
@@ -146,7 +146,7 @@ impl Trouble {
                 Err(error) if Instant::now() > deadline => {
                     return Err(error.context(format!("the ensemble has not recovered {SOON:?} after the last fault")));
                 }
-                Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
+                Err(_) => sleep(Duration::from_millis(100)).await,
             }
         }
     }
@@ -207,6 +207,18 @@ impl Trouble {
                 let port = host.stall_one_connection(direction);
                 info!(port, "stalled one connection");
             }
+            Kind::NetworkDown => {
+                let hosts = self.all_hosts();
+                hosts.iter().for_each(|host| host.cut(&hosts));
+            }
+            Kind::RoundTrip(millis) => {
+                machine::change_delays(|delays| delays.round_trip = Duration::from_millis(millis))
+            }
+            Kind::SlowHandshakes(millis) => {
+                machine::change_delays(|delays| delays.handshake = Duration::from_millis(millis))
+            }
+            Kind::Lookups(dns) => machine::set_dns(dns),
+            Kind::Starved(millis) => drop(tokio::spawn(starve(host, millis, Instant::now() + fault.lasts))),
             Kind::FullDisk => host.damage(|disk| disk.is_full = true),
             Kind::SlowDisk(millis) => host.damage(|disk| disk.delay = Duration::from_millis(millis)),
             Kind::HungDisk => host.damage(|disk| disk.is_hung = true),
@@ -253,6 +265,13 @@ impl Trouble {
             Kind::CutFrom(other) | Kind::CutTo(other) => host.heal(&[other.into()]),
             Kind::Port(..) | Kind::Firewalled => self.port_rules(fault).into_iter().for_each(PortRule::remove),
             Kind::StallOne(_) => host.resume_connections(),
+            Kind::NetworkDown => {
+                let hosts = self.all_hosts();
+                hosts.iter().for_each(|host| host.heal(&hosts));
+            }
+            Kind::RoundTrip(_) => machine::change_delays(|delays| delays.round_trip = Duration::ZERO),
+            Kind::SlowHandshakes(_) => machine::change_delays(|delays| delays.handshake = Duration::ZERO),
+            Kind::Lookups(_) => machine::set_dns(Dns::default()),
             Kind::FullDisk => host.damage(|disk| disk.is_full = false),
             Kind::SlowDisk(_) => host.damage(|disk| disk.delay = Duration::ZERO),
             Kind::HungDisk => host.damage(|disk| disk.is_hung = false),
@@ -298,6 +317,10 @@ impl Trouble {
         Ok(())
     }
 
+    fn all_hosts(&self) -> Vec<Host> {
+        (0..=self.clients_host).map(Host::from).collect()
+    }
+
     fn port_rules(&self, fault: Fault) -> Vec<PortRule> {
         if let Kind::Port(listener, block) = fault.kind {
             return vec![PortRule { from: None, port: listener.port(fault.host), block }];
@@ -307,6 +330,16 @@ impl Trouble {
             PortRule { from, port: Listener::Peer.port(id), block: Block::Reject }
         };
         (1..=self.member_hosts).map(reject).collect()
+    }
+}
+
+async fn starve(host: Host, pause_ms_max: u64, until: Instant) {
+    let mut random = machine::random();
+    while Instant::now() < until {
+        host.pause(true);
+        sleep(Duration::from_millis(random.u64(pause_ms_max / 4..=pause_ms_max))).await;
+        host.pause(false);
+        sleep(Duration::from_millis(20)).await;
     }
 }
 

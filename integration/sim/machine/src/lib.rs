@@ -8,6 +8,7 @@
 //! - `clocks`: time and randomness;
 //! - `heap`: a digest of the allocated addresses, to compare two runs;
 //! - `network` and `filter`: TCP connections with latency, and the rules that drop or reject them;
+//! - `dns`: host name lookups;
 //! - `unix`: Unix sockets, and pidfds that report the exit of a process;
 //! - `disk`: the contents of a disk after a power loss;
 //! - `listings`: deterministic directory listings.
@@ -21,6 +22,7 @@ use std::{cell::UnsafeCell, collections::BTreeSet, fs::File, time::Duration};
 
 mod clocks;
 mod disk;
+mod dns;
 mod filter;
 mod heap;
 mod listings;
@@ -32,8 +34,10 @@ mod unix;
 pub use self::{
     clocks::Clock,
     disk::Damage,
+    dns::Dns,
     filter::{Block, Direction, PortRule},
     heap::addresses,
+    network::Delays,
     threads::stay_on,
 };
 use self::{disk::Disks, listings::Listings, network::Network, threads::Thread, unix::Unix};
@@ -75,6 +79,7 @@ struct State {
     /// The process of the next thread, if it is not that of the spawning thread.
     starting: Option<Process>,
     network: Network,
+    dns: Dns,
     unix: Unix,
     disks: Disks,
     listings: Listings,
@@ -140,6 +145,7 @@ pub fn begin(seed: u64, hours: f64, hosts: usize, turns: Option<File>) {
         leaving: None,
         starting: None,
         network: Network::new(random.fork()),
+        dns: Dns::default(),
         unix: Unix::default(),
         disks: Disks::new(random.fork()),
         listings: Listings::default(),
@@ -315,4 +321,14 @@ pub fn set_sync_time(max: Duration) {
 /// Sets the longest one-way latency of the network.
 pub fn set_latency(max: Duration) {
     state().network.set_latency(max);
+}
+
+/// Changes the delays that the network adds to its latency.
+pub fn change_delays(change: impl FnOnce(&mut Delays)) {
+    change(&mut state().network.delays);
+}
+
+/// Sets the behavior of the lookups that start from now on.
+pub fn set_dns(dns: Dns) {
+    state().dns = dns;
 }

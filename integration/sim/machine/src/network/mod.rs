@@ -23,9 +23,21 @@ const LATENCY_MIN_NS: u64 = 50_000;
 const USER_TIMEOUT_NS: u64 = 900_000_000_000;
 const CHUNK_BYTES: usize = 64 << 10;
 
+/// Constant delays of the connections between hosts.
+#[derive(Clone, Debug, Default)]
+pub struct Delays {
+    /// A new connection needs one more round trip than TCP does, as it would with TLS.
+    pub round_trip: Duration,
+    /// The further delay of a new connection.
+    pub handshake: Duration,
+    /// The ports whose callers count as being on the same host.
+    pub local_ports: Vec<u16>,
+}
+
 pub(super) struct Network {
     random: fastrand::Rng,
     latency_max_ns: u64,
+    pub(super) delays: Delays,
     sockets: BTreeMap<c_int, Socket>,
     links: BTreeMap<u64, Link>,
     made: u64,
@@ -148,6 +160,7 @@ impl Network {
         Self {
             random,
             latency_max_ns: 1_000_000,
+            delays: Delays::default(),
             sockets: BTreeMap::new(),
             links: BTreeMap::new(),
             made: 0,
@@ -315,7 +328,13 @@ impl Network {
     }
 
     fn send(&mut self, id: u64, side: usize, packet: Packet, now: u64) {
-        let due = self.arrival(id, side, now);
+        let is_remote = self.links.get(&id).is_some_and(|link| !self.delays.local_ports.contains(&link.route.port));
+        let delay = match packet {
+            _ if !is_remote => Duration::ZERO,
+            Packet::Accepted => self.delays.round_trip * 3 / 2 + self.delays.handshake,
+            _ => self.delays.round_trip / 2,
+        };
+        let due = self.arrival(id, side, now + delay.as_nanos() as u64);
         if let Some(link) = self.links.get_mut(&id) {
             link.flows[side].push_back((due, packet));
         }

@@ -15,6 +15,8 @@ use crate::{
     scenario::Scenario,
 };
 
+mod slow;
+
 /// The recipes that grant a hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum Recipe {
@@ -75,6 +77,8 @@ pub(crate) struct Plan {
     pub(crate) recipes: Vec<Recipe>,
     /// The recovery that follows the faults of the operations scenario.
     pub(crate) recovery: Option<Method>,
+    /// The longest time that a write may take in the slow scenario.
+    pub(crate) write_time_max: Duration,
     /// The shortest duration of the fault phase.
     pub(crate) trouble: Duration,
     /// Ordered by start time.
@@ -194,6 +198,7 @@ impl Plan {
             disaster: None,
             recipes: Vec::new(),
             recovery: None,
+            write_time_max: Duration::MAX,
             trouble: TROUBLE,
             faults: Vec::new(),
         };
@@ -210,6 +215,7 @@ impl Plan {
             Scenario::Crash => plan.crash(random),
             Scenario::Disks => plan.disks(random),
             Scenario::Handover => plan.handover(random),
+            Scenario::Slow => plan.slow(random),
         }
         let drifts = random.bool();
         plan.clocks = (0..plan.clients_host()).map(|_| drift(drifts, random)).collect();

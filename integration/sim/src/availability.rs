@@ -1,0 +1,150 @@
+//! Checks that the faults of the slow scenario cost no session, lock or instance, and that writes complete in time.
+//!
+//! Each sidecar has a client with no other endpoint, one with a fallback, and the holder of an HTTP lock. Only a silent
+//! member lacks the two that cannot leave it. One more client knows all members by name.
+
+use std::{cell::Cell, time::Duration};
+
+use anyhow::{Context, Result, bail, ensure};
+use futures_util::{StreamExt, future::try_join_all, stream::FuturesUnordered};
+use quorate::Client;
+use quorate_integration::{admin, ensemble::Ensemble, eventually::SOON};
+use quorate_recipes::{
+    Discovery, Mutex,
+    discovery::{Instance, Registry},
+};
+use serde_json::{Value, json};
+use tokio::time::{Instant, interval, sleep, timeout, timeout_at};
+
+use crate::{
+    fault::{Fault, Kind, Listener},
+    machine,
+    members::{Members, socket},
+    plan::Plan,
+    trouble::Trouble,
+    verdict::Report,
+};
+
+/// The default of sessions and of HTTP locks.
+const LEASE: Duration = Duration::from_secs(10);
+
+/// The interval between the writes of a busy client, which does not wait for their replies.
+const BUSY_INTERVAL: Duration = Duration::from_millis(15);
+
+pub(crate) async fn run(plan: &Plan, mut members: Members) -> Result<Report> {
+    let is_silent = |fault: &&Fault| fault.kind == Kind::Pause && fault.lasts > LEASE;
+    let silent = plan.faults.iter().find(is_silent).map(|fault| fault.host);
+    let usable: Vec<u8> = members.ids().into_iter().filter(|id| Some(*id) != silent).collect();
+    machine::change_delays(|delays| delays.local_ports = usable.iter().map(|id| Listener::Http.port(*id)).collect());
+    let clients = connect_all(&members, &usable).await?;
+    let view = Discovery::spring(&clients[0].1).service("orders").grace(Duration::ZERO).watch().await?;
+    let writes = Cell::new(0);
+
+    let holders = try_join_all(clients.iter().map(|(name, client)| hold(name, client)));
+    let http_holders = try_join_all(usable.iter().map(|id| hold_over_http(*id)));
+    let writers = try_join_all(clients.iter().map(|(name, client)| write(name, client, plan, &writes)));
+    let faults = async {
+        view.wait_for(clients.len(), SOON).await?;
+        // Vary the time of the faults relative to the heartbeats.
+        sleep(Duration::from_millis(machine::random().u64(1_000..3_000))).await;
+        let revision = view.revision();
+        let (_, busy) = &clients[machine::random().usize(..clients.len())];
+        let stalls_disks = plan.faults.iter().any(|fault| matches!(fault.kind, Kind::HungDisk | Kind::SlowDisk(_)));
+        tokio::select! {
+            biased;
+            over = Trouble::new(plan).run(&mut members, None) => drop(over?),
+            () = keep_busy(busy), if stalls_disks => {}
+        }
+        // A lease can still expire after the faults.
+        sleep(LEASE / 2).await;
+        view.refresh().await?;
+        ensure!(view.revision() == revision, "a live instance left the view");
+        Ok(())
+    };
+    tokio::select! {
+        biased;
+        over = faults => over?,
+        failed = async { tokio::try_join!(biased; holders, http_holders, writers) } => drop(failed?),
+    }
+    let grants = (clients.len() + usable.len()) as u64;
+    Ok(Report { requests: writes.get(), grants, terms: members.converged().await?.term })
+}
+
+async fn connect_all(members: &Members, usable: &[u8]) -> Result<Vec<(String, Client)>> {
+    let voters: Vec<_> = members.wanted().iter().map(|id| members.endpoint(*id)).collect();
+    let mut clients = vec![("remote".to_owned(), Client::builder(voters.clone()).connect().await?)];
+    for id in members.ids() {
+        let local = || Client::builder([format!("unix:{}", socket(id))]);
+        clients.push((format!("fallback-{id}"), local().fallback(voters.clone()).connect().await?));
+        if usable.contains(&id) {
+            clients.push((format!("pinned-{id}"), local().connect().await?));
+        }
+    }
+    Ok(clients)
+}
+
+/// Holds a lock and a registration. Returns only with an error.
+async fn hold(name: &str, client: &Client) -> Result<()> {
+    let guard = Mutex::new(client, format!("/locks/{name}"))?.lock().await?;
+    let instance = Instance::builder("orders").id(name).address("10.0.0.7").port(80);
+    let _registration = Registry::spring(client).register(instance).await?;
+    let reason = guard.lost().await;
+    bail!("client {name} lost its lock: {reason}")
+}
+
+/// Renews a lock as often as the Python and Node.js libraries do. Returns only with an error.
+async fn hold_over_http(id: u8) -> Result<()> {
+    let mut valid_until = Instant::now() + LEASE;
+    let mut route = "/api/v1/locks/acquire";
+    let mut body = json!({"id": "held", "path": format!("/http/{id}"), "ttl_ms": LEASE.as_millis()});
+    loop {
+        let sent = Instant::now();
+        let response = timeout_at(valid_until, admin::call(Listener::Http.socket(id), route, None, Some(&body))).await;
+        match response.with_context(|| format!("the lease of the HTTP lock at sidecar {id} expired"))? {
+            Ok((200, lease)) => {
+                valid_until = valid_until.max(sent + valid_for(&lease)?);
+                route = "/api/v1/locks/renew";
+                body = json!({"id": "held", "wait_ms": (LEASE / 10).as_millis()});
+            }
+            Ok((503 | 504, _)) | Err(_) => sleep(Duration::from_millis(100)).await,
+            Ok((status, error)) => bail!("sidecar {id} lost an HTTP lock with status {status}: {error}"),
+        }
+    }
+}
+
+fn valid_for(lease: &Value) -> Result<Duration> {
+    lease["valid_for_ms"].as_u64().map(Duration::from_millis).with_context(|| format!("no valid_for_ms in {lease}"))
+}
+
+/// Returns only with an error.
+async fn write(name: &str, client: &Client, plan: &Plan, writes: &Cell<usize>) -> Result<()> {
+    let path = format!("/{name}");
+    client.create(&path).await?;
+    loop {
+        let retried = async {
+            while let Err(error) = client.set(&path, "changed").await {
+                ensure!(matches!(error, quorate::Error::Timeout { .. }), "a write of client {name} failed: {error}");
+            }
+            Ok(())
+        };
+        let limit = plan.write_time_max;
+        timeout(limit, retried)
+            .await
+            .with_context(|| format!("a write of client {name} took more than {limit:?}"))??;
+        writes.set(writes.get() + 1);
+        sleep(plan.rest).await;
+    }
+}
+
+/// Never returns. The writes may time out.
+async fn keep_busy(client: &Client) {
+    let mut ticks = interval(BUSY_INTERVAL);
+    let mut pending = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            biased;
+            _ = ticks.tick() => pending.push(client.set("/remote", "busy").into_future()),
+            Some(_outcome) = pending.next() => {}
+        }
+    }
+}
