@@ -16,6 +16,11 @@ async fn one() -> (TestEnsemble, Client) {
     (ensemble, client)
 }
 
+/// The default tick would limit a requested session timeout of 20 s to 2 s.
+async fn three_with_long_sessions() -> TestEnsemble {
+    TestEnsemble::builder().members(3).tick(Duration::from_secs(1)).start().await.unwrap()
+}
+
 #[tokio::test]
 async fn node_can_be_created_read_updated_and_deleted() {
     let (ensemble, client) = one().await;
@@ -300,7 +305,7 @@ async fn close_and_expire_return_only_after_all_ephemerals_are_deleted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn writes_are_applied_once_and_in_order_while_members_die() {
-    let mut ensemble = TestEnsemble::start(3).await.unwrap();
+    let mut ensemble = three_with_long_sessions().await;
     let client = Client::builder(ensemble.endpoints())
         .session_timeout(Duration::from_secs(20))
         .request_timeout(Duration::from_secs(60))
@@ -360,7 +365,7 @@ async fn writes_are_applied_once_and_in_order_while_members_die() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn session_fails_over_with_its_ephemerals_and_watches() {
-    let mut ensemble = TestEnsemble::start(3).await.unwrap();
+    let mut ensemble = three_with_long_sessions().await;
     let client =
         Client::builder(ensemble.endpoints()).session_timeout(Duration::from_secs(20)).connect().await.unwrap();
     let writer =

@@ -96,6 +96,9 @@ fn serve_ignores_the_client_tls_environment_variables() {
     let authority = dir.path().join("nowhere.pem");
     let mut command = quorate(["serve", "--id", "1", "--ensemble", "1=127.0.0.1:1", "--tls-authority"]);
     command.arg(&authority).arg("--data-dir").arg(dir.path().join("data"));
+    for flag in ["--client-addr", "--peer-addr", "--admin-addr"] {
+        command.args([flag, "127.0.0.1:0"]);
+    }
     for name in ["CA", "CERT", "KEY"] {
         command.env(format!("QUORATE_TLS_{name}"), dir.path().join("client.pem"));
     }
