@@ -88,6 +88,7 @@ def dropped_packets() -> Iterator[Cell]:
     for percent in (5, 10, 20):
         yield Cell(f"loss-{percent}", [faults.packet_loss(percent), wait(40)], stall=5, cause=LOSS)
     yield Cell("mtu-leader", [faults.drop_large_packets("leader"), wait(25)], stall=5, cause=REPLICATION)
+    yield Cell("mtu-leader-returns", [faults.drop_large_packets("leader"), sleep(2), faults.restart_leader_first, wait(20)], stall=9)
     yield Cell("mtu-follower", [faults.drop_large_packets("follower"), wait(25)], stall=5, cause=REPLICATION)
 
 
@@ -102,6 +103,7 @@ def long_round_trips() -> Iterator[Cell]:
         yield Cell(f"rtt-{ms}-blip", [round_trip(ms), blip, wait(20)], stall=6, cause=cause(ms))
     for ms in (150, 200, 300, 400):
         yield Cell(f"rtt-{ms}", [round_trip(ms), wait(20)], cause=cause(ms))
+    yield Cell("rtt-700-leader", [round_trip(700, only="leader"), wait(20)], stall=6, cause=ROUND_TRIP)
     yield Cell("rtt-100-loss-5", [round_trip(100), faults.packet_loss(5), wait(30)], stall=5, cause=LOSS)
     # FAILOVER_STALL does not apply, because the election and a new connection each take several round trips.
     yield Cell("rtt-250-dns-slow-leader-gone", [round_trip(250), SLOW_DNS, sleep(3), gone("leader"), wait(20)], stall=6, cause=DNS)

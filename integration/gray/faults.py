@@ -25,8 +25,11 @@ def sleep(seconds: float) -> Step:
     return lambda _: time.sleep(seconds)
 
 
-def round_trip(ms: int) -> Step:
+def round_trip(ms: int, only: Role | None = None) -> Step:
     def step(ensemble: Ensemble) -> None:
+        if only:
+            ensemble.network.distant_host = ensemble.roles[only]
+            ensemble.excuse(ensemble.roles[only], True)
         ensemble.network.one_way_delay = ms / 2000
 
     return step
@@ -170,6 +173,15 @@ def restart_leader(ensemble: Ensemble) -> None:
     ensemble.kill(leader)
     time.sleep(1)
     ensemble.start(leader)
+
+
+def restart_leader_first(ensemble: Ensemble) -> None:
+    """All members restart. The leader campaigns first, and may have entries that the others lack."""
+    leader = ensemble.roles["leader"]
+    ensemble.kill(*ensemble.hosts.members)
+    ensemble.start(leader)
+    time.sleep(0.4)
+    ensemble.start(*(host for host in ensemble.hosts.members if host != leader))
 
 
 def restart_at(ensemble: Ensemble, addresses: dict[str, str]) -> None:

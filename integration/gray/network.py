@@ -63,6 +63,8 @@ class Network:
     def heal(self) -> None:
         self._drop_rules: list[Callable[[Packet], bool]] = []
         self.one_way_delay = 0.0
+        # If set, only the packets of this host are delayed.
+        self.distant_host: str | None = None
         # A name server whose delay is None does not respond.
         self.dns_delays: dict[str, float | None] = dict.fromkeys(NAME_SERVERS, 0.0)
 
@@ -104,7 +106,7 @@ class Network:
         elif OPERATOR in packet.hosts:
             self._schedule(0, target, data)
         elif not any(matches(packet) for matches in self._drop_rules):
-            self._schedule(self.one_way_delay, target, data)
+            self._schedule(self.one_way_delay if self.distant_host in (None, *packet.hosts) else 0, target, data)
 
     def _schedule(self, delay: float, host: str, data: bytes) -> None:
         heapq.heappush(self._queue, (time.monotonic() + delay, next(self._sequence), host, data))

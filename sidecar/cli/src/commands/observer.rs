@@ -52,7 +52,7 @@ impl Observer {
         for reason in &list.incomplete {
             let reason = output::plain(reason.clone());
             output::message(format_args!(
-                "warning: the list may be incomplete: {reason}; start or upgrade that server"
+                "warning: the list may be incomplete: {reason}; check that the server is reachable and up to date"
             ));
         }
         Ok(())
@@ -136,7 +136,10 @@ pub(crate) fn problems(listed: &Result<ObserverList, Error>, members: &[&MemberS
         ),
     ];
     let incomplete = list.incomplete.iter().map(|reason| {
-        (output::plain(format!("some observers may not have been checked: {reason}")), "start or upgrade that server")
+        (
+            output::plain(format!("some observers may not have been checked: {reason}")),
+            "check that the server is reachable and up to date",
+        )
     });
     // Observers that share a certificate have the same warning.
     let warnings: std::collections::BTreeSet<_> = list.observers.iter().flat_map(|one| &one.warnings).collect();

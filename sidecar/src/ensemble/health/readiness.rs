@@ -141,7 +141,7 @@ impl ReadinessWatcher {
                     warn!(
                         member = %self.identity.member(),
                         "the leader is reachable, but this member's proposals are not being applied; check the \
-                         network path to the leader"
+                         disks of the members, and the network path to the leader"
                     );
                 }
                 info!(member = %self.identity.member(), ready = missing.is_empty(), ?missing, "readiness");

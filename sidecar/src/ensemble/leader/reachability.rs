@@ -1,7 +1,8 @@
 //! Moves leadership away from a leader under which the followers are stuck.
 //!
 //! Such a leader still sends heartbeats, so no follower starts an election, yet followers cannot forward to it or do
-//! not get its entries. They report this in their heartbeat responses (`health/progress.rs`).
+//! not get its entries. They report this in their heartbeat responses (`health/progress.rs`). A follower also counts
+//! as stuck while its responses outlast the lease, without which openraft accepts no entry.
 //!
 //! The leader steps down if fewer than a majority of the voters can serve clients under it. The followers may not get
 //! its vote, so it keeps its role unless they form a quorum without it.

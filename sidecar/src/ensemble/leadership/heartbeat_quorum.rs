@@ -43,6 +43,8 @@ pub(crate) struct HeartbeatQuorum {
     suspended: Mutex<Option<(u64, Moment)>>,
     /// The followers whose last response reported that they are stuck under this leader.
     cannot_forward: watch::Sender<BTreeSet<MemberId>>,
+    /// The term and the time since which each response of a follower has taken longer than the lease.
+    late_since: Mutex<BTreeMap<MemberId, (u64, Moment)>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -70,6 +72,18 @@ impl HeartbeatQuorum {
             }
             last.distance = distance;
         });
+    }
+
+    /// Records whether a response was too late for openraft's lease, and returns for how long all have been. Lateness that
+    /// began in an earlier term counts as zero, so that the leadership stops moving if every member is slow.
+    pub(crate) fn late_for(&self, member: MemberId, term: u64, is_late: bool) -> Duration {
+        let mut all = self.late_since.lock();
+        if !is_late {
+            all.remove(&member);
+            return Duration::ZERO;
+        }
+        let (first_term, since) = *all.entry(member).or_insert((term, Clock::now()));
+        if first_term == term { Clock::now().since(since) } else { Duration::ZERO }
     }
 
     pub(crate) fn set_cannot_forward(&self, member: MemberId, cannot: bool) {

@@ -4,7 +4,11 @@
 //! snapshots. Each is opened on first use, and reopened if it breaks or reaches another member. Replication, heartbeats
 //! and forwarding each use a dedicated connection ([`stream`]).
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{
+    pin::pin,
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 use futures_util::{Stream, future::select_ok};
 use parking_lot::Mutex;
@@ -55,6 +59,8 @@ pub(crate) struct PeerLink {
     /// Held by the request that fetches a missing handshake, so that the others share its result.
     fetching: tokio::sync::Mutex<()>,
     proof: CallerProof,
+    /// Whether this member has last started to send the peer a snapshot, rather than entries.
+    pub(crate) gets_snapshot: AtomicBool,
 }
 
 /// The gRPC clients for one peer.
@@ -152,6 +158,7 @@ impl PeerLink {
             handshake,
             fetching: Default::default(),
             proof,
+            gets_snapshot: AtomicBool::new(false),
         }
     }
 

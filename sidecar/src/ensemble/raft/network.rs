@@ -3,7 +3,10 @@
 //! Entries are pipelined to each follower on one stream. Heartbeats, votes and snapshots use other connections. A peer
 //! receives entries only while its disk is the registered one.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use futures_util::{Stream, StreamExt, stream};
 use openraft::{
@@ -126,7 +129,7 @@ impl PeerNetwork {
 
     async fn heartbeat(&mut self, request: AppendEntriesRequest<Types>) -> RpcResult<AppendResult<Types>> {
         let link = self.link()?.clone();
-        let Network { followers, metrics, log, snapshot_store, .. } = &self.shared;
+        let Network { followers, metrics, log, snapshot_store, timing, .. } = &self.shared;
         let term = request.vote.leader_id.term;
         if followers.heartbeats_suspended(term) {
             return Err(network_error("this leader is stepping down"));
@@ -134,18 +137,22 @@ impl PeerNetwork {
         // A heartbeat names the last entry that the follower has acknowledged.
         let next = request.prev_log_id.map(|matched| matched.index + 1);
         let last = log.state().last.map(|last| last.index);
-        let awaits_entries = next <= last && next.is_some_and(|next| snapshot_store.keeps_in_log(next));
+        let needs_snapshot =
+            next.map_or(link.gets_snapshot.load(Ordering::Relaxed), |next| !snapshot_store.keeps_in_log(next));
+        let awaits_entries = next <= last && !needs_snapshot;
         let leader = followers.leader_state().map(|state| peer::LeaderState { awaits_entries, ..state });
         let request = peer::AppendRequest { leader, ..append_to_proto(request) };
         let heartbeats =
             self.heartbeats.as_mut().ok_or_else(|| network_error("this Raft client has no heartbeat stream"))?;
         let asked_at = Clock::now();
         let reply = heartbeats.ask(&link, request).await.map_err(rpc_error)?;
-        metrics.peer_answered(link.peer(), Clock::now().since(asked_at));
+        let round_trip = Clock::now().since(asked_at);
+        metrics.peer_answered(link.peer(), round_trip);
         let result = append_result(reply)?;
         if !matches!(result, Err(AppendError::HigherVote(_))) {
             followers.answered(link.peer(), term, asked_at, Duration::from_millis(reply.promise_ms.into()));
-            followers.set_cannot_forward(link.peer(), reply.cannot_forward);
+            let late_for = followers.late_for(link.peer(), term, round_trip >= timing.lease());
+            followers.set_cannot_forward(link.peer(), reply.cannot_forward || late_for >= timing.stuck_after());
         }
         Ok(result)
     }
@@ -155,6 +162,7 @@ impl PeerNetwork {
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {
         let link = self.link()?.clone();
+        link.gets_snapshot.store(false, Ordering::Relaxed);
         let disk_id = link.replication_disk_id().await.map_err(rpc_error)?;
         let gate = link.clone();
         // Check for every request, so replication to an unregistered disk stops before client writes are enabled.
@@ -264,6 +272,7 @@ impl RaftNetworkV2<Types> for PeerNetwork {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let link = self.link()?.clone();
+        link.gets_snapshot.store(true, Ordering::Relaxed);
         let reply = tokio::select! {
             biased;
             closed = cancel => return Err(StreamingError::Closed(closed)),

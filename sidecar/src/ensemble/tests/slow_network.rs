@@ -126,6 +126,19 @@ async fn leader_that_cannot_replicate_is_replaced() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
+async fn leader_whose_round_trips_outlast_its_lease_is_replaced() {
+    let cluster = Cluster { election_timeout_ms: 1_200, ..Cluster::new(3) };
+    let (cluster, network) = behind_proxies(cluster, Conditions::default()).await;
+    let leader = cluster.leader().await;
+
+    network.lock().round_trip = Duration::from_millis(700);
+
+    cluster.successor(leader).await;
+    cluster.stop().await;
+}
+
+#[tokio::test]
 async fn entry_that_takes_longer_than_a_rescue_to_transfer_is_committed() {
     let conditions = Conditions { pause: Duration::from_millis(100), ..Conditions::default() };
     let (cluster, _) = behind_proxies(Cluster::new(3), conditions).await;

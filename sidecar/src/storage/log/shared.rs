@@ -41,7 +41,7 @@ pub(super) struct Inner {
     /// Bounded, because producers wait while the [`Backlog`] has no capacity.
     pub(super) queue: VecDeque<Queued>,
     pub(super) next_ticket: u32,
-    /// When the writer began its current disk operation; `None` while it is idle.
+    /// When the writer was woken or began its current disk operation; `None` while it is idle.
     pub(super) writing_since: Option<Instant>,
     /// Set when the log fails or closes. Later requests complete with this error.
     closed_with: Option<LogFailure>,
@@ -161,6 +161,7 @@ impl Shared {
             waiting.complete(Ok(()));
             return Ok(());
         };
+        inner.writing_since.get_or_insert_with(Instant::now);
         inner.queue.push_back(Queued { request, waiting });
         drop(inner);
         self.wake.notify_one();
