@@ -2,7 +2,7 @@
 //!
 //! Requests stay in `waiting` until the stream batches them into a frame, and in `sent` until their reply arrives. When
 //! a stream closes, its unanswered requests return to the front of `waiting`. A write gets its number when it is first
-//! sent and keeps it when resent.
+//! sent and keeps it when resent, if the server has consumed it.
 //!
 //! At most `in_flight_max` requests are in flight, where every 16 KiB of data counts as one more. `waiting` holds one
 //! request per waiting caller; [`Outbox::sweep`] removes those of cancelled callers. The client's own requests are
@@ -253,7 +253,7 @@ impl Outbox {
     /// rest.
     ///
     /// The server reports the next write number it expects. No write from that number on was applied, and older streams
-    /// can no longer apply one, so those writes are renumbered.
+    /// can no longer apply one, so those writes get new numbers when they are sent.
     pub(crate) fn open(&self, attached: &v1::Attached, setup: Vec<Entry>) -> Result<(), LostReason> {
         let mut flight = self.flight.lock();
         let mut waiting = self.waiting.lock();
@@ -261,12 +261,7 @@ impl Outbox {
         if expected > flight.next_write {
             return Err(LostReason::Protocol);
         }
-        let mut next = expected;
-        for entry in waiting.entries.iter_mut().filter(|entry| entry.request.write >= expected) {
-            entry.request.write = next;
-            next += 1;
-        }
-        flight.next_write = next;
+        flight.next_write = expected;
         flight.answered = flight.answered.min(expected.saturating_sub(1));
         flight.declined = None;
         for entry in setup.into_iter().rev() {
@@ -475,7 +470,8 @@ impl Flight {
                 batch.push_front(entry);
                 break;
             }
-            if entry.request.write == 0 && op::is_write(entry.op()) {
+            // A number from `next_write` on was not consumed, and an earlier write may have been declined since.
+            if !(1..self.next_write).contains(&entry.request.write) && op::is_write(entry.op()) {
                 entry.request.write = self.next_write;
                 self.next_write += 1;
             }
@@ -579,82 +575,4 @@ impl Stream for Outgoing {
 }
 
 #[cfg(test)]
-mod tests {
-    use futures_util::FutureExt as _;
-    use futures_util::StreamExt as _;
-
-    use super::*;
-
-    fn outbox() -> (Arc<Outbox>, Outgoing) {
-        let outbox = Arc::new(Outbox::new(100, Clock::default()));
-        let mut stream = outbox.begin_stream();
-        assert_eq!(try_frame(&mut stream), None);
-        outbox.open(&attached(1), Vec::new()).unwrap();
-        (outbox, stream)
-    }
-
-    fn attached(next_write: u64) -> v1::Attached {
-        v1::Attached { next_write, inflight_max: 64, frame_bytes_max: 1 << 20, ..v1::Attached::default() }
-    }
-
-    fn set(outbox: &Outbox) {
-        let op = Op::SetData(v1::SetDataRequest { path: "/a".into(), ..v1::SetDataRequest::default() });
-        outbox.push(Entry::new(op, Waiter::Stream)).unwrap();
-    }
-
-    fn next_frame(stream: &mut Outgoing) -> v1::ClientFrame {
-        try_frame(stream).expect("there is something to send")
-    }
-
-    /// Polls twice: the first poll lets others add to the frame.
-    fn try_frame(stream: &mut Outgoing) -> Option<v1::ClientFrame> {
-        let frame = stream.next().now_or_never().or_else(|| stream.next().now_or_never())?;
-        Some(v1::ClientFrame::decode(frame.expect("the stream goes on")).unwrap())
-    }
-
-    fn writes(frame: &v1::ClientFrame) -> Vec<u64> {
-        frame.requests.iter().map(|request| request.write).collect()
-    }
-
-    fn disk_full(seq: u64) -> v1::Reply {
-        let refused = v1::RefusedReply { reason: v1::Refusal::DiskFull.into(), ..v1::RefusedReply::default() };
-        v1::Reply { seq, zxid: 1, result: Some(reply::Result::Refused(refused)) }
-    }
-
-    #[test]
-    fn declined_write_number_is_reused_once_in_flight_writes_are_answered() {
-        let (outbox, mut stream) = outbox();
-        (0..3).for_each(|_| set(&outbox));
-        assert_eq!(writes(&next_frame(&mut stream)), [1, 2, 3]);
-        let done = v1::Reply { seq: 1, zxid: 1, result: Some(reply::Result::Stat(v1::Stat::default())) };
-        drop(outbox.flight().settle(done));
-
-        drop(outbox.flight().settle(disk_full(2)));
-        set(&outbox);
-        assert_eq!(try_frame(&mut stream), None, "write 3 is in flight, and will be declined as well");
-        drop(outbox.flight().settle(disk_full(3)));
-
-        let frame = next_frame(&mut stream);
-        assert_eq!((writes(&frame), frame.requests[0].answered), (vec![2], 1));
-    }
-
-    #[test]
-    fn writes_after_a_declined_write_are_renumbered_on_reconnect() {
-        let (outbox, mut stream) = outbox();
-        let mut replies = Vec::new();
-        for _ in 0..3 {
-            let op = Op::SetData(v1::SetDataRequest { path: "/a".into(), ..v1::SetDataRequest::default() });
-            let (caller, reply) = oneshot::channel();
-            outbox.push(Entry::new(op, Waiter::Caller(caller))).unwrap();
-            replies.push(reply);
-        }
-        assert_eq!(writes(&next_frame(&mut stream)), [1, 2, 3]);
-        drop(outbox.flight().settle(disk_full(1)));
-
-        outbox.end_stream();
-        let mut stream = outbox.begin_stream();
-        outbox.open(&attached(1), Vec::new()).unwrap();
-
-        assert_eq!(writes(&next_frame(&mut stream)), [1, 2]);
-    }
-}
+mod tests;
