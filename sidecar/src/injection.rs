@@ -8,6 +8,7 @@ use std::{
 };
 
 use fail::fail_point;
+use quorate_tree::{Command, Op, Tree};
 
 /// A log entry that a member is about to apply because it considers the entry committed.
 #[derive(Clone, Copy, Debug)]
@@ -25,40 +26,24 @@ pub struct CommittedEntry<'a> {
 /// Called for every entry with commands, by every member in this process, before the member applies it.
 pub static ON_COMMIT: OnceLock<fn(CommittedEntry<'_>)> = OnceLock::new();
 
-/// Passes `entry` to [`ON_COMMIT`], if a test has set it.
-pub(crate) fn report_commit(entry: CommittedEntry<'_>) {
-    if fail::has_failpoints()
-        && let Some(callback) = ON_COMMIT.get()
-    {
-        callback(entry);
-    }
-}
-
 /// Receives the index and the voters of a membership entry.
 type MembershipCallback = fn(u64, &[BTreeSet<u64>]);
 
 /// Called for every membership entry that a member in this process appends to its log.
 pub static ON_MEMBERSHIP: OnceLock<MembershipCallback> = OnceLock::new();
 
-/// Passes a membership entry to [`ON_MEMBERSHIP`], if a test has set it.
-pub(crate) fn report_membership(index: u64, voters: &[BTreeSet<u64>]) {
-    if fail::has_failpoints()
-        && let Some(callback) = ON_MEMBERSHIP.get()
-    {
-        callback(index, voters);
-    }
-}
-
 /// Called with the encoded vote whenever a member in this process grants one, before it responds.
 pub static ON_VOTE: OnceLock<fn(&[u8])> = OnceLock::new();
 
-/// Passes a vote to [`ON_VOTE`], if a test has set it.
-pub(crate) fn report_granted_vote(vote: &[u8]) {
-    if fail::has_failpoints()
-        && let Some(callback) = ON_VOTE.get()
-    {
-        callback(vote);
-    }
+/// Called for every command that a server in this process has not ignored as a duplicate, with the resulting tree.
+pub static ON_APPLY: OnceLock<fn(&Command, &Tree)> = OnceLock::new();
+
+/// Called whenever a leader in this process receives a frame. The leader proposes the returned commands.
+pub static ON_FRAME: OnceLock<fn(&Tree) -> Vec<Op>> = OnceLock::new();
+
+/// The callback of a hook, if a test has set it.
+pub(crate) fn hook<F>(hook: &OnceLock<F>) -> Option<&F> {
+    if fail::has_failpoints() { hook.get() } else { None }
 }
 
 /// Whether a test, or the variable `INJECTED_BUG`, has injected the bug with this name.

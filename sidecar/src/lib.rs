@@ -42,7 +42,7 @@ pub mod internal {
     pub use crate::blocking::{BlockingTask, spawn_blocking};
     pub use crate::config::memory_limit::{AvailableMemory, MemoryLimit, MemoryLimitError};
     pub use crate::config::{IncompleteJwt, MemoryBudget, limits, server_line};
-    pub use crate::injection::{CommittedEntry, ON_COMMIT, ON_MEMBERSHIP, ON_VOTE, is_injected};
+    pub use crate::injection::{CommittedEntry, ON_APPLY, ON_COMMIT, ON_FRAME, ON_MEMBERSHIP, ON_VOTE, is_injected};
     pub use crate::sidecar::{Monitor, stored_member};
     pub use crate::telemetry::error_chain;
 

@@ -46,6 +46,7 @@ pub(crate) use watches::{WatchKind, WatchLimits};
 
 use crate::{
     config::{MemoryBudget, Settings, limits},
+    injection::{ON_APPLY, hook},
     telemetry::{
         audit::{Action, Audit},
         metrics::SessionMetrics,
@@ -304,6 +305,9 @@ impl Replica {
             };
             match tree.apply(command) {
                 Applied::Fresh { zxid, outcome, changes, told_after } => {
+                    if let Some(report) = hook(&ON_APPLY) {
+                        report(command, &tree);
+                    }
                     changed += changes.len();
                     if let Some(audit) = attached.queue_common.audit.get().filter(|_| is_from_here) {
                         let ungranted = ungranted(&tree, &command.author.identities, &command.op, &outcome);

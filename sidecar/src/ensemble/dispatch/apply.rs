@@ -13,7 +13,7 @@ use crate::{
         leader::session_changes::SessionChanges,
         pending::proposal_stream::{LEADER_STREAM, ProposalStream},
         raft::state_machine::{Applied, ApplyListener, FollowUp},
-        store::{applied_log::AppliedLog, disk::is_start_of, snapshots::StoredSnapshot},
+        store::{applied_log::AppliedLog, snapshots::StoredSnapshot},
     },
     replica::{ApplyReport, Completion, Replica},
     storage::DataDir,
@@ -66,6 +66,9 @@ impl ApplyDispatcher {
             if let Some(session) = session_of(command, zxid) {
                 self.session_changes.tell(session);
             }
+            if command.lane.seq == 1 && command.lane.member == self.identity.member() {
+                self.replica.read(|tree| self.proposals.follow(tree, self.identity.disk_id()));
+            }
             if let Op::RaiseLevel { level } = command.op {
                 info!(rules = level, "feature level raised");
                 self.identity.set_level(self.replica.read(Tree::level));
@@ -93,12 +96,7 @@ impl ApplyDispatcher {
         self.disks.set_voters(membership);
         self.adopt_desired_membership();
         self.identity.known().set_applied_membership(membership);
-        let next = self.replica.read(|tree| match tree.newest_lane(member) {
-            // The member had another disk then, whose incarnations are unrelated to those of this one.
-            Some(newest) if !is_start_of(self.identity.disk_id(), newest.incarnation) => Some(1),
-            _ => tree.next_in_lane(member, self.identity.incarnation()),
-        });
-        self.proposals.skip_to(next);
+        self.replica.read(|tree| self.proposals.skip_to(tree, self.identity.disk_id()));
         self.disks_changed()
     }
 
@@ -113,6 +111,7 @@ impl ApplyDispatcher {
         let identity = self.identity.clone();
         let ensemble_id = self.replica.read(|tree| {
             self.disks.refresh(tree);
+            self.proposals.follow(tree, identity.disk_id());
             identity.set_level(tree.level());
             identity.set_first_zxid(tree.first_zxid());
             tree.ensemble_id()

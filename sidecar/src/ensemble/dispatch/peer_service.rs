@@ -56,7 +56,7 @@ use crate::{
         },
         topology::slots::Slots,
     },
-    injection::{is_injected, report_granted_vote},
+    injection::{ON_VOTE, hook, is_injected},
     net::Connection,
     storage::{DataDir, DiskSpace, Log},
 };
@@ -364,7 +364,9 @@ impl Peer for PeerService {
         }
         if answer.vote_granted && !request.pre {
             pause.voted(vote.leader_id.term);
-            report_granted_vote(&codec::encode_vote(&answer.vote));
+            if let Some(report) = hook(&ON_VOTE) {
+                report(&codec::encode_vote(&answer.vote));
+            }
         }
         if answer.vote_granted && !request.pre && !is_offered {
             // The candidate can win as soon as it has this vote, so withhold it until the vote promise has expired.

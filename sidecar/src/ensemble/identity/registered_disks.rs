@@ -22,7 +22,6 @@ use futures_util::TryStreamExt;
 use openraft::EntryPayload;
 use parking_lot::RwLock;
 use quorate_tree::{MemberId, Op, StreamPosition, Tree};
-use tokio::sync::Notify;
 
 use super::known::KnownMembers;
 use crate::ensemble::codec::{
@@ -38,8 +37,6 @@ pub(crate) struct RegisteredDisks {
     table: RwLock<Table>,
     /// The number of voters; in a joint configuration, that of the smaller set.
     voters: AtomicUsize,
-    /// Notified after each refresh from the tree.
-    changed: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -55,21 +52,13 @@ struct Table {
 impl RegisteredDisks {
     /// Creates a table in which no disk is registered.
     pub(crate) fn new(known: Arc<KnownMembers>) -> Self {
-        Self { known, table: RwLock::default(), voters: AtomicUsize::new(0), changed: Notify::new() }
+        Self { known, table: RwLock::default(), voters: AtomicUsize::new(0) }
     }
 
     /// Reloads the table from the tree.
     pub(crate) fn refresh(&self, tree: &Tree) {
         // Replace the table atomically: a reader that sees writes enabled must also see which disks are registered.
         *self.table.write() = self.table_of(tree.disks().collect(), tree.roster().is_some());
-        self.changed.notify_one();
-    }
-
-    /// Resolves when disks were registered or the tree was replaced since the previous call. Supports one waiter.
-    ///
-    /// Cancel safe.
-    pub(crate) async fn changed(&self) {
-        self.changed.notified().await;
     }
 
     /// Adds the registrations in unapplied log entries, in log order. Returns the next position of each proposal

@@ -42,7 +42,7 @@ use crate::{
         raft::state_machine::Raft,
         store::free_space::FreeSpace,
     },
-    injection::is_injected,
+    injection::{ON_FRAME, hook, is_injected},
     replica::{AppliedTo, Replica},
     storage::{EntryId, Log},
 };
@@ -128,7 +128,8 @@ impl LeaderTask {
         self.leadership.mark_changed();
         loop {
             let has_capacity = self.log.has_capacity();
-            let awaits_lease = leading.is_some() && self.has_lease_lapsed();
+            let awaits_lease =
+                leading.is_some() && self.has_lease_lapsed() && !is_injected("close-streams-at-a-rejection");
             if let Some(leading) = &mut leading {
                 self.end_sessions(leading);
                 if has_capacity && !awaits_lease {
@@ -158,7 +159,12 @@ impl LeaderTask {
                 }
                 Some((leading, completed)) = next_completed(&mut leading) => match completed {
                     Completed::Entry((entry, Ok(()))) => leading.engine.entry_applied(&entry, Clock::now()),
-                    Completed::Entry((entry, Err(Rejection::LeaseExpired))) => leading.engine.entry_refused(&entry),
+                    Completed::Entry((entry, Err(Rejection::LeaseExpired))) => {
+                        leading.engine.entry_refused(&entry);
+                        if is_injected("close-streams-at-a-rejection") {
+                            leading.streams = Streams::default();
+                        }
+                    }
                     // The entry stays in flight, so no read that waits for it is answered in this term.
                     Completed::Entry((_, Err(Rejection::TermEnding))) => leading.engine.cannot_propose(),
                     Completed::Confirmation(answer) => self.answer(leading, answer),
@@ -241,6 +247,9 @@ impl LeaderTask {
             }
             Event::Frame { stream, frame } => {
                 let Some(from) = streams.heard(stream, &frame) else { return };
+                if let Some(commands) = hook(&ON_FRAME) {
+                    engine.propose_own(engine.term(), self.replica.read(commands));
+                }
                 if let Err(reason) = engine.take_frame(stream, from, frame, Clock::now(), &*self.replica) {
                     error!(
                         member = %from.member, %reason,

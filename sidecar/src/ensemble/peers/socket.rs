@@ -40,6 +40,7 @@ use super::{
 };
 use crate::{
     ensemble::config::Timing,
+    injection::is_injected,
     net::{Admission, Connection, PeerSecurity},
 };
 
@@ -474,7 +475,9 @@ impl PeerConnector {
 
     /// Opens a new connection to the peer, within the connect timeout.
     pub(crate) async fn connect(&self) -> io::Result<PeerIo<Stream>> {
-        let opened = timeout(self.sockets.timing.give_up(), self.open()).await;
+        let timing = self.sockets.timing;
+        let within = if is_injected("abandon-slow-connections") { timing.redial_after() } else { timing.give_up() };
+        let opened = timeout(within, self.open()).await;
         let socket = opened.unwrap_or_else(|_elapsed| Err(io::ErrorKind::TimedOut.into()))?;
         let peer = PeerAtSocket::default();
         peer.set(self.peer);

@@ -29,7 +29,7 @@ use crate::{
         pending::proposal_stream::LEADER_STREAM,
         store::snapshots::{SnapshotPoint, SnapshotStore, StoredSnapshot},
     },
-    injection::{CommittedEntry, is_injected, report_commit},
+    injection::{CommittedEntry, ON_COMMIT, hook, is_injected},
     opaque_arc::OpaqueArc,
     replica::{ApplyReport, Completion, Replica},
     storage::EntryId,
@@ -161,7 +161,9 @@ impl RaftStateMachine<Types> for StateMachine {
                 }
                 EntryPayload::Normal(BatchBytes(batch)) => {
                     let voters = self.membership.membership().get_joint_config();
-                    report_commit(CommittedEntry { term: entry.log_id.leader_id.term, index, voters, payload: &batch });
+                    if let Some(report) = hook(&ON_COMMIT) {
+                        report(CommittedEntry { term: entry.log_id.leader_id.term, index, voters, payload: &batch });
+                    }
                     let mut batch = decode_batch(batch).map_err(|error| undecodable(index, error))?;
                     if is_injected("apply-twice") {
                         self.renumber_repeats(&mut batch.commands);

@@ -106,6 +106,7 @@ impl Member {
             Links::new(disk.identity.clone(), disk.disks.clone(), sockets.clone(), timing, config.peers.clone());
         let proposals =
             ProposalStream::for_member(config.member, disk.identity.incarnation()).measured(config.metrics.clone());
+        replica.read(|tree| proposals.follow(tree, disk.identity.disk_id()));
         let proposals = Arc::new(proposals);
         let (leader, leader_queue) = LeaderHandle::new();
         let followers = Arc::<HeartbeatQuorum>::default();
@@ -294,11 +295,8 @@ impl Member {
         self.spawn("forwarder", |stop| forwarder.run(self.view.leadership.clone(), stop));
         let restarter = StreamRestarter {
             proposals: self.parts.proposals.clone(),
-            replica: self.parts.replica.clone(),
             identity: self.disk.identity.clone(),
-            disks: self.disk.disks.clone(),
             dir: self.disk.dir.clone(),
-            snapshots: self.disk.snapshots.clone(),
             failure: self.parts.failure.clone(),
         };
         self.spawn("proposal stream", |stop| restarter.run(stop));

@@ -33,7 +33,7 @@ use crate::{
         self,
         types::{Entry, LogId, Types, Vote},
     },
-    injection::{is_injected, report_membership},
+    injection::{ON_MEMBERSHIP, hook, is_injected},
     replica::AppliedTo,
     storage::{EntryId, Log, LogEntry},
 };
@@ -181,8 +181,10 @@ impl RaftLogStorage<Types> for LogStore {
 }
 
 fn encode(entry: Entry) -> LogEntry {
-    if let EntryPayload::Membership(membership) = &entry.payload {
-        report_membership(entry.log_id.index, membership.get_joint_config());
+    if let EntryPayload::Membership(membership) = &entry.payload
+        && let Some(report) = hook(&ON_MEMBERSHIP)
+    {
+        report(entry.log_id.index, membership.get_joint_config());
     }
     let id = EntryId { index: entry.log_id.index, term: entry.log_id.leader_id.term };
     LogEntry { id, payload: codec::encode_entry(&entry) }

@@ -36,6 +36,7 @@ use crate::{
     config::{MemoryBudget, limits},
     ensemble::{Ensemble, NewProposal},
     fair_queue::{BYTES_PER_COST, FairQueue},
+    injection::is_injected,
     replica::{Completion, Declined, Replica, SessionQueue, SlotId},
     telemetry::{LogThrottle, audit::Action},
 };
@@ -154,7 +155,8 @@ impl WriteScheduler {
     /// Whether the session has queued so much that its connection must not be read.
     pub(super) fn is_full(&self, writer: &Writer) -> bool {
         let own = writer.waiting.load(Acquire);
-        own > 0 && own + self.waiting.load(Relaxed) >= self.replica.budget().backlog() / BYTES_PER_COST
+        let limit = self.replica.budget().backlog() / BYTES_PER_COST;
+        own > 0 && (own + self.waiting.load(Relaxed) >= limit || is_injected("heartbeat-waits-behind-writes"))
     }
 
     /// Discards the queued writes of a closed connection.
