@@ -1,7 +1,8 @@
 //! Checks that the faults of the slow scenario cost no session, lock or instance, and that writes complete in time.
 //!
 //! Each sidecar has a client with no other endpoint, one with a fallback, and the holder of an HTTP lock. Only a silent
-//! member lacks the two that cannot leave it. One more client knows all members by name.
+//! member lacks the two that cannot leave it. One more client knows all members by name, and an application blocks its
+//! runtime for longer than a lease.
 
 use std::{cell::Cell, time::Duration};
 
@@ -22,7 +23,7 @@ use crate::{
     members::{Members, socket},
     plan::Plan,
     trouble::Trouble,
-    verdict::Report,
+    verdict::{self, Report},
 };
 
 /// The default of sessions and of HTTP locks.
@@ -39,12 +40,15 @@ pub(crate) async fn run(plan: &Plan, mut members: Members) -> Result<Report> {
     let clients = connect_all(&members, &usable).await?;
     let view = Discovery::spring(&clients[0].1).service("orders").grace(Duration::ZERO).watch().await?;
     let writes = Cell::new(0);
+    let first_term = members.status(1).await?.term;
+    let resent = resent_proposals(&members).await?;
 
     let holders = try_join_all(clients.iter().map(|(name, client)| hold(name, client)));
     let http_holders = try_join_all(usable.iter().map(|id| hold_over_http(*id)));
     let writers = try_join_all(clients.iter().map(|(name, client)| write(name, client, plan, &writes)));
     let faults = async {
         view.wait_for(clients.len(), SOON).await?;
+        hold_while_blocked(members.endpoints(), plan.trouble + LEASE / 2);
         // Vary the time of the faults relative to the heartbeats.
         sleep(Duration::from_millis(machine::random().u64(1_000..3_000))).await;
         let revision = view.revision();
@@ -67,7 +71,24 @@ pub(crate) async fn run(plan: &Plan, mut members: Members) -> Result<Report> {
         failed = async { tokio::try_join!(biased; holders, http_holders, writers) } => drop(failed?),
     }
     let grants = (clients.len() + usable.len()) as u64;
-    Ok(Report { requests: writes.get(), grants, terms: members.converged().await?.term })
+    let terms = members.converged().await?.term;
+    let breaks_connections =
+        plan.faults.iter().any(|fault| matches!(fault.kind, Kind::Kill | Kind::Pause | Kind::NetworkDown));
+    if terms == first_term && !breaks_connections {
+        ensure!(resent_proposals(&members).await? == resent, "a delay made a member reopen its stream to the leader");
+    }
+    Ok(Report { requests: writes.get(), grants, terms })
+}
+
+async fn resent_proposals(members: &Members) -> Result<u64> {
+    let mut total = 0;
+    for id in members.wanted() {
+        let (_, metrics) = admin::get(members.admin_address(*id), "/metrics").await?;
+        let count =
+            metrics.lines().find_map(|line| line.strip_prefix(r#"quorate_proposals_total{result="sent_again"} "#));
+        total += count.map_or(Ok(0), str::parse::<u64>)?;
+    }
+    Ok(total)
 }
 
 async fn connect_all(members: &Members, usable: &[u8]) -> Result<Vec<(String, Client)>> {
@@ -90,6 +111,22 @@ async fn hold(name: &str, client: &Client) -> Result<()> {
     let _registration = Registry::spring(client).register(instance).await?;
     let reason = guard.lost().await;
     bail!("client {name} lost its lock: {reason}")
+}
+
+/// Starts an application that takes a lock, and then blocks its only thread.
+fn hold_while_blocked(endpoints: Vec<String>, duration: Duration) {
+    std::thread::spawn(move || {
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime can be built");
+        verdict::require(runtime.block_on(async {
+            let client = Client::builder(endpoints).connect().await?;
+            let guard = Mutex::new(&client, "/locks/blocked")?.lock().await?;
+            #[expect(clippy::disallowed_methods, reason = "blocking is the fault")]
+            std::thread::sleep(duration);
+            ensure!(guard.is_held(), "an application with a blocked runtime lost its lock");
+            Ok(())
+        }));
+    });
 }
 
 /// Renews a lock as often as the Python and Node.js libraries do. Returns only with an error.

@@ -69,6 +69,8 @@ pub(crate) enum Kind {
     Starved(u64),
     /// The disk is full.
     FullDisk,
+    /// The disk is below its reserve.
+    LowDisk,
     /// A sync takes up to this many milliseconds.
     SlowDisk(u64),
     /// No sync completes.
@@ -79,6 +81,12 @@ pub(crate) enum Kind {
     OldDisk,
     /// The host loses power and runs on an empty disk until the original disk is put back.
     OtherDisk,
+    /// A second process runs with the member's id, an empty disk and another address.
+    Twin,
+    /// New connections to the member's peer address reach its twin.
+    AddressMoved,
+    /// At this percentage of its frames, the leader registers another disk for the member, and then the original again.
+    DiskReplacements(u8),
     /// The host loses power, and one bit on its disk flips.
     FlippedBit,
     /// The wall clock is off by this many seconds from now on.
@@ -154,7 +162,10 @@ impl Listener {
 impl Kind {
     /// Whether the member loses data that it has acknowledged.
     pub(crate) fn loses_data(self) -> bool {
-        matches!(self, Self::EmptyDisk | Self::OldDisk | Self::OtherDisk | Self::FlippedBit | Self::Removed)
+        matches!(
+            self,
+            Self::EmptyDisk | Self::OldDisk | Self::OtherDisk | Self::FlippedBit | Self::Removed | Self::Twin
+        )
     }
 
     /// The same kind with random parameters.

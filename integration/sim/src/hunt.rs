@@ -24,7 +24,10 @@ pub(crate) struct Hunt {
 }
 
 /// Log messages whose frequency is reported, so that a test notices when the simulation stops exercising something.
-const EVENTS: [&str; 17] = [
+const EVENTS: [&str; 20] = [
+    "moving the pending proposals to a new stream",
+    "fault begins fault=AddressMoved",
+    "an early handover coincided with a rejected release",
     "sending snapshot peer",
     "sending snapshot to observer",
     "putting back an old copy of a disk",

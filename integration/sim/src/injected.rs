@@ -1,11 +1,13 @@
 //! The bugs that `--inject` can enable, to verify that the simulation finds them.
 
 /// Bugs in the product code, each at a call of `is_injected`. Each one violates a guarantee.
-pub const IN_THE_PRODUCT: [&str; 37] = [
+pub const IN_THE_PRODUCT: [&str; 41] = [
+    "abandon-slow-connections",
     "acknowledge-before-sync",
     "answer-before-events",
     "apply-twice",
     "bootstrap-despite-data",
+    "close-streams-at-a-rejection",
     "closed-connection-ends-the-session",
     "commit-early",
     "drop-denied-events",
@@ -18,6 +20,7 @@ pub const IN_THE_PRODUCT: [&str; 37] = [
     "grant-an-extra-permit",
     "hand-over-past-a-waiter",
     "heartbeat-from-stalled-replica",
+    "heartbeat-waits-behind-writes",
     "heartbeat-waits-for-the-disk",
     "hide-a-stalled-disk",
     "hide-an-eviction",
@@ -32,6 +35,7 @@ pub const IN_THE_PRODUCT: [&str; 37] = [
     "recover-without-instances",
     "release-http-locks-on-shutdown",
     "return-to-predecessor",
+    "revive-a-forgotten-stream",
     "skip-an-entry-in-an-observer",
     "skip-recovered-locks",
     "trust-an-expired-lease",

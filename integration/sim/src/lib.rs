@@ -33,6 +33,7 @@ mod memory;
 mod operations;
 mod plan;
 mod poll;
+mod proposals;
 mod recovery;
 mod run;
 mod scenario;

@@ -29,11 +29,15 @@ use crate::{
 pub(crate) const OPERATOR: &str = "operator:simulated";
 const OPERATOR_DIGEST: &str = "operator:wblUg1cUh3jHhxi7emyiLskQOkM=";
 
+/// The twin of a member listens on the peer port of a sidecar with this number.
+pub(crate) const TWIN: u8 = 99;
+
 /// The initial members, the spares and the observers, numbered from 1 in this order. Sidecar N runs on host N.
 pub(crate) struct Members {
     members: BTreeMap<u8, Member>,
     /// The members that the operator wants to be the voters.
     wanted: Vec<u8>,
+    twin: Option<Run>,
     /// The sidecars that are in the endpoint lists of clients.
     serving: Vec<u8>,
     has_http: bool,
@@ -96,6 +100,7 @@ impl Members {
         Self {
             members: ids.map(member).collect(),
             wanted: initial,
+            twin: None,
             serving,
             has_http: plan.has_http_locks,
             has_sockets: matches!(plan.scenario, Scenario::Crash | Scenario::Slow),
@@ -139,6 +144,23 @@ impl Members {
     pub(crate) fn end(&mut self, id: u8, how: End) {
         if let Some(run) = self.member(id).run.take() {
             machine::end(run.process, how);
+        }
+    }
+
+    /// Starts a second process of a member on its host, which serves no clients.
+    pub(crate) fn start_twin(&mut self, id: u8) {
+        let mut config = self.members[&id].config.clone();
+        config.data_dir = "twin".into();
+        config.peer_addr = address(Listener::Peer, TWIN);
+        config.client_addr = Some(address(Listener::Client, TWIN));
+        config.admin_addr = None;
+        config.zookeeper_addr = None;
+        self.twin = Some(Run::start(id, self.members[&id].options.clone().apply_to(config)));
+    }
+
+    pub(crate) fn kill_twin(&mut self) {
+        if let Some(run) = self.twin.take() {
+            machine::end(run.process, End::Killed);
         }
     }
 
@@ -246,6 +268,16 @@ impl Members {
     }
 }
 
+impl Run {
+    fn start(id: u8, settings: Settings) -> Self {
+        let (stop, stopped) = oneshot::channel();
+        let exit = Arc::<Mutex<Option<Exit>>>::default();
+        let result = exit.clone();
+        let process = machine::start(id.into(), &format!("member-{id}"), move || serve(settings, stopped, &result));
+        Self { process, stop: Some(stop), exit }
+    }
+}
+
 pub(crate) fn address(listener: Listener, id: u8) -> Address {
     Address::loopback(listener.port(id))
 }
@@ -333,16 +365,12 @@ impl Ensemble for Members {
         let client_socket = self.has_sockets.then(|| socket(id).into());
         let member = self.member(id);
         ensure!(member.run.is_none(), "sidecar {id} is already running");
-        let (stop, stopped) = oneshot::channel();
-        let exit = Arc::<Mutex<Option<Exit>>>::default();
         let mut settings = member.options.clone().apply_to(member.config.clone());
-        let result = exit.clone();
         settings.listeners.http_addr = http_addr;
         settings.listeners.client_socket = client_socket;
         settings.memory_limit = memory_limit;
         settings.ensemble.initial_feature_level = initial_level;
-        let process = machine::start(id.into(), &format!("member-{id}"), move || serve(settings, stopped, &result));
-        member.run = Some(Run { process, stop: Some(stop), exit });
+        member.run = Some(Run::start(id, settings));
         Ok(())
     }
 

@@ -18,7 +18,7 @@ use crate::{
     members::Members,
     memory, operations,
     plan::Plan,
-    recovery,
+    proposals, recovery,
     scenario::Scenario,
     slow_disks,
     trouble::Trouble,
@@ -33,6 +33,7 @@ pub(crate) async fn run(plan: &Plan) -> Result<Report> {
         Host(host).set_clock(|clock| clock.fast_ppm = *fast_ppm);
     }
     durability::install();
+    proposals::install();
     let mut members = Members::new(plan);
     members.start_all().await?;
     members.all_ready().await.context("the new ensemble did not become ready")?;

@@ -31,21 +31,24 @@ pub(crate) enum Scenario {
     Handover,
     /// Lasting delays and short outages with the default timeouts, under which no client may lose anything
     Slow,
+    /// A member's address moves between two running processes, or the tree keeps forgetting its proposal stream
+    Streams,
 }
 
 impl Scenario {
     /// The first ten seeds include every scenario except `Memory`, `Crash`,
-    /// `Disks`, `Handover`, `Slow` and `HttpRestart`.
+    /// `Disks`, `Handover`, `Slow`, `Streams` and `HttpRestart`.
     pub(crate) fn of(seed: u64) -> Self {
         match seed % 25 {
             0 | 5 | 10 => Self::Operations,
-            4 | 8 | 12 | 16 => Self::Recovery,
-            2 | 18 | 22 => Self::OneWay,
+            4 | 8 | 12 => Self::Recovery,
+            2 | 18 => Self::OneWay,
             6 | 14 => Self::Membership,
             7 => Self::Lease,
             9 => Self::HttpLock,
             13 => Self::Memory,
             15 | 19 | 24 => Self::Slow,
+            16 | 22 => Self::Streams,
             17 => Self::Crash,
             20 => Self::Disks,
             21 => Self::Handover,

@@ -21,8 +21,9 @@ use crate::{
     health::Health,
     level::Upgrade,
     machine::{self, Block, Dns, End, Host, PortRule},
-    members::Members,
+    members::{Members, TWIN},
     plan::Plan,
+    proposals,
     upgrade::PendingUpgrade,
 };
 
@@ -219,6 +220,10 @@ impl Trouble {
             }
             Kind::Lookups(dns) => machine::set_dns(dns),
             Kind::Starved(millis) => drop(tokio::spawn(starve(host, millis, Instant::now() + fault.lasts))),
+            Kind::Twin => members.start_twin(id),
+            Kind::AddressMoved => machine::redirect(Listener::Peer.port(id), Listener::Peer.port(TWIN)),
+            Kind::DiskReplacements(percent) => proposals::replace_disk_repeatedly(id, percent),
+            Kind::LowDisk => host.damage(|disk| disk.is_low = true),
             Kind::FullDisk => host.damage(|disk| disk.is_full = true),
             Kind::SlowDisk(millis) => host.damage(|disk| disk.delay = Duration::from_millis(millis)),
             Kind::HungDisk => host.damage(|disk| disk.is_hung = true),
@@ -272,6 +277,10 @@ impl Trouble {
             Kind::RoundTrip(_) => machine::change_delays(|delays| delays.round_trip = Duration::ZERO),
             Kind::SlowHandshakes(_) => machine::change_delays(|delays| delays.handshake = Duration::ZERO),
             Kind::Lookups(_) => machine::set_dns(Dns::default()),
+            Kind::Twin => members.kill_twin(),
+            Kind::AddressMoved => machine::redirect(Listener::Peer.port(id), Listener::Peer.port(id)),
+            Kind::DiskReplacements(_) => proposals::replace_disk_repeatedly(id, 0),
+            Kind::LowDisk => host.damage(|disk| disk.is_low = false),
             Kind::FullDisk => host.damage(|disk| disk.is_full = false),
             Kind::SlowDisk(_) => host.damage(|disk| disk.delay = Duration::ZERO),
             Kind::HungDisk => host.damage(|disk| disk.is_hung = false),

@@ -197,6 +197,21 @@ fn an_unknown_bug_name_is_rejected() {
 
 #[test]
 #[ignore = "slow"]
+fn needless_outages_and_double_applies_are_found_within_200_seeds() {
+    for bug in [
+        "abandon-slow-connections",
+        "close-streams-at-a-rejection",
+        "heartbeat-waits-behind-writes",
+        "revive-a-forgotten-stream",
+    ] {
+        let output = simulate(&["--until-failure", "--seeds", "200", "--inject", bug]);
+
+        assert!(text(&output).contains(" fails after "), "{bug} was not found: {}", text(&output));
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn injected_bugs_are_found() {
     for bug in IN_THE_PRODUCT {
         let mut arguments = vec!["--until-failure", "--seeds", "500", "--inject", bug];
@@ -210,7 +225,7 @@ fn injected_bugs_are_found() {
         println!("== {bug}\n{}", text(&output));
 
         assert!(!output.status.success(), "{bug} was not found");
-        // A check must have failed, not the real-time limit.
+        // A check must have failed, not the limit of CPU time.
         let verdict = |line: &str| line.starts_with("and then prints: seed ") && line.contains(" fails after ");
         assert!(text(&output).lines().any(verdict), "{}", text(&output));
     }

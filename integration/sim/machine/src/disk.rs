@@ -34,6 +34,8 @@ const FREE_BYTES: u64 = 100 << 30;
 pub struct Damage {
     /// Writes fail with `ENOSPC`.
     pub is_full: bool,
+    /// The disk reports no free space, but writes succeed.
+    pub is_low: bool,
     /// Each sync takes at most this much longer, and at least three quarters of it.
     pub delay: Duration,
     /// No sync completes.
@@ -480,7 +482,7 @@ unsafe extern "C" fn flock(fd: c_int, operation: c_int) -> c_int {
 #[unsafe(no_mangle)]
 unsafe extern "C" fn statvfs64(_path: *const c_char, found: *mut libc::statvfs64) -> c_int {
     let disk = try_state().and_then(|state| host(state).and_then(|host| state.disks.hosts.get(&host)));
-    let free = if disk.is_some_and(|disk| disk.damage.is_full) { 0 } else { FREE_BYTES };
+    let free = if disk.is_some_and(|disk| disk.damage.is_full || disk.damage.is_low) { 0 } else { FREE_BYTES };
     // SAFETY: the caller provides the buffer, and zeros are valid.
     unsafe {
         found.write_bytes(0, 1);

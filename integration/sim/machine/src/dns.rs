@@ -26,6 +26,7 @@ unsafe extern "C" fn getaddrinfo(
     result: *mut *mut libc::addrinfo,
 ) -> c_int {
     let dns = try_state().map(|state| state.dns).unwrap_or_default();
+    #[expect(clippy::disallowed_methods, reason = "a lookup blocks its thread")]
     thread::sleep(dns.delay);
     if dns.fails {
         return libc::EAI_AGAIN;

@@ -42,9 +42,9 @@ pub use self::{
 };
 use self::{disk::Disks, listings::Listings, network::Network, threads::Thread, unix::Unix};
 
-/// The real-time limit of a run, after which SIGALRM terminates it. Most runs take a few seconds, so exceeding it means that a
+/// The CPU time of a run after which SIGXCPU terminates it. Most runs take a few seconds, so exceeding it means that a
 /// thread never blocks.
-const REAL_SECONDS_MAX: f64 = 600.0;
+const CPU_SECONDS_MAX: f64 = 300.0;
 
 /// A simulated machine with its own clock, disk and network links. Host 0 runs the test itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -132,8 +132,9 @@ pub fn fix_addresses() -> bool {
 /// Turns this process into a simulation. Call it once, while there is one thread, and before that thread has created a `HashMap`:
 /// a thread requests random hash keys only once.
 pub fn begin(seed: u64, hours: f64, hosts: usize, turns: Option<File>) {
-    // SAFETY: the argument is an integer.
-    unsafe { libc::alarm((REAL_SECONDS_MAX * (1.0 + 5.0 * hours)) as u32) };
+    let seconds = (CPU_SECONDS_MAX * (1.0 + 5.0 * hours)) as libc::rlim_t;
+    // SAFETY: the limit outlives the call. That fails only if a lower limit is already in effect.
+    unsafe { libc::setrlimit(libc::RLIMIT_CPU, &libc::rlimit { rlim_cur: seconds, rlim_max: seconds + 1 }) };
     let mut random = fastrand::Rng::with_seed(seed);
     let begun = State {
         now: 0,
@@ -331,4 +332,9 @@ pub fn change_delays(change: impl FnOnce(&mut Delays)) {
 /// Sets the behavior of the lookups that start from now on.
 pub fn set_dns(dns: Dns) {
     state().dns = dns;
+}
+
+/// Makes new connections to a port reach the listener of another one.
+pub fn redirect(port: u16, to: u16) {
+    state().network.redirects.insert(port, to);
 }

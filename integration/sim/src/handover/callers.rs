@@ -146,6 +146,11 @@ impl Replica {
         if self.history.lock().is_handed_over(index) && random.u8(..15) == 0 {
             tokio::spawn(reset_connections(Duration::from_millis(random.u64(..4))));
         }
+        if random.u8(..40) == 0 {
+            // This blocks all callers, while the SDK's own thread keeps receiving grants and evictions.
+            #[expect(clippy::disallowed_methods, reason = "blocking is the fault")]
+            std::thread::sleep(Duration::from_millis(random.u64(..100)));
+        }
         match random.u8(..4) {
             0 => sleep(Duration::from_millis(random.u64(10..25))).await,
             1 | 2 => sleep(Duration::from_millis(random.u64(..5))).await,

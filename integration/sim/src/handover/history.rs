@@ -36,6 +36,8 @@ pub(super) struct History {
     /// The requests that have succeeded.
     acknowledged: BTreeSet<(String, Deletion)>,
     pub(super) pending_requests: usize,
+    /// Whether the ensemble may decline a release, which the client then retries.
+    pub(super) has_low_disks: bool,
 }
 
 /// Counts as a pending request until it is dropped.
@@ -162,7 +164,8 @@ impl History {
             return Ok(());
         }
         for earlier in view.entries.iter().filter(|path| sequence(path) < sequence(&holder.path)) {
-            let is_retried = self.is_requested(earlier, Deletion::SecondNode) && self.has_ended_in(earlier, holder);
+            let may_be_rejected = self.has_low_disks || self.is_requested(earlier, Deletion::SecondNode);
+            let is_retried = may_be_rejected && self.has_ended_in(earlier, holder);
             ensure!(is_retried, "{} was granted while {earlier} was ahead of it in the queue", holder.path);
         }
         self.grants[index].view = Some(view);
@@ -220,6 +223,9 @@ impl History {
         log("a mutex was handed over early", &|_, _| true);
         log("an early handover coincided with an eviction", &|from, to| {
             self.is_evicted(&from.holder.path) || self.is_evicted(&to.holder.path)
+        });
+        log("an early handover coincided with a rejected release", &|from, to| {
+            to.view.as_ref().is_some_and(|view| view.entries.contains(&from.holder.path))
         });
         log("an early handover coincided with a reconnect", &|_, to| {
             to.view.as_ref().is_some_and(|view| view.has_reconnected)

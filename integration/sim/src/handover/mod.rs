@@ -23,7 +23,7 @@ use self::{
     callers::Replica,
     history::{Deletion, SharedHistory},
 };
-use crate::{machine, members::Members, plan::Plan, poll::poll, trouble::Trouble, verdict::Report};
+use crate::{fault::Kind, machine, members::Members, plan::Plan, poll::poll, trouble::Trouble, verdict::Report};
 
 const ROOT: &str = "/hot";
 const KEY: &str = "key";
@@ -43,6 +43,7 @@ pub(crate) async fn run(plan: &Plan, mut members: Members) -> Result<Report> {
         operator.create(path).await?;
     }
     let history = SharedHistory::default();
+    history.lock().has_low_disks = plan.faults.iter().any(|fault| fault.kind == Kind::LowDisk);
     let stop = CancellationToken::new();
     let session_timeout = plan.tick * SESSION_TICKS;
     let mut replicas = Vec::new();

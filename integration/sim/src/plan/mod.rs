@@ -216,6 +216,7 @@ impl Plan {
             Scenario::Disks => plan.disks(random),
             Scenario::Handover => plan.handover(random),
             Scenario::Slow => plan.slow(random),
+            Scenario::Streams => plan.streams(random),
         }
         let drifts = random.bool();
         plan.clocks = (0..plan.clients_host()).map(|_| drift(drifts, random)).collect();
@@ -461,6 +462,38 @@ impl Plan {
         for _ in 0..random.u8(..3) {
             self.add_short(random.u8(1..self.clients_host()), pick(&OUTAGES, random), random);
         }
+        if random.u8(..3) == 0 {
+            // A release is declined if it follows a declined write.
+            let at = random.u64(..1_000);
+            for member in 1..=self.members {
+                self.add(at, member, Kind::LowDisk, 1_500);
+            }
+        }
+    }
+
+    fn streams(&mut self, random: &mut Rng) {
+        self.election_timeout = millis(300..600, random);
+        if random.bool() {
+            self.latency_max = Duration::from_millis(20);
+            for member in 1..=self.members {
+                self.add(0, member, Kind::DiskReplacements(random.u8(5..30)), 2 * TROUBLE_MS);
+                self.add(random.u64(..TROUBLE_MS), member, Kind::Reset, 1);
+            }
+            return;
+        }
+        let member = random.u8(1..=self.members);
+        let mut at = 0;
+        for _ in 0..random.u8(1..=3) {
+            at += random.u64(10..1_000);
+            let lasts = if random.bool() { random.u64(10..200) } else { random.u64(200..2_000) };
+            self.add(at, member, Kind::AddressMoved, lasts);
+            // Without a reset, the established connections keep reaching the previous process.
+            for moved_at in [at, at + lasts].into_iter().filter(|_| random.u8(..4) != 0) {
+                self.add(moved_at + 1, member, Kind::Reset, 1);
+            }
+            at += lasts;
+        }
+        self.add(0, member, Kind::Twin, at + random.u64(..1_000));
     }
 
     fn add_member_faults(&mut self, random: &mut Rng) {

@@ -168,7 +168,10 @@ unsafe extern "C" fn connect(fd: c_int, to: *const libc::sockaddr, length: libc:
         return unsafe { raw::call(libc::SYS_connect, [fd as usize, to as usize, length as usize, 0, 0, 0]) as c_int };
     };
     // SAFETY: the caller guarantees a valid pointer.
-    let Some(to) = (unsafe { address(to) }) else { return fail(libc::EAFNOSUPPORT) };
+    let Some(mut to) = (unsafe { address(to) }) else { return fail(libc::EAFNOSUPPORT) };
+    if let Some(port) = state.network.redirects.get(&to.port()) {
+        to.set_port(*port);
+    }
     let (theirs, ours) = pair();
     // Programs detect a completed connection by writability, so the buffer is filled until then.
     let nothing = vec![0_u8; CHUNK_BYTES];
