@@ -15,7 +15,10 @@ use quorate_recipes::{
     discovery::{Instance, Registry},
 };
 use serde_json::{Value, json};
-use tokio::time::{Instant, interval, sleep, timeout, timeout_at};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, interval, sleep, timeout, timeout_at},
+};
 
 use crate::{
     fault::{Fault, Kind, Listener},
@@ -23,7 +26,7 @@ use crate::{
     members::{Members, socket},
     plan::Plan,
     trouble::Trouble,
-    verdict::{self, Report},
+    verdict::Report,
 };
 
 /// The default of sessions and of HTTP locks.
@@ -48,7 +51,7 @@ pub(crate) async fn run(plan: &Plan, mut members: Members) -> Result<Report> {
     let writers = try_join_all(clients.iter().map(|(name, client)| write(name, client, plan, &writes)));
     let faults = async {
         view.wait_for(clients.len(), SOON).await?;
-        hold_while_blocked(members.endpoints(), plan.trouble + LEASE / 2);
+        let blocked = hold_while_blocked(members.endpoints(), plan.trouble + LEASE / 2);
         // Vary the time of the faults relative to the heartbeats.
         sleep(Duration::from_millis(machine::random().u64(1_000..3_000))).await;
         let revision = view.revision();
@@ -63,7 +66,7 @@ pub(crate) async fn run(plan: &Plan, mut members: Members) -> Result<Report> {
         sleep(LEASE / 2).await;
         view.refresh().await?;
         ensure!(view.revision() == revision, "a live instance left the view");
-        Ok(())
+        timeout(SOON, blocked).await.context("the application with a blocked runtime did not finish")??
     };
     tokio::select! {
         biased;
@@ -72,8 +75,10 @@ pub(crate) async fn run(plan: &Plan, mut members: Members) -> Result<Report> {
     }
     let grants = (clients.len() + usable.len()) as u64;
     let terms = members.converged().await?.term;
-    let breaks_connections =
-        plan.faults.iter().any(|fault| matches!(fault.kind, Kind::Kill | Kind::Pause | Kind::NetworkDown));
+    let breaks_connections = plan.faults.iter().any(|fault| {
+        matches!(fault.kind, Kind::Kill | Kind::NetworkDown)
+            || (fault.kind == Kind::Pause && fault.lasts > plan.election_timeout)
+    });
     if terms == first_term && !breaks_connections {
         ensure!(resent_proposals(&members).await? == resent, "a delay made a member reopen its stream to the leader");
     }
@@ -114,11 +119,12 @@ async fn hold(name: &str, client: &Client) -> Result<()> {
 }
 
 /// Starts an application that takes a lock, and then blocks its only thread.
-fn hold_while_blocked(endpoints: Vec<String>, duration: Duration) {
+fn hold_while_blocked(endpoints: Vec<String>, duration: Duration) -> oneshot::Receiver<Result<()>> {
+    let (report, result) = oneshot::channel();
     std::thread::spawn(move || {
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime can be built");
-        verdict::require(runtime.block_on(async {
+        _ = report.send(runtime.block_on(async {
             let client = Client::builder(endpoints).connect().await?;
             let guard = Mutex::new(&client, "/locks/blocked")?.lock().await?;
             #[expect(clippy::disallowed_methods, reason = "blocking is the fault")]
@@ -127,6 +133,7 @@ fn hold_while_blocked(endpoints: Vec<String>, duration: Duration) {
             Ok(())
         }));
     });
+    result
 }
 
 /// Renews a lock as often as the Python and Node.js libraries do. Returns only with an error.

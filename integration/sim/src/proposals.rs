@@ -1,4 +1,4 @@
-//! Checks that no proposal is applied twice, and makes the tree forget proposal streams on request.
+//! Checks that no numbered write is applied twice, and makes the tree forget proposal streams on request.
 //!
 //! Clients cannot see a duplicate of an SDK write, because the tree answers its number with the stored outcome.
 

@@ -124,7 +124,8 @@ fn early_handovers_violate_no_guarantee_and_coincide_with_every_event() {
 
     let text = text(&output);
     assert!(output.status.success(), "{text}");
-    for event in ["an eviction", "a reconnect", "a leader change", "a waiter of another session"] {
+    for event in ["an eviction", "a rejected release", "a reconnect", "a leader change", "a waiter of another session"]
+    {
         let message = format!("seeds: an early handover coincided with {event}");
         assert!(text.contains(&message) && !text.contains(&format!(" in 0 {message}")), "{event}: {text}");
     }

@@ -7,7 +7,7 @@ use fastrand::Rng;
 use super::{Plan, millis, pick};
 use crate::{fault::Kind, machine::Dns};
 
-/// The duration of a lasting condition, which is well over a session timeout.
+/// The duration of a lasting condition, which outlasts a session timeout.
 const LASTING_MS: u64 = 16_000;
 
 /// The time that a write may take beyond the duration of an outage.
@@ -27,10 +27,11 @@ impl Plan {
         self.segment_bytes = 2 << 20;
         self.rest = millis(300..900, random);
         self.trouble = Duration::from_millis(LASTING_MS);
-        let write_ms_max = match random.u8(..10) {
+        let write_ms_max = match random.u8(..12) {
             0 => self.add_lasting(Kind::RoundTrip(up_to(400, random))),
             1..4 => self.interrupt_a_slow_network(random),
             4 | 5 => self.starve_all(random),
+            10 | 11 => self.pause_the_leader_briefly(random),
             6 => self.add_outage(random),
             7 => self.silence_a_member(random),
             _ => self.stall_all_disks(random),
@@ -64,6 +65,14 @@ impl Plan {
             self.add(0, host, kind, LASTING_MS);
         }
         RECOVERY_MS
+    }
+
+    /// Each pause outlasts the leader's lease, but not the election timeout.
+    fn pause_the_leader_briefly(&mut self, random: &mut Rng) -> u64 {
+        for at in (1_000..LASTING_MS).step_by(3_000) {
+            self.add(at, 1, Kind::Pause, random.u64(650..850));
+        }
+        self.add_lasting(Kind::RoundTrip(up_to(150, random)))
     }
 
     fn add_outage(&mut self, random: &mut Rng) -> u64 {

@@ -66,7 +66,7 @@ impl ApplyDispatcher {
             if let Some(session) = session_of(command, zxid) {
                 self.session_changes.tell(session);
             }
-            if command.lane.seq == 1 && command.lane.member == self.identity.member() {
+            if command.lane.seq == 1 && command.lane.incarnation == self.proposals.incarnation() {
                 self.replica.read(|tree| self.proposals.follow(tree, self.identity.disk_id()));
             }
             if let Op::RaiseLevel { level } = command.op {

@@ -29,7 +29,7 @@ pub(crate) async fn transfer_when_unreachable(transfer: LeadershipTransfer, stop
         }
         warn!(
             followers = ?blocked.iter().map(|member| member.0).collect::<Vec<_>>(),
-            "transferring leadership because followers cannot connect to this leader or replication to them is stuck; check its peer address, the network and its MTU"
+            "transferring leadership because followers cannot connect to this leader or replication to them is stuck; check its peer address, its round trips and the MTU"
         );
         if let Some(Err(error)) = stop.run_until_cancelled(transfer.step_down(leadership.term)).await {
             warn!(%error, "failed to transfer leadership; retrying");

@@ -28,6 +28,9 @@ use crate::{
 /// The lease ends `1 / MARGIN` of a vote promise early, to allow for clock drift.
 const MARGIN: u32 = 8;
 
+/// How long a member remembers that it has already been too slow as the leader.
+const LATENESS_KEPT: Duration = Duration::from_secs(10 * 60);
+
 /// The last heartbeat that each follower has acknowledged.
 #[derive(Debug, Default)]
 pub(crate) struct HeartbeatQuorum {
@@ -75,10 +78,10 @@ impl HeartbeatQuorum {
     }
 
     /// Records whether a response was too late for openraft's lease, and returns for how long all have been. Lateness that
-    /// began in an earlier term counts as zero, so that the leadership stops moving if every member is slow.
+    /// began in an earlier term counts as zero, so that the leadership rarely moves if every member is slow.
     pub(crate) fn late_for(&self, member: MemberId, term: u64, is_late: bool) -> Duration {
         let mut all = self.late_since.lock();
-        if !is_late {
+        if !is_late || all.get(&member).is_some_and(|(_, since)| Clock::now().since(*since) > LATENESS_KEPT) {
             all.remove(&member);
             return Duration::ZERO;
         }

@@ -151,7 +151,9 @@ impl PeerNetwork {
         let result = append_result(reply)?;
         if !matches!(result, Err(AppendError::HigherVote(_))) {
             followers.answered(link.peer(), term, asked_at, Duration::from_millis(reply.promise_ms.into()));
-            let late_for = followers.late_for(link.peer(), term, round_trip >= timing.lease());
+            // A longer wait is an outage, after which the followers elect another leader or this one has recovered.
+            let is_late = (timing.lease()..timing.contact_lost()).contains(&round_trip);
+            let late_for = followers.late_for(link.peer(), term, is_late);
             followers.set_cannot_forward(link.peer(), reply.cannot_forward || late_for >= timing.stuck_after());
         }
         Ok(result)

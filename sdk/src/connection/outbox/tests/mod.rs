@@ -29,7 +29,7 @@ fn next_frame(stream: &mut Outgoing) -> v1::ClientFrame {
 /// Polls twice: the first poll lets others add to the frame.
 fn try_frame(stream: &mut Outgoing) -> Option<v1::ClientFrame> {
     let frame = stream.next().now_or_never().or_else(|| stream.next().now_or_never())?;
-    Some(v1::ClientFrame::decode(frame.expect("the stream goes on")).unwrap())
+    Some(v1::ClientFrame::decode(frame.expect("the stream is open")).unwrap())
 }
 
 fn writes(frame: &v1::ClientFrame) -> Vec<u64> {

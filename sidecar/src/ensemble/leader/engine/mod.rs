@@ -253,6 +253,7 @@ impl LeaderEngine {
             self.proposals.restart();
             self.confirmations.restart();
         }
+        self.proposals.retry_no_ops(entry);
         self.proposals.ended(entry);
     }
 
@@ -296,6 +297,10 @@ impl LeaderEngine {
         tree: &impl ReadTree,
     ) -> Confirmed {
         let is_first = self.sessions.is_none();
+        if is_first {
+            let queued = std::mem::take(&mut self.proposals.disks);
+            self.proposals.disks = tree.read(|tree| tree.disks().chain(queued).collect());
+        }
         let lease = self.settings.lease;
         let sessions = self.sessions.get_or_insert_with(|| Sessions::new(lease, now, tree));
         let mut answer = |waiter| match waiter {

@@ -13,7 +13,7 @@ use tracing::Span;
 use super::own_proposals::OwnProposals;
 use crate::{
     clock::Moment,
-    ensemble::{codec::command::BatchWriter, leader::queue::StreamId},
+    ensemble::{codec::command::BatchWriter, leader::queue::StreamId, store::disk::is_start_of},
     fair_queue::{BYTES_PER_COST, FairQueue},
 };
 
@@ -47,6 +47,8 @@ pub(super) struct Proposals {
     proposals_in_flight: usize,
     /// The number of restarts after a rejected entry.
     restarts: u64,
+    /// The disks that are registered once all queued commands are applied, where known.
+    pub(super) disks: BTreeMap<MemberId, u64>,
 }
 
 /// The members' proposals in a log entry, and the streams that they arrived on.
@@ -84,6 +86,19 @@ pub(crate) struct EntryInFlight {
     restarts: u64,
 }
 
+impl MemberProposal {
+    /// Whether this is the no-op that starts a member's stream.
+    fn is_no_op(&self) -> bool {
+        self.position.seq == 1 && self.position.member != MemberId::OBSERVER
+    }
+
+    /// The no-op of a replaced disk could displace the stream of the registered one for good.
+    fn is_foreign(&self, disks: &BTreeMap<MemberId, u64>) -> bool {
+        self.is_no_op()
+            && disks.get(&self.position.member).is_some_and(|disk| !is_start_of(*disk, self.position.incarnation))
+    }
+}
+
 impl Proposals {
     pub(super) fn new(term: u64) -> Self {
         Self {
@@ -93,6 +108,7 @@ impl Proposals {
             entries_in_flight: BTreeMap::new(),
             proposals_in_flight: 0,
             restarts: 0,
+            disks: BTreeMap::new(),
         }
     }
 
@@ -106,10 +122,17 @@ impl Proposals {
 
     /// Queues a command of the leader, with the earliest timestamp that it needs. Returns its sequence number.
     pub(super) fn add_own(&mut self, op: Op, stamp_ms_min: i64) -> u64 {
+        if let Op::RegisterMember { member, disk_id, .. } = op {
+            self.disks.insert(member, disk_id);
+            self.of_members.retain(|proposal| !proposal.is_foreign(&self.disks));
+        }
         self.own.propose(op, stamp_ms_min)
     }
 
     pub(super) fn add(&mut self, proposal: MemberProposal) {
+        if proposal.is_foreign(&self.disks) {
+            return;
+        }
         let StreamPosition { member, incarnation, .. } = proposal.position;
         self.of_members.push((member, incarnation), 1 + proposal.proposal.len() / BYTES_PER_COST, proposal);
     }
@@ -218,11 +241,20 @@ impl Proposals {
         self.restarts += 1;
         let entries = self.entries_in_flight.values();
         let sent = entries.flat_map(|entry| entry.proposals.iter().filter(|sent| entry.streams.contains(&sent.stream)));
-        let again: Vec<_> = sent.cloned().chain(std::iter::from_fn(|| self.of_members.pop())).collect();
+        let again: Vec<_> =
+            sent.filter(|sent| !sent.is_no_op()).cloned().chain(std::iter::from_fn(|| self.of_members.pop())).collect();
         for proposal in again {
             self.add(proposal);
         }
         self.own.send_again();
+    }
+
+    /// Queues the no-ops of a rejected entry again. A restart omits them, because the log must not get a second copy.
+    pub(super) fn retry_no_ops(&mut self, rejected: &EntryInFlight) {
+        let contents = self.entries_in_flight.remove(&rejected.number);
+        for no_op in contents.into_iter().flat_map(|entry| entry.proposals).filter(MemberProposal::is_no_op) {
+            self.add(no_op);
+        }
     }
 
     pub(super) fn drop_stream(&mut self, gone: StreamId) {

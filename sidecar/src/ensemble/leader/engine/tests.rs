@@ -112,7 +112,7 @@ impl World {
     }
 
     fn propose(&mut self, from: Sender, op: Op) -> Result<(), FrameError> {
-        let position = StreamPosition { member: from.member, incarnation: from.incarnation, seq: 1 };
+        let position = StreamPosition { member: from.member, incarnation: from.incarnation, seq: 2 };
         self.take(from, frame(position, SessionId(0), op))
     }
 
@@ -491,4 +491,42 @@ fn deletion_of_an_expired_ttl_node_is_proposed_once() {
     assert!(world.next_ops().is_empty(), "the deletion is not proposed twice");
     world.engine.own_applied_below(2);
     assert_eq!(world.engine.reap(&later, &world.copy), REAP_PERIOD);
+}
+
+fn send_no_op(world: &mut World) {
+    let position = StreamPosition { member: OTHER.member, incarnation: OTHER.incarnation, seq: 1 };
+    world.take(OTHER, frame(position, SessionId(0), Op::EnrolObserver)).unwrap();
+}
+
+#[test]
+fn no_op_of_a_replaced_disk_never_follows_the_registration() {
+    let mut world = World::confirmed();
+    let register = Op::RegisterMember { member: OTHER.member, disk_id: 9, ensemble_id: 1 };
+
+    send_no_op(&mut world);
+    assert!(world.engine.propose_own(7, vec![register.clone()]));
+    send_no_op(&mut world);
+
+    assert_eq!(world.next_ops(), [register]);
+}
+
+#[test]
+fn no_op_is_proposed_again_only_if_its_own_entry_was_rejected() {
+    for is_rejected in [false, true] {
+        let mut world = World::confirmed();
+        world.propose(ME, Op::CloseSession { nodes_max: 1 }).unwrap();
+        let first = world.next_entry().unwrap();
+        send_no_op(&mut world);
+        let second = world.next_entry().unwrap();
+
+        world.engine.entry_refused(&first.in_flight);
+        if is_rejected {
+            world.engine.entry_refused(&second.in_flight);
+        } else {
+            world.engine.entry_applied(&second.in_flight, world.now);
+        }
+        world.confirm();
+
+        assert_eq!(world.next_ops().len(), 1 + usize::from(is_rejected));
+    }
 }

@@ -113,6 +113,7 @@ impl System for State {
                 let sent = self.replaced_connection.pop_front()?;
                 self.commit(Entry::Proposal(sent));
             }
+            // The leader drops this no-op otherwise, which the tests of its engine cover.
             Step::CommitFromOtherDisk if self.leader.disk == OTHER_DISK => {
                 self.commit(Entry::Proposal(Sent { incarnation: incarnation(OTHER_DISK, 1), seq: 1, write: 0 }));
             }
