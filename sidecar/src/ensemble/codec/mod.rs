@@ -4,6 +4,7 @@
 //! Decoding rejects incomplete or unknown input.
 
 pub(super) mod command;
+pub(super) mod incarnation;
 pub(super) mod types;
 
 use std::{

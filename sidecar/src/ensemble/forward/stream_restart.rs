@@ -11,7 +11,8 @@ use tracing::info;
 use crate::{
     blocking::spawn_blocking,
     ensemble::{
-        error::Failure, identity::MemberIdentity, pending::proposal_stream::ProposalStream, store::disk::incarnation,
+        codec::incarnation::incarnation, error::Failure, identity::MemberIdentity,
+        pending::proposal_stream::ProposalStream,
     },
     storage::DataDir,
 };

@@ -33,7 +33,9 @@ use super::registered_disks::RegisteredDisks;
 use crate::{
     blocking::spawn_blocking,
     ensemble::{
-        codec::types::Types, error::Failure, pending::proposal_stream::ProposalStream, store::disk::is_start_of,
+        codec::{incarnation::is_start_of, types::Types},
+        error::Failure,
+        pending::proposal_stream::ProposalStream,
     },
     replica::Replica,
     storage::{DataDir, DataDirError, Log},

@@ -12,7 +12,7 @@ use crate::{
     blocking::spawn_blocking,
     config::MemoryBudget,
     ensemble::{
-        codec::types::Vote,
+        codec::{incarnation::incarnation, types::Vote},
         error::{EnsembleError, SnapshotStoreError},
     },
     storage::{DataDir, DataDirError, DiskSpace, FlushObserver, Log, LogOptions, Snapshots},
@@ -141,15 +141,4 @@ impl EnsembleDisk {
             replaces_lost: self.dir.quarantine_reason().is_some(),
         }
     }
-}
-
-/// Returns the incarnation that identifies one start of a member. An emptied disk counts its starts from zero again,
-/// so the upper half is the disk id: the member must not mistake the old disk's proposals in the log for its own.
-pub(crate) fn incarnation(disk_id: u64, start: u64) -> u64 {
-    disk_id << u32::BITS | start & u64::from(u32::MAX)
-}
-
-/// Whether an incarnation belongs to the disk with this id.
-pub(crate) fn is_start_of(disk_id: u64, incarnation: u64) -> bool {
-    incarnation >> u32::BITS == disk_id & u64::from(u32::MAX)
 }

@@ -13,7 +13,10 @@ use tracing::Span;
 use super::own_proposals::OwnProposals;
 use crate::{
     clock::Moment,
-    ensemble::{codec::command::BatchWriter, leader::queue::StreamId, store::disk::is_start_of},
+    ensemble::{
+        codec::{command::BatchWriter, incarnation::is_start_of},
+        leader::queue::StreamId,
+    },
     fair_queue::{BYTES_PER_COST, FairQueue},
 };
 

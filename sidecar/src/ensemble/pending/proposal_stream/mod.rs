@@ -26,9 +26,9 @@ use tokio::sync::Notify;
 
 use crate::{
     clock::{Clock, Moment},
-    ensemble::{
-        codec::command::{encode_proposal, renumber_proposal},
-        store::disk::is_start_of,
+    ensemble::codec::{
+        command::{encode_proposal, renumber_proposal},
+        incarnation::is_start_of,
     },
     injection::is_injected,
     replica::Completion,

@@ -8,7 +8,7 @@ use quorate_testkit::explore::{System, explore};
 use quorate_tree::{Applied, Command, Limits};
 
 use super::*;
-use crate::ensemble::store::disk::incarnation;
+use crate::ensemble::codec::incarnation::incarnation;
 
 const OWN_DISK: u64 = 1;
 const OTHER_DISK: u64 = 2;
