@@ -11,11 +11,11 @@ use crate::{
         health::divergence::DigestMarks,
         identity::{MemberIdentity, registered_disks::RegisteredDisks},
         leader::session_changes::SessionChanges,
-        pending::proposal_stream::{LEADER_STREAM, ProposalStream},
+        pending::proposal_stream::ProposalStream,
         raft::state_machine::{Applied, ApplyListener, FollowUp},
         store::{applied_log::AppliedLog, snapshots::StoredSnapshot},
     },
-    replica::{ApplyReport, Completion, Replica},
+    replica::{ApplyReport, Completion, LEADER_STREAM, Replica},
     storage::DataDir,
 };
 
@@ -66,6 +66,7 @@ impl ApplyDispatcher {
             if let Some(session) = session_of(command, zxid) {
                 self.session_changes.tell(session);
             }
+            // Following the no-op of an earlier incarnation would resend the current one, and so retire every stream.
             if command.lane.seq == 1 && command.lane.incarnation == self.proposals.incarnation() {
                 self.replica.read(|tree| self.proposals.follow(tree, self.identity.disk_id()));
             }

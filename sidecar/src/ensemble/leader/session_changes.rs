@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use quorate_tree::{SessionId, Tree};
 
 use super::stamps::Stamps;
-use crate::ensemble::pending::proposal_stream::LEADER_STREAM;
+use crate::replica::LEADER_STREAM;
 
 /// Changes that the apply task records and the leader task consumes.
 #[derive(Debug, Default)]

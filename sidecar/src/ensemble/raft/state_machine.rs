@@ -26,12 +26,11 @@ use crate::{
             types::{BatchBytes, EntryApplied, LeaderId, LogId, Membership, TypedMembership, TypedSnapshotMeta, Types},
             undecodable,
         },
-        pending::proposal_stream::LEADER_STREAM,
         store::snapshots::{SnapshotPoint, SnapshotStore, StoredSnapshot},
     },
     injection::{CommittedEntry, ON_COMMIT, hook, is_injected},
     opaque_arc::OpaqueArc,
-    replica::{ApplyReport, Completion, Replica},
+    replica::{ApplyReport, Completion, LEADER_STREAM, Replica},
     storage::EntryId,
     telemetry::traces,
 };

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use quorate_tree::{Author, Op, Reap, StreamPosition, Zxid};
 
-use crate::ensemble::{codec::command::encode_proposal, pending::proposal_stream::LEADER_STREAM};
+use crate::{ensemble::codec::command::encode_proposal, replica::LEADER_STREAM};
 
 /// The leader's own pending proposals.
 #[derive(Debug)]

@@ -275,10 +275,8 @@ mod tests {
     use super::*;
     use crate::{
         clock::Clock,
-        ensemble::{
-            codec::command::{decode_batch, encode_proposal},
-            pending::proposal_stream::LEADER_STREAM,
-        },
+        ensemble::codec::command::{decode_batch, encode_proposal},
+        replica::LEADER_STREAM,
     };
 
     const NOW_MS: i64 = 1_000_000;

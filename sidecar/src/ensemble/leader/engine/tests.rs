@@ -6,8 +6,8 @@ use crate::{
     ensemble::{
         codec::command::{decode_batch, encode_proposal},
         leader::stamps::Stamps,
-        pending::proposal_stream::LEADER_STREAM,
     },
+    replica::LEADER_STREAM,
 };
 
 const WALL_MS: i64 = 1_000_000;

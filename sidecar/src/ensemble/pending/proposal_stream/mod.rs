@@ -35,8 +35,6 @@ use crate::{
     telemetry::metrics::{EnsembleMetrics, ProposalEnd},
 };
 
-pub(crate) use crate::replica::LEADER_STREAM;
-
 /// The stream number of an observer that has not been assigned one yet.
 pub(crate) const NOT_ENROLLED: u64 = 0;
 
@@ -371,12 +369,9 @@ impl ProposalStream {
         let mut open = self.open.lock();
         let sent = open.unsent - open.first;
         open.unsent = open.first;
-        let any = !open.proposals.is_empty();
         drop(open);
         self.ended(ProposalEnd::SentAgain, usize::try_from(sent).unwrap_or(usize::MAX));
-        if any {
-            self.wake.notify_one();
-        }
+        self.wake.notify_one();
     }
 
     fn ended(&self, how: ProposalEnd, count: usize) {
@@ -440,9 +435,7 @@ impl ProposalStream {
     pub(crate) fn close(&self) {
         let mut open = self.open.lock();
         open.closed = true;
-        let all = std::mem::take(&mut open.proposals);
-        open.first += all.len() as u64;
-        open.unsent = open.first;
+        let all = open.split_below(u64::MAX);
         drop(open);
         drop(all);
     }

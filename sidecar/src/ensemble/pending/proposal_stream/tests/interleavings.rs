@@ -8,7 +8,7 @@ use quorate_testkit::explore::{System, explore};
 use quorate_tree::{Applied, Command, Limits};
 
 use super::*;
-use crate::ensemble::codec::incarnation::incarnation;
+use crate::{ensemble::codec::incarnation::incarnation, replica::LEADER_STREAM};
 
 const OWN_DISK: u64 = 1;
 const OTHER_DISK: u64 = 2;
