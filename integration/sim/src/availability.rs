@@ -91,7 +91,7 @@ async fn resent_proposals(members: &Members) -> Result<u64> {
         let (_, metrics) = admin::get(members.admin_address(*id), "/metrics").await?;
         let count =
             metrics.lines().find_map(|line| line.strip_prefix(r#"quorate_proposals_total{result="sent_again"} "#));
-        total += count.map_or(Ok(0), str::parse::<u64>)?;
+        total += count.context("the metrics lack the count of resent proposals")?.parse::<u64>()?;
     }
     Ok(total)
 }

@@ -7,6 +7,7 @@
 //! - With one hung disk on a follower, each client has only one endpoint. A leader with one stops serving when it hands
 //!   over, so its client must move.
 //! - If the leader is killed or replaced while disks are slow, an election succeeds before the disks recover.
+//! - A member that restarts and reconnects while commits take seconds accepts writes before the disks recover.
 
 use std::{
     collections::BTreeSet,
@@ -19,7 +20,7 @@ use futures_util::future::{join_all, try_join_all};
 use quorate::Client;
 use quorate_integration::{admin, ensemble::Ensemble, load::connect, work::connect_with_fallback};
 use quorate_recipes::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     fault::{Kind, Listener},
@@ -37,6 +38,9 @@ const REPORTED_WITHIN: Duration = Duration::from_secs(10);
 
 /// The time from the start of the faults until an election on slow disks must have succeeded.
 const ELECTED_WITHIN: Duration = Duration::from_secs(13);
+
+/// The time from the start of the faults until a restarted member must have accepted a write.
+const RESTARTED_WITHIN: Duration = Duration::from_secs(55);
 
 /// Reads may wait for the first writes that are slow, which are over by this time.
 const READS_FAST_AFTER: Duration = Duration::from_secs(6);
@@ -72,9 +76,11 @@ pub(crate) async fn run(plan: &Plan, mut members: Members) -> Result<Report> {
         requests: AtomicUsize::new(0),
     };
     let requests = clients.iter().map(|(id, writer, reader)| load.run(*id, writer, reader));
+    let restarted = members.endpoint(3);
     let reports = async {
         match hung.is_empty() {
             false => check_stalls(plan.members, &hung).await,
+            true if plan.faults.iter().any(|fault| fault.kind == Kind::Reset) => check_restart(restarted).await,
             true if has_election => check_election().await,
             true => Ok(()),
         }
@@ -145,6 +151,15 @@ async fn check_election() -> Result<()> {
     let status = admin::status(Listener::Admin.socket(3)).await?;
     ensure!(status.ready, "no election succeeds on slow disks: member 3 is not ready in term {}", status.term);
     Ok(())
+}
+
+async fn check_restart(endpoint: String) -> Result<()> {
+    let written = async {
+        sleep(Duration::from_secs(5)).await;
+        // Opening a session is a write.
+        while connect(vec![endpoint.clone()], 4 * SESSION_TIMEOUT).await.is_err() {}
+    };
+    timeout(RESTARTED_WITHIN, written).await.context("the restarted member accepts no write on slow disks")
 }
 
 async fn check_stalls(members: u8, hung: &BTreeSet<u8>) -> Result<()> {

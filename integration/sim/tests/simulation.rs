@@ -156,6 +156,15 @@ fn a_leader_with_a_hung_disk_rejoins_after_it_is_killed() {
 }
 
 #[test]
+#[ignore = "second tier: long"]
+fn a_member_that_resends_its_first_proposal_on_slow_disks_accepts_writes() {
+    let output = simulate(&["--seed", "33", "--scenario", "disks"]);
+
+    assert!(output.status.success(), "{}", text(&output));
+    assert!(text(&output).contains("moving the pending proposals to a new stream"), "{}", text(&output));
+}
+
+#[test]
 fn a_vote_that_is_not_durable_fails_the_seed() {
     let output = simulate(&["--seed", "60", "--scenario", "disks", "--inject", "vote-before-sync"]);
 
@@ -198,24 +207,16 @@ fn an_unknown_bug_name_is_rejected() {
 
 #[test]
 #[ignore = "slow"]
-fn needless_outages_and_double_applies_are_found_within_200_seeds() {
-    for bug in [
-        "abandon-slow-connections",
-        "close-streams-at-a-rejection",
-        "heartbeat-waits-behind-writes",
-        "revive-a-forgotten-stream",
-    ] {
-        let output = simulate(&["--until-failure", "--seeds", "200", "--inject", bug]);
-
-        assert!(text(&output).contains(" fails after "), "{bug} was not found: {}", text(&output));
-    }
-}
-
-#[test]
-#[ignore = "slow"]
 fn injected_bugs_are_found() {
     for bug in IN_THE_PRODUCT {
-        let mut arguments = vec!["--until-failure", "--seeds", "500", "--inject", bug];
+        let seeds = match bug {
+            "abandon-slow-connections"
+            | "close-streams-at-a-rejection"
+            | "heartbeat-waits-behind-writes"
+            | "revive-a-forgotten-stream" => "200",
+            _ => "500",
+        };
+        let mut arguments = vec!["--until-failure", "--seeds", seeds, "--inject", bug];
         // These show in only a few runs of one scenario, which 500 seeds of all scenarios can miss.
         match bug {
             "ignore-the-session-lease" => arguments.extend(["--scenario", "http-lock"]),
