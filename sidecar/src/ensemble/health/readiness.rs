@@ -16,7 +16,7 @@ use crate::{
     ensemble::{
         config::Timing,
         identity::{MemberIdentity, registered_disks::RegisteredDisks},
-        leadership::Contact,
+        leadership::{Contact, heartbeat_quorum::HeartbeatQuorum},
         pending::{barriers::PendingBarriers, proposal_stream::ProposalStream},
         raft::state_machine::Raft,
     },
@@ -32,6 +32,7 @@ pub(crate) struct ReadinessWatcher {
     pub(crate) proposals: Arc<ProposalStream>,
     pub(crate) replica: Arc<Replica>,
     pub(crate) contact: watch::Receiver<Contact>,
+    pub(crate) followers: Arc<HeartbeatQuorum>,
     pub(crate) disputed: watch::Receiver<bool>,
     pub(crate) readiness: watch::Sender<Readiness>,
     pub(crate) timing: Timing,
@@ -54,7 +55,9 @@ impl ReadinessWatcher {
                 current_until = None;
                 catching_up = Box::pin(self.catch_up(Duration::ZERO));
             }
-            let caught_up = current_until.is_some_and(|until| Instant::now() < until);
+            // A leader that could not replicate has the whole log, but must not attract the clients that reconnect.
+            let caught_up =
+                current_until.is_some_and(|until| Instant::now() < until) && !self.followers.is_stepping_down();
             let oldest = self.proposals.oldest().filter(|_| connected);
             if waiting.map(|(seq, _)| seq) != oldest {
                 waiting = oldest.map(|seq| (seq, Instant::now()));

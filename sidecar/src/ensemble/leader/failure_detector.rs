@@ -6,24 +6,31 @@
 //! election needs a majority that has reached the same conclusion: the other members reject the pre-vote, which has no
 //! side effects.
 //!
-//! No guarantee depends on that lease (`docs/decisions/0008-leases-of-the-dead.md`). The forwarder task calls this.
+//! No guarantee depends on that lease (`docs/decisions/0008-leases-of-the-dead.md`).
+//!
+//! A follower whose replication is stuck campaigns in the same way, because the leader is about to stop its heartbeats.
 
 use std::sync::Arc;
 
 use openraft::{async_runtime::watch::WatchReceiver, raft::TransferLeaderRequest};
 use quorate_tree::MemberId;
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 use tracing::{debug, info};
 
 use crate::ensemble::{
     codec::types::Vote,
     config::Timing,
     identity::MemberIdentity,
+    leadership::{Contact, Leadership, Stuck},
     peers::{link::STREAMS_OF_A_LEADER, links::Links},
     raft::state_machine::Raft,
 };
 
 /// Detects that the leader's process has exited, and starts an early election.
+#[derive(Clone)]
 pub(crate) struct FailureDetector {
     raft: Raft,
     identity: Arc<MemberIdentity>,
@@ -56,6 +63,28 @@ impl FailureDetector {
         }
     }
 
+    /// Campaigns briefly whenever replication becomes stuck. It polls, because `contact` changes with every response.
+    pub(crate) async fn campaign_when_stuck(
+        self,
+        contact: watch::Receiver<Contact>,
+        leadership: watch::Receiver<Leadership>,
+    ) {
+        let is_stuck = || contact.borrow().stuck == Some(Stuck::Replication);
+        loop {
+            let was_stuck = is_stuck();
+            sleep(self.timing.heartbeat_every()).await;
+            let Some((term, leader)) = leadership.borrow().term_and_leader() else { continue };
+            let until = Instant::now() + self.timing.lease();
+            while !was_stuck
+                && is_stuck()
+                && Instant::now() < until
+                && let Some(turn) = self.turn(leader)
+            {
+                self.campaign_in_turn(term, leader, turn).await;
+            }
+        }
+    }
+
     /// Resets the detector, because the leader was reached.
     pub(crate) fn reached(&mut self) {
         self.gone = None;
@@ -82,6 +111,10 @@ impl FailureDetector {
             // No majority has reached the same conclusion in time. Fall back to openraft's election timeout.
             return sleep(self.timing.retry()).await;
         }
+        self.campaign_in_turn(term, leader, turn).await;
+    }
+
+    async fn campaign_in_turn(&self, term: u64, leader: MemberId, turn: CampaignDelay) {
         // openraft identifies the leader by its committed vote.
         let vote = Vote::new_committed(term, leader.0.into());
         self.forget_lease(vote, leader).await;

@@ -157,6 +157,11 @@ impl HeartbeatQuorum {
         *suspended = suspended.max(Some((term, Clock::now() + duration)));
     }
 
+    /// Whether a suspension is still running, even if its term is over.
+    pub(crate) fn is_stepping_down(&self) -> bool {
+        self.suspended.lock().is_some_and(|(_, until)| Clock::now() < until)
+    }
+
     pub(crate) fn heartbeats_suspended(&self, term: u64) -> bool {
         self.suspended.lock().is_some_and(|(of, until)| of == term && Clock::now() < until)
     }

@@ -275,6 +275,9 @@ impl Member {
             stored: self.stored.clone(),
         };
         self.spawn("early commits", |stop| early.run(stop));
+        let failure_detector = FailureDetector::new(self.raft.clone(), identity, self.links.clone(), self.timing);
+        let campaigns = failure_detector.clone().campaign_when_stuck(contact.subscribe(), self.view.leadership.clone());
+        self.spawn("early campaigns", async |stop| _ = stop.run_until_cancelled(campaigns).await);
         let forwarder = Forwarder {
             proposals: self.parts.proposals.clone(),
             relayed: self.parts.relayed.clone(),
@@ -283,7 +286,7 @@ impl Member {
             replica: self.parts.replica.clone(),
             member: self.config.member,
             links: self.links.clone(),
-            failure_detector: FailureDetector::new(self.raft.clone(), identity, self.links.clone(), self.timing),
+            failure_detector,
             leader: self.hand_over.leader.clone(),
             contact,
             stored_by_leader: announced,
@@ -478,6 +481,7 @@ impl Member {
         };
         self.spawn("liveness", |stop| check.run(stop));
         let watcher = ReadinessWatcher {
+            followers: self.hand_over.followers.clone(),
             raft: self.raft.clone(),
             identity: self.disk.identity.clone(),
             disks: self.disk.disks.clone(),
