@@ -148,7 +148,8 @@ async fn hold_over_http(id: u8) -> Result<()> {
             Ok((200, lease)) => {
                 valid_until = valid_until.max(sent + valid_for(&lease)?);
                 route = "/api/v1/locks/renew";
-                body = json!({"id": "held", "wait_ms": (LEASE / 10).as_millis()});
+                let wait = (LEASE / 10).min((valid_until - Instant::now()) / 3);
+                body = json!({"id": "held", "wait_ms": wait.as_millis()});
             }
             Ok((503 | 504, _)) | Err(_) => sleep(Duration::from_millis(100)).await,
             Ok((status, error)) => bail!("sidecar {id} lost an HTTP lock with status {status}: {error}"),
