@@ -56,8 +56,9 @@ impl ReadinessWatcher {
                 catching_up = Box::pin(self.catch_up(Duration::ZERO));
             }
             // A leader that could not replicate has the whole log, but must not attract the clients that reconnect.
-            let caught_up =
-                current_until.is_some_and(|until| Instant::now() < until) && !self.followers.is_stepping_down();
+            let has_stepped_down =
+                self.followers.is_stepping_down() && !self.raft.metrics().borrow_watched().state.is_leader();
+            let caught_up = current_until.is_some_and(|until| Instant::now() < until) && !has_stepped_down;
             let oldest = self.proposals.oldest().filter(|_| connected);
             if waiting.map(|(seq, _)| seq) != oldest {
                 waiting = oldest.map(|seq| (seq, Instant::now()));

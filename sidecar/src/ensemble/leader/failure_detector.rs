@@ -8,7 +8,7 @@
 //!
 //! No guarantee depends on that lease (`docs/decisions/0008-leases-of-the-dead.md`).
 //!
-//! A follower whose replication is stuck campaigns in the same way, because the leader is about to stop its heartbeats.
+//! A follower whose replication is stuck campaigns in the same way when the heartbeats stop: its leader is stepping down.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use openraft::{async_runtime::watch::WatchReceiver, raft::TransferLeaderRequest}
 use quorate_tree::MemberId;
 use tokio::{
     sync::watch,
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 use tracing::{debug, info};
 
@@ -63,21 +63,28 @@ impl FailureDetector {
         }
     }
 
-    /// Campaigns briefly whenever replication becomes stuck. It polls, because `contact` changes with every response.
+    /// Campaigns briefly, once per term, if the heartbeats stop while replication is stuck.
     pub(crate) async fn campaign_when_stuck(
         self,
-        contact: watch::Receiver<Contact>,
+        mut contact: watch::Receiver<Contact>,
         leadership: watch::Receiver<Leadership>,
     ) {
-        let is_stuck = || contact.borrow().stuck == Some(Stuck::Replication);
+        let is_stuck = |contact: &watch::Receiver<Contact>| contact.borrow().stuck == Some(Stuck::Replication);
+        let mut campaigned_in = None;
         loop {
-            let was_stuck = is_stuck();
+            // Poll, because `contact` changes with every response.
             sleep(self.timing.heartbeat_every()).await;
             let Some((term, leader)) = leadership.borrow().term_and_leader() else { continue };
+            // openraft does not restore a discarded lease within the term, so keep it while the leader is heard.
+            while is_stuck(&contact)
+                && timeout(self.timing.lease() / 2, contact.changed()).await.is_ok_and(|heard| heard.is_ok())
+            {
+            }
+            if !is_stuck(&contact) || campaigned_in.replace(term) == Some(term) {
+                continue;
+            }
             let until = Instant::now() + self.timing.lease();
-            while !was_stuck
-                && is_stuck()
-                && Instant::now() < until
+            while Instant::now() < until
                 && let Some(turn) = self.turn(leader)
             {
                 self.campaign_in_turn(term, leader, turn).await;
