@@ -85,9 +85,12 @@ impl Entry {
         self.request.write != 0
     }
 
-    /// Whether the caller has cancelled and dropping the request leaves no gap in the write numbers.
+    /// Whether the caller has cancelled and dropping the request leaves no gap in the write numbers. A release keeps
+    /// its position, because the requests of the next holder may already follow it.
     fn is_abandoned(&self) -> bool {
-        !self.is_numbered() && matches!(&self.waiter, Waiter::Caller(caller) if caller.is_closed())
+        !self.is_numbered()
+            && matches!(&self.waiter, Waiter::Caller(caller) if caller.is_closed())
+            && !op::is_release(self.op())
     }
 
     pub(crate) fn complete(self, result: Result<v1::Reply>) {

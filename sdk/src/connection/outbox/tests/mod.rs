@@ -77,3 +77,23 @@ fn writes_after_a_declined_write_are_renumbered_on_reconnect() {
 
     assert_eq!(writes(&next_frame(&mut stream)), [1, 2]);
 }
+
+#[test]
+fn cancelled_release_is_still_sent_before_later_requests() {
+    for has_queue_commands in [true, false] {
+        let (outbox, mut stream) = outbox();
+        outbox.has_queue_commands.store(has_queue_commands, Relaxed);
+        let entry = ["/key/_c_1-lock-0000000000".to_owned()];
+        let release = crate::connection::janitor::delete_entry(&outbox, &Default::default(), &entry).unwrap();
+        let other = Op::Delete(v1::DeleteRequest { path: "/a".into(), ..v1::DeleteRequest::default() });
+        for cancelled in [other, release.clone()] {
+            outbox.push(Entry::new(cancelled, Waiter::Caller(oneshot::channel().0))).unwrap();
+        }
+        set(&outbox);
+
+        let frame = next_frame(&mut stream);
+
+        assert_eq!(writes(&frame), [1, 2]);
+        assert_eq!(frame.requests[0].op, Some(release));
+    }
+}
