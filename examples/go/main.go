@@ -185,7 +185,8 @@ func (l *lock) renew(id string) error {
 	for {
 		ctx, cancel := context.WithTimeout(l.held, time.Minute)
 		// A waiting renewal fails as soon as the lock is lost. If it hangs, there is time to repeat it.
-		lease, err := request(ctx, "locks/renew", fields{"id": id, "wait_ms": 1000}, 2*time.Second)
+		waitMs := min(1000, max(0, time.Until(*l.deadline.Load()).Milliseconds()/3))
+		lease, err := request(ctx, "locks/renew", fields{"id": id, "wait_ms": waitMs}, 2*time.Second)
 		cancel()
 		if err != nil {
 			return fmt.Errorf("lost the lock: %w", err)

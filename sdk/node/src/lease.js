@@ -102,7 +102,7 @@ class Lease {
       const sent = now();
       try {
         // A longer wait would leave less of the TTL for a restart of the sidecar, or for a blocked event loop.
-        const body = { id: this.#id, wait_ms: Math.floor(this.ttlMs / 10) };
+        const body = { id: this.#id, wait_ms: Math.floor(Math.min(this.ttlMs / 10, this.#checkDeadline() / 3)) };
         const grant = await this.#sidecar.request('locks/renew', body, this.ttlMs / 2, signal);
         if (grant.token !== this.token) throw new QuorateError('invalid', 'the response to a renewal is not for this lock');
         if (this.#checkDeadline() > 0) this.#deadline = Math.max(this.#deadline, sent + grant.valid_for_ms);

@@ -215,6 +215,17 @@ test('a request whose response is cut off is repeated, but one that another kind
   await assert.rejects(misdirected.lock('misdirected', never, PATIENT), { kind: 'rejected', message: /--http-addr/ });
 });
 
+test('a renewal does not wait past a deadline that the sidecar overestimates', async (t) => {
+  let responses = 0;
+  const client = connect(t, await proxy(t, (_, body) => {
+    responses += 1;
+    return body.replace(/"valid_for_ms":\d+/, `"valid_for_ms":${[7000, 0][responses - 1] ?? 30_000}`);
+  }));
+  const { finish } = await hold(client, 'early-deadline', { ttlMs: 40_000 });
+  await until('two renewals are answered', () => responses > 2);
+  await finish();
+});
+
 test('a token that a number cannot represent is rejected', async (t) => {
   const client = connect(t, await proxy(t, (_, body) => body.replace(/"token":\d+/, '"token":9007199254740993')));
   await assert.rejects(client.lock('large', never, PATIENT), { kind: 'rejected', message: /2\^53/ });

@@ -115,7 +115,7 @@ async fn acquire(State(holds): State<Holds>, Caller(principal): Caller, Json(req
 #[serde(deny_unknown_fields)]
 struct Renew {
     id: String,
-    /// How long to delay the response, at most a third of the TTL and always less than the time to the caller's
+    /// How long to delay the response, at most a third of the TTL. Ask for less than the time to your
     /// deadline. The default is 0.
     wait_ms: Option<u64>,
 }
