@@ -48,7 +48,9 @@ async fn failed_run_is_retried_only_with_until_done() {
     for until_done in [false, true] {
         let path = format!("/jobs/{until_done}");
         let job = || {
-            let job = Job::builder(&client, &path).every(Duration::from_millis(300));
+            // The next due time supersedes a retry, so a period must fit three runs in turn, even on a busy machine.
+            let period = Duration::from_millis(if until_done { 2_000 } else { 300 });
+            let job = Job::builder(&client, &path).every(period);
             if until_done { job.until_done() } else { job }.build().unwrap()
         };
         let shutdown = CancellationToken::new();
