@@ -12,7 +12,7 @@ mod redirect;
 
 pub(crate) use self::{
     definition::{Check, CheckDefinition, CheckStatus, ConsulOptions, Invalid, Target, escape_url},
-    health::{Absence, CheckSnapshot, Health},
+    health::{Absence, CheckSnapshot, Health, Outcome},
     policy::Trust,
     prober::{Prober, Probes},
 };

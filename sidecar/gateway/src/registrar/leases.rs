@@ -5,11 +5,15 @@
 
 use std::{collections::VecDeque, time::Duration};
 
+use quorate_recipes::discovery::HealthStatus;
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
 use super::definition::{Definition, Key};
-use crate::{ApiError, Principal};
+use crate::{
+    ApiError, Principal,
+    checks::{Health, Outcome},
+};
 
 pub(super) const WORKER_TTL: Duration = Duration::from_secs(10);
 const WORKERS_MAX: usize = 256;
@@ -38,6 +42,10 @@ pub(super) struct Leases {
     /// Until then, the instance may have workers that this process has not heard from.
     unknown_until: Option<Instant>,
     departure: Departure,
+    /// Whether the latest registration was that of a worker.
+    pub(super) has_workers: bool,
+    /// Whether a worker has renewed its lease since a probe last failed to connect.
+    is_confirmed: bool,
 }
 
 struct Lease {
@@ -92,6 +100,8 @@ impl Leases {
             Some(old) => *old = lease,
             None => self.leases.push(lease),
         }
+        self.has_workers = true;
+        self.is_confirmed = true;
         if self.departure == Departure::After {
             self.departure = Departure::Before;
         }
@@ -105,11 +115,32 @@ impl Leases {
     /// Cancels a pending removal, because a caller that is not a worker has registered the instance.
     pub(super) fn retain_instance(&mut self) {
         self.departure = Departure::Never;
+        self.has_workers = false;
     }
 
     /// Gives the workers of an instance that an earlier process registered the time to repeat their registration.
     pub(super) fn await_unknown(&mut self, until: Instant) {
         self.unknown_until = Some(until);
+    }
+
+    /// Returns what a probe shows about the instance, if anything. After the instance was unreachable, the response may
+    /// come from another program, so it counts only once a worker has renewed its lease.
+    pub(super) fn interpret(&mut self, outcome: Outcome, health: &Health) -> Option<Outcome> {
+        if matches!(outcome, Outcome::Unreachable(_)) {
+            self.is_confirmed = false;
+            return Some(outcome);
+        }
+        let may_be_dead = match health.status() {
+            HealthStatus::Failing { .. } => true,
+            // A program may register before it listens.
+            HealthStatus::Starting => self.leases.is_empty(),
+            _ => health.absence().is_some_and(|absence| absence.until.is_none()),
+        };
+        if !self.has_workers || self.is_confirmed || !may_be_dead {
+            return Some(outcome);
+        }
+        let reason = "no worker has renewed the registration; another program may have its port";
+        self.deadline().is_none().then(|| Outcome::Unreachable(reason.into()))
     }
 
     /// Drops the leases that have expired.

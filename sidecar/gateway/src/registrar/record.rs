@@ -29,6 +29,8 @@ pub(crate) struct Record {
     pub(super) registered_at_ms: Option<i64>,
     /// The status override, while the ensemble does not store it for lack of a permission or of a quorum.
     pub(super) unsaved_override: Option<Status>,
+    /// Whether workers have registered it, so that only one of them can bring it back after it was unreachable.
+    pub(super) has_workers: bool,
 }
 
 /// Who has registered an instance.
@@ -42,7 +44,16 @@ pub(super) enum Origin {
 impl Record {
     pub(super) fn new(origin: Origin, spec: Arc<Spec>) -> Self {
         let health = Health::new(&spec.checks, Instant::now());
-        Self { origin, spec, health, session: None, resumable: None, registered_at_ms: None, unsaved_override: None }
+        Self {
+            origin,
+            spec,
+            health,
+            session: None,
+            resumable: None,
+            registered_at_ms: None,
+            unsaved_override: None,
+            has_workers: false,
+        }
     }
 
     /// The instance as it was defined, without a status.
@@ -83,7 +94,8 @@ impl Record {
         let (session, registered_at_ms) = same.map_or((None, None), |same| (same.session, same.registered_at_ms));
         let resumable = same.and_then(|same| same.resumable.clone());
         let unsaved_override = same.and_then(|same| same.unsaved_override);
-        Self { health, session, resumable, registered_at_ms, unsaved_override, ..self }
+        let has_workers = same.is_some_and(|same| same.has_workers);
+        Self { health, session, resumable, registered_at_ms, unsaved_override, has_workers, ..self }
     }
 
     /// Whether this instance has died, and `caller` is another program that now listens where it did.

@@ -46,6 +46,8 @@ struct Stored {
     resumable: Option<StoredSession>,
     absence: Option<StoredAbsence>,
     unsaved_override: Option<String>,
+    #[serde(default)]
+    has_workers: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -160,6 +162,7 @@ impl Store {
             session: record.session.map(|session| session.0),
             registered_at_ms: record.registered_at_ms,
             unsaved_override: record.unsaved_override.map(|status| status.as_str().to_owned()),
+            has_workers: record.has_workers,
             resumable: record
                 .resumable
                 .clone()
@@ -244,7 +247,16 @@ fn read(path: &Path, host: &Host) -> Result<Record, Box<dyn std::error::Error>> 
     let unsaved_override = [Status::OutOfService, Status::Starting, Status::Down]
         .into_iter()
         .find(|status| stored.unsaved_override.as_deref() == Some(status.as_str()));
-    Ok(Record { origin, spec, health, session, resumable, registered_at_ms: stored.registered_at_ms, unsaved_override })
+    Ok(Record {
+        origin,
+        spec,
+        health,
+        session,
+        resumable,
+        registered_at_ms: stored.registered_at_ms,
+        unsaved_override,
+        has_workers: stored.has_workers,
+    })
 }
 
 fn unix_now() -> Duration {

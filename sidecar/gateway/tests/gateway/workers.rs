@@ -5,7 +5,7 @@ use std::time::Duration;
 use hyper::Method;
 use quorate::Client;
 use serde_json::{Value, json};
-use tokio::time::Instant;
+use tokio::{net::TcpListener, time::Instant};
 
 use crate::{
     checks::Mock,
@@ -203,4 +203,33 @@ async fn workers_are_limited_in_number_and_length() {
     };
 
     assert!(admitted >= 256 && rejection.text.contains("256 workers"), "{admitted}: {}", rejection.text);
+}
+
+#[tokio::test]
+#[ignore = "second tier: long"]
+async fn only_a_worker_brings_back_an_instance_that_was_unreachable() {
+    let (mut h, _client) = start_with(|_, settings| settings.registrar.worker_ttl = Some(SHORT_WORKER_TTL)).await;
+    let port = quorate_sidecar::testing::free_port();
+    let definition = orders(json!([{ "tcp": true, "port": port, "interval_ms": 1000 }]));
+    let program = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
+    join(&h.http(OBSERVER), "1", &definition).await.ok();
+    status_becomes(&h.http(OBSERVER), "orders", "UP").await;
+    drop(program);
+    status_becomes(&h.http(OBSERVER), "orders", "DOWN").await;
+
+    let other_program = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
+    for restarts in [false, true] {
+        if restarts {
+            h.ensemble.kill(OBSERVER);
+            h.ensemble.restart(OBSERVER).await.unwrap();
+            h.ensemble.ready().await.unwrap();
+        }
+        for _probe in 0..5 {
+            other_program.accept().await.unwrap();
+        }
+        status_becomes(&h.http(OBSERVER), "orders", "DOWN").await;
+    }
+
+    join(&h.http(OBSERVER), "2", &definition).await.ok();
+    status_becomes(&h.http(OBSERVER), "orders", "UP").await;
 }

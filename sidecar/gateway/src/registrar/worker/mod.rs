@@ -93,12 +93,13 @@ impl Worker {
         let mut permissions = host.permission_changes();
         loop {
             let retry_at = self.pending.as_ref().map(|pending| pending.retry_at);
+            let leases_expire = self.leases.deadline();
             tokio::select! {
                 // Boxed, so that an idle task stays small.
                 Some(command) = self.commands.recv() => Box::pin(self.handle(command)).await,
-                () = next_event(&mut self.active) => {}
+                () = next_event(&mut self.active, &mut self.leases) => {}
                 () = sleep_until_some(retry_at).then(|()| host.ready()) => Box::pin(self.retry()).await,
-                () = sleep_until_some(self.leases.deadline()) => {}
+                () = sleep_until_some(leases_expire) => {}
                 Ok(()) = permissions.changed() => {}
             }
             Box::pin(self.refresh()).await;
@@ -139,6 +140,7 @@ impl Worker {
                 self.reply(reply, drained);
             }
             Command::Stage(record) => {
+                self.leases.has_workers = record.has_workers;
                 if record.session.is_some() {
                     self.saved = Some((record.health.snapshot(), record.health.absence()));
                     self.leases.await_unknown(Instant::now() + self.shared.worker_ttl);
@@ -235,6 +237,10 @@ impl Worker {
         if let Some(active) = &mut self.active {
             let host = self.shared.gateway.host();
             let now = Instant::now();
+            if active.record.has_workers != self.leases.has_workers {
+                active.record.has_workers = self.leases.has_workers;
+                self.saved = None;
+            }
             if !host.is_ready() {
                 active.record.health.excuse_absence();
             }
@@ -375,10 +381,14 @@ impl Worker {
 }
 
 /// Waits for a probe result, a deadline or a change of the registration's state. Cancel safe.
-async fn next_event(active: &mut Option<Active>) {
+async fn next_event(active: &mut Option<Active>, leases: &mut Leases) {
     let Some(active) = active else { return pending().await };
     tokio::select! {
-        (index, result) = active.probes.next() => active.record.health.record(index, result, Instant::now()),
+        (index, result) = active.probes.next() => {
+            if let Some(result) = leases.interpret(result, &active.record.health) {
+                active.record.health.record(index, result, Instant::now());
+            }
+        }
         () = sleep_until_some(active.record.health.deadline()) => {}
         Some(()) = active.states.next() => {}
         () = active.registration.unsaved_override_changed(active.record.unsaved_override) => {}
