@@ -1,6 +1,7 @@
 //! Loads certificates and reloads them when their files change. A reload replaces the whole set or nothing.
 
 use std::{
+    fmt,
     hash::{DefaultHasher, Hash, Hasher as _},
     path::PathBuf,
     sync::Arc,
@@ -76,9 +77,13 @@ pub struct Options {
     pub chain_check: ChainCheck,
     /// Whether to trust no CA, rather than the system's CAs, when there is no CA file.
     pub no_system_roots: bool,
-    /// Whether to trust the system's CAs in addition to those of the CA file.
+    /// Whether to trust the system's CAs, if it has any, in addition to those of the CA file.
     #[doc(hidden)]
     pub add_system_roots: bool,
+    /// Whether the set is for reqwest and tonic. Like them, it then uses the process's default provider, and starts even
+    /// with an expired certificate. It also keeps its [`PemFiles`].
+    #[doc(hidden)]
+    pub is_for_calls: bool,
 }
 
 /// How a process verifies its own certificate chain when it loads or reloads it.
@@ -105,6 +110,26 @@ pub struct Loaded {
     /// Whether the chain passed its [`ChainCheck`].
     is_verified: bool,
     loaded: SystemTime,
+    /// Empty without [`Options::is_for_calls`].
+    #[doc(hidden)]
+    pub pem: PemFiles,
+}
+
+/// The contents of the files of one set, for a library that parses them itself.
+#[doc(hidden)]
+#[derive(Default)]
+pub struct PemFiles {
+    pub ca: Option<Vec<u8>>,
+    /// The certificate chain, followed by its key.
+    pub identity: Option<Vec<u8>>,
+    pub hash: u64,
+}
+
+/// Omits the private key.
+impl fmt::Debug for PemFiles {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PemFiles").finish_non_exhaustive()
+    }
 }
 
 /// Caches a value that is derived from the current set of certificates.
@@ -177,7 +202,10 @@ impl Certificates {
     pub fn load_with(sources: Sources, options: Options) -> Result<Self, LoadError> {
         let files = Files::read(&sources, &options)?;
         let loaded = Loaded::of(&sources, &options, &files, None)?;
-        let last = LastPoll { at: Instant::now(), seen: hash(&files), is_refused: false };
+        // The first poll then reports a certificate that was accepted although it is not valid now.
+        let is_valid = loaded.certificate().is_none_or(|own| fitness::check(own, None).is_ok());
+        let seen = if options.is_for_calls && !is_valid { 0 } else { hash(&files) };
+        let last = LastPoll { at: Instant::now(), seen, is_refused: false };
         Ok(Self { sources, options, current: ArcSwap::from_pointee(loaded), last: Mutex::new(last) })
     }
 
@@ -268,7 +296,8 @@ impl Loaded {
     }
 
     fn of(sources: &Sources, options: &Options, files: &Files, previous: Option<&Self>) -> Result<Self, LoadError> {
-        let provider = provider()?;
+        let provider =
+            CryptoProvider::get_default().filter(|_| options.is_for_calls).cloned().map_or_else(provider, Ok)?;
         let trust = Arc::new(files.trust(sources, options, &provider)?);
         let (own, chain) = files.own(sources, &trust, &provider)?.unzip();
         let own = own.map(Arc::new);
@@ -276,7 +305,9 @@ impl Loaded {
         let mut is_verified = false;
         if let (Some(Own::Files { certificate: path, .. }), Some(leaf)) = (&sources.own, chain.first()) {
             let unfit = |reason| LoadError::Unfit { path: path.clone(), reason };
-            fitness::check(leaf, sources.found_at.as_deref()).map_err(unfit)?;
+            if previous.is_some() || !options.is_for_calls {
+                fitness::check(leaf, sources.found_at.as_deref()).map_err(unfit)?;
+            }
             let (ca, is_required) = match &options.chain_check {
                 ChainCheck::Off => (None, false),
                 ChainCheck::Required(_) => (files.chain_ca.as_ref(), true),
@@ -291,7 +322,8 @@ impl Loaded {
                 }
             }
         }
-        Ok(Self { provider, own, trust, chain, is_verified, loaded: SystemTime::now() })
+        let pem = if options.is_for_calls { files.pem() } else { PemFiles::default() };
+        Ok(Self { provider, own, trust, chain, is_verified, loaded: SystemTime::now(), pem })
     }
 }
 
@@ -326,6 +358,15 @@ impl Files {
             revoked: read(sources.revoked.as_ref())?,
             chain_ca: read(chain_ca)?,
         })
+    }
+
+    fn pem(&self) -> PemFiles {
+        let own = self.certificate.as_ref().zip(self.key.as_ref());
+        PemFiles {
+            ca: self.authorities.as_ref().map(|file| file.bytes.clone()),
+            identity: own.map(|(chain, key)| [&*chain.bytes, &*key.bytes].join(&b'\n')),
+            hash: hash(self),
+        }
     }
 
     fn own(
@@ -369,6 +410,8 @@ impl Files {
             if !options.add_system_roots {
                 return trust_of(file, crls, provider);
             }
+            // Only the system may have malformed certificates.
+            trust_of(file, Vec::new(), provider)?;
             let trusted = [file.trusted()?, rustls_native_certs::load_native_certs().certs].concat();
             return Ok(Trust::new(&trusted, crls, provider.signature_verification_algorithms).0);
         }
@@ -377,7 +420,7 @@ impl Files {
         }
         let found = rustls_native_certs::load_native_certs();
         let (trust, _) = Trust::new(&found.certs, crls, provider.signature_verification_algorithms);
-        if trust.certificates().is_empty() {
+        if trust.certificates().is_empty() && !options.add_system_roots {
             let reason = found.errors.first().map_or_else(|| "none were found".into(), ToString::to_string);
             return Err(LoadError::System { reason });
         }

@@ -5,13 +5,13 @@ use std::{io, sync::Arc};
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, SignatureScheme,
     client::{
-        Resumption,
+        ResolvesClientCert, Resumption,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_name,
     },
-    crypto::{self, CryptoProvider},
+    crypto::{self, CryptoProvider, WebPkiSupportedAlgorithms},
     server::ParsedCertificate,
-    sign::SingleCertAndKey,
+    sign::CertifiedKey,
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::net::TcpStream;
@@ -23,7 +23,7 @@ use crate::{
     provider,
     read_ahead::ReadAhead,
     stream::Stream,
-    trust::{Purpose, Trust},
+    trust::Purpose,
 };
 
 /// Opens TLS connections with the current certificates.
@@ -85,29 +85,48 @@ impl Connector {
         Ok(Stream::secured(TlsConnector::from(config).connect(name, ReadAhead::new(socket)).await?))
     }
 
+    /// Returns a configuration that follows reloads, for a client that cannot replace its configuration.
+    #[doc(hidden)]
+    pub fn config(&self) -> Result<ClientConfig, rustls::Error> {
+        let mut config = self.make(&self.certificates.current())?;
+        // A resumed session would keep the previous certificates.
+        config.resumption = Resumption::disabled();
+        Ok(config)
+    }
+
     fn current(&self) -> Result<Arc<ClientConfig>, rustls::Error> {
         self.made.of(self.certificates.current(), |loaded| self.make(loaded))
     }
 
     fn make(&self, loaded: &Loaded) -> Result<ClientConfig, rustls::Error> {
         let verifier = ServerVerifier {
-            trust: loaded.trust.clone(),
+            certificates: self.certificates.clone(),
             member: self.member.clone(),
-            own: loaded.certificate().cloned(),
+            algorithms: loaded.trust.algorithms,
         };
         let config = ClientConfig::builder_with_provider(loaded.provider.clone())
             .with_safe_default_protocol_versions()?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
-        let mut config = match &loaded.own {
-            Some(own) => config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own.clone()))),
-            None => config.with_no_client_auth(),
-        };
+        let mut config = config.with_client_cert_resolver(Arc::new(CurrentCertificate(self.certificates.clone())));
         config.alpn_protocols.clone_from(&self.protocols);
         if self.member.is_some() {
             config.resumption = Resumption::disabled();
         }
         Ok(config)
+    }
+}
+
+#[derive(Debug)]
+struct CurrentCertificate(Arc<Certificates>);
+
+impl ResolvesClientCert for CurrentCertificate {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        self.0.current().own.clone()
+    }
+
+    fn has_certs(&self) -> bool {
+        self.0.current().own.is_some()
     }
 }
 
@@ -122,9 +141,9 @@ struct Member {
 /// Verifies a server's chain and its name. A member is identified by the id in its certificate, or else by its host.
 #[derive(Debug)]
 struct ServerVerifier {
-    trust: Arc<Trust>,
+    certificates: Arc<Certificates>,
     member: Option<Member>,
-    own: Option<Certificate>,
+    algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl ServerCertVerifier for ServerVerifier {
@@ -136,12 +155,13 @@ impl ServerCertVerifier for ServerVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        self.trust.verify(certificate, intermediates, Purpose::Server, now)?;
+        let loaded = self.certificates.current();
+        loaded.trust.verify(certificate, intermediates, Purpose::Server, now)?;
         let named = verify_server_name(&ParsedCertificate::try_from(certificate)?, name);
         let Some(Member { ids, host }) = &self.member else { return named.map(|()| ServerCertVerified::assertion()) };
         let is_member = Certificate::read(certificate).is_some_and(|presented| {
             let id = presented.member_id().filter(|id| ids.contains(id)).unwrap_or(*ids.start());
-            presented.is_of_member(id, host, self.own.as_ref())
+            presented.is_of_member(id, host, loaded.certificate())
         });
         if is_member {
             return Ok(ServerCertVerified::assertion());
@@ -155,7 +175,7 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        crypto::verify_tls12_signature(message, certificate, signed, &self.trust.algorithms)
+        crypto::verify_tls12_signature(message, certificate, signed, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -164,11 +184,11 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        crypto::verify_tls13_signature(message, certificate, signed, &self.trust.algorithms)
+        crypto::verify_tls13_signature(message, certificate, signed, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.trust.algorithms.supported_schemes()
+        self.algorithms.supported_schemes()
     }
 }
 

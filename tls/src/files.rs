@@ -125,7 +125,7 @@ fn read(path: &Path) -> Result<Vec<u8>, LoadError> {
 #[derive(Hash)]
 pub(crate) struct Contents {
     pub(crate) path: PathBuf,
-    bytes: Vec<u8>,
+    pub(crate) bytes: Vec<u8>,
     /// Empty if none is configured.
     password: String,
 }

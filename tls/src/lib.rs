@@ -40,7 +40,7 @@ use std::sync::Arc;
 
 pub use acceptor::{Acceptor, Clients, with_rejected_subject};
 pub use certificate::Certificate;
-pub use certificates::{Certificates, ChainCheck, Change, Loaded, Options, Own, Sources};
+pub use certificates::{Certificates, ChainCheck, Change, Loaded, Options, Own, PemFiles, Sources};
 pub use connector::{Connector, connect_unverified, look, unverified_config};
 pub use files::{LoadError, Password};
 pub use plain::{http2_refusal, is_http2_refusal};
