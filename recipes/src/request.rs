@@ -25,12 +25,18 @@ struct Events {
     unrecorded_before: u64,
     refused: Option<Target>,
     has_worked: bool,
+    is_interrupted: bool,
 }
 
 impl RequestRecord {
     /// Creates the record of a request that starts now.
     pub fn start() -> Self {
-        let events = Events { unrecorded_before: UNRECORDED_WORK.load(Relaxed), refused: None, has_worked: false };
+        let events = Events {
+            unrecorded_before: UNRECORDED_WORK.load(Relaxed),
+            refused: None,
+            has_worked: false,
+            is_interrupted: false,
+        };
         Self(Arc::new(Mutex::new(events)))
     }
 
@@ -57,6 +63,17 @@ impl RequestRecord {
     /// Whether any task without a record has done so since the request started.
     pub fn may_have_worked_elsewhere(&self) -> bool {
         self.0.lock().unrecorded_before != UNRECORDED_WORK.load(Relaxed)
+    }
+
+    /// Whether work of the request under a lock or a role was interrupted.
+    pub fn is_interrupted(&self) -> bool {
+        self.0.lock().is_interrupted
+    }
+
+    pub(crate) fn add_interruption(record: Option<&Self>) {
+        if let Some(record) = record {
+            record.0.lock().is_interrupted = true;
+        }
     }
 
     pub(crate) fn add_refusal(&self, role: Target) {

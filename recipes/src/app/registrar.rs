@@ -5,10 +5,7 @@ use std::{collections::BTreeMap, convert::Infallible, future::pending, time::Dur
 use futures_util::StreamExt;
 use quorate::Client;
 
-use super::{
-    NotReady,
-    state::{SharedState, State},
-};
+use super::state::{SharedState, State};
 use crate::discovery::{
     DiscoveryError, Instance, InstanceBuilder, Registration, RegistrationState, Registry, Status, overrides,
 };
@@ -157,14 +154,11 @@ fn apply_state(state: &SharedState, instance: &mut Instance, original: &Instance
         }
         // Without metadata, `enabled` stores the status itself.
         state.is_switched_off = instance.status().is_some() && instance.is_switched_off();
-        let (status, reason) = state.status();
+        let (status, failed_checks) = state.status();
         instance.set_status(status);
         if let Some(roles) = &state.roles {
             instance.set_roles(roles, original);
         }
-        instance.set_failed_checks(match &reason {
-            Some(NotReady::ChecksFailing { checks }) => Some(checks.as_slice()),
-            _ => None,
-        });
+        instance.set_failed_checks(failed_checks.as_deref());
     });
 }

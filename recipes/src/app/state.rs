@@ -1,4 +1,4 @@
-//! The inputs that decide the status and the readiness of a service, and their order of precedence.
+//! The inputs that decide the status and the readiness of a service.
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
@@ -6,7 +6,7 @@ use tokio::sync::watch;
 
 use super::NotReady;
 use crate::discovery::{
-    Status,
+    HealthStatus, Status, StatusInputs,
     overrides::{Overridable, Override},
 };
 
@@ -63,30 +63,29 @@ impl State {
         }
     }
 
-    /// The status of the instance, and the reason if it is not up.
-    pub(super) fn status(&self) -> (Status, Option<NotReady>) {
+    /// The status and the failed checks that the instance publishes.
+    pub(super) fn status(&self) -> (Status, Option<String>) {
         if self.is_shutting_down {
-            return (Status::OutOfService, Some(NotReady::Leaving));
+            return (Status::OutOfService, None);
         }
-        let status = self.overridden.status.unwrap_or(self.initial);
-        if status != Status::Up {
-            let service = self.service.clone();
-            let id = self.id.clone();
-            let is_initial = self.overridden.status.is_none();
-            return (status, Some(NotReady::Overridden { status, service, id, is_initial }));
-        }
-        let own = if self.is_switched_off { Status::OutOfService } else { self.own };
-        if own != Status::Up {
-            return (own, Some(NotReady::NotUp { status: own, is_disabled: self.is_switched_off }));
-        }
+        let overridden = Override { status: self.forced_status(), ..self.overridden };
+        let inputs = StatusInputs { own: self.own, health: self.health(), overridden };
+        let (status, failed_checks) = inputs.derive(self.is_switched_off);
+        (status, failed_checks.map(str::to_owned))
+    }
+
+    fn forced_status(&self) -> Option<Status> {
+        self.overridden.status.or((self.initial != Status::Up).then_some(self.initial))
+    }
+
+    fn health(&self) -> HealthStatus {
         let failing = self.checks_in(&CheckState::Failing);
-        let pending = self.checks_in(&CheckState::Pending);
-        if self.overridden.status.is_some() || failing.is_empty() && pending.is_empty() {
-            (Status::Up, None)
-        } else if failing.is_empty() {
-            (Status::Starting, Some(NotReady::ChecksPending { checks: pending }))
+        if !failing.is_empty() {
+            HealthStatus::Failing { reason: failing.join(",") }
+        } else if self.checks_in(&CheckState::Pending).is_empty() {
+            HealthStatus::Passing
         } else {
-            (Status::Down, Some(NotReady::ChecksFailing { checks: failing }))
+            HealthStatus::Starting
         }
     }
 
@@ -95,7 +94,21 @@ impl State {
         if !self.was_registered && !may_wait && !self.is_shutting_down {
             return Err(NotReady::Starting { trouble: self.registration_error.clone() });
         }
-        self.status().1.map_or(Ok(()), Err)
+        Err(match self.status().0 {
+            Status::Up => return Ok(()),
+            _ if self.is_shutting_down => NotReady::Leaving,
+            status if self.forced_status() == Some(status) => NotReady::Overridden {
+                status,
+                service: self.service.clone(),
+                id: self.id.clone(),
+                is_initial: self.overridden.status.is_none(),
+            },
+            status if self.is_switched_off || self.own == status => {
+                NotReady::NotUp { status, is_disabled: self.is_switched_off }
+            }
+            Status::Starting => NotReady::ChecksPending { checks: self.checks_in(&CheckState::Pending) },
+            _ => NotReady::ChecksFailing { checks: self.checks_in(&CheckState::Failing) },
+        })
     }
 
     fn checks_in(&self, wanted: &CheckState) -> Vec<String> {

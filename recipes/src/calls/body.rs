@@ -69,9 +69,9 @@ impl<B: Body<Data = Bytes> + Unpin> PrefetchedBody<B> {
         Poll::Ready(())
     }
 
-    /// Whether reading ahead ran into an error.
-    pub(super) fn has_failed(&self) -> bool {
-        self.error.is_some()
+    /// The error that reading ahead ran into.
+    pub(super) fn error(&self) -> Option<&B::Error> {
+        self.error.as_ref()
     }
 
     /// The trailers, if they have been read.

@@ -60,7 +60,7 @@ pub(super) fn record_unanswered(view: &ServiceView, pick: &Pick) {
 /// Ejects an instance until a probe reaches it. `took` is the duration of the failed connection attempt.
 pub(super) fn record_unreachable(view: &ServiceView, pick: &Pick, took: Duration) {
     if pick.stats().unreachable(Instant::now(), took) {
-        log_ejected(view, pick.instance(), "connections fail or get no response");
+        log_ejected(view, pick.instance(), "connections fail, get no response or reach another service");
         // The backoff slows down an instance that passes probes but fails calls, for example in the TLS handshake.
         let delay = backoff(pick.stats().ejections().saturating_sub(1));
         view.spawn(Probe::new(view, pick).until_reachable(delay));
@@ -127,6 +127,14 @@ impl Probe {
 /// Whether the process reacts to a new connection in any way. An HTTP/1 server responds to the request, and an HTTP/2
 /// or TLS server closes the connection, which equally shows that it is running.
 async fn responds(instance: &Instance) -> bool {
+    match instance.at_grpc_port() {
+        // A gRPC server need not listen on the port that it registers for HTTP.
+        Some(grpc) => port_responds(instance).await || port_responds(&grpc).await,
+        None => port_responds(instance).await,
+    }
+}
+
+async fn port_responds(instance: &Instance) -> bool {
     let Some((host, port)) = instance.destination() else { return false };
     let exchange = async {
         let mut stream = TcpStream::connect((host.as_str(), port)).await?;

@@ -9,24 +9,27 @@
 //! | Failure | Reaction |
 //! |---|---|
 //! | The connection failed, or the instance refused the call before processing it | Any call is retried on another instance |
-//! | The connection was lost, the attempt timed out, or the instance returned a server error | An idempotent call is retried on another instance, up to twice |
+//! | The connection was lost, or the instance returned a server error other than those below | An idempotent call is retried on another instance, up to twice |
+//! | The attempt timed out, or a proxy returned 502 or 504 | Likewise, except for an unmarked `PUT` or `DELETE`, which may still be running |
+//! | The instance returned 502 or 504 as `application/problem+json`, or a negative `grpc-retry-pushback-ms` | The caller receives that response |
 //! | No instance is available | The call fails immediately, or after the time set with `wait_up_to` |
 //!
 //! A call is idempotent if it is marked with [`Idempotent`], or if its HTTP method is `GET`, `HEAD`, `OPTIONS`, `PUT` or
 //! `DELETE`. Any other call is processed at most once. All callers of a view share one
-//! [retry budget](quorate::retry::RetryBudget), so that an outage does not multiply the load.
+//! retry budget, and a retry skips instances that keep failing, so that an outage does not multiply the load. A retry
+//! waits for a `Retry-After` of up to 5 s.
 //!
 //! # Ejection
 //!
 //! | The instance | Receives calls again |
 //! |---|---|
 //! | Refuses connections, or is frozen | When a background probe reaches it |
-//! | Leaves three calls unanswered without responding to any other | When it responds to a pending call or a trial call |
+//! | Leaves three calls unanswered without responding to any other | When a pending call or a trial call succeeds |
 //! | Returns five server errors in a row | After 1 s, doubling up to 30 s while the errors continue |
 //!
 //! A call counts as unanswered if it times out, is pending for 2 s, or is cancelled after at least 500 ms. A trial call
-//! is an idempotent call that also goes to a healthy instance after at most 100 ms, so a failed trial does not fail the
-//! call. If there is no idempotent call for 30 s, one other call serves as the trial, and that call can fail. The last
+//! is a read or a marked call that also goes to a healthy instance after at most 100 ms, so a failed trial does not fail the
+//! call. If there is no such call for 30 s, one other call serves as the trial, and that call can fail. The last
 //! two rules never eject more than half of the instances.
 //!
 //! # Tracing
@@ -42,6 +45,10 @@ mod ejection;
 mod grpc;
 #[cfg(feature = "http")]
 mod http;
+#[doc(hidden)]
+mod outcome;
+#[doc(hidden)]
+mod recipient;
 mod trace;
 
 use std::{error::Error, iter::successors};
@@ -59,15 +66,18 @@ pub use trace::send_traced;
 #[doc(hidden)]
 pub mod internal {
     pub use super::{
-        attempts::{Attempt, Call, Calls, Limits, Outcome},
-        http::FORWARDED,
+        attempts::{Attempt, Call, Calls, Limits},
+        http::{FORWARDED, split},
+        outcome::{Outcome, RetryMode},
+        recipient::{INTERRUPTED, OTHER_SERVICE, RECIPIENT, name_recipient},
         trace::{inject, record_http_status},
     };
-    pub use crate::discovery::Route;
+    pub use crate::discovery::{Route, SERVICE_KEY};
 }
 
 /// Marks a call as safe to process more than once, so that it can be retried on another instance when its outcome is
-/// unknown. Insert it into the extensions of the request.
+/// unknown. Insert it into the extensions of the request. The attempts of a marked call can overlap, and a slow one can
+/// take effect after the call has returned.
 ///
 /// If the service has several instances, the response to an idempotent call is buffered until it is complete, for at
 /// most 100 ms and 1 MiB. The call can therefore be retried if the instance fails in the middle of a short response.
@@ -92,6 +102,10 @@ pub trait ToTarget {
     #[must_use]
     fn to(self, target: crate::Target) -> Self;
 }
+
+/// gRPC's counterpart of `Retry-After`. A negative value forbids a retry.
+#[doc(hidden)]
+pub const PUSHBACK: &str = "grpc-retry-pushback-ms";
 
 type BoxError = Box<dyn Error + Send + Sync>;
 

@@ -67,13 +67,16 @@ pub use error::{DiscoveryError, NoInstances};
 #[doc(hidden)]
 pub use instance::AddressHints;
 pub(crate) use instance::key::CANDIDACIES;
+#[cfg(any(feature = "grpc", feature = "http"))]
+#[doc(hidden)]
+pub use instance::key::SERVICE as SERVICE_KEY;
 pub use instance::{
     Instance, InstanceBuilder, InstanceError, Listener, Payload, PayloadProfile, ServiceType, Status, UriSpec,
     UriSpecError,
 };
 use quorate::Client;
-pub(crate) use registration::overrides;
 pub use registration::{HealthStatus, OnConflict, Registration, RegistrationState, Registry};
+pub(crate) use registration::{StatusInputs, overrides};
 pub use target::Target;
 pub(crate) use target::{Role, priority};
 pub use view::{Change, ServiceBuilder, ServiceList, ServiceSnapshot, ServiceSummary, ServiceView};

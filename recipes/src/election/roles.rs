@@ -182,7 +182,10 @@ impl Roles {
             match client.spawn(task.in_current_span()).await {
                 Ok(Some(result)) => result,
                 Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
-                Ok(None) | Err(_) => Err(RoleError::Interrupted(role.into()).into()),
+                Ok(None) | Err(_) => {
+                    RequestRecord::add_interruption(request.as_ref());
+                    Err(RoleError::Interrupted(role.into()).into())
+                }
             }
         })
     }

@@ -212,7 +212,11 @@ impl Locks {
                 };
                 work(guard).map(deliver).boxed()
             };
-            locks.execute(&mutex, release.as_ref(), start).await?;
+            let executed = locks.execute(&mutex, release.as_ref(), start).await;
+            if let Err(LockError::Interrupted { .. }) = executed {
+                RequestRecord::add_interruption(request.as_ref());
+            }
+            executed?;
             let result = receiver.try_recv().ok().and_then(|mut unclaimed| unclaimed.result.take());
             result.expect("finished work has delivered its result")
         })

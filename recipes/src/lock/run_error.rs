@@ -148,7 +148,11 @@ impl From<LockError> for tonic::Status {
             LockError::Interrupted { .. } => tonic::Code::DeadlineExceeded,
             _ => tonic::Code::Internal,
         };
-        Self::new(code, error.public_message())
+        let mut status = Self::new(code, error.public_message());
+        if code == tonic::Code::DeadlineExceeded {
+            status.metadata_mut().insert(crate::calls::PUSHBACK, (-1).into());
+        }
+        status
     }
 }
 

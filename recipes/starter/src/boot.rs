@@ -2,7 +2,7 @@
 
 use std::{
     fmt,
-    sync::{Arc, atomic::AtomicBool},
+    sync::{Arc, OnceLock, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -44,6 +44,7 @@ pub struct Boot {
     #[cfg_attr(not(feature = "otlp"), expect(dead_code))]
     metrics: Metrics,
     names: Arc<Mutex<Names>>,
+    client_tls: Arc<OnceLock<ClientTls>>,
     /// Whether the wiring uses forwarding.
     pub(crate) forwards: Arc<AtomicBool>,
 }
@@ -61,6 +62,7 @@ impl Boot {
             settings: Arc::new(settings),
             metrics,
             names: Arc::default(),
+            client_tls: Arc::default(),
             forwards: Arc::default(),
         }
     }
@@ -123,7 +125,8 @@ impl Boot {
     ///
     /// Other URLs work as in reqwest, including those of a service that is missing from this list, and only they
     /// use the proxy of the environment. Requests time out after 10 s by default, which excludes
-    /// the wait for the holder of a role. HTTPS needs the `https` feature. [`CalledService`](crate::CalledService) shows how to add middleware.
+    /// the wait for the holder of a role. The body of a response from a declared service may take longer, unless it pauses
+    /// for 10 s. HTTPS needs the `https` feature. [`CalledService`](crate::CalledService) shows how to add middleware.
     ///
     /// ```
     /// # async fn example(boot: quorate_starter::Boot) -> anyhow::Result<()> {
@@ -147,8 +150,7 @@ impl Boot {
             let Callee { balancer, wait, timeout } = self.callee(&name).await?;
             services.add(balancer.view(), balancer.http().wait_up_to(wait), timeout);
         }
-        let client = ClientTls::of_settings(&self.settings.local)
-            .and_then(|tls| services.into_client(&tls, self.client.metrics().clone()));
+        let client = self.client_tls().and_then(|tls| services.into_client(tls, self.client.metrics().clone()));
         Ok(client.map_err(|error| context("cannot create the HTTP client", error))?)
     }
 
@@ -170,16 +172,17 @@ impl Boot {
     #[cfg(feature = "grpc")]
     pub async fn grpc(&self, service: &str) -> Result<quorate_recipes::calls::Grpc, BootError> {
         let Callee { balancer, wait, timeout } = self.callee(service).await?;
-        let tls = ClientTls::of_settings(&self.settings.local)?.for_grpc();
-        let channel = balancer.grpc().wait_up_to(wait);
-        let mut channel = channel.endpoint(move |endpoint| match endpoint.uri().scheme_str() {
-            Some("https") => endpoint.tls_config(tls.clone()),
-            _ => Ok(endpoint),
-        });
+        let mut channel = self.client_tls()?.for_grpc(balancer.grpc().wait_up_to(wait))?;
         if let Some(timeout) = timeout {
             channel = channel.default_timeout(timeout);
         }
         Ok(channel)
+    }
+
+    /// All clients of the service share one set of certificates.
+    pub(crate) fn client_tls(&self) -> Result<&ClientTls> {
+        let tls = ClientTls::of_settings(&self.settings.local)?;
+        Ok(self.client_tls.get_or_init(|| tls))
     }
 
     pub(crate) async fn callee(&self, service: &str) -> Result<Callee> {

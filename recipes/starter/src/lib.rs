@@ -43,9 +43,11 @@
 
 mod boot;
 mod calls;
+mod certificates;
 mod development;
 mod error;
 mod forwarding;
+mod idle_body;
 mod locked;
 mod management;
 #[cfg_attr(not(feature = "embedded"), path = "member/absent.rs")]

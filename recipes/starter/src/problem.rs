@@ -59,6 +59,7 @@ const INTERRUPTED: Class =
 /// | Anything else | 500 | `INTERNAL` |
 ///
 /// 409 and 503 mean that the failed operation had no effect. The handler's earlier operations are not undone.
+/// A caller that uses Quorate does not retry 502 and 504, or their gRPC codes.
 #[derive(Debug)]
 pub struct Problem {
     status: StatusCode,
@@ -166,7 +167,11 @@ impl From<Problem> for tonic::Status {
             _ if status.is_client_error() => Code::FailedPrecondition,
             _ => Code::Internal,
         };
-        Self::new(code, detail)
+        let mut status = Self::new(code, detail);
+        if matches!(code, Code::Unknown | Code::DeadlineExceeded) {
+            status.metadata_mut().insert(quorate_recipes::calls::PUSHBACK, (-1).into());
+        }
+        status
     }
 }
 

@@ -8,7 +8,7 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse, Response},
 };
-use quorate_recipes::{Target, request::RequestRecord};
+use quorate_recipes::{Target, calls::internal::INTERRUPTED, request::RequestRecord};
 
 use crate::{Problem, RoleError, problem::grpc_error};
 
@@ -34,7 +34,8 @@ pub(crate) async fn settle(handler: impl Future<Output = Response>) -> Response 
         tracing::warn!(
             "handler required a role after work under another role or a lock; require the role first, in the handler's task"
         );
-        return replace(response, Problem::interrupted(), is_grpc.then_some(DEADLINE_EXCEEDED));
+        let response = replace(response, Problem::interrupted(), is_grpc.then_some(DEADLINE_EXCEEDED));
+        return ([(INTERRUPTED, "1")], response).into_response();
     }
     match refused {
         Some(role) if has_failed && !has_worked => {
@@ -43,6 +44,7 @@ pub(crate) async fn settle(handler: impl Future<Output = Response>) -> Response 
             }
             ([(RoleError::HEADER, "1")], Extension(role), response).into_response()
         }
+        _ if has_failed && record.is_interrupted() => ([(INTERRUPTED, "1")], response).into_response(),
         _ => response,
     }
 }

@@ -1,5 +1,6 @@
 //! The integration tests of the starter, in one binary.
 
+mod calls;
 mod lifecycle;
 mod machine;
 mod management;

@@ -41,6 +41,7 @@ type Customize = dyn Fn(Endpoint) -> Result<Endpoint, transport::Error> + Send +
 pub(super) struct Settings {
     pub(super) customize: Option<Arc<Customize>>,
     pub(super) requires_tls: bool,
+    pub(super) revision: Option<Arc<dyn Fn() -> u64 + Send + Sync>>,
 }
 
 impl Settings {
@@ -50,7 +51,9 @@ impl Settings {
     }
 
     fn connect(&self, to: &Pick) -> Result<Channel, transport::Error> {
-        let uri = if self.requires_tls { to.instance().tls_uri() } else { to.instance().uri() };
+        let moved = to.instance().at_grpc_port();
+        let instance = moved.as_ref().unwrap_or(to.instance());
+        let uri = if self.requires_tls { instance.tls_uri() } else { instance.uri() };
         let endpoint = Endpoint::from_shared(uri)?
             .connect_timeout(CONNECT_TIMEOUT)
             .tcp_keepalive(Some(TCP_KEEPALIVE))
@@ -81,6 +84,7 @@ pub(super) struct Channels {
 #[derive(Clone)]
 struct Connected {
     settings: Weak<Settings>,
+    revision: Option<u64>,
     /// A channel works only while the runtime that opened it is running.
     runtime: runtime::Id,
     channel: Channel,
@@ -89,12 +93,13 @@ struct Connected {
 impl Channels {
     pub(super) fn get(&self, settings: &Arc<Settings>, to: &Pick) -> Result<Channel, transport::Error> {
         let runtime = Handle::current().id();
+        let revision = settings.revision.as_ref().map(|current| current());
         let is_wanted = |one: &&Connected| one.runtime == runtime && one.settings.as_ptr() == Arc::as_ptr(settings);
-        if let Some(found) = self.open.load().iter().find(is_wanted) {
+        if let Some(found) = self.open.load().iter().find(is_wanted).filter(|found| found.revision == revision) {
             return Ok(found.channel.clone());
         }
         // If two calls open a channel concurrently, one of the channels closes after its call.
-        let new = Connected { settings: Arc::downgrade(settings), runtime, channel: settings.connect(to)? };
+        let new = Connected { settings: Arc::downgrade(settings), revision, runtime, channel: settings.connect(to)? };
         self.open.rcu(|open| {
             let used = open.iter().filter(|one| one.is_used() && !is_wanted(one)).cloned();
             used.chain([new.clone()]).collect::<Vec<_>>()

@@ -14,7 +14,7 @@ use std::{
 
 use connection::{Channels, Settings};
 use futures_util::future::BoxFuture;
-use http::{Request, Response, StatusCode, request};
+use http::{HeaderValue, Request, Response, StatusCode, request};
 use tls_guard::PlaintextRefused;
 use tokio::time::{Instant, timeout_at};
 use tonic::{
@@ -25,10 +25,13 @@ use tonic::{
 };
 
 use super::{
-    Idempotent, ToTarget,
-    attempts::{Attempt, Call, Calls, Limits, Outcome, call_options},
+    Idempotent, PUSHBACK, ToTarget,
+    attempts::{Attempt, Call, Calls, Limits, call_options},
     body::{InFlightBody, PrefetchedBody, ReplayableBody},
-    chain, trace,
+    chain,
+    outcome::{Outcome, RetryMode},
+    recipient::{name_recipient, take_outcome},
+    trace,
 };
 use crate::{
     discovery::{Balancer, RequestHead, Route, Strategy, Target},
@@ -55,6 +58,8 @@ use crate::{
 ///
 /// The deadline of a call ([`tonic::Request::set_timeout`]) covers all attempts together. Without a deadline, a call that
 /// is not idempotent waits for as long as its instance hangs.
+///
+/// If an instance has the metadata key `gRPC_port`, which grpc-spring publishes, calls go to that port.
 ///
 /// An instance that has registered a TLS port is called only over TLS, which you configure with [`Grpc::endpoint`].
 /// Without that configuration, the call fails before anything is sent.
@@ -114,11 +119,20 @@ impl Grpc {
         self
     }
 
+    /// Opens new connections, with a newly customized endpoint, whenever `revision` returns another value.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reconnect_on_change(mut self, revision: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
+        self.settings = Arc::new(Settings { revision: Some(Arc::new(revision)), ..Settings::clone(&self.settings) });
+        self
+    }
+
     async fn serve(self, request: Request<Body>) -> Result<Response<Body>, Status> {
         let (head, body) = request.into_parts();
         let timeout = deadline::of(&head.headers).or(self.default_timeout);
         let deadline = timeout.and_then(|within| Instant::now().checked_add(within));
-        let limits = Limits { is_idempotent: head.extensions.get::<Idempotent>().is_some(), deadline };
+        let retry = head.extensions.get().map_or(RetryMode::Never, |Idempotent| RetryMode::Always);
+        let limits = Limits { retry, deadline };
         let call = GrpcCall { head, body: ReplayableBody::new(body).await, settings: self.settings, deadline };
         let result = self.calls.make(&call, limits);
         let result = match deadline {
@@ -156,7 +170,11 @@ impl<T> ToTarget for tonic::Request<T> {
 
 impl From<RoleError> for Status {
     fn from(error: RoleError) -> Self {
-        let RoleError::NotHeld(_) = error else { return Self::deadline_exceeded(error.to_string()) };
+        let RoleError::NotHeld(_) = error else {
+            let mut status = Self::deadline_exceeded(error.to_string());
+            status.metadata_mut().insert(PUSHBACK, (-1).into());
+            return status;
+        };
         let mut status = Self::failed_precondition(error.to_string());
         status.metadata_mut().insert(RoleError::HEADER, 1.into());
         status
@@ -193,6 +211,7 @@ impl Call for GrpcCall {
         }
         attempt.span.record("rpc.system.name", "grpc").record("rpc.method", self.operation());
         trace::inject(&mut head.headers);
+        name_recipient(&mut head.headers, attempt.pick.instance());
         let (body, loan) = self.body.lend();
         let request = Request::from_parts(head, Body::new(body));
         let response = match poll_fn(|cx| channel.poll_ready(cx)).await {
@@ -203,21 +222,19 @@ impl Call for GrpcCall {
             Ok(response) => {
                 let (mut head, body) = response.into_parts();
                 let body = PrefetchedBody::read(body, attempt.buffer_for).await;
-                let code = body.trailers().unwrap_or(&head.headers).get("grpc-status");
-                let code = code.map(|code| Code::from_bytes(code.as_bytes()));
+                let stated = take_outcome(&mut head.headers);
+                let trailers = body.trailers().unwrap_or(&head.headers);
+                let code = trailers.get("grpc-status").map(|code| Code::from_bytes(code.as_bytes()));
                 match code {
                     Some(code) => trace::record_grpc_status(attempt.span, code),
                     // An error from a proxy.
                     None if head.status != StatusCode::OK => trace::record_error(attempt.span, head.status.as_str()),
                     None => {}
                 }
-                // Removed, so that a handler which passes this response on does not refuse its own request.
-                let outcome = if head.headers.remove(RoleError::HEADER).is_some() {
-                    Outcome::Misdirected
-                } else if body.has_failed() {
-                    Outcome::Lost
-                } else {
-                    classify_response(head.status, code)
+                let outcome = match stated {
+                    Some(outcome) => outcome,
+                    None if body.error().is_some() => Outcome::Lost,
+                    None => classify_response(head.status, code, trailers.get(PUSHBACK)),
                 };
                 (outcome, Ok(Response::from_parts(head, Body::new(body))))
             }
@@ -272,13 +289,18 @@ fn is_refusal(error: &h2::Error) -> bool {
     error.is_remote() && (is_refused || error.is_go_away())
 }
 
-fn classify_response(status: StatusCode, code: Option<Code>) -> Outcome {
-    match code {
-        Some(Code::Unavailable | Code::Internal | Code::Unknown) => Outcome::ServerError,
+fn classify_response(status: StatusCode, code: Option<Code>, pushback: Option<&HeaderValue>) -> Outcome {
+    // As in gRPC's own clients, a negative or malformed value forbids a retry.
+    let pause_ms = pushback.map_or(Some(0), |value| value.to_str().ok()?.parse().ok());
+    let retry_after = Duration::from_millis(pause_ms.unwrap_or_default());
+    let failure = match code {
+        Some(Code::Unavailable | Code::Internal) => Outcome::ServerError { retry_after },
         // The server enforces the deadline too, even if its handler is stuck. tonic reports that as `Cancelled`.
-        Some(Code::DeadlineExceeded | Code::Cancelled) => Outcome::TimedOut,
+        Some(Code::DeadlineExceeded | Code::Cancelled) if pushback.is_none() => Outcome::TimedOut,
+        Some(Code::Unknown | Code::DeadlineExceeded | Code::Cancelled) => Outcome::GatewayError { retry_after },
         // An error from a proxy.
-        None if status.is_server_error() => Outcome::ServerError,
-        _ => Outcome::Success,
-    }
+        None if status.is_server_error() => Outcome::GatewayError { retry_after },
+        _ => return Outcome::Success,
+    };
+    if pause_ms.is_some() { failure } else { Outcome::FinalError }
 }

@@ -29,9 +29,9 @@ use tokio::{
 
 use crate::{
     calls::{
-        attempts::Outcome,
         body::{Loan, ReplayableBody},
         chain,
+        outcome::Outcome,
     },
     discovery::Instance,
 };

@@ -4,28 +4,31 @@ mod delivery;
 
 use std::{
     sync::{Arc, Once},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use async_trait::async_trait;
 use delivery::Delivery;
-use http::{Extensions, HeaderValue, Uri};
+use http::{
+    Extensions, HeaderValue, Uri,
+    header::{CONTENT_TYPE, RETRY_AFTER},
+    response::Parts,
+};
 use http_body::Body as _;
 use hyper_util::client::proxy::matcher::Matcher;
-use reqwest::{Body, Client, Method, Request, Response, ResponseBuilderExt, StatusCode, Url};
+use reqwest::{Body, Client, Request, Response, ResponseBuilderExt, Url};
 use reqwest_middleware::{Error, Middleware, Next, Result};
 use tokio::time::Instant;
 
 use super::{
     Idempotent, ToTarget,
-    attempts::{Attempt, Call, Calls, Limits, Outcome, call_options},
+    attempts::{Attempt, Call, Calls, Limits, call_options},
     body::{InFlightBody, PrefetchedBody, ReplayableBody},
+    outcome::{Outcome, RetryMode},
+    recipient::{name_recipient, take_outcome},
     trace,
 };
-use crate::{
-    discovery::{Balancer, Instance, RequestHead, Route, Strategy, Target},
-    election::RoleError,
-};
+use crate::discovery::{Balancer, Instance, RequestHead, Route, Strategy, Target};
 
 /// The header of a request that must not be forwarded. After forwarding, its value is the original caller's address.
 #[doc(hidden)]
@@ -56,7 +59,7 @@ pub const FORWARDED: &str = "quorate-forwarded";
 /// ```
 ///
 /// The timeout of a request covers all attempts together, and the timeout of the reqwest client applies to each attempt.
-/// Without either, a request that is not idempotent waits for as long as its instance hangs.
+/// Without either, a write waits for as long as its instance hangs.
 ///
 /// A request uses TLS if its URL starts with `https://` or if the instance has registered a TLS port. It never falls
 /// back to plaintext. The certificate must be valid for the address that the instance has registered.
@@ -106,10 +109,9 @@ impl Http {
     }
 
     async fn serve(&self, mut request: Request, extensions: &mut Extensions, next: Next<'_>) -> Result<Response> {
-        let by_method =
-            [Method::GET, Method::HEAD, Method::OPTIONS, Method::PUT, Method::DELETE].contains(request.method());
+        let is_marked = extensions.get::<Idempotent>().is_some();
         let limits = Limits {
-            is_idempotent: by_method || extensions.get::<Idempotent>().is_some(),
+            retry: if is_marked { RetryMode::Always } else { RetryMode::of_method(request.method()) },
             deadline: request.timeout().and_then(|within| Instant::now().checked_add(*within)),
         };
         let stream = match request.body_mut().take_if(|body| body.as_bytes().is_none()) {
@@ -221,6 +223,8 @@ impl HttpCall<'_> {
         }
         trace::describe_http(attempt.span, &request);
         trace::inject(request.headers_mut());
+        name_recipient(request.headers_mut(), instance);
+        let url = request.url().clone();
         let mut delivery = Delivery::attach(&mut request, self.stream.as_ref(), instance, self.deadline);
         let response = match &self.http.client {
             Some(client) => delivery.observe(client.execute(request)).await.map_err(Error::from),
@@ -234,25 +238,39 @@ impl HttpCall<'_> {
             Err(error) => return (delivery.classify(&error).await, Err(error)),
         };
         trace::record_http_status(attempt.span, response.status());
+        let is_redirected = (response.url().path(), response.url().query()) != (url.path(), url.query());
         let (mut head, body) = split(response);
         let body = PrefetchedBody::read(body, attempt.buffer_for).await;
-        // Removed, so that a handler which passes this response on does not refuse its own request.
-        let outcome = if head.headers.remove(RoleError::HEADER).is_some() {
-            Outcome::Misdirected
-        } else if body.has_failed() {
-            Outcome::Lost
-        } else if is_server_error(head.status) {
-            Outcome::ServerError
-        } else {
-            Outcome::Success
+        let outcome = match take_outcome(&mut head.headers) {
+            // The instance may have processed the call before it redirected it.
+            Some(Outcome::NotConnected) if is_redirected => Outcome::Unrelated,
+            Some(outcome) => outcome,
+            None => classify_response(&head, body.error()),
         };
         (outcome, Ok(http::Response::from_parts(head, Body::wrap(body)).into()))
     }
 }
 
-/// Whether another instance might handle the request successfully.
-fn is_server_error(status: StatusCode) -> bool {
-    status.is_server_error() && ![StatusCode::NOT_IMPLEMENTED, StatusCode::HTTP_VERSION_NOT_SUPPORTED].contains(&status)
+fn classify_response(head: &Parts, body_error: Option<&reqwest::Error>) -> Outcome {
+    let header = |name| head.headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
+    let retry_after = header(RETRY_AFTER).and_then(parse_retry_after).unwrap_or_default();
+    let is_problem = || header(CONTENT_TYPE).is_some_and(|value| value.starts_with("application/problem+json"));
+    match (head.status.as_u16(), body_error) {
+        (502 | 504, _) if is_problem() => Outcome::FinalError,
+        (502 | 504, _) => Outcome::GatewayError { retry_after },
+        // 501 and 505 would be the same on every instance.
+        (500 | 503 | 506..600, _) => Outcome::ServerError { retry_after },
+        (_, Some(error)) if error.is_timeout() => Outcome::TimedOut,
+        (_, Some(_)) => Outcome::Lost,
+        (_, None) => Outcome::Success,
+    }
+}
+
+fn parse_retry_after(value: &str) -> Option<Duration> {
+    match value.parse() {
+        Ok(seconds) => Some(Duration::from_secs(seconds)),
+        Err(_) => httpdate::parse_http_date(value).ok()?.duration_since(SystemTime::now()).ok(),
+    }
 }
 
 /// Replaces the service name in `url` with the address of an instance. An `https` URL stays `https`.
@@ -266,7 +284,7 @@ fn point_at(url: &mut Url, instance: &Instance) -> Option<()> {
 }
 
 /// Splits a response so that it keeps its URL when it is reassembled, which reqwest's own conversion does not.
-fn split(response: Response) -> (http::response::Parts, Body) {
+pub fn split(response: Response) -> (Parts, Body) {
     let url = http::Response::builder().url(response.url().clone()).body(()).expect("an extension is always valid");
     let (mut head, body) = http::Response::<Body>::from(response).into_parts();
     head.extensions.extend(url.into_parts().0.extensions);
@@ -312,6 +330,17 @@ mod tests {
             assert_eq!(resolve(instance(), SPRING_TEMPLATE, "http://a/"), for_http);
             assert_eq!(resolve(instance(), SPRING_TEMPLATE, "https://a/"), for_https);
         }
+    }
+
+    #[test]
+    fn retry_after_is_a_number_of_seconds_or_a_date() {
+        let seconds = |value: &str| {
+            let response = http::Response::builder().status(503).header(RETRY_AFTER, value).body(()).unwrap();
+            classify_response(&response.into_parts().0, None).retry_after().as_secs()
+        };
+
+        assert_eq!(["3", "-1", "soon", "Sun, 06 Nov 1994 08:49:37 GMT"].map(seconds), [3, 0, 0, 0]);
+        assert!(seconds(&httpdate::fmt_http_date(SystemTime::now() + Duration::from_secs(3600))) > 3000);
     }
 
     #[test]

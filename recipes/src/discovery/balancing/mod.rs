@@ -158,7 +158,7 @@ impl<S: Strategy + ?Sized> Balancer<S> {
             }
             Arc::new(untried)
         };
-        let mut untried = Pool::new(without_tried(&pool.among), pool.ejected.clone());
+        let mut untried = pool.narrowed(without_tried(&pool.among));
         if untried.among.is_empty() {
             // An ejected instance is better than none.
             untried = Pool::new(without_tried(&listing.endpoints), Arc::default());

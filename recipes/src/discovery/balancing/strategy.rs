@@ -128,6 +128,9 @@ impl Strategy for Random {
 /// An instance with weight 10 receives ten times as many calls as one with weight 1, and fewer while it is slow. Its
 /// load is the number of calls in flight divided by its weight. A call is in flight for as long as its
 /// [`Pick`](super::Pick) exists, so keep the pick until the response has arrived.
+///
+/// A failed HTTP or gRPC attempt counts as load for 5 s more, and up to three more instances are drawn while the best
+/// one has such failures.
 #[derive(Debug, Clone)]
 pub struct LeastBusy {
     /// In lower case.
@@ -136,6 +139,8 @@ pub struct LeastBusy {
     offset: f64,
 }
 
+/// Further draws while the best instance has failed recently. If most instances fail, two draws often find no other.
+const REDRAWS_MAX: usize = 3;
 /// Golden-ratio steps spread more evenly than random draws, so weights hold even over a few calls.
 const STEP: f64 = 0.618_033_988_749_894_9;
 
@@ -177,14 +182,40 @@ impl Strategy for LeastBusy {
 
     fn choose_among(&self, turn: usize, candidates: &Candidates<'_>) -> usize {
         let pool = candidates.pool;
-        let zone = self.zone.as_deref().and_then(|zone| pool.zone(zone));
-        let zone = zone.filter(|zone| zone.weights.len() >= zone.ejected);
-        let weights = zone.map_or_else(|| pool.weights(), |zone| &zone.weights);
-        let first = weights.at(self.part(turn));
-        let second = weights.at(fastrand::f64());
-        // Compares load per weight without dividing.
-        let busy = |one: Drawn, other: Drawn| candidates.under_way(one.index) as u64 * other.weight;
-        if busy(second, first) < busy(first, second) { second.index } else { first.index }
+        let zone = self.zone.as_deref().and_then(|zone| pool.healthy_zone(zone));
+        let weights = zone.unwrap_or_else(|| pool.weights());
+        let draw = |fraction| Load::of(pool, weights.at(fraction));
+        let mut best = draw(self.part(turn)).or_lower(draw(fastrand::f64()), 0);
+        for _ in 0..REDRAWS_MAX {
+            if !best.has_failures {
+                break;
+            }
+            // Including the new call keeps one failure from moving all calls to an idle instance with a small weight.
+            best = best.or_lower(draw(fastrand::f64()), 1);
+        }
+        best.drawn.index
+    }
+}
+
+/// The load of a drawn instance.
+struct Load {
+    drawn: Drawn,
+    calls: u64,
+    has_failures: bool,
+}
+
+impl Load {
+    fn of(pool: &Pool, drawn: Drawn) -> Self {
+        let stats = &pool.among.at(drawn.index).stats;
+        let failures = stats.recent_failures();
+        Self { drawn, calls: (stats.in_flight() + failures) as u64, has_failures: failures > 0 }
+    }
+
+    /// Compares calls per weight, with `added` more calls on each side, without dividing.
+    fn or_lower(self, other: Self, added: u64) -> Self {
+        let own = (self.calls + added) * other.drawn.weight;
+        let others = (other.calls + added) * self.drawn.weight;
+        if (others, other.has_failures) < (own, self.has_failures) { other } else { self }
     }
 }
 
@@ -264,6 +295,30 @@ mod tests {
         assert_eq!(chosen(&near, &all, &ill[..1], &[0, 0]), [1000, 0]);
         assert!(chosen(&near, &all, &ill, &[0, 0])[1] > 300);
         assert!(chosen(&LeastBusy::default().prefer_zone("ap-1"), &all, &[], &[0, 0])[1] > 300);
+    }
+
+    #[cfg(any(feature = "grpc", feature = "http"))]
+    #[tokio::test(start_paused = true)]
+    async fn zone_is_left_if_most_of_it_fails_health_checks_or_calls() {
+        use crate::discovery::{ServiceView, Status};
+
+        for (down, failing, leaves) in
+            [("ab", "", false), ("abc", "", true), ("abcde", "", true), ("", "abc", true), ("a", "bc", true)]
+        {
+            let all = instances(&[("a", 1, "eu"), ("b", 1, "eu"), ("c", 1, "eu"), ("d", 1, "eu"), ("e", 1, "us")]);
+            let mut all: Vec<_> = all.into_iter().map(Arc::unwrap_or_clone).collect();
+            for instance in all.iter_mut().filter(|instance| down.contains(instance.id())) {
+                instance.set_status(Status::Down);
+                instance.set_failed_checks(Some("db"));
+            }
+            let view = ServiceView::fixed("a", all);
+            for endpoint in view.listing().endpoints.iter().filter(|endpoint| failing.contains(endpoint.node())) {
+                while !endpoint.stats.errored(tokio::time::Instant::now()) {}
+            }
+            let balancer = view.balancer(LeastBusy::default().prefer_zone("eu"));
+
+            assert_eq!((0..50).any(|_| balancer.pick().unwrap().instance().id() == "e"), leaves, "{down}, {failing}");
+        }
     }
 
     #[test]

@@ -31,8 +31,8 @@ pub(crate) struct Listing {
 }
 
 impl Listing {
-    pub(crate) fn new(endpoints: Arc<EndpointList>, failures: Arc<FailureIndex>) -> Self {
-        let pool = ArcSwap::from_pointee(Pool::healthy(&endpoints, &failures));
+    pub(crate) fn new(endpoints: Arc<EndpointList>, down: Arc<EndpointList>, failures: Arc<FailureIndex>) -> Self {
+        let pool = ArcSwap::from_pointee(Pool::healthy(&endpoints, down, &failures));
         Self { endpoints, instances: OnceLock::new(), failures, pool, preparing: Mutex::new(()) }
     }
 
@@ -48,7 +48,7 @@ impl Listing {
             return pool;
         }
         let Some(_preparing) = self.preparing.try_lock() else { return pool };
-        self.pool.store(Arc::new(Pool::healthy(&self.endpoints, &self.failures)));
+        self.pool.store(Arc::new(Pool::healthy(&self.endpoints, pool.down.clone(), &self.failures)));
         self.pool.load()
     }
 }
@@ -57,22 +57,19 @@ impl Listing {
 pub(crate) struct Pool {
     pub(crate) among: Arc<EndpointList>,
     pub(crate) ejected: Arc<[Arc<Instance>]>,
+    /// The unhealthy instances that are not ejected, because too few would remain.
+    retained: Arc<[Arc<Instance>]>,
+    /// The instances that fail their health checks.
+    down: Arc<EndpointList>,
     /// The ejected instances that receive trial calls.
     #[cfg(any(feature = "grpc", feature = "http"))]
     pub(crate) unresponsive: Vec<Arc<super::Endpoint>>,
     instances: OnceLock<Arc<[Arc<Instance>]>>,
     weights: OnceLock<ListWeights>,
-    zones: OnceLock<HashMap<String, Zone>>,
+    zones: OnceLock<HashMap<String, ListWeights>>,
     /// The pool is valid for this count of health changes, and until `until`.
     changes: u64,
     until: Option<Instant>,
-}
-
-#[derive(Debug)]
-pub(crate) struct Zone {
-    pub(crate) weights: ListWeights,
-    /// How many of its instances are ejected.
-    pub(crate) ejected: usize,
 }
 
 impl Pool {
@@ -80,7 +77,12 @@ impl Pool {
         Self { among, ejected, ..Self::default() }
     }
 
-    fn healthy(all: &Arc<EndpointList>, failures: &FailureIndex) -> Self {
+    /// The same pool with fewer instances to choose from.
+    pub(crate) fn narrowed(&self, among: Arc<EndpointList>) -> Self {
+        Self { retained: self.retained.clone(), down: self.down.clone(), ..Self::new(among, self.ejected.clone()) }
+    }
+
+    fn healthy(all: &Arc<EndpointList>, down: Arc<EndpointList>, failures: &FailureIndex) -> Self {
         // Read first, so that a concurrent change makes this pool outdated.
         let changes = failures.changes();
         let now = Instant::now();
@@ -95,19 +97,22 @@ impl Pool {
         let until = until.min();
         let is_unavailable = |health: &Health| matches!(health, Health::Unavailable { .. });
         let failing = unhealthy.iter().filter(|(_, health)| !is_unavailable(health)).count();
-        // If most instances fail, the cause is probably shared, and the rest should not take the whole load.
-        if failing > all.len() - unhealthy.len() {
-            unhealthy.retain(|(_, health)| is_unavailable(health));
-        }
-        // An ejected instance is better than none.
-        if unhealthy.len() == all.len() {
-            unhealthy.clear();
-        }
+        let retained = match all.len() - unhealthy.len() {
+            // An ejected instance is better than none.
+            0 if failing == 0 => unhealthy.len(),
+            0 => failing,
+            // If most instances fail, the cause may be shared, and the rest should not take the whole load.
+            healthy => failing.saturating_sub(failing.midpoint(healthy)),
+        };
+        unhealthy.sort_by_key(|(_, health)| *health);
+        let retained = unhealthy.drain(..retained).map(|(endpoint, _)| endpoint.instance.clone()).collect();
         let mut among = all.clone();
         for (endpoint, _) in &unhealthy {
             Arc::make_mut(&mut among).remove(endpoint.node());
         }
         Self {
+            retained,
+            down,
             changes,
             until,
             #[cfg(any(feature = "grpc", feature = "http"))]
@@ -129,13 +134,27 @@ impl Pool {
         self.weights.get_or_init(|| self.among.weights())
     }
 
-    /// A zone that has instances here, by its name in lower case.
-    pub(crate) fn zone(&self, name: &str) -> Option<&Zone> {
-        let zone = |(name, weights): (&str, ListWeights)| {
-            let zones = self.ejected.iter().filter_map(|instance| instance.zone());
-            (name.to_owned(), Zone { weights, ejected: zones.filter(|zone| zone.eq_ignore_ascii_case(name)).count() })
-        };
-        self.zones.get_or_init(|| self.among.zones().into_iter().map(zone).collect()).get(name)
+    /// The weights of a zone in which at least half of the instances are healthy, by its name in lower case.
+    pub(crate) fn healthy_zone(&self, name: &str) -> Option<&ListWeights> {
+        self.zones.get_or_init(|| self.healthy_zones()).get(name)
+    }
+
+    fn healthy_zones(&self) -> HashMap<String, ListWeights> {
+        let down = self.down.zones();
+        let mut zones = self.among.zones();
+        zones.retain(|name, weights| {
+            let count = |list: &[Arc<Instance>]| {
+                list.iter()
+                    .filter_map(|instance| instance.zone())
+                    .filter(|zone| zone.eq_ignore_ascii_case(name))
+                    .count()
+            };
+            let retained = count(&self.retained);
+            let unhealthy = retained + count(&self.ejected) + down.get(name).map_or(0, ListWeights::len);
+            // If one instance of the pool fails its health checks, all do.
+            self.among.at(0).instance.is_up() && weights.len().saturating_sub(retained) >= unhealthy
+        });
+        zones.into_iter().map(|(name, weights)| (name.to_owned(), weights)).collect()
     }
 }
 
@@ -152,7 +171,7 @@ mod tests {
     fn listing(n: usize) -> Listing {
         let failures = Arc::default();
         let endpoint = |n: usize| super::super::Endpoint::of(Instance::builder("a").id(format!("{n}")), &failures);
-        Listing::new(Arc::new((0..n).map(endpoint).collect()), failures.clone())
+        Listing::new(Arc::new((0..n).map(endpoint).collect()), Arc::default(), failures.clone())
     }
 
     fn ids(listing: &Listing) -> String {
@@ -210,6 +229,9 @@ mod tests {
         assert_eq!(ids(&listing), "23");
 
         fail(2);
+        assert_eq!(ids(&listing), "03");
+
+        fail(3);
         assert_eq!(ids(&listing), "0123");
 
         // Any number of unreachable instances is ejected.

@@ -6,7 +6,8 @@
 //! The `calls` module distinguishes instances that are unreachable, that leave calls unanswered, and that return errors.
 
 use std::{
-    collections::BTreeMap,
+    cmp::Reverse,
+    collections::{BTreeMap, BinaryHeap},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
@@ -26,6 +27,9 @@ const EJECT_FOR: Duration = Duration::from_secs(30);
 mod limits {
     use std::time::Duration;
 
+    /// How long a failed attempt counts as load. An instance that fails quickly would otherwise look idle.
+    pub(crate) const PENALTY: Duration = Duration::from_secs(5);
+    pub(crate) const PENALTIES_MAX: usize = 4096;
     /// Consecutive errors after which an instance is ejected.
     pub(crate) const ERRORS_MAX: u32 = 5;
     /// Consecutive unanswered calls after which an instance is ejected.
@@ -78,6 +82,9 @@ impl FailureIndex {
 pub(crate) struct EndpointStats {
     node: Arc<str>,
     in_flight: AtomicUsize,
+    /// When each failed attempt stops counting as load. A success does not clear these.
+    penalties: Mutex<BinaryHeap<Reverse<Instant>>>,
+    has_penalties: AtomicBool,
     /// Whether `record` differs from its default. Most instances have never failed, and need no lock.
     has_record: AtomicBool,
     record: Mutex<Record>,
@@ -91,8 +98,8 @@ pub(crate) struct EndpointStats {
     attached: std::sync::OnceLock<Box<dyn std::any::Any + Send + Sync>>,
 }
 
-/// Whether an instance receives calls.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// Whether an instance receives calls, in order of severity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Health {
     Healthy,
     /// It returns errors, which the calls themselves may cause.
@@ -178,6 +185,20 @@ impl EndpointStats {
         self.in_flight.load(Ordering::Relaxed)
     }
 
+    /// The number of failed attempts that still count as load.
+    pub(crate) fn recent_failures(&self) -> usize {
+        if !self.has_penalties.load(Ordering::Relaxed) {
+            return 0;
+        }
+        let now = Instant::now();
+        let mut penalties = self.penalties.lock();
+        while penalties.peek().is_some_and(|Reverse(until)| *until <= now) {
+            penalties.pop();
+        }
+        self.has_penalties.store(!penalties.is_empty(), Ordering::Relaxed);
+        penalties.len()
+    }
+
     pub(crate) fn health(&self, now: Instant) -> Health {
         if self.has_record.load(Ordering::Acquire) { self.record.lock().health(now) } else { Health::Healthy }
     }
@@ -223,6 +244,24 @@ impl EndpointStats {
 
     pub(crate) fn count_response(&self) {
         self.responses.fetch_add(1, Ordering::Relaxed);
+        if self.has_record.load(Ordering::Relaxed) {
+            self.update(Instant::now(), |record| record.unanswered = 0);
+        }
+    }
+
+    /// Counts a failed attempt as load, for longer if the instance has asked for a long pause.
+    pub(crate) fn penalize(&self, retry_after: Duration) {
+        let mut penalties = self.penalties.lock();
+        if penalties.len() == limits::PENALTIES_MAX {
+            penalties.pop();
+        }
+        penalties.push(Reverse(Instant::now() + retry_after.clamp(limits::PENALTY, EJECT_FOR)));
+        self.has_penalties.store(true, Ordering::Relaxed);
+    }
+
+    /// The errors since the last success, or zero if no failure counts as load anymore.
+    pub(crate) fn recent_errors_in_a_row(&self) -> u32 {
+        if self.recent_failures() == 0 { 0 } else { self.record.lock().errors }
     }
 
     pub(crate) fn ejections(&self) -> u32 {

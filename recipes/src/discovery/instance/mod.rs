@@ -35,6 +35,9 @@ pub(crate) mod key {
     pub(crate) const REGISTRANT: &str = "quorate.registrant";
     /// The fields of a registration that only Consul has.
     pub(crate) const CONSUL: &str = "quorate.consul";
+    /// The full path of the service, if the instance wants callers to name it in their calls.
+    #[cfg_attr(not(feature = "http"), allow(unreachable_pub, reason = "only that feature exports it"))]
+    pub const SERVICE: &str = "quorate.service";
 
     /// The roles whose leader task the instance runs, separated by commas.
     pub(crate) const LEADS: &str = "quorate.leads";
@@ -209,6 +212,7 @@ impl Instance {
             key::WEIGHT,
             key::REGISTRANT,
             key::CONSUL,
+            key::SERVICE,
             key::ROLES,
             key::CANDIDACIES,
         ];
@@ -253,8 +257,8 @@ impl Instance {
         self.parsed_status() == Status::Down && self.failed_checks().is_some() && !self.is_switched_off()
     }
 
-    pub(crate) fn set_failed_checks(&mut self, checks: Option<&[String]>) {
-        self.set_metadata(key::FAILED_CHECKS, checks.map(|checks| checks.join(",")).as_deref());
+    pub(crate) fn set_failed_checks(&mut self, checks: Option<&str>) {
+        self.set_metadata(key::FAILED_CHECKS, checks);
     }
 
     /// Whether it is disabled or has weight 0. Spring's load balancer ignores both.
@@ -351,6 +355,18 @@ impl Instance {
             Some(spec) => spec.render_with(self, port),
             None => UriSpec::plain().render_with(self, port),
         }
+    }
+
+    /// The port that grpc-spring publishes, with its current key or its legacy one.
+    pub(crate) fn grpc_port(&self) -> Option<u16> {
+        self.metadata("gRPC_port").or_else(|| self.metadata("gRPC.port"))?.parse().ok().filter(|port| *port != 0)
+    }
+
+    /// The instance as gRPC calls reach it, if they have a port of their own.
+    #[cfg(any(feature = "grpc", feature = "http"))]
+    pub(crate) fn at_grpc_port(&self) -> Option<Self> {
+        let port = Some(self.grpc_port()?);
+        Some(Self { port, tls_port: self.tls_port.and(port), ..self.clone() })
     }
 
     /// Host and port of its URI.

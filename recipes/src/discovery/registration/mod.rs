@@ -17,10 +17,11 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+pub(crate) use self::state::StatusInputs;
 use self::{
     edits::merge,
     overrides::Overridable,
-    state::{Desired, Report, StatusInputs},
+    state::{Desired, Report},
     task::Task,
 };
 pub use self::{

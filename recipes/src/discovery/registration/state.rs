@@ -3,7 +3,7 @@
 use quorate::SessionId;
 
 use super::overrides::{Overridable, Override};
-use crate::discovery::{DiscoveryError, Instance, Status, instance::key};
+use crate::discovery::{DiscoveryError, Instance, Status};
 
 /// The state of a registration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,11 +70,31 @@ pub enum HealthStatus {
 
 /// The independent inputs from which a registration with health checks derives its status.
 #[derive(Debug, Clone)]
-pub(super) struct StatusInputs {
+pub(crate) struct StatusInputs {
     /// The status that the owner has set.
-    pub(super) own: Status,
-    pub(super) health: HealthStatus,
-    pub(super) overridden: Override,
+    pub(crate) own: Status,
+    pub(crate) health: HealthStatus,
+    pub(crate) overridden: Override,
+}
+
+impl StatusInputs {
+    /// Returns the status and the failed checks that the instance publishes.
+    pub(crate) fn derive(&self, is_switched_off: bool) -> (Status, Option<&str>) {
+        let Self { own, health, overridden } = self;
+        let own = if is_switched_off { Status::OutOfService } else { *own };
+        let forced = overridden.status.filter(|status| *status != Status::Up);
+        let forced = forced.or((own != Status::Up).then_some(own)).or(overridden.status);
+        match (forced, health) {
+            // The reason warns an operator who lifts the override that the instance must not be up.
+            (Some(Status::OutOfService), HealthStatus::Starting) => (Status::OutOfService, Some("not passed yet")),
+            (Some(Status::OutOfService), HealthStatus::Failing { reason }) => (Status::OutOfService, Some(&**reason)),
+            (Some(status), _) => (status, None),
+            (None, HealthStatus::Passing) => (Status::Up, None),
+            (None, HealthStatus::Warning { reason }) => (Status::Up, Some(&**reason)),
+            (None, HealthStatus::Starting) => (Status::Starting, None),
+            (None, HealthStatus::Failing { reason }) => (Status::Down, Some(&**reason)),
+        }
+    }
 }
 
 /// The state that the owner wants.
@@ -102,25 +122,13 @@ impl Desired {
 
     /// Derives the status of the instance from the inputs. Returns whether that changed the instance.
     pub(super) fn derive_status(&mut self) -> bool {
-        let Some(StatusInputs { own, health, overridden }) = &self.inputs else { return false };
+        let Some(inputs) = &self.inputs else { return false };
         // Without metadata, `enabled` stores the status itself.
         let is_switched_off = self.instance.status().is_some() && self.instance.is_switched_off();
-        let own = if is_switched_off { Status::OutOfService } else { *own };
-        let forced = overridden.status.filter(|status| *status != Status::Up);
-        let forced = forced.or((own != Status::Up).then_some(own)).or(overridden.status);
-        let (status, reason) = match (forced, health) {
-            // The reason warns an operator who lifts the override that the instance must not be up.
-            (Some(Status::OutOfService), HealthStatus::Starting) => (Status::OutOfService, Some("not passed yet")),
-            (Some(Status::OutOfService), HealthStatus::Failing { reason }) => (Status::OutOfService, Some(&**reason)),
-            (Some(status), _) => (status, None),
-            (None, HealthStatus::Passing) => (Status::Up, None),
-            (None, HealthStatus::Warning { reason }) => (Status::Up, Some(&**reason)),
-            (None, HealthStatus::Starting) => (Status::Starting, None),
-            (None, HealthStatus::Failing { reason }) => (Status::Down, Some(&**reason)),
-        };
+        let (status, reason) = inputs.derive(is_switched_off);
         let before = self.instance.clone();
         self.instance.set_status(status);
-        self.instance.set_metadata(key::FAILED_CHECKS, reason);
+        self.instance.set_failed_checks(reason);
         self.instance != before
     }
 
@@ -129,7 +137,7 @@ impl Desired {
         let mut instance = self.instance.clone();
         if let Some(inputs) = &self.inputs {
             instance.set_status(inputs.own);
-            instance.set_metadata(key::FAILED_CHECKS, None);
+            instance.set_failed_checks(None);
         }
         instance
     }

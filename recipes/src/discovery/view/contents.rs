@@ -134,13 +134,13 @@ impl Contents {
         self.is_changed = false;
         // If all instances fail their checks, the cause is probably shared, and some calls may still succeed.
         let offered = if self.usable.is_empty() { &self.failing } else { &self.usable };
-        let listing = Arc::new(Listing::new(offered.clone(), self.failures.clone()));
+        let listing = Arc::new(Listing::new(offered.clone(), self.failing.clone(), self.failures.clone()));
         ServiceSnapshot { revision, all: self.all.clone(), usable: self.usable.clone(), listing }
     }
 }
 
 /// Whether the instance has neither moved nor restarted, so that its statistics and connections are still valid.
 fn is_same_process(a: &Instance, b: &Instance) -> bool {
-    (a.address(), a.port(), a.tls_port(), a.registered_at_ms())
-        == (b.address(), b.port(), b.tls_port(), b.registered_at_ms())
+    (a.address(), a.port(), a.tls_port(), a.grpc_port(), a.registered_at_ms())
+        == (b.address(), b.port(), b.tls_port(), b.grpc_port(), b.registered_at_ms())
 }

@@ -176,7 +176,7 @@ struct Inner {
     /// `None` for a fixed view.
     refresher: Option<Refresher>,
     #[cfg(any(feature = "grpc", feature = "http"))]
-    budget: quorate::retry::RetryBudget,
+    budget: tower::retry::budget::TpsBudget,
     /// Dropped last, because dropping the last clone of the client waits for earlier releases. `None` for a fixed view.
     client: Option<Client>,
 }
@@ -456,9 +456,9 @@ impl ServiceView {
         }
     }
 
-    /// The retry budget that all callers of the view share.
+    /// The retry budget that all callers of the view share: 20% of the calls of the last 10 s, plus 10 per second.
     #[cfg(any(feature = "grpc", feature = "http"))]
-    pub(crate) fn budget(&self) -> &quorate::retry::RetryBudget {
+    pub(crate) fn budget(&self) -> &tower::retry::budget::TpsBudget {
         &self.inner.budget
     }
 }
@@ -492,6 +492,23 @@ mod tests {
 
     fn instance(id: &str, weight: u32) -> Instance {
         Instance::builder("orders").id(id).address("h").port(1).weight(weight).registered_at_ms(0).build().unwrap()
+    }
+
+    #[cfg(any(feature = "grpc", feature = "http"))]
+    impl ServiceView {
+        /// Returns an empty view, and a function that adds, replaces or removes one of its instances.
+        pub(crate) fn editable() -> (Self, impl FnMut(&str, Option<Instance>)) {
+            let mut contents = Contents::default();
+            let (publisher, view) = Self::new("orders".into(), contents.snapshot(1).into(), None);
+            let set = move |id: &str, instance| {
+                match instance {
+                    Some(instance) => contents.insert(id, instance, |_| true),
+                    None => contents.remove(id),
+                }
+                publisher.publish(contents.snapshot(publisher.snapshot().revision() + 1).into());
+            };
+            (view, set)
+        }
     }
 
     fn snapshot(instances: &[(&str, u32)]) -> ServiceSnapshot {

@@ -37,17 +37,25 @@ pub(super) fn reqwest_has_rustls() -> bool {
     Option::<ClientBuilder>::from(ClientBuilder::new().tls_crls_only([])).is_some()
 }
 
+pub(super) fn reqwest_has_native_tls() -> bool {
+    Option::<ClientBuilder>::from(ClientBuilder::new().tls_backend_native()).is_some()
+}
+
+pub(super) fn reqwest_has_http2() -> bool {
+    Option::<ClientBuilder>::from(ClientBuilder::new().http2_prior_knowledge()).is_some()
+}
+
+pub(super) fn with_rustls(config: rustls::ClientConfig) -> ClientBuilder {
+    ClientBuilder::new().tls_backend_preconfigured(config)
+}
+
 pub(super) fn add_cas(builder: ClientBuilder, pem: &[u8]) -> Result<ClientBuilder> {
     use reqwest::*;
     Ok(builder.tls_certs_merge(Certificate::from_pem_bundle(pem)?))
 }
 
-pub(super) fn add_identity(builder: ClientBuilder, files @ [chain, key]: &[Vec<u8>; 2]) -> Result<ClientBuilder> {
+pub(super) fn add_identity(builder: ClientBuilder, chain: &[u8], key: &[u8]) -> Result<ClientBuilder> {
     use reqwest::*;
-    if reqwest_has_rustls() {
-        // native-tls, which reqwest prefers if it has both, cannot use this kind of identity.
-        return Ok(builder.tls_backend_rustls().identity(Identity::from_pem(&files.join(&b'\n'))?));
-    }
     // OpenSSL would prompt for the password of an encrypted key.
     PrivateKeyDer::from_pem_slice(key).map_err(|error| context("cannot read an unencrypted private key", error))?;
     // native-tls insists that the text starts with this label. OpenSSL reads every format, and skips a line with more text.
@@ -68,25 +76,29 @@ mod aws_lc_rs {
 struct Certificate;
 struct Identity;
 
-/// The constructors fail, so the methods never discard a certificate.
+/// The methods discard a certificate only if reqwest cannot use TLS at all.
 trait Fallback: Sized {
-    fn from_pem(_: &[u8]) -> Result<Self> {
+    fn from_pem_bundle(_: &[u8]) -> Result<Self> {
         Err("cannot use the certificate; enable the `https` feature of quorate-starter".into())
     }
 
-    fn from_pem_bundle(pem: &[u8]) -> Result<Self> {
-        Self::from_pem(pem)
-    }
-
     fn from_pkcs8_pem(pem: &[u8], _: &[u8]) -> Result<Self> {
-        Self::from_pem(pem)
+        Self::from_pem_bundle(pem)
     }
 
     fn tls_crls_only(self, _: [(); 0]) -> Option<Self> {
         None
     }
 
-    fn tls_backend_rustls(self) -> Self {
+    fn tls_backend_native(self) -> Option<Self> {
+        None
+    }
+
+    fn http2_prior_knowledge(self) -> Option<Self> {
+        None
+    }
+
+    fn tls_backend_preconfigured(self, _: rustls::ClientConfig) -> Self {
         self
     }
 

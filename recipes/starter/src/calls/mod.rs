@@ -1,5 +1,6 @@
 //! One HTTP client for all services that the wiring declares.
 
+mod default_timeout;
 pub(crate) mod duration;
 pub(crate) mod linked;
 mod routing;
@@ -19,12 +20,12 @@ use reqwest::{Request, Response};
 use reqwest_middleware::{ClientBuilder, ClientWithMiddleware, Error, Middleware, Next};
 
 pub(crate) use self::routing::CONNECT_TIMEOUT;
-use self::{duration::RecordDuration, routing::ServiceCall, tls::ClientTls};
+use self::{default_timeout::TIMEOUT_DEFAULT, duration::RecordDuration, routing::ServiceCall, tls::ClientTls};
 use crate::{Result, Target};
 
-const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
-/// Below the server's default, so that no request is sent on a connection that the server is closing.
-pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(50);
+/// No request may be sent on a connection that the server is closing. Gunicorn does that after 2 s, and Uvicorn and
+/// Node.js after 5 s.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A reqwest client that calls services by name. See [`Boot::http`](crate::Boot::http) for an example.
 pub type HttpClient = ClientWithMiddleware;
@@ -101,7 +102,7 @@ impl Services {
     }
 
     pub(crate) fn into_client(self, tls: &ClientTls, metrics: Metrics) -> Result<HttpClient> {
-        let builder = tls.for_calls()?.timeout(TIMEOUT_DEFAULT).pool_idle_timeout(IDLE_TIMEOUT);
+        let builder = tls.for_http()?.timeout(TIMEOUT_DEFAULT).pool_idle_timeout(IDLE_TIMEOUT);
         let client = routing::configure(builder).build()?;
         Ok(ClientBuilder::new(client).with(RecordDuration(metrics)).with(self).with(routing::scope_attempt).build())
     }
@@ -118,14 +119,14 @@ impl Middleware for Services {
         let host = request.url().domain().filter(|_| request.url().port().is_none());
         let response = match host.and_then(|host| self.by_host.get(host)) {
             Some(route) => {
-                // The default would expire during a failover. The client's timeout still limits each attempt.
+                // The default would expire during a failover. It still limits each attempt.
                 let is_for_role = extensions.get().is_some_and(Target::is_role);
                 let default = (!is_for_role).then_some(TIMEOUT_DEFAULT);
-                *request.timeout_mut() = request.timeout().copied().or(route.timeout).or(default);
+                let explicit = request.timeout().copied().or(route.timeout);
+                *request.timeout_mut() = explicit.or(default);
+                let call = ServiceCall::new(&route.view, explicit.is_none());
                 extensions.insert(route.service.clone());
-                routing::CALL
-                    .scope(Some(ServiceCall::new(&route.view)), route.balancer.handle(request, extensions, next))
-                    .await
+                routing::CALL.scope(Some(call), route.balancer.handle(request, extensions, next)).await
             }
             None => {
                 // A middleware can pass on the extensions of another request.

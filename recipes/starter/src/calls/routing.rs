@@ -14,6 +14,7 @@ use reqwest_middleware::{Error, Next};
 use tokio::time::timeout;
 use tower::util::MapFutureLayer;
 
+use super::default_timeout;
 use crate::Result;
 
 /// Short, so that a call has time left for another instance.
@@ -27,13 +28,14 @@ tokio::task_local! {
 #[derive(Clone)]
 pub(super) struct ServiceCall {
     view: ServiceView,
+    has_default_timeout: bool,
     /// Whether the last redirect has left the host of its instance.
     is_redirected: Cell<bool>,
 }
 
 impl ServiceCall {
-    pub(super) fn new(view: &ServiceView) -> Self {
-        Self { view: view.clone(), is_redirected: Cell::new(false) }
+    pub(super) fn new(view: &ServiceView, has_default_timeout: bool) -> Self {
+        Self { view: view.clone(), has_default_timeout, is_redirected: Cell::new(false) }
     }
 
     /// Returns `false` outside of a call to a service.
@@ -54,6 +56,9 @@ pub(super) fn scope_attempt<'a>(
     extensions: &'a mut Extensions,
     next: Next<'a>,
 ) -> BoxFuture<'a, Result<Response, Error>> {
+    if ServiceCall::check(|call| call.has_default_timeout) {
+        return Box::pin(CALL.scope(CALL.get(), default_timeout::send(request, extensions, next)));
+    }
     Box::pin(CALL.scope(CALL.get(), next.run(request, extensions)))
 }
 

@@ -1,103 +1,133 @@
 //! The CAs and the client certificate for calls to other services and to a collector, and the process's
 //! default provider of rustls.
 
-use std::{fs, path::PathBuf, sync::LazyLock};
+use std::{
+    fs,
+    path::PathBuf,
+    sync::{Arc, LazyLock, OnceLock},
+};
 
-use quorate_tls::{Own, Sources};
+#[cfg(feature = "grpc")]
+use quorate_recipes::calls::Grpc;
+use quorate_tls::{Certificates, Connector, HTTP2, Options, Own, Sources};
 use reqwest::ClientBuilder;
-#[cfg(any(feature = "grpc", feature = "otlp"))]
+#[cfg(feature = "grpc")]
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
 use super::linked;
-use crate::{Result, error::context, settings::LocalSettings};
+use crate::{Result, certificates, error::context, settings::LocalSettings};
 
 const KEYS: [&str; 3] = ["quorate.calls.tls.ca", "quorate.calls.tls.cert", "quorate.calls.tls.key"];
 
 /// reqwest cannot build its default client on a system without CA certificates, even for plaintext.
 static HAS_SYSTEM_CAS: LazyLock<bool> = LazyLock::new(|| ClientBuilder::new().build().is_ok());
 
-/// The contents of PEM files. Not `Debug`, because they include a private key.
+/// The TLS files of a client, which are loaded on first use.
 pub(crate) struct ClientTls {
-    ca: Option<Vec<u8>>,
-    /// The certificate chain and its key.
-    identity: Option<[Vec<u8>; 2]>,
+    /// The common name of the settings.
+    name: &'static str,
+    sources: Sources,
+    options: Options,
+    loaded: OnceLock<Arc<Certificates>>,
 }
 
 impl ClientTls {
+    /// The CAs are added to those of the system, because the same client also calls outside hosts.
     pub(crate) fn of_settings(local: &LocalSettings) -> Result<Self> {
-        Self::read(KEYS, |key| local.get(key))
+        let mut tls = Self::new("quorate.calls.tls", KEYS, |key| local.get(key))?;
+        tls.options.add_system_roots = true;
+        Ok(tls)
     }
 
-    /// Checks the files of the settings, and returns their paths.
-    pub(crate) fn files(local: &LocalSettings) -> Result<Sources> {
-        Self::of_settings(local)?;
-        let [ca, certificate, key] = KEYS.map(|key| local.get::<PathBuf>(key));
-        let own = certificate?.zip(key?).map(|(certificate, key)| Own::Files { certificate, key });
-        Ok(Sources { own, authorities: ca?, ..Sources::default() })
-    }
-
-    /// Reads the CAs, the certificate and the key from the files that the settings with these names specify.
-    pub(crate) fn read(names: [&str; 3], path: impl Fn(&str) -> Result<Option<PathBuf>>) -> Result<Self> {
-        let read = |name: &str| {
-            let contents = path(name)?.map(fs::read).transpose();
-            contents.map_err(|error| context(format!("cannot read the file in {name}"), error))
-        };
-        let [ca, certificate, key] = names;
-        let identity = match (read(certificate)?, read(key)?) {
-            (Some(certificate), Some(key)) => Some([certificate, key]),
+    /// Uses the files that the settings in `keys` specify. The CAs replace those of the system.
+    pub(crate) fn new(
+        name: &'static str,
+        keys: [&str; 3],
+        path: impl Fn(&str) -> Result<Option<PathBuf>>,
+    ) -> Result<Self> {
+        let [ca, certificate, key] = keys;
+        let own = match (path(certificate)?, path(key)?) {
+            (Some(certificate), Some(key)) => Some(Own::Files { certificate, key }),
             (None, None) => None,
             _ => return Err(format!("only one of {certificate} and {key} is set; set both").into()),
         };
-        let trusted = read(ca)?;
-        if let Some(trusted) = &trusted {
-            // reqwest and tonic accept a file without a certificate.
-            quorate_tls::certificates_in(ca.as_ref(), trusted)?;
-        }
-        Ok(Self { ca: trusted, identity })
+        let sources = Sources { own, authorities: path(ca)?, ..Sources::default() };
+        let mut options = Options::default();
+        options.is_for_calls = true;
+        options.add_system_roots = sources.authorities.is_none();
+        Ok(Self { name, sources, options, loaded: OnceLock::new() })
     }
 
-    /// The CAs are added to those of the system, because the same client also calls outside hosts.
-    pub(super) fn for_calls(&self) -> Result<ClientBuilder> {
-        if !linked::reqwest_has_tls() {
-            if self.ca.is_some() || self.identity.is_some() {
-                tracing::warn!("HTTP calls over TLS will fail; enable the `https` feature of quorate-starter");
-            }
-            return Ok(http_builder());
+    pub(crate) fn certificates(&self) -> Result<Arc<Certificates>> {
+        if let Some(loaded) = self.loaded.get() {
+            return Ok(loaded.clone());
         }
-        if self.ca.is_none() && !*HAS_SYSTEM_CAS {
+        let loaded = certificates::load(self.name, self.sources.clone(), self.options.clone())?;
+        Ok(self.loaded.get_or_init(|| loaded).clone())
+    }
+
+    pub(crate) fn for_http(&self) -> Result<ClientBuilder> {
+        if self.sources.authorities.is_none() && !*HAS_SYSTEM_CAS {
             tracing::info!("the system has no CA certificates; for HTTPS, install them or set quorate.calls.tls.ca");
         }
-        self.add_to(http_builder())
+        if self.sources == Sources::default() {
+            return Ok(http_builder());
+        }
+        // reqwest prefers native-tls if it has both, but only rustls can renew a client certificate.
+        if linked::reqwest_has_native_tls() && !(linked::reqwest_has_rustls() && self.sources.own.is_some()) {
+            return self.for_native_tls().map_err(|error| context(format!("invalid {}", self.name), error));
+        }
+        let protocols: &[&[u8]] = if linked::reqwest_has_http2() { &[HTTP2, b"http/1.1"] } else { &[b"http/1.1"] };
+        let config = Connector::new(self.certificates()?, protocols).config()?;
+        if !linked::reqwest_has_tls() {
+            tracing::warn!("HTTP calls over TLS will fail; enable the `https` feature of quorate-starter");
+        }
+        Ok(linked::with_rustls(config))
+    }
+
+    fn for_native_tls(&self) -> Result<ClientBuilder> {
+        tracing::warn!(
+            settings = self.name,
+            "native-tls cannot reload certificates; replace it with rustls, or restart after a renewal"
+        );
+        let mut builder = http_builder();
+        if !self.options.add_system_roots {
+            builder = linked::without_system_cas(builder);
+        }
+        if let Some(path) = &self.sources.authorities {
+            let pem = fs::read(path)?;
+            // reqwest accepts a file without a certificate.
+            quorate_tls::certificates_in(path, &pem)?;
+            builder = linked::add_cas(builder, &pem)?;
+        }
+        match &self.sources.own {
+            Some(Own::Files { certificate, key }) => {
+                linked::add_identity(builder, &fs::read(certificate)?, &fs::read(key)?)
+            }
+            _ => Ok(builder),
+        }
     }
 
     /// The CAs replace those of the system.
-    #[cfg(feature = "otlp")]
-    pub(crate) fn for_collector(&self) -> Result<ClientBuilder> {
-        let builder = ClientBuilder::new();
-        self.add_to(if self.ca.is_some() { linked::without_system_cas(builder) } else { builder })
-    }
-
-    fn add_to(&self, mut builder: ClientBuilder) -> Result<ClientBuilder> {
-        if let Some(ca) = &self.ca {
-            builder = linked::add_cas(builder, ca)?;
-        }
-        match &self.identity {
-            Some(identity) => linked::add_identity(builder, identity),
-            None => Ok(builder),
-        }
-    }
-
-    /// The CAs replace those of the system.
-    #[cfg(any(feature = "grpc", feature = "otlp"))]
-    pub(crate) fn for_grpc(&self) -> ClientTlsConfig {
-        let config = match &self.ca {
-            Some(ca) => ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca)),
-            None => ClientTlsConfig::new().with_native_roots(),
-        };
-        match self.identity.as_ref().map(|files| files.join(&b'\n')) {
-            Some(identity) => config.identity(Identity::from_pem(&identity, &identity)),
-            None => config,
-        }
+    #[cfg(feature = "grpc")]
+    pub(crate) fn for_grpc(&self, channel: Grpc) -> Result<Grpc> {
+        let certificates = self.certificates()?;
+        let watched = certificates.clone();
+        let channel = channel.reconnect_on_change(move || watched.current().pem.hash);
+        Ok(channel.endpoint(move |endpoint| {
+            if endpoint.uri().scheme_str() != Some("https") {
+                return Ok(endpoint);
+            }
+            let files = &certificates.current().pem;
+            let mut config = match &files.ca {
+                Some(ca) => ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca)),
+                None => ClientTlsConfig::new().with_native_roots(),
+            };
+            if let Some(identity) = &files.identity {
+                config = config.identity(Identity::from_pem(identity, identity));
+            }
+            endpoint.tls_config(config)
+        }))
     }
 }
 

@@ -13,7 +13,7 @@ use hyper_util::rt::TokioIo;
 use quorate_common::error_chain;
 use quorate_recipes::{
     CancellationToken, Instance, ServiceView, Target,
-    calls::internal::{Attempt, Call, Outcome, Route, inject, record_http_status},
+    calls::internal::{Attempt, Call, Outcome, Route, inject, name_recipient, record_http_status},
 };
 use tokio::{
     io::copy_bidirectional,
@@ -56,15 +56,10 @@ impl Call for Exchange<'_> {
 
     async fn send(&self, attempt: Attempt<'_>) -> (Outcome, Self::Response) {
         attempt.span.record("http.request.method", self.operation());
-        let Some(request) = self.request() else {
+        let Some(mut request) = self.request() else {
             return (Outcome::Unrelated, Err("the request body cannot be sent again".into()));
         };
-        // On a busy host, loading the system's CAs can outlast the timeout, which would restart it for each attempt.
-        if attempt.pick.instance().uri().starts_with("https:")
-            && let Err(error) = self.dialer.certificates().await
-        {
-            return (Outcome::NotConnected, Err(error));
-        }
+        name_recipient(request.headers_mut(), attempt.pick.instance());
         let upstreams = self.head.extensions.get::<Upstreams>().cloned().unwrap_or_default();
         let exchange =
             match timeout(CONNECT_TIMEOUT, upstreams.start(self.dialer, attempt.pick.instance(), request)).await {
@@ -76,7 +71,9 @@ impl Call for Exchange<'_> {
             biased;
             result = exchange => result,
             () = self.until_gone(attempt.pick.instance()) => {
-                return (Outcome::Lost, Err("the holder lost its registration before it responded".into()));
+                // A paused holder can still apply a write when it resumes.
+                let outcome = if self.head.method.is_safe() { Outcome::Lost } else { Outcome::TimedOut };
+                return (outcome, Err("the holder lost its registration before it responded".into()));
             }
         };
         match result {

@@ -25,18 +25,15 @@ use axum::{
 };
 use futures_util::stream;
 use quorate::metrics::Metrics;
-use quorate_recipes::calls::internal::{Calls, FORWARDED, Limits};
+use quorate_recipes::calls::internal::{Calls, FORWARDED, Limits, RetryMode};
 use tokio::time::Instant;
 
 pub use self::caller::CallerAddress;
 pub(crate) use self::upstream::Upstreams;
 use self::{caller::Replicas, exchange::Exchange, recording::Recording, upstream::Dialer};
 use crate::{
-    Boot, BootError, Problem, Result, Target,
-    boot::Callee,
-    calls::{duration::CallDuration, tls::ClientTls},
-    middleware::observation::OTHER,
-    refusal,
+    Boot, BootError, Problem, Result, Target, boot::Callee, calls::duration::CallDuration,
+    middleware::observation::OTHER, refusal,
 };
 
 /// Lets any replica accept a request that requires a [role](crate::Roles), for callers such as an outside load balancer.
@@ -86,7 +83,7 @@ impl Boot {
     /// This method is cancel safe.
     pub async fn forwarding(&self) -> Result<Forwarding, BootError> {
         let Callee { balancer, timeout, .. } = self.callee(self.name()).await?;
-        let dialer = Dialer::new(ClientTls::files(&self.settings.local)?);
+        let dialer = Dialer(self.client_tls()?.certificates()?);
         self.forwards.store(true, Relaxed);
         let metrics = self.client().metrics().clone();
         let wait_in_shutdown = self.settings.stop_within / 2;
@@ -165,7 +162,7 @@ impl Proxy {
         let duration = CallDuration::start(&head.method, self.calls.view().service(), 80);
         // No attempt has a time limit, so the deadline applies only to the wait.
         let deadline = self.wait.and_then(|wait| Instant::now().checked_add(wait));
-        let limits = Limits { is_idempotent: head.method.is_idempotent(), deadline };
+        let limits = Limits { retry: RetryMode::of_method(&head.method), deadline };
         let exchange = Exchange {
             head: &head,
             body,

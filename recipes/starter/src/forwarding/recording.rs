@@ -24,6 +24,7 @@ const HANDLER_BYTES_MAX: usize = 16 * MIB;
 const BODY_LIMIT_MAX: usize = 128 * MIB;
 /// What the buffers of a connection take before a refusal arrives.
 const IN_FLIGHT_BYTES_MAX: usize = 4 * MIB;
+const SMALL_FRAME_BYTES: usize = 4096;
 const MIB: usize = 1024 * 1024;
 
 /// A request body, and the frames that have been read from it.
@@ -122,6 +123,34 @@ impl Reader {
     pub(super) fn wait_for(&mut self, gate: impl Future<Output = ()> + Send + 'static) {
         self.gate = Some(Box::pin(gate));
     }
+
+    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
+        if let Some(frame) = self.copied.pop_front() {
+            return Poll::Ready(Some(Ok(frame)));
+        }
+        let mut state = self.recording.0.lock();
+        if state.reader != self.number {
+            return Poll::Ready(Some(Err("the request has been forwarded to another replica".into())));
+        }
+        state.poll_source(cx)
+    }
+
+    /// Appends the data that has already arrived to a small frame. h2 treats a burst of small frames as an attack.
+    fn merge_small(&mut self, frame: Frame<Bytes>, cx: &mut Context<'_>) -> Result<Frame<Bytes>, Error> {
+        let Some(first) = frame.data_ref().filter(|data| data.len() < SMALL_FRAME_BYTES) else { return Ok(frame) };
+        let mut merged = first.to_vec();
+        while merged.len() < SMALL_FRAME_BYTES
+            && let Poll::Ready(Some(next)) = self.poll_next(cx)
+        {
+            let next = next?;
+            let Some(data) = next.data_ref() else {
+                self.copied.push_front(next);
+                break;
+            };
+            merged.extend_from_slice(data);
+        }
+        Ok(Frame::data(merged.into()))
+    }
 }
 
 impl HttpBody for Reader {
@@ -133,14 +162,11 @@ impl HttpBody for Reader {
             ready!(gate.as_mut().poll(cx));
             self.gate = None;
         }
-        if let Some(frame) = self.copied.pop_front() {
-            return Poll::Ready(Some(Ok(frame)));
+        match ready!(self.poll_next(cx)) {
+            // The first reader is the local handler.
+            Some(Ok(frame)) if self.number > 1 => Poll::Ready(Some(self.merge_small(frame, cx))),
+            other => Poll::Ready(other),
         }
-        let mut state = self.recording.0.lock();
-        if state.reader != self.number {
-            return Poll::Ready(Some(Err("the request has been forwarded to another replica".into())));
-        }
-        state.poll_source(cx)
     }
 
     fn is_end_stream(&self) -> bool {

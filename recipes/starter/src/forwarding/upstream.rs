@@ -13,18 +13,15 @@ use hyper::{
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use quorate_recipes::Instance;
-use quorate_tls::{Certificates, Connector, HTTP2, Options, Sources};
+use quorate_tls::{Certificates, Connector, HTTP2};
 use socket2::{SockRef, TcpKeepalive};
-use tokio::{
-    net::TcpStream,
-    sync::{Mutex, OnceCell},
-    task::spawn_blocking,
-    time::Instant,
-};
+use tokio::{net::TcpStream, sync::Mutex, time::Instant};
 
 use super::recording::Reader;
-use crate::{Result, calls::IDLE_TIMEOUT, error::context};
+use crate::{Result, error::context};
 
+/// Below the server's default, so that no request is sent on a connection that the holder is closing.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(50);
 /// After this time without a packet, TCP checks that the holder's host is still there.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// The defaults of hyper are below what its server sends.
@@ -97,17 +94,9 @@ impl Upstream {
 
 /// Opens connections with the files of `quorate.calls.tls`.
 #[derive(Debug)]
-pub(super) struct Dialer {
-    files: Sources,
-    /// Loaded on first use, because a plaintext service may run without the system's CAs.
-    certificates: OnceCell<Arc<Certificates>>,
-}
+pub(super) struct Dialer(pub(super) Arc<Certificates>);
 
 impl Dialer {
-    pub(super) fn new(files: Sources) -> Self {
-        Self { files, certificates: OnceCell::new() }
-    }
-
     async fn connect(&self, instance: &Instance, version: Version) -> Result<Sender> {
         let (host, port) = instance.destination().ok_or("the instance has no valid address")?;
         let socket = TcpStream::connect((host.as_str(), port)).await?;
@@ -119,7 +108,7 @@ impl Dialer {
         SockRef::from(&socket).set_tcp_user_timeout(Some(4 * SILENCE_MAX))?;
         let stream = if instance.uri().starts_with("https:") {
             let protocol = if version == Version::HTTP_2 { HTTP2 } else { b"http/1.1" };
-            let connector = Connector::new(self.certificates().await?, &[protocol]);
+            let connector = Connector::new(self.0.clone(), &[protocol]);
             connector
                 .connect(socket, &host)
                 .await
@@ -142,16 +131,5 @@ impl Dialer {
             tokio::spawn(connection.with_upgrades());
             Ok(Sender::Http1(sender))
         }
-    }
-
-    pub(super) async fn certificates(&self) -> Result<Arc<Certificates>> {
-        let load = async || -> Result<_> {
-            let files = self.files.clone();
-            let mut options = Options::default();
-            options.add_system_roots = true;
-            let loaded = spawn_blocking(|| Certificates::load_with(files, options)).await?;
-            Ok(Arc::new(loaded.map_err(|error| context("invalid quorate.calls.tls", error))?))
-        };
-        self.certificates.get_or_try_init(load).await.cloned()
     }
 }

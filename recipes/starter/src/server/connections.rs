@@ -12,7 +12,7 @@ use axum::{
     http::{HeaderValue, Request, Version, header::CONNECTION, uri::Scheme},
     serve::Listener,
 };
-use futures_util::TryFutureExt;
+use futures_util::{FutureExt, TryFutureExt};
 use hyper::{
     body::Incoming,
     service::{Service, service_fn},
@@ -34,8 +34,11 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{keep_alive::KeepAliveTimer, upload::Upload};
-use crate::{Result, Shutdown, forwarding::Upstreams, settings::LocalSettings};
+use super::{
+    identity::{Identity, after_body},
+    keep_alive::KeepAliveTimer,
+};
+use crate::{Result, Shutdown, forwarding::Upstreams, idle_body::IdleBody, settings::LocalSettings};
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
 /// Stands for no timeout. hyper panics if a deadline overflows, and Linux accepts at most 2^31 ms.
@@ -99,6 +102,7 @@ pub(crate) struct Port {
     router: Router,
     limits: Limits,
     tls: Option<Acceptor>,
+    identity: Option<Identity>,
     http: Builder<TokioExecutor>,
     /// Notified while the port is at its connection limit.
     full: Notify,
@@ -123,12 +127,19 @@ impl Port {
             router: router.with_state(()),
             limits,
             tls,
+            identity: None,
             http,
             full: Notify::new(),
             draining: CancellationToken::new(),
             stop: CancellationToken::new(),
             handshake_log: LogThrottle::every(Duration::from_secs(10)),
         }
+    }
+
+    /// Makes the port refuse calls for other services.
+    pub(super) fn identity(mut self, identity: Identity) -> Self {
+        self.identity = Some(identity);
+        self
     }
 
     /// After this token is cancelled, each HTTP/1 response closes its connection. A caller would otherwise reuse the
@@ -210,6 +221,7 @@ impl Port {
         // Detects a peer that has stopped reading.
         #[cfg(target_os = "linux")]
         SockRef::from(&socket).set_tcp_user_timeout(Some(self.limits.first_request))?;
+        let local = socket.local_addr()?;
         let stream = match &self.tls {
             Some(tls) => tls.accept(socket).await.inspect_err(|error| self.log_handshake(peer, error))?,
             None => socket.into(),
@@ -229,7 +241,11 @@ impl Port {
             let is_last = request.version() == Version::HTTP_11 && draining.is_cancelled();
             // A gRPC stream can pause for any time, and does not occupy a connection of its own.
             let limit = if request.version() == Version::HTTP_2 { TIMEOUT_MAX } else { self.limits.first_request };
-            router.call(request.map(|body| Upload::new(body, limit))).map_ok(move |mut response| {
+            let response = match self.identity.as_ref().and_then(|own| own.refuse(request.headers_mut(), local)) {
+                Some(refusal) => after_body(request.into_body(), refusal).boxed().left_future(),
+                None => router.call(request.map(|body| IdleBody::new(body, limit))).right_future(),
+            };
+            response.map_ok(move |mut response| {
                 // An upgrade has its own value.
                 if is_last {
                     response.headers_mut().entry(CONNECTION).or_insert(HeaderValue::from_static("close"));

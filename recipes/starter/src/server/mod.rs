@@ -2,9 +2,9 @@
 
 mod address;
 mod connections;
+mod identity;
 mod keep_alive;
 mod tls;
-mod upload;
 
 use std::{collections::BTreeMap, convert::Infallible, net::IpAddr, panic::AssertUnwindSafe, time::Duration};
 
@@ -13,12 +13,14 @@ use futures_util::FutureExt;
 use quorate_recipes::{
     App, CancellationToken, Instance, Registry,
     app::Running,
+    calls::internal::SERVICE_KEY,
     discovery::{InstanceBuilder, PayloadProfile, Status},
     task::describe,
 };
 use serde::Deserialize;
 use tokio::{net::TcpListener, time::timeout};
 
+use self::identity::Identity;
 pub(crate) use self::{
     address::ListenAddress,
     connections::{Limits, Port},
@@ -53,11 +55,12 @@ enum StatusSetting {
 impl Server {
     /// Runs the service until it has shut down after `stop`.
     pub(crate) async fn run(self, stop: CancellationToken, on_start: impl FnOnce(Running)) -> Result<()> {
-        let mut app = self.app()?;
+        let identity = Identity::new(&self.parts.boot)?;
+        let mut app = self.app(&identity)?;
         let address = self.listener.local_addr()?;
         tracing::info!(service = self.parts.boot.name(), %address, "service is listening");
         let Self { listener, limits, tls, router, parts: Parts { boot, checks, tasks, hooks, .. } } = self;
-        let port = Port::new(router, limits, tls.as_ref().map(ServerTls::acceptor));
+        let port = Port::new(router, limits, tls.as_ref().map(ServerTls::acceptor)).identity(identity);
         app = app
             .handle_signals(false)
             .stop_on(&stop)
@@ -83,14 +86,13 @@ impl Server {
         let result = tokio::select! {
             biased;
             never = check::warn_of_mistakes(boot.config().clone(), boot.names()) => match never {},
-            never = tls::reload(tls) => match never {},
             result = running => result,
         };
         run_hooks(hooks, boot.settings.stop_within, result.map_err(Into::into)).await
     }
 
     /// Decides whether and how the service registers.
-    fn app(&self) -> Result<App> {
+    fn app(&self, identity: &Identity) -> Result<App> {
         let client = self.parts.boot.client();
         let local = &self.parts.boot.settings.local;
         if let Some(key) = local.registration_disabled_by()? {
@@ -105,7 +107,8 @@ impl Server {
             Some(StatusSetting::Starting) => Status::Starting,
         };
         let registry = Registry::curator(client, &local.discovery_root, PayloadProfile::Spring);
-        Ok(App::new(client, self.instance()?).registry(registry).initial_status(status))
+        let instance = self.instance()?.meta(SERVICE_KEY, &identity.service);
+        Ok(App::new(client, instance).registry(registry).initial_status(status))
     }
 
     fn instance(&self) -> Result<InstanceBuilder> {

@@ -1,14 +1,11 @@
 //! The certificates of the service's port, from `server.ssl.*`.
 
-use std::{convert::Infallible, future::pending, path::PathBuf, sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc};
 
-use quorate_tls::{Acceptor, Certificates, Change, Clients, HTTP2, Options, Own, Sources};
+use quorate_tls::{Acceptor, Certificates, Clients, HTTP2, Options, Own, Sources};
 use serde::Deserialize;
-use tokio::{task::spawn_blocking, time::sleep};
 
-use crate::{Result, error::context, settings::LocalSettings};
-
-const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
+use crate::{Result, certificates, settings::LocalSettings};
 
 pub(crate) struct ServerTls {
     certificates: Arc<Certificates>,
@@ -52,31 +49,12 @@ impl ServerTls {
             Sources { own: Some(own), authorities: trusted.filter(|_| auth != ClientAuth::None), ..Sources::default() };
         let mut options = Options::default();
         options.no_system_roots = true;
-        let certificates =
-            Certificates::load_with(sources, options).map_err(|error| context("invalid server.ssl", error))?;
+        let certificates = certificates::load("server.ssl", sources, options)?;
         let clients = if auth == ClientAuth::Need { Clients::HaveCertificates } else { Clients::MayHaveCertificates };
-        Ok(Some(Self { certificates: Arc::new(certificates), clients }))
+        Ok(Some(Self { certificates, clients }))
     }
 
     pub(super) fn acceptor(&self) -> Acceptor {
         Acceptor::new(self.certificates.clone(), self.clients, &[HTTP2, b"http/1.1"])
-    }
-}
-
-/// Reloads the files when they change.
-pub(super) async fn reload(tls: Option<ServerTls>) -> Infallible {
-    let Some(tls) = tls else { return pending().await };
-    loop {
-        sleep(RELOAD_INTERVAL).await;
-        let certificates = tls.certificates.clone();
-        match spawn_blocking(move || certificates.refresh()).await {
-            Ok(Change::Replaced) => tracing::info!("reloaded the certificates of server.ssl"),
-            Ok(Change::Refused(error)) => {
-                tracing::error!(%error, "failed to reload the certificates of server.ssl; keeping the previous ones");
-            }
-            Ok(Change::Nothing) => {}
-            Err(error) if error.is_cancelled() => {}
-            Err(error) => tracing::error!(%error, "failed to reload the certificates of server.ssl; retrying"),
-        }
     }
 }

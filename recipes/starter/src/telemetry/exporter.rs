@@ -1,15 +1,22 @@
 //! Configures an OTLP exporter. It reads its endpoint, headers, timeout and compression itself, but it would ignore the
 //! certificate variables.
 
-use std::{path::PathBuf, sync::LazyLock};
+use std::{
+    path::PathBuf,
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
 
 use axum::http::Uri;
+use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioIo};
 use opentelemetry::KeyValue;
 use opentelemetry_otlp::{ExporterBuildError, Protocol, WithExportConfig, WithHttpConfig, WithTonicConfig};
 use opentelemetry_sdk::{Resource, resource::TelemetryResourceDetector};
 use quorate_common::otel::{Off, Variables, unsupported};
 use quorate_recipes::task::describe;
-use tonic::transport::ClientTlsConfig;
+use quorate_tls::{Connector, HTTP2};
+use tonic::transport::Endpoint;
+use tower::{ServiceExt, service_fn};
 
 use super::{Warnings, variable};
 use crate::{
@@ -26,13 +33,31 @@ pub(super) enum Transport {
     Http(Http),
 }
 
-/// Has a configuration if it uses TLS.
-pub(super) struct Grpc(Option<ClientTlsConfig>);
+/// Has its own connector if it uses TLS, because tonic's cannot renew certificates.
+pub(super) struct Grpc(Option<(Box<Endpoint>, Arc<Connector>)>);
 
 impl Grpc {
-    pub(super) fn apply<B: WithTonicConfig>(self, builder: B) -> B {
-        self.0.into_iter().fold(builder, B::with_tls_config)
+    fn with_tls(url: &Uri, tls: &ClientTls, timeout: Duration) -> Result<Self> {
+        let authority = url.authority().ok_or("the endpoint has no host; use a URL such as https://collector:4317")?;
+        // With `https`, tonic would add TLS again.
+        let address = format!("http://{}:{}", authority.host(), authority.port_u16().unwrap_or(443));
+        let endpoint = Endpoint::from_shared(address)?.origin(format!("https://{authority}").parse()?);
+        let connector = Connector::new(tls.certificates()?, &[HTTP2]);
+        Ok(Self(Some((endpoint.connect_timeout(timeout).timeout(timeout).into(), connector.into()))))
     }
+
+    pub(super) fn apply<B: WithTonicConfig>(self, builder: B) -> B {
+        let Some((endpoint, connector)) = self.0 else { return builder };
+        builder
+            .with_channel(endpoint.connect_with_connector_lazy(service_fn(move |url| connect(connector.clone(), url))))
+    }
+}
+
+async fn connect(connector: Arc<Connector>, url: Uri) -> Result<TokioIo<quorate_tls::Stream>> {
+    let socket = HttpConnector::new().oneshot(url.clone()).await?.into_inner();
+    socket.set_nodelay(true)?;
+    let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
+    Ok(TokioIo::new(connector.connect(socket, host).await?))
 }
 
 /// Has its own client, because the exporter's would depend on the application's features and on the system's CAs.
@@ -102,34 +127,31 @@ fn transport(variables: &Variables<impl Fn(&str) -> Option<String>>, warnings: &
         _ => return Err(invalid().into()),
     };
     let tls = has_tls.then(|| read_tls(variables)).transpose()?;
-    Ok(match is_http {
-        true => Transport::Http(Http(http_client(tls.as_ref(), variables)?)),
-        false => Transport::Grpc(Grpc(tls.map(|tls| tls.for_grpc()))),
+    let timeout = variables.of_exporter("TIMEOUT").and_then(|(_, ms)| ms.parse().ok());
+    let timeout = timeout.map_or(opentelemetry_otlp::OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT, Duration::from_millis);
+    Ok(match (tls, endpoint) {
+        (tls, _) if is_http => Transport::Http(Http(http_client(tls.as_ref(), timeout)?)),
+        (Some(tls), Some(url)) => Transport::Grpc(Grpc::with_tls(&url, &tls, timeout)?),
+        _ => Transport::Grpc(Grpc(None)),
     })
 }
 
 fn read_tls(variables: &Variables<impl Fn(&str) -> Option<String>>) -> Result<ClientTls> {
     let names =
         ["OTEL_EXPORTER_OTLP_CERTIFICATE", "OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE", "OTEL_EXPORTER_OTLP_CLIENT_KEY"];
-    ClientTls::read(names, |name| {
+    ClientTls::new("OTEL_EXPORTER_OTLP_*", names, |name| {
         let variable = variables.of_exporter(name.trim_start_matches("OTEL_EXPORTER_OTLP_"));
         Ok(variable.map(|(_, path)| PathBuf::from(path)))
     })
 }
 
-fn http_client(
-    tls: Option<&ClientTls>,
-    variables: &Variables<impl Fn(&str) -> Option<String>>,
-) -> Result<reqwest::blocking::Client> {
+fn http_client(tls: Option<&ClientTls>, timeout: Duration) -> Result<reqwest::blocking::Client> {
     if tls.is_some() && !reqwest_has_tls() {
         return Err("http/protobuf over TLS needs the `https` feature of quorate-starter; enable it, or set \
                     OTEL_EXPORTER_OTLP_PROTOCOL=grpc"
             .into());
     }
-    let timeout = variables.of_exporter("TIMEOUT").and_then(|(_, ms)| ms.parse().ok());
-    let timeout =
-        timeout.map_or(opentelemetry_otlp::OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT, std::time::Duration::from_millis);
-    let builder = tls.map_or_else(|| Ok(http_builder()), ClientTls::for_collector)?;
+    let builder = tls.map_or_else(|| Ok(http_builder()), ClientTls::for_http)?;
     let builder = reqwest::blocking::ClientBuilder::from(builder).timeout(timeout);
     // Building a blocking client panics inside a runtime.
     Ok(std::thread::spawn(|| builder.build()).join().map_err(|_| "cannot create the exporter's HTTP client")??)

@@ -21,6 +21,12 @@ pub(super) fn issue(directory: &TempDir) {
     }
 }
 
+fn copy(from: &TempDir, to: &TempDir) {
+    for name in ["ca", "cert", "key"] {
+        fs::copy(from.path().join(name), to.path().join(name)).unwrap();
+    }
+}
+
 fn server_settings(directory: &TempDir) -> String {
     format!("spring.application.name: stock\n{}", ssl_settings(directory))
 }
@@ -61,17 +67,52 @@ async fn service_is_called_over_mutual_tls() {
 }
 
 #[tokio::test]
-async fn server_reloads_its_certificates() {
+async fn server_and_callers_reload_their_certificates() {
     let (ensemble, _client) = ensemble().await;
     let directory = TempDir::new().unwrap();
     issue(&directory);
     let stock = Process::spawn(&ensemble.endpoint(1), &server_settings(&directory), &[]);
     stock.ready().await;
+    // The caller starts with another CA, so its channel has already failed with the old files.
+    let of_caller = TempDir::new().unwrap();
+    issue(&of_caller);
+    let orders = Process::spawn(&ensemble.endpoint(1), &caller_settings(&of_caller), &[]);
+    assert!(orders.post("/grpc", "").await.starts_with("Err("));
 
     issue(&directory);
+    copy(&directory, &of_caller);
 
-    let orders = Process::spawn(&ensemble.endpoint(1), &caller_settings(&directory), &[]);
     eventually("a call", async || orders.post("/grpc", "").await.starts_with("Ok(")).await;
+    if cfg!(feature = "https") {
+        assert!(orders.post("/http", "http://stock/peer").await.starts_with("127.0.0.1"));
+    }
+}
+
+#[tokio::test]
+async fn grpc_exporter_reloads_its_certificates() {
+    let (ensemble, _client) = ensemble().await;
+    let directory = TempDir::new().unwrap();
+    let of_exporter = TempDir::new().unwrap();
+    issue(&directory);
+    issue(&of_exporter);
+    let collector = Process::spawn(&ensemble.endpoint(1), &server_settings(&directory), &[]);
+    let endpoint = collector.url("service is listening", "").await.replace("http://", "https://");
+    let [ca, cert, key] = ["ca", "cert", "key"].map(|name| of_exporter.path().join(name).display().to_string());
+    let variables = [
+        ("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint.as_str()),
+        ("OTEL_EXPORTER_OTLP_CERTIFICATE", ca.as_str()),
+        ("OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE", cert.as_str()),
+        ("OTEL_EXPORTER_OTLP_CLIENT_KEY", key.as_str()),
+        ("OTEL_METRIC_EXPORT_INTERVAL", "100"),
+    ];
+    let _orders = Process::spawn(&ensemble.endpoint(1), "", &variables);
+    collector.logged("TLS handshake with a caller failed").await;
+
+    copy(&directory, &of_exporter);
+
+    let metrics = collector.url("management port is listening", "/metrics").await;
+    let read = async || super::http().get(&metrics).send().await.unwrap().text().await.unwrap();
+    eventually("an export", async || read().await.contains("UNIMPLEMENTED")).await;
 }
 
 #[tokio::test]

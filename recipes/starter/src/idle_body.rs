@@ -1,4 +1,4 @@
-//! Fails a request body that stops arriving, so that it cannot keep its connection forever.
+//! Fails a body that stops arriving, so that it cannot keep its connection forever.
 
 use std::{
     io,
@@ -7,36 +7,36 @@ use std::{
     time::Duration,
 };
 
-use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
+use hyper::body::{Body, Bytes, Frame, SizeHint};
 use tokio::time::{Sleep, sleep};
 
 use crate::Error;
 
-pub(super) struct Upload {
-    body: Incoming,
+pub(crate) struct IdleBody<B> {
+    body: B,
     limit: Duration,
-    /// Runs while the handler waits for the next frame.
+    /// Runs while the reader waits for the next frame.
     waiting: Option<Pin<Box<Sleep>>>,
 }
 
-impl Upload {
-    pub(super) fn new(body: Incoming, limit: Duration) -> Self {
+impl<B> IdleBody<B> {
+    pub(crate) fn new(body: B, limit: Duration) -> Self {
         Self { body, limit, waiting: None }
     }
 }
 
-impl Body for Upload {
+impl<B: Body<Data = Bytes, Error: Into<Error>> + Unpin> Body for IdleBody<B> {
     type Data = Bytes;
     type Error = Error;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
         if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) {
             self.waiting = None;
-            return Poll::Ready(frame.map(|frame| Ok(frame?)));
+            return Poll::Ready(frame.map(|frame| frame.map_err(Into::into)));
         }
         let limit = self.limit;
         ready!(self.waiting.get_or_insert_with(|| Box::pin(sleep(limit))).as_mut().poll(cx));
-        Poll::Ready(Some(Err(io::Error::new(io::ErrorKind::TimedOut, "timed out reading the request body").into())))
+        Poll::Ready(Some(Err(io::Error::new(io::ErrorKind::TimedOut, "timed out reading the body").into())))
     }
 
     fn is_end_stream(&self) -> bool {

@@ -1,7 +1,7 @@
 //! Runs the attempts of one call: which instance is next, and when to give up. Independent of gRPC and HTTP.
 //!
-//! A call that is not idempotent has one attempt at a time, and another one only if the previous one was certainly not
-//! processed. An idempotent call keeps a slow attempt running while it starts the next, and uses the first success.
+//! A write has one attempt at a time, unless the caller has asked for more. A read keeps a slow attempt running while it
+//! starts the next, and uses the first success.
 
 use std::{
     fmt,
@@ -16,13 +16,22 @@ use tokio::{
     select,
     time::{Instant, sleep, timeout, timeout_at},
 };
+use tower::retry::budget::Budget as _;
 use tracing::{Instrument, Span};
 
-use super::{ejection, trace};
+use super::{
+    ejection,
+    outcome::{Outcome, RetryMode},
+    trace,
+};
 use crate::discovery::{Balancer, NoInstances, Pick, Route, ServiceView, Strategy, Target};
 
 /// Retries of a call that reached an instance.
 const RETRIES_MAX: u32 = 2;
+/// Instances that one retry considers.
+const RETRY_CANDIDATES_MAX: usize = 8;
+/// The longest `Retry-After` for which a call waits.
+const RETRY_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Unreachable instances that one call tries.
 const UNREACHABLE_MAX: u32 = 64;
 /// How long a call without a deadline waits for the holder of a role. With the defaults, a failover takes 11 s, and a
@@ -39,46 +48,6 @@ const TRIAL_HEAD_START: Duration = Duration::from_millis(100);
 const UNANSWERED_AFTER: Duration = Duration::from_secs(2);
 /// A cancelled attempt counts as unanswered after this time, because the caller may have used a timeout of its own.
 const CANCELLED_UNANSWERED_AFTER: Duration = Duration::from_millis(500);
-
-/// The result of an attempt, as it matters for retries and ejection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
-    /// The instance responded, possibly with a client error.
-    Success,
-    /// The instance responded with a server error.
-    ServerError,
-    /// The connection failed before anything was sent.
-    NotConnected,
-    /// The instance is unreachable now, but may have processed the call before.
-    #[cfg(feature = "http")]
-    Disappeared,
-    /// The instance certainly did not process the call.
-    NotProcessed,
-    /// The instance does not have the role that the handler requires, and has not processed the call.
-    Misdirected,
-    /// The connection failed, and the instance may have processed the call.
-    Lost,
-    /// The instance did not respond in time, and may have processed the call.
-    TimedOut,
-    /// The call failed for a reason other than the instance, such as the request body or a redirect target.
-    Unrelated,
-}
-
-impl Outcome {
-    /// The `error.type` of the attempt's span, unless the status of a response supplies it.
-    fn error_type(self) -> Option<&'static str> {
-        Some(match self {
-            Self::Success | Self::ServerError | Self::Misdirected => return None,
-            Self::NotConnected => "connect",
-            #[cfg(feature = "http")]
-            Self::Disappeared => "connect",
-            Self::NotProcessed => "refused",
-            Self::Lost => "connection_lost",
-            Self::TimedOut => "timeout",
-            Self::Unrelated => "request",
-        })
-    }
-}
 
 /// The parameters of one attempt.
 pub struct Attempt<'a> {
@@ -118,7 +87,7 @@ pub trait Call: Sync {
 /// What the caller allows for one call.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    pub is_idempotent: bool,
+    pub retry: RetryMode,
     /// No attempt is retried after this time. The transport enforces it for the attempts in flight.
     pub deadline: Option<Instant>,
 }
@@ -149,7 +118,9 @@ macro_rules! call_options {
 
         /// Sets a per-attempt timeout. An [idempotent](crate::calls#retries) call without a response after this time is
         /// also sent to another instance, and the first successful response is used. By default, this happens only
-        /// after 5 s, and only if the instance has been ejected.
+        /// after 5 s, only if the instance has been ejected, and never to an unmarked `PUT` or `DELETE`.
+        ///
+        /// This option also applies to those two methods, so a slow attempt can take effect after a later write.
         #[must_use]
         pub fn attempt_within(mut self, time: Duration) -> Self {
             self.calls.attempt_within = Some(time);
@@ -188,11 +159,12 @@ impl Calls {
         // The limit keeps the addition from overflowing.
         let wait = self.wait_up_to.min(limits.remaining()).min(Duration::from_secs(u32::MAX.into()));
         let wait_until = Instant::now() + wait;
-        let is_retryable = limits.is_idempotent && call.is_buffered();
+        let mode = if call.is_buffered() { limits.retry } else { RetryMode::Never };
+        let may_overlap = mode == RetryMode::Always;
         let mut attempts = FuturesUnordered::new();
 
-        let mut trial = self.balancer.pick_trial(route, is_retryable);
-        if let Some(trial) = trial.take_if(|_| is_retryable) {
+        let mut trial = self.balancer.pick_trial(route, may_overlap);
+        if let Some(trial) = trial.take_if(|_| may_overlap) {
             attempts.push(self.attempt(call, Arc::new(trial), limits, true));
             let head_start = TRIAL_HEAD_START.min(limits.remaining() / 10);
             if let Ok(Some((Outcome::Success, response, pick))) = timeout(head_start, attempts.next()).await {
@@ -208,14 +180,14 @@ impl Calls {
         let mut unreachable = 0;
         loop {
             let latest = Arc::new(next);
-            let may_retry = is_retryable && retries < RETRIES_MAX;
+            let may_retry = mode != RetryMode::Never && retries < RETRIES_MAX;
             attempts.push(self.attempt(call, latest.clone(), limits, may_retry));
             let mut hedge = pin!(self.hedge(route, &latest, limits));
             next = loop {
                 let (outcome, response, pick) = select! {
                     biased;
                     Some(finished) = attempts.next() => finished,
-                    next = &mut hedge, if may_retry => {
+                    next = &mut hedge, if may_retry && (may_overlap || self.attempt_within.is_some()) => {
                         retries += 1;
                         break next;
                     }
@@ -224,7 +196,7 @@ impl Calls {
                     Outcome::Success => None,
                     // An earlier attempt matters only if it succeeds.
                     _ if !Arc::ptr_eq(&pick, &latest) => continue,
-                    Outcome::Unrelated | Outcome::Misdirected => None,
+                    _ if !mode.allows_retry(outcome) => None,
                     _ if !call.can_resend() || limits.remaining().is_zero() => None,
                     Outcome::NotConnected => {
                         unreachable += 1;
@@ -234,9 +206,9 @@ impl Calls {
                             None => self.pick_after_pause(route, wait_until).await,
                         }
                     }
-                    _ if may_retry || outcome == Outcome::NotProcessed && retries < RETRIES_MAX => {
+                    _ if retries < RETRIES_MAX => {
                         retries += 1;
-                        self.pick_for_retry(route, &pick, limits)
+                        self.prepare_retry(route, &pick, outcome, limits).await
                     }
                     _ => None,
                 };
@@ -253,7 +225,7 @@ impl Calls {
         // Ends before the deadline, so that the caller receives the reason instead of a timeout.
         let wait = limits.deadline.map_or(ROLE_WAIT_DEFAULT, |_| limits.remaining() / 20 * 19);
         let wait_until = Instant::now() + wait;
-        let mut retries = if limits.is_idempotent { RETRIES_MAX } else { 0 };
+        let mut retries = RETRIES_MAX;
         loop {
             let changed = self.view().changed();
             let mut failed = None;
@@ -270,6 +242,7 @@ impl Calls {
                 match outcome {
                     _ if !call.can_resend() => return Ok((response, pick)),
                     Outcome::Misdirected | Outcome::NotConnected | Outcome::NotProcessed => {}
+                    _ if !limits.retry.allows_retry(outcome) => return Ok((response, pick)),
                     _ if retries > 0 && (outcome == Outcome::Lost || is_gone) => retries -= 1,
                     _ => return Ok((response, pick)),
                 }
@@ -327,8 +300,8 @@ impl Calls {
         sleep(self.attempt_within.map_or(ejection::PROBE_AFTER, |within| within.min(ejection::PROBE_AFTER))).await;
         loop {
             let is_late = self.attempt_within.is_some_and(|within| started.elapsed() >= within);
-            if (is_late || !pick.stats().is_responsive())
-                && let Some(next) = self.pick_for_retry(route, pick, limits)
+            if (is_late || limits.retry == RetryMode::Always && !pick.stats().is_responsive())
+                && let Some(next) = self.pick_for_retry(route, pick, limits, u32::MAX)
             {
                 return next;
             }
@@ -336,10 +309,39 @@ impl Calls {
         }
     }
 
+    /// Picks the instance for a retry, and waits for the pause that the response asks for.
+    async fn prepare_retry(&self, route: Route<'_>, failed: &Pick, outcome: Outcome, limits: Limits) -> Option<Pick> {
+        let pause = outcome.retry_after();
+        let can_wait = pause <= RETRY_WAIT_MAX.min(limits.remaining() / 2);
+        let errors_max = match outcome {
+            Outcome::NotProcessed => u32::MAX,
+            // If another instance has just failed too, the cause is probably behind both.
+            Outcome::GatewayError { .. } => 0,
+            _ if !can_wait => 0,
+            _ => 1,
+        };
+        let next = self.pick_for_retry(route, failed, limits, errors_max)?;
+        if !can_wait || pause.is_zero() {
+            return Some(next);
+        }
+        // The instance may leave the view during the pause.
+        drop(next);
+        sleep(pause).await;
+        self.balancer.pick_next(route, Some(failed)).ok()
+    }
+
     /// Picks another instance if the deadline and the retry budget allow it. The current response or attempt is
-    /// preferable to an instance that does not respond.
-    fn pick_for_retry(&self, route: Route<'_>, failed: &Pick, limits: Limits) -> Option<Pick> {
-        let next = self.balancer.pick_next(route, Some(failed)).ok().filter(|next| next.stats().is_responsive());
+    /// preferable to an instance that does not respond, or that has just returned more than `errors_max` errors in a row.
+    fn pick_for_retry(&self, route: Route<'_>, failed: &Pick, limits: Limits, errors_max: u32) -> Option<Pick> {
+        let mut skipped = None;
+        let next = (0..RETRY_CANDIDATES_MAX).find_map(|_| {
+            let next = self.balancer.pick_next(route, skipped.as_ref().or(Some(failed))).ok()?;
+            if next.stats().is_responsive() && next.stats().recent_errors_in_a_row() <= errors_max {
+                return Some(next);
+            }
+            skipped = Some(next);
+            None
+        });
         let next = next.filter(|_| !limits.remaining().is_zero() && self.view().budget().withdraw())?;
         self.view().count("quorate.calls.repeated");
         Some(next)
@@ -411,19 +413,23 @@ impl<'a> AttemptGuard<'a> {
 
     fn finish(mut self, outcome: Outcome) {
         self.is_finished = true;
-        if let Some(error_type) = outcome.error_type() {
-            trace::record_error(self.span, error_type);
-        }
-        if matches!(outcome, Outcome::Success | Outcome::ServerError | Outcome::Misdirected) {
-            self.pick.stats().count_response();
+        match outcome.error_type() {
+            Some(error_type) => trace::record_error(self.span, error_type),
+            None => self.pick.stats().count_response(),
         }
         match outcome {
             Outcome::Success => ejection::record_success(self.view, self.pick),
-            Outcome::ServerError | Outcome::Lost => ejection::record_error(self.view, self.pick),
+            Outcome::ServerError { .. } | Outcome::GatewayError { .. } | Outcome::FinalError | Outcome::Lost => {
+                self.pick.stats().penalize(outcome.retry_after());
+                ejection::record_error(self.view, self.pick);
+            }
             Outcome::NotConnected => ejection::record_unreachable(self.view, self.pick, self.started.elapsed()),
             #[cfg(feature = "http")]
             Outcome::Disappeared => ejection::record_unreachable(self.view, self.pick, Duration::ZERO),
-            Outcome::TimedOut => self.count_unanswered(),
+            Outcome::TimedOut => {
+                self.pick.stats().penalize(Duration::ZERO);
+                self.count_unanswered();
+            }
             Outcome::NotProcessed | Outcome::Unrelated | Outcome::Misdirected => {}
         }
     }
@@ -436,6 +442,9 @@ impl Drop for AttemptGuard<'_> {
         }
         let is_expired = self.limits.remaining().is_zero();
         trace::record_error(self.span, if is_expired { "timeout" } else { "cancelled" });
+        if is_expired {
+            self.pick.stats().penalize(Duration::ZERO);
+        }
         let is_overdue = |after: Duration| self.started.elapsed() >= after.min(CANCELLED_UNANSWERED_AFTER);
         if is_expired || self.unanswered_after.is_some_and(is_overdue) {
             self.count_unanswered();
@@ -444,191 +453,4 @@ impl Drop for AttemptGuard<'_> {
 }
 
 #[cfg(test)]
-mod tests {
-    use parking_lot::Mutex;
-    use tokio::net::TcpSocket;
-
-    use super::{Outcome::*, *};
-    use crate::discovery::{Instance, RoundRobin};
-
-    const ONCE: Limits = Limits { is_idempotent: false, deadline: None };
-    const IDEMPOTENT: Limits = Limits { is_idempotent: true, deadline: None };
-
-    /// A call whose outcome depends on the id of the instance. Instances that are not listed succeed.
-    #[derive(Default)]
-    struct Scripted<'a> {
-        outcomes: &'a [(&'a str, Outcome)],
-        /// The instance that takes an hour to respond.
-        slow: &'a str,
-        tried: Mutex<String>,
-    }
-
-    impl Call for Scripted<'_> {
-        type Response = String;
-
-        fn operation(&self) -> &str {
-            "test"
-        }
-
-        async fn send(&self, attempt: Attempt<'_>) -> (Outcome, String) {
-            let id = attempt.pick.instance().id();
-            self.tried.lock().push_str(id);
-            if id == self.slow {
-                sleep(Duration::from_secs(3600)).await;
-            }
-            (self.outcomes.iter().find(|(of, _)| *of == id).map_or(Success, |(_, outcome)| *outcome), id.to_owned())
-        }
-
-        fn route(&self) -> Route<'_> {
-            Route::default()
-        }
-
-        fn failure(_: &String) -> Option<String> {
-            None
-        }
-
-        fn can_resend(&self) -> bool {
-            true
-        }
-
-        fn is_buffered(&self) -> bool {
-            true
-        }
-    }
-
-    /// Returns calls to the instances a, b and so on, and the socket that reserves their port and refuses probes.
-    fn calls(n: u8) -> (Calls, TcpSocket) {
-        let socket = TcpSocket::new_v4().unwrap();
-        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-        let instance = |n| Instance::builder("s").id(char::from(b'a' + n)).http(socket.local_addr().unwrap());
-        let view = ServiceView::fixed("s", (0..n).map(|n| instance(n).build().unwrap()));
-        (Calls::new(&view.balancer(RoundRobin)), socket)
-    }
-
-    /// Returns the instances that were tried, and the one whose response was returned.
-    async fn make(calls: &Calls, call: Scripted<'_>, limits: Limits) -> (String, String) {
-        let (response, _) = calls.make(&call, limits).await.unwrap();
-        (call.tried.into_inner(), response)
-    }
-
-    async fn with_outcomes(n: u8, outcomes: &[(&str, Outcome)], limits: Limits) -> (String, String) {
-        let (calls, _port) = calls(n);
-        make(&calls, Scripted { outcomes, ..Scripted::default() }, limits).await
-    }
-
-    fn slow_a() -> Scripted<'static> {
-        Scripted { slow: "a", ..Scripted::default() }
-    }
-
-    #[tokio::test]
-    async fn unprocessed_call_is_always_retried() {
-        for outcome in [NotConnected, NotProcessed] {
-            let (tried, response) = with_outcomes(3, &[("a", outcome), ("b", outcome)], ONCE).await;
-            assert!(tried.starts_with('a') && response == "c", "{outcome:?}: {tried}");
-        }
-        let all = ["a", "b", "c", "d", "e"].map(|id| (id, NotConnected));
-        assert_eq!(with_outcomes(5, &all, ONCE).await.0.len(), 5, "each instance is tried once");
-    }
-
-    #[tokio::test]
-    async fn possibly_processed_call_is_retried_only_if_idempotent() {
-        for outcome in [Lost, ServerError, TimedOut] {
-            assert_eq!(with_outcomes(3, &[("a", outcome)], ONCE).await, ("a".into(), "a".into()), "{outcome:?}");
-            assert_eq!(with_outcomes(3, &[("a", outcome)], IDEMPOTENT).await, ("ab".into(), "b".into()), "{outcome:?}");
-            let all = ["a", "b", "c", "d", "e"].map(|id| (id, outcome));
-            assert_eq!(with_outcomes(5, &all, IDEMPOTENT).await, ("abc".into(), "c".into()), "{outcome:?}");
-        }
-        assert_eq!(with_outcomes(3, &[("a", Unrelated)], IDEMPOTENT).await, ("a".into(), "a".into()));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn retries_stay_within_the_budget() {
-        let (calls, _port) = calls(2);
-        while calls.view().budget().withdraw() {}
-        let call = Scripted { outcomes: &[("a", Lost), ("b", Lost)], ..Scripted::default() };
-
-        assert_eq!(make(&calls, call, IDEMPOTENT).await.0, "a");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn call_without_instances_fails_immediately_or_after_the_configured_wait() {
-        let (mut calls, _port) = calls(0);
-        for seconds in [0, 5] {
-            let started = Instant::now();
-            calls.wait_up_to = Duration::from_secs(seconds);
-            assert_eq!(calls.make(&Scripted::default(), IDEMPOTENT).await.unwrap_err().listed, 0);
-            assert_eq!(started.elapsed().as_secs(), seconds);
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn slow_attempt_is_hedged_only_if_idempotent_and_another_instance_exists() {
-        for (n, limits, expected) in [(2, IDEMPOTENT, "ab"), (2, ONCE, "a"), (1, IDEMPOTENT, "a")] {
-            let (mut calls, _port) = calls(n);
-            calls.attempt_within = Some(Duration::from_millis(200));
-
-            assert_eq!(make(&calls, slow_a(), limits).await.0, expected);
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn slow_attempt_is_not_hedged_to_an_unreachable_instance() {
-        let (mut calls, _port) = calls(2);
-        calls.attempt_within = Some(Duration::from_millis(200));
-        let first = calls.balancer.pick().unwrap();
-        calls.balancer.pick_other(&first).unwrap().stats().unreachable(Instant::now(), Duration::ZERO);
-
-        assert_eq!(make(&calls, slow_a(), IDEMPOTENT).await.0, "a");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn trial_call_does_not_depend_on_the_ejected_instance() {
-        let (calls, _port) = calls(2);
-        let a = calls.balancer.pick().unwrap();
-        while !a.stats().unanswered(Instant::now()) {}
-        assert_eq!(make(&calls, slow_a(), IDEMPOTENT).await.0, "b");
-
-        sleep(Duration::from_secs(2)).await;
-        assert_eq!(make(&calls, slow_a(), ONCE).await.0, "b");
-        while calls.view().budget().withdraw() {}
-        assert_eq!(make(&calls, slow_a(), IDEMPOTENT).await, ("ab".into(), "b".into()));
-        assert_eq!(make(&calls, slow_a(), IDEMPOTENT).await.0, "b");
-
-        sleep(Duration::from_secs(2)).await;
-        assert_eq!(make(&calls, Scripted::default(), IDEMPOTENT).await.0, "a");
-        assert!(a.stats().is_responsive());
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn without_idempotent_calls_one_other_call_is_the_trial() {
-        let (calls, _port) = calls(2);
-        let a = calls.balancer.pick().unwrap();
-        while !a.stats().unanswered(Instant::now()) {}
-        let failing = || Scripted { outcomes: &[("a", TimedOut)], ..Scripted::default() };
-
-        sleep(Duration::from_secs(30)).await;
-        assert_eq!(make(&calls, failing(), ONCE).await.0, "a");
-        sleep(Duration::from_secs(29)).await;
-        assert_eq!(make(&calls, failing(), ONCE).await.0, "b");
-        sleep(Duration::from_secs(1)).await;
-        assert_eq!(make(&calls, Scripted::default(), ONCE).await.0, "a");
-        assert!(a.stats().is_responsive());
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn slow_calls_do_not_count_against_an_instance_that_responds_to_others() {
-        for (responds, is_responsive) in [(true, true), (false, false)] {
-            let (calls, _port) = calls(1);
-            let slow = || timeout(Duration::from_secs(1), make(&calls, slow_a(), ONCE));
-            let fast = async {
-                if responds {
-                    make(&calls, Scripted::default(), ONCE).await;
-                }
-            };
-
-            let _ = tokio::join!(slow(), slow(), slow(), fast);
-
-            assert_eq!(calls.balancer.pick().unwrap().stats().is_responsive(), is_responsive);
-        }
-    }
-}
+mod tests;

@@ -1,0 +1,36 @@
+//! Names the instance that a call is for, so that another service at its address can refuse the call.
+//!
+//! Only an instance that publishes [`SERVICE_KEY`] is named. Any other registration may be an alias of another service.
+
+use http::{HeaderMap, HeaderValue};
+
+use super::outcome::Outcome;
+use crate::{
+    discovery::{Instance, SERVICE_KEY},
+    election::RoleError,
+};
+
+/// The header with the URI of the instance and, after a space, the value of its [`SERVICE_KEY`].
+pub const RECIPIENT: &str = "quorate-instance";
+/// The value of [`RoleError::HEADER`] in the response of another service.
+pub const OTHER_SERVICE: &str = "service";
+/// The header of an error response after interrupted work, whichever status the handler has chosen.
+pub const INTERRUPTED: &str = "quorate-interrupted";
+
+pub fn name_recipient(headers: &mut HeaderMap, instance: &Instance) {
+    if let Some(service) = instance.metadata(SERVICE_KEY)
+        && let Ok(value) = HeaderValue::try_from(format!("{} {service}", instance.uri()))
+    {
+        headers.insert(RECIPIENT, value);
+    }
+}
+
+/// Returns the outcome that the recipient states. It removes the mark of a refusal, so that a handler which
+/// passes this response on does not refuse its own request.
+pub(super) fn take_outcome(headers: &mut HeaderMap) -> Option<Outcome> {
+    if headers.contains_key(INTERRUPTED) {
+        return Some(Outcome::FinalError);
+    }
+    let reason = headers.remove(RoleError::HEADER)?;
+    Some(if reason == OTHER_SERVICE { Outcome::NotConnected } else { Outcome::Misdirected })
+}
