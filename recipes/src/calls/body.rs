@@ -226,9 +226,10 @@ pub(super) struct InFlightBody<B> {
     pick: Option<Arc<Pick>>,
 }
 
-impl<B> InFlightBody<B> {
+impl<B: Body> InFlightBody<B> {
     pub(super) fn new(body: B, pick: Arc<Pick>) -> Self {
-        Self { body, pick: Some(pick) }
+        // A caller need not read an empty body.
+        Self { pick: (!body.is_end_stream()).then_some(pick), body }
     }
 }
 
