@@ -97,6 +97,37 @@ test("a killed holder's lock moves to the next waiter, which can be forced to re
   assert.equal((await exit)[0], LOCK_LOST);
 });
 
+test('a key is shown as typed next to its path, unless the encoder would spell it differently', async (t) => {
+  const labels = {
+    'order%3A42': ['Key order:42'],
+    '%F0%9F%98%80%2F%2541': ['Key 😀/%41'],
+    '%3Cb%3Ex%E2%80%AE': ['Key <b>x\\u202e'],
+    '%': ['Empty key'],
+    [`%2E${'a'.repeat(254)}`]: [`Key .${'a'.repeat(254)}`],
+    [`%2E${'a'.repeat(255)}`]: [],
+    plain: [],
+    'order%3a42': [],
+    'a.b%3A': [],
+    '%41': [],
+    '%FF': [],
+    '%sha256-02d7': [],
+  };
+  const holders = await Promise.all(Object.keys(labels).map((node) => demo.contend(`/locks/keys/${node}`)));
+  t.after(() => Promise.all(holders.map(({ child }) => child.kill() && once(child, 'exit'))));
+  const page = await open(t, 'locks');
+  const lockLink = (node) => page.getByRole('link', { name: `/locks/keys/${node}`, exact: true });
+  for (const [node, expected] of Object.entries(labels)) {
+    const cell = page.getByRole('rowheader').filter({ has: lockLink(node) });
+    await cell.waitFor();
+    assert.deepEqual(await cell.locator('small').allTextContents(), expected, node);
+  }
+  await checkAppearance(page, 'lock-keys');
+
+  await lockLink('order%3A42').click();
+  await expectText(page.locator('h1'), '/locks/keys/order%3A42');
+  await expectText(page.locator('.queue'), 'Key order:42');
+});
+
 test('the list of locks names the leader, which can be forced to step down', async (t) => {
   const [leader, next] = (await demo.api('locks?at=/orders/leader')).locks[0].queue;
   const page = await open(t, 'locks');

@@ -27,6 +27,8 @@ import { capitalize, number, plural } from './format.js';
 
 /** The number of entries in a queue on the list page. */
 const PREVIEW_LENGTH = 4;
+/** Longer keys are hashed, so they cannot be shown. */
+const KEY_BYTES_MAX = 255;
 
 /**
  * @param {Context} context
@@ -55,12 +57,44 @@ export async function locksPage({ query, read }) {
           : 'No lock matches',
       `${plural(total, 'lock or election', 'locks and elections')} ${query.q ? 'found' : 'in total'}.`,
     ),
-    filterField('Filter by path, holder or waiter', 'locks', query),
+    filterField('Filter by path, key, holder or waiter', 'locks', query),
     locks.filter((lock) => lock.problem).map((lock) => queueCard(lock, true)),
     others.length > 0 && section('Locks', lockTable(others, 'Lock', 'Holder', 'Waiting')),
     elections.length > 0 && section('Leaders', lockTable(elections, 'Election', 'Leader', 'Candidates')),
     pager('locks', query, next),
   ];
+}
+
+/**
+ * Reverses `node_name` in recipes/src/lock/key.rs. Returns null for any other spelling of a key, which is a different lock.
+ *
+ * @param {string} node
+ */
+function decodeKey(node) {
+  if (node === '%') return '';
+  const bytes = node.match(/%[0-9A-F]{2}|[\w-]/g) ?? [];
+  if (bytes.join('') !== node || bytes.length > KEY_BYTES_MAX) return null;
+  const escaped = bytes.filter((byte) => byte.startsWith('%')).map((byte) => Number.parseInt(byte.slice(1), 16));
+  const hasNeedlessEscape = /[\w-]/.test(String.fromCharCode(...escaped));
+  if (hasNeedlessEscape) return null;
+  try {
+    return decodeURIComponent(node);
+  } catch {
+    // The bytes are not UTF-8.
+    return null;
+  }
+}
+
+/**
+ * Shows the key of a lock as it was typed, if the path ends in an escaped one.
+ *
+ * @param {string} path
+ */
+function keyLabel(path) {
+  const node = path.slice(path.lastIndexOf('/') + 1);
+  const key = decodeKey(node);
+  if (key === null || key === node) return null;
+  return key === '' ? h('small', 'Empty key') : h('small', 'Key ', h('code', name(key)));
 }
 
 /** @param {QueueEntry} entry */
@@ -97,7 +131,11 @@ function lockTable(locks, lockHeading, holderHeading, waitersHeading) {
   return table(`${lockHeading}s`, locks, (lock) => lock.path, [
     [
       lockHeading,
-      ({ path, kind }) => [link('locks', path), kind !== 'lock' && kind !== 'election' && h('small', kind.replace('-lock', ' lock'))],
+      ({ path, kind }) => [
+        link('locks', path),
+        keyLabel(path),
+        kind !== 'lock' && kind !== 'election' && h('small', kind.replace('-lock', ' lock')),
+      ],
     ],
     [holderHeading, holder],
     ['Host', ({ queue }) => name(queue[0].host ?? '–')],
@@ -133,6 +171,7 @@ function queueCard(lock, isPreview) {
     h(
       'div.queue-title',
       isPreview && h('h2', link('locks', path)),
+      keyLabel(path),
       badge(tone, problem ? 'Stuck' : lock.kind === 'election' ? 'Has a leader' : 'Held'),
       holders === 1 && releaseButton(lock, lock.queue[0], 'button.danger'),
     ),
