@@ -566,3 +566,28 @@ tests:
                 The jobs of applications that use q have a problem. Run `quorate check` for the details and the next
                 step.
       - { alertname: QuorateApplicationProblem, eval_time: 2h30m, exp_alerts: *ApplicationProblem }
+
+  - name: a stuck lock that outlasts a leader change and is released, one incomplete check, and a problem in another area
+    interval: 1m
+    input_series:
+      - series: quorate_check_problems{job="q", instance="a", area="locks", severity="warning"}
+        values: 0x4 1x4 stale
+      - series: quorate_check_problems{job="q", instance="b", area="locks", severity="warning"}
+        values: _x11 1x119 0x10
+      - series: quorate_check_problems{job="other", instance="a", area="locks", severity="warning"}
+        values: 0x4 1 0x130
+      - series: quorate_check_problems{job="other", instance="a", area="jobs", severity="warning"}
+        values: 1x140
+    alert_rule_test:
+      - { alertname: QuorateLockStuck, eval_time: 7m, exp_alerts: [] }
+      - alertname: QuorateLockStuck
+        eval_time: 8m
+        exp_alerts: &LockStuck
+          - exp_labels: { severity: warning, job: q }
+            exp_annotations:
+              summary: >-
+                A lock in q is stuck and keeps callers out. Run `quorate check` for its holder and the command that
+                forces a release.
+      - { alertname: QuorateLockStuck, eval_time: 10m, exp_alerts: *LockStuck }
+      - { alertname: QuorateLockStuck, eval_time: 2h10m, exp_alerts: *LockStuck }
+      - { alertname: QuorateLockStuck, eval_time: 2h13m, exp_alerts: [] }

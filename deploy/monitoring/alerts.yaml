@@ -218,6 +218,17 @@ groups:
             No observer of {{ $labels.job }} is connected to an ensemble with a leader. Unless the ensemble is down, run
             `quorate status` against an observer, and check its network and --join addresses.
 
+      - alert: QuorateLockStuck
+        # The range bridges a leader change. The delay outlasts one incomplete check, which also counts as a problem.
+        expr: max by (job) (max_over_time(quorate_check_problems{area="locks"}[2m])) > 0
+        for: 3m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            A lock in {{ $labels.job }} is stuck and keeps callers out. Run `quorate check` for its holder and the
+            command that forces a release.
+
       - alert: QuorateApplicationProblem
         # Only the leader exports the gauge, so the range bridges a leader change. The delay outlasts a deployment.
         expr: max by (job, area) (max_over_time(quorate_check_problems[2m])) > 0
