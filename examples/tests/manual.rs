@@ -69,6 +69,10 @@ fn dependency_lists_cover_the_examples_that_they_belong_to() {
         {
             // A list belongs to the next example, or else to the first. The tutorial's programs are not in the page.
             let example = page.blocks[index..].iter().chain(&page.blocks).find(|(info, _)| info.starts_with("rust"));
+            // `.ci/slow existing-service` builds this example from its list, whose crates are not in the workspace.
+            if file.ends_with("without-the-starter.md") && example.is_some_and(|(info, _)| info == "rust,ignore") {
+                continue;
+            }
             let services = || read("examples/shop/shop.rs") + &read("examples/shop/stock.rs");
             check_list(&file, &dependencies(list), &example.map_or_else(services, |(_, code)| code.clone()));
         }
