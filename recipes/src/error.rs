@@ -9,6 +9,9 @@ use crate::{
     discovery::{DiscoveryError, InstanceError},
 };
 
+/// See [`Error::timeout`].
+const OUTAGE_SPARE_BYTES: usize = 1024;
+
 /// A result whose error type defaults to [`Error`].
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -19,7 +22,9 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 #[non_exhaustive]
 pub enum Error {
     /// The lock or leadership was not acquired within the timeout. The contender has left the wait queue.
-    #[error("timed out after {after:?} waiting to acquire {path}; retry, or wait longer")]
+    ///
+    /// [`Error::is_busy`] returns whether the cause was another holder or an unavailable ensemble.
+    #[error("timed out after {after:?} waiting to acquire {path}{}", timeout_hint(self))]
     Timeout {
         /// The path of the lock or election.
         path: String,
@@ -146,6 +151,31 @@ pub enum Error {
 }
 
 impl Error {
+    /// Returns `true` if a wait has timed out behind another holder. For any other [`Error::Timeout`], the ensemble was
+    /// unavailable, and the lock may well be free. A `Timeout` that you construct yourself counts as busy.
+    ///
+    /// ```
+    /// # async fn example(mutex: quorate_recipes::Mutex) -> quorate_recipes::Result<()> {
+    /// match mutex.lock().timeout(std::time::Duration::from_secs(5)).await {
+    ///     Err(error) if error.is_busy() => println!("another replica is doing this run"),
+    ///     guard => guard?.scope(async { println!("reindexing") }).await?,
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn is_busy(&self) -> bool {
+        matches!(self, Self::Timeout { path, .. } if path.capacity() - path.len() < OUTAGE_SPARE_BYTES)
+    }
+
+    /// The timeout of a wait. Released programs match `Timeout { path, after }` in an outage too, and can compare both
+    /// fields. There is no room for another field or variant, so the spare capacity of the path marks an outage.
+    pub(crate) fn timeout(path: &str, after: Duration, is_busy: bool) -> Self {
+        let mut path = path.to_owned();
+        if !is_busy {
+            path.reserve(OUTAGE_SPARE_BYTES);
+        }
+        Self::Timeout { path, after }
+    }
+
     /// Returns `true` if the operation had no effect and may succeed if it is retried.
     pub fn is_retryable(&self) -> bool {
         match self {
@@ -172,6 +202,10 @@ impl Error {
             _ => false,
         }
     }
+}
+
+fn timeout_hint(error: &Error) -> &'static str {
+    if error.is_busy() { "; retry, or wait longer" } else { ": the ensemble is unavailable or too slow; retry later" }
 }
 
 impl From<InstanceError> for Error {

@@ -79,6 +79,11 @@ pub enum TestError {
         /// The timeout.
         within: Duration,
     },
+    /// A wait has timed out immediately, because the test has paused Tokio's clock.
+    #[error(
+        "cannot wait for the members, which run in real time, because Tokio's clock is paused; remove `start_paused` or `tokio::time::pause`"
+    )]
+    PausedClock,
     /// The member is not running or does not exist.
     #[error("member {member} is not running; check its id, or start it with `TestEnsemble::restart`")]
     NotRunning {
@@ -491,5 +496,7 @@ fn http(address: Option<&Address>) -> String {
 }
 
 fn timed_out(what: String) -> TestError {
-    TestError::Patience { what, within: TIMEOUT }
+    let before = tokio::time::Instant::now();
+    std::thread::park_timeout(Duration::from_millis(1));
+    if before.elapsed().is_zero() { TestError::PausedClock } else { TestError::Patience { what, within: TIMEOUT } }
 }

@@ -60,7 +60,8 @@
 //! 1. The service becomes not ready and out of service, and [`Running::leaving`] is cancelled.
 //! 2. It keeps serving for [`App::drain_for`], because callers need time to notice.
 //! 3. [`Running::stopping`] completes. The server stops accepting requests and has [`App::stop_within`] to finish those
-//!    in flight.
+//!    in flight. If its workers have runtimes of their own, as in actix-web, up to two thirds of that time are first
+//!    spent waiting for a moment without work under a lock.
 //! 4. The instance is deregistered and the client is closed, within nine seconds in total.
 //!
 //! With the defaults, this takes at most 29 seconds, and Kubernetes allows 30. A second signal exits the process
@@ -79,7 +80,7 @@ mod running;
 mod signals;
 mod state;
 
-use std::{fmt::Display, future::IntoFuture, io, time::Duration};
+use std::{fmt::Display, future::IntoFuture, io, sync::Arc, time::Duration};
 
 pub use check::Check;
 pub use health::{Health, NotReady};
@@ -88,6 +89,7 @@ use registrar::Registrar;
 pub use running::Running;
 #[doc(hidden)]
 pub use signals::Signals;
+use tokio::runtime::Handle;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::{
@@ -165,7 +167,7 @@ impl<'a> App<Check<'a>> {
     }
 
     /// Sets whether the instance is registered. The default is `true`. Without a registration, callers cannot discover
-    /// the service, and its readiness depends only on its own status and checks.
+    /// the service, and its readiness depends only on its own status and checks. The instance then needs no address or port.
     ///
     /// ```
     /// # fn example(app: quorate_recipes::App, is_laptop: bool) {
@@ -284,13 +286,18 @@ impl<'a> App<Check<'a>> {
         let Self { client, registry, instance, checks, drain_for, stop_within, stop_on, ready_offline_after, .. } =
             self;
         let names = checks.iter().map(|check| check.name().to_owned()).collect();
-        let (mut registrar, state) =
-            Registrar::new(registry.on_conflict(OnConflict::Steal), instance.with_host_port_id(), names).await?;
+        let mut instance = instance.with_host_port_id();
+        if !self.register {
+            instance = instance.with_placeholder_address();
+        }
+        let (mut registrar, state) = Registrar::new(registry.on_conflict(OnConflict::Steal), instance, names).await?;
         state.update(|state| {
             state.initial = self.initial_status;
             state.was_registered = !self.register;
         });
         Tasks::of(&client).service.get_or_init(|| state.read(|state| state.service.clone()));
+        let runtime = Arc::new(Handle::current());
+        *Tasks::of(&client).app_runtime.lock() = Arc::downgrade(&runtime);
         let running = Running::new(&client, state.clone(), stop_within);
         let abort_work = running.abort.clone().drop_guard();
         let health = running.health();
@@ -332,12 +339,21 @@ impl<'a> App<Check<'a>> {
                 () = registrar.drain(&client, drain_for) => None,
             };
         }
-        running.stopping.cancel();
         let mut deadline = client.sleep(stop_within);
+        let drained_at = client.clock().now();
+        if result.is_none() {
+            result = tokio::select! {
+                biased;
+                _ = client.within(stop_within / 3 * 2, Tasks::until_workers_are_unused(&client)) => None,
+                result = &mut server => Some(result),
+            };
+        }
+        running.stopping.cancel();
+        let time_left = stop_within.saturating_sub(client.clock().now().saturating_duration_since(drained_at));
         let served = CancellationToken::new();
         let serve = async {
             if result.is_none() {
-                result = client.within(stop_within, &mut server).await;
+                result = client.within(time_left, &mut server).await;
             }
             if result.is_none() {
                 tracing::warn!(
@@ -359,7 +375,7 @@ impl<'a> App<Check<'a>> {
         };
         let stop_work = async {
             running.work.close();
-            tokio::join!(served.cancelled(), client.within(stop_within, running.work.wait()));
+            tokio::join!(served.cancelled(), client.within(time_left, running.work.wait()));
             running.late_work.close();
             if !running.late_work.is_empty() {
                 deadline = client.sleep(stop_within);

@@ -22,7 +22,7 @@ use super::Leadership;
 use crate::{
     discovery::{CANDIDACIES, Role, Target},
     request::RequestRecord,
-    task::Code,
+    task::{Code, Tasks},
 };
 
 /// The size above which a list of roles is not published.
@@ -179,7 +179,12 @@ impl Roles {
                 drop((term, counted));
                 result?.ok()
             };
-            match client.spawn(task.in_current_span()).await {
+            let task = {
+                let runtime = Tasks::of(&client).other_app_runtime();
+                let _entered = runtime.as_ref().map(|runtime| runtime.enter());
+                client.spawn(task.in_current_span())
+            };
+            match task.await {
                 Ok(Some(result)) => result,
                 Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
                 Ok(None) | Err(_) => {

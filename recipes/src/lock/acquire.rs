@@ -9,7 +9,9 @@ use quorate::Client;
 use super::LockGuard;
 use crate::{
     Result,
-    queue::{HolderInfo, Listeners, WaitEvent, WaitMode, WaitOptions, WaitQueue, acquire, wait_options_methods},
+    queue::{
+        HolderInfo, Listeners, WaitEvent, WaitMode, WaitOptions, WaitQueue, acquire, limit_try, wait_options_methods,
+    },
 };
 
 /// A request to acquire a lock or permits, returned by [`Mutex::lock`](crate::Mutex::lock) and its counterparts. Await it
@@ -128,7 +130,8 @@ impl<G> Lock<G> {
 
     pub(super) async fn try_once(self) -> Result<Option<G>> {
         let data = self.node_data();
-        (self.target?.acquire)(data, WaitMode::Once, Listeners::default()).await
+        let Target { client, acquire, .. } = self.target?;
+        limit_try(&client, acquire(data, WaitMode::Once, Listeners::default())).await
     }
 
     fn node_data(&self) -> Bytes {

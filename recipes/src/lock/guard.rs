@@ -2,6 +2,7 @@
 
 use std::{ops::Deref, sync::Arc};
 
+use futures_util::future::join_all;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::{Hold, Result, queue::OwnedHold};
@@ -15,12 +16,26 @@ use crate::{Hold, Result, queue::OwnedHold};
 #[derive(Debug)]
 #[must_use = "dropping the guard releases the lock"]
 pub struct LockGuard {
+    /// The further mutexes that `held` stands for. They are dropped first, because `held` counts the work.
+    others: Vec<OwnedHold>,
     held: OwnedHold,
 }
 
 impl LockGuard {
     pub(crate) fn new(held: OwnedHold) -> Self {
-        Self { held }
+        Self { others: Vec::new(), held }
+    }
+
+    /// Returns a guard for several mutexes, for which the first one stands.
+    pub(super) fn linked(mut holds: Vec<OwnedHold>) -> Self {
+        let held = holds.remove(0);
+        held.link(holds.iter().map(|hold| hold.handle()).collect());
+        Self { others: holds, held }
+    }
+
+    pub(super) async fn release_all(self) -> Result<()> {
+        // In reverse, so that the error names the lock that was lost rather than the one that stands for all.
+        join_all(self.others.iter().rev().chain([&self.held]).map(|hold| hold.release())).await.into_iter().collect()
     }
 
     /// Keeps `work` for as long as the guard exists.
@@ -43,7 +58,7 @@ impl LockGuard {
     /// This method is cancel safe. If the future is dropped, the release continues in the background.
     pub async fn release(self) -> Result<()> {
         self.held.allow_handover();
-        self.held.release().await
+        self.release_all().await
     }
 
     /// Converts the guard into one that can be cloned. The lock is released when the last clone is dropped.

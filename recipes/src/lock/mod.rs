@@ -3,6 +3,7 @@
 //! | Use | To admit |
 //! |---|---|
 //! | [`Locks::run`] | One piece of work for each key |
+//! | [`Locks::run_in_place`] | The same, for work that borrows data or is not `Send` |
 //! | [`Mutex`] | One holder, with a guard |
 //! | [`RwLock`] | Many readers or one writer |
 //! | [`Semaphore`] | Holders of a limited number of permits |
@@ -59,6 +60,7 @@
 //! loses the lock with [`LostReason::Disregarded`](crate::LostReason::Disregarded).
 
 mod acquire;
+mod admission;
 mod guard;
 mod key;
 mod multi;
@@ -69,6 +71,7 @@ mod semaphore;
 
 pub use acquire::Lock;
 pub use guard::{LockGuard, SharedGuard};
+pub use key::{Keys, node_name};
 pub use multi::{MultiGuard, lock_all, try_lock_all};
 use quorate::Client;
 pub use run::Locks;
@@ -123,7 +126,7 @@ impl Mutex {
     ///
     /// # Errors
     ///
-    /// Returns [`Error::Client`](crate::Error::Client) if a request fails, for example by timing out during an outage,
+    /// Returns [`Error::Client`](crate::Error::Client) if a request fails or [times out](Lock::timeout) during an outage,
     /// and [`Error::LeaseWait`](crate::Error::LeaseWait) directly after a restore or recovery.
     ///
     /// # Cancel safety

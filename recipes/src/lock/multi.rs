@@ -6,9 +6,9 @@ use bytes::Bytes;
 use futures_util::future::{join_all, select_all};
 use quorate::LostReason;
 
-use super::{Lock, Mutex, acquire::Target};
+use super::{Lock, LockGuard, Mutex, SharedGuard, acquire::Target};
 use crate::{
-    FencingToken, Hold, Result, paths,
+    FencingToken, Hold, Result,
     queue::{Listeners, OwnedHold, WaitEvent, WaitMode, WaitQueue, acquire},
 };
 
@@ -66,14 +66,13 @@ pub async fn try_lock_all<'a>(mutexes: impl IntoIterator<Item = &'a Mutex>) -> R
 #[derive(Debug)]
 #[must_use = "dropping the guard releases the locks"]
 pub struct MultiGuard {
-    /// In the order of their paths. Never empty.
-    holds: Vec<OwnedHold>,
+    pub(super) guard: LockGuard,
 }
 
 impl MultiGuard {
     /// Returns the fencing token for the resource that `mutex` protects, or `None` if the guard does not include it.
     pub fn token_of(&self, mutex: &Mutex) -> Option<FencingToken> {
-        self.holds.iter().find(|hold| paths::parent(hold.path()) == mutex.path()).map(|hold| hold.token())
+        self.token_at(mutex.path())
     }
 
     /// Releases all locks and waits for the ensemble to confirm it.
@@ -87,8 +86,7 @@ impl MultiGuard {
     ///
     /// This method is cancel safe. If the future is dropped, the release continues in the background.
     pub async fn release(self) -> Result<()> {
-        // In reverse, so that the error names the lock that was lost rather than the one that stands for all.
-        join_all(self.holds.iter().rev().map(|hold| hold.release())).await.into_iter().collect()
+        self.guard.release_all().await
     }
 }
 
@@ -96,7 +94,15 @@ impl Deref for MultiGuard {
     type Target = Hold;
 
     fn deref(&self) -> &Hold {
-        &self.holds[0]
+        &self.guard
+    }
+}
+
+impl SharedGuard {
+    /// Returns the fencing token for the resource that `mutex` protects, or `None` if the guard does not include it. Work
+    /// with [several keys](super::Keys), which has an example, needs this, because each key has its own token.
+    pub fn token_of(&self, mutex: &Mutex) -> Option<FencingToken> {
+        self.token_at(mutex.path())
     }
 }
 
@@ -142,8 +148,7 @@ async fn acquire_all(
             }
         }
     }
-    holds[0].link(holds[1..].iter().map(|hold| hold.handle()).collect());
-    Ok(Some(MultiGuard { holds }))
+    Ok(Some(MultiGuard { guard: LockGuard::linked(holds) }))
 }
 
 async fn any_lost(holds: &[OwnedHold]) -> LostReason {

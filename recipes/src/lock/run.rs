@@ -1,51 +1,37 @@
-//! Runs work under the lock of a key, in a task that outlives its caller.
+//! Runs work under the lock of a key, in a task that outlives its caller or in place.
 
 use std::{
     fmt::{Debug, Display},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::Arc,
     time::Duration,
 };
 
 use futures_util::{FutureExt, future::BoxFuture};
 use quorate::{
     Client,
-    internal::{Deletions, locked_work, track_deletions},
+    internal::{Deletions, track_deletions},
 };
 use quorate_common::LogThrottle;
 use tokio::sync::oneshot;
-use tokio_util::sync::CancellationToken;
 
-use super::{Interruption, LockError, LockGuard, Mutex, SharedGuard, WaitEvent, key};
+use super::{
+    Keys, LockError, Mutex, SharedGuard,
+    admission::{Admission, Admitted},
+    key,
+};
 use crate::{
-    Error, Hold, HoldState, HolderInfo, Live, Result, paths,
-    queue::{Listeners, WaitOptions, acquire},
+    Hold, Live, Result, paths,
     request::RequestRecord,
-    retry::is_over_limit,
-    task::{Attempt, Code, Ended, OnOverrun, StopPolicy, Supervisor, TaskKind},
+    task::{Ended, OnOverrun, StopPolicy, Supervisor, TaskKind},
 };
 
 const WAIT_DEFAULT: Duration = Duration::from_secs(3);
 /// Below the default of `App::stop_within`, so that a shutdown can wait for the work.
 const RUN_WITHIN_DEFAULT: Duration = Duration::from_secs(10);
-/// With a wait of zero, how long a result waits for the release, which then continues in the background.
-const RELEASE_WAIT: Duration = Duration::from_secs(1);
+/// Below the time after which a guard that outlasts its work is reported as a blocked thread.
+const UNFINISHED_RELEASE_DELAY: Duration = Duration::from_millis(500);
 /// The longest node name that a key can have.
 const NAME_BYTES_MAX: usize = 3 * key::KEY_BYTES_MAX;
-
-tokio::task_local! {
-    /// The calls of [`Locks::run`] that enclose the current task, outermost first.
-    static ENCLOSING: Vec<Enclosing>;
-}
-
-#[derive(Clone)]
-struct Enclosing {
-    /// Keeps the outer lock while the inner work runs.
-    guard: SharedGuard,
-    abort: CancellationToken,
-}
 
 /// One lock for each key, such as an order ID. Use it in request handlers.
 ///
@@ -151,11 +137,16 @@ impl Locks {
     /// the path unchanged, so Curator and [`Mutex::new`] share the locks of such keys. Other bytes are percent-encoded,
     /// the empty key is `%`, and a key of more than 255 bytes is `%sha256-` and its hash.
     pub fn mutex(&self, key: impl Display) -> Mutex {
-        let path = paths::join(&self.root, &key::node_name(&key.to_string()));
-        Mutex::new(&self.client, path).expect("the root was validated with the longest name")
+        self.mutex_with(&self.client, &key.to_string())
+    }
+
+    fn mutex_with(&self, client: &Client, key: &str) -> Mutex {
+        let path = paths::join(&self.root, &key::node_name(key));
+        Mutex::new(client, path).expect("the root was validated with the longest name")
     }
 
     /// Waits for the [lock of `key`](Locks::mutex), runs `work` under it as a separate task, and returns its result.
+    /// The key is any value with `Display`, or [several](Keys::all).
     ///
     /// The work is dropped at its current await point if the lock is lost or the [time limit](Locks::run_within) passes.
     /// The lock is released when the work and all clones of its guard have been dropped, so move a clone into
@@ -170,7 +161,8 @@ impl Locks {
     /// After work that returns `Ok`, the next waiter usually starts immediately if it uses the same client. Short work can
     /// return `Ok` before it has noticed an eviction.
     ///
-    /// The work inherits the caller's span, but not its task-local values.
+    /// The work inherits the caller's span, but not its task-local values. Under an [`App`](crate::App), it runs on the
+    /// runtime of `App::run`, because a server may drop the runtimes of its workers.
     ///
     /// # Errors
     ///
@@ -181,155 +173,129 @@ impl Locks {
     ///
     /// If the future is dropped during the wait, it leaves the queue and the work does not start. If it is dropped
     /// later, the work continues under its lock, and an error that it returns is logged.
-    pub fn run<'a, W, Fut, T, E>(&self, key: impl Display, work: W) -> BoxFuture<'a, Result<T, E>>
+    pub fn run<'a, W, Fut, T, E>(&self, key: impl Into<Keys>, work: W) -> BoxFuture<'a, Result<T, E>>
     where
         W: FnOnce(SharedGuard) -> Fut + Send + 'a,
         Fut: Future<Output = Result<T, E>> + Send + 'static,
         T: Send + 'static,
         E: From<LockError> + Debug + Send + 'static,
     {
-        let wait = self.live_wait.as_ref().and_then(|live| *live.load()).unwrap_or(self.wait);
-        let mut locks = self.clone().wait(wait);
-        let release = wait.is_zero().then(Deletions::default);
-        if let Some(release) = &release {
-            locks.client = track_deletions(&self.client, release);
-        }
-        let mutex = locks.mutex(key);
-        // Not in the future, which the handler may pass to another task.
-        let request = RequestRecord::current();
+        let admission = self.admission(key.into());
         Box::pin(async move {
+            let Admitted { guard, attempt, scope } = admission.admit().await?;
+            let hold = guard.handle();
             let (sender, mut receiver) = oneshot::channel();
-            let start = |guard: SharedGuard| {
-                RequestRecord::add_work(request.as_ref());
-                let hold = guard.handle();
-                let deliver = move |result: Result<T, E>| {
-                    let outcome = if result.is_ok() { Ok(()) } else { Err(String::new()) };
-                    if result.is_ok() {
-                        hold.allow_handover();
-                    }
-                    drop(sender.send(Unclaimed { result: Some(result), hold }));
-                    outcome
-                };
-                work(guard).map(deliver).boxed()
+            let mut unclaimed = Unclaimed { result: None, hold: guard.handle() };
+            let deliver = move |result| {
+                let outcome = outcome(&unclaimed.hold, &result);
+                unclaimed.result = Some(result);
+                drop(sender.send(unclaimed));
+                outcome
             };
-            let executed = locks.execute(&mutex, release.as_ref(), start).await;
-            if let Err(LockError::Interrupted { .. }) = executed {
-                RequestRecord::add_interruption(request.as_ref());
-            }
-            executed?;
+            // The task drops the last clone of the guard, which queues the release, before it finishes.
+            let task =
+                admission.supervisor.spawn(attempt, scope.clone(), || scope.around(work(guard).map(deliver)).boxed());
+            admission.finish(&hold, task.await.unwrap_or(Ended::Aborted)).await?;
             let result = receiver.try_recv().ok().and_then(|mut unclaimed| unclaimed.result.take());
             result.expect("finished work has delivered its result")
         })
     }
 
-    /// Succeeds if the work has returned, whatever its result. Waits for the `release`, if there is one.
-    async fn execute(
+    /// Like [`Locks::run`], but runs `work` in the calling task. It can therefore borrow data, and need not be `Send`.
+    ///
+    /// ```
+    /// # async fn example(locks: quorate_recipes::Locks, history: &mut Vec<String>) -> anyhow::Result<()> {
+    /// locks.run_in_place("order:42", async |lock| {
+    ///     history.push(format!("paid with token {}", lock.token()));
+    ///     Ok(())
+    /// }).await
+    /// # }
+    /// ```
+    ///
+    /// The wait, the time limit, the metrics and the shutdown are those of `run`. Commit a transaction inside the work,
+    /// because the next holder starts when it returns. Keep polling the future, because nothing else can stop the work.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of the work, or a [`LockError`] converted into that type.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, as when the caller of a handler disconnects, **the work stops at its current await
+    /// point**, which is logged. The lock is released 500 ms later, so that a commit which the work has already sent can
+    /// finish first. If that can take longer, or if several steps must all happen, use `run`, or call this method in a
+    /// task of its own.
+    pub fn run_in_place<K, W, Fut, T, E>(
         &self,
-        mutex: &Mutex,
-        release: Option<&Deletions>,
-        work: impl FnOnce(SharedGuard) -> Code,
-    ) -> Result<(), LockError> {
-        let mut enclosing = ENCLOSING.try_with(Vec::clone).unwrap_or_default();
-        let admitted = self.admit(mutex, &enclosing).await;
-        self.record_acquisition(admitted.as_ref().err());
-        let guard = admitted?;
-        let abort = enclosing.last().map_or_else(CancellationToken::new, |outer| outer.abort.child_token());
-        enclosing.push(Enclosing { guard: guard.clone(), abort: abort.clone() });
-        let hold = guard.handle();
-        let attempt = Attempt {
-            hold: Some(guard.handle()),
-            abort,
+        key: K,
+        work: W,
+    ) -> impl Future<Output = Result<T, E>> + use<K, W, Fut, T, E>
+    where
+        K: Into<Keys>,
+        W: FnOnce(SharedGuard) -> Fut,
+        Fut: Future<Output = Result<T, E>>,
+        E: From<LockError>,
+    {
+        let admission = self.admission(key.into());
+        async move {
+            let Admitted { guard, attempt, scope } = admission.admit().boxed().await?;
+            let hold = guard.handle();
+            let mut result = None;
+            let kept = scope.clone();
+            let unfinished = DelayedRelease(Some(guard.clone()));
+            let code = Box::pin(scope.around(async {
+                let returned = work(guard).await;
+                unfinished.cancel();
+                outcome(&hold, result.insert(returned))
+            }));
+            let ended = admission.supervisor.run_in_place(attempt, kept, code).await;
+            admission.finish(&hold, ended).await?;
+            result.expect("finished work has stored its result")
+        }
+    }
+
+    fn admission(&self, keys: Keys) -> Admission {
+        let wait = self.live_wait.as_ref().and_then(|live| *live.load()).unwrap_or(self.wait);
+        let release = wait.is_zero().then(Deletions::default);
+        let client =
+            release.as_ref().map_or_else(|| self.client.clone(), |release| track_deletions(&self.client, release));
+        Admission {
+            mutexes: keys.0.iter().map(|key| self.mutex_with(&client, key)).collect(),
+            client,
+            wait,
+            release,
             policy: self.policy,
-            consequence: "is not retried",
-            ..Attempt::default()
-        };
-        // The task drops the last clone of the guard, which queues the release, before it finishes.
-        let task =
-            self.supervisor.spawn(attempt, enclosing.clone(), || ENCLOSING.scope(enclosing, work(guard)).boxed());
-        let ended = task.await.unwrap_or(Ended::Aborted);
-        if let Some(release) = release.filter(|_| hold.now() == HoldState::Released) {
-            Box::pin(self.wait_for_release(mutex, release)).await;
-        }
-        let path = || mutex.path().to_owned();
-        let cause = match ended {
-            Ended::Succeeded | Ended::Stopped | Ended::Failed(_) => return Ok(()),
-            Ended::Panicked(_) => return Err(LockError::Panicked { path: path() }),
-            Ended::TimedOut(limit) => Interruption::TimedOut(limit),
-            Ended::Lost(reason) => Interruption::Lost(reason),
-            Ended::Aborted => Interruption::Aborted,
-        };
-        Err(LockError::Interrupted { path: path(), cause })
-    }
-
-    async fn wait_for_release(&self, mutex: &Mutex, release: &Deletions) {
-        if self.client.within(RELEASE_WAIT, release.wait()).await.is_none() {
-            tracing::warn!(
-                path = mutex.path(),
-                "timed out releasing the lock of finished work; retrying in the background"
-            );
+            supervisor: self.supervisor.clone(),
+            failure_log: self.failure_log.clone(),
+            // Not in the future, which the handler may pass to another task.
+            request: RequestRecord::current(),
         }
     }
+}
 
-    /// Acquires the lock, and registers the work so that a shutdown waits for it.
-    async fn admit(&self, mutex: &Mutex, enclosing: &[Enclosing]) -> Result<SharedGuard, LockError> {
-        let path = mutex.path();
-        let is_same =
-            |guard: &SharedGuard| paths::parent(guard.path()) == path && guard.client().same_scope(&self.client);
-        if enclosing.iter().any(|outer| is_same(&outer.guard)) {
-            return Err(LockError::Nested { path: path.to_owned() });
-        }
-        // A nested call is part of work that has started.
-        let is_closing = || locked_work(&self.client).is_closed() && enclosing.is_empty();
-        let acquired = if is_closing() { Err(quorate::Error::Closed.into()) } else { self.acquire(mutex).await };
-        let in_flight = locked_work(&self.client).token();
-        let error = match acquired {
-            _ if is_closing() => quorate::Error::Closed.into(),
-            Ok(Some(guard)) => return Ok(guard.counted(in_flight).share()),
-            Ok(None) => return Err(LockError::Busy { path: path.to_owned(), waited: self.wait }),
-            Err(error) => error,
-        };
-        let is_closed = matches!(error, Error::Client(quorate::Error::Closed | quorate::Error::SessionLost { .. }));
-        let is_temporary = is_closed || error.is_retryable() || error.is_unknown_outcome() || is_over_limit(&error);
-        let source = Box::new(error);
-        let path = path.to_owned();
-        Err(if is_temporary { LockError::Unavailable { path, source } } else { LockError::Rejected { path, source } })
+/// Returns what the supervisor needs to know of a result, and lets successful work hand its lock over.
+fn outcome<T, E>(hold: &Hold, result: &Result<T, E>) -> Result<(), String> {
+    if result.is_err() {
+        return Err(String::new());
     }
+    hold.allow_handover();
+    Ok(())
+}
 
-    /// Returns `None` only if another contender is known to be ahead.
-    async fn acquire(&self, mutex: &Mutex) -> Result<Option<LockGuard>> {
-        if self.wait.is_zero() {
-            let timeout = || Error::Timeout { path: mutex.path().to_owned(), after: WAIT_DEFAULT };
-            return self.client.within(WAIT_DEFAULT, Box::pin(mutex.try_lock())).await.ok_or_else(timeout)?;
-        }
-        let is_queued = Arc::new(AtomicBool::new(false));
-        let queued = is_queued.clone();
-        let on_event = move |event| match event {
-            WaitEvent::Queued { .. } => queued.store(true, Relaxed),
-            WaitEvent::Requeued { .. } => queued.store(false, Relaxed),
-            WaitEvent::Suspended | WaitEvent::Resumed => {}
-        };
-        // Not through `Mutex::lock`, whose builder copies the queue and boxes two futures.
-        let options =
-            WaitOptions { timeout: Some(self.wait), cancel: None, listeners: Listeners(vec![Box::new(on_event)]) };
-        let request = options.run(&self.client, mutex.path(), "mutex", |mode, mut listeners| async move {
-            acquire(&mutex.queue, HolderInfo::current().into(), mode, &mut listeners).await
-        });
-        match request.await.map(LockGuard::new) {
-            Err(Error::Timeout { .. }) if is_queued.load(Relaxed) && self.client.state().is_connected() => Ok(None),
-            result => result.map(Some),
-        }
+/// Keeps the lock of work in place for a moment unless that work returns, because its last request may be in flight.
+struct DelayedRelease(Option<SharedGuard>);
+
+impl DelayedRelease {
+    fn cancel(mut self) {
+        self.0 = None;
     }
+}
 
-    fn record_acquisition(&self, error: Option<&LockError>) {
-        let name = self.supervisor.name();
-        let outcome = error.map_or("granted", LockError::name);
-        self.client.metrics().count("quorate.lock.requests", &[("name", name), ("outcome", outcome)]);
-        // A handler may reduce the error to its status.
-        if let Some(error) = error.filter(|error| !matches!(error, LockError::Busy { .. }))
-            && self.failure_log.is_due()
-        {
-            tracing::warn!(name, error = error as &dyn std::error::Error, "work under a lock did not start");
-        }
+impl Drop for DelayedRelease {
+    fn drop(&mut self) {
+        let Some(guard) = self.0.take() else { return };
+        let client = guard.client().clone();
+        client.spawn_keeper(client.sleep(UNFINISHED_RELEASE_DELAY).map(|()| drop(guard)));
     }
 }
 

@@ -16,6 +16,10 @@ use quorate::LostReason;
 /// fn advice(error: &LockError) -> &str {
 ///     if error.is_unknown_outcome() { "check the order before you retry" } else { "nothing was charged" }
 /// }
+///
+/// // Each variant has a constructor, for tests.
+/// assert_eq!(advice(&LockError::unavailable("/locks/orders/42", quorate::Error::Closed)), "nothing was charged");
+/// assert_eq!(advice(&LockError::panicked("/locks/orders/42")), "check the order before you retry");
 /// ```
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -85,6 +89,36 @@ pub enum Interruption {
 }
 
 impl LockError {
+    /// Creates [`LockError::Busy`].
+    pub fn busy(path: impl Into<String>, waited: Duration) -> Self {
+        Self::Busy { path: path.into(), waited }
+    }
+
+    /// Creates [`LockError::Unavailable`].
+    pub fn unavailable(path: impl Into<String>, source: impl Into<crate::Error>) -> Self {
+        Self::Unavailable { path: path.into(), source: Box::new(source.into()) }
+    }
+
+    /// Creates [`LockError::Interrupted`].
+    pub fn interrupted(path: impl Into<String>, cause: Interruption) -> Self {
+        Self::Interrupted { path: path.into(), cause }
+    }
+
+    /// Creates [`LockError::Panicked`].
+    pub fn panicked(path: impl Into<String>) -> Self {
+        Self::Panicked { path: path.into() }
+    }
+
+    /// Creates [`LockError::Nested`].
+    pub fn nested(path: impl Into<String>) -> Self {
+        Self::Nested { path: path.into() }
+    }
+
+    /// Creates [`LockError::Rejected`].
+    pub fn rejected(path: impl Into<String>, source: impl Into<crate::Error>) -> Self {
+        Self::Rejected { path: path.into(), source: Box::new(source.into()) }
+    }
+
     /// Returns the HTTP status for this error: 409 if busy, 503 if unavailable, 504 if interrupted, and otherwise 500.
     pub fn status(&self) -> StatusCode {
         match self {

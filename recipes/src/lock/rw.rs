@@ -80,7 +80,7 @@ impl RwLock {
     ///
     /// # Errors
     ///
-    /// Returns [`Error::Client`](crate::Error::Client) if a request fails, for example by timing out during an outage.
+    /// Returns [`Error::Client`](crate::Error::Client) if a request fails or [times out](Lock::timeout) during an outage.
     ///
     /// # Cancel safety
     ///
@@ -93,7 +93,7 @@ impl RwLock {
     ///
     /// # Errors
     ///
-    /// Returns [`Error::Client`](crate::Error::Client) if a request fails, for example by timing out during an outage.
+    /// Returns [`Error::Client`](crate::Error::Client) if a request fails or [times out](Lock::timeout) during an outage.
     ///
     /// # Cancel safety
     ///

@@ -205,10 +205,21 @@ impl Hold {
         }
     }
 
+    /// This hold, and those that are linked to it.
+    fn parts(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(self.inner.linked.get().into_iter().flatten())
+    }
+
+    /// The token of the lock at `path`, if this hold stands for it.
+    pub(crate) fn token_at(&self, path: &str) -> Option<FencingToken> {
+        self.parts().find(|part| crate::paths::parent(part.path()) == path).map(Self::token)
+    }
+
     /// The path of every node whose deletion means a loss, with its hold: this one, or one that is linked to it.
     pub(super) fn held_nodes(&self) -> Vec<(&Self, &str)> {
-        let parts = std::iter::once(self).chain(self.inner.linked.get().into_iter().flatten());
-        parts.flat_map(|part| part.inner.nodes.essential().iter().map(move |path| (part, path.as_str()))).collect()
+        self.parts()
+            .flat_map(|part| part.inner.nodes.essential().iter().map(move |path| (part, path.as_str())))
+            .collect()
     }
 
     fn representative(&self) -> Option<Self> {
@@ -401,7 +412,9 @@ impl Hold {
     }
 
     pub(crate) fn mark_supervised(&self) {
-        self.inner.is_supervised.store(true, Ordering::Release);
+        for part in self.parts() {
+            part.inner.is_supervised.store(true, Ordering::Release);
+        }
     }
 
     /// Waits until the hold is lost or released. Cancel safe.

@@ -1,6 +1,6 @@
 //! Joins the wait queue. The reply has the new entry's turn.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use quorate::{
     Created, Release, ReleaseSlot,
@@ -11,6 +11,7 @@ use super::{
     Entry, FencingToken, Label, WaitQueue,
     entry::{Nodes, Request},
     name::{EntryId, TRY_MARKER},
+    stall,
 };
 use crate::{Error, Result, retry::check_lease_wait};
 
@@ -75,7 +76,8 @@ impl WaitQueue {
         check_lease_wait(&self.client, self.path()).await?;
         let plan = Plan::new(self, request);
         let mut attempt = Unsettled { plan: &plan, slot };
-        let Joined { paths, last, turn } = plan.execute().await.inspect_err(|error| {
+        let (joined, has_stalled) = stall::detect(&self.client, pin!(plan.execute())).await;
+        let Joined { paths, last, turn } = joined.inspect_err(|error| {
             attempt.slot.take_if(|_| error.definitely_not_applied());
         })?;
         let nodes = Nodes { paths, essential: request.count, czxid: last.stat.czxid };
@@ -83,6 +85,7 @@ impl WaitQueue {
         self.check_sequence(last.sequence().unwrap_or_default())?;
         // The current session may not be the one that created the nodes.
         let session = self.client.session().filter(|session| last.stat.ephemeral_owner == Some(session.id()));
+        let turn = turn.filter(|_| !has_stalled);
         let token = FencingToken(last.stat.czxid);
         Ok(session.map(|session| Entry { nodes, token, limit: request.limit, session, release, turn }))
     }

@@ -22,6 +22,7 @@ mod name;
 mod options;
 mod parent;
 mod permits;
+mod stall;
 mod token;
 mod wait;
 
@@ -37,7 +38,7 @@ pub use hold::{Hold, HoldState};
 pub use holder::HolderInfo;
 pub use name::Tag;
 pub use options::WaitEvent;
-pub(crate) use options::{Listeners, WaitMode, WaitOptions, wait_options_methods};
+pub(crate) use options::{Listeners, TRY_WITHIN, WaitMode, WaitOptions, limit_try, wait_options_methods};
 use parent::ParentHint;
 pub(crate) use permits::Permits;
 pub(crate) use quorate::internal::queue::Label;

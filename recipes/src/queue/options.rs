@@ -1,12 +1,24 @@
 //! The options of a wait for a lock or leadership: its timeout, cancellation and progress callbacks.
 
-use std::{pin::pin, time::Duration};
+use std::{
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use quorate::{Client, LostReason};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, field};
 
 use crate::{Error, Result, session::is_in_lease_wait};
+
+/// How long a request that does not wait for another holder waits for the ensemble.
+pub(crate) const TRY_WITHIN: Duration = Duration::from_secs(3);
+/// The same while the client is connected, so that the request succeeds on the slowest disks that sessions survive.
+const CONNECTED_TRY_WITHIN: Duration = Duration::from_secs(7);
 
 /// A progress event of a contender that is waiting for a lock or leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,30 +84,39 @@ impl WaitOptions {
         let Self { timeout, cancel, mut listeners } = self;
         let span =
             tracing::debug_span!("quorate.lock.acquire", recipe, root, position = field::Empty, outcome = field::Empty);
-        if !span.is_disabled() {
-            let record = span.clone();
-            listeners.0.push(Box::new(move |event| {
-                if let WaitEvent::Queued { position } = event {
-                    record.record("position", position);
-                }
-            }));
-        }
+        let is_queued = Arc::new(AtomicBool::new(false));
+        let queued = is_queued.clone();
+        let record = span.clone();
+        listeners.0.push(Box::new(move |event| match event {
+            WaitEvent::Queued { position } => {
+                queued.store(true, Relaxed);
+                record.record("position", position);
+            }
+            WaitEvent::Requeued { .. } => queued.store(false, Relaxed),
+            WaitEvent::Suspended | WaitEvent::Resumed => {}
+        }));
         let mode = if timeout == Some(Duration::ZERO) { WaitMode::Once } else { WaitMode::UntilGranted };
         let timed = pin!(async {
             // Pinned in place, because the timeout would otherwise copy this large future.
             let acquired = pin!(acquire(mode, listeners));
-            let granted = match timeout.filter(|_| mode == WaitMode::UntilGranted) {
-                Some(after) => client.within(after, acquired).await.transpose()?.flatten(),
-                None => match acquired.await {
+            let granted = match timeout {
+                None => acquired.await?,
+                Some(Duration::ZERO) => match limit_try(client, acquired).await {
                     Err(Error::LeaseWait { .. }) => None,
                     acquired => acquired?,
                 },
+                Some(after) => client.within(after, acquired).await.transpose()?.flatten(),
             };
-            if granted.is_none() && is_in_lease_wait(client) {
+            if let Some(granted) = granted {
+                return Ok(granted);
+            }
+            let mut is_busy = mode == WaitMode::Once || is_queued.load(Relaxed) && client.state().is_connected();
+            if is_in_lease_wait(client) {
+                is_busy = false;
                 let error = Error::LeaseWait { path: root.to_owned() };
                 tracing::warn!(%error, "timed out during the wait for old leases");
             }
-            granted.ok_or_else(|| Error::Timeout { path: root.to_owned(), after: timeout.unwrap_or_default() })
+            Err(Error::timeout(root, timeout.unwrap_or_default(), is_busy))
         });
         let timed = timed.instrument(span.clone());
         let granted = match cancel {
@@ -118,16 +139,29 @@ impl WaitOptions {
     }
 }
 
+/// Limits the time in which a request with [`WaitMode::Once`] waits for the ensemble.
+pub(crate) async fn limit_try<T>(client: &Client, request: impl Future<Output = Result<T>>) -> Result<T> {
+    let mut request = pin!(request);
+    let mut after = TRY_WITHIN;
+    let mut result = client.within(after, &mut request).await;
+    if result.is_none() && client.state().is_connected() {
+        after = CONNECTED_TRY_WITHIN;
+        result = client.within(after.saturating_sub(TRY_WITHIN), request).await;
+    }
+    result.ok_or(quorate::Error::Timeout { op: "try_lock", after, ambiguous: false })?
+}
+
 /// Defines the setters of a public request type that has a field `options: WaitOptions`.
 macro_rules! wait_options_methods {
     () => {
         /// Fails with [`Error::Timeout`](crate::Error::Timeout) if the request is not granted within `timeout`,
-        /// including any time spent disconnected. By default, there is no timeout. If the cause is the
+        /// including any time spent disconnected, which [`Error::is_busy`](crate::Error::is_busy) distinguishes.
+        /// By default, there is no timeout. If the cause is the
         /// [wait for old leases](quorate::SessionView::is_in_lease_wait), a warning in the log says so.
         ///
         /// With a zero timeout, the request succeeds only if it does not have to wait, like
-        /// [`Mutex::try_lock`](crate::Mutex::try_lock). That check still needs the ensemble, so during an outage it can
-        /// take up to the client's request timeout.
+        /// [`Mutex::try_lock`](crate::Mutex::try_lock). That check still needs the ensemble, so during an outage it fails
+        /// with [`Error::Client`](crate::Error::Client) after 3 s, or after 7 s if the client is connected.
         pub fn timeout(mut self, timeout: std::time::Duration) -> Self {
             self.options.timeout = Some(timeout);
             self

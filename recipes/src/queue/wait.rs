@@ -12,7 +12,7 @@ use quorate::{
     internal::{TurnMode, TurnState, shutdown},
 };
 
-use super::{Entry, Hold, Label, Listeners, OwnedHold, Permits, WaitEvent, WaitMode, WaitQueue, entry::Request};
+use super::{Entry, Hold, Label, Listeners, OwnedHold, Permits, WaitEvent, WaitMode, WaitQueue, entry::Request, stall};
 use crate::{Error, Result, retry::retry_through_outages, session::states_from_now};
 
 /// Waits in the queue until granted. With [`WaitMode::Once`], returns `None` instead of waiting. Fails with
@@ -120,13 +120,25 @@ impl WaitQueue {
         let mut known = entry.turn.as_ref().map(|watch| watch.turn.clone());
         let mut states = states_from_now(self.client());
         let mut has_warned = false;
+        let mut is_rereading = false;
         loop {
             let turn = match known.take() {
                 Some(turn) => turn,
                 None => {
+                    let (turn, has_stalled) = {
+                        let next = entry.nodes.next_turn(self.client(), entry.limit, &mut entry.turn);
+                        stall::detect(self.client(), pin!(report_outages(&mut states, &entry.session, listeners, next)))
+                            .await
+                    };
                     // A denial fails the wait, because a waiter that cannot see its turn would block the queue.
-                    let next = entry.nodes.next_turn(self.client(), entry.limit, &mut entry.turn);
-                    report_outages(&mut states, &entry.session, listeners, next).await?
+                    let turn = turn?;
+                    // Only once, so that a process which keeps stalling still gets its lock.
+                    is_rereading = has_stalled && turn.state() == TurnState::Granted && !is_rereading;
+                    if is_rereading {
+                        entry.turn = None;
+                        continue;
+                    }
+                    turn
                 }
             };
             match turn.state() {

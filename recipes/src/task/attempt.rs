@@ -1,4 +1,4 @@
-//! Runs the application's code once, as a task, and logs and counts the outcome.
+//! Runs the application's code once, as a task or in place, and logs and counts the outcome.
 
 use std::{
     any::Any,
@@ -14,10 +14,10 @@ use std::{
 use futures_util::{FutureExt, future::BoxFuture};
 use quorate::{
     LostReason,
-    internal::{application_runtime, holders, spawn_deferred, timer_runtime},
+    internal::{Deferred, application_runtime, holders, spawn_deferred, timer_runtime},
 };
 use tokio::{runtime::Handle, task::JoinHandle};
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::task_tracker::TaskTrackerToken};
 use tracing::{Instrument, Span, field};
 
 use super::{StopPolicy, Supervisor, TaskKind, watchdog::if_some};
@@ -103,39 +103,111 @@ impl Supervisor {
         start: impl FnOnce() -> Code,
     ) -> JoinHandle<Ended> {
         let is_holder = attempt.hold.is_some();
-        // The work of `Locks::run` is counted by its guard, which threads can share.
-        let holder = (is_holder && self.kind != TaskKind::Lock).then(|| holders(&self.client).token());
-        if let Some(hold) = &attempt.hold {
-            hold.mark_supervised();
-        }
+        let app_runtime = if self.kind == TaskKind::Lock { self.tasks.other_app_runtime() } else { None };
+        let _entered = app_runtime.as_deref().map(Handle::enter);
         let runtime = match self.kind {
             TaskKind::Lock => application_runtime(&self.client),
             TaskKind::Background => Handle::try_current().ok(),
             // `run_loop` checks their runtime.
             TaskKind::Leader | TaskKind::Partition | TaskKind::Job => None,
         };
-        let run = Arc::new(Active::new(self, attempt));
-        let watched = run.clone();
-        let watchdog = spawn_deferred(&self.client, move || {
+        let run = Run::new(self, attempt, kept, runtime);
+        let code = run.span.in_scope(|| catch_unwind(AssertUnwindSafe(start)));
+        let task = run.drive(code.unwrap_or_else(|panic| Box::pin(async { resume_unwind(panic) })));
+        if is_holder { self.client.spawn(task) } else { tokio::spawn(task) }
+    }
+
+    /// Like [`Supervisor::spawn`], but the code runs in the returned future.
+    pub(crate) fn run_in_place<K, C>(
+        self: &Arc<Self>,
+        attempt: Attempt,
+        kept: K,
+        code: C,
+    ) -> impl Future<Output = Ended> + use<K, C>
+    where
+        C: Future<Output = Result<(), String>>,
+    {
+        // The shutdown must know if the work depends on the runtime of a worker.
+        drop(self.tasks.other_app_runtime());
+        Run::new(self, attempt, kept, Handle::try_current().ok()).drive(code)
+    }
+}
+
+/// What a run owns besides its code. The fields are dropped in this order, after the code.
+struct Run<K> {
+    span: Span,
+    /// `None` once the code has an outcome.
+    running: Option<(Deferred, Counted)>,
+    _kept: K,
+    _holder: Option<TaskTrackerToken>,
+    active: ThreadWatchGuard,
+}
+
+impl<K> Run<K> {
+    /// The watchdog also checks that `runtime` is not blocked.
+    fn new(supervisor: &Arc<Supervisor>, attempt: Attempt, kept: K, runtime: Option<Handle>) -> Self {
+        let is_lock = supervisor.kind == TaskKind::Lock;
+        // The work of `Locks::run` is counted by its guard, which threads can share.
+        let holder = (attempt.hold.is_some() && !is_lock).then(|| holders(&supervisor.client).token());
+        if let Some(hold) = &attempt.hold {
+            hold.mark_supervised();
+        }
+        let active = Arc::new(Active::new(supervisor, attempt));
+        let watched = active.clone();
+        let watchdog = spawn_deferred(&supervisor.client, move || {
             let timers = timer_runtime(&watched.supervisor.client).clone();
             timers.spawn(watched.watch(runtime).map(drop))
         });
-        let counted = Counted::new(self);
-        let span =
-            if run.span.is_disabled() && self.kind == TaskKind::Lock { Span::current() } else { run.span.clone() };
-        let code = span.in_scope(|| catch_unwind(AssertUnwindSafe(start)));
-        let code = code.unwrap_or_else(|panic| Box::pin(async { resume_unwind(panic) }));
-        // Dropped in this order, even if the runtime drops the task.
-        let owned = (kept, holder, ThreadWatchGuard(run.clone()));
+        Self {
+            span: if active.span.is_disabled() && is_lock { Span::current() } else { active.span.clone() },
+            running: Some((watchdog, Counted::new(supervisor))),
+            _kept: kept,
+            _holder: holder,
+            active: ThreadWatchGuard(active),
+        }
+    }
+
+    fn drive<C: Future<Output = Result<(), String>>>(self, code: C) -> impl Future<Output = Ended> {
+        let span = self.span.clone();
+        // One value, so that the code is dropped first even if the future is never polled.
+        let mut owned = (Some(code), self);
         let task = async move {
-            let ended = AssertUnwindSafe(run.execute(code)).catch_unwind().await;
+            let (code, run) = &mut owned;
+            let code = code.take().expect("it was just set");
+            let ended = AssertUnwindSafe(run.active.0.execute(code)).catch_unwind().await;
             let ended = ended.unwrap_or_else(|panic| Ended::Panicked(panic_message(&*panic).to_owned()));
-            drop((watchdog, counted));
-            run.record(&ended);
+            run.running = None;
+            run.active.0.record(&ended);
             drop(owned);
             ended
         };
-        if is_holder { self.client.spawn(task.instrument(span)) } else { tokio::spawn(task.instrument(span)) }
+        task.instrument(span)
+    }
+}
+
+impl<K> Drop for Run<K> {
+    fn drop(&mut self) {
+        let active = &self.active.0;
+        let task = &active.supervisor;
+        // This is how endless tasks stop when their program exits.
+        if self.running.is_none() || !matches!(task.kind, TaskKind::Lock | TaskKind::Job) {
+            return;
+        }
+        // Not `abort`, because the work of a nested `Locks::run` finishes when its caller is dropped.
+        if let Some(hold) = &active.attempt.hold {
+            hold.stop();
+        }
+        active.count(&Ended::Aborted);
+        if let Some(suppressed) = task.failure_log.admit().map(NonZero::new) {
+            let path = active.attempt.hold.as_ref().map(|hold| crate::paths::parent(hold.path()));
+            let noun = task.kind.noun();
+            tracing::warn!(
+                name = task.name(),
+                path,
+                suppressed,
+                "{noun} was dropped with its caller or its runtime; check for incomplete work"
+            );
+        }
     }
 }
 
@@ -175,7 +247,7 @@ impl Active {
         }
     }
 
-    async fn execute(&self, code: Code) -> Ended {
+    async fn execute(&self, code: impl Future<Output = Result<(), String>>) -> Ended {
         let Attempt { hold, abort, policy, .. } = &self.attempt;
         let ended = tokio::select! {
             biased;
@@ -203,7 +275,6 @@ impl Active {
 
     fn record(&self, ended: &Ended) {
         let task = &self.supervisor;
-        let now = self.supervisor.now();
         let partition = self.attempt.partition.as_deref().unwrap_or_default();
         // The caller of `Locks::run` handles the error, which may be as ordinary as an invalid request.
         let is_handled = task.kind == TaskKind::Lock && matches!(ended, Ended::Failed(_));
@@ -213,13 +284,18 @@ impl Active {
             self.span.record("otel.status_code", "error");
             self.log(ended);
             if let Some(error) = &ended.failure() {
-                task.update(|health| health.fail(task.kind, partition, error, now));
+                task.update(|health| health.fail(task.kind, partition, error, task.now()));
             }
         }
+        self.count(ended);
+    }
+
+    fn count(&self, ended: &Ended) {
+        let task = &self.supervisor;
         self.span.record("outcome", ended.name());
         let [kind, name] = task.labels();
         let metrics = task.client.metrics();
-        metrics.observe("quorate.task.duration", now.saturating_sub(self.began), &[kind, name]);
+        metrics.observe("quorate.task.duration", task.now().saturating_sub(self.began), &[kind, name]);
         metrics.count("quorate.task.runs", &[kind, name, ("outcome", ended.name())]);
     }
 

@@ -9,7 +9,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, OnceLock, Weak},
+    sync::{
+        Arc, OnceLock, Weak,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -17,10 +20,10 @@ use futures_util::{StreamExt, future::join, stream};
 use parking_lot::Mutex;
 use quorate::{
     Client,
-    internal::{application_runtime, holders, shared_state, timer_runtime},
+    internal::{application_runtime, holders, locked_work, shared_state, timer_runtime},
 };
 use quorate_common::LogThrottle;
-use tokio::sync::watch;
+use tokio::{runtime::Handle, sync::watch};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use super::{OnOverrun, TaskKind, TaskStatus, health::Health, policy::OVERRUN, report};
@@ -28,6 +31,7 @@ use crate::{Error, Result, process, retry::is_denied};
 
 /// How often the state of an unhealthy task is evaluated, which also limits the writes of its report.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a retry may take to be denied again, without the task looking healthy in between.
 const DENIAL_MARGIN: Duration = Duration::from_secs(3);
 
@@ -45,11 +49,33 @@ pub(crate) struct Tasks {
     /// The name under which reports are published, if not the program's.
     pub(crate) service: OnceLock<String>,
     pub(super) abort: CancellationToken,
+    /// The runtime of `App::run`, while that is running.
+    pub(crate) app_runtime: Mutex<Weak<Handle>>,
+    /// Whether requests have started work from other runtimes, such as those of actix-web's workers.
+    has_worker_runtimes: AtomicBool,
 }
 
 impl Tasks {
     pub(crate) fn of(client: &Client) -> Arc<Self> {
         shared_state(client)
+    }
+
+    /// Returns the runtime of the `App` if the caller has another one, which may not last until the end of a shutdown.
+    pub(crate) fn other_app_runtime(&self) -> Option<Arc<Handle>> {
+        let runtime = self.app_runtime.lock().upgrade()?;
+        if Handle::try_current().ok()?.id() == runtime.id() {
+            return None;
+        }
+        self.has_worker_runtimes.store(true, Relaxed);
+        Some(runtime)
+    }
+
+    /// Waits until the server may drop the runtimes of its workers. That closes the connections which they have opened,
+    /// and which work under a lock may have taken from a pool. Cancel safe.
+    pub(crate) async fn until_workers_are_unused(client: &Client) {
+        while Self::of(client).has_worker_runtimes.load(Relaxed) && !locked_work(client).is_empty() {
+            client.sleep(IDLE_POLL_INTERVAL).await;
+        }
     }
 
     /// Aborts all current and future runs, and gives them a moment to release their locks. Cancel safe.

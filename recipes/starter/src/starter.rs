@@ -258,7 +258,7 @@ impl Launcher {
         };
         let limits = Limits::of_server(&local, false)?;
         let mut management = None;
-        if let Some(listen) = ListenAddress::management(&local, &ListenAddress::server(&local)?)? {
+        if let Some(listen) = ListenAddress::management(&local)? {
             let listener = listen.bind().await?.into_std()?;
             let address = listener.local_addr()?;
             let member = self.member.as_ref().map(Member::health);
@@ -326,7 +326,10 @@ impl Launcher {
             }
             parts.migrate().await?;
             // Only now, so that the callers of a previous process are refused and fail over instead of waiting.
-            let listener = listen.bind().await?;
+            let listener = match listen {
+                Some(listen) => Some(listen.bind().await?),
+                None => None,
+            };
             self.limit_shutdown(parts.shutdown_limit().saturating_add(SHUTDOWN_MARGIN));
             let forwards = parts.boot.forwards.load(Relaxed);
             let limits = Limits::of_server(local, forwards)?;
@@ -357,7 +360,7 @@ impl Launcher {
         };
 
         #[cfg(feature = "testing")]
-        let address = server.listener.local_addr()?;
+        let address = server.listener.as_ref().map(tokio::net::TcpListener::local_addr).transpose()?;
         #[cfg(feature = "testing")]
         let started = self.started.take();
         #[cfg(feature = "testing")]
@@ -375,7 +378,7 @@ impl Launcher {
             #[cfg(feature = "testing")]
             if let (Some(started), Some((_, management))) = (started, management) {
                 drop(started.send(Started {
-                    address,
+                    address: address.unwrap_or(*management),
                     management: *management,
                     client: client.clone(),
                     config,

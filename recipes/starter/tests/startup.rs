@@ -524,3 +524,16 @@ async fn respond_with(text: &'static str) -> SocketAddr {
     tokio::spawn(axum::serve(listener, router).into_future());
     address
 }
+
+#[tokio::test]
+async fn worker_runs_without_a_port_or_a_registration() {
+    let (ensemble, client) = ensemble().await;
+    let mut worker = Process::spawn(&ensemble.endpoint(1), "", &[("SERVER_PORT", "-1")]);
+
+    worker.ready().await;
+
+    assert!(!worker.log().contains("service is listening"));
+    assert_eq!(client.exists("/services/orders").await.unwrap(), None);
+    worker.signal(Signal::TERM);
+    assert_eq!(worker.exit().await, Some(0));
+}

@@ -5,6 +5,7 @@ mod cost;
 mod crashes;
 mod election;
 mod exclusion;
+mod existing_services;
 mod fallback;
 mod fence;
 mod foreign_contenders;

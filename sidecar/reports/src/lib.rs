@@ -30,7 +30,7 @@ pub use self::{
     problem::{Area, Findings, Problem, Severity, Unchecked, client_error, shell_word, unix_ms},
 };
 
-/// The default for how long a lock's first waiter may wait, or a job may run, before that is reported.
+/// The default for how long a lock may keep callers out, or a job may run, before that is reported.
 pub const STUCK_AFTER: Duration = Duration::from_secs(5 * 60);
 
 /// Finds the problems of the applications that use an ensemble. An area that cannot be read completely is reported as
@@ -41,7 +41,7 @@ pub async fn check_applications(client: &Client, admin: &Admin, stuck_after: Dur
         settings::report(client),
         jobs::list(client, &mut finder, stuck_after),
         services::list(client),
-        locks::list(admin, stuck_after),
+        locks::list(client, admin, stuck_after),
     );
     fn reason<T>(result: &Result<T>) -> Read<'_, T> {
         result.as_ref().map_err(ToString::to_string)

@@ -2,11 +2,13 @@
 
 use std::time::{Duration, SystemTime};
 
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quorate::{Admin, Client, EphemeralFilter};
 use quorate_recipes::{
     Result,
     inspect::{self, Access, Kind, Queue},
     job,
+    lock::node_name,
     task::{self, TaskReport},
 };
 use serde::Serialize;
@@ -16,6 +18,9 @@ use super::problem::{Area, Problem, any_contains, count, millis, shell_word, uni
 const DATA_BYTES_MAX: u32 = 4_096;
 /// Other libraries let a contender store any data, which is shown as its name.
 const NAME_CHARS_MAX: usize = 200;
+/// An old holder is stuck once this many callers have given up behind it.
+const TURNED_AWAY_MIN: u32 = 3;
+const CONCURRENT_READS_MAX: usize = 64;
 /// Some elections have the nodes of a mutex, and their candidates wait indefinitely. Only the path can identify them.
 const ELECTION_WORDS: [&str; 4] = ["leader", "leaders", "election", "elections"];
 
@@ -82,10 +87,10 @@ pub struct Listing {
 ///
 /// # Errors
 /// See [`Admin::ephemerals`].
-pub async fn list(admin: &Admin, stuck_after: Duration) -> Result<Listing> {
+pub async fn list(client: &Client, admin: &Admin, stuck_after: Duration) -> Result<Listing> {
     let nodes = admin.ephemerals(EphemeralFilter::default().sequential().data(DATA_BYTES_MAX)).await?;
-    let now_ms = unix_ms(SystemTime::now());
-    let mut locks: Vec<_> = inspect::queues(&nodes).iter().map(|queue| Lock::new(queue, now_ms, stuck_after)).collect();
+    let locks = stream::iter(inspect::queues(&nodes)).map(|queue| Lock::new(client, queue, stuck_after));
+    let mut locks: Vec<_> = locks.buffered(CONCURRENT_READS_MAX).try_collect().await?;
     locks.sort_by_key(|lock| lock.problem.is_none());
     Ok(Listing { locks, tasks: task::reports(&nodes) })
 }
@@ -95,8 +100,8 @@ pub async fn list(admin: &Admin, stuck_after: Duration) -> Result<Listing> {
 /// # Errors
 /// Fails if the path is invalid or a node cannot be read.
 pub async fn read(client: &Client, path: &str, stuck_after: Duration) -> Result<Option<Lock>> {
-    let queue = inspect::read(client, path).await?;
-    Ok(queue.map(|queue| Lock::new(&queue, unix_ms(SystemTime::now()), stuck_after)))
+    let Some(queue) = inspect::read(client, path).await? else { return Ok(None) };
+    Lock::new(client, queue, stuck_after).await.map(Some)
 }
 
 pub(super) fn kind_of(queue: &Queue) -> &'static str {
@@ -108,51 +113,86 @@ pub(super) fn kind_of(queue: &Queue) -> &'static str {
 }
 
 impl Lock {
-    fn new(queue: &Queue, now_ms: i64, stuck_after: Duration) -> Self {
+    async fn new(client: &Client, queue: Queue, stuck_after: Duration) -> Result<Self> {
         let entries: Vec<_> = queue.entries.iter().map(Entry::new).collect();
         let holders = entries.iter().filter(|entry| entry.holds).count();
         let path = queue.path.clone();
-        let kind = kind_of(queue);
+        let kind = kind_of(&queue);
         let waiters = entries.len() - holders;
         let mut lock = Self { path, kind, state: "held", problem: None, holders, waiters, queue: entries };
-        lock.problem = lock.judge(now_ms, stuck_after);
+        lock.problem = lock.judge(client, stuck_after).await?;
         if lock.problem.is_some() {
             lock.state = "stuck";
         }
-        lock
+        Ok(lock)
     }
 
-    fn judge(&self, now_ms: i64, stuck_after: Duration) -> Option<Problem> {
-        let holder = self.queue.first().filter(|first| first.holds)?;
-        let next = self.queue.get(self.holders)?;
-        let mut words = self.path.split(|c: char| !c.is_ascii_alphabetic());
-        if now_ms.saturating_sub(next.since_ms) < millis(stuck_after)
-            || matches!(self.kind, "election" | "job")
-            || words.any(|word| ELECTION_WORDS.iter().any(|known| word.eq_ignore_ascii_case(known)))
-        {
-            return None;
-        }
-        let what = format!(
-            "lock {} is held by {} and has {}; the first has waited for more than {}",
-            self.path,
-            holder.describe(),
-            count(self.waiters, "waiter"),
-            humantime::format_duration(stuck_after),
-        );
+    async fn judge(&self, client: &Client, stuck_after: Duration) -> Result<Option<Problem>> {
+        let now_ms = unix_ms(SystemTime::now());
+        let is_old = |entry: &&Entry| now_ms.saturating_sub(entry.since_ms) >= millis(stuck_after);
+        let Some(holder) = self.queue.first().filter(|first| first.holds && !self.is_meant_to_last()) else {
+            return Ok(None);
+        };
+        let limit = humantime::format_duration(stuck_after);
+        let waiters = count(self.waiters, "waiter");
+        let (symptom, since_ms) = match self.queue.get(self.holders) {
+            Some(next) if is_old(&next) => {
+                (format!("has {waiters}; the first has waited for more than {limit}"), next.since_ms)
+            }
+            _ if !self.queue[..self.holders].iter().all(|holder| is_old(&holder)) => return Ok(None),
+            // Others come and go next to a reader or a permit without having been turned away.
+            next if holder.access != "exclusive" => match next {
+                Some(_) => {
+                    (format!("has {waiters}; all its holders requested it more than {limit} ago"), holder.since_ms)
+                }
+                None => return Ok(None),
+            },
+            _ => match self.turned_away(client, holder).await? {
+                ..TURNED_AWAY_MIN => return Ok(None),
+                callers => (
+                    format!(
+                        "was requested more than {limit} ago; at least {callers} callers have given up waiting since"
+                    ),
+                    holder.since_ms,
+                ),
+            },
+        };
+        let what = format!("lock {} is held by {} and {symptom}", self.path, holder.describe());
         let step = format!(
             "the lock does not expire while the holder's session is alive; check the holder, or force a release with \
              `quorate locks evict {} --token {}`",
             shell_word(&self.path),
             holder.token
         );
-        Some(Problem::warning(Area::Locks, &self.path, what, step).since(next.since_ms))
+        Ok(Some(Problem::warning(Area::Locks, &self.path, what, step).since(since_ms)))
     }
 
-    /// Whether the path, or the name, host, task or session of a contender, contains `query`, which is in lower case.
+    fn is_meant_to_last(&self) -> bool {
+        let mut words = self.path.split(|c: char| !c.is_ascii_alphabetic());
+        matches!(self.kind, "election" | "job")
+            || words.any(|word| ELECTION_WORDS.iter().any(|known| word.eq_ignore_ascii_case(known)))
+    }
+
+    /// A lower limit of the contenders that have joined the queue behind an exclusive holder, and have left it again.
+    async fn turned_away(&self, client: &Client, holder: &Entry) -> Result<u32> {
+        let stat = match client.exists(&self.path).await {
+            Ok(Some(stat)) => stat,
+            Ok(None) | Err(quorate::Error::NoAuth { .. }) => return Ok(0),
+            Err(error) => return Err(error.into()),
+        };
+        // `cversion` counts creations and deletions. The holder's sequence number counts the nodes before it, which are gone.
+        let deleted = stat.cversion.cast_unsigned().wrapping_sub(stat.num_children) / 2;
+        let sequence = holder.node.rsplit(|c: char| !c.is_ascii_digit()).next().and_then(|digits| digits.parse().ok());
+        // A contender has up to two nodes.
+        Ok(deleted.saturating_sub(sequence.unwrap_or(u32::MAX)) / 2)
+    }
+
+    /// Whether the path or its key, or the name, host, task or session of a contender, contains `query`, which is in lower case.
     #[must_use]
     pub fn matches(&self, query: &str) -> bool {
         let entries = self.queue.iter().flat_map(|entry| [&entry.name, &entry.host, &entry.task, &entry.session]);
         any_contains([Some(&*self.path)].into_iter().chain(entries.map(Option::as_deref)), query)
+            || any_contains([Some(&*self.path)], &node_name(query).to_lowercase())
     }
 
     /// Returns a copy with only the first entries of the queue.

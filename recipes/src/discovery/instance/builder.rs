@@ -68,6 +68,11 @@ impl InstanceBuilder {
         self
     }
 
+    /// Makes an instance valid that is never registered.
+    pub(crate) fn with_placeholder_address(self) -> Self {
+        self.address("localhost").port(1)
+    }
+
     /// Makes the id unique with a random suffix.
     pub(crate) fn with_unique_id(mut self) -> Self {
         let own = Uuid::new_v4();

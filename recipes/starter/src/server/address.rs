@@ -22,22 +22,23 @@ pub(crate) struct ListenAddress {
 }
 
 impl ListenAddress {
-    pub(crate) fn server(local: &LocalSettings) -> Result<Self> {
-        Ok(Self {
-            prefix: "server",
-            host: local.get("server.address")?.or(local.is_dev()?.then(|| "127.0.0.1".to_owned())),
-            port: local.get("server.port")?.unwrap_or(8080),
-        })
+    /// Returns `None` for a worker, which has no port.
+    pub(crate) fn server(local: &LocalSettings) -> Result<Option<Self>> {
+        if matches!(local.get::<i32>("server.port"), Ok(Some(-1))) {
+            return Ok(None);
+        }
+        Ok(Some(Self { prefix: "server", host: server_host(local)?, port: local.get("server.port")?.unwrap_or(8080) }))
     }
 
     /// Returns `None` if the management port is disabled.
-    pub(crate) fn management(local: &LocalSettings, server: &Self) -> Result<Option<Self>> {
+    pub(crate) fn management(local: &LocalSettings) -> Result<Option<Self>> {
+        let server = Self::server(local)?;
         if local.get::<i32>("management.server.port")? == Some(-1) {
             return Ok(None);
         }
-        let host = local.get("management.server.address")?.or_else(|| server.host.clone());
+        let host = local.get("management.server.address")?.or(server_host(local)?);
         let port: u16 = local.get("management.server.port")?.unwrap_or(8081);
-        if port != 0 && port == server.port && host == server.host {
+        if port != 0 && server.is_some_and(|server| port == server.port && host == server.host) {
             return Err(format!("server.port and management.server.port are both {port}; change one").into());
         }
         Ok(Some(Self { prefix: "management.server", host, port }))
@@ -59,6 +60,10 @@ impl ListenAddress {
         let failed = format!("cannot listen on port {port} of {host} ({prefix}.address and {prefix}.port)");
         listener.map_err(|error| context(failed, error))
     }
+}
+
+fn server_host(local: &LocalSettings) -> Result<Option<String>> {
+    Ok(local.get("server.address")?.or(local.is_dev()?.then(|| "127.0.0.1".to_owned())))
 }
 
 fn bind_both_families(port: u16) -> io::Result<TcpListener> {

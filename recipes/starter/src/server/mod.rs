@@ -37,7 +37,8 @@ const DISCOVERY: &str = "spring.cloud.zookeeper.discovery";
 
 /// A service that is wired and has its port, but is not registered yet.
 pub(crate) struct Server {
-    pub(crate) listener: TcpListener,
+    /// `None` for a worker.
+    pub(crate) listener: Option<TcpListener>,
     pub(crate) limits: Limits,
     pub(crate) tls: Option<ServerTls>,
     pub(crate) router: Router,
@@ -57,8 +58,10 @@ impl Server {
     pub(crate) async fn run(self, stop: CancellationToken, on_start: impl FnOnce(Running)) -> Result<()> {
         let identity = Identity::new(&self.parts.boot)?;
         let mut app = self.app(&identity)?;
-        let address = self.listener.local_addr()?;
-        tracing::info!(service = self.parts.boot.name(), %address, "service is listening");
+        if let Some(listener) = &self.listener {
+            let address = listener.local_addr()?;
+            tracing::info!(service = self.parts.boot.name(), %address, "service is listening");
+        }
         let Self { listener, limits, tls, router, parts: Parts { boot, checks, tasks, hooks, .. } } = self;
         let port = Port::new(router, limits, tls.as_ref().map(ServerTls::acceptor)).identity(identity);
         app = app
@@ -79,7 +82,10 @@ impl Server {
             }
             on_start(app.clone());
             async move {
-                port.drain_on(app.leaving()).serve(listener, app.stopping()).await;
+                match listener {
+                    Some(listener) => port.drain_on(app.leaving()).serve(listener, app.stopping()).await,
+                    None => app.stopping().await,
+                }
                 Ok::<_, Infallible>(())
             }
         });
@@ -95,9 +101,13 @@ impl Server {
     fn app(&self, identity: &Identity) -> Result<App> {
         let client = self.parts.boot.client();
         let local = &self.parts.boot.settings.local;
+        let Some(listener) = &self.listener else {
+            tracing::info!("server.port is -1, so this instance serves no routes and is not registered");
+            return Ok(App::new(client, Instance::builder(&local.name)).register(false));
+        };
         if let Some(key) = local.registration_disabled_by()? {
             tracing::info!(key, "registration is switched off, so callers cannot discover this instance");
-            let instance = Instance::builder(&local.name).listener(&self.listener).address("localhost");
+            let instance = Instance::builder(&local.name).listener(listener);
             return Ok(App::new(client, instance).register(false));
         }
         let status = match local.get(&format!("{DISCOVERY}.initial-status"))? {
@@ -107,19 +117,19 @@ impl Server {
             Some(StatusSetting::Starting) => Status::Starting,
         };
         let registry = Registry::curator(client, &local.discovery_root, PayloadProfile::Spring);
-        let instance = self.instance()?.meta(SERVICE_KEY, &identity.service);
+        let instance = self.instance(listener)?.meta(SERVICE_KEY, &identity.service);
         Ok(App::new(client, instance).registry(registry).initial_status(status))
     }
 
-    fn instance(&self) -> Result<InstanceBuilder> {
+    fn instance(&self, listener: &TcpListener) -> Result<InstanceBuilder> {
         let local = &self.parts.boot.settings.local;
         let protocol = self.parts.protocol.unwrap_or("http");
-        let mut instance = Instance::builder(&local.name).listener(&self.listener).protocol(protocol);
-        let mut port = self.listener.local_addr()?.port();
+        let mut instance = Instance::builder(&local.name).listener(listener).protocol(protocol);
+        let mut port = listener.local_addr()?.port();
         if !local.has_variable("QUORATE_ADVERTISE") {
             match local.get::<String>(&format!("{DISCOVERY}.instance-host"))? {
                 Some(host) => instance = instance.address(host),
-                None => self.check_pod_address()?,
+                None => self.check_pod_address(listener)?,
             }
             if let Some(published) = local.get(&format!("{DISCOVERY}.instance-port"))? {
                 port = published;
@@ -138,8 +148,8 @@ impl Server {
     }
 
     /// An address that the user sets is not checked, because it can be translated on the way.
-    fn check_pod_address(&self) -> Result<()> {
-        let listening = self.listener.local_addr()?.ip();
+    fn check_pod_address(&self, listener: &TcpListener) -> Result<()> {
+        let listening = listener.local_addr()?.ip();
         match self.parts.boot.settings.local.variable("POD_IP").and_then(|text| text.trim().parse::<IpAddr>().ok()) {
             Some(pod) if !address::covers(listening, pod) => Err(format!(
                 "cannot register POD_IP {pod}, because the service listens only on {listening}; remove server.address, \

@@ -11,6 +11,7 @@ pub(crate) mod dev;
 pub(crate) mod import;
 pub(crate) mod inspect;
 pub(crate) mod lock;
+mod lock_key;
 pub(crate) mod member;
 pub(crate) mod nodes;
 pub(crate) mod observer;

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, process::Command, time::Duration};
 
 use quorate::{Acl, Client, Permissions};
 use quorate_recipes::{
-    CancellationToken, Config, Election, HolderInfo, Instance, Job, LockGuard, Mutex, Registry, Semaphore,
+    CancellationToken, Config, Election, HolderInfo, Instance, Job, LockGuard, Locks, Mutex, Registry, Semaphore,
 };
 use quorate_sidecar::testing::TestEnsemble;
 use rustix::process::Signal;
@@ -697,4 +697,54 @@ async fn du_distinguishes_a_lost_quorum_from_an_unreachable_server() {
 
     setup.ensemble.stop(2).await.unwrap();
     setup.fails("du", 4, &setup.endpoint);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_find_the_lock_of_a_key() {
+    let setup = Setup::start().await;
+    let orders = Locks::new(&setup.client("holder").await, "/locks/shop/orders").unwrap();
+    for key in ["order:42", "-Zoë/%41"] {
+        let guard = orders.mutex(key).lock().await.unwrap();
+
+        setup.fails(&format!("lock shop/orders --key {key} --try -- true"), 7, "held by");
+        assert_eq!(setup.json(&format!("locks show shop/orders --key {key}"))["holders"], 1);
+        assert_eq!(column(&setup.json(&format!("locks list {}", &key[1..])), "holders"), [1]);
+        setup.text(&format!("locks evict shop/orders --key {key} --token {}", guard.token()));
+        guard.lost().await;
+    }
+    setup.fails("lock shop/orders/order:42 -- true", 0, r#"pass "shop/orders" --key "order:42""#);
+    for name in ["shop/orders/order%3A42", "backup.db"] {
+        assert_eq!(run(&mut setup.command(&format!("lock {name} -- true"))).err, "");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_holder_is_stuck_once_it_has_turned_callers_away() {
+    let setup = Setup::start().await;
+    let client = setup.client("holder").await;
+    let states = |after| {
+        column(&setup.json(&format!("locks list --stuck-after {after}")), "state")
+            .into_iter()
+            .cloned()
+            .collect::<Vec<_>>()
+    };
+    let mutexes = ["/locks/account", "/locks/leader"].map(|path| Mutex::new(&client, path).unwrap());
+    let mut guards = Vec::new();
+    for mutex in &mutexes {
+        for _earlier_holder in 0..5 {
+            mutex.lock().await.unwrap().release().await.unwrap();
+        }
+        guards.push(mutex.lock().await.unwrap());
+    }
+    assert_eq!(states("1ms"), ["held", "held"]);
+
+    for mutex in mutexes.iter().cycle().take(6) {
+        let queued = CancellationToken::new();
+        mutex.lock().cancel_on(&queued).on_position(move |_| queued.cancel()).await.unwrap_err();
+        while mutex.queue().await.unwrap().len() > 1 {}
+    }
+
+    assert_eq!(states("1ms"), ["stuck", "held"]);
+    assert_eq!(states("5m"), ["held", "held"]);
+    setup.fails("locks show account --stuck-after 1ms", 0, "at least 3 callers have given up");
 }

@@ -10,6 +10,7 @@ use quorate_reports::{
 
 use super::{StuckAfter, absolute, age, failure, or_dash, print_fields, problem_text, warn_if_partial};
 use crate::{
+    commands::lock_key::LockKey,
     ensemble::Ensemble,
     exit::{Exit, Failure},
     output::{self, Format},
@@ -49,6 +50,9 @@ pub(crate) struct Show {
     path: String,
 
     #[command(flatten)]
+    key: LockKey,
+
+    #[command(flatten)]
     stuck_after: StuckAfter,
 
     #[command(flatten)]
@@ -63,6 +67,9 @@ pub(crate) struct Show {
 pub(crate) struct Evict {
     /// Path of the lock or election; a name without a leading slash is below /locks
     path: String,
+
+    #[command(flatten)]
+    key: LockKey,
 
     /// Fencing token of the contender, as `quorate locks show` prints it
     #[arg(long)]
@@ -87,7 +94,7 @@ impl List {
         let admin = self.ensemble.admin()?;
         // The session waits for a ready member, so a lost quorum has the same exit code as for the other commands.
         let list = async |client: &_| {
-            let locks = locks::list(&admin, self.stuck_after.get()).await.map_err(failure)?.locks;
+            let locks = locks::list(client, &admin, self.stuck_after.get()).await.map_err(failure)?.locks;
             warn_if_partial(omission(client, Area::Locks, &["/"]).await);
             Ok(locks)
         };
@@ -119,7 +126,7 @@ impl List {
 
 impl Show {
     async fn run(self) -> Result<(), Failure> {
-        let path = absolute(PARENT, &self.path);
+        let path = absolute(PARENT, &self.key.resolve(&self.path));
         let read = async |client: &_| locks::read(client, &path, self.stuck_after.get()).await.map_err(failure);
         let lock = self.ensemble.with_client(read).await?.ok_or_else(|| {
             Failure::new(Exit::NotFound, format_args!("cannot show lock {path}: it has no holder and no waiter"))
@@ -159,7 +166,7 @@ impl Show {
 
 impl Evict {
     async fn run(self) -> Result<(), Failure> {
-        let path = absolute(PARENT, &self.path);
+        let path = absolute(PARENT, &self.key.resolve(&self.path));
         let token = self.token;
         let evict = async |client: &_| inspect::evict(client, &path, FencingToken(token)).await.map_err(failure);
         let entry = self.ensemble.with_client(evict).await?.ok_or_else(|| {

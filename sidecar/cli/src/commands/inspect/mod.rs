@@ -26,7 +26,7 @@ use crate::{
 /// The option of every command that judges locks or jobs.
 #[derive(Args, Debug)]
 pub(crate) struct StuckAfter {
-    /// Report a lock as stuck when its first waiter has waited this long, and a job no earlier than that [default: 5m]
+    /// Report a lock as stuck when it has kept callers out for this long, and a job no earlier than that [default: 5m]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     stuck_after: Option<Duration>,
 }

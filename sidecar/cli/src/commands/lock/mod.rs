@@ -27,7 +27,7 @@ use self::{
     wire::{Event, Instruction},
 };
 use crate::{
-    commands::inspect::failure,
+    commands::{inspect::failure, lock_key::LockKey},
     ensemble::{Ensemble, duration},
     exit::{Exit, Failure},
     output,
@@ -68,6 +68,9 @@ const PASSED_ON: [Signal; 6] = [Signal::TERM, Signal::INT, Signal::HUP, Signal::
 pub(crate) struct Lock {
     /// Path of the lock; a name without a leading slash means /locks/NAME
     name: String,
+
+    #[command(flatten)]
+    key: LockKey,
 
     /// Hold a read-write lock for reading, together with other readers
     #[arg(long, group = "kind")]
@@ -121,7 +124,8 @@ struct Outcome {
 }
 
 impl Lock {
-    pub(crate) async fn run(self) -> Result<ExitCode, Failure> {
+    pub(crate) async fn run(mut self) -> Result<ExitCode, Failure> {
+        self.name = self.key.resolve(&self.name);
         // Handle SIGTSTP too: a suspended holder would lose the lock, and the watchdog would stop the command.
         let mut signals = Signals::listen(PASSED_ON.into_iter().chain([Signal::TSTP]))?;
         let name = format!("quorate lock {}", self.name);
@@ -231,10 +235,16 @@ impl Lock {
         };
         match acquired {
             Ok(guard) => Ok(guard),
-            Err(Error::Timeout { .. }) => {
-                let holder = self.holder(client).await.map(|holder| describe(&holder));
-                let held = holder.map_or_else(String::new, |holder| format!(": held by {holder}"));
-                let held = if is_in_lease_wait() { format!(": {LEASE_WAIT}") } else { held };
+            Err(error @ Error::Timeout { .. }) => {
+                let held = if is_in_lease_wait() {
+                    format!(": {LEASE_WAIT}")
+                } else if error.is_busy() {
+                    self.holder(client)
+                        .await
+                        .map_or_else(String::new, |holder| format!(": held by {}", describe(&holder)))
+                } else {
+                    ": the ensemble is unavailable or too slow".to_owned()
+                };
                 let (within, step) = match self.wait {
                     Some(wait) => (format!(" within {wait:?}"), "pass a longer --wait"),
                     None => (String::new(), "pass --wait instead of --try"),

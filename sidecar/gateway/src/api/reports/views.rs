@@ -206,7 +206,7 @@ impl Reader for AllLocks {
     const READS_EPHEMERALS: bool = true;
 
     async fn read(&mut self, client: &Client, _: &str) -> Result<Listing> {
-        locks::list(&client.admin(), STUCK_AFTER).await
+        locks::list(client, &client.admin(), STUCK_AFTER).await
     }
 
     fn items(listing: &Listing) -> usize {

@@ -1,0 +1,27 @@
+//! Detects that a contender has not been running, as in a blocked runtime or a paused process.
+//!
+//! A waiter's subscription ends with its grant, so a grant that has lain unread may predate an eviction. Reading every
+//! grant again would cost a hot lock a round trip per holder, so only a contender that may have stalled does that.
+
+use std::{pin::Pin, time::Duration};
+
+use quorate::Client;
+
+const TICK: Duration = Duration::from_millis(200);
+/// A longer wait counts as stalled, so that idle candidates need no timers.
+const TICKS_MAX: usize = 50;
+
+/// Returns the output of `future`, and whether that may have been ready for more than two ticks. Cancel safe.
+pub(super) async fn detect<T>(client: &Client, mut future: Pin<&mut impl Future<Output = T>>) -> (T, bool) {
+    for _ in 0..TICKS_MAX {
+        let began = client.clock().now();
+        let output = client.within(TICK, future.as_mut()).await;
+        let has_stalled = client.clock().now().saturating_duration_since(began) > 2 * TICK;
+        match output {
+            Some(output) => return (output, has_stalled),
+            None if has_stalled => break,
+            None => {}
+        }
+    }
+    (future.await, true)
+}
