@@ -35,7 +35,7 @@ const NAME_BYTES_MAX: usize = 3 * key::KEY_BYTES_MAX;
 
 /// One lock for each key, such as an order ID. Use it in request handlers.
 ///
-/// A server drops a handler when its caller disconnects. A [`LockGuard`] in the handler would then be released in the
+/// A server drops a handler when its caller disconnects. A guard in the handler would then be released in the
 /// middle of the work, and a retry would repeat that work. [`Locks::run`] lets it finish first.
 ///
 /// ```
