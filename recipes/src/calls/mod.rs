@@ -54,7 +54,7 @@ mod trace;
 use std::{error::Error, iter::successors};
 
 #[cfg(feature = "grpc")]
-pub use grpc::Grpc;
+pub use grpc::{Grpc, forbid_retry};
 #[cfg(feature = "http")]
 pub use http::Http;
 #[cfg(feature = "http")]
@@ -102,10 +102,6 @@ pub trait ToTarget {
     #[must_use]
     fn to(self, target: crate::Target) -> Self;
 }
-
-/// gRPC's counterpart of `Retry-After`. A negative value forbids a retry.
-#[doc(hidden)]
-pub const PUSHBACK: &str = "grpc-retry-pushback-ms";
 
 type BoxError = Box<dyn Error + Send + Sync>;
 

@@ -180,7 +180,7 @@ impl Roles {
                 result?.ok()
             };
             let task = {
-                let runtime = Tasks::of(&client).other_app_runtime();
+                let runtime = Tasks::of(&client).note_worker_runtime();
                 let _entered = runtime.as_ref().map(|runtime| runtime.enter());
                 client.spawn(task.in_current_span())
             };

@@ -182,11 +182,8 @@ impl From<LockError> for tonic::Status {
             LockError::Interrupted { .. } => tonic::Code::DeadlineExceeded,
             _ => tonic::Code::Internal,
         };
-        let mut status = Self::new(code, error.public_message());
-        if code == tonic::Code::DeadlineExceeded {
-            status.metadata_mut().insert(crate::calls::PUSHBACK, (-1).into());
-        }
-        status
+        let status = Self::new(code, error.public_message());
+        if code == tonic::Code::DeadlineExceeded { crate::calls::forbid_retry(status) } else { status }
     }
 }
 

@@ -103,7 +103,7 @@ impl Supervisor {
         start: impl FnOnce() -> Code,
     ) -> JoinHandle<Ended> {
         let is_holder = attempt.hold.is_some();
-        let app_runtime = if self.kind == TaskKind::Lock { self.tasks.other_app_runtime() } else { None };
+        let app_runtime = if self.kind == TaskKind::Lock { self.tasks.note_worker_runtime() } else { None };
         let _entered = app_runtime.as_deref().map(Handle::enter);
         let runtime = match self.kind {
             TaskKind::Lock => application_runtime(&self.client),
@@ -128,7 +128,7 @@ impl Supervisor {
         C: Future<Output = Result<(), String>>,
     {
         // The shutdown must know if the work depends on the runtime of a worker.
-        drop(self.tasks.other_app_runtime());
+        drop(self.tasks.note_worker_runtime());
         Run::new(self, attempt, kept, Handle::try_current().ok()).drive(code)
     }
 }

@@ -60,8 +60,9 @@ impl Tasks {
         shared_state(client)
     }
 
-    /// Returns the runtime of the `App` if the caller has another one, which may not last until the end of a shutdown.
-    pub(crate) fn other_app_runtime(&self) -> Option<Arc<Handle>> {
+    /// Records whether the caller's runtime differs from that of the `App`, and if so, returns the latter. A worker's
+    /// runtime may not last until the end of a shutdown.
+    pub(crate) fn note_worker_runtime(&self) -> Option<Arc<Handle>> {
         let runtime = self.app_runtime.lock().upgrade()?;
         if Handle::try_current().ok()?.id() == runtime.id() {
             return None;

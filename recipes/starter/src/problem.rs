@@ -167,11 +167,12 @@ impl From<Problem> for tonic::Status {
             _ if status.is_client_error() => Code::FailedPrecondition,
             _ => Code::Internal,
         };
-        let mut status = Self::new(code, detail);
+        let status = Self::new(code, detail);
         if matches!(code, Code::Unknown | Code::DeadlineExceeded) {
-            status.metadata_mut().insert(quorate_recipes::calls::PUSHBACK, (-1).into());
+            quorate_recipes::calls::forbid_retry(status)
+        } else {
+            status
         }
-        status
     }
 }
 

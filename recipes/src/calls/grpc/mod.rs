@@ -25,7 +25,7 @@ use tonic::{
 };
 
 use super::{
-    Idempotent, PUSHBACK, ToTarget,
+    Idempotent, ToTarget,
     attempts::{Attempt, Call, Calls, Limits, call_options},
     body::{InFlightBody, PrefetchedBody, ReplayableBody},
     chain,
@@ -37,6 +37,9 @@ use crate::{
     discovery::{Balancer, RequestHead, Route, Strategy, Target},
     election::RoleError,
 };
+
+/// gRPC's counterpart of `Retry-After`. A negative value forbids a retry.
+const PUSHBACK: &str = "grpc-retry-pushback-ms";
 
 /// A channel for tonic clients that balances calls over the instances of a service. Created by [`Balancer::grpc`].
 ///
@@ -171,14 +174,19 @@ impl<T> ToTarget for tonic::Request<T> {
 impl From<RoleError> for Status {
     fn from(error: RoleError) -> Self {
         let RoleError::NotHeld(_) = error else {
-            let mut status = Self::deadline_exceeded(error.to_string());
-            status.metadata_mut().insert(PUSHBACK, (-1).into());
-            return status;
+            return forbid_retry(Self::deadline_exceeded(error.to_string()));
         };
         let mut status = Self::failed_precondition(error.to_string());
         status.metadata_mut().insert(RoleError::HEADER, 1.into());
         status
     }
+}
+
+/// Marks the status of a failed call or of interrupted work, so that its caller does not retry it.
+#[doc(hidden)]
+pub fn forbid_retry(mut status: Status) -> Status {
+    status.metadata_mut().insert(PUSHBACK, (-1).into());
+    status
 }
 
 struct GrpcCall {
