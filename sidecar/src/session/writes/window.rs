@@ -13,6 +13,9 @@ const SIZE_MIN: usize = 128;
 /// The target latency as a multiple of the baseline: next to a bystander, and without one.
 const TARGET_SHARED: f64 = 1.5;
 const TARGET_ALONE: f64 = 8.0;
+/// The target for large writes next to a bystander. Few of them fill a window, so their latency varies more, and their
+/// own sessions can look like bystanders.
+const TARGET_SHARED_LARGE: f64 = 2.0;
 /// The baseline is measured again after this many multiples of itself.
 const BASELINE_LIFETIME: u32 = 200;
 
@@ -24,6 +27,8 @@ pub(super) struct Window {
     /// The latency at the smallest size, and when it was measured.
     baseline: Option<(Duration, Instant)>,
     is_sampling: bool,
+    /// Whether a write since the last sample has cost more than the minimum.
+    has_large_write: bool,
     /// Whether a bystander has written recently.
     has_bystander: bool,
     /// Whether the sample in flight was taken before the window shrank for a bystander.
@@ -38,6 +43,7 @@ impl Window {
             in_flight: 0,
             baseline: None,
             is_sampling: false,
+            has_large_write: false,
             has_bystander: true,
             is_sample_outdated: false,
         }
@@ -60,6 +66,7 @@ impl Window {
     /// Counts a write. Returns whether the caller must report its latency to [`Self::sample`].
     pub(super) fn acquire(&mut self, cost: usize) -> bool {
         self.in_flight += cost;
+        self.has_large_write |= cost > 1;
         !self.is_open() && !std::mem::replace(&mut self.is_sampling, true)
     }
 
@@ -78,7 +85,8 @@ impl Window {
             Some((baseline, at)) if self.size > SIZE_MIN => (baseline.min(latency), at),
             _ => (latency, now),
         };
-        let target = if self.has_bystander { TARGET_SHARED } else { TARGET_ALONE };
+        let shared = if std::mem::take(&mut self.has_large_write) { TARGET_SHARED_LARGE } else { TARGET_SHARED };
+        let target = if self.has_bystander { shared } else { TARGET_ALONE };
         let factor = (target * baseline.div_duration_f64(latency)).max(0.75);
         let is_stale = now - measured_at > baseline * BASELINE_LIFETIME;
         let size = if is_stale { SIZE_MIN } else { (self.size as f64 * factor) as usize };
@@ -122,6 +130,22 @@ mod tests {
         window.set_bystander(false);
 
         assert!(mean_size(&mut window, &mut now, 500) > 2 * shared);
+    }
+
+    #[test]
+    fn window_of_large_writes_grows_although_their_latency_varies() {
+        let mut window = Window::new(8192);
+        let mut now = Instant::now();
+
+        for latency_ms in [100, 180, 180, 180].repeat(5) {
+            while !window.acquire(50) {}
+            window.release(window.in_flight);
+            let latency = Duration::from_millis(latency_ms);
+            now += latency;
+            window.sample(latency, now);
+        }
+
+        assert!(window.size > 8 * SIZE_MIN, "{}", window.size);
     }
 
     #[test]
