@@ -16,11 +16,13 @@ pub(crate) const CALLS: usize = 200;
 /// The number of concurrent calls.
 pub(crate) const AT_A_TIME: usize = 50;
 
+#[derive(Clone)]
 pub(crate) struct Caller {
     client: Client,
     timeout: Option<Duration>,
 }
 
+#[derive(Clone)]
 enum Client {
     Grpc(HealthClient<Grpc>),
     Http(ClientWithMiddleware),

@@ -1,6 +1,6 @@
 //! One of two instances deadlocks, freezes or becomes unhealthy under steady load, and later recovers.
 
-use std::{fs, sync::Arc, time::Duration};
+use std::{fs, time::Duration};
 
 use futures_util::future::join_all;
 use quorate::Client;
@@ -24,9 +24,12 @@ enum Fault {
     FailingCheck,
 }
 
-/// Makes 20 calls per second, half of them idempotent, until `is_done`. Returns the errors.
-async fn load(caller: &Arc<Caller>, phase: &str, is_done: impl Fn() -> bool) -> Vec<String> {
-    let mut ticks = interval(Duration::from_millis(50));
+/// Makes 40 calls per second, half of them idempotent, until `is_done`. Returns the errors.
+///
+/// An ejection takes three unanswered calls. At a lower rate, the first timeout can divert the traffic before the
+/// instance has received them.
+async fn load(caller: &Caller, phase: &str, is_done: impl Fn() -> bool) -> Vec<String> {
+    let mut ticks = interval(Duration::from_millis(25));
     let mut calls = JoinSet::new();
     let started = Instant::now();
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -50,7 +53,9 @@ async fn scenario(protocol: Protocol, fault: Fault) {
     let _healthy = start("healthy");
     let log = dir.path().join("victim");
     view.wait_for(2, PATIENCE).await.unwrap();
-    let caller = Arc::new(Caller::new(protocol, &view).with_timeout(Duration::from_secs(1)));
+    // The timeout outlasts a stall of the healthy server. A call that waits for the victim still fails, because it would
+    // move to another instance only after 5 s.
+    let caller = Caller::new(protocol, &view).with_timeout(Duration::from_secs(4));
     let victim_serves = |phase: &str| processed(&log).keys().filter(|call| call.starts_with(phase)).count() >= 5;
     load(&caller, "before", || victim_serves("before")).await;
 
@@ -60,9 +65,10 @@ async fn scenario(protocol: Protocol, fault: Fault) {
         Fault::Deadlock | Fault::FailingCheck => fs::write(&marker, "").unwrap(),
     }
     let failed_at = Instant::now();
-    load(&caller, "detection", || failed_at.elapsed() >= Duration::from_secs(5)).await;
+    let impatient = caller.clone().with_timeout(Duration::from_secs(1));
+    load(&impatient, "detection", || failed_at.elapsed() >= Duration::from_secs(5)).await;
     let errors = load(&caller, "ejected", || failed_at.elapsed() >= Duration::from_secs(9)).await;
-    assert!(errors.is_empty(), "{protocol:?}, {fault:?}: {errors:?}");
+    assert!(errors.is_empty(), "{protocol:?}, {fault:?}: {errors:?}; instances: {:?}", view.instances());
 
     match fault {
         Fault::Freeze => victim.resume(),
