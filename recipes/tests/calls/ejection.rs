@@ -53,8 +53,8 @@ async fn scenario(protocol: Protocol, fault: Fault) {
     let _healthy = start("healthy");
     let log = dir.path().join("victim");
     view.wait_for(2, PATIENCE).await.unwrap();
-    // The timeout outlasts a stall of the healthy server. A call that waits for the victim still fails, because it would
-    // move to another instance only after 5 s.
+    // The timeout outlasts a short stall of the healthy server. A call that waits for the victim still fails, because it
+    // would move to another instance only after 5 s.
     let caller = Caller::new(protocol, &view).with_timeout(Duration::from_secs(4));
     let victim_serves = |phase: &str| processed(&log).keys().filter(|call| call.starts_with(phase)).count() >= 5;
     load(&caller, "before", || victim_serves("before")).await;
