@@ -32,7 +32,10 @@ fn tutorial_commands_work_and_no_order_fails_when_processes_are_killed() {
                 typed += block;
                 if typed.contains("customer &") && !typed.contains("kill $customer") {
                     // A call can only fail over to an instance that has registered.
-                    reader.waits("four instances", |reader| reader.output().matches("instance is ready").count() >= 4);
+                    let started = typed.matches("stock &").count() + typed.matches("shop &").count();
+                    reader.waits("all instances", |reader| {
+                        reader.output().matches("instance is ready").count() >= started
+                    });
                     let before = reader.lines("parcels.txt").len();
                     reader.waits("more orders", |reader| reader.lines("parcels.txt").len() > before + 10);
                 }
