@@ -68,6 +68,7 @@ pub struct Faults {
 pub struct Link {
     faults: watch::Sender<Faults>,
     resets: watch::Sender<()>,
+    hangs: watch::Sender<()>,
     buffers: usize,
     buffer_bytes: usize,
 }
@@ -82,7 +83,13 @@ impl Default for Link {
 impl Link {
     /// A link on which each direction of a connection can have this many buffers in flight.
     pub fn with_buffers(buffers: usize, buffer_bytes: usize) -> Self {
-        Self { faults: watch::Sender::default(), resets: watch::Sender::default(), buffers, buffer_bytes }
+        Self {
+            faults: watch::Sender::default(),
+            resets: watch::Sender::default(),
+            hangs: watch::Sender::default(),
+            buffers,
+            buffer_bytes,
+        }
     }
 
     /// Changes the faults of open and future connections.
@@ -93,6 +100,11 @@ impl Link {
     /// Resets both ends of the open connections.
     pub fn reset(&self) {
         self.resets.send_replace(());
+    }
+
+    /// Makes the open connections accept data, but forward nothing, not even that an end has closed. New ones work.
+    pub fn hang(&self) {
+        self.hangs.send_replace(());
     }
 
     /// Forwards one connection until both ends have closed it, either end fails, or the link is reset.
@@ -119,7 +131,18 @@ impl Link {
         far.set_nodelay(true)?;
         let (near_in, near_out) = near.split();
         let (far_in, far_out) = far.split();
-        tokio::try_join!(self.copy(near_in, far_out), self.copy(far_in, near_out)).map(drop)
+        let mut hangs = self.hangs.subscribe();
+        select! {
+            biased;
+            _ = hangs.changed() => {}
+            copied = async { tokio::try_join!(self.copy(near_in, far_out), self.copy(far_in, near_out)) } => {
+                return copied.map(drop);
+            }
+        }
+        let discard = async |from: &mut TcpStream| tokio::io::copy(from, &mut tokio::io::sink()).await;
+        // The first end that closes or fails must not close the other one.
+        _ = tokio::join!(discard(near), discard(far));
+        Ok(())
     }
 
     async fn copy(&self, mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> io::Result<()> {
