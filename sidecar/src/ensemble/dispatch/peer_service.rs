@@ -48,6 +48,7 @@ use crate::{
             append_memory::{AppendMemory, Arrival},
             batched_replies::BatchedReplies,
             network::{append_from_proto, append_reply},
+            on_behalf,
             state_machine::{Raft, SnapshotFile, TypedSnapshot},
         },
         store::{
@@ -392,8 +393,7 @@ impl Peer for PeerService {
         let vote = codec::vote_from_proto(&vote).map_err(malformed)?;
         let meta = head.meta.ok_or_else(|| missing("snapshot header", "metadata"))?;
         // Store the leader's vote first. Otherwise, a restart could find the snapshot and still accept an earlier leader.
-        let heartbeat = AppendEntriesRequest { vote, prev_log_id: None, leader_commit: None, entries: Vec::new() };
-        if let Err(AppendError::HigherVote(vote)) = self.raft.append_entries(heartbeat).await.map_err(ended)? {
+        if let Err(AppendError::HigherVote(vote)) = on_behalf::follow(&self.raft, vote).await.map_err(ended)? {
             return Ok(Response::new(peer::SnapshotReply { vote: Some(codec::vote_to_proto(&vote)) }));
         }
         info!(%peer, bytes = meta.bytes, "receiving snapshot");

@@ -12,7 +12,7 @@
 
 use std::sync::Arc;
 
-use openraft::{async_runtime::watch::WatchReceiver, raft::TransferLeaderRequest};
+use openraft::async_runtime::watch::WatchReceiver;
 use quorate_tree::MemberId;
 use tokio::{
     sync::watch,
@@ -26,7 +26,7 @@ use crate::ensemble::{
     identity::MemberIdentity,
     leadership::{Contact, Leadership, Stuck},
     peers::{link::STREAMS_OF_A_LEADER, links::Links},
-    raft::state_machine::Raft,
+    raft::{on_behalf, state_machine::Raft},
 };
 
 /// Detects that the leader's process has exited, and starts an early election.
@@ -122,11 +122,13 @@ impl FailureDetector {
     }
 
     async fn campaign_in_turn(&self, term: u64, leader: MemberId, turn: CampaignDelay) {
-        // openraft identifies the leader by its committed vote.
-        let vote = Vote::new_committed(term, leader.0.into());
-        self.forget_lease(vote, leader).await;
+        if let Err(fatal) = on_behalf::discard_lease(&self.raft, leader, term).await {
+            // Raft has stopped, so `leader_watch` shuts this member down.
+            debug!(%fatal, "failed to clear the leader lease");
+        }
         sleep(self.timing.turn() * turn.rank).await;
-        self.campaign(vote).await;
+        // openraft identifies the leader by its committed vote.
+        self.campaign(Vote::new_committed(term, leader.0.into())).await;
         sleep(self.timing.turn() * (turn.of - turn.rank)).await;
     }
 
@@ -139,17 +141,6 @@ impl FailureDetector {
             left.for_each(|link| link.expect_streams(STREAMS_OF_A_LEADER));
         } else if let Some(first) = left.min_by_key(|link| link.peer()) {
             first.expect_streams(1);
-        }
-    }
-
-    /// Discards the leader's lease, unless another leader has been elected meanwhile.
-    async fn forget_lease(&self, vote: Vote, leader: MemberId) {
-        // openraft has no method for this, but a leadership transfer to another member has that effect.
-        let another_member = leader.0.into();
-        let forget = TransferLeaderRequest::new(vote, another_member, None);
-        if let Err(fatal) = self.raft.handle_transfer_leader(forget).await {
-            // Raft has stopped, so `leader_watch` shuts this member down.
-            debug!(%fatal, "failed to clear the leader lease");
         }
     }
 

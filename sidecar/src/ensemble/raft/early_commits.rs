@@ -7,21 +7,14 @@
 
 use std::sync::Arc;
 
-use openraft::{async_runtime::watch::WatchReceiver, raft::AppendEntriesRequest};
+use openraft::async_runtime::watch::WatchReceiver;
 use quorate_tree::MemberId;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::state_machine::Raft;
+use super::{on_behalf, state_machine::Raft};
 use crate::{
-    ensemble::{
-        codec::{
-            log_id_of,
-            types::{Membership, Vote},
-        },
-        identity::MemberIdentity,
-        leadership::Leadership,
-    },
+    ensemble::{codec::types::Membership, identity::MemberIdentity, leadership::Leadership},
     injection::is_injected,
     storage::EntryId,
 };
@@ -59,22 +52,13 @@ impl EarlyCommits {
     }
 
     /// Advances the commit index locally, if the entry is of the current term and these two members are a majority.
-    async fn commit(&self, EntryId { term, index }: EntryId) {
+    async fn commit(&self, entry: EntryId) {
         let Leadership { term: current, leader: Some(leader), leads: false } = *self.leadership.borrow() else {
             return;
         };
-        if current != term || !self.identity.votes_now() || !self.are_majority(leader) {
-            return;
+        if current == entry.term && self.identity.votes_now() && self.are_majority(leader) {
+            on_behalf::commit(&self.raft, leader, entry).await;
         }
-        let entry = Some(log_id_of(term, index));
-        let request = AppendEntriesRequest {
-            vote: Vote::new_committed(term, leader.0.into()),
-            prev_log_id: entry,
-            leader_commit: entry,
-            entries: Vec::new(),
-        };
-        // If Raft has stopped, `leader_watch` shuts this member down.
-        _ = self.raft.append_entries(request).await;
     }
 
     fn are_majority(&self, leader: MemberId) -> bool {

@@ -8,6 +8,7 @@ pub(super) mod early_commits;
 pub(super) mod heartbeats;
 pub(super) mod leader_watch;
 pub(super) mod network;
+pub(super) mod on_behalf;
 mod replication_stream;
 pub(super) mod snapshot_sender;
 pub(super) mod state_machine;

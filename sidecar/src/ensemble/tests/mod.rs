@@ -44,6 +44,7 @@ mod links;
 mod members;
 mod observers;
 mod old_copies;
+mod on_behalf;
 mod peer_health;
 mod proposal_streams;
 mod sessions;
