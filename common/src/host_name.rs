@@ -1,6 +1,7 @@
 //! The last known addresses of a host name, which keep DNS off the path of a failover.
 //!
-//! A known address may belong to another server by now, so the caller's handshake must check who responds.
+//! A known address may belong to another server by now, so it leads only to the caller's own ensemble. A client, member
+//! or observer that finds another one there acts on that only if [`HostName::confirms`] the address.
 
 use std::{
     io,
@@ -122,6 +123,12 @@ impl HostName {
         let addresses = self.refreshed().await?;
         let status = self.status();
         if status.error.is_some() { Err(self.failure(&status)) } else { Ok(addresses) }
+    }
+
+    /// Whether the latest lookup has returned `address`. Waits for one that is running, such as the lookup that
+    /// [`HostName::resolve`] started before the caller connected.
+    pub async fn confirms(&self, address: SocketAddr) -> bool {
+        self.refreshed().await.is_ok_and(|known| known.contains(&address)) && self.status().error.is_none()
     }
 
     /// Starts a lookup, and returns its result if DNS is fast or no address is known. Otherwise, returns the known
@@ -270,6 +277,20 @@ mod tests {
 
         let error = HostName::with_resolver("member:1", name.resolver).resolve().await.unwrap_err();
         assert!(error.to_string().contains("member:1: no name server"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn address_is_confirmed_only_if_the_latest_lookup_returns_it() {
+        let confirms = async |resolver| {
+            let name = resolved(resolver);
+            name.refresh();
+            name.confirms(OLD).await
+        };
+
+        assert!(confirms(|_| Ok(vec![NEW, OLD])).await);
+        assert!(!confirms(|_| Ok(vec![NEW])).await);
+        assert!(!confirms(|_| Err(io::Error::other("no such name"))).await);
+        assert!(HostName::new("127.0.0.1:1").confirms(OLD).await);
     }
 
     #[tokio::test]

@@ -36,14 +36,14 @@ const PEER_TEXT_BYTES_MAX: usize = 1024;
 const HANDSHAKE_KEY: &str = "quorate-greeting-bin";
 
 impl MemberIdentity {
-    /// Dismisses this member if `response` comes from a successor of its ensemble that has accepted writes.
+    /// Whether `response` comes from a successor of its ensemble that has accepted writes.
     ///
     /// `addresses` are those of the current member that was called, and the responder must be configured with one of
     /// them: an IP address may have been reassigned while a DNS record is stale, and a copy that was restored for a
     /// test must not stop the original. Requests never count, because any host can claim to be a successor. A successor
     /// that has never accepted writes does not count either: restoring a backup onto one member by mistake must not
     /// stop the others.
-    pub(crate) fn check_superseded(&self, response: &Greeting, addresses: &[String]) {
+    pub(crate) fn is_superseded_by(&self, response: &Greeting, addresses: &[String]) -> bool {
         let replaces_this =
             response.joined && response.established && Lineage::from(response).supersedes(self.lineage());
         let is_configured_there = || {
@@ -51,9 +51,12 @@ impl MemberIdentity {
             let own = list::parse(&response.list).and_then(|mut list| list.remove(&responder));
             own.is_some_and(|own| addresses.iter().any(|called| list::may_match(&own, called)))
         };
-        if replaces_this && is_configured_there() && self.joined() && !is_injected("return-to-predecessor") {
-            self.dismissal.send_replace(Some(Dismissal::Superseded { successor: response.ensemble_id }));
-        }
+        replaces_this && is_configured_there() && self.joined() && !is_injected("return-to-predecessor")
+    }
+
+    /// Stops this member for good, because the ensemble of `successor` supersedes its own.
+    pub(crate) fn dismiss_for(&self, successor: &Greeting) {
+        self.dismissal.send_replace(Some(Dismissal::Superseded { successor: successor.ensemble_id }));
     }
 
     /// Builds this member's handshake, including what it knows about the history of the recipient's disk.
@@ -441,18 +444,15 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn only_an_established_successor_configured_at_the_called_address_dismisses_a_member() {
+    fn only_an_established_successor_configured_at_the_called_address_supersedes_a_member() {
         let ours = identity(1, &LIST, 7);
         ours.joined.store(true, Ordering::Relaxed);
         let successor = identity(2, &[(2, "b:2")], 8).handshake(None, 0);
         let successor = Greeting { joined: true, established: true, first_zxid: 1, ..successor };
 
-        ours.check_superseded(&successor, &["elsewhere:2".into()]);
-        ours.check_superseded(&Greeting { established: false, ..successor.clone() }, &["b:2".into()]);
-        assert_eq!(*ours.dismissal().borrow(), None);
-
-        ours.check_superseded(&successor, &["b:2".into()]);
-        assert_eq!(*ours.dismissal().borrow(), Some(Dismissal::Superseded { successor: 8 }));
+        assert!(!ours.is_superseded_by(&successor, &["elsewhere:2".into()]));
+        assert!(!ours.is_superseded_by(&Greeting { established: false, ..successor.clone() }, &["b:2".into()]));
+        assert!(ours.is_superseded_by(&successor, &["b:2".into()]));
     }
 
     #[test]

@@ -3,30 +3,19 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::future::join_all;
-use quorate_proto::peer::Greeting;
-use tokio::{
-    sync::watch,
-    time::{sleep, timeout},
-};
+use tokio::{sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::ensemble::{
     config::Timing,
-    identity::{MemberIdentity, handshake::truncate, list::Addresses},
+    identity::{MemberIdentity, list::Addresses},
     leadership::Contact,
-    peers::{link, socket::PeerSockets},
+    peers::{direct::ask_at, socket::PeerSockets},
 };
 
 /// How often the seed addresses are polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The maximum number of addresses per name. One name may resolve to all members, and to servers waiting to be added.
-const ADDRESSES_PER_NAME_MAX: usize = 16;
-
-/// The timeout for resolving a name.
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The task that polls the configured seed addresses.
 pub(crate) struct MemberFinder {
@@ -90,29 +79,4 @@ impl MemberFinder {
             sleep(POLL_INTERVAL).await;
         }
     }
-}
-
-/// Sends a handshake to every address that these names resolve to. Returns each response or error.
-pub(super) async fn ask_at(
-    addresses: impl IntoIterator<Item = &String>,
-    identity: &MemberIdentity,
-    sockets: &PeerSockets,
-    within: Duration,
-) -> Vec<Result<Greeting, String>> {
-    let mut asked = Vec::new();
-    for address in addresses {
-        asked.push(async move {
-            let Ok(Ok(resolved)) = timeout(RESOLVE_TIMEOUT, sockets.names.get(address).resolve()).await else {
-                return vec![Err(format!("{address}: failed to resolve the host name"))];
-            };
-            let handshake = |at| {
-                link::handshake_with_any(sockets.connector_to_any(address, at), identity.handshake(None, 0), within)
-            };
-            let answers = join_all(resolved.into_iter().take(ADDRESSES_PER_NAME_MAX).map(handshake)).await.into_iter();
-            answers
-                .map(|answer| answer.map_err(|status| format!("{address}: {}", truncate(status.message()))))
-                .collect()
-        });
-    }
-    join_all(asked).await.into_iter().flatten().collect()
 }

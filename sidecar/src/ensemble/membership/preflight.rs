@@ -14,14 +14,14 @@ use quorate_proto::peer::Greeting;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::{finder::ask_at, tracker::saved_membership};
+use super::tracker::saved_membership;
 use crate::{
     blocking::spawn_blocking,
     ensemble::{
         config::EnsembleConfig,
         error::EnsembleError,
         identity::{MemberIdentity, list},
-        peers::socket::PeerSockets,
+        peers::{direct::ask_at, socket::PeerSockets},
         store::disk::Credentials,
     },
     storage::{Unusable, quarantine},

@@ -2,7 +2,8 @@
 //!
 //! The leader, or the upstream that has just failed, is chosen only if no other sidecar offers a slot soon. The members'
 //! feed addresses are tried only if the `--join` addresses lead to no slot. Searches can overlap, and skip the addresses
-//! for which an earlier one is waiting, so a silent address delays no other. A sidecar of another ensemble is accepted only if that ensemble is a successor.
+//! for which an earlier one is waiting, so a silent address delays no other. A sidecar of another ensemble is accepted
+//! only if that ensemble is a successor, and DNS confirms its address.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -187,14 +188,7 @@ impl Search {
                 let (offer, state) = first.offer.zip(first.state).ok_or_else(|| {
                     Status::unavailable("the upstream closed the connection without responding; check its log")
                 })?;
-                Ok(Finding::Candidate(Box::new(Candidate {
-                    target: target.clone(),
-                    offer,
-                    state,
-                    up,
-                    down,
-                    in_flight,
-                })))
+                Ok(Candidate { target: target.clone(), offer, state, up, down, in_flight })
             };
             let within = self.parts.timing.give_up();
             let answer = timeout(within, asking).await;
@@ -203,7 +197,10 @@ impl Search {
                     "timed out waiting for the upstream to respond after {within:?}; check that it is reachable"
                 )))
             });
-            answer.map_err(|status| format!("{}: {}", target.name, truncate(status.message())))
+            let candidate = answer.map_err(|status| format!("{}: {}", target.name, truncate(status.message())))?;
+            let ours = self.view.lineage.lock().ensemble_id;
+            self.parts.sockets.names.check_ensemble(&target.name, target.at, ours, candidate.offer.ensemble_id).await?;
+            Ok(Finding::Candidate(Box::new(candidate)))
         };
         Some(lookup.boxed())
     }

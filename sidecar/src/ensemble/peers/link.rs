@@ -23,6 +23,7 @@ use tonic::{
 
 use super::{
     caller_proof::CallerProof,
+    direct::{ask_at, timed_out},
     early_connections::EarlyConnections,
     socket::{PeerConnector, PeerIo, PeerSockets},
     stream::{self, Frames, MESSAGE_BYTES_MAX, PeerStream},
@@ -52,6 +53,7 @@ pub(crate) struct PeerLink {
     disks: Arc<RegisteredDisks>,
     timing: Timing,
     endpoint: Endpoint,
+    sockets: PeerSockets,
     connector: PeerConnector,
     early: EarlyConnections,
     calls: Mutex<Calls>,
@@ -95,25 +97,6 @@ pub(crate) enum LinkError {
     Unregistered { peer: MemberId, disk_id: u64 },
 }
 
-/// Exchanges handshakes with whichever member the connector reaches.
-pub(crate) async fn handshake_with_any(
-    connector: PeerConnector,
-    handshake: Greeting,
-    within: Duration,
-) -> Result<Greeting, Status> {
-    let channel = Endpoint::from_static("http://member").connect_with_connector_lazy(connector);
-    let mut client = PeerClient::new(channel).max_decoding_message_size(HANDSHAKE_BYTES_MAX);
-    let asked = timeout(within, client.greet(handshake)).await;
-    Ok(asked.unwrap_or_else(|_elapsed| Err(timed_out("peer handshake", within)))?.into_inner())
-}
-
-fn timed_out(operation: &str, after: Duration) -> Status {
-    Status::deadline_exceeded(format!(
-        "{operation} timed out after {after:?}; the member may be down or unreachable, and if its address is a host \
-         name, a stale DNS record is a likely cause"
-    ))
-}
-
 impl Calls {
     /// Creates both clients. Each connects lazily.
     fn new(endpoint: &Endpoint, connector: &PeerConnector) -> Self {
@@ -152,6 +135,7 @@ impl PeerLink {
             disks,
             timing,
             endpoint,
+            sockets: sockets.clone(),
             connector,
             early: EarlyConnections::default(),
             calls,
@@ -224,7 +208,9 @@ impl PeerLink {
             }
             other => other,
         })?;
-        self.identity.check_superseded(&theirs, &self.addresses());
+        if self.identity.is_superseded_by(&theirs, &self.addresses()) {
+            self.confirm_successor(&tried).await;
+        }
         let accepted = match u8::try_from(theirs.member_id).map(MemberId) {
             Ok(found) if found != self.peer => {
                 Err(PeerRefusal::OtherMember { peer: self.peer, address: tried.clone(), found })
@@ -241,6 +227,15 @@ impl PeerLink {
         self.identity.heard_from(self.peer);
         *self.handshake.lock() = Some(theirs.clone());
         Ok(theirs)
+    }
+
+    /// Dismisses this member if DNS leads to the successor. The link's connection may use a last known address.
+    async fn confirm_successor(&self, address: &str) {
+        let answers = ask_at([&address.to_owned()], &self.identity, &self.sockets, self.timing.give_up()).await;
+        let mut answers = answers.iter().flatten();
+        if let Some(successor) = answers.find(|answer| self.identity.is_superseded_by(answer, &self.addresses())) {
+            self.identity.dismiss_for(successor);
+        }
     }
 
     /// Like [`Self::handshake`], for a task that polls and must not wait long for a silent peer. A slow connection

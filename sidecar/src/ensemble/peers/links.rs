@@ -13,10 +13,7 @@ use quorate_tree::MemberId;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    link::{self, PeerLink},
-    socket::PeerSockets,
-};
+use super::{direct::handshake_with_any, link::PeerLink, socket::PeerSockets};
 use crate::{
     ensemble::{
         config::Timing,
@@ -118,7 +115,7 @@ impl Links {
     pub(crate) async fn find_at(&self, member: MemberId, address: &str) -> Result<(), String> {
         let Shared { identity, disks, sockets, timing, .. } = &*self.0;
         let connector = sockets.connector(member, &[address.to_owned()]);
-        let answer = link::handshake_with_any(connector, identity.handshake(None, 0), timing.give_up()).await;
+        let answer = handshake_with_any(connector, identity.handshake(None, 0), timing.give_up()).await;
         match answer.map_err(|status| handshake::truncate(status.message()).to_owned())? {
             found if found.member_id != u32::from(member.0) => {
                 Err(format!("the address belongs to member {}; check the new address", found.member_id))

@@ -1,6 +1,7 @@
 //! Connections between servers: sockets, framed streams, and one authenticated link to each peer.
 
 pub(super) mod caller_proof;
+pub(super) mod direct;
 mod early_connections;
 pub(super) mod faults;
 pub(super) mod link;

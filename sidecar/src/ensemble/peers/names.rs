@@ -35,6 +35,24 @@ impl HostNames {
         name
     }
 
+    /// Rejects a server of another ensemble than `ours` at an address that `name` no longer resolves to. An id of 0 means
+    /// that the server belongs to no ensemble yet.
+    pub(crate) async fn check_ensemble(
+        &self,
+        name: &str,
+        at: SocketAddr,
+        ours: u64,
+        theirs: u64,
+    ) -> Result<(), String> {
+        if [0, ours].contains(&theirs) || self.get(name).confirms(at).await {
+            return Ok(());
+        }
+        Err(format!(
+            "{name}: ignoring ensemble {theirs:016x} at the last known address {at}, which DNS does not confirm; check \
+             the DNS record"
+        ))
+    }
+
     /// Describes the first slow or failing lookup, and repeats it so that the warning clears when DNS recovers.
     pub(crate) fn check(&self) -> Option<String> {
         let names = self.0.lock();

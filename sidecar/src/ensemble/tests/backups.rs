@@ -12,6 +12,12 @@ async fn backed_up() -> (TempDir, PathBuf, Cluster) {
     cluster.member(1).write(session, create("/kept")).await;
     cluster.member(1).write(session, create_as("/mine", CreateMode::Ephemeral)).await;
     timeout(PATIENCE, cluster.member(1).ensemble.catch_up()).await.unwrap().unwrap();
+    let (dir, file) = back_up(&cluster).await;
+    cluster.stop().await;
+    (dir, file, Cluster::new(3))
+}
+
+pub(super) async fn back_up(cluster: &Cluster) -> (TempDir, PathBuf) {
     let mut copy = timeout(PATIENCE, cluster.member(1).ensemble.back_up()).await.unwrap().unwrap();
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("backup");
@@ -19,11 +25,10 @@ async fn backed_up() -> (TempDir, PathBuf, Cluster) {
     copy.file.read_to_end(&mut bytes).unwrap();
     assert_eq!(bytes.len() as u64, copy.bytes);
     fs::write(&file, bytes).unwrap();
-    cluster.stop().await;
-    (dir, file, Cluster::new(3))
+    (dir, file)
 }
 
-async fn restore(cluster: &Cluster, file: &std::path::Path) -> Result<Begun, BackupError> {
+pub(super) async fn restore(cluster: &Cluster, file: &std::path::Path) -> Result<Begun, BackupError> {
     let first = FirstMember { member: MemberId(1), peers: cluster.peers.clone() };
     backup::restore(file, cluster.hosts[&1].data_dir.path(), &first).await
 }

@@ -39,7 +39,9 @@ mod failover;
 mod forged;
 mod forming;
 mod held_disk;
+mod hung_connections;
 mod joining;
+mod last_known_addresses;
 mod links;
 mod members;
 mod observers;
@@ -148,12 +150,30 @@ impl Cluster {
 
     /// Starts a member with the given member list, which may differ from that of the others.
     async fn try_start(&mut self, member: u8, peers: BTreeMap<MemberId, String>) -> Result<(), EnsembleError> {
+        let id = MemberId(member);
+        let config = self.config(id, peers);
         let host = self.hosts.get_mut(&member).unwrap();
         assert!(host.running.is_none());
-        let id = MemberId(member);
         let faults = Arc::<Faults>::default();
         let address = self.behind_proxy.get(&id).unwrap_or(&self.peers[&id]).parse::<Address>().unwrap();
-        let config = EnsembleConfig {
+        let replica = Arc::new(replica(id));
+        let bounds = ListenerLimits { connections_max: 100, connections_per_address_max: 0 };
+        let listener = Listener::bind("peer", &address, bounds, Metrics::new(id).connections.of("peer"))
+            .await
+            .unwrap()
+            .with_authentication();
+        let options = DiskOptions { unsynced: true, from_backup: self.from_backup.clone(), ..DiskOptions::default() };
+        let disk = EnsembleDisk::open(host.data_dir.path(), id, options).await.unwrap();
+        if self.disks_low {
+            disk.space.set_nearly_full(true).unwrap();
+        }
+        let ensemble = Ensemble::start(config, disk, replica.clone(), listener, Some(faults.clone())).await?;
+        host.running = Some(Running { ensemble, replica, faults });
+        Ok(())
+    }
+
+    fn config(&self, id: MemberId, peers: BTreeMap<MemberId, String>) -> EnsembleConfig {
+        EnsembleConfig {
             member: id,
             peers,
             zookeeper_address: Some(format!("zk{}:2181", id.0)),
@@ -169,21 +189,7 @@ impl Cluster {
             security: None,
             feed_address: None,
             session_timeout_max: Duration::from_secs(2),
-        };
-        let replica = Arc::new(replica(id));
-        let bounds = ListenerLimits { connections_max: 100, connections_per_address_max: 0 };
-        let listener = Listener::bind("peer", &address, bounds, Metrics::new(id).connections.of("peer"))
-            .await
-            .unwrap()
-            .with_authentication();
-        let options = DiskOptions { unsynced: true, from_backup: self.from_backup.clone(), ..DiskOptions::default() };
-        let disk = EnsembleDisk::open(host.data_dir.path(), id, options).await.unwrap();
-        if self.disks_low {
-            disk.space.set_nearly_full(true).unwrap();
         }
-        let ensemble = Ensemble::start(config, disk, replica.clone(), listener, Some(faults.clone())).await?;
-        host.running = Some(Running { ensemble, replica, faults });
-        Ok(())
     }
 
     /// Simulates a crash: stops a member and resets its connections.
