@@ -97,7 +97,7 @@ pub use crate::{
         ephemerals::{EphemeralFilter, EphemeralNode},
         members::{Seat, Seats},
         observers::{ObserverInfo, ObserverList, ObserverState},
-        status::{DoorInfo, ListenerInfo, MemberInfo, MemberStatus, Role},
+        status::{DoorInfo, ListenerInfo, MemberCondition, MemberInfo, MemberStatus, Role},
         usage::{LoadReport, SessionLoad, SpaceReport, SubtreeSize},
     },
     builder::ClientBuilder,

@@ -70,6 +70,6 @@ pub mod internal {
 
     /// The response of `/api/v1/status`.
     pub mod status {
-        pub use crate::status::{ListenerStatus, MemberStatus, Role, Status, StatusReport};
+        pub use crate::status::{Condition, ListenerStatus, MemberStatus, Role, Status, StatusReport};
     }
 }

@@ -59,6 +59,9 @@ pub struct Status {
     pub may_fail: Option<usize>,
     /// Conditions that may need an operator's attention but do not prevent the member from serving clients.
     pub warnings: Vec<String>,
+    /// The warnings other than those about the condition of one of the `members`. Only served over gRPC.
+    #[serde(skip)]
+    pub other_warnings: Vec<String>,
     /// The feature level of the ensemble.
     pub level: u32,
     /// The member's wall clock, in milliseconds since the Unix epoch.
@@ -132,7 +135,10 @@ pub struct MemberStatus {
     pub matched_index: Option<u64>,
     /// Whether the member is reachable from the reporting member; `None` if that is not known yet.
     pub up: Option<bool>,
-    /// Why the member is unreachable or, if it is up, that its disk is stalled.
+    /// Only served over gRPC.
+    #[serde(skip)]
+    pub condition: Condition,
+    /// Describes the condition for operators, unless it is healthy or unknown.
     pub trouble: Option<String>,
     /// The role that the member last reported, if any. An unreachable member has no role and is not ready.
     pub role: Option<Role>,
@@ -142,6 +148,34 @@ pub struct MemberStatus {
     pub version: Option<String>,
     /// The disk space available to the member, in bytes.
     pub disk_free_bytes: Option<u64>,
+}
+
+/// Whether a member can contribute to a quorum, as seen by the reporting member.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Condition {
+    /// The member has not been polled yet, or the reporting server is an observer.
+    #[default]
+    Unknown,
+    Healthy,
+    /// The member responds, but a write to its disk has been pending for several seconds.
+    DiskStalled,
+    Unreachable,
+}
+
+impl Condition {
+    pub(crate) fn is_up(self) -> Option<bool> {
+        (self != Self::Unknown).then_some(self != Self::Unreachable)
+    }
+
+    pub(crate) fn to_proto(self) -> v1::MemberCondition {
+        match self {
+            Self::Unknown => v1::MemberCondition::Unspecified,
+            Self::Healthy => v1::MemberCondition::Healthy,
+            Self::DiskStalled => v1::MemberCondition::DiskStalled,
+            Self::Unreachable => v1::MemberCondition::Unreachable,
+        }
+    }
 }
 
 /// The result of a readiness or liveness check.

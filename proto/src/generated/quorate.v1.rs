@@ -1817,6 +1817,14 @@ pub struct StatusReply {
     /// The last leader changes that this member has seen since it started, as text, oldest first. Added in version 0.5.0.
     #[prost(string, repeated, tag = "44")]
     pub leader_changes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The `warnings` other than those that repeat the `trouble` of one of the `members`. Absent before version 0.8.0.
+    #[prost(message, optional, tag = "45")]
+    pub other_warnings: ::core::option::Option<Warnings>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Warnings {
+    #[prost(string, repeated, tag = "1")]
+    pub texts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Connection statistics of one listener.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1847,7 +1855,7 @@ pub struct Member {
     /// Whether the responding member can reach this one. Absent while unknown.
     #[prost(bool, optional, tag = "5")]
     pub up: ::core::option::Option<bool>,
-    /// Why the member is unreachable or, if it is up, that its disk is stalled.
+    /// Describes the `condition` for operators. Empty if it is healthy or unknown.
     #[prost(string, tag = "6")]
     pub trouble: ::prost::alloc::string::String,
     /// The role that the member reported about a second ago. Unspecified if it is down. This and the following fields are
@@ -1868,6 +1876,9 @@ pub struct Member {
     /// Empty if unknown or if the member has no client port. Observers and servers before 0.3.0 do not set it.
     #[prost(string, tag = "20")]
     pub client_address: ::prost::alloc::string::String,
+    /// Absent before version 0.8.0.
+    #[prost(enumeration = "MemberCondition", optional, tag = "21")]
+    pub condition: ::core::option::Option<i32>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListSessionsRequest {
@@ -2099,6 +2110,41 @@ impl ObserverState {
             "OBSERVER_STATE_READY" => Some(Self::Ready),
             "OBSERVER_STATE_NOT_READY" => Some(Self::NotReady),
             "OBSERVER_STATE_UNRESPONSIVE" => Some(Self::Unresponsive),
+            _ => None,
+        }
+    }
+}
+/// Whether a member can contribute to a quorum, as seen by another one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum MemberCondition {
+    /// The responding server has not polled the member yet, or is an observer.
+    Unspecified = 0,
+    Healthy = 1,
+    /// The member responds, but a write to its disk has been pending for several seconds.
+    DiskStalled = 2,
+    Unreachable = 3,
+}
+impl MemberCondition {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "MEMBER_CONDITION_UNSPECIFIED",
+            Self::Healthy => "MEMBER_CONDITION_HEALTHY",
+            Self::DiskStalled => "MEMBER_CONDITION_DISK_STALLED",
+            Self::Unreachable => "MEMBER_CONDITION_UNREACHABLE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "MEMBER_CONDITION_UNSPECIFIED" => Some(Self::Unspecified),
+            "MEMBER_CONDITION_HEALTHY" => Some(Self::Healthy),
+            "MEMBER_CONDITION_DISK_STALLED" => Some(Self::DiskStalled),
+            "MEMBER_CONDITION_UNREACHABLE" => Some(Self::Unreachable),
             _ => None,
         }
     }

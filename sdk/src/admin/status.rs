@@ -73,6 +73,8 @@ pub struct MemberStatus {
     pub may_fail: Option<u32>,
     /// Problems that may need an operator's attention but do not stop the member from serving clients.
     pub warnings: Vec<String>,
+    /// The `warnings` other than those that describe the [condition](MemberInfo::condition) of one of the `members`.
+    pub other_warnings: Vec<String>,
     /// Connection statistics for each listener. Empty if the member's version does not report them.
     pub doors: Vec<ListenerInfo>,
     /// The feature level of the ensemble. See [`Admin::finish_upgrade`](crate::Admin::finish_upgrade).
@@ -132,7 +134,9 @@ pub struct MemberInfo {
     /// Whether the responding member can reach this one. `None` if that is not known yet, or if the responding member's
     /// version does not report it.
     pub up: Option<bool>,
-    /// Why the member is unreachable or, if it is up, that its disk is stalled.
+    /// Whether the member can contribute to a quorum.
+    pub condition: MemberCondition,
+    /// Describes the `condition` for operators. `None` if it is healthy or unknown.
     pub trouble: Option<String>,
     /// The role that the member last reported, or `Unknown` if it is down.
     pub role: Role,
@@ -146,6 +150,56 @@ pub struct MemberInfo {
     pub disk_free_bytes: Option<u64>,
     /// The member's client endpoint, unless that is a loopback address of another machine.
     pub endpoint: Option<String>,
+}
+
+/// Whether a member can contribute to a quorum, as seen by the responding member.
+///
+/// # Examples
+///
+/// ```
+/// use quorate::{MemberCondition, MemberStatus};
+///
+/// fn stalled_members(status: &MemberStatus) -> Vec<u32> {
+///     let stalled = status.members.iter().filter(|member| member.condition == MemberCondition::DiskStalled);
+///     stalled.map(|member| member.id).collect()
+/// }
+/// ```
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum MemberCondition {
+    /// The member has not been polled yet, or the responding server is an observer.
+    Unknown,
+    /// The member responds, and its disk works.
+    Healthy,
+    /// The member responds, but a write to its disk has been pending for several seconds.
+    DiskStalled,
+    /// The member does not respond.
+    Unreachable,
+}
+
+impl MemberCondition {
+    fn of(member: &v1::Member) -> Self {
+        match (member.condition(), member.up) {
+            (v1::MemberCondition::Healthy, _) => Self::Healthy,
+            (v1::MemberCondition::DiskStalled, _) => Self::DiskStalled,
+            (v1::MemberCondition::Unreachable, _) => Self::Unreachable,
+            (v1::MemberCondition::Unspecified, _) if member.condition.is_some() => Self::Unknown,
+            // Servers before 0.8.0 send no condition. They set `trouble` for a member that is up only if its disk is stalled.
+            (_, Some(true)) if member.trouble.is_empty() => Self::Healthy,
+            (_, Some(true)) => Self::DiskStalled,
+            (_, Some(false)) => Self::Unreachable,
+            (_, None) => Self::Unknown,
+        }
+    }
+}
+
+fn other_warnings(reply: &v1::StatusReply) -> Vec<String> {
+    if let Some(warnings) = &reply.other_warnings {
+        return warnings.texts.clone();
+    }
+    // Servers before 0.8.0 send only one list, in which a warning about a member starts with its `trouble`.
+    let troubles = || reply.members.iter().map(|member| &member.trouble).filter(|trouble| !trouble.is_empty());
+    reply.warnings.iter().filter(|warning| !troubles().any(|trouble| warning.starts_with(trouble))).cloned().collect()
 }
 
 impl From<v1::Role> for Role {
@@ -165,6 +219,7 @@ impl From<v1::StatusReply> for MemberStatus {
         Self {
             id: reply.id,
             role: reply.role().into(),
+            other_warnings: other_warnings(&reply),
             leader: (reply.leader != 0).then_some(reply.leader),
             term: reply.term,
             zxid: reply.zxid,
@@ -209,6 +264,7 @@ impl From<v1::Member> for MemberInfo {
         Self {
             id: member.id,
             role: member.role().into(),
+            condition: MemberCondition::of(&member),
             peer_address: member.peer_address,
             voter: member.voter,
             matched_index: member.matched_index,
@@ -220,5 +276,46 @@ impl From<v1::Member> for MemberInfo {
             disk_free_bytes: member.disk_free_bytes,
             endpoint: None,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn member(up: Option<bool>, trouble: &str) -> v1::Member {
+        v1::Member { up, trouble: trouble.into(), ..Default::default() }
+    }
+
+    #[test]
+    fn conditions_and_other_warnings_of_an_older_server_are_derived_from_its_text() {
+        let members =
+            vec![member(None, ""), member(Some(true), ""), member(Some(true), "stalled"), member(Some(false), "down")];
+        let warnings = ["stalled; one more failure", "down; one more failure", "slow"].map(String::from).into();
+
+        let status = MemberStatus::from(v1::StatusReply { members, warnings, ..Default::default() });
+
+        let conditions: Vec<_> = status.members.iter().map(|member| member.condition).collect();
+        use MemberCondition::*;
+        assert_eq!(conditions, [Unknown, Healthy, DiskStalled, Unreachable]);
+        assert_eq!(status.other_warnings, ["slow"]);
+    }
+
+    #[test]
+    fn text_is_ignored_if_the_server_sends_conditions() {
+        let with = |condition: i32| v1::Member { condition: Some(condition), ..member(Some(true), "slow") };
+        let warnings = vec!["slow DNS".to_owned()];
+        let reply = v1::StatusReply {
+            members: vec![with(v1::MemberCondition::Healthy.into()), with(99)],
+            other_warnings: Some(v1::Warnings { texts: warnings.clone() }),
+            warnings,
+            ..Default::default()
+        };
+
+        let status = MemberStatus::from(reply);
+
+        let conditions: Vec<_> = status.members.iter().map(|member| member.condition).collect();
+        assert_eq!(conditions, [MemberCondition::Healthy, MemberCondition::Unknown]);
+        assert_eq!(status.other_warnings, ["slow DNS"]);
     }
 }

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use quorate::{Error, MemberInfo, MemberStatus, Role};
+use quorate::{Error, MemberCondition, MemberInfo, MemberStatus, Role};
 use quorate_tree::{LEVEL_MAX, MemberId};
 
 use super::problem::{Problem, Severity};
@@ -202,13 +202,12 @@ fn of_member(member: &MemberStatus, report: &mut impl FnMut(Severity, String, &s
         );
     }
     // Every member words a stall in the same way, so it is reported once.
-    for stall in member.members.iter().filter(|other| other.up == Some(true)).filter_map(|other| other.trouble.clone())
-    {
+    let stalled = member.members.iter().filter(|other| other.condition == MemberCondition::DiskStalled);
+    for stall in stalled.filter_map(|other| other.trouble.clone()) {
         report(Severity::Fault, stall, "check the volume; the member counts as failed, so stop no other member");
     }
     // Unreachable members are reported once, from the leader's view.
-    let troubles = || member.members.iter().filter_map(|other| other.trouble.as_deref());
-    for warning in member.warnings.iter().filter(|warning| !troubles().any(|trouble| warning.starts_with(trouble))) {
+    for warning in &member.other_warnings {
         report(Severity::Warning, format!("member {id}: {warning}"), SEE_LOG);
     }
     if let Some(own) = member.members.iter().find(|own| own.id == id) {

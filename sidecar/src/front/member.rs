@@ -92,15 +92,9 @@ impl Member {
         self.since.elapsed()
     }
 
-    /// Conditions that do not stop this member from serving, but that an operator may want to act on.
-    fn warnings(&self, ensemble: &ensemble::Status, names_clients: bool) -> Vec<String> {
-        let left = match ensemble.may_fail {
-            Some(0) => "; one more failure will lose quorum",
-            Some(_) | None => "",
-        };
-        // The `trouble` text already names the member.
-        let troubles = ensemble.members.iter().filter_map(|member| member.trouble.as_ref());
-        let failed = troubles.map(|trouble| format!("{trouble}{left}"));
+    /// Conditions that do not stop this member from serving, but that an operator may want to act on. The conditions of
+    /// the members are not among them.
+    fn other_warnings(&self, ensemble: &ensemble::Status, names_clients: bool) -> Vec<String> {
         let full = ensemble.members.iter().filter(|member| ensemble.disks_low.contains(&member.id)).map(|member| {
             let free_mib = member.disk_free_bytes.unwrap_or_default() >> 20;
             format!("the disk of member {} is nearly full: {free_mib} MiB are free; free up space", member.id)
@@ -150,8 +144,8 @@ impl Member {
              run out; no action is needed"
                 .into()
         });
-        failed
-            .chain(alone)
+        alone
+            .into_iter()
             .chain(self.ensemble.slowness())
             .chain(scarce)
             .chain(full)
@@ -181,7 +175,8 @@ impl StatusSource for Member {
             .replica
             .read(|tree| (tree.zxid(), tree.digest(), client_sessions(tree), tree.node_count(), tree.level()));
         let ensemble = self.ensemble.status();
-        let warnings = self.warnings(&ensemble, names_clients);
+        let other_warnings = self.other_warnings(&ensemble, names_clients);
+        let warnings = condition_warnings(&ensemble).chain(other_warnings.clone()).collect();
         let memory = self.ensemble.memory();
         Status {
             id: self.id,
@@ -199,6 +194,7 @@ impl StatusSource for Member {
             connections: self.replica.attached_sessions().len() as u64,
             may_fail: ensemble.may_fail,
             warnings,
+            other_warnings,
             level,
             clock_ms: Clock::wall_ms(),
             slowest_flush_us: self.storage.slowest_flush().as_micros() as u64,
@@ -222,9 +218,9 @@ impl StatusSource for Member {
             Check { name, ok, detail: if ok { Diagnostic::new(passing) } else { blocker.into() } }
         });
         // Warnings are listed as passing checks, so that they are visible without affecting readiness.
-        let warnings = self.warnings(&self.ensemble.status(), false);
-        let warnings =
-            warnings.into_iter().map(Diagnostic::new).map(|detail| Check { name: "warning", ok: true, detail });
+        let ensemble = self.ensemble.status();
+        let warnings = condition_warnings(&ensemble).chain(self.other_warnings(&ensemble, false));
+        let warnings = warnings.map(Diagnostic::new).map(|detail| Check { name: "warning", ok: true, detail });
         let leaving = self.leaving.is_cancelled().then(|| {
             let detail = Diagnostic::new("this member is shutting down and accepts no new clients")
                 .with_hint("use another member");
@@ -324,6 +320,16 @@ impl StatusSource for Member {
 /// The number of sessions, without the placeholder for those of a previous ensemble.
 fn client_sessions(tree: &Tree) -> usize {
     tree.session_count() - usize::from(tree.lease_wait().is_some())
+}
+
+/// A warning for each member that is unreachable or whose disk is stalled.
+fn condition_warnings(ensemble: &ensemble::Status) -> impl Iterator<Item = String> {
+    let left = match ensemble.may_fail {
+        Some(0) => "; one more failure will lose quorum",
+        Some(_) | None => "",
+    };
+    // The `trouble` text already names the member.
+    ensemble.members.iter().filter_map(move |member| Some(format!("{}{left}", member.trouble.as_ref()?)))
 }
 
 fn listener_status(listener: &Occupancy) -> ListenerStatus {

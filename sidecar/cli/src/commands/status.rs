@@ -104,6 +104,8 @@ fn report(status: MemberStatus) -> Option<StatusReport> {
             voter: member.voter,
             matched_index: member.matched_index,
             up: member.up,
+            // This is not part of the JSON.
+            condition: status::Condition::Unknown,
             trouble: member.trouble,
             role: role(member.role),
             zxid: member.zxid.map(Zxid),
@@ -128,6 +130,7 @@ fn report(status: MemberStatus) -> Option<StatusReport> {
         connections: status.connections,
         may_fail: status.may_fail.and_then(|count| count.try_into().ok()),
         warnings: status.warnings,
+        other_warnings: status.other_warnings,
         level: status.level,
         clock_ms: status.clock.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64,
         slowest_flush_us: status.slowest_flush.as_micros() as u64,

@@ -1,7 +1,7 @@
 //! `quorate member transfer-leadership`: makes another member the leader.
 
 use clap::{Args, value_parser};
-use quorate::{MemberInfo, Role};
+use quorate::{MemberCondition, MemberInfo, Role};
 use quorate_sidecar::internal::limits::TRANSFER_MAX;
 use serde_json::json;
 
@@ -39,8 +39,7 @@ impl TransferLeadership {
             .find(|(_, status)| status.role == Role::Leader)
             .ok_or_else(|| refused(Exit::NoQuorum, "there is no leader, or it must be passed as --endpoint"))?;
         let is_fit = |member: &&MemberInfo| member.voter && member.id != leader.id && member.ready == Some(true);
-        let best =
-            leader.members.iter().filter(is_fit).filter(|member| member.up == Some(true) && member.trouble.is_none());
+        let best = leader.members.iter().filter(is_fit).filter(|member| member.condition == MemberCondition::Healthy);
         let to = to.or(best.max_by_key(|member| member.matched_index).map(|member| member.id));
         let to = to.ok_or_else(|| refused(Exit::Refused, "no other voter is ready"))?;
         let admin = ensemble.with_endpoints(vec![endpoint]).admin()?;

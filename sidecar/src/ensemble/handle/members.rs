@@ -18,6 +18,7 @@ use crate::{
             list::{self, Addresses},
         },
     },
+    status::Condition,
 };
 
 /// The feature level that introduced membership changes.
@@ -320,7 +321,7 @@ impl Voter {
             // After a restart, the committed membership is stale until a leader is heard, so use the logged one.
             let is_logged_voter = logged.voter_ids().any(|voter| voter == u64::from(member.0));
             let voter = votes > 0 && if is_wanted { votes == sets.len() } else { is_logged_voter };
-            let (up, trouble, _) = view.peers.of(member);
+            let health = view.peers.of(member);
             let waits_for = match (is_wanted, takes_part) {
                 (false, false) => Some("waiting to be added".to_owned()),
                 (false, true) => Some(
@@ -330,7 +331,7 @@ impl Voter {
                     Some("the member that responded has not applied the change yet".to_owned())
                 }
                 _ if voter => moving.get(&member).map(|address| format!("not yet reachable at {address}")),
-                _ if up == Some(false) => trouble,
+                _ if health.condition == Condition::Unreachable => health.trouble,
                 (true, true) => Some("becomes a voter once it and enough other members have caught up".to_owned()),
                 (true, false) => Some("about to be added as a learner".to_owned()),
             };

@@ -20,6 +20,7 @@ use crate::ensemble::{
     peers::{link::PeerLink, stream::MESSAGE_BYTES_MAX},
     topology::{load::Measurement, slots::LIST_TIMEOUT},
 };
+use crate::{ensemble::health::peers::Health, status::Condition};
 
 /// Why a server responds without the requested load.
 const NOT_MEASURED: &str = "is older than 0.4.0, or busy with other measurements";
@@ -127,7 +128,9 @@ impl Voter {
         link: &PeerLink,
         measurement: Option<&Measurement<'_>>,
     ) -> Result<Vec<ObserverReport>, Status> {
-        if let (Some(false), Some(trouble), _) = self.view.peers.of(link.peer()) {
+        if let Health { condition: Condition::Unreachable, trouble: Some(trouble), .. } =
+            self.view.peers.of(link.peer())
+        {
             return Err(Status::unavailable(trouble));
         }
         let listing = async {

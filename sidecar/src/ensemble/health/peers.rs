@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::status::{PeerReport, StatusView};
+use super::status::{PeerReport, STALLED_AFTER, StatusView};
 use crate::{
     clock::sleep_with_others,
     config::MemoryBudget,
@@ -21,6 +21,7 @@ use crate::{
         peers::{link::PeerLink, links::Links},
         topology::member_feeds::FeedDirectory,
     },
+    status::Condition,
     telemetry::metrics::EnsembleMetrics,
 };
 
@@ -43,15 +44,30 @@ pub(crate) struct PeerHealth {
     metrics: EnsembleMetrics,
 }
 
-#[derive(Clone, Debug)]
-struct Health {
-    up: bool,
-    /// Why the peer is down.
-    trouble: Option<String>,
-    /// The peer's last report. Older versions send none.
-    report: Option<PeerReport>,
+/// The result of the last poll of a member.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Health {
+    pub(crate) condition: Condition,
+    /// Describes a condition that is not healthy.
+    pub(crate) trouble: Option<String>,
+    /// The member's last report, even if it is down now. Older versions send none.
+    pub(crate) report: Option<PeerReport>,
+    round_trip: Duration,
     /// The duration of the fastest recent poll, if even that was slow.
     slow_round_trip: Option<Duration>,
+}
+
+impl Health {
+    /// The health of a member that has responded with this report.
+    pub(crate) fn reported(member: MemberId, report: Option<PeerReport>) -> Self {
+        let trouble = report.as_ref().and_then(|report| report.stalled_disk.as_ref()).map(|dir| {
+            format!(
+                "the disk of member {member} is stalled: a write to {dir} has been pending for over {STALLED_AFTER:?}"
+            )
+        });
+        let condition = if trouble.is_some() { Condition::DiskStalled } else { Condition::Healthy };
+        Self { condition, trouble, report, ..Self::default() }
+    }
 }
 
 impl PeerHealth {
@@ -59,12 +75,18 @@ impl PeerHealth {
         Self { peers: Mutex::default(), metrics }
     }
 
-    /// Returns whether a peer is up, why it is down, and its last report.
-    pub(crate) fn of(&self, peer: MemberId) -> (Option<bool>, Option<String>, Option<PeerReport>) {
-        match self.peers.lock().get(&peer) {
-            Some(Health { up, trouble, report, .. }) => (Some(*up), trouble.clone(), report.clone()),
-            None => (None, None, None),
-        }
+    pub(crate) fn of(&self, peer: MemberId) -> Health {
+        self.peers.lock().get(&peer).cloned().unwrap_or_default()
+    }
+
+    /// The ids of the peers that took at least `limit` to respond to the last poll.
+    pub(crate) fn slower_than(&self, limit: Duration) -> Vec<u32> {
+        self.peers
+            .lock()
+            .iter()
+            .filter(|(_, health)| health.round_trip >= limit)
+            .map(|(peer, _)| peer.0.into())
+            .collect()
     }
 
     /// The smallest budget that a peer has reported. A peer that is down still counts, because it must catch up later.
@@ -83,10 +105,11 @@ impl PeerHealth {
         ))
     }
 
-    fn answered(&self, peer: MemberId, handshake: Greeting, slow_round_trip: Option<Duration>) {
+    fn answered(&self, peer: MemberId, handshake: Greeting, round_trip: Duration, slow_round_trip: Option<Duration>) {
         let report = handshake.report.and_then(PeerReport::from_proto);
         let stalled_disk = report.as_ref().and_then(|report| report.stalled_disk.clone());
-        let before = self.peers.lock().insert(peer, Health { up: true, trouble: None, report, slow_round_trip });
+        let health = Health { round_trip, slow_round_trip, ..Health::reported(peer, report) };
+        let before = self.peers.lock().insert(peer, health);
         // The peer's own log may be on that disk.
         if let Some(dir) = stalled_disk
             && before.and_then(|before| before.report?.stalled_disk).is_none()
@@ -105,7 +128,8 @@ impl PeerHealth {
     fn is_down(&self, peer: MemberId, trouble: &str) {
         let mut peers = self.peers.lock();
         let report = peers.remove(&peer).and_then(|before| before.report);
-        peers.insert(peer, Health { up: false, trouble: Some(trouble.to_owned()), report, slow_round_trip: None });
+        let trouble = Some(trouble.to_owned());
+        peers.insert(peer, Health { condition: Condition::Unreachable, trouble, report, ..Health::default() });
         drop(peers);
         self.metrics.peer_is_up(peer, false);
     }
@@ -183,7 +207,7 @@ async fn watch_peer(link: Arc<PeerLink>, view: &StatusView, feeds: &FeedDirector
                 let slow = round_trips.into_iter().min().filter(|took| *took >= view.timing.slow_round_trip());
                 feeds.set(peer, &handshake.feed_address, view.identity.known().now().address(peer));
                 feeds.set_free_slot_depth(peer, handshake.free_slot_depth);
-                health.answered(peer, handshake, slow);
+                health.answered(peer, handshake, round_trips[0], slow);
                 link.keep_connections_ready();
                 if std::mem::take(&mut warned) {
                     info!(%peer, silent_s = heard.elapsed().as_secs(), "peer is reachable again");

@@ -7,7 +7,7 @@ use quorate_proto::{peer::MemberReport, v1};
 use quorate_tree::{MemberId, Zxid};
 use tokio::sync::watch;
 
-use super::peers::PeerHealth;
+use super::peers::{Health, PeerHealth};
 use crate::{
     advice::Diagnostic,
     config::MemoryBudget,
@@ -21,7 +21,7 @@ use crate::{
     },
     injection::is_injected,
     replica::Replica,
-    status::{MemberStatus, Role},
+    status::{Condition, MemberStatus, Role},
     storage::Log,
     telemetry,
 };
@@ -150,7 +150,7 @@ impl From<&NotReady> for Diagnostic {
 impl Status {
     /// Whether there is a leader, and stalled disks do not keep it from committing. It still renews sessions if they do.
     pub(crate) fn can_commit(&self) -> bool {
-        let is_stalled = |member: &MemberStatus| member.up == Some(true) && member.trouble.is_some();
+        let is_stalled = |member: &MemberStatus| member.condition == Condition::DiskStalled;
         self.leader.is_some() && (self.may_fail.is_some() || !self.members.iter().any(is_stalled))
     }
 
@@ -326,27 +326,30 @@ impl StatusView {
                 if known.is_agreed() { listed.unwrap_or(&node.addr) } else { display_address(&node.addr, listed) };
             let peer_address = peer_address.to_owned();
             let voter = is_voter(id);
+            if known.is_agreed() && listed.is_none() && !voters.iter().any(|voters| voters.contains(id)) {
+                // The member was removed, and stays a learner only for a moment.
+                return None;
+            }
             let matched_index = matched(*id);
-            let (up, trouble, report) = if member == self.identity.member() {
-                (Some(true), None, Some(self.own_report(metrics.state)))
+            let Health { condition, trouble, report, .. } = if member == self.identity.member() {
+                Health::reported(member, Some(self.own_report(metrics.state)))
             } else {
                 self.peers.of(member)
             };
+            let up = condition.is_up();
             // Ignore the role, readiness and disk state that a member reported before it went down.
             let present = report.as_ref().filter(|_| up == Some(true));
             if present.is_some_and(|report| report.disk_low) {
                 disks_low.push(member);
             }
-            let stall = present.and_then(|report| report.stalled_disk.as_ref()).map(|dir| {
-                format!("the disk of member {member} is stalled: a write to {dir} has been pending for over {STALLED_AFTER:?}")
-            });
             Some(MemberStatus {
                 id: member,
                 peer_address,
                 voter,
                 matched_index,
                 up,
-                trouble: trouble.or(stall),
+                condition,
+                trouble,
                 role: present.map(|report| report.role),
                 ready: if up == Some(false) { Some(false) } else { present.map(|report| report.ready) },
                 zxid: report.as_ref().map(|report| report.zxid),
@@ -373,7 +376,7 @@ fn display_address<'a>(logged: &'a str, listed: Option<&'a String>) -> &'a str {
 /// How many of the healthy voters can fail without losing the quorum.
 fn may_fail(members: &[MemberStatus]) -> Option<usize> {
     let voters = members.iter().filter(|member| member.voter);
-    let healthy = voters.clone().filter(|voter| voter.up == Some(true) && voter.trouble.is_none());
+    let healthy = voters.clone().filter(|voter| voter.condition == Condition::Healthy);
     healthy.count().checked_sub(voters.count() / 2 + 1)
 }
 
@@ -395,33 +398,21 @@ mod tests {
 
     #[test]
     fn tolerated_failures_are_the_live_voters_beyond_a_majority() {
-        let member = |(id, (voter, up))| MemberStatus {
-            id: MemberId(id),
-            peer_address: String::new(),
-            client_address: None,
-            voter,
-            matched_index: None,
-            up,
-            trouble: None,
-            role: None,
-            zxid: None,
-            ready: None,
-            version: None,
-            disk_free_bytes: None,
-        };
-        let check = |members: &[(bool, Option<bool>)], expected| {
+        let member =
+            |(id, (voter, condition))| MemberStatus { id: MemberId(id), voter, condition, ..MemberStatus::default() };
+        let check = |members: &[(bool, Condition)], expected| {
             let members: Vec<_> = (1..).zip(members.iter().copied()).map(member).collect();
             assert_eq!(may_fail(&members), expected, "{members:?}");
         };
-        let up = (true, Some(true));
-        let down = (true, Some(false));
+        let up = (true, Condition::Healthy);
+        let down = (true, Condition::Unreachable);
         check(&[up], Some(0));
         check(&[up, up], Some(0));
         check(&[up, up, up], Some(1));
         check(&[up, up, down], Some(0));
-        check(&[up, down, (true, None)], None);
+        check(&[up, down, (true, Condition::Unknown)], None);
         check(&[up, up, up, up, up], Some(2));
-        check(&[up, down, (false, Some(true))], None);
+        check(&[up, down, (false, Condition::Healthy)], None);
         check(&[], None);
     }
 
@@ -431,8 +422,7 @@ mod tests {
             let member = |id| MemberStatus {
                 id: MemberId(id),
                 voter: true,
-                up: Some(true),
-                trouble: (id <= stalled).then(|| "stalled".into()),
+                condition: if id <= stalled { Condition::DiskStalled } else { Condition::Healthy },
                 ..MemberStatus::default()
             };
             let members = [1, 2, 3].map(member);

@@ -15,7 +15,7 @@ use crate::{
     advice::Diagnostic,
     config::Address,
     net::ListenerLimits,
-    status::{Check, ListenerStatus, MemberStatus, Role, SessionStatus, Status},
+    status::{Check, Condition, ListenerStatus, MemberStatus, Role, SessionStatus, Status},
     telemetry::metrics::Levels,
 };
 
@@ -36,6 +36,7 @@ impl StatusSource for Member {
             voter: true,
             matched_index: None,
             up: Some(true),
+            condition: Condition::Healthy,
             trouble: None,
             role: Some(Role::Follower),
             zxid: Some(Zxid(41)),
@@ -70,6 +71,7 @@ impl StatusSource for Member {
             hops: 0,
             fed: 2,
             warnings: vec!["the disk is warm".into()],
+            other_warnings: vec!["the disk is warm".into()],
             doors: vec![ListenerStatus { name: "client".into(), connections: 2, connections_max: 9, turned_away: 1 }],
         }
     }

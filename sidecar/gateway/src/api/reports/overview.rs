@@ -1,7 +1,7 @@
 //! `GET overview`: the state of the ensemble as this sidecar sees it, and all problems.
 
 use axum::extract::State;
-use quorate::{MemberInfo, MemberStatus, Role};
+use quorate::{MemberCondition, MemberInfo, MemberStatus, Role};
 use quorate_reports::{Area, Findings, Problem, Unchecked, ensemble, unix_ms};
 use serde::{Deserialize, Serialize};
 
@@ -62,7 +62,9 @@ struct Member {
     ready: Option<bool>,
     /// Log entries. Only the leader knows this for other members.
     behind: Option<u64>,
-    /// Why the member is unreachable or, if it is up, that its disk is stalled.
+    /// Whether the member responds, but a write to its disk has been pending for several seconds.
+    disk_stalled: bool,
+    /// Why the member is unreachable, or which disk is stalled.
     trouble: Option<String>,
     version: Option<String>,
     disk_free_bytes: Option<u64>,
@@ -173,6 +175,7 @@ impl Member {
             ready: member.ready,
             // The zxids that members report are up to a second old, so they would show a lag where there is none.
             behind: member.matched_index.map(|index| status.log_index.saturating_sub(index)),
+            disk_stalled: member.condition == MemberCondition::DiskStalled,
             trouble: member.trouble.clone(),
             version: member.version.clone(),
             disk_free_bytes: member.disk_free_bytes,

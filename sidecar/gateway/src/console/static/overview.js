@@ -106,9 +106,9 @@ function summary({ ready, member: local, members, leader, may_fail: mayFail }) {
 }
 
 /** @param {Member} member */
-function memberState({ up, ready, role, trouble }) {
+function memberState({ up, ready, role, disk_stalled: isStalled, trouble }) {
   if (up === false) return [badge('error', 'Unreachable'), trouble && h('small', name(trouble))];
-  if (trouble) return [badge('error', 'Disk stalled'), h('small', name(trouble))];
+  if (isStalled) return [badge('error', 'Disk stalled'), trouble && h('small', name(trouble))];
   if (ready === false) return badge('warning', 'Not ready');
   return role ? badge('ok', role === 'leader' ? h('strong', 'Leader') : capitalize(role)) : badge('off', 'Unknown');
 }

@@ -228,6 +228,7 @@ export type Member = {
   address: string;
   behind: number | null;
   disk_free_bytes: number | null;
+  disk_stalled: boolean;
   id: number;
   ready: boolean | null;
   role: string | null;
