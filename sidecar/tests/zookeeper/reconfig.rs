@@ -97,6 +97,26 @@ fn listed(answer: Result<Response, ErrorCode>) -> (Vec<u8>, i64) {
 }
 
 #[tokio::test]
+async fn member_that_was_just_removed_can_be_added_again() {
+    let first = Member::first().await;
+    let (second, third) = tokio::join!(first.joiner(2), first.joiner(3));
+    let both = format!("{},{}", second.line(), third.line());
+    assert_eq!(listed(first.root().await.ask(reconfig(&both, "", -1)).await).0, [1, 2, 3]);
+    second.ready().await;
+    let mut client = second.root().await;
+
+    // The first member is the leader.
+    for removed in [&third, &first] {
+        assert_eq!(listed(client.ask(reconfig("", &removed.id.to_string(), -1)).await).0.len(), 2);
+        assert_eq!(second.is_wanted(removed.id).await, None);
+        assert_eq!(second.admin().status().await.unwrap().members.len(), 2);
+
+        assert_eq!(listed(client.ask(reconfig(&removed.line(), "", -1)).await).0, [1, 2, 3]);
+        removed.ready().await;
+    }
+}
+
+#[tokio::test]
 async fn pipelined_requests_see_earlier_reconfigs_but_not_later_ones() {
     let first = Member::first().await;
     let (second, third) = tokio::join!(first.joiner(2), first.joiner(3));

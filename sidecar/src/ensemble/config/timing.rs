@@ -66,6 +66,21 @@ impl Timing {
         self.pace / 6
     }
 
+    /// How often a member checks the progress of its forwarding stream.
+    pub(crate) fn progress_checked_every(self) -> Duration {
+        self.pace / 2
+    }
+
+    /// The pause after a failed attempt to step down, because every attempt holds up proposals.
+    pub(crate) fn step_down_retry(self) -> Duration {
+        self.pace * 4
+    }
+
+    /// How long a voter that was removed stays a learner, so that it can be added again without losing its data.
+    pub(crate) fn removal_grace(self) -> Duration {
+        self.pace * 4
+    }
+
     /// How long a follower refuses to vote for another member after it has answered a heartbeat. The cap is about the
     /// time it takes to detect that the leader's process has exited, so that the promise does not delay a failover.
     pub(crate) fn vote_promise(self) -> Duration {

@@ -188,6 +188,11 @@ impl Ensemble {
         Ok(())
     }
 
+    /// Whether a member that is not desired any more is still in Raft's membership, and can therefore be added again.
+    pub(crate) fn is_leaving(&self, member: MemberId) -> bool {
+        self.voter().is_ok_and(|voter| voter.view.identity.known().now().leaving().contains_key(&member))
+    }
+
     /// Whether this server has joined an ensemble and can report its membership.
     pub(crate) fn has_joined(&self) -> bool {
         self.voter().map_or_else(|_observer| !self.status().members.is_empty(), |voter| voter.view.identity.joined())
@@ -306,8 +311,11 @@ impl Voter {
         if is_removed {
             // A removed member never receives the entry that completes its removal.
             sets.drain(..sets.len().saturating_sub(1));
-            in_raft.retain(|member, _| sets.iter().any(|voters| voters.contains(&member.0.into())));
         }
+        // A removal is complete when the member has lost its vote, although it stays a learner for a moment.
+        in_raft.retain(|member, _| {
+            wanted.contains_key(member) || sets.iter().any(|voters| voters.contains(&member.0.into()))
+        });
         let applicants = view.identity.sightings().applicants();
         let moving = known.moving(committed);
         let all: BTreeSet<MemberId> = wanted.keys().chain(in_raft.keys()).copied().collect();

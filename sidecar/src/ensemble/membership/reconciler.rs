@@ -226,7 +226,7 @@ impl MembershipReconciler {
             }
             Some(Step::SetVoters(voters)) => {
                 info!(?voters, "changing the set of voters");
-                self.change(ChangeMembers::ReplaceAllVoters(voters), "change the voters").await
+                self.set_voters(term, voters).await
             }
             Some(Step::HandOver(to)) => {
                 info!(to, "transferring leadership because this member is being removed");
@@ -241,6 +241,25 @@ impl MembershipReconciler {
                 self.change(change, "remove a learner").await
             }
         }
+    }
+
+    /// Replaces the voters. One that is removed while it runs stays a learner for a moment, or until the next change is
+    /// requested. It exits when it has left Raft's membership, and could then be added only with an empty disk.
+    async fn set_voters(&self, term: u64, voters: BTreeSet<u64>) -> bool {
+        let mut known = self.identity.known().subscribe();
+        let version = known.borrow().version;
+        let is_running = |member: &MemberId| self.links.get(*member).is_some_and(|link| link.known().is_some());
+        let mut removed = self.hand_over.voters().into_iter().filter(|member| !voters.contains(&member.0.into()));
+        let retain = removed.any(|member| is_running(&member));
+        let has_changed =
+            self.change_and_retain(ChangeMembers::ReplaceAllVoters(voters), retain, "change the voters").await;
+        if has_changed && retain {
+            self.publish(term).await;
+            // The timeout is the usual outcome.
+            _ = tokio::time::timeout(self.timing.removal_grace(), known.wait_for(|known| known.version != version))
+                .await;
+        }
+        has_changed
     }
 
     fn view(&self, present: Vec<(MemberId, u64)>) -> View {
@@ -353,8 +372,12 @@ impl MembershipReconciler {
 
     /// Applies a Raft membership change, and returns whether it succeeded.
     async fn change(&self, change: Change, what: &'static str) -> bool {
-        // Do not retain removed voters as learners, or they would keep receiving the log.
-        let changed = self.raft.change_membership(change, false).await;
+        self.change_and_retain(change, false, what).await
+    }
+
+    /// Like [`Self::change`], but if `retain` is set, removed voters become learners.
+    async fn change_and_retain(&self, change: Change, retain: bool, what: &'static str) -> bool {
+        let changed = self.raft.change_membership(change, retain).await;
         if let Err(error) = &changed {
             debug!(%error, what, "membership change failed; retrying");
         }

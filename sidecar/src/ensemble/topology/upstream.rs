@@ -133,16 +133,17 @@ impl UpstreamView {
 
     /// Updates the member list, and returns the addresses of the voters.
     pub(crate) fn set_members(&self, membership: &Membership, desired: Option<DesiredMembership>) -> Addresses {
-        let mut moved = desired.unwrap_or_default().members;
+        let mut moved = desired.map(|desired| desired.members);
         let members = membership.nodes().filter_map(|(number, node)| {
             let id = MemberId(u8::try_from(*number).ok()?);
             let voter = membership.get_joint_config().iter().all(|voters| voters.contains(number));
-            Some(MemberStatus {
-                id,
-                peer_address: moved.remove(&id).unwrap_or_else(|| node.addr.clone()),
-                voter,
-                ..MemberStatus::default()
-            })
+            let peer_address = match moved.as_mut().map(|members| members.remove(&id)) {
+                Some(Some(address)) => address,
+                // The member was removed, and stays a learner only for a moment.
+                Some(None) if membership.voter_ids().all(|voter| voter != *number) => return None,
+                Some(None) | None => node.addr.clone(),
+            };
+            Some(MemberStatus { id, peer_address, voter, ..MemberStatus::default() })
         });
         let mut known = self.members.lock();
         *known = members.collect();

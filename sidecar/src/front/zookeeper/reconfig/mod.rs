@@ -209,7 +209,9 @@ fn check(service: &ZookeeperService, MemberList { entries, .. }: &MemberList, me
         );
         return Err(Failed(ErrorCode::RECONFIG_IN_PROGRESS, reason));
     }
-    if let Some(member) = members.keys().find(|member| entries.iter().all(|entry| entry.member != **member)) {
+    let is_known =
+        |member| entries.iter().any(|entry| entry.member == member) || service.member.ensemble().is_leaving(member);
+    if let Some(member) = members.keys().find(|member| !is_known(**member)) {
         let reason = format!("member {member} has not contacted the ensemble; start it with --join first");
         return Err(Failed(ErrorCode::NEW_CONFIG_NO_QUORUM, reason));
     }
