@@ -20,7 +20,7 @@ const ENSEMBLE_LAYERS: [&[&str]; 13] = [
     &["raft"],
     &["backup", "peers", "topology"],
     &["identity", "leadership"],
-    &["pending", "store"],
+    &["pending", "store", "watchdog"],
     &["config"],
     &["error"],
     &["codec", "distance"],

@@ -61,6 +61,8 @@ pub struct Faults {
     pub delay: Duration,
     /// A byte pattern, and a pause before each buffer that contains it.
     pub pause_at: Option<(&'static [u8], Duration)>,
+    /// A byte pattern at which the connection is closed without an error.
+    pub close_at: Option<&'static [u8]>,
 }
 
 /// The network path of a group of connections. Clones share their faults.
@@ -164,13 +166,14 @@ impl Link {
         let write = async {
             loop {
                 let (due, bytes, _permit) = in_flight.recv().await.expect("the sender outlives this future");
+                let contains = |pattern: &[u8]| bytes.windows(pattern.len()).any(|window| window == pattern);
                 if let Some((pattern, pause)) = self.faults().pause_at
-                    && bytes.windows(pattern.len()).any(|window| window == pattern)
+                    && contains(pattern)
                 {
                     sleep(pause).await;
                 }
                 self.hold(due.saturating_duration_since(Instant::now())).await;
-                if bytes.is_empty() {
+                if bytes.is_empty() || self.faults().close_at.is_some_and(contains) {
                     return to.shutdown().await;
                 }
                 to.write_all(&bytes).await?;

@@ -1,7 +1,7 @@
 //! The bugs that `--inject` can enable, to verify that the simulation finds them.
 
 /// Bugs in the product code, each at a call of `is_injected`. Each one violates a guarantee.
-pub const IN_THE_PRODUCT: [&str; 41] = [
+pub const IN_THE_PRODUCT: [&str; 42] = [
     "abandon-slow-connections",
     "acknowledge-before-sync",
     "answer-before-events",
@@ -26,6 +26,7 @@ pub const IN_THE_PRODUCT: [&str; 41] = [
     "hide-an-eviction",
     "ignore-the-session-lease",
     "join-during-the-lease-wait",
+    "keep-hung-replication",
     "keep-unreachable-leader",
     "leave-only-the-first-node",
     "let-an-empty-disk-vote",

@@ -595,8 +595,11 @@ pub struct LeaderState {
     /// The leader is sending entries that this follower has not acknowledged. Versions before 0.7.0 do not set it.
     #[prost(bool, tag = "3")]
     pub awaits_entries: bool,
+    /// Changes whenever a part of a large frame arrives on this follower's forwarding stream. Added in version 0.8.0.
+    #[prost(uint64, tag = "4")]
+    pub forwarded_parts: u64,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendReply {
     /// Only for an accepted heartbeat: the lease. For this long after the heartbeat arrived, this member votes for no
     /// other candidate, unless the leader requests it. Earlier versions grant no lease.
@@ -609,6 +612,13 @@ pub struct AppendReply {
     /// only for a leader that sets `committed_index`.
     #[prost(uint64, tag = "6")]
     pub unstored_index: u64,
+    /// Only for a heartbeat: the replication connection is hung, and the leader should open a new one. This and the
+    /// following field were added in version 0.8.0.
+    #[prost(bool, tag = "7")]
+    pub replication_hung: bool,
+    /// Only for a heartbeat: the members whose last round trip from this one took longer than a leader's lease.
+    #[prost(uint32, repeated, tag = "8")]
+    pub distant_peers: ::prost::alloc::vec::Vec<u32>,
     #[prost(oneof = "append_reply::Result", tags = "1, 2, 3")]
     pub result: ::core::option::Option<append_reply::Result>,
 }

@@ -29,6 +29,7 @@ mod store;
 #[cfg(test)]
 mod tests;
 mod topology;
+mod watchdog;
 
 pub(crate) use config::EnsembleConfig;
 pub(crate) use error::EnsembleError;

@@ -152,6 +152,11 @@ impl Timing {
         self.election * 3 / 2
     }
 
+    /// The limit of a [watchdog](crate::ensemble::watchdog) doubles from [`Self::stuck_after`] up to this.
+    pub(crate) fn hung_after_max(self) -> Duration {
+        self.lag_max() * 4
+    }
+
     /// The timeout of a vote request, which waits for the voter's disk.
     pub(crate) fn vote_timeout(self) -> Duration {
         self.election * 16
@@ -166,7 +171,7 @@ impl Timing {
 
 /// Rescue, which moves clients or the leadership before their leases expire.
 impl Timing {
-    /// How long replication or forwarding may make no progress while heartbeats arrive.
+    /// How long an open connection may owe data without making progress. It is then replaced.
     pub(crate) fn stuck_after(self) -> Duration {
         RESCUE_MAX.clamp(self.election, self.election * 2)
     }
@@ -220,14 +225,18 @@ mod tests {
     }
 
     #[test]
-    fn rescue_after_a_broken_connection_fits_into_the_default_lease() {
+    fn rescue_after_a_broken_or_hung_connection_fits_into_the_default_lease() {
         let timing = default();
         // A client of version 0.6.0 has a lease of 9 s, which it renews every 2 s.
         let remaining = Duration::from_secs(7);
 
-        let rescue = timing.silence_max() + timing.stuck_after() + timing.contact_lost();
+        let after_a_break = timing.silence_max() + timing.stuck_after() + timing.contact_lost();
+        // Heartbeats and then replication hang, or the replacement of a hung forwarding stream hangs too.
+        let after_two_hangs = timing.stuck_after() * 2 + timing.progress_checked_every() * 2;
 
-        assert!(rescue + Duration::from_secs(1) < remaining, "{rescue:?}");
+        for rescue in [after_a_break, after_two_hangs] {
+            assert!(rescue + Duration::from_secs(1) < remaining, "{rescue:?}");
+        }
     }
 
     #[test]

@@ -33,12 +33,12 @@ use crate::{
         forward::stream::serve_stream,
         health::{
             divergence::DigestMarks,
-            progress::{ProgressCheck, ReplicationProgress},
+            progress::{ProgressCheck, ReplicationProgress, Verdict},
             status::StatusView,
         },
         identity::{MemberIdentity, handshake, registered_disks::RegisteredDisks},
         leader::queue::{LeaderGone, LeaderHandle, Sender},
-        leadership::{Contact, Leadership, Stuck, changes::LeaderChanges, vote_promise::VotePromise},
+        leadership::{Contact, Leadership, changes::LeaderChanges, vote_promise::VotePromise},
         peers::{
             links::Links,
             socket::{PeerAtSocket, PeerIo},
@@ -175,13 +175,15 @@ impl PeerService {
                 if term >= self.leadership.borrow().term {
                     self.promise.renew();
                 }
-                let stuck =
+                let Verdict { stuck, is_replication_hung } =
                     self.check_progress(&mut progress, &request, leader.is_some_and(|leader| leader.awaits_entries));
                 let answer = self.heartbeat(request).await?;
                 let mut reply = append_reply(&answer);
                 if !matches!(answer, Err(AppendError::HigherVote(_))) {
                     reply.promise_ms = u32::try_from(self.promise.lasts().as_millis()).unwrap_or(0);
                     reply.cannot_forward = stuck.is_some();
+                    reply.replication_hung = is_replication_hung;
+                    reply.distant_peers = self.view.peers.slower_than(self.timing.lease());
                     self.view.election_pause.leader_heard();
                     if stuck.is_some() {
                         self.contact.send_modify(|contact| contact.stuck = stuck);
@@ -205,7 +207,7 @@ impl PeerService {
         check: &mut ProgressCheck,
         heartbeat: &AppendEntriesRequest<Types>,
         awaits_entries: bool,
-    ) -> Option<Stuck> {
+    ) -> Verdict {
         let progress = (awaits_entries && self.log.pending_write_age().is_zero()).then(|| ReplicationProgress {
             matched: heartbeat.prev_log_id.map(|matched| matched.index),
             applied: self.view.replica.applied().borrow().log_index,
@@ -277,7 +279,10 @@ impl PeerService {
         append_from_proto(self.append_memory.admit(request?).await).map_err(malformed_frame)
     }
 
-    async fn forward(&self, from: Sender, caller: Caller<PeerIo<Connection>>) -> io::Result<()> {
+    async fn forward(&self, from: Sender, mut caller: Caller<PeerIo<Connection>>) -> io::Result<()> {
+        if let Some(link) = self.links.get(from.member) {
+            caller.count_partial_reads(link.forwarded_parts.clone());
+        }
         let (answers, frames) = caller.accept::<peer::LeaderFrame, peer::ForwardFrame>().await?;
         let end = self.stop.child_token();
         let frames = frames.take_until(end.clone().cancelled_owned());

@@ -8,17 +8,15 @@
 //! The follower opens this stream, whereas the leader opens those for replication and heartbeats, so a firewall or
 //! proxy can break one direction only:
 //!
-//! - A follower that cannot open the stream, or whose streams keep breaking, becomes not ready, and reports that in its
+//! - A follower that cannot open the stream, or whose streams keep failing, becomes not ready, and reports that in its
 //!   heartbeat responses (`health/progress.rs`). It does not campaign, so one broken route cannot depose a healthy
 //!   leader.
-//! - The stream is reopened if heartbeats still arrive, but for a whole period of the watchdog a keepalive or read
-//!   barrier gets no response and the oldest proposal stays pending. That timeout doubles on each repeat, up to 16
-//!   times its initial value, because a slow link may need longer for one large frame.
+//! - The [`Watchdog`] replaces a stream on which a keepalive or read barrier gets no response while heartbeats arrive.
 
-use std::{convert::Infallible, pin::Pin, sync::Arc, time::Duration};
+use std::{convert::Infallible, pin::Pin, sync::Arc};
 
 use futures_util::{Stream, StreamExt};
-use quorate_common::Backoff;
+use openraft::async_runtime::watch::WatchReceiver;
 use quorate_proto::peer;
 use quorate_tree::MemberId;
 use tokio::{
@@ -31,7 +29,9 @@ use tonic::Status;
 use tracing::debug;
 
 use crate::{
+    clock::sleep_with_others,
     ensemble::{
+        codec::log_id_of,
         config::Timing,
         leader::{
             failure_detector::FailureDetector,
@@ -43,7 +43,9 @@ use crate::{
             barriers::PendingBarriers, keepalives::PendingKeepalives, proposal_stream::ProposalStream,
             relayed::RelayedProposals,
         },
+        raft::state_machine::Raft,
         store::free_space::FreeSpace,
+        watchdog::Watchdog,
     },
     replica::Replica,
     storage::EntryId,
@@ -59,6 +61,7 @@ pub(crate) struct Forwarder {
     pub(crate) keepalives: Arc<PendingKeepalives>,
     pub(crate) barriers: Arc<PendingBarriers>,
     pub(crate) replica: Arc<Replica>,
+    pub(crate) raft: Raft,
     pub(crate) member: MemberId,
     pub(crate) links: Links,
     pub(crate) failure_detector: FailureDetector,
@@ -76,6 +79,15 @@ pub(crate) struct Forwarder {
 struct ToLeader {
     frames: mpsc::Sender<peer::ForwardFrame>,
     answers: Pin<Box<dyn Stream<Item = Result<peer::LeaderFrame, Status>> + Send>>,
+}
+
+/// The values of which at least one changes while forwarding works.
+#[derive(Debug, PartialEq, Eq)]
+struct Progress {
+    /// When the stream was opened, or last carried a response.
+    heard_at: Instant,
+    oldest_proposal: Option<u64>,
+    forwarded_parts: u64,
 }
 
 /// Why a stream to the leader ended.
@@ -96,10 +108,10 @@ enum StreamEnd {
     #[error("reconnecting after the stream failed: {0}")]
     Broken(String),
     #[error(
-        "the leader sends heartbeats but has not responded on this stream for {after:?}; reconnecting (if this \
-         repeats, check the network path to the leader)"
+        "the leader sends heartbeats but does not respond on this stream; reconnecting (if this repeats, check \
+         the network path to the leader)"
     )]
-    Unresponsive { after: Duration, has_responded: bool },
+    Hung,
     /// The stream could not be opened.
     #[error("{0}")]
     Unreachable(String),
@@ -108,21 +120,12 @@ enum StreamEnd {
 impl Forwarder {
     /// Runs until stopped, and then fails all pending requests.
     pub(crate) async fn run(mut self, mut leadership: watch::Receiver<Leadership>, stop: CancellationToken) {
-        let mut last_leader = None;
-        let backoff = Backoff::new(self.timing.lag_checked_every(), self.timing.lag_max() * 4);
-        let mut stalls = 0;
-        let mut has_broken = false;
+        let mut watchdog = Watchdog::new(self.timing, Instant::now());
         while let Some((term, leader)) = self.leader(&mut leadership, &stop).await {
-            if last_leader.replace((term, leader)) != Some((term, leader)) {
-                stalls = 0;
-                has_broken = false;
-            }
             let begun = Instant::now();
-            let end = self.serve((term, leader), backoff.delay(stalls), has_broken, &mut leadership, &stop).await;
-            has_broken |= matches!(end, StreamEnd::Broken(_) | StreamEnd::Unresponsive { has_responded: true, .. });
-            if matches!(end, StreamEnd::Unresponsive { .. }) {
-                // A slow link may need longer for one large frame.
-                stalls += 1;
+            let end = self.serve((term, leader), &mut watchdog, &mut leadership, &stop).await;
+            if let (StreamEnd::Hung, Some(link)) = (&end, self.links.get(leader)) {
+                link.close_early_connections();
             }
             debug!(%leader, term, end = %end, "proposal stream to the leader closed");
             if !matches!(end, StreamEnd::Unreachable(_)) {
@@ -134,7 +137,7 @@ impl Forwarder {
                     | StreamEnd::Gap
                     | StreamEnd::Restarted
                     | StreamEnd::Disputed
-                    | StreamEnd::Unresponsive { .. }
+                    | StreamEnd::Hung
                     | StreamEnd::Stopped => {}
                     // Reopen a long-lived stream immediately, because that reveals whether the leader has exited.
                     StreamEnd::EndedByLeader | StreamEnd::Broken(_) => {
@@ -183,8 +186,7 @@ impl Forwarder {
     async fn serve(
         &self,
         (term, leader): (u64, MemberId),
-        stall_timeout: Duration,
-        has_broken: bool,
+        watchdog: &mut Watchdog<Progress>,
         leadership: &mut watch::Receiver<Leadership>,
         stop: &CancellationToken,
     ) -> StreamEnd {
@@ -198,14 +200,15 @@ impl Forwarder {
         };
         match opened {
             Ok(stream) => {
-                // A stream can open and then break at its first large frame every time, so after a failure only a
-                // response counts. Until then, opening suffices, because a term's first response waits for the disks.
-                self.set_unreachable(term, has_broken);
+                // A stream can open and then fail at its first large frame every time, so only a response counts.
+                // Opening suffices at the start of a term, when the first response waits for the disks.
+                let applied = self.raft.metrics().borrow_watched().last_applied;
+                self.set_unreachable(term, applied >= Some(log_id_of(term, 0)));
                 self.proposals.begin_stream(incarnation);
                 self.relayed.rewind();
                 self.keepalives.rewind();
                 self.barriers.rewind();
-                self.exchange(stream, incarnation, stall_timeout, leadership, stop).await
+                self.exchange(stream, incarnation, watchdog, leadership, stop).await
             }
             Err(reason) => StreamEnd::Unreachable(reason),
         }
@@ -244,7 +247,7 @@ impl Forwarder {
         &self,
         mut stream: ToLeader,
         incarnation: u64,
-        stall_timeout: Duration,
+        watchdog: &mut Watchdog<Progress>,
         leadership: &mut watch::Receiver<Leadership>,
         stop: &CancellationToken,
     ) -> StreamEnd {
@@ -257,11 +260,8 @@ impl Forwarder {
         let mut gap: Option<(Instant, u64)> = None;
         // One timer serves all deadlines, because resetting a timer costs more than reading the clock.
         let mut alarm = std::pin::pin!(tokio::time::sleep_until(next_keepalive));
-        // The watchdog detects a hung proxy, which keeps the connection open so that TCP never reports it.
-        let mut watchdog = std::pin::pin!(tokio::time::sleep(stall_timeout));
-        // The oldest pending proposal at the last check, if a request was in flight then and has had no response.
-        let mut silent_with: Option<Option<u64>> = None;
-        let mut has_responded = false;
+        let mut next_check = std::pin::pin!(sleep_with_others(self.timing.progress_checked_every()));
+        let mut heard_at = Instant::now();
         loop {
             if self.proposals.incarnation() != incarnation {
                 return StreamEnd::Restarted;
@@ -294,23 +294,17 @@ impl Forwarder {
                 Ok(_) = disputed.wait_for(|disputed| *disputed) => return StreamEnd::Disputed,
                 answer = stream.answers.next() => match answer {
                     Some(Ok(frame)) => {
-                        silent_with = None;
-                        has_responded = true;
+                        heard_at = Instant::now();
                         self.answered(frame);
                     }
                     Some(Err(status)) => return StreamEnd::Broken(status.message().to_owned()),
                     None => return StreamEnd::EndedByLeader,
                 },
-                () = &mut watchdog => {
-                    let is_waiting = self.keepalives.unanswered() + self.barriers.unanswered() > 0;
-                    let contact = *self.contact.borrow();
-                    let gets_heartbeats = contact.is_held(self.timing) || contact.stuck.is_some();
-                    let state = (is_waiting && gets_heartbeats).then(|| self.proposals.oldest());
-                    if state.is_some() && state == silent_with {
-                        return StreamEnd::Unresponsive { after: stall_timeout, has_responded };
+                () = &mut next_check => {
+                    if watchdog.is_hung(self.progress(heard_at), Instant::now()) {
+                        return StreamEnd::Hung;
                     }
-                    silent_with = state;
-                    watchdog.as_mut().reset(Instant::now() + stall_timeout);
+                    next_check.set(sleep_with_others(self.timing.progress_checked_every()));
                 }
                 () = self.proposals.gap() => {
                     // Most gaps predate the last resend. A gap is real only if the oldest proposal stays pending.
@@ -345,6 +339,16 @@ impl Forwarder {
         }
     }
 
+    /// The progress of the stream; `None` unless it owes a response while the leader's heartbeats arrive.
+    fn progress(&self, heard_at: Instant) -> Option<Progress> {
+        let is_waiting = self.keepalives.unanswered() + self.barriers.unanswered() > 0;
+        let contact = *self.contact.borrow();
+        let gets_heartbeats = contact.is_held(self.timing) || contact.stuck.is_some();
+        let progress =
+            Progress { heard_at, oldest_proposal: self.proposals.oldest(), forwarded_parts: contact.forwarded_parts };
+        (is_waiting && gets_heartbeats).then_some(progress)
+    }
+
     fn answered(&self, frame: peer::LeaderFrame) {
         if let Some(number) = frame.touched {
             self.keepalives.answered(number, frame.touched_index, &frame.lapsed);
@@ -354,8 +358,10 @@ impl Forwarder {
         }
         let heard = Some(Instant::now());
         self.contact.send_modify(|contact| {
-            *contact =
-                Contact { heard, writes_refused: frame.writes_refused, stuck: contact.stuck, ..Contact::default() };
+            contact.heard = heard;
+            contact.writes_refused = frame.writes_refused;
+            contact.is_overdue = false;
+            contact.unreachable_since = None;
         });
         self.proposals.announce();
         if let Some(stored) = frame.stored {

@@ -23,6 +23,7 @@ use super::{
         slowness::Slowness,
         stall::StallDetector,
         status::{NotReady, Readiness, Status, StatusView},
+        step_down::StepDown,
     },
     leader::transfer::{LeadershipTransfer, TransferError},
     leadership::Leadership,
@@ -328,19 +329,21 @@ impl Ensemble {
         answer.await.map_err(|_dropped| SnapshotWriteError::Stopped)?
     }
 
-    /// Transfers leadership to `to`, or to the most up-to-date voter if it is `None`. If this server is not the leader,
+    /// Transfers leadership to `to`, or to the best successor if it is `None`. If this server is not the leader,
     /// it succeeds without effect for `None`, and fails otherwise.
     ///
     /// # Cancel safety
     /// Cancel safe: proposals are held for a bounded time only.
     pub(crate) async fn hand_over(&self, to: Option<MemberId>) -> Result<(), TransferError> {
-        match self.voter() {
-            Ok(voter) => match to {
-                Some(to) => voter.hand_over.run_to_completion(to).await,
-                None => voter.hand_over.run(None).await,
-            },
-            Err(IsObserver) => to.map_or(Ok(()), |to| Err(TransferError::Observer { to })),
+        let Ok(Voter { view, hand_over, .. }) = self.voter() else {
+            return to.map_or(Ok(()), |to| Err(TransferError::Observer { to }));
+        };
+        if let Some(to) = to {
+            return hand_over.run_to_completion(to).await;
         }
+        let step_down = StepDown { view: view.clone(), hand_over: hand_over.clone() };
+        let Some(successor) = step_down.successor() else { return Ok(()) };
+        hand_over.run(successor).await
     }
 
     /// Stops all tasks, waits for them, and flushes and closes the log.

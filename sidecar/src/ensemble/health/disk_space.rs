@@ -1,15 +1,10 @@
-//! Monitors free disk space, and moves leadership away from a member whose disk is nearly full.
-//!
-//! Every write goes to the leader's disk, so a leader below its reserve would block all writes. It transfers leadership
-//! to a member with free space, provided that such members form a majority. Otherwise, writes are rejected and the
-//! leader stays, so that leadership does not bounce. A warning is logged long before the reserve is reached.
+//! Monitors free disk space. A warning is logged long before the reserve is reached.
 
 use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
-use openraft::async_runtime::watch::WatchReceiver;
 use quorate_tree::MemberId;
 use tokio::{sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
@@ -17,19 +12,14 @@ use tracing::{error, info, warn};
 
 use crate::{
     clock::sleep_with_others,
-    ensemble::{
-        config::Timing, leader::transfer::LeadershipTransfer, leadership::Leadership, raft::state_machine::Raft,
-        store::free_space::FreeSpace,
-    },
+    ensemble::{config::Timing, leadership::Leadership, store::free_space::FreeSpace},
     storage::{DiskSpace, Space},
 };
 
-/// The task that measures a member's free space, logs changes, and transfers leadership when the disk is nearly full.
+/// The task that measures a member's free space, and logs changes.
 pub(crate) struct FreeSpaceMonitor {
     pub(crate) member: MemberId,
     pub(crate) free_space: Arc<FreeSpace>,
-    pub(crate) raft: Raft,
-    pub(crate) hand_over: LeadershipTransfer,
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) timing: Timing,
 }
@@ -101,17 +91,13 @@ impl FreeSpaceMonitor {
                 if let Some(space) = space {
                     self.log_level(&mut logged, space);
                 }
-                let mut pause = self.timing.reconcile_every();
                 if self.leadership.borrow().leads {
                     self.log_low_members(&mut logged_low);
-                    if space.is_some_and(|space| space.low) {
-                        pause = pause.max(self.step_down().await);
-                    }
                 }
                 if space.is_some_and(|space| space.plenty) {
                     sleep_with_others(PLENTY_PAUSE).await;
                 } else {
-                    sleep(pause).await;
+                    sleep(self.timing.reconcile_every()).await;
                 }
             }
         };
@@ -151,40 +137,6 @@ impl FreeSpaceMonitor {
             }
             *logged = low;
         }
-    }
-
-    /// Transfers leadership to a member with free space. Returns the time to wait before the next attempt.
-    async fn step_down(&self) -> Duration {
-        let Some(successor) = self.successor() else { return Duration::ZERO };
-        match self.hand_over.run(Some(successor)).await {
-            Ok(()) => Duration::ZERO,
-            Err(error) => {
-                warn!(
-                    %error,
-                    "failed to transfer leadership away from this member, whose disk is nearly full; retrying"
-                );
-                // Back off, because every attempt holds up proposals.
-                self.timing.lag_checked_every()
-            }
-        }
-    }
-
-    /// The most up-to-date voter with free space, if such voters form a majority.
-    fn successor(&self) -> Option<MemberId> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let low = self.free_space.low.lock();
-        let voters: Vec<u64> = metrics.membership_config.voter_ids().collect();
-        let with_room = low.iter().filter(|(member, low)| !**low && voters.contains(&member.0.into()));
-        let with_room: Vec<MemberId> = with_room.map(|(member, _)| *member).collect();
-        if with_room.len() <= voters.len() / 2 {
-            return None;
-        }
-        let matched = |member: &MemberId| metrics.replication.as_ref()?.get(&member.0.into()).copied().flatten();
-        with_room
-            .into_iter()
-            .filter(|member| *member != self.member)
-            .max_by_key(|member| matched(member).map(|log| log.index))
     }
 }
 

@@ -11,3 +11,4 @@ pub(super) mod slowness;
 pub(super) mod stall;
 pub(super) mod stalled_disk;
 pub(super) mod status;
+pub(super) mod step_down;

@@ -6,7 +6,7 @@
 
 use tokio::time::Instant;
 
-use crate::ensemble::{config::Timing, leadership::Stuck};
+use crate::ensemble::{config::Timing, leadership::Stuck, watchdog::Watchdog};
 
 /// The counters of which at least one changes while replication works.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -25,13 +25,21 @@ pub(crate) struct ProgressCheck {
     last_heartbeat: Instant,
     /// Since when heartbeats have arrived without a gap.
     heard_since: Instant,
-    progress: Option<ReplicationProgress>,
-    progressed_at: Instant,
+    /// A gap in the heartbeats counts as progress.
+    replication: Watchdog<(Instant, ReplicationProgress)>,
+}
+
+/// What a follower reports in its response to a heartbeat.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Verdict {
+    pub(crate) stuck: Option<Stuck>,
+    /// Whether the leader should replace the replication connection now.
+    pub(crate) is_replication_hung: bool,
 }
 
 impl ProgressCheck {
     pub(crate) fn new(timing: Timing, now: Instant) -> Self {
-        Self { timing, last_heartbeat: now, heard_since: now, progress: None, progressed_at: now }
+        Self { timing, last_heartbeat: now, heard_since: now, replication: Watchdog::new(timing, now) }
     }
 
     /// Records a heartbeat. `progress` is `None` unless this member is waiting for the network to deliver entries.
@@ -40,20 +48,21 @@ impl ProgressCheck {
         progress: Option<ReplicationProgress>,
         unreachable_since: Option<Instant>,
         now: Instant,
-    ) -> Option<Stuck> {
+    ) -> Verdict {
         if now - self.last_heartbeat > self.timing.contact_lost() {
             self.heard_since = now;
         }
         self.last_heartbeat = now;
-        if progress.is_none() || progress != self.progress {
-            self.progress = progress;
-            self.progressed_at = now;
-        }
-        let is_stuck = |since: Instant| now - since.max(self.heard_since) >= self.timing.stuck_after();
-        if is_stuck(self.progressed_at) {
-            return Some(Stuck::Replication);
-        }
-        unreachable_since.is_some_and(is_stuck).then_some(Stuck::Forwarding)
+        let is_replication_hung = self.replication.is_hung(progress.map(|progress| (self.heard_since, progress)), now);
+        let limit = self.timing.stuck_after();
+        let stuck = if self.replication.stalled_for(now) >= limit {
+            Some(Stuck::Replication)
+        } else {
+            unreachable_since
+                .is_some_and(|since| now - since.max(self.heard_since) >= limit)
+                .then_some(Stuck::Forwarding)
+        };
+        Verdict { stuck, is_replication_hung }
     }
 }
 
@@ -73,7 +82,7 @@ mod tests {
         let mut check = ProgressCheck::new(Timing::of(Duration::from_millis(1_200)), start);
         seconds.into_iter().find_map(|second| {
             let now = start + Duration::from_secs(second);
-            Some((second, check.heartbeat(progress(second), is_unreachable.then_some(start), now)?))
+            Some((second, check.heartbeat(progress(second), is_unreachable.then_some(start), now).stuck?))
         })
     }
 
@@ -88,6 +97,9 @@ mod tests {
 
     #[test]
     fn outage_of_the_heartbeats_does_not_count() {
-        assert_eq!(first_verdict([0, 1].into_iter().chain(5..60), |_| None, true), Some((8, Stuck::Forwarding)));
+        let seconds = || [0, 1].into_iter().chain(5..60);
+
+        assert_eq!(first_verdict(seconds(), |_| None, true), Some((8, Stuck::Forwarding)));
+        assert_eq!(first_verdict(seconds(), |_| Some(Default::default()), false), Some((8, Stuck::Replication)));
     }
 }

@@ -6,7 +6,6 @@ pub(super) mod expiry_log;
 pub(super) mod failure_detector;
 pub(super) mod heartbeat_timer;
 pub(super) mod queue;
-pub(super) mod reachability;
 pub(super) mod session_changes;
 mod stamps;
 mod streams;

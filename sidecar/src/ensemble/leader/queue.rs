@@ -52,8 +52,8 @@ pub(crate) enum Event {
         ops: Vec<Op>,
         taken: oneshot::Sender<()>,
     },
-    /// Holds all proposals for this long.
-    Hold(Duration),
+    /// Holds all proposals for this long. The sender is dropped when the hold has begun.
+    Hold(Duration, oneshot::Sender<()>),
 }
 
 /// The member and incarnation that opened a stream.
@@ -108,8 +108,11 @@ impl LeaderHandle {
     }
 
     /// Holds all proposals for the given time. If another member becomes the leader, the members resend them to it.
+    /// Returns when the leader task has submitted its last entry to Raft, or has stopped.
     pub(crate) async fn hold(&self, hold: Duration) {
-        let _ = self.events.send(Event::Hold(hold)).await;
+        let (sender, has_begun) = oneshot::channel();
+        let _ = self.events.send(Event::Hold(hold, sender)).await;
+        let _ = has_begun.await;
     }
 }
 

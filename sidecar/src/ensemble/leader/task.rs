@@ -268,7 +268,7 @@ impl LeaderTask {
                     debug!(term, "dropping internal proposals: this member is not the leader in their term");
                 }
             }
-            Event::Hold(hold) => engine.hold(Clock::now() + hold),
+            Event::Hold(hold, _has_begun) => engine.hold(Clock::now() + hold),
         }
     }
 

@@ -1,8 +1,8 @@
 //! Transfers leadership to another member, so that stopping the leader does not cost an election timeout.
 
-use std::{cmp::Reverse, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use openraft::{Instant as _, async_runtime::watch::WatchReceiver};
+use openraft::async_runtime::watch::WatchReceiver;
 use quorate_tree::MemberId;
 use tokio::{
     sync::watch,
@@ -77,50 +77,34 @@ impl From<&TransferError> for Diagnostic {
     }
 }
 
-/// A voter that is a candidate for the transfer.
-#[derive(Clone, Copy, Debug)]
-struct Successor {
-    member: MemberId,
-    matched: Option<u64>,
-    silent_for: Duration,
-}
-
 impl LeadershipTransfer {
     /// Holds new proposals, waits until the target's log is complete, and makes it the leader. The members resend the
-    /// held proposals to it. Without a target, this picks the most up-to-date voter, and does nothing if this member is
-    /// not the leader or no other voter responds.
-    pub(crate) async fn run(&self, to: Option<MemberId>) -> Result<(), TransferError> {
+    /// held proposals to it.
+    pub(crate) async fn run(&self, to: MemberId) -> Result<(), TransferError> {
         self.run_within(to, self.time_limit()).await
     }
 
     /// Like [`Self::run`], but also waits for an election on slow disks, so that an operator learns its outcome.
     pub(crate) async fn run_to_completion(&self, to: MemberId) -> Result<(), TransferError> {
-        self.run_within(Some(to), limits::TRANSFER_MAX).await
+        self.run_within(to, limits::TRANSFER_MAX).await
     }
 
-    async fn run_within(&self, to: Option<MemberId>, within: Duration) -> Result<(), TransferError> {
+    async fn run_within(&self, target: MemberId, within: Duration) -> Result<(), TransferError> {
         let mut leadership = self.leadership.clone();
         let current = *leadership.borrow_and_update();
         if !current.leads {
-            return match to {
-                Some(to) => Err(TransferError::NotLeader { member: self.identity.member(), to }),
-                None => Ok(()),
-            };
+            return Err(TransferError::NotLeader { member: self.identity.member(), to: target });
         }
-        let target = match to {
-            Some(to) if to == self.identity.member() => return Ok(()),
-            Some(to) if !self.voters().contains(&to) => return Err(TransferError::NoVote { member: to }),
-            Some(to) => to,
-            None => match self.most_advanced() {
-                Some(to) => to,
-                None => return Ok(()),
-            },
-        };
+        if target == self.identity.member() {
+            return Ok(());
+        }
+        if !self.voters().contains(&target) {
+            return Err(TransferError::NoVote { member: target });
+        }
         info!(to = %target, "transferring leadership");
         let time_limit = self.time_limit();
-        self.leader.hold(time_limit).await;
         let deadline = Instant::now() + within;
-        let matched = timeout(time_limit, self.matched(target)).await;
+        let matched = timeout(time_limit, self.hold_until_matched(target)).await;
         let matched = matched.map_err(|_| TransferError::NotTaken { member: target, within: time_limit })?;
         let handed_over = async {
             matched?;
@@ -137,14 +121,11 @@ impl LeadershipTransfer {
         }
     }
 
-    /// Gives up the leadership of `term`. A transfer needs a successor with the whole log. If there is none, this leader
-    /// stays silent for long enough that the others hold an election.
-    pub(super) async fn step_down(&self, term: u64) -> Result<(), TransferError> {
-        self.leader.hold(self.time_limit()).await;
-        if let Some(successor) = self.most_advanced()
-            && timeout(self.timing.slow_commit(), self.matched(successor)).await.is_ok()
-        {
-            return self.run(Some(successor)).await;
+    /// Gives up the leadership of `term` although replication may be stuck. A transfer needs a successor with the whole
+    /// log. Otherwise, this leader stays silent for long enough that the others hold an election.
+    pub(crate) async fn run_or_fall_silent(&self, successor: MemberId, term: u64) -> Result<(), TransferError> {
+        if timeout(self.timing.slow_commit(), self.hold_until_matched(successor)).await.is_ok() {
+            return self.run(successor).await;
         }
         self.followers.suspend_heartbeats(term, self.time_limit());
         tokio::time::sleep(self.time_limit()).await;
@@ -155,72 +136,31 @@ impl LeadershipTransfer {
         self.timing.contact_lost() * 2
     }
 
-    pub(super) fn voters(&self) -> Vec<MemberId> {
+    pub(crate) fn voters(&self) -> Vec<MemberId> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.membership_config.voter_ids().filter_map(|id| u8::try_from(id).ok()).map(MemberId).collect()
     }
 
-    fn matched_index(&self, member: MemberId) -> Option<u64> {
+    pub(crate) fn matched_index(&self, member: MemberId) -> Option<u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let replication = metrics.replication.as_ref()?;
         replication.get(&member.0.into()).copied().flatten().map(|matched| matched.index)
     }
 
-    fn most_advanced(&self) -> Option<MemberId> {
-        let others = self.voters().into_iter().filter(|member| *member != self.identity.member());
-        let successors = others.filter_map(|member| {
-            Some(Successor { member, matched: self.matched_index(member), silent_for: self.silent_for(member)? })
-        });
-        best(successors, self.timing.contact_lost())
-    }
-
-    /// The time since a member last responded to this leader.
-    fn silent_for(&self, member: MemberId) -> Option<Duration> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let answered = metrics.heartbeat.as_ref()?.get(&member.0.into())?.as_ref()?;
-        Some(answered.elapsed())
-    }
-
-    /// Resolves when a member has replicated this leader's whole log, or with `None` if Raft has stopped.
-    async fn matched(&self, member: MemberId) -> Option<()> {
+    /// Holds new proposals, and resolves when a member has the whole log, or with `None` if Raft has stopped.
+    async fn hold_until_matched(&self, member: MemberId) -> Option<()> {
+        self.leader.hold(self.time_limit()).await;
+        // The metrics may not show the last entry yet, and a successor that lacks it rejects the transfer.
+        let submitted = self.raft.with_raft_state(|state| state.log_ids.last().map(|last| last.index)).await.ok()?;
         let mut metrics = self.raft.metrics();
         loop {
             let last = metrics.borrow_and_update().last_log_index;
-            if self.matched_index(member) >= last {
+            if self.matched_index(member) >= last.max(submitted) {
                 return Some(());
             }
             metrics.changed().await.ok()?;
         }
-    }
-}
-
-/// Picks the most up-to-date voter that has responded recently. Ties go to the most recent response, because a member
-/// that crashed in an idle ensemble still has a complete log.
-fn best(successors: impl Iterator<Item = Successor>, silence_max: Duration) -> Option<MemberId> {
-    let present = successors.filter(|successor| successor.silent_for < silence_max);
-    present.max_by_key(|successor| (successor.matched, Reverse(successor.silent_for))).map(|successor| successor.member)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn transfer_target_is_the_most_up_to_date_responsive_voter() {
-        let successor = |member, matched, silent_ms| {
-            let silent_for = Duration::from_millis(silent_ms);
-            Successor { member: MemberId(member), matched: Some(matched), silent_for }
-        };
-        let best = |successors: &[Successor]| {
-            best(successors.iter().copied(), Duration::from_millis(600)).map(|member| member.0)
-        };
-
-        assert_eq!(best(&[successor(2, 7, 50), successor(3, 7, 60_000)]), Some(2), "3 is down with a complete log");
-        assert_eq!(best(&[successor(2, 7, 50), successor(3, 7, 500)]), Some(2), "3 has just crashed");
-        assert_eq!(best(&[successor(2, 7, 50), successor(3, 8, 60)]), Some(3));
-        assert_eq!(best(&[successor(2, 7, 5000), successor(3, 8, 5000)]), None);
     }
 }

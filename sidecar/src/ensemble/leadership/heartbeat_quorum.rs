@@ -20,6 +20,7 @@ use quorate_proto::peer;
 use quorate_tree::MemberId;
 use tokio::sync::watch;
 
+use super::reports::FollowerReports;
 use crate::{
     clock::{Clock, Moment},
     ensemble::distance::Distance,
@@ -27,9 +28,6 @@ use crate::{
 
 /// The lease ends `1 / MARGIN` of a vote promise early, to allow for clock drift.
 const MARGIN: u32 = 8;
-
-/// How long a member remembers that it has already been too slow as the leader.
-const LATENESS_KEPT: Duration = Duration::from_secs(10 * 60);
 
 /// The last heartbeat that each follower has acknowledged.
 #[derive(Debug, Default)]
@@ -44,10 +42,7 @@ pub(crate) struct HeartbeatQuorum {
     offered_in: AtomicU64,
     /// A term, and until when its leader sends no heartbeats so that the others can elect a leader.
     suspended: Mutex<Option<(u64, Moment)>>,
-    /// The followers whose last response reported that they are stuck under this leader.
-    cannot_forward: watch::Sender<BTreeSet<MemberId>>,
-    /// The term and the time since which each response of a follower has taken longer than the lease.
-    late_since: Mutex<BTreeMap<MemberId, (u64, Moment)>>,
+    pub(crate) reports: FollowerReports,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -75,39 +70,6 @@ impl HeartbeatQuorum {
             }
             last.distance = distance;
         });
-    }
-
-    /// Records whether a response was too late for openraft's lease, and returns for how long all have been. Lateness that
-    /// began in an earlier term counts as zero, so that the leadership rarely moves if every member is slow.
-    pub(crate) fn late_for(&self, member: MemberId, term: u64, is_late: bool) -> Duration {
-        let mut all = self.late_since.lock();
-        if !is_late || all.get(&member).is_some_and(|(_, since)| Clock::now().since(*since) > LATENESS_KEPT) {
-            all.remove(&member);
-            return Duration::ZERO;
-        }
-        let (first_term, since) = *all.entry(member).or_insert((term, Clock::now()));
-        if first_term == term { Clock::now().since(since) } else { Duration::ZERO }
-    }
-
-    pub(crate) fn set_cannot_forward(&self, member: MemberId, cannot: bool) {
-        // Repeated reports notify too, because they may be the first of a new term.
-        self.cannot_forward.send_if_modified(|all| {
-            let changed = if cannot { all.insert(member) } else { all.remove(&member) };
-            changed || cannot
-        });
-    }
-
-    /// Subscribes to the followers that are stuck under this leader.
-    pub(crate) fn cannot_forward(&self) -> watch::Receiver<BTreeSet<MemberId>> {
-        self.cannot_forward.subscribe()
-    }
-
-    /// The followers that responded to a heartbeat of `term` at most `within` ago.
-    pub(crate) fn responsive(&self, term: u64, within: Duration) -> BTreeSet<MemberId> {
-        let answers = self.answers.borrow();
-        let now = Clock::now();
-        let recent = answers.iter().filter(|(_, last)| last.term == term && now.since(last.answered_at) <= within);
-        recent.map(|(member, _)| *member).collect()
     }
 
     /// Waits until a majority of each voter set, counting the leader, has acknowledged a heartbeat sent since `since`.
@@ -185,7 +147,7 @@ impl HeartbeatQuorum {
         Some(peer::LeaderState {
             silent_ms: u32::try_from(silent.as_millis()).unwrap_or(u32::MAX),
             writes_refused: self.refuses_writes(),
-            awaits_entries: false,
+            ..Default::default()
         })
     }
 }

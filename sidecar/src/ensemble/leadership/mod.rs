@@ -2,6 +2,7 @@
 
 pub(super) mod changes;
 pub(super) mod heartbeat_quorum;
+pub(super) mod reports;
 pub(super) mod vote_promise;
 
 use std::time::Duration;
@@ -33,6 +34,8 @@ pub(crate) struct Contact {
     pub(crate) is_overdue: bool,
     /// A term, and since when this member has had no working forwarding stream to its leader.
     pub(crate) unreachable_since: Option<(u64, Instant)>,
+    /// Changes while a large frame from this member is arriving at the leader.
+    pub(crate) forwarded_parts: u64,
     /// Why this member cannot serve clients although the leader's heartbeats arrive.
     pub(crate) stuck: Option<Stuck>,
 }
@@ -56,6 +59,7 @@ impl Contact {
         contact.send_modify(|known| {
             known.heard = known.heard.max(heard);
             known.writes_refused = leader.writes_refused;
+            known.forwarded_parts = leader.forwarded_parts;
             known.is_overdue = false;
             known.stuck = None;
         });

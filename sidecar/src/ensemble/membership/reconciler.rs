@@ -230,7 +230,7 @@ impl MembershipReconciler {
             }
             Some(Step::HandOver(to)) => {
                 info!(to, "transferring leadership because this member is being removed");
-                let to = u8::try_from(to).ok().map(MemberId);
+                let Ok(to) = u8::try_from(to).map(MemberId) else { return false };
                 if let Err(error) = self.hand_over.run(to).await {
                     warn!(%error, "failed to transfer leadership before removing this member; retrying");
                 }

@@ -3,19 +3,17 @@
 use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures_util::{StreamExt, stream::BoxStream};
-use quorate_common::Backoff;
+use futures_util::StreamExt;
 use quorate_proto::peer::{self, follow_frame::Content};
 use quorate_tree::Tree;
 use tokio::{
     sync::{mpsc, oneshot, watch},
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
-use tonic::Status;
 use tracing::{debug, error, info, warn};
 
-use super::replica::ObserverReplica;
+use super::{replica::ObserverReplica, search::Responses};
 use crate::{
     blocking::{BlockingTask, spawn_blocking},
     ensemble::{
@@ -28,6 +26,7 @@ use crate::{
             snapshots::{SnapshotPoint, SnapshotRequest, SnapshotWriteError, StoredSnapshot},
         },
         topology::upstream::UpstreamView,
+        watchdog::Watchdog,
     },
     opaque_arc::OpaqueArc,
     storage::SavedAddresses,
@@ -50,7 +49,7 @@ const FETCHES_WITHOUT_PAUSE: u32 = 3;
 pub(super) struct LogStream {
     pub(super) ensemble_id: u64,
     pub(super) request: mpsc::Sender<peer::FollowRequest>,
-    pub(super) frames: BoxStream<'static, Result<peer::FollowFrame, Status>>,
+    pub(super) frames: Responses<peer::FollowRequest, peer::FollowFrame>,
     /// Whether the replica's log is known to be a prefix of the upstream's. Dropping either end closes both streams.
     pub(super) in_step: watch::Sender<bool>,
 }
@@ -71,10 +70,10 @@ pub(super) struct Follower {
     log_bytes_min: u64,
     writing: Option<Writing>,
     no_snapshot_before: Instant,
-    /// The time since which the upstream has been ahead without sending anything.
-    starved_since: Option<Instant>,
-    /// The number of streams that have starved since this replica last caught up.
-    starvations: u32,
+    /// When the stream was opened, or last delivered a frame.
+    heard_at: Instant,
+    /// Watches that time, and the number of partial reads.
+    watchdog: Watchdog<(Instant, u64)>,
     /// The number of consecutive snapshot fetches, and the time of the last one.
     fetches: (u32, Instant),
 }
@@ -104,14 +103,14 @@ impl Follower {
     ) -> Self {
         let now = Instant::now();
         Self {
+            watchdog: Watchdog::new(parts.timing, now),
             parts,
             view,
             metrics,
             local,
             log_bytes_min,
             writing: None,
-            starved_since: None,
-            starvations: 0,
+            heard_at: now,
             no_snapshot_before: now,
             fetches: (0, now),
         }
@@ -151,7 +150,7 @@ impl Follower {
                     Ok(())
                 }
                 Some((stream, content)) = next(&mut stream) => self.take(content, stream).await,
-                Ok(()) = link.changed() => self.check_starvation(stream.as_ref()),
+                Ok(()) = link.changed() => stream.as_ref().map_or(Ok(()), |stream| self.check_progress(stream)),
             };
             let Err(end) = taken else { continue };
             stream = None;
@@ -172,27 +171,22 @@ impl Follower {
         Ok(())
     }
 
-    /// Fails a stream that delivers nothing although the upstream is ahead, as happens behind a hung proxy.
-    fn check_starvation(&mut self, stream: Option<&LogStream>) -> Result<(), End> {
+    /// Fails a stream that delivers nothing although the upstream is ahead, or has not responded on it yet.
+    fn check_progress(&mut self, stream: &LogStream) -> Result<(), End> {
         let is_behind = self.view.upstream_state().applied_index >= self.local.next_index();
-        // Before the first entries, the stream may be queued for a snapshot.
-        let is_starved = stream.is_some_and(|stream| *stream.in_step.borrow()) && is_behind;
-        if !is_behind {
-            self.starvations = 0;
+        let is_waiting = is_behind || !*stream.in_step.borrow();
+        if !self.view.link().borrow().is_verified {
+            // The stream may be queued for a snapshot.
+            self.watchdog.use_longest_limit();
         }
-        self.starved_since = is_starved.then(|| self.starved_since.unwrap_or_else(Instant::now));
-        // A slow link may need longer for one large frame.
-        let timeouts = Backoff::new(self.parts.timing.stuck_after(), self.parts.timing.lag_max() * 4);
-        match self.starved_since {
-            Some(since) if since.elapsed() > timeouts.delay(self.starvations) => {
-                self.starvations += 1;
-                warn!(
-                    "replication from the upstream is stuck although its heartbeats arrive; reconnecting (if this repeats, check the network path)"
-                );
-                Err(broken("the upstream sends no log entries"))
-            }
-            Some(_) | None => Ok(()),
+        let progress = is_waiting.then_some((self.heard_at, stream.frames.partial_reads()));
+        if self.watchdog.is_hung(progress, Instant::now()) {
+            warn!(
+                "replication from the upstream is stuck although its heartbeats arrive; reconnecting (if this repeats, check the network path)"
+            );
+            return Err(broken("the upstream sends no log entries"));
         }
+        Ok(())
     }
 
     /// Saves which ensemble this observer follows and where its members are, if that has changed.
@@ -214,7 +208,8 @@ impl Follower {
         }
     }
 
-    fn begin(&self, stream: &LogStream) -> Result<(), End> {
+    fn begin(&mut self, stream: &LogStream) -> Result<(), End> {
+        self.heard_at = Instant::now();
         if let Some(ours) = self.parts.replica.read(Tree::ensemble_id).filter(|ours| *ours != stream.ensemble_id) {
             return Err(End::Wrong(format!(
                 "the replica belongs to ensemble {ours:016x}, which was superseded by ensemble {:016x}",
@@ -226,7 +221,7 @@ impl Follower {
     }
 
     async fn take(&mut self, content: io::Result<Content>, stream: &mut LogStream) -> Result<(), End> {
-        self.starved_since = None;
+        self.heard_at = Instant::now();
         match content.map_err(End::Broken)? {
             Content::Committed(peer::Committed { entries, digest }) => {
                 self.extend(entries, digest).await?;
@@ -312,7 +307,9 @@ impl Follower {
                 return Ok(None);
             }
             // Any other frame leaves the snapshot incomplete, which `receive` reports.
-            let Content::Chunk(chunk) = stream.next().await? else { return Ok(None) };
+            let Content::Chunk(chunk) = stream.next_unless_hung(self.parts.timing.hung_after_max()).await? else {
+                return Ok(None);
+            };
             self.view.made_progress();
             let missing = missing.saturating_sub(chunk.len() as u64);
             io::Result::Ok(Some((chunk, (stream, missing))))
@@ -383,6 +380,18 @@ impl LogStream {
             frame = self.frames.next() => frame.transpose().map_err(io::Error::other)?,
         };
         frame.and_then(|frame| frame.content).ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+    }
+
+    /// Like [`Self::next`], but fails if no part of the frame arrives for `limit`.
+    async fn next_unless_hung(&mut self, limit: Duration) -> io::Result<Content> {
+        loop {
+            let before = self.frames.partial_reads();
+            match timeout(limit, self.next()).await {
+                Ok(content) => return content,
+                Err(elapsed) if self.frames.partial_reads() == before => return Err(elapsed.into()),
+                Err(_still_arriving) => {}
+            }
+        }
     }
 }
 

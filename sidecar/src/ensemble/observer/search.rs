@@ -11,11 +11,7 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use futures_util::{
-    FutureExt, StreamExt,
-    future::BoxFuture,
-    stream::{BoxStream, FuturesUnordered},
-};
+use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use prost::Message;
 use quorate_proto::peer::{self, StreamKind};
@@ -29,7 +25,10 @@ use crate::{
     ensemble::{
         handle::Parts,
         identity::handshake::truncate,
-        peers::stream,
+        peers::{
+            socket::PeerIo,
+            stream::{self, PeerStream},
+        },
         topology::{slots::RELAYS_NAMED, upstream::UpstreamView},
     },
     opaque_arc::OpaqueArc,
@@ -43,6 +42,9 @@ const RELAYS_ASKED_MAX: usize = 48;
 
 /// The number of frames that can be queued for sending. While the queue is full, pending requests are batched.
 const FRAMES_MAX: usize = 4;
+
+/// The receiving side of a stream to an upstream.
+pub(super) type Responses<Out, In> = PeerStream<PeerIo<quorate_tls::Stream>, ReceiverStream<Out>, In>;
 
 /// The parameters of a search for an upstream.
 #[derive(Clone)]
@@ -72,7 +74,7 @@ pub(super) struct Candidate {
     pub(super) offer: peer::Offer,
     pub(super) state: peer::FeedState,
     pub(super) up: mpsc::Sender<peer::UpFrame>,
-    pub(super) down: BoxStream<'static, Result<peer::DownFrame, Status>>,
+    pub(super) down: Responses<peer::UpFrame, peer::DownFrame>,
     /// Keeps other searches away from this address until its slot has been taken.
     pub(super) in_flight: Option<Arc<()>>,
 }
@@ -210,12 +212,12 @@ impl Search {
         &self,
         target: &Target,
         kind: StreamKind,
-    ) -> Result<(mpsc::Sender<Out>, BoxStream<'static, Result<In, Status>>), Status> {
+    ) -> Result<(mpsc::Sender<Out>, Responses<Out, In>), Status> {
         let socket = self.parts.sockets.connect_to_feed(&target.name, target.at).await?;
         let opening = peer::StreamOpening { greeting: None, kind: kind.into(), observer: Some(self.me.clone()) };
         let (frames, queue) = mpsc::channel(FRAMES_MAX);
         match stream::open(socket, opening, ReceiverStream::new(queue)).await {
-            Ok(answers) => Ok((frames, answers.boxed())),
+            Ok(answers) => Ok((frames, answers)),
             // These rejections carry the upstream's own explanation.
             Err(refused) if matches!(refused.code(), Code::InvalidArgument | Code::PermissionDenied) => Err(refused),
             Err(other) => Err(Status::unavailable(format!(

@@ -6,7 +6,10 @@
 
 use std::{
     pin::pin,
-    sync::{Arc, atomic::AtomicBool},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64},
+    },
     time::Duration,
 };
 
@@ -16,6 +19,7 @@ use prost::Message;
 use quorate_proto::peer::{Greeting, StreamKind, StreamOpening, peer_client::PeerClient};
 use quorate_tree::MemberId;
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 use tonic::{
     Code, Status,
     transport::{Channel, Endpoint},
@@ -63,6 +67,10 @@ pub(crate) struct PeerLink {
     proof: CallerProof,
     /// Whether this member has last started to send the peer a snapshot, rather than entries.
     pub(crate) gets_snapshot: AtomicBool,
+    /// Ends the replication stream to the peer that was opened last.
+    pub(crate) end_replication: Mutex<CancellationToken>,
+    /// Counts the received parts of the large frames that the peer forwards.
+    pub(crate) forwarded_parts: Arc<AtomicU64>,
 }
 
 /// The gRPC clients for one peer.
@@ -143,6 +151,8 @@ impl PeerLink {
             fetching: Default::default(),
             proof,
             gets_snapshot: AtomicBool::new(false),
+            end_replication: Mutex::default(),
+            forwarded_parts: Arc::default(),
         }
     }
 
@@ -164,6 +174,11 @@ impl PeerLink {
         *self.calls.lock() = anew;
         self.early.close();
         *self.handshake.lock() = None;
+    }
+
+    /// Closes the connections that were opened in advance. Whatever hung another one has probably hung them too.
+    pub(crate) fn close_early_connections(&self) {
+        self.early.close();
     }
 
     pub(crate) fn peer(&self) -> MemberId {
@@ -266,8 +281,7 @@ impl PeerLink {
         let ((theirs, new_client), _slower) = select_ok([first, second]).await?;
         if let Some(client) = new_client.filter(|_| self.connector.address() == address) {
             self.calls.lock().prompt = client;
-            // Whatever silenced the old connection has probably silenced the idle ones too.
-            self.early.close();
+            self.close_early_connections();
         }
         Ok(theirs)
     }

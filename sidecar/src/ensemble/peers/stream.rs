@@ -167,6 +167,11 @@ where
         self.outgoing = outgoing.fuse();
     }
 
+    /// The number of reads that have delivered only a part of a response.
+    pub(crate) fn partial_reads(&self) -> u64 {
+        self.frames.codec().partial_reads.load(Ordering::Relaxed)
+    }
+
     /// Writes outgoing messages until there are none left or the socket would block.
     fn poll_send(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         while let Poll::Ready(room) = Pin::new(&mut self.frames).poll_ready(cx) {

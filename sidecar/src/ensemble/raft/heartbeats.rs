@@ -9,17 +9,19 @@ use futures_util::{SinkExt, StreamExt};
 use quorate_proto::peer::{AppendReply, AppendRequest, StreamKind};
 use quorate_tls::Stream;
 
-use crate::ensemble::peers::{
-    link::{LinkError, PeerLink},
-    socket::PeerIo,
-    stream::Frames,
+use crate::ensemble::{
+    config::Timing,
+    peers::{
+        link::{LinkError, PeerLink},
+        socket::PeerIo,
+        stream::Frames,
+    },
 };
 
 /// The heartbeat connection to one follower.
 #[derive(Debug)]
 pub(crate) struct HeartbeatStream {
-    /// The connection is closed if a response takes longer than this.
-    timeout: Duration,
+    timing: Timing,
     idle: Option<Connection>,
 }
 
@@ -31,8 +33,8 @@ struct Connection {
 }
 
 impl HeartbeatStream {
-    pub(crate) fn new(timeout: Duration) -> Self {
-        Self { timeout, idle: None }
+    pub(crate) fn new(timing: Timing) -> Self {
+        Self { timing, idle: None }
     }
 
     /// Sends a heartbeat and returns its response.
@@ -40,15 +42,16 @@ impl HeartbeatStream {
     /// # Cancel safety
     /// Cancel safe: the connection is closed, so no later heartbeat gets this one's response.
     pub(crate) async fn ask(&mut self, link: &PeerLink, request: AppendRequest) -> Result<AppendReply, LinkError> {
-        // An existing connection may have broken long ago, so retry once on a new one.
-        if let Some(connection) = self.idle.take().filter(|idle| link.may_replicate_to(idle.disk_id))
-            && let Ok(reply) = self.ask_on(connection, link, request.clone()).await
-        {
-            return Ok(reply);
+        // An existing connection may be broken or hung, so retry once on a new one, which gets more time.
+        if let Some(connection) = self.idle.take().filter(|idle| link.may_replicate_to(idle.disk_id)) {
+            match self.ask_on(connection, link, request.clone(), self.timing.stuck_after()).await {
+                Ok(reply) => return Ok(reply),
+                Err(_hung_or_broken) => link.close_early_connections(),
+            }
         }
         let disk_id = link.replication_disk_id().await?;
         let frames = link.open_frames(StreamKind::Heartbeat, disk_id).await?;
-        self.ask_on(Connection { frames, disk_id }, link, request).await
+        self.ask_on(Connection { frames, disk_id }, link, request, self.timing.give_up()).await
     }
 
     async fn ask_on(
@@ -56,12 +59,13 @@ impl HeartbeatStream {
         mut connection: Connection,
         link: &PeerLink,
         request: AppendRequest,
+        within: Duration,
     ) -> Result<AppendReply, LinkError> {
         let exchange = async {
             connection.frames.send(request).await?;
             connection.frames.next().await.ok_or(io::ErrorKind::UnexpectedEof)?
         };
-        let reply = tokio::time::timeout(self.timeout, exchange).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        let reply = tokio::time::timeout(within, exchange).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
         let reply = reply.map_err(|error| link.failed("heartbeat", error.into()))?;
         self.idle = Some(connection);
         Ok(reply)

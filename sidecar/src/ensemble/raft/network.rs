@@ -24,6 +24,7 @@ use quorate_tree::MemberId;
 use tokio::{sync::mpsc, time::Instant};
 use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status};
+use tracing::warn;
 
 use super::{
     batched_commits::BatchedCommits,
@@ -113,7 +114,7 @@ impl RaftNetworkFactory<Types> for Network {
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &BasicNode) -> PeerNetwork {
-        self.client(target, node, Some(HeartbeatStream::new(self.timing.give_up())))
+        self.client(target, node, Some(HeartbeatStream::new(self.timing)))
     }
 
     async fn new_snapshot_client(&mut self, target: u64, node: &BasicNode) -> PeerNetwork {
@@ -140,7 +141,9 @@ impl PeerNetwork {
         let needs_snapshot =
             next.map_or(link.gets_snapshot.load(Ordering::Relaxed), |next| !snapshot_store.keeps_in_log(next));
         let awaits_entries = next <= last && !needs_snapshot;
-        let leader = followers.leader_state().map(|state| peer::LeaderState { awaits_entries, ..state });
+        let forwarded_parts = link.forwarded_parts.load(Ordering::Relaxed);
+        let leader =
+            followers.leader_state().map(|state| peer::LeaderState { awaits_entries, forwarded_parts, ..state });
         let request = peer::AppendRequest { leader, ..append_to_proto(request) };
         let heartbeats =
             self.heartbeats.as_mut().ok_or_else(|| network_error("this Raft client has no heartbeat stream"))?;
@@ -148,13 +151,21 @@ impl PeerNetwork {
         let reply = heartbeats.ask(&link, request).await.map_err(rpc_error)?;
         let round_trip = Clock::now().since(asked_at);
         metrics.peer_answered(link.peer(), round_trip);
-        let result = append_result(reply)?;
+        let result = append_result(&reply)?;
         if !matches!(result, Err(AppendError::HigherVote(_))) {
             followers.answered(link.peer(), term, asked_at, Duration::from_millis(reply.promise_ms.into()));
             // A longer wait is an outage, after which the followers elect another leader or this one has recovered.
             let is_late = (timing.lease()..timing.contact_lost()).contains(&round_trip);
-            let late_for = followers.late_for(link.peer(), term, is_late);
-            followers.set_cannot_forward(link.peer(), reply.cannot_forward || late_for >= timing.stuck_after());
+            followers.reports.record(link.peer(), term, is_late, &reply);
+        }
+        if reply.replication_hung && !is_injected("keep-hung-replication") {
+            warn!(
+                peer = %link.peer(),
+                "replication to a follower is stuck although it responds to heartbeats; reconnecting (if this repeats, \
+                 check the network path and its MTU)"
+            );
+            link.close_early_connections();
+            link.end_replication.lock().cancel();
         }
         Ok(result)
     }
@@ -170,8 +181,8 @@ impl PeerNetwork {
         // Check for every request, so replication to an unregistered disk stops before client writes are enabled.
         let requests = requests.take_while(move |_request| std::future::ready(gate.may_replicate_to(disk_id)));
         let snapshot_store = self.shared.snapshot_store.clone();
-        let needs_snapshot = CancellationToken::new();
-        let lags = needs_snapshot.clone();
+        let end = CancellationToken::new();
+        let lags = end.clone();
         let requests = requests.take_while(move |request: &AppendEntriesRequest<Types>| {
             // Check requests without entries too, or openraft would open a new stream for each of them.
             let kept = snapshot_store.keeps_in_log(request.prev_log_id.as_ref().map_or(0, |before| before.index + 1));
@@ -182,11 +193,12 @@ impl PeerNetwork {
         });
         let requests = BatchedCommits::new(requests).map(append_to_proto);
         let replies = self.log.exchange(&link, disk_id, requests).await.map_err(rpc_error)?;
+        *link.end_replication.lock() = end.clone();
         let replies = replies.map(move |reply| match reply {
-            Ok(reply) => append_result(reply),
+            Ok(reply) => append_result(&reply),
             Err(status) => Err(rpc_error(link.failed("replication", status))),
         });
-        Ok(until_snapshot_is_needed(replies, needs_snapshot).boxed())
+        Ok(until_ended(replies, end).boxed())
     }
 
     async fn ask_for_vote(&mut self, request: VoteRequest<Types>, pre: bool) -> RpcResult<VoteResponse<Types>> {
@@ -358,28 +370,28 @@ pub(crate) fn append_reply(result: &AppendResult<Types>) -> peer::AppendReply {
     peer::AppendReply { result: Some(result), ..Default::default() }
 }
 
-fn append_result(reply: peer::AppendReply) -> RpcResult<AppendResult<Types>> {
+fn append_result(reply: &peer::AppendReply) -> RpcResult<AppendResult<Types>> {
     use peer::append_reply::Result as Proto;
 
     let conflict = |log_id: &peer::LogId| -> RpcResult<LogId> { codec::log_id_from_proto(log_id).map_err(garbled) };
-    match reply.result {
+    match &reply.result {
         Some(Proto::Matched(matched)) => Ok(Ok(matched.log_id.as_ref().map(conflict).transpose()?)),
-        Some(Proto::Conflict(log_id)) => Ok(Err(AppendError::Conflict { log_id: conflict(&log_id)?, hint: None })),
-        Some(Proto::HigherVote(vote)) => Ok(Err(AppendError::HigherVote(required_vote(Some(&vote))?))),
+        Some(Proto::Conflict(log_id)) => Ok(Err(AppendError::Conflict { log_id: conflict(log_id)?, hint: None })),
+        Some(Proto::HigherVote(vote)) => Ok(Err(AppendError::HigherVote(required_vote(Some(vote))?))),
         None => Err(garbled(codec::CodecError::Missing { message: "append reply", field: "result" })),
     }
 }
 
-/// Ends the replies with an error when the follower needs entries that are about to be purged. openraft then purges
-/// them and sends a snapshot. After a clean end of the stream, it would resume replication and purge nothing.
-fn until_snapshot_is_needed<T>(
+/// Ends the replies with an error, because the connection is hung or the follower needs entries that are about to be
+/// purged. After a clean end of the stream, openraft would resume replication without purging them.
+fn until_ended<T>(
     replies: impl Stream<Item = RpcResult<T>>,
-    needs_snapshot: CancellationToken,
+    end: CancellationToken,
 ) -> impl Stream<Item = RpcResult<T>> {
-    let error = || Unreachable::new(&AnyError::error("the follower is too far behind and needs a snapshot"));
-    let last = needs_snapshot.clone();
+    let error = || Unreachable::new(&AnyError::error("the follower needs a new connection or a snapshot"));
+    let last = end.clone();
     let last = stream::once(async move { last.is_cancelled().then(|| Err(RPCError::Unreachable(error()))) });
-    replies.take_until(needs_snapshot.cancelled_owned()).chain(last.filter_map(std::future::ready))
+    replies.take_until(end.cancelled_owned()).chain(last.filter_map(std::future::ready))
 }
 
 fn required_vote(vote: Option<&peer::Vote>) -> RpcResult<Vote> {

@@ -25,13 +25,13 @@ use super::{
         readiness::ReadinessWatcher,
         stalled_disk::StalledDiskMonitor,
         status::{NotReady, Readiness, StatusView},
+        step_down::StepDown,
     },
     identity::stale_disk::{self, StaleDiskCheck},
     leader::{
         failure_detector::FailureDetector,
         heartbeat_timer::HeartbeatTimer,
         queue::{LeaderHandle, LeaderQueue},
-        reachability::transfer_when_unreachable,
         task::LeaderTask,
         transfer::LeadershipTransfer,
     },
@@ -284,6 +284,7 @@ impl Member {
             keepalives: self.parts.keepalives.clone(),
             barriers: self.parts.barriers.clone(),
             replica: self.parts.replica.clone(),
+            raft: self.raft.clone(),
             member: self.config.member,
             links: self.links.clone(),
             failure_detector,
@@ -323,7 +324,8 @@ impl Member {
             session_timeout_max: self.config.session_timeout_max,
         };
         self.spawn("leader", |stop| task.run(stop));
-        self.spawn("reachability", |stop| transfer_when_unreachable(self.hand_over.clone(), stop));
+        let step_down = StepDown { view: self.view.clone(), hand_over: self.hand_over.clone() };
+        self.spawn("step down", |stop| step_down.run(stop));
     }
 
     fn serve_peers(&self, listener: Listener, contact: watch::Sender<Contact>) {
@@ -434,13 +436,11 @@ impl Member {
         let monitor = FreeSpaceMonitor {
             member: self.config.member,
             free_space: self.view.free_space.clone(),
-            raft: self.raft.clone(),
-            hand_over: self.hand_over.clone(),
             leadership: self.view.leadership.clone(),
             timing: self.timing,
         };
         self.spawn("free space", |stop| monitor.run(stop));
-        let monitor = StalledDiskMonitor { view: self.view.clone(), hand_over: self.hand_over.clone() };
+        let monitor = StalledDiskMonitor { view: self.view.clone() };
         self.spawn("stalled disk", |stop| monitor.run(stop));
         let check = Arc::new(StaleDiskCheck {
             proposals: self.parts.proposals.clone(),

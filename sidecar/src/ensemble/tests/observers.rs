@@ -259,6 +259,27 @@ async fn observer_reopens_a_replication_stream_that_delivers_nothing() {
     fail::remove(&point);
 }
 
+#[tokio::test]
+async fn observer_reopens_a_replication_stream_that_delivers_nothing_from_its_start() {
+    let builder = TestEnsemble::builder().members(1).observers(1).election_timeout(Duration::from_millis(200));
+    let kit = builder.start().await.unwrap();
+    let member = kit.parts(1).0.ensemble().clone();
+    kit.agreed().await.unwrap();
+    // The first frame of each new stream is held at the same point as the next frame of the current one.
+    let point = format!("{}:before-entries", member.parts.process);
+    fail::cfg(&point, "return").unwrap();
+    let slot = || member.parts.slots.get(kit.parts(2).0.ensemble().parts.process);
+
+    open_session(&member).await;
+
+    for _ in 0..2 {
+        until(|| slot().is_some_and(|slot| !slot.end.is_cancelled())).await;
+        timeout(PATIENCE, slot().unwrap().end.cancelled()).await.unwrap();
+    }
+    fail::remove(&point);
+    kit.agreed().await.unwrap();
+}
+
 /// Builds a chain of three observers whose member is partitioned. Returns the first and the last observer.
 async fn three_hops_without_answers() -> (TestEnsemble, Ensemble, Ensemble) {
     let builder = TestEnsemble::builder().members(1).observers(3).feed_max(1).tick(Duration::from_secs(20));

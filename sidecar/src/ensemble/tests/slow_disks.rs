@@ -5,6 +5,7 @@ use quorate_proto::peer;
 use super::{held_disk::log_write, *};
 use crate::ensemble::{
     codec::{self, types::Vote},
+    config::Timing,
     raft::{heartbeats::HeartbeatStream, snapshot_sender::SnapshotSender},
 };
 
@@ -80,7 +81,7 @@ async fn heartbeat_is_answered_while_the_response_of_raft_waits_for_the_disk() {
         peer::AppendRequest { vote: Some(codec::vote_to_proto(&vote)), prev: Some(prev), ..Default::default() };
 
     let link = cluster.member(leader).link(lagging);
-    let reply = HeartbeatStream::new(PATIENCE).ask(&link, request).await.unwrap();
+    let reply = HeartbeatStream::new(Timing::of(PATIENCE)).ask(&link, request).await.unwrap();
 
     assert_eq!(reply.result, Some(peer::append_reply::Result::Matched(peer::Matched { log_id: None })));
     drop(hung);
@@ -121,13 +122,17 @@ async fn leader_with_a_hung_disk_hands_over_and_serves_again_when_its_disk_recov
     let cluster = Cluster::started(3).await;
     let first = cluster.leader().await;
     let member = cluster.member(first);
-    let other = cluster.member(cluster.followers(first)[0]);
+    let [nearly_full, healthy] = cluster.followers(first)[..] else { panic!("there are three members") };
+    let other = cluster.member(healthy);
+    cluster.member(nearly_full).ensemble.disk_space().set_nearly_full(true).unwrap();
     let session = member.open_session(40_000).await;
+    let term = member.status().term;
     let hung = HungDisks::of(&cluster, &[first]);
     member.write(session, create("/before")).await;
 
     let has_successor = async || other.status().leader.is_some_and(|leader| leader.0 != first);
     quorate_testkit::wait::eventually("a successor", has_successor).await;
+    assert_eq!((other.status().leader, other.status().term), (Some(MemberId(healthy)), term + 1));
 
     quorate_testkit::wait::eventually("the member to refuse sessions", async || member.ensemble.is_stalled()).await;
     quorate_testkit::wait::eventually("the member to name no leader", async || member.status().leader.is_none()).await;

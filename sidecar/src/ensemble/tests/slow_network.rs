@@ -5,7 +5,7 @@ use quorate_testkit::proxy::{Faults, Link, Proxy};
 use super::*;
 
 /// A part of every value that [`set`] writes.
-const VALUE: &[u8] = &[7; 64];
+pub(super) const VALUE: &[u8] = &[7; 64];
 
 /// The proxies in front of all members, which share one link.
 struct Network {
@@ -71,16 +71,56 @@ async fn leader_that_cannot_replicate_is_replaced() {
     cluster.stop().await;
 }
 
+const LATE: Duration = Duration::from_millis(350);
+
 #[tokio::test]
 #[ignore = "second tier: long"]
-async fn leader_whose_round_trips_outlast_its_lease_is_replaced() {
+async fn leader_whose_round_trips_outlast_its_lease_is_replaced_each_time() {
+    let mut cluster = Cluster { election_timeout_ms: 1_200, ..Cluster::new(3) };
+    let link = Link::with_buffers(1024, 4096);
+    let mut proxies = BTreeMap::new();
+    for (member, address) in &cluster.peers {
+        let behind = format!("127.0.0.1:{}", free_port());
+        let direct = Proxy::start(address, &behind, Link::with_buffers(1024, 4096)).await.unwrap();
+        let slow = Proxy::start("127.0.0.1:0", &behind, link.clone()).await.unwrap();
+        proxies.insert(member.0, (direct, slow));
+        cluster.behind_proxy.insert(*member, behind);
+    }
+    cluster.start_all().await;
+
+    for _ in 0..2 {
+        link.change(|faults| faults.delay = Duration::ZERO);
+        while cluster.leader().await != 1 {
+            _ = cluster.member(cluster.leader().await).ensemble.hand_over(Some(MemberId(1))).await;
+        }
+        // Only the connections that member 1 reopens now pass the slow link.
+        proxies.values().for_each(|(direct, slow)| direct.redirect(&slow.address().to_string()));
+        cluster.member(1).faults.reset();
+        cluster.member(2).open_session(60_000).await;
+        cluster.disable_election_timeouts();
+
+        link.change(|faults| faults.delay = LATE);
+
+        let has_successor = || cluster.member(2).status().leader.filter(|leader| leader.0 != 1);
+        cluster.eventually("a successor", has_successor).await;
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "second tier: long"]
+async fn leader_stays_if_all_round_trips_outlast_the_lease() {
     let cluster = Cluster { election_timeout_ms: 1_200, ..Cluster::new(3) };
     let (cluster, network) = behind_proxies(cluster, Faults::default()).await;
-    let leader = cluster.leader().await;
+    let leader = cluster.member(cluster.leader().await);
+    cluster.disable_election_timeouts();
+    let term = leader.status().term;
 
-    network.link.change(|faults| faults.delay = Duration::from_millis(350));
+    network.link.change(|faults| faults.delay = LATE);
+    tokio::time::sleep(Duration::from_secs(15)).await;
 
-    cluster.successor(leader).await;
+    // The leader may step down once before its followers have measured their own round trips.
+    assert!(leader.status().term <= term + 1, "{:?}", leader.status());
     cluster.stop().await;
 }
 

@@ -1,0 +1,113 @@
+//! Moves leadership away from a leader that is unreachable, or whose disk is stalled or nearly full.
+//!
+//! Such a leader still sends heartbeats, so no follower starts an election. This task gathers the facts, and acts on
+//! the decision of the [`policy`].
+
+mod policy;
+
+use std::sync::Arc;
+
+use openraft::async_runtime::watch::WatchReceiver;
+use quorate_tree::MemberId;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use self::policy::{Disk, Follower, Reason, Situation};
+use super::status::StatusView;
+use crate::{
+    clock::sleep_with_others, ensemble::leader::transfer::LeadershipTransfer, injection::is_injected, status::Condition,
+};
+
+/// The task that gives up the leadership.
+pub(crate) struct StepDown {
+    pub(crate) view: Arc<StatusView>,
+    pub(crate) hand_over: LeadershipTransfer,
+}
+
+impl StepDown {
+    /// Runs until stopped. It is idle unless this member is the leader.
+    pub(crate) async fn run(self, stop: CancellationToken) {
+        let mut leadership = self.view.leadership.clone();
+        // The last index of the log when the stall of the disk was noticed.
+        let mut stalled_at = None;
+        let check = async {
+            while let Ok(term) = leadership.wait_for(|now| now.leads).await.map(|now| now.term) {
+                let last_index = || self.view.raft.metrics().borrow_watched().last_log_index.unwrap_or_default();
+                stalled_at = self.view.is_disk_stalled().then(|| stalled_at.unwrap_or_else(last_index));
+                if let Some((reason, successor)) = self.situation(term, stalled_at).decide() {
+                    self.step_down(term, reason, successor).await;
+                    stalled_at = None;
+                }
+                sleep_with_others(self.view.timing.heartbeat_every()).await;
+            }
+        };
+        stop.run_until_cancelled(check).await;
+    }
+
+    /// The member that should lead next; `None` if this one is not the leader, or no other voter responds.
+    pub(crate) fn successor(&self) -> Option<MemberId> {
+        let leadership = *self.view.leadership.borrow();
+        self.situation(leadership.term, None).successor().filter(|_| leadership.leads)
+    }
+
+    async fn step_down(&self, term: u64, reason: Reason, successor: MemberId) {
+        if reason == Reason::Unreachable && is_injected("keep-unreachable-leader") {
+            return;
+        }
+        warn!(%successor, "transferring leadership because {reason}");
+        let result = match reason {
+            Reason::Unreachable => self.hand_over.run_or_fall_silent(successor, term).await,
+            Reason::DiskStalled | Reason::DiskNearlyFull => self.hand_over.run(successor).await,
+        };
+        if let Err(error) = result {
+            // On a stalled disk, a successful transfer also times out, because this member cannot store its vote.
+            if self.view.is_blocked_by_disk() {
+                // The channel closes when Raft stops, which also ends this task.
+                _ = self.view.leadership.clone().wait_for(|now| now.term != term).await;
+                return;
+            }
+            warn!(%error, "failed to transfer leadership; retrying");
+            sleep(self.view.timing.step_down_retry()).await;
+        }
+    }
+
+    fn situation(&self, term: u64, stalled_at: Option<u64>) -> Situation {
+        let voters = self.hand_over.voters();
+        let committed = self.view.raft.metrics().borrow_watched().local_committed.map(|committed| committed.index);
+        Situation {
+            voters: voters.len(),
+            disk: disk(stalled_at.is_some(), *self.view.free_space.is_low.borrow()),
+            followers_commit: committed >= stalled_at,
+            followers: voters.into_iter().filter_map(|member| self.follower(member, term)).collect(),
+        }
+    }
+
+    /// Returns `None` unless the member has recently responded to a heartbeat.
+    fn follower(&self, member: MemberId, term: u64) -> Option<Follower> {
+        let StatusView { peers, free_space, timing, .. } = &*self.view;
+        let report = self.hand_over.followers.reports.of(member, term)?;
+        let silent_for = Some(report.heard_at.elapsed()).filter(|silent_for| *silent_for <= timing.contact_lost())?;
+        let is_late = report.late_since.is_some_and(|since| report.heard_at - since >= timing.stuck_after());
+        let polled = peers.of(member);
+        // The report on the forwarding stream is the more recent one.
+        let is_low = free_space.low.lock().get(&member).copied();
+        let is_low = is_low.unwrap_or_else(|| polled.report.is_some_and(|report| report.disk_low));
+        Some(Follower {
+            member,
+            disk: disk(polled.condition == Condition::DiskStalled, is_low),
+            is_blocked: report.is_stuck || is_late,
+            distant_peers: report.distant_peers,
+            matched: self.hand_over.matched_index(member),
+            silent_for,
+        })
+    }
+}
+
+fn disk(is_stalled: bool, is_low: bool) -> Disk {
+    match (is_stalled, is_low) {
+        (true, _) => Disk::Stalled,
+        (false, true) => Disk::NearlyFull,
+        (false, false) => Disk::Healthy,
+    }
+}
