@@ -1,6 +1,6 @@
 //! A TCP proxy whose connections can be redirected, cut, slowed down and reset.
 
-use std::{io, net::SocketAddr, time::Duration};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -9,7 +9,7 @@ use tokio::{
         tcp::{ReadHalf, WriteHalf},
     },
     select,
-    sync::{Semaphore, mpsc, watch},
+    sync::{Mutex, Semaphore, mpsc, watch},
     task::JoinSet,
     time::{Instant, sleep},
 };
@@ -59,6 +59,8 @@ pub struct Faults {
     pub connect_delay: Duration,
     /// The time between reading a buffer and writing it.
     pub delay: Duration,
+    /// The bandwidth that all connections share.
+    pub bits_per_second: Option<u32>,
     /// A byte pattern, and a pause before each buffer that contains it.
     pub pause_at: Option<(&'static [u8], Duration)>,
     /// A byte pattern at which the connection is closed without an error.
@@ -71,6 +73,8 @@ pub struct Link {
     faults: watch::Sender<Faults>,
     resets: watch::Sender<()>,
     hangs: watch::Sender<()>,
+    /// For each direction, when the bandwidth is free again.
+    free_at: Arc<[Mutex<Instant>; 2]>,
     buffers: usize,
     buffer_bytes: usize,
 }
@@ -85,10 +89,12 @@ impl Default for Link {
 impl Link {
     /// A link on which each direction of a connection can have this many buffers in flight.
     pub fn with_buffers(buffers: usize, buffer_bytes: usize) -> Self {
+        let free_at = Arc::new([(); 2].map(|()| Mutex::new(Instant::now())));
         Self {
             faults: watch::Sender::default(),
             resets: watch::Sender::default(),
             hangs: watch::Sender::default(),
+            free_at,
             buffers,
             buffer_bytes,
         }
@@ -133,11 +139,12 @@ impl Link {
         far.set_nodelay(true)?;
         let (near_in, near_out) = near.split();
         let (far_in, far_out) = far.split();
+        let [up, down] = &*self.free_at;
         let mut hangs = self.hangs.subscribe();
         select! {
             biased;
             _ = hangs.changed() => {}
-            copied = async { tokio::try_join!(self.copy(near_in, far_out), self.copy(far_in, near_out)) } => {
+            copied = async { tokio::try_join!(self.copy(near_in, far_out, up), self.copy(far_in, near_out, down)) } => {
                 return copied.map(drop);
             }
         }
@@ -147,7 +154,7 @@ impl Link {
         Ok(())
     }
 
-    async fn copy(&self, mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> io::Result<()> {
+    async fn copy(&self, mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, free_at: &Mutex<Instant>) -> io::Result<()> {
         // Unlike the channel's capacity, a permit also covers the buffer that is being written.
         let free_buffers = Semaphore::new(self.buffers);
         let (sender, mut in_flight) = mpsc::channel(self.buffers);
@@ -156,7 +163,7 @@ impl Link {
             loop {
                 let permit = free_buffers.acquire().await.expect("the semaphore is never closed");
                 let count = from.read(&mut buffer).await?;
-                let due = Instant::now() + self.faults().delay;
+                let due = self.transmit(count, free_at).await + self.faults().delay;
                 sender.try_send((due, buffer[..count].to_vec(), permit)).expect("each permit has a slot");
                 if count == 0 {
                     return Ok(());
@@ -180,6 +187,14 @@ impl Link {
             }
         };
         tokio::try_join!(read, write).map(drop)
+    }
+
+    /// Reserves the bandwidth for these bytes, and returns when the last one will have been sent.
+    async fn transmit(&self, bytes: usize, free_at: &Mutex<Instant>) -> Instant {
+        let Some(rate) = self.faults().bits_per_second else { return Instant::now() };
+        let mut free_at = free_at.lock().await;
+        *free_at = Instant::now().max(*free_at) + Duration::from_secs(8 * bytes as u64) / rate;
+        *free_at
     }
 
     /// Waits for `delay`, and then until the link is not cut.
