@@ -6,7 +6,10 @@
 use std::{
     future::{Ready, ready},
     io,
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     task::{Context, Poll},
     time::Duration,
 };
@@ -32,6 +35,7 @@ use tonic::{
 };
 
 use super::{
+    activity::Monitored,
     authorization::Authorization,
     connector::Io,
     endpoints::{Address, Route, Seed},
@@ -76,13 +80,14 @@ pub(crate) struct Connection {
     header: Header,
     /// Cancelled when the server has sent something or closed the connection. Only TCP connections wait for that.
     responded: CancellationToken,
+    has_read: Arc<AtomicBool>,
 }
 
 /// A connector that hands tonic one already connected socket.
-struct Once(Option<Box<dyn Io>>);
+struct Once(Option<Monitored>);
 
 impl Service<Uri> for Once {
-    type Response = TokioIo<Box<dyn Io>>;
+    type Response = TokioIo<Monitored>;
     type Error = io::Error;
     type Future = Ready<io::Result<Self::Response>>;
 
@@ -129,16 +134,17 @@ impl Connection {
             }
             Failure::Unreachable(cause.to_string())
         };
+        let has_read = Arc::<AtomicBool>::default();
         // The stream is already open, so only the origin is used.
         let channel = Endpoint::from_static("http://localhost")
             .origin(seed.origin().parse().expect("a seed was parsed from an address"))
             .initial_stream_window_size(HTTP2_WINDOW_BYTES)
             .initial_connection_window_size(HTTP2_WINDOW_BYTES)
             .max_frame_size(HTTP2_FRAME_BYTES_MAX)
-            .connect_with_connector(Once(Some(socket)))
+            .connect_with_connector(Once(Some(Monitored { stream: socket, has_read: has_read.clone() })))
             .await
             .map_err(unreachable)?;
-        Ok(Self { channel, refusal, header, responded })
+        Ok(Self { channel, refusal, header, responded, has_read })
     }
 
     /// Waits for the server's HTTP/2 settings. A paused process, or a proxy without a backend, accepts a connection but
@@ -146,6 +152,16 @@ impl Connection {
     pub(crate) async fn responsive(self, within: Duration) -> Result<Self, Failure> {
         let responded = tokio::time::timeout(within, self.responded.cancelled()).await;
         responded.map(|()| self).map_err(|_| Failure::Unavailable(format!("no response within {within:?}")))
+    }
+
+    /// Returns when the server has left a request unanswered for `within`.
+    pub(crate) async fn unresponsive(&self, within: Duration) -> Failure {
+        loop {
+            tokio::time::sleep(within).await;
+            if tokio::time::timeout(within, self.status()).await.is_err() {
+                return Failure::Unreachable(format!("no response within {within:?}"));
+            }
+        }
     }
 
     /// Whether the member reports that it accepts sessions. A member that is shutting down does not.
@@ -249,7 +265,15 @@ impl Incoming {
 
     /// Returns the next frame, or `None` when the member has closed the stream. Cancel safe.
     pub(crate) async fn next(&mut self) -> Result<Option<v1::ServerFrame>, Failure> {
-        self.frames.message().await.map_err(|status| self.connection.failure(status))
+        let frame = self.frames.message().await;
+        self.connection.has_read.store(false, Relaxed);
+        frame.map_err(|status| self.connection.failure(status))
+    }
+
+    /// Whether bytes have arrived since the last frame and the last call: the start of a frame, or the window updates
+    /// with which the server accepts an upload.
+    pub(crate) fn take_activity(&self) -> bool {
+        self.connection.has_read.swap(false, Relaxed)
     }
 }
 

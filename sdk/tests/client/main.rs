@@ -9,4 +9,5 @@ mod peer;
 mod runtime;
 mod session;
 mod silent;
+mod slow_link;
 mod watch;

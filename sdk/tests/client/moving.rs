@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate::{Client, SessionState};
+use quorate_proto::v1::EventKind;
 use quorate_sidecar::testing::TestEnsemble;
 use tonic::Status;
 
@@ -102,4 +103,47 @@ async fn slow_write_causes_no_probe_while_heartbeats_are_answered() {
 
     // A busy machine can delay a heartbeat, whereas a search would have sent five probes by now.
     assert!(peer.probes() < 3);
+}
+
+#[tokio::test]
+async fn client_leaves_a_server_that_answers_reads_but_no_heartbeats() {
+    for value in [String::new(), "x".repeat(500_000)] {
+        let mut peer = Peer::start().await;
+        peer.pass_probes();
+        let (client, mut old) = peer.opened(peer.client().session_timeout(HOUR)).await;
+        old.mute(true);
+        let read = async || loop {
+            client.get("/a").await.unwrap();
+        };
+        let answer = async {
+            loop {
+                let request = old.request().await;
+                old.node(&request, &value, 1).await;
+            }
+        };
+
+        tokio::select! {
+            _ = async { tokio::join!(read(), read(), answer) } => unreachable!(),
+            new = peer.stream() => assert!(new.attach.resume.is_some()),
+        }
+    }
+}
+
+/// A server that still receives the log, but cannot forward to the leader.
+#[tokio::test]
+async fn client_leaves_a_server_that_sends_events_but_answers_no_heartbeats() {
+    let mut peer = Peer::start().await;
+    peer.pass_probes();
+    let (_client, old) = silenced(&mut peer).await;
+    let notify = async {
+        for zxid in 2.. {
+            old.event(zxid, EventKind::Created, "/b").await;
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+
+    tokio::select! {
+        () = notify => unreachable!(),
+        new = peer.stream() => assert!(new.attach.resume.is_some()),
+    }
 }

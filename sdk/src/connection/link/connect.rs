@@ -341,8 +341,16 @@ impl Link {
     pub(super) fn attached(&mut self, accepted: Accepted) -> Result<Stream, StreamEnd> {
         let Accepted { target, requests, incoming, asked_at, attached, rest } = accepted;
         let is_fallback = self.core.endpoints.has_fallback() && !self.core.endpoints.is_preferred(&target.seed);
-        let mut stream =
-            Stream { incoming, target, is_fallback, heartbeat_at: asked_at, proven_at: asked_at, silent_since: None };
+        let mut stream = Stream {
+            incoming,
+            target,
+            is_fallback,
+            heartbeat_at: asked_at,
+            proven_at: asked_at,
+            silent_since: None,
+            progress_at: asked_at,
+            answered: None,
+        };
         // If the connection has closed, the next read reports that.
         _ = requests.send(self.core.outbox.begin_stream());
         let key = attached.key.clone().unwrap_or_default();

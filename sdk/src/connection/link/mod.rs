@@ -137,7 +137,7 @@ struct Link {
     redirected_at: Option<Instant>,
     /// The minimum time that the session stays on a fallback endpoint.
     return_after: Duration,
-    /// How long a heartbeat may go unanswered. Each move doubles it, so that a slow upload eventually finishes.
+    /// How long a heartbeat may go unanswered. Each move doubles it, so that a very slow upload finishes.
     suspect_after: Duration,
     /// Whether the last stream closed before its first heartbeat reply. If so, the next attempt backs off.
     is_unconfirmed: bool,
@@ -184,6 +184,10 @@ struct Stream {
     proven_at: BootInstant,
     /// When the first heartbeat was due since the server last acknowledged a heartbeat or a write.
     silent_since: Option<BootInstant>,
+    /// When a transfer that can delay a heartbeat last made progress.
+    progress_at: BootInstant,
+    /// When the latest request that was answered since the last check for progress was submitted.
+    answered: Option<std::time::Instant>,
 }
 
 /// Why a stream closed or could not be opened.

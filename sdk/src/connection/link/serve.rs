@@ -84,12 +84,17 @@ impl Link {
                     Err(failure) => Some(broken(&failure.to_string())),
                 },
                 _ = tick.tick() => {
-                    if better.is_terminated() && self.suspects(&stream) {
+                    if self.check_progress(&mut stream) {
+                        better = Fuse::terminated();
+                    } else if better.is_terminated() && self.suspects(&stream) {
                         better = search.any(stream.target.clone()).boxed().fuse();
                     }
                     self.tick(&mut stream)
                 }
                 (target, connection) = &mut better, if may_move => {
+                    if self.check_progress(&mut stream) {
+                        continue;
+                    }
                     self.suspect_after = (2 * self.suspect_after).min(timeout);
                     reason = ChangeReason::ConnectionLost;
                     moving = self.begin_move(target, connection).fuse();
@@ -135,9 +140,27 @@ impl Link {
         Err(end)
     }
 
+    /// Returns whether a transfer that can delay the heartbeat has made progress since the last check.
+    ///
+    /// A server that cannot renew the lease may still send events and answer reads. Complete events therefore never count,
+    /// and replies only until later requests have overtaken the heartbeat. It can wait for a backlog twice: before the
+    /// server reads it, and before its reply arrives.
+    fn check_progress(&self, stream: &mut Stream) -> bool {
+        let is_active = stream.incoming.take_activity();
+        let has_progressed = match stream.answered.take().zip(stream.silent_since) {
+            Some((submitted, since)) => !self.has_passed(self.suspect_after + 2 * submitted.elapsed(), since),
+            None => is_active,
+        };
+        if has_progressed {
+            stream.progress_at = self.core.clock.now();
+        }
+        has_progressed
+    }
+
     /// Whether a heartbeat is overdue. An inherited session never moves, because it would take that as a loss.
     fn suspects(&self, stream: &Stream) -> bool {
         let Some(since) = stream.silent_since.filter(|_| self.inherited.is_none()) else { return false };
+        let since = since.max(stream.progress_at);
         self.has_passed(self.suspect_after, since)
             && (!self.core.outbox.flight().is_idle() || self.has_passed(self.timing().idle_suspicion(), since))
     }
@@ -220,6 +243,7 @@ impl Link {
                         Settled::Reply(entry, reply) => {
                             self.seen_zxid = self.seen_zxid.max(reply.zxid);
                             complete_to = complete_to.max(reply.zxid);
+                            stream.answered = Some(entry.submitted);
                             if entry.is_numbered() {
                                 stream.silent_since = None;
                             }
