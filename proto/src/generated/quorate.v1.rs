@@ -300,6 +300,11 @@ pub struct AttachRequest {
     /// (SCM_RIGHTS) with the first byte that it sends. It applies until the session is attached again.
     #[prost(uint32, tag = "6")]
     pub crash_delay_ms: u32,
+    /// Set if the client's current stream renews the lease until this one is attached. The server then waits for the quorum
+    /// without a time limit, because an attach that commits after it has failed would still close that stream. Servers up
+    /// to 0.7.0 ignore this field.
+    #[prost(bool, tag = "7")]
+    pub keeps_stream: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]

@@ -169,8 +169,13 @@ impl SessionView {
         true
     }
 
+    /// The time since the last acknowledged heartbeat was sent, on any stream.
+    pub(crate) fn lease_age(&self) -> Duration {
+        self.inner.timeout.saturating_sub(self.lease_remaining() + lease_margin(self.inner.timeout))
+    }
+
     fn is_renewal_overdue(&self) -> bool {
-        self.lease_remaining() + lease_margin(self.inner.timeout) < self.inner.timeout / 2
+        self.lease_age() > self.inner.timeout / 2
     }
 
     fn extend(&self, asked_at: BootInstant) {

@@ -35,6 +35,8 @@ pub(crate) struct AttachRequest {
     pub(crate) client_name: String,
     /// Whether the client numbers its writes.
     pub(crate) numbered: bool,
+    /// Whether the client's current connection renews the lease until this request succeeds.
+    pub(crate) keeps_stream: bool,
     pub(crate) transport: Transport,
     /// The identities from the connection and from the credentials that the client has sent.
     pub(crate) principal: Principal,
@@ -200,6 +202,11 @@ impl Sessions {
             self.check_not_leaving(&request)?;
         }
         self.check_ready().await?;
+        if request.keeps_stream {
+            // Giving up would not stop the write, which closes the client's working stream.
+            let attached = self.try_attach(request, disconnect.clone(), permit);
+            return disconnect.run_until_cancelled(attached).await.unwrap_or(Err(AttachError::Leaving));
+        }
         let within = attach_within(self.clamp_timeout_ms(request.timeout_ms));
         tokio::select! {
             biased;
@@ -291,7 +298,7 @@ impl Sessions {
                 (op, password)
             }
         };
-        let asked_at = Clock::now();
+        let mut asked_at = Clock::now();
         let settled = self.ensemble.ask(op).await.map_err(|_stopped| AttachError::Leaving)?;
         let granted = match settled.outcome {
             Ok(Reply::Opened { session, timeout_ms, attachment }) => {
@@ -310,6 +317,11 @@ impl Sessions {
                 });
             }
         };
+        if request.keeps_stream {
+            // The write may have taken longer than a lease.
+            asked_at = Clock::now();
+            self.ensemble.touch(granted.session).await.map_err(|_not_renewed| AttachError::Superseded)?;
+        }
         // If the session has moved or closed since, the client learns its state by attaching again.
         let queue = self
             .replica

@@ -228,7 +228,7 @@ impl Link {
             if let Some(key) = &self.lost_session {
                 self.close_lost_session(&connection, key.clone()).await?;
             }
-            self.attach(target.clone(), connection).await
+            self.attach(target.clone(), connection, false).await
         };
         let failure = match self.supervise(respond_within(self.attach_timeout(seed), attempt)).await? {
             Ok(accepted) => {
@@ -261,9 +261,11 @@ impl Link {
         &self,
         target: Target,
         connection: Connection,
+        keeps_stream: bool,
     ) -> BoxFuture<'static, Result<Accepted, Failure>> {
         let key = self.attached.as_ref().map(|attached| &attached.key).or(self.inherited.as_ref());
-        let frame = v1::ClientFrame { attach: Some(self.attach_request(key.cloned())), requests: Vec::new() };
+        let attach = v1::AttachRequest { keeps_stream, ..self.attach_request(key.cloned()) };
+        let frame = v1::ClientFrame { attach: Some(attach), requests: Vec::new() };
         // Read before sending, so that the lease never starts too late.
         let asked_at = self.core.clock.now();
         let (requests, outgoing) = oneshot::channel();
@@ -296,6 +298,7 @@ impl Link {
             client_name: self.options.client_name.clone(),
             ensemble_id: self.ensemble_id,
             crash_delay_ms: self.options.crash_delay.as_millis() as u32,
+            keeps_stream: false,
         }
     }
 

@@ -91,13 +91,13 @@ impl Link {
                     }
                     self.tick(&mut stream)
                 }
-                (target, connection) = &mut better, if may_move => {
+                (target, connection) = &mut better, if may_move || reason != ChangeReason::ConnectionLost => {
                     if self.check_progress(&mut stream) {
                         continue;
                     }
                     self.suspect_after = (2 * self.suspect_after).min(timeout);
                     reason = ChangeReason::ConnectionLost;
-                    moving = self.begin_move(target, connection).fuse();
+                    moving = self.begin_rescue(target, connection).fuse();
                     None
                 }
                 (target, connection) = &mut preferred, if may_move && !core.shutdown.is_cancelled() => {
@@ -170,10 +170,25 @@ impl Link {
         self.core.clock.now() + self.timing().tick() / 2 >= since + time
     }
 
-    fn begin_move(&self, target: Target, connection: Connection) -> Move {
+    fn begin_rescue(&self, target: Target, connection: Connection) -> Move {
         let address = target.address.clone();
         let within = self.attach_timeout(&target.seed);
-        respond_within(within, self.attach(target, connection)).map(|result| (address, result)).boxed()
+        respond_within(within, self.attach(target, connection, false)).map(|result| (address, result)).boxed()
+    }
+
+    /// Moves away from a working stream. This waits for as long as the server responds, because an abandoned move would
+    /// close that stream when it commits.
+    fn begin_move(&self, target: Target, connection: Connection) -> Move {
+        let address = target.address.clone();
+        let within = self.timing().attempt();
+        let attach = self.attach(target, connection.clone(), true);
+        Box::pin(async move {
+            tokio::select! {
+                biased;
+                result = attach => (address, result),
+                failure = connection.unresponsive(within) => (address, Err(failure)),
+            }
+        })
     }
 
     /// Leaves the old stream, and waits for the new one.
@@ -187,7 +202,9 @@ impl Link {
             _ => "a heartbeat is overdue, and another connection reaches the quorum",
         };
         self.suspend(reason, message);
-        match self.supervise(moving).await? {
+        let moving = tokio::time::timeout(2 * self.timing().attempt(), moving);
+        let Ok(moved) = self.supervise(moving).await? else { return Ok(None) };
+        match moved {
             // The old stream has continued since the request, and reads must not go back in time.
             (_, Ok(accepted)) if accepted.attached.zxid < self.seen_zxid => Ok(None),
             (_, Ok(accepted)) => self.attached(accepted).map(Some),
@@ -209,7 +226,7 @@ impl Link {
             return Some(StreamEnd::Lost(LostReason::LocalDeadline));
         }
         let now = self.core.clock.now();
-        if now.saturating_duration_since(stream.proven_at) >= self.timing().silence_max() {
+        if self.view().lease_age() >= self.timing().silence_max() {
             return Some(broken("heartbeats timed out"));
         }
         // A reply also shows whether the wait for old leases is over, and whether a request waits for a silent server.

@@ -541,6 +541,7 @@ fn attach_request(wanted: proto::AttachRequest, (transport, principal): (Transpo
         last_zxid: Zxid(wanted.last_zxid),
         client_name,
         numbered: true,
+        keeps_stream: wanted.keeps_stream,
         transport,
         principal,
     }

@@ -99,6 +99,7 @@ fn request(asked: ConnectRequest, stream: &FrameStream, service: &ZookeeperServi
         last_zxid: Zxid(u64::try_from(asked.last_zxid_seen).unwrap_or(0)),
         client_name: format!("zookeeper {}", stream.peer()),
         numbered: false,
+        keeps_stream: false,
         transport,
         principal,
     }
