@@ -160,7 +160,7 @@ pub mod internal {
         operations::entry::{Join, leave},
         operations::identity::audit_failure,
         operations::readable::read_denial,
-        operations::turn::{TurnMode, TurnQuery, TurnWatch, batch_release, hand_over},
+        operations::turn::{TurnMode, TurnQuery, TurnWatch, hand_over},
         trace::current as traceparent,
         transport::unix::socket_endpoint,
     };

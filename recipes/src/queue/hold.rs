@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use quorate::{
     Client, Declared, LostReason, ReleaseOnDrop, SessionView, TxnOp,
     clock::{BootInstant, Clock},
-    internal::{Deferred, batch_release, hand_over, spawn_deferred},
+    internal::{Deferred, hand_over, spawn_deferred},
 };
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
@@ -35,9 +35,6 @@ use super::{
     monitor::monitor,
 };
 use crate::{Error, Result, process, request::RequestRecord, retry::retry_through_outages};
-
-/// The release after a shorter hold waits for that of its successor. Longer work hides the time of a commit anyway.
-const SHORT_HOLD: Duration = Duration::from_micros(500);
 
 /// The state of an acquired lock or leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -462,9 +459,6 @@ impl Hold {
         self.finish_by_release();
         let release = self.inner.release.lock().take();
         if let Some(release) = release {
-            if self.may_hand_over() && self.client().clock().now() < self.inner.since + SHORT_HOLD {
-                batch_release(self.client(), self.path());
-            }
             drop(release);
             self.wake_successor();
         }

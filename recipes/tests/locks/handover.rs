@@ -2,14 +2,11 @@
 
 use std::{pin::Pin, time::Duration};
 
-use futures_util::{FutureExt, TryFutureExt, poll};
-use quorate::{
-    Client, LostReason,
-    clock::{Clock, ClockSkew},
-};
+use futures_util::{FutureExt, poll};
+use quorate::{Client, LostReason};
 use quorate_recipes::{Error, HoldState, LockGuard, Locks, Mutex, RwLock};
 use quorate_sidecar::testing::TestEnsemble;
-use tokio::{net::TcpStream, runtime::Handle, sync::oneshot};
+use tokio::sync::oneshot;
 
 use super::support::{
     PATIENCE, Waiter, assert_queue_is_empty, children, client, entries, eventually, in_time, patient_ensemble, reaches,
@@ -112,60 +109,6 @@ async fn run_hands_over_only_after_work_that_returned_ok() {
             drop(in_time(waiter).await.unwrap());
         }
     }
-}
-
-/// Hands over after `work` while the timers of `ours` are stopped, and returns whether the release waits for one of them.
-async fn is_release_delayed(ours: &Client, other: &Client, skew: ClockSkew, work: Duration) -> bool {
-    let first = hold(other).await;
-    let locks = Locks::new(ours, "/locks").unwrap().wait(PATIENCE);
-    let run = locks.run("key", move |_| async move {
-        skew.sleep(work);
-        anyhow::Ok(())
-    });
-    // A blocking task keeps Tokio from advancing a paused clock.
-    let (_running, finished) = std::sync::mpsc::channel::<()>();
-    tokio::task::spawn_blocking(move || finished.recv_timeout(PATIENCE));
-    let succeed = async {
-        eventually("the run is queued", async || entries(ours, PATH).await.len() == 2).await;
-        let waiter = queued(ours).await;
-        tokio::time::pause();
-        first.release().await.unwrap();
-        waiter.await.unwrap()
-    };
-    let (result, successor) = in_time(async { tokio::join!(run, succeed) }).await;
-    result.unwrap();
-
-    // A release that was sent is committed along with one of these writes.
-    for _ in 0..10 {
-        other.set("/locks", "").await.unwrap();
-    }
-    let is_delayed = entries(other, PATH).await.len() == 2;
-
-    tokio::time::resume();
-    eventually("the release is committed", async || entries(other, PATH).await.len() == 1).await;
-    successor.release().await.unwrap();
-    is_delayed
-}
-
-/// A heartbeat can send a batch early, and a busy machine can delay a release, so both cases may need several attempts.
-#[tokio::test]
-async fn release_is_batched_only_after_short_work() {
-    let (ensemble, other) = setup().await;
-    let address = ensemble.endpoints()[0].replace("http://", "");
-    // Only a client with a connector uses the timers of this runtime.
-    let builder = Client::with_connector(move || {
-        TcpStream::connect(address.clone()).inspect_ok(|socket| socket.set_nodelay(true).unwrap())
-    });
-    let (clock, skew) = Clock::skewed();
-    skew.sleep(Duration::from_secs(3600));
-    let ours = builder.clock(clock).session_timeout(PATIENCE).runtime(Handle::current()).await.unwrap();
-    let is_delayed = |work| is_release_delayed(&ours, &other, skew.clone(), work);
-    // The offset wraps around and sets the clock back by 100 ms, so this work is short on a slow machine too.
-    let short = Duration::from_nanos(u64::MAX) - Duration::from_millis(100);
-    let long = Duration::from_millis(1);
-
-    eventually("a release is batched", async || is_delayed(short).await).await;
-    eventually("a release is not batched", async || !is_delayed(long).await).await;
 }
 
 #[tokio::test]

@@ -233,11 +233,6 @@ impl WatchTable {
         }
     }
 
-    /// Whether a waiter of this client awaits the [handover](Self::hand_over) of the node at `path`.
-    pub(crate) fn has_successor(&self, path: &str) -> bool {
-        self.tables.lock().of(Kind::Turn).contains_key(path)
-    }
-
     /// Reports that this client is deleting the node at `path`, with which it has held a mutex.
     pub(crate) fn hand_over(&self, path: &str) {
         self.tables.lock().notify(Kind::Turn, path, true, None);

@@ -71,20 +71,6 @@ pub fn hand_over(client: &Client, first: &str) {
     }
 }
 
-/// Lets the coming release of the mutex entry at `first` share a frame with that of its successor, if this client has one.
-///
-/// This does nothing for a handle that tracks its deletions, because its caller waits for them.
-pub fn batch_release(client: &Client, first: &str) {
-    let core = &client.core;
-    if client.janitor().deletions.is_none()
-        && let Ok(path) = client.ns.full(first)
-        && core.watches.has_successor(&path)
-        && let Some(timer) = core.outbox.batch_release(path)
-    {
-        core.tasks.spawn_on(timer, core.runtime.shared());
-    }
-}
-
 impl TurnQuery<'_> {
     /// Reads the turn. The first poll queues the request. A missing parent counts as an empty queue. Cancel safe.
     pub async fn read(self, client: &Client, mode: TurnMode) -> Result<TurnWatch> {

@@ -142,7 +142,7 @@ impl Replica {
         let index = verdict::require(self.history.lock().start(holder));
         let work = Work { history: self.history.clone(), index, is_successful: false };
         self.grants.fetch_add(1, Relaxed);
-        // Without a request, the batched releases of earlier holders can stay unsent.
+        // Some work sends no request of its own.
         if random.u8(..4) != 0 {
             self.read(index);
         }

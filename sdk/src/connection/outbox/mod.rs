@@ -31,15 +31,12 @@ use prost::Message;
 use quorate_proto::v1::{self, reply, request::Op};
 use tokio::sync::oneshot;
 
-use self::handovers::HandoverBatch;
 use super::janitor::FirstAttempt;
 use crate::{
     clock::{BootInstant, Clock},
     error::{Error, LostReason, Result},
     op,
 };
-
-mod handovers;
 
 /// Larger batches are no cheaper, and a member starts on a frame only once it has received all of it.
 const FRAME_REQUESTS_MAX: usize = 256;
@@ -139,7 +136,6 @@ struct Waiting {
     /// The waker of a stream that is waiting for requests.
     waker: Option<Waker>,
     shut: Option<Shut>,
-    handovers: Option<HandoverBatch>,
 }
 
 /// The state of the current stream.
@@ -223,9 +219,8 @@ impl Outbox {
         if op::is_queue_command(entry.op()) && !self.has_queue_commands() {
             return Err(Error::SessionLost { reason: LostReason::SessionExpired, ambiguous: false });
         }
-        waiting.handovers.take_if(|batch| !batch.includes(entry.op()));
         waiting.entries.push_back(entry);
-        Ok(if waiting.handovers.is_some() { None } else { waiting.waker.take() })
+        Ok(waiting.waker.take())
     }
 
     /// Schedules a heartbeat ahead of all queued requests.

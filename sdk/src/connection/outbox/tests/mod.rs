@@ -1,4 +1,3 @@
-mod handovers;
 mod interleavings;
 
 use futures_util::FutureExt as _;
