@@ -17,18 +17,6 @@ pub(crate) fn is_queue_command(op: &Op) -> bool {
     )
 }
 
-/// Whether the request may release a mutex. Without queue commands, that is a transaction.
-pub(crate) fn is_release(op: &Op) -> bool {
-    match op {
-        Op::Delete(delete) => delete.leave,
-        Op::Transaction(transaction) => matches!(
-            transaction.ops.first().and_then(|first| first.op.as_ref()),
-            Some(transaction_op::Op::Delete(delete)) if delete.path.contains("-lock-")
-        ),
-        _ => false,
-    }
-}
-
 /// The path that the request addresses, or an empty string.
 pub(crate) fn path(op: &Op) -> &str {
     match op {

@@ -22,6 +22,7 @@ pub(crate) struct ReplyFuture {
     stage: Stage,
     waker: CallWaker,
     span: Span,
+    outlives_caller: bool,
 }
 
 enum Stage {
@@ -33,15 +34,21 @@ enum Stage {
 impl Core {
     pub(crate) fn request(self: &Arc<Self>, op: Op) -> ReplyFuture {
         let waker = CallWaker::new(self.runtime.batcher());
-        ReplyFuture { core: self.clone(), stage: Stage::New(op), waker, span: Span::none() }
+        ReplyFuture { core: self.clone(), stage: Stage::New(op), waker, span: Span::none(), outlives_caller: false }
     }
 }
 
 impl ReplyFuture {
+    /// Keeps the request in the outbox if this future is dropped after its first poll.
+    pub(crate) fn outlive_caller(&mut self) {
+        self.outlives_caller = true;
+    }
+
     /// Queues the request regardless of the in-flight limit, so that the first poll alone determines its order.
     fn send(&mut self, op: Op, cx: &Context<'_>) -> Result<Stage> {
         let (reply, result) = oneshot::channel();
         let mut entry = Entry::new(op, Waiter::Caller(reply));
+        entry.outlives_caller = self.outlives_caller;
         entry.request.action = action::label(entry.op());
         if let Some(traceparent) = trace::current() {
             entry.request.traceparent = traceparent;

@@ -51,6 +51,14 @@ impl<'a, T> Call<'a, T> {
         Self { kind }
     }
 
+    /// Sends a single request even if the call is dropped after its first poll.
+    pub(crate) fn outliving_caller(mut self) -> Self {
+        if let CallKind::Single { request, .. } = &mut self.kind {
+            request.outlive_caller();
+        }
+        self
+    }
+
     pub(crate) fn composed(future: impl Future<Output = Result<T>> + Send + 'a) -> Self {
         Self { kind: CallKind::Composed(Box::pin(future)) }
     }

@@ -57,7 +57,9 @@ impl Join<'_> {
 }
 
 /// Deletes all nodes of one of the session's entries atomically. Fails with [`Error::NoNode`], and deletes nothing, if the
-/// first is missing, and may do so if another is. Not cancel safe.
+/// first is missing, and may do so if another is.
+///
+/// After its first poll, the request is sent even if the call is dropped, because the next holder's requests may follow it.
 pub fn leave<'a>(client: &'a Client, paths: &[String]) -> Call<'a, ()> {
     let op = delete_entry(&client.core.outbox, &client.ns, paths);
     Call::single(&client.core, &client.ns, op, |reply, _| match reply {
@@ -65,4 +67,5 @@ pub fn leave<'a>(client: &'a Client, paths: &[String]) -> Call<'a, ()> {
         Err(Error::Txn { source, .. }) => Err(*source),
         Err(error) => Err(error),
     })
+    .outliving_caller()
 }

@@ -63,12 +63,14 @@ pub(crate) struct Entry {
     pub(crate) request: v1::Request,
     pub(crate) waiter: Waiter,
     pub(crate) submitted: Instant,
+    /// Whether the request is sent even if its caller has cancelled.
+    pub(crate) outlives_caller: bool,
 }
 
 impl Entry {
     pub(crate) fn new(op: Op, waiter: Waiter) -> Self {
         let request = v1::Request { op: Some(op), ..v1::Request::default() };
-        Self { request, waiter, submitted: Instant::now() }
+        Self { request, waiter, submitted: Instant::now(), outlives_caller: false }
     }
 
     pub(crate) fn op(&self) -> &Op {
@@ -85,12 +87,11 @@ impl Entry {
         self.request.write != 0
     }
 
-    /// Whether the caller has cancelled and dropping the request leaves no gap in the write numbers. A release keeps
-    /// its position, because the requests of the next holder may already follow it.
+    /// Whether the caller has cancelled and dropping the request leaves no gap in the write numbers.
     fn is_abandoned(&self) -> bool {
         !self.is_numbered()
+            && !self.outlives_caller
             && matches!(&self.waiter, Waiter::Caller(caller) if caller.is_closed())
-            && !op::is_release(self.op())
     }
 
     pub(crate) fn complete(self, result: Result<v1::Reply>) {

@@ -86,8 +86,10 @@ fn cancelled_release_is_still_sent_before_later_requests() {
         let entry = ["/key/_c_1-lock-0000000000".to_owned()];
         let release = crate::connection::janitor::delete_entry(&outbox, &Default::default(), &entry).unwrap();
         let other = Op::Delete(v1::DeleteRequest { path: "/a".into(), ..v1::DeleteRequest::default() });
-        for cancelled in [other, release.clone()] {
-            outbox.push(Entry::new(cancelled, Waiter::Caller(oneshot::channel().0))).unwrap();
+        // The same write is no release if an application sends it.
+        for (cancelled, outlives_caller) in [(other, false), (release.clone(), false), (release.clone(), true)] {
+            let entry = Entry::new(cancelled, Waiter::Caller(oneshot::channel().0));
+            outbox.push(Entry { outlives_caller, ..entry }).unwrap();
         }
         set(&outbox);
 
