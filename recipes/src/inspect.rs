@@ -35,7 +35,7 @@ use crate::{
     FencingToken, Participant, Result,
     discovery::SPRING_ROOT,
     paths,
-    queue::{Label, Permits, WaitQueue},
+    queue::{Label, Permits, WaitQueue, is_candidate},
 };
 
 /// How often the permits of a semaphore are read again while it has waiters but no holder.
@@ -115,6 +115,18 @@ pub fn lock_path(node: &str) -> Option<&str> {
         return Some(paths::parent(parent));
     }
     Label::is_in(name).then_some(parent)
+}
+
+/// Returns whether the contenders are the candidates of an election, or `None` if none of them declares what it is. The
+/// locks and elections of other clients, and candidates of version 0.7.0 or earlier, can have the same nodes. This does no I/O.
+#[doc(hidden)]
+pub fn is_election(queue: &Queue) -> Option<bool> {
+    let mut participants = queue.entries.iter().map(|entry| &entry.participant);
+    if queue.kind == Kind::Election || participants.clone().any(|one| is_candidate(paths::name(&one.path))) {
+        return Some(true);
+    }
+    let is_lock = queue.kind != Kind::Mutex || participants.any(|one| one.info().is_some());
+    is_lock.then_some(false)
 }
 
 /// Reads the queue of the lock or election at `path`. Returns `None` if it has no contenders.

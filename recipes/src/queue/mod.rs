@@ -37,6 +37,7 @@ pub(crate) use hold::OwnedHold;
 pub use hold::{Hold, HoldState};
 pub use holder::HolderInfo;
 pub use name::Tag;
+pub(crate) use name::is_candidate;
 pub use options::WaitEvent;
 pub(crate) use options::{Listeners, TRY_WITHIN, WaitMode, WaitOptions, limit_try, wait_options_methods};
 use parent::ParentHint;
@@ -130,7 +131,8 @@ impl WaitQueue {
 
     /// Makes the contender a candidate with this ID.
     pub(crate) fn with_id(self, id: Bytes) -> Self {
-        Self { id: Some(id), ..self }
+        let description = if self.label == Label::LOCK { Some(name::CANDIDATE.into()) } else { self.description };
+        Self { id: Some(id), description, ..self }
     }
 
     /// A handle to the same queue whose entries have another label.

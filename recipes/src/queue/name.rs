@@ -17,6 +17,14 @@ const ID_END: usize = PREFIX.len() + 37;
 /// Exclusion does not depend on this node. Every library ignores it or sorts it last.
 pub(super) const TRY_MARKER: &str = "_c_try__lock__9999999999";
 
+/// Precedes the label of a candidate that has the nodes of a mutex. Other clients ignore it.
+pub(super) const CANDIDATE: &str = "candidate-";
+
+/// Whether this is the node of a candidate that has declared itself with [`CANDIDATE`].
+pub(crate) fn is_candidate(name: &str) -> bool {
+    has_entry_id(name) && name.get(ID_END..).is_some_and(|rest| rest.starts_with(CANDIDATE))
+}
+
 /// Returns the name of the read node that replaces the write node `name` in a downgrade.
 ///
 /// It has the same sequence number, so it keeps the position. It includes the writer's fencing token, because its own

@@ -21,7 +21,7 @@ const NAME_CHARS_MAX: usize = 200;
 /// An old holder is stuck once this many callers have given up behind it.
 const TURNED_AWAY_MIN: u32 = 3;
 const CONCURRENT_READS_MAX: usize = 64;
-/// Some elections have the nodes of a mutex, and their candidates wait indefinitely. Only the path can identify them.
+/// Some elections of other clients have the nodes of a mutex. Only the path can identify them.
 const ELECTION_WORDS: [&str; 4] = ["leader", "leaders", "election", "elections"];
 
 /// A lock or election that has at least one contender.
@@ -112,6 +112,13 @@ pub(super) fn kind_of(queue: &Queue) -> &'static str {
     }
 }
 
+/// Whether the queue belongs to a job or an election, whose contenders wait indefinitely.
+fn is_meant_to_last(queue: &Queue) -> bool {
+    let is_election_word = |word: &str| ELECTION_WORDS.iter().any(|known| word.eq_ignore_ascii_case(known));
+    let has_election_word = || queue.path.split(|c: char| !c.is_ascii_alphabetic()).any(is_election_word);
+    kind_of(queue) == "job" || inspect::is_election(queue).unwrap_or_else(has_election_word)
+}
+
 impl Lock {
     async fn new(client: &Client, queue: Queue, stuck_after: Duration) -> Result<Self> {
         let entries: Vec<_> = queue.entries.iter().map(Entry::new).collect();
@@ -120,7 +127,9 @@ impl Lock {
         let kind = kind_of(&queue);
         let waiters = entries.len() - holders;
         let mut lock = Self { path, kind, state: "held", problem: None, holders, waiters, queue: entries };
-        lock.problem = lock.judge(client, stuck_after).await?;
+        if !is_meant_to_last(&queue) {
+            lock.problem = lock.judge(client, stuck_after).await?;
+        }
         if lock.problem.is_some() {
             lock.state = "stuck";
         }
@@ -130,7 +139,7 @@ impl Lock {
     async fn judge(&self, client: &Client, stuck_after: Duration) -> Result<Option<Problem>> {
         let now_ms = unix_ms(SystemTime::now());
         let is_old = |entry: &&Entry| now_ms.saturating_sub(entry.since_ms) >= millis(stuck_after);
-        let Some(holder) = self.queue.first().filter(|first| first.holds && !self.is_meant_to_last()) else {
+        let Some(holder) = self.queue.first().filter(|first| first.holds) else {
             return Ok(None);
         };
         let limit = humantime::format_duration(stuck_after);
@@ -165,12 +174,6 @@ impl Lock {
             holder.token
         );
         Ok(Some(Problem::warning(Area::Locks, &self.path, what, step).since(since_ms)))
-    }
-
-    fn is_meant_to_last(&self) -> bool {
-        let mut words = self.path.split(|c: char| !c.is_ascii_alphabetic());
-        matches!(self.kind, "election" | "job")
-            || words.any(|word| ELECTION_WORDS.iter().any(|known| word.eq_ignore_ascii_case(known)))
     }
 
     /// A lower limit of the contenders that have joined the queue behind an exclusive holder, and have left it again.

@@ -89,7 +89,31 @@ async fn old_holder_is_stuck_once_it_has_turned_callers_away() {
         while mutex.queue().await.unwrap().len() > 1 {}
     }
 
-    assert_eq!(states("1ms"), ["stuck", "held"]);
+    assert_eq!(states("1ms"), ["stuck", "stuck"]);
     assert_eq!(states("5m"), ["held", "held"]);
     setup.fails("locks show account --stuck-after 1ms", 0, "at least 3 callers have given up");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn path_decides_what_is_an_election_only_for_the_nodes_of_other_clients() {
+    use quorate_recipes::{Election, election::Layout};
+
+    let setup = Setup::start().await;
+    let client = setup.client("holder").await;
+    let mutex = Mutex::new(&client, "/own/team-leader").unwrap();
+    let election = Election::builder(&client, "/own/chief").layout(Layout::Selector).build().unwrap();
+    let _held = (mutex.lock().await.unwrap(), election.enter().await.unwrap());
+    let _waiter = tokio::spawn(mutex.lock().into_future());
+    let _candidate = tokio::spawn(async move { election.enter().await });
+    for path in ["/curator/account/lock-", "/curator/leader/lock-"].repeat(2) {
+        client.create(path).data("10.0.0.7").ephemeral().sequential().parents().await.unwrap();
+    }
+    let list = || setup.json("locks list --stuck-after 1ms");
+    quorate_testkit::wait::eventually("the waiters", async || column(&list(), "waiters") == [1; 4]).await;
+    tokio::time::sleep(Duration::from_millis(2)).await;
+
+    let list = list();
+
+    assert_eq!(column(&list, "path"), ["/curator/account", "/own/team-leader", "/curator/leader", "/own/chief"]);
+    assert_eq!(column(&list, "state"), ["stuck", "stuck", "held", "held"]);
 }
