@@ -47,6 +47,11 @@ const TLS_PATIENCE: Duration = Duration::from_secs(5);
 ///
 /// A client that is never dropped, such as one in a `static` or one alive during [`std::process::exit`], is not closed.
 /// Its session expires after the session timeout.
+///
+/// # Forks
+///
+/// The session and the threads of a client stay with the process that created it. In the child of a fork, its requests
+/// fail with [`Error::Config`], and its existing watches receive no events. Create a new client there.
 #[derive(Debug, Clone)]
 pub struct Client {
     pub(crate) core: Arc<Core>,
@@ -142,6 +147,7 @@ impl Client {
     ///
     /// This method is cancel safe.
     pub async fn ready(&self, within: Duration) -> Result<()> {
+        self.core.runtime.check_process()?;
         let ready = async |within| {
             let mut latest = self.core.states.latest();
             let ready = latest.wait_for(|(_, state)| state.is_connected() || self.core.outbox.shut().is_some());
@@ -253,13 +259,14 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Running out of time is not an error. The returned [`Drained`] reports what was left unfinished.
+    /// Fails in the child of a fork. Running out of time is not an error. The returned [`Drained`] reports what was left unfinished.
     ///
     /// # Cancel safety
     ///
     /// If the future is dropped, the shutdown token stays cancelled but the client may remain open. Call `close` on a
     /// clone to finish.
     pub async fn close(self, within: Duration) -> Result<Drained> {
+        self.core.runtime.check_process()?;
         Ok(closing::close(&self.core, &self.janitor, within).await)
     }
 

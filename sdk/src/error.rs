@@ -159,7 +159,7 @@ pub enum Error {
     },
     /// The client has been closed or abandoned.
     Closed,
-    /// The client's configuration is invalid.
+    /// The client's configuration is invalid, or the client was created before a fork.
     Config {
         /// Which option is invalid, and why.
         message: String,

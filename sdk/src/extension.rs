@@ -21,6 +21,11 @@ pub fn shared_state<T: Any + Default + Send + Sync>(client: &Client) -> Arc<T> {
     })
 }
 
+/// Fails if this process has inherited the client through a fork.
+pub fn check_process(client: &Client) -> crate::Result<()> {
+    client.core.runtime.check_process()
+}
+
 /// The configured endpoints, except for loopback and Unix sockets, as `host:port`.
 pub fn remote_endpoints(client: &Client) -> Vec<String> {
     client.core.endpoints.seeds().iter().filter(|seed| !seed.is_loopback()).map(|seed| seed.authority()).collect()

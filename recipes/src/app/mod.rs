@@ -86,7 +86,7 @@ use std::{fmt::Display, future::IntoFuture, io, path::PathBuf, sync::Arc, time::
 
 pub use check::Check;
 pub use health::{Health, NotReady};
-use quorate::Client;
+use quorate::{Client, internal::check_process};
 use registrar::Registrar;
 pub use running::Running;
 use shutdown::{DEREGISTER_TIMEOUT, Shutdown};
@@ -287,7 +287,8 @@ impl<'a> App<Check<'a>> {
     /// the instance is deregistered immediately.
     ///
     /// # Errors
-    /// Fails if the instance is invalid or the server returns an error. An unavailable ensemble is not an error.
+    /// Fails if the instance is invalid, the client was created before a fork, or the server returns an error. An
+    /// unavailable ensemble is not an error.
     ///
     /// # Cancel safety
     /// Dropping the future drops the server immediately, and removes the instance in the background.
@@ -339,6 +340,7 @@ impl<'a> App<Check<'a>> {
 
     /// Validates the instance, and creates the initial state.
     async fn prepare(&self) -> Result<(Registrar, SharedState), DiscoveryError> {
+        check_process(&self.client)?;
         let names = self.checks.iter().map(|check| check.name().to_owned()).collect();
         let mut instance = self.instance.clone().with_host_port_id();
         if !self.register {

@@ -46,6 +46,7 @@ impl ReplyFuture {
 
     /// Queues the request regardless of the in-flight limit, so that the first poll alone determines its order.
     fn send(&mut self, op: Op, cx: &Context<'_>) -> Result<Stage> {
+        self.core.runtime.check_process()?;
         let (reply, result) = oneshot::channel();
         let mut entry = Entry::new(op, Waiter::Caller(reply));
         entry.outlives_caller = self.outlives_caller;

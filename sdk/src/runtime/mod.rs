@@ -11,7 +11,7 @@ use std::{
     future::{Future, poll_fn},
     sync::{
         LazyLock,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicU32, AtomicUsize, Ordering},
     },
     thread::available_parallelism,
     time::Duration,
@@ -95,19 +95,20 @@ pub(crate) struct ClientRuntime {
     batcher: Option<&'static WakeBatcher>,
     /// The user-supplied runtime, which replaces `shared` for the session.
     named: Option<Handle>,
-    process: u32,
+    /// The process that has the threads.
+    process: AtomicU32,
 }
 
 impl ClientRuntime {
     pub(crate) fn new(named: Option<Handle>) -> Result<Self> {
         static CLIENTS: AtomicUsize = AtomicUsize::new(0);
         let Shared { runtime, batcher, process } = shared(CLIENTS.fetch_add(1, Ordering::Relaxed))?;
-        Ok(Self { shared: runtime.handle().clone(), batcher: named.is_none().then_some(batcher), named, process })
+        Ok(Self { shared: runtime.handle().clone(), batcher: named.is_none().then_some(batcher), named, process: process.into() })
     }
 
     /// Uses `runtime` for everything, including timers, and starts no thread.
     pub(crate) fn embedded(runtime: Handle) -> Self {
-        Self { shared: runtime.clone(), batcher: None, named: Some(runtime), process: std::process::id() }
+        Self { shared: runtime.clone(), batcher: None, named: Some(runtime), process: std::process::id().into() }
     }
 
     /// The shared runtime assigned to this client.
@@ -130,12 +131,22 @@ impl ClientRuntime {
         self.shared.id() != self.own().id()
     }
 
+    /// Fails in the child of a fork, where nothing would send a request or fire a timer.
+    pub(crate) fn check_process(&self) -> Result<()> {
+        let parent = self.process.load(Ordering::Relaxed);
+        if std::process::id() == parent {
+            return Ok(());
+        }
+        let message = format!("cannot use a client that process {parent} created before a fork; create a new client");
+        Err(Error::Config { message })
+    }
+
     /// Whether this thread may block on the client's work. It may not if it is itself a session thread, or if the
     /// session threads were left behind by a fork.
     pub(crate) fn may_wait(&self) -> bool {
         let is_ours = |here: Handle| is_shared(&here) || here.id() == self.own().id();
         // Check the process first: after a fork, a thread that no longer exists may hold the lock.
-        std::process::id() == self.process && !Handle::try_current().is_ok_and(is_ours)
+        self.check_process().is_ok() && !Handle::try_current().is_ok_and(is_ours)
     }
 
     /// The user-supplied runtime, or else the current one if it is the application's.
@@ -175,6 +186,24 @@ impl ClientRuntime {
 mod tests {
     use super::*;
 
+    /// Forking needs unsafe code, so this changes the recorded process instead.
+    #[tokio::test]
+    async fn client_of_another_process_fails_instead_of_hanging() {
+        let client = crate::Client::with_connector(std::future::pending::<std::io::Result<tokio::io::DuplexStream>>);
+        let client = client.build().unwrap();
+        client.core.runtime.process.store(0, Ordering::Relaxed);
+
+        let errors = [
+            client.get("/").into_future().now_or_never().unwrap().unwrap_err(),
+            client.ready(Duration::MAX).now_or_never().unwrap().unwrap_err(),
+            client.close(Duration::MAX).now_or_never().unwrap().unwrap_err(),
+        ];
+
+        for error in errors {
+            assert!(!error.is_retryable() && error.to_string().contains("before a fork"), "{error}");
+        }
+    }
+
     #[tokio::test]
     async fn client_threads_may_not_block_on_any_client() {
         let clients: Vec<_> = (0..=THREADS_MAX).map(|_| ClientRuntime::new(None).unwrap()).collect();
@@ -185,7 +214,7 @@ mod tests {
                 shared: client.shared.clone(),
                 batcher: client.batcher,
                 named: None,
-                process: client.process,
+                process: std::process::id().into(),
             });
             let others: Vec<_> = others.collect();
             let may_wait = client_runtime.shared().spawn(async move { others.iter().any(ClientRuntime::may_wait) });
