@@ -119,8 +119,9 @@ impl Health {
 
     /// Returns the response to an HTTP liveness probe, which names the [tasks](task) that are not healthy.
     ///
-    /// It is 503 if a task is blocked or has stopped permanently. It stays 200 while a task keeps failing or is
-    /// denied a permission, or the ensemble is unavailable, because restarting the process would rarely help.
+    /// It is 503 if a task is blocked or has stopped permanently, or if the client was closed before the shutdown. It stays
+    /// 200 while a task keeps failing or is denied a permission, or the ensemble is unavailable, because restarting the
+    /// process would rarely help.
     ///
     /// ```
     /// # fn example(app: &quorate_recipes::app::Running) -> axum::Router {
@@ -130,6 +131,9 @@ impl Health {
     /// ```
     #[must_use]
     pub fn liveness(&self) -> (StatusCode, String) {
+        if self.client.shutdown_token().is_cancelled() && !self.state.read(|state| state.is_shutting_down) {
+            return (StatusCode::SERVICE_UNAVAILABLE, "liveness check failed: the client has been closed".into());
+        }
         let all = task::statuses(&self.client);
         let is_listed =
             |task: &&TaskStatus| !task.state.is_healthy() && !all.iter().any(|recipe| task.was_stopped_by(recipe));

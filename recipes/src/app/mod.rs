@@ -61,8 +61,10 @@
 //! 2. It keeps serving for [`App::drain_for`], because callers need time to notice.
 //! 3. [`Running::stopping`] completes. The server stops accepting requests and has [`App::stop_within`] to finish those
 //!    in flight. If its workers have runtimes of their own, as in actix-web, up to two thirds of that time are first
-//!    spent waiting for a moment without work under a lock.
-//! 4. The instance is deregistered and the client is closed, within nine seconds in total.
+//!    spent waiting for a moment without work under a lock or a role. Work that they start from then on runs on the
+//!    client's threads, which outlast them.
+//! 4. The instance is deregistered and the client is closed, within nine seconds in total. If several `App`s share
+//!    a client, the last one closes it.
 //!
 //! With the defaults, this takes at most 29 seconds, and Kubernetes allows 30. A second signal exits the process
 //! immediately.
@@ -82,7 +84,7 @@ mod shutdown;
 mod signals;
 mod state;
 
-use std::{fmt::Display, future::IntoFuture, io, path::PathBuf, sync::Arc, time::Duration};
+use std::{fmt::Display, future::IntoFuture, io, path::PathBuf, time::Duration};
 
 pub use check::Check;
 pub use health::{Health, NotReady};
@@ -93,7 +95,6 @@ use shutdown::{DEREGISTER_TIMEOUT, Shutdown};
 #[doc(hidden)]
 pub use signals::Signals;
 use state::SharedState;
-use tokio::runtime::Handle;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::{
@@ -309,8 +310,7 @@ impl<'a> App<Check<'a>> {
             None => None,
         };
         Tasks::of(&client).service.get_or_init(|| state.read(|state| state.service.clone()));
-        let runtime = Arc::new(Handle::current());
-        *Tasks::of(&client).app_runtime.lock() = Arc::downgrade(&runtime);
+        let work = Tasks::of(&client).apps.add();
         let running = Running::new(&client, state.clone(), stop_within);
         let _abort_work = running.abort.clone().drop_guard();
         let health = running.health();
@@ -334,7 +334,9 @@ impl<'a> App<Check<'a>> {
             never = health.log_changes() => match never {},
         };
         let _force_exit = AbortOnDropHandle::new(tokio::spawn(exit_at_second_signal(signals, was_signalled)));
-        let result = Shutdown { client: &client, running: &running, drain_for }.run(registrar, server, result).await;
+        let result = Shutdown { client: &client, running: &running, work: &work, drain_for }
+            .run(registrar, server, result)
+            .await;
         result.unwrap_or(Ok(())).map_err(|error| AppError::Server(error.into()))
     }
 

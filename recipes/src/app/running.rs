@@ -4,6 +4,7 @@ use std::{fmt::Display, panic::Location, time::Duration};
 
 use futures_util::{FutureExt, TryFutureExt};
 use quorate::{Client, RetryPolicy};
+use tokio::runtime::Handle;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{Health, state::SharedState};
@@ -258,7 +259,8 @@ impl Running {
 
     fn attempt(&self, consequence: &'static str) -> Attempt {
         let policy = StopPolicy { grace: self.stop_within, ..StopPolicy::default() };
-        Attempt { abort: self.abort.child_token(), policy, consequence, ..Attempt::default() }
+        let runtime = Handle::try_current().ok();
+        Attempt { abort: self.abort.child_token(), policy, runtime, consequence, ..Attempt::default() }
     }
 }
 

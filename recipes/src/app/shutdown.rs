@@ -1,12 +1,13 @@
 //! The phases of a graceful shutdown, in their order.
 
-use std::time::Duration;
+use std::{pin::pin, sync::Arc, time::Duration};
 
+use futures_util::future::select;
 use quorate::{Client, internal::locked_work};
 use tokio_util::sync::CancellationToken;
 
 use super::{Running, registrar::Registrar};
-use crate::task::Tasks;
+use crate::task::{AppWork, Tasks};
 
 pub(super) const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -14,6 +15,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) struct Shutdown<'a> {
     pub(super) client: &'a Client,
     pub(super) running: &'a Running,
+    pub(super) work: &'a Arc<AppWork>,
     pub(super) drain_for: Duration,
 }
 
@@ -25,7 +27,7 @@ impl Shutdown<'_> {
         mut server: S,
         mut result: Option<S::Output>,
     ) -> Option<S::Output> {
-        let Self { client, running, drain_for } = self;
+        let Self { client, running, work, drain_for } = self;
         let stop_within = running.stop_within();
         registrar.begin_shutdown();
         running.leaving.cancel();
@@ -39,10 +41,12 @@ impl Shutdown<'_> {
         }
         let deadline = client.sleep(stop_within);
         let drained_at = client.clock().now();
+        work.of_workers.close();
         if result.is_none() {
             result = tokio::select! {
                 biased;
-                _ = client.within(stop_within / 3 * 2, Tasks::until_workers_are_unused(client)) => None,
+                // Moved work counts too, because it may have taken a worker's connection from a pool.
+                _ = client.within(stop_within / 3 * 2, work.of_workers.wait()) => None,
                 result = &mut server => Some(result),
             };
         }
@@ -103,16 +107,18 @@ impl Shutdown<'_> {
         deadline
     }
 
-    /// Closes the session when the work under locks has finished, or has been aborted at the deadline.
+    /// Closes the session when the work under locks has finished, or has been aborted at the deadline. If another
+    /// `App` still uses the client, only waits for the work on this one's runtime.
     async fn close(&self, deadline: impl Future<Output = ()>) {
         let client = self.client;
+        if !Tasks::of(client).apps.remove(self.work) {
+            self.work.own.close();
+            select(pin!(self.work.own.wait()), pin!(deadline)).await;
+            return;
+        }
         // Only now, because requests and background work may have needed further locks.
         locked_work(client).close();
-        tokio::select! {
-            biased;
-            () = locked_work(client).wait() => {}
-            () = deadline => {}
-        }
+        select(pin!(locked_work(client).wait()), pin!(deadline)).await;
         self.running.abort.cancel();
         Tasks::abort_all(client).await;
         if let Err(error) = client.clone().close(CLOSE_TIMEOUT).await {

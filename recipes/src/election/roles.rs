@@ -173,17 +173,15 @@ impl Roles {
                 return Err(error(role.into()).into());
             };
             RequestRecord::add_work(request.as_ref());
-            let work = HAS_STARTED.scope((), work(term.leadership.clone_guard()));
-            let task = async move {
-                let result = term.requests.abort.run_until_cancelled(term.leadership.scope(work)).await;
-                drop((term, counted));
-                result?.ok()
-            };
-            let task = {
-                let runtime = Tasks::of(&client).note_worker_runtime();
-                let _entered = runtime.as_ref().map(|runtime| runtime.enter());
+            let task = Tasks::of(&client).apps.spawn(&client, |tracked| {
+                let work = HAS_STARTED.scope((), work(term.leadership.clone_guard()));
+                let task = async move {
+                    let result = term.requests.abort.run_until_cancelled(term.leadership.scope(work)).await;
+                    drop((term, counted, tracked));
+                    result?.ok()
+                };
                 client.spawn(task.in_current_span())
-            };
+            });
             match task.await {
                 Ok(Some(result)) => result,
                 Err(error) if error.is_panic() => resume_unwind(error.into_panic()),

@@ -157,7 +157,7 @@ impl Job {
             missed: Missed::default(),
             until_done: false,
             shedlock: None,
-            stop_policy: StopPolicy { grace: Duration::from_secs(10), ..StopPolicy::default() },
+            stop_policy: StopPolicy { grace: Duration::from_secs(10), must_finish: true, ..StopPolicy::default() },
             clock: Clock(Arc::new(SystemTime::now)),
         }
     }

@@ -401,7 +401,7 @@ impl Settings {
         let outcome = match ended {
             Ended::Succeeded => Outcome::Succeeded,
             Ended::Stopped => Outcome::Stopped,
-            Ended::Failed(_) | Ended::Panicked(_) | Ended::TimedOut(_) => Outcome::Failed,
+            Ended::Failed(_) | Ended::FailedToCaller | Ended::Panicked(_) | Ended::TimedOut(_) => Outcome::Failed,
             Ended::Aborted if held.is_held() => Outcome::Cancelled,
             Ended::Aborted | Ended::Lost(_) => return None,
         };

@@ -9,6 +9,7 @@ use quorate::{
 use quorate_common::LogThrottle;
 use tokio::task::futures::TaskLocalFuture;
 use tokio_util::sync::CancellationToken;
+use tracing::Span;
 
 use super::{Interruption, LockError, LockGuard, Mutex, SharedGuard, lock_all};
 use crate::{
@@ -76,6 +77,7 @@ impl Admission {
             hold: Some(guard.handle()),
             abort,
             policy: self.policy,
+            caller_span: Some(Span::current()),
             consequence: "is not retried",
             ..Attempt::default()
         };
@@ -93,7 +95,7 @@ impl Admission {
             );
         }
         let cause = match ended {
-            Ended::Succeeded | Ended::Stopped | Ended::Failed(_) => return Ok(()),
+            Ended::Succeeded | Ended::Stopped | Ended::Failed(_) | Ended::FailedToCaller => return Ok(()),
             Ended::Panicked(_) => return Err(LockError::panicked(self.path())),
             Ended::TimedOut(limit) => Interruption::TimedOut(limit),
             Ended::Lost(reason) => Interruption::Lost(reason),

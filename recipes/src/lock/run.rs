@@ -9,10 +9,10 @@ use std::{
 use futures_util::{FutureExt, future::BoxFuture};
 use quorate::{
     Client,
-    internal::{Deletions, track_deletions},
+    internal::{Deletions, application_runtime, track_deletions},
 };
 use quorate_common::LogThrottle;
-use tokio::sync::oneshot;
+use tokio::{runtime::Handle, sync::oneshot};
 
 use super::{
     Keys, LockError, Mutex, SharedGuard,
@@ -20,9 +20,9 @@ use super::{
     key,
 };
 use crate::{
-    Hold, Live, Result, paths,
+    Hold, HoldState, Live, Result, paths,
     request::RequestRecord,
-    task::{Ended, OnOverrun, StopPolicy, Supervisor, TaskKind},
+    task::{Attempt, Ended, OnOverrun, StopPolicy, Supervisor, TaskKind},
 };
 
 const WAIT_DEFAULT: Duration = Duration::from_secs(3);
@@ -81,7 +81,13 @@ impl Locks {
             client: client.clone(),
             wait: WAIT_DEFAULT,
             live_wait: None,
-            policy: StopPolicy { run_within: Some(RUN_WITHIN_DEFAULT), ..StopPolicy::default() },
+            policy: StopPolicy {
+                run_within: Some(RUN_WITHIN_DEFAULT),
+                must_finish: true,
+                ignores_revocation: true,
+                limits_guard_clones: true,
+                ..StopPolicy::default()
+            },
             supervisor: Supervisor::new(client, TaskKind::Lock, &root),
             failure_log: Arc::new(LogThrottle::every(Duration::from_secs(1))),
             root: root.into(),
@@ -161,8 +167,8 @@ impl Locks {
     /// After work that returns `Ok`, the next waiter usually starts immediately if it uses the same client. Short work can
     /// return `Ok` before it has noticed an eviction.
     ///
-    /// The work inherits the caller's span, but not its task-local values. Under an [`App`](crate::App), it runs on the
-    /// runtime of `App::run`, because a server may drop the runtimes of its workers.
+    /// The work inherits the caller's span, but not its task-local values. It runs on the caller's runtime, which must
+    /// outlive it. An [`App`](crate::App) [ensures that](crate::app#shutdown) for the workers of its server.
     ///
     /// # Errors
     ///
@@ -193,8 +199,11 @@ impl Locks {
                 outcome
             };
             // The task drops the last clone of the guard, which queues the release, before it finishes.
-            let task =
-                admission.supervisor.spawn(attempt, scope.clone(), || scope.around(work(guard).map(deliver)).boxed());
+            let task = admission.supervisor.apps().spawn(&admission.client, |tracked| {
+                let attempt = Attempt { runtime: application_runtime(&admission.client), ..attempt };
+                let kept = (scope.clone(), tracked);
+                admission.supervisor.spawn(attempt, kept, || scope.around(work(guard).map(deliver)).boxed())
+            });
             admission.finish(&hold, task.await.unwrap_or(Ended::Aborted)).await?;
             let result = receiver.try_recv().ok().and_then(|mut unclaimed| unclaimed.result.take());
             result.expect("finished work has delivered its result")
@@ -241,7 +250,8 @@ impl Locks {
             let Admitted { guard, attempt, scope } = admission.admit().boxed().await?;
             let hold = guard.handle();
             let mut result = None;
-            let kept = scope.clone();
+            let attempt = Attempt { runtime: Handle::try_current().ok(), ..attempt };
+            let kept = (scope.clone(), admission.supervisor.apps().track());
             let unfinished = DelayedRelease(Some(guard.clone()));
             let code = Box::pin(scope.around(async {
                 let returned = work(guard).await;
@@ -274,12 +284,16 @@ impl Locks {
 }
 
 /// Returns what the supervisor needs to know of a result, and lets successful work hand its lock over.
-fn outcome<T, E>(hold: &Hold, result: &Result<T, E>) -> Result<(), String> {
+fn outcome<T, E>(hold: &Hold, result: &Result<T, E>) -> Ended {
     if result.is_err() {
-        return Err(String::new());
+        return Ended::FailedToCaller;
+    }
+    // Work that blocks its thread can outlast the lock within one poll, and its caller must not see a success.
+    if let HoldState::Lost(reason) = hold.now() {
+        return Ended::Lost(reason);
     }
     hold.allow_handover();
-    Ok(())
+    Ended::Succeeded
 }
 
 /// Keeps the lock of work in place for a moment unless that work returns, because its last request may be in flight.

@@ -5,10 +5,7 @@
 use std::{
     future::{Future, poll_fn},
     pin::pin,
-    sync::{
-        Arc, OnceLock, Weak,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, OnceLock, Weak},
     task::Poll,
     time::Duration,
 };
@@ -104,8 +101,7 @@ pub(super) struct Inner {
     session: SessionView,
     state: watch::Sender<HoldState>,
     recipe: &'static str,
-    /// Whether the next process continues the hold when the client has stopped. See [`tagged`](crate::tagged).
-    is_resumable: bool,
+    owner: Mutex<Owner>,
     since: BootInstant,
     /// See [`Hold::crashes`].
     crashes: (u32, Duration),
@@ -116,16 +112,32 @@ pub(super) struct Inner {
     pub(super) revocation: CancellationToken,
     /// Taken by the first caller that releases the entry.
     pub(super) release: Mutex<Option<ReleaseOnDrop>>,
-    /// Whether the hold is released when its task has been dropped, so that closing the client must not do it earlier.
-    pub(super) is_supervised: AtomicBool,
-    /// Whether the work has finished normally, so that the release may [hand over](Hold::allow_handover).
-    may_hand_over: AtomicBool,
+    succession: Mutex<Succession>,
     /// The node's data, to restore after a revocation request has overwritten it.
     kept_data: Mutex<Option<Bytes>>,
     /// The other holds that this one stands for. See [`Hold::link`].
     linked: OnceLock<Vec<Hold>>,
     /// The hold that stands for this one.
     representative: OnceLock<Weak<Inner>>,
+}
+
+/// Who works under a hold, which decides what happens to it when the client closes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Owner {
+    /// Code that has a guard. Closing the client releases the hold.
+    Guard,
+    /// A supervised task. The hold is released only when that has been dropped.
+    Task,
+    /// A caller of the gateway, whose next process continues the hold. See [`tagged`](crate::tagged).
+    Remote,
+}
+
+/// When the next holder may start after a release.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Succession {
+    AfterCommit,
+    /// See [`Hold::allow_handover`].
+    Handover,
 }
 
 /// The owning handle of a hold. Dropping it releases the hold.
@@ -157,7 +169,6 @@ impl Hold {
     /// Turns an entry that is granted into a hold.
     pub(super) fn grant(queue: &WaitQueue, entry: Entry) -> OwnedHold {
         RequestRecord::add_work(RequestRecord::current().as_ref());
-        let is_resumable = queue.tag.is_some();
         let client = queue.client().clone();
         let recipe = queue.recipe;
         let turn = entry.turn.as_ref().map(|watch| &watch.turn);
@@ -170,15 +181,14 @@ impl Hold {
             session: entry.session,
             state: watch::Sender::new(HoldState::Held),
             recipe,
-            is_resumable,
+            owner: Mutex::new(if queue.tag.is_some() { Owner::Remote } else { Owner::Guard }),
             since: client.clock().now(),
             crashes: crashes.unwrap_or_default(),
             declared: Mutex::new(Some(declared)),
             cancellation: client.shutdown_token(),
             revocation: CancellationToken::new(),
             release: Mutex::new(Some(entry.release)),
-            is_supervised: AtomicBool::new(false),
-            may_hand_over: AtomicBool::new(false),
+            succession: Mutex::new(Succession::AfterCommit),
             kept_data: Mutex::new(queue.id.clone()),
             linked: OnceLock::new(),
             representative: OnceLock::new(),
@@ -413,8 +423,12 @@ impl Hold {
 
     pub(crate) fn mark_supervised(&self) {
         for part in self.parts() {
-            part.inner.is_supervised.store(true, Ordering::Release);
+            *part.inner.owner.lock() = Owner::Task;
         }
+    }
+
+    pub(super) fn owner(&self) -> Owner {
+        *self.inner.owner.lock()
     }
 
     /// Waits until the hold is lost or released. Cancel safe.
@@ -468,17 +482,16 @@ impl Hold {
     ///
     /// Call this only after work that has finished normally. Other work may have left requests in flight.
     pub(crate) fn allow_handover(&self) {
-        // The callers of resumable holds do not send their requests through this session.
-        self.inner.may_hand_over.store(!self.inner.is_resumable, Ordering::Release);
-    }
-
-    fn may_hand_over(&self) -> bool {
-        self.inner.may_hand_over.load(Ordering::Acquire) && self.now() == HoldState::Released
+        // A remote owner does not send its requests through this session.
+        if self.owner() != Owner::Remote {
+            *self.inner.succession.lock() = Succession::Handover;
+        }
     }
 
     /// The deletion must be in the outbox, so that the successor's requests follow it.
     fn wake_successor(&self) {
-        if self.may_hand_over() {
+        let succession = *self.inner.succession.lock();
+        if succession == Succession::Handover && self.now() == HoldState::Released {
             hand_over(self.client(), self.path());
         }
     }
@@ -560,7 +573,7 @@ impl Hold {
         // First, because logging can block.
         self.inner.cancellation.cancel();
         let loss = match last {
-            HoldState::Lost(LostReason::ClientClosed) if self.inner.is_resumable => None,
+            HoldState::Lost(LostReason::ClientClosed) if self.owner() == Owner::Remote => None,
             HoldState::Lost(reason) => Some(reason),
             _ => None,
         };
@@ -570,7 +583,7 @@ impl Hold {
                 representative.end(last, false);
             }
             // The gateway logs the losses of its callers, whom only it can name.
-            if !self.inner.is_resumable {
+            if self.owner() != Owner::Remote {
                 tracing::warn!(
                     path = self.path(),
                     token = %self.token(),

@@ -3,7 +3,7 @@
 //! It starts within 10 ms unless the hold has been dropped by then, and exits when the hold is over. It first subscribes
 //! to the holder's turn, which also shows what has happened since the grant. It is spawned on the client, so closing the client waits for it.
 
-use std::{convert::Infallible, future::pending, pin::pin, sync::atomic::Ordering};
+use std::{convert::Infallible, future::pending, pin::pin};
 
 use futures_util::{StreamExt, future::join_all};
 use quorate::{
@@ -11,7 +11,7 @@ use quorate::{
     internal::{TurnState, shutdown},
 };
 
-use super::{Hold, HoldState, REVOKE};
+use super::{Hold, HoldState, REVOKE, hold::Owner};
 use crate::{Error, error_class::is_denied, retry::retry_through_outages, session::states_from_now};
 
 /// Updates the hold's state until it is over. `limit` is that of a semaphore.
@@ -31,7 +31,7 @@ pub(super) async fn monitor(hold: Hold, limit: usize) {
             // Closing the client waits for this task, and then for the janitor.
             () = &mut closing => {
                 hold.finish(HoldState::Lost(LostReason::ClientClosed));
-                if !hold.inner.is_supervised.load(Ordering::Acquire) {
+                if hold.owner() != Owner::Task {
                     hold.release_in_background();
                 }
                 return;

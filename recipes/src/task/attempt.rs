@@ -14,14 +14,14 @@ use std::{
 use futures_util::{FutureExt, future::BoxFuture};
 use quorate::{
     LostReason,
-    internal::{Deferred, application_runtime, holders, spawn_deferred, timer_runtime},
+    internal::{Deferred, holders, spawn_deferred, timer_runtime},
 };
 use tokio::{runtime::Handle, task::JoinHandle};
-use tokio_util::{sync::CancellationToken, task::task_tracker::TaskTrackerToken};
+use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, Span, field};
 
 use super::{StopPolicy, Supervisor, TaskKind, watchdog::if_some};
-use crate::queue::{Hold, HoldState};
+use crate::queue::Hold;
 
 /// The application's code, with its error formatted for the log.
 pub(crate) type Code = BoxFuture<'static, Result<(), String>>;
@@ -36,6 +36,10 @@ pub(crate) struct Attempt {
     /// Aborts the code. It is also cancelled when the code is aborted for another reason.
     pub(crate) abort: CancellationToken,
     pub(crate) policy: StopPolicy,
+    /// A runtime that the watchdog checks, unless the recipe's main loop does that.
+    pub(crate) runtime: Option<Handle>,
+    /// The span of the code if the run's own span is disabled.
+    pub(crate) caller_span: Option<Span>,
     /// What happens after a failure. It completes the log message "job run failed and".
     pub(crate) consequence: &'static str,
     pub(crate) partition: Option<String>,
@@ -52,6 +56,8 @@ pub(crate) enum Ended {
     /// A job's code returned `Ok` after it was asked to stop.
     Stopped,
     Failed(String),
+    /// The code returned an error that its caller handles. It may be as ordinary as an invalid request.
+    FailedToCaller,
     Panicked(String),
     TimedOut(Duration),
     Lost(LostReason),
@@ -66,7 +72,7 @@ impl Ended {
             Self::Failed(error) => Some(error.clone()),
             Self::Panicked(message) => Some(format!("panicked: {message}")),
             Self::TimedOut(limit) => Some(format!("timed out after {limit:?}")),
-            Self::Succeeded | Self::Stopped | Self::Lost(_) | Self::Aborted => None,
+            Self::Succeeded | Self::Stopped | Self::FailedToCaller | Self::Lost(_) | Self::Aborted => None,
         }
     }
 
@@ -74,7 +80,7 @@ impl Ended {
         match self {
             Self::Succeeded => "succeeded",
             Self::Stopped => "stopped",
-            Self::Failed(_) => "failed",
+            Self::Failed(_) | Self::FailedToCaller => "failed",
             Self::Panicked(_) => "panicked",
             Self::TimedOut(_) => "timed_out",
             Self::Lost(_) => "lost",
@@ -84,7 +90,7 @@ impl Ended {
 }
 
 impl Supervisor {
-    /// Like [`Supervisor::spawn`], but dropping the returned future aborts the code.
+    /// Like [`Supervisor::spawn`], for code without a caller. Dropping the returned future aborts the code.
     pub(crate) fn run(
         self: &Arc<Self>,
         attempt: Attempt,
@@ -92,7 +98,10 @@ impl Supervisor {
         start: impl FnOnce() -> Code,
     ) -> BoxFuture<'static, Ended> {
         let abort = attempt.abort.clone().drop_guard();
-        self.spawn(attempt, kept, start).map(|ended| ended.unwrap_or(Ended::Aborted)).inspect(|_| drop(abort)).boxed()
+        let holder = attempt.hold.is_some().then(|| holders(&self.client).token());
+        let start = || start().map(|result| result.map_or_else(Ended::Failed, |()| Ended::Succeeded)).boxed();
+        let task = self.spawn(attempt, (kept, holder), start);
+        task.map(|ended| ended.unwrap_or(Ended::Aborted)).inspect(|_| drop(abort)).boxed()
     }
 
     /// Calls `start`, and spawns the code that it returns. `kept`, which owns the lock, is dropped only after the code.
@@ -100,18 +109,10 @@ impl Supervisor {
         self: &Arc<Self>,
         attempt: Attempt,
         kept: impl Send + 'static,
-        start: impl FnOnce() -> Code,
+        start: impl FnOnce() -> BoxFuture<'static, Ended>,
     ) -> JoinHandle<Ended> {
         let is_holder = attempt.hold.is_some();
-        let app_runtime = if self.kind == TaskKind::Lock { self.tasks.note_worker_runtime() } else { None };
-        let _entered = app_runtime.as_deref().map(Handle::enter);
-        let runtime = match self.kind {
-            TaskKind::Lock => application_runtime(&self.client),
-            TaskKind::Background => Handle::try_current().ok(),
-            // `run_loop` checks their runtime.
-            TaskKind::Leader | TaskKind::Partition | TaskKind::Job => None,
-        };
-        let run = Run::new(self, attempt, kept, runtime);
+        let run = Run::new(self, attempt, kept);
         let code = run.span.in_scope(|| catch_unwind(AssertUnwindSafe(start)));
         let task = run.drive(code.unwrap_or_else(|panic| Box::pin(async { resume_unwind(panic) })));
         if is_holder { self.client.spawn(task) } else { tokio::spawn(task) }
@@ -125,11 +126,9 @@ impl Supervisor {
         code: C,
     ) -> impl Future<Output = Ended> + use<K, C>
     where
-        C: Future<Output = Result<(), String>>,
+        C: Future<Output = Ended>,
     {
-        // The shutdown must know if the work depends on the runtime of a worker.
-        drop(self.tasks.note_worker_runtime());
-        Run::new(self, attempt, kept, Handle::try_current().ok()).drive(code)
+        Run::new(self, attempt, kept).drive(code)
     }
 }
 
@@ -139,16 +138,12 @@ struct Run<K> {
     /// `None` once the code has an outcome.
     running: Option<(Deferred, Counted)>,
     _kept: K,
-    _holder: Option<TaskTrackerToken>,
     active: ThreadWatchGuard,
 }
 
 impl<K> Run<K> {
-    /// The watchdog also checks that `runtime` is not blocked.
-    fn new(supervisor: &Arc<Supervisor>, attempt: Attempt, kept: K, runtime: Option<Handle>) -> Self {
-        let is_lock = supervisor.kind == TaskKind::Lock;
-        // The work of `Locks::run` is counted by its guard, which threads can share.
-        let holder = (attempt.hold.is_some() && !is_lock).then(|| holders(&supervisor.client).token());
+    fn new(supervisor: &Arc<Supervisor>, mut attempt: Attempt, kept: K) -> Self {
+        let caller_span = attempt.caller_span.take();
         if let Some(hold) = &attempt.hold {
             hold.mark_supervised();
         }
@@ -156,18 +151,17 @@ impl<K> Run<K> {
         let watched = active.clone();
         let watchdog = spawn_deferred(&supervisor.client, move || {
             let timers = timer_runtime(&watched.supervisor.client).clone();
-            timers.spawn(watched.watch(runtime).map(drop))
+            timers.spawn(watched.watch().map(drop))
         });
         Self {
-            span: if active.span.is_disabled() && is_lock { Span::current() } else { active.span.clone() },
+            span: caller_span.filter(|_| active.span.is_disabled()).unwrap_or_else(|| active.span.clone()),
             running: Some((watchdog, Counted::new(supervisor))),
             _kept: kept,
-            _holder: holder,
             active: ThreadWatchGuard(active),
         }
     }
 
-    fn drive<C: Future<Output = Result<(), String>>>(self, code: C) -> impl Future<Output = Ended> {
+    fn drive<C: Future<Output = Ended>>(self, code: C) -> impl Future<Output = Ended> {
         let span = self.span.clone();
         // One value, so that the code is dropped first even if the future is never polled.
         let mut owned = (Some(code), self);
@@ -189,8 +183,7 @@ impl<K> Drop for Run<K> {
     fn drop(&mut self) {
         let active = &self.active.0;
         let task = &active.supervisor;
-        // This is how endless tasks stop when their program exits.
-        if self.running.is_none() || !matches!(task.kind, TaskKind::Lock | TaskKind::Job) {
+        if self.running.is_none() || !active.attempt.policy.must_finish {
             return;
         }
         // Not `abort`, because the work of a nested `Locks::run` finishes when its caller is dropped.
@@ -247,7 +240,7 @@ impl Active {
         }
     }
 
-    async fn execute(&self, code: impl Future<Output = Result<(), String>>) -> Ended {
+    async fn execute(&self, code: impl Future<Output = Ended>) -> Ended {
         let Attempt { hold, abort, policy, .. } = &self.attempt;
         let ended = tokio::select! {
             biased;
@@ -256,11 +249,10 @@ impl Active {
                 let limit = policy.run_within.filter(|_| self.has_timed_out.load(Ordering::Acquire));
                 limit.map_or(Ended::Aborted, Ended::TimedOut)
             }
-            result = code => match (result, hold.as_ref().map(Hold::now)) {
-                // Code that blocks its thread can outlast the lock within one poll, and its caller must not see a success.
-                (Ok(()), Some(HoldState::Lost(reason))) if self.supervisor.kind == TaskKind::Lock => Ended::Lost(reason),
-                (Ok(()), _) if self.is_cut_short() => return Ended::Stopped,
-                (result, _) => return result.map_or_else(Ended::Failed, |()| Ended::Succeeded),
+            ended = code => match ended {
+                Ended::Lost(_) => ended,
+                Ended::Succeeded if self.is_cut_short() => return Ended::Stopped,
+                _ => return ended,
             },
         };
         self.abort();
@@ -276,9 +268,7 @@ impl Active {
     fn record(&self, ended: &Ended) {
         let task = &self.supervisor;
         let partition = self.attempt.partition.as_deref().unwrap_or_default();
-        // The caller of `Locks::run` handles the error, which may be as ordinary as an invalid request.
-        let is_handled = task.kind == TaskKind::Lock && matches!(ended, Ended::Failed(_));
-        if is_handled || matches!(ended, Ended::Succeeded) {
+        if matches!(ended, Ended::Succeeded | Ended::FailedToCaller) {
             task.update(|health| health.succeed(partition));
         } else {
             self.span.record("otel.status_code", "error");
@@ -312,7 +302,7 @@ impl Active {
             ($level:ident, $($rest:tt)*) => { tracing::$level!(name, path, partition, due, suppressed, $($rest)*) };
         }
         match ended {
-            Ended::Succeeded => {}
+            Ended::Succeeded | Ended::FailedToCaller => {}
             Ended::Stopped => {
                 log!(warn, "{noun} stopped when it was asked to, and {consequence}; check for incomplete work")
             }

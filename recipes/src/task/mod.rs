@@ -22,6 +22,7 @@
 //! minute too, the one after it waits for two session timeouts, and each further crash adds another, up to a minute.
 //! A task that kills its process therefore cannot stop all replicas together. This needs servers of 0.5.0 or later.
 
+mod apps;
 mod attempt;
 mod backoff;
 mod crashes;
@@ -33,6 +34,7 @@ mod watchdog;
 
 use std::error::Error;
 
+pub(crate) use apps::{AppWork, Apps};
 pub(crate) use attempt::{Attempt, Code, Ended};
 pub(crate) use backoff::Backoff;
 pub(crate) use health::FAILURES_MAX;

@@ -26,4 +26,10 @@ pub(crate) struct StopPolicy {
     /// How long it may run in total.
     pub(crate) run_within: Option<Duration>,
     pub(crate) on_overrun: OnOverrun,
+    /// Whether it is meant to finish, so that dropping it is reported. An endless task is dropped when its program exits.
+    pub(crate) must_finish: bool,
+    /// Whether it continues when another client asks for its lock.
+    pub(crate) ignores_revocation: bool,
+    /// Whether the time limit also applies to threads that keep a clone of its guard.
+    pub(crate) limits_guard_clones: bool,
 }

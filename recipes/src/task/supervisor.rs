@@ -9,10 +9,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Arc, OnceLock, Weak,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::{Arc, OnceLock, Weak},
     time::Duration,
 };
 
@@ -20,18 +17,17 @@ use futures_util::{StreamExt, future::join, stream};
 use parking_lot::Mutex;
 use quorate::{
     Client,
-    internal::{application_runtime, holders, locked_work, shared_state, timer_runtime},
+    internal::{application_runtime, holders, shared_state, timer_runtime},
 };
 use quorate_common::LogThrottle;
-use tokio::{runtime::Handle, sync::watch};
+use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
-use super::{OnOverrun, TaskKind, TaskStatus, health::Health, policy::OVERRUN, report};
+use super::{Apps, OnOverrun, TaskKind, TaskStatus, health::Health, policy::OVERRUN, report};
 use crate::{Error, Result, error_class::is_denied, process};
 
 /// How often the state of an unhealthy task is evaluated, which also limits the writes of its report.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a retry may take to be denied again, without the task looking healthy in between.
 const DENIAL_MARGIN: Duration = Duration::from_secs(3);
 
@@ -49,34 +45,12 @@ pub(crate) struct Tasks {
     /// The name under which reports are published, if not the program's.
     pub(crate) service: OnceLock<String>,
     pub(super) abort: CancellationToken,
-    /// The runtime of `App::run`, while that is running.
-    pub(crate) app_runtime: Mutex<Weak<Handle>>,
-    /// Whether requests have started work from other runtimes, such as those of actix-web's workers.
-    has_worker_runtimes: AtomicBool,
+    pub(crate) apps: Apps,
 }
 
 impl Tasks {
     pub(crate) fn of(client: &Client) -> Arc<Self> {
         shared_state(client)
-    }
-
-    /// Records whether the caller's runtime differs from that of the `App`, and if so, returns the latter. A worker's
-    /// runtime may not last until the end of a shutdown.
-    pub(crate) fn note_worker_runtime(&self) -> Option<Arc<Handle>> {
-        let runtime = self.app_runtime.lock().upgrade()?;
-        if Handle::try_current().ok()?.id() == runtime.id() {
-            return None;
-        }
-        self.has_worker_runtimes.store(true, Relaxed);
-        Some(runtime)
-    }
-
-    /// Waits until the server may drop the runtimes of its workers. That closes the connections which they have opened,
-    /// and which work under a lock may have taken from a pool. Cancel safe.
-    pub(crate) async fn until_workers_are_unused(client: &Client) {
-        while Self::of(client).has_worker_runtimes.load(Relaxed) && !locked_work(client).is_empty() {
-            client.sleep(IDLE_POLL_INTERVAL).await;
-        }
     }
 
     /// Aborts all current and future runs, and gives them a moment to release their locks. Cancel safe.
@@ -114,6 +88,10 @@ impl Supervisor {
             *entry = Arc::downgrade(&supervisor);
             supervisor
         })
+    }
+
+    pub(crate) fn apps(&self) -> &Apps {
+        &self.tasks.apps
     }
 
     pub(crate) fn name(&self) -> &str {

@@ -12,26 +12,25 @@ use std::{
 use quorate::Client;
 use tokio::{runtime::Handle, task::JoinHandle};
 
-use super::{OnOverrun, Supervisor, TaskKind, attempt::Active, policy::OVERRUN};
+use super::{OnOverrun, Supervisor, attempt::Active, policy::OVERRUN};
 use crate::{Hold, session::session_timeout};
 
 /// A wait is divided into this many timers, so that a pause of the whole process does not look like blocked code.
 const STEPS: u32 = 4;
 
 impl Active {
-    /// Watches the run, and `runtime` if there is one, until the future is dropped.
-    pub(super) async fn watch(self: Arc<Self>, runtime: Option<Handle>) -> Infallible {
+    /// Watches the run and its runtime until the future is dropped.
+    pub(super) async fn watch(self: Arc<Self>) -> Infallible {
         tokio::select! {
             biased;
             never = self.enforce() => never,
-            never = self.supervisor.clone().probe(runtime, self.attempt.policy.on_overrun) => never,
+            never = self.supervisor.clone().probe(self.attempt.runtime.clone(), self.attempt.policy.on_overrun) => never,
         }
     }
 
-    /// Applies the time limit of [`Locks::run`](crate::Locks::run) to the threads that still have a clone of its guard
-    /// after the code has finished.
+    /// Applies the time limit to the threads that still have a clone of the guard after the code has finished.
     pub(super) fn watch_threads(self: &Arc<Self>) {
-        let hold = self.attempt.hold.as_ref().filter(|hold| self.supervisor.kind == TaskKind::Lock && hold.is_held());
+        let hold = self.attempt.hold.as_ref().filter(|hold| self.attempt.policy.limits_guard_clones && hold.is_held());
         let Some(hold) = hold.map(Hold::handle) else { return };
         let run = self.clone();
         self.supervisor.client.spawn_keeper(async move {
@@ -61,8 +60,7 @@ impl Active {
         let attempt = &self.attempt;
         let hold = self.attempt.hold.as_ref();
         let grace = async {
-            // Work under a lock has a caller that waits for its result.
-            let revocable = hold.filter(|_| self.supervisor.kind != TaskKind::Lock);
+            let revocable = hold.filter(|_| !attempt.policy.ignores_revocation);
             attempt.stop.run_until_cancelled(if_some(revocable.map(|hold| hold.revocation_requested()))).await;
             if let Some(hold) = hold {
                 hold.stop();

@@ -7,11 +7,11 @@ use futures_util::future::try_join_all;
 use http::StatusCode;
 use quorate::Client;
 use quorate_recipes::{
-    App, CancellationToken, Election, Error, Instance, Keys, LockError, Locks, RwLock, Semaphore, inspect,
-    lock::Interruption, lock_all,
+    CancellationToken, Election, Error, Keys, LockError, Locks, RwLock, Semaphore, inspect, lock::Interruption,
+    lock_all,
 };
 use quorate_sidecar::testing::{TestEnsemble, free_port};
-use tokio::{runtime::Builder, sync::oneshot, task::spawn_blocking, time::sleep};
+use tokio::{sync::oneshot, time::sleep};
 
 use super::support::{PATIENCE, client, entries, eventually, in_time, patient_ensemble};
 use crate::logs;
@@ -143,42 +143,6 @@ async fn nested_run_finishes_when_the_work_in_place_around_it_is_dropped() {
     started.run_until_cancelled(locks.run_in_place(1, |_| locks.run(2, inner))).await;
 
     finished.await.expect("the work was cut off");
-}
-
-#[tokio::test]
-async fn app_finishes_work_that_the_runtime_of_a_worker_has_started() {
-    for waits_for_app in [false, true] {
-        let ensemble = patient_ensemble(1).await;
-        let client = client(&ensemble).await;
-        let locks = locks(&client);
-        let stop = CancellationToken::new();
-        let app = App::new(&client, Instance::builder("worker")).register(false).handle_signals(false);
-        let app = app.stop_on(&stop).drain_for(Duration::ZERO);
-        let (finish, finished) = oneshot::channel();
-        let worker = async move |app: quorate_recipes::app::Running| {
-            // Like a pooled connection, this timer works only while the worker's runtime exists.
-            let resource = waits_for_app.then(|| tokio::time::interval(SHORT));
-            let started = stop.clone();
-            let work = locks.run(1, async move |_| {
-                started.cancel();
-                sleep(5 * SHORT).await;
-                if let Some(mut resource) = resource {
-                    resource.reset();
-                    resource.tick().await;
-                }
-                anyhow::Ok(finish.send(()).is_ok())
-            });
-            stop.run_until_cancelled(work).await;
-            if waits_for_app {
-                app.stopping().await;
-            }
-        };
-
-        let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-        app.run(|app| spawn_blocking(move || runtime.block_on(worker(app)))).await.unwrap();
-
-        finished.await.expect("the work was cut off");
-    }
 }
 
 #[tokio::test]

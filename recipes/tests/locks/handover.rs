@@ -9,7 +9,8 @@ use quorate_sidecar::testing::TestEnsemble;
 use tokio::sync::oneshot;
 
 use super::support::{
-    PATIENCE, Waiter, assert_queue_is_empty, children, client, ensemble_at_level, entries, eventually, in_time, patient_ensemble, reaches,
+    PATIENCE, Waiter, assert_queue_is_empty, children, client, ensemble_at_level, entries, eventually, in_time,
+    patient_ensemble, reaches,
 };
 
 const PATH: &str = "/locks/key";

@@ -1,5 +1,6 @@
 //! Locks and elections against in-process members, with and without failures.
 
+mod apps;
 mod cancel;
 mod cost;
 mod crashes;

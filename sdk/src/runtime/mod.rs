@@ -103,7 +103,12 @@ impl ClientRuntime {
     pub(crate) fn new(named: Option<Handle>) -> Result<Self> {
         static CLIENTS: AtomicUsize = AtomicUsize::new(0);
         let Shared { runtime, batcher, process } = shared(CLIENTS.fetch_add(1, Ordering::Relaxed))?;
-        Ok(Self { shared: runtime.handle().clone(), batcher: named.is_none().then_some(batcher), named, process: process.into() })
+        Ok(Self {
+            shared: runtime.handle().clone(),
+            batcher: named.is_none().then_some(batcher),
+            named,
+            process: process.into(),
+        })
     }
 
     /// Uses `runtime` for everything, including timers, and starts no thread.

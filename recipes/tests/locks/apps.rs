@@ -1,0 +1,153 @@
+//! Locks under an `App`: where work runs, servers whose workers have runtimes of their own, and a shared client.
+
+use std::{thread, time::Duration};
+
+use futures_util::future::try_join_all;
+use quorate::Client;
+use quorate_recipes::{App, CancellationToken, Instance, Locks, app::Running};
+use tokio::{
+    runtime::{Builder, Handle, Runtime},
+    sync::oneshot,
+    task::spawn_blocking,
+    time::sleep,
+};
+
+use super::support::{PATIENCE, client, in_time, patient_ensemble};
+
+const SHORT: Duration = Duration::from_millis(200);
+
+fn locks(client: &Client) -> Locks {
+    Locks::new(client, "/locks/apps").unwrap().wait(PATIENCE).run_within(PATIENCE)
+}
+
+fn app(client: &Client, stop: &CancellationToken) -> App {
+    let app = App::new(client, Instance::builder("worker")).register(false).handle_signals(false);
+    app.stop_on(stop).drain_for(Duration::ZERO).stop_within(PATIENCE)
+}
+
+fn worker_runtime() -> Runtime {
+    Builder::new_current_thread().enable_all().build().unwrap()
+}
+
+/// Starts work and drops its caller. The result completes when the work has finished, and fails if that is cut off.
+async fn abandon(locks: &Locks, key: u32, work: impl Future<Output = ()> + Send + 'static) -> oneshot::Receiver<()> {
+    let started = CancellationToken::new();
+    let on_start = started.clone();
+    let (finish, finished) = oneshot::channel();
+    let call = locks.run(key, async move |_| {
+        on_start.cancel();
+        work.await;
+        anyhow::Ok(finish.send(()).is_ok())
+    });
+    started.run_until_cancelled(call).await.transpose().unwrap();
+    finished
+}
+
+#[tokio::test]
+async fn work_runs_on_the_runtime_of_its_caller() {
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let locks = locks(&client);
+    let worker = async move {
+        let used = locks.run(1, async |_| anyhow::Ok(Handle::current().id())).await.unwrap();
+        assert_eq!(used, Handle::current().id());
+    };
+
+    let serve = |_| spawn_blocking(|| worker_runtime().block_on(worker));
+
+    app(&client, &CancellationToken::new()).run(serve).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn synchronous_code_takes_a_lock_while_it_blocks_the_runtime_of_the_app() {
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let locks = locks(&client);
+    let stop = CancellationToken::new();
+    let app = app(&client, &stop);
+    let blocking_call = move || {
+        let call = locks.run(1, async |_| {
+            sleep(SHORT).await;
+            anyhow::Ok(())
+        });
+        thread::spawn(|| worker_runtime().block_on(in_time(call))).join().unwrap()
+    };
+    let serve = async |app: Running| {
+        blocking_call()?;
+        stop.cancel();
+        app.stopping().await;
+        blocking_call()
+    };
+
+    // The ensemble needs the runtime of this test.
+    thread::scope(|scope| {
+        let service = scope.spawn(|| worker_runtime().block_on(app.run(serve)));
+        service.join().unwrap().unwrap();
+    });
+}
+
+#[tokio::test]
+async fn app_finishes_work_that_the_runtime_of_a_worker_has_started() {
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let locks = locks(&client);
+    let stop = CancellationToken::new();
+    let app = app(&client, &stop);
+    let (report, reported) = oneshot::channel();
+    let worker = async move |app: Running| {
+        // Like a pooled connection, this timer works only while the worker's runtime exists.
+        let mut resource = tokio::time::interval(SHORT);
+        let before = abandon(&locks, 1, async move {
+            sleep(5 * SHORT).await;
+            resource.reset();
+            resource.tick().await;
+        });
+        let before = before.await;
+        stop.cancel();
+        app.leaving().cancelled().await;
+        let during = abandon(&locks, 2, async { sleep(SHORT).await }).await;
+        app.stopping().await;
+        let after = abandon(&locks, 3, async { sleep(5 * SHORT).await }).await;
+        report.send([before, during, after]).unwrap();
+    };
+
+    app.run(|app| spawn_blocking(move || worker_runtime().block_on(worker(app)))).await.unwrap();
+
+    try_join_all(reported.await.unwrap()).await.expect("the work was cut off");
+}
+
+#[tokio::test]
+async fn last_of_two_apps_closes_their_client() {
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let locks = locks(&client);
+    let stop = CancellationToken::new();
+    let serve = async |_| {
+        let mut finished = None;
+        let first = app(&client, &stop).run(async |_| {
+            finished = Some(abandon(&locks, 1, sleep(SHORT)).await);
+            anyhow::Ok(())
+        });
+        first.await?;
+        finished.unwrap().try_recv().expect("the first App has waited for its work");
+        locks.run(1, async |_| anyhow::Ok(())).await
+    };
+
+    app(&client, &stop).run(serve).await.unwrap();
+
+    assert_eq!(client.state(), quorate::SessionState::Closed);
+}
+
+#[tokio::test]
+async fn app_with_a_closed_client_is_not_live() {
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let serve = async |app: Running| {
+        assert_eq!(app.health().liveness().0, 200);
+        assert!(client.clone().close(PATIENCE).await?.is_complete());
+        assert_eq!(app.health().liveness().0, 503);
+        anyhow::Ok(())
+    };
+
+    app(&client, &CancellationToken::new()).run(serve).await.unwrap();
+}
