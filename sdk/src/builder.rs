@@ -506,6 +506,7 @@ impl ClientBuilder {
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
             deferred: Default::default(),
+            delayed_releases: Default::default(),
             own_tasks: TaskTracker::new(),
             locked_work: TaskTracker::new(),
             holders: TaskTracker::new(),

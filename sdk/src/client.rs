@@ -43,7 +43,8 @@ const TLS_PATIENCE: Duration = Duration::from_secs(5);
 /// [`Client::close`] releases the client's locks and registrations and closes the session. Dropping the last clone,
 /// guard or registration does the same and waits for it, so a program can simply return from `main`. The wait usually
 /// takes a few milliseconds. It is limited to 200 ms while the client is disconnected, and to two seconds otherwise. In
-/// async code, the drop blocks its thread for at most 200 ms, and runtime shutdown waits for the remainder.
+/// async code, the drop blocks its thread for at most 200 ms, and runtime shutdown waits for the remainder. If work under
+/// a lock has just been interrupted, a connected client also waits for its `Locks::release_delay`.
 ///
 /// A client that is never dropped, such as one in a `static` or one alive during [`std::process::exit`], is not closed.
 /// Its session expires after the session timeout.
@@ -255,7 +256,8 @@ impl Client {
     /// for the last step. All clones are closed too, and their calls fail with [`Error::Closed`].
     ///
     /// Work under a lock that is still running by then is dropped. If it cannot be, because it blocks a thread, the
-    /// client keeps its session and that lock, and closes in the background when the work has finished.
+    /// client keeps its session and that lock, and closes in the background when the work has finished. The
+    /// `Locks::release_delay` of dropped work is added to `within`.
     ///
     /// # Errors
     ///

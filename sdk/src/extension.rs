@@ -1,12 +1,12 @@
 //! Lets the recipes attach state and tasks to a client. This is not a stable API.
 
-use std::{any::Any, sync::Arc};
+use std::{any::Any, sync::Arc, time::Duration};
 
 use tokio::{runtime::Handle, task::JoinHandle};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    Acl, ClientBuilder,
+    Acl, ClientBuilder, ReleaseOnDrop,
     client::Client,
     connection::{deferred::Deferred, janitor::Deletions, saved::SavedSession},
 };
@@ -46,6 +46,11 @@ pub fn track_deletions(client: &Client, deletions: &Deletions) -> Client {
     let mut client = client.clone();
     client.janitor.deletions = Some(deletions.clone());
     client
+}
+
+/// Sends a release after `delay`. Closing the client waits for that.
+pub fn delay_release(client: &Client, delay: Duration, release: ReleaseOnDrop) {
+    client.core.delayed_releases.add(&client.core.runtime, delay, release);
 }
 
 /// Calls `spawn` within 10 ms, unless the result has been dropped by then. Dropping it later aborts the task.

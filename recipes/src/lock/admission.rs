@@ -72,9 +72,11 @@ impl Admission {
         let guard = locked?;
         RequestRecord::add_work(self.request.as_ref());
         let abort = enclosing.last().map_or_else(CancellationToken::new, |outer| outer.abort.child_token());
+        let outer_holds = enclosing.iter().map(|outer| outer.guard.handle()).collect();
         enclosing.push(Enclosing { guard: guard.clone(), abort: abort.clone() });
         let attempt = Attempt {
             hold: Some(guard.handle()),
+            enclosing: outer_holds,
             abort,
             policy: self.policy,
             caller_span: Some(Span::current()),
@@ -87,7 +89,7 @@ impl Admission {
     /// Succeeds if the work has returned, whatever its result.
     pub(super) async fn finish(&self, hold: &Hold, ended: Ended) -> Result<(), LockError> {
         if let Some(release) = self.release.as_ref().filter(|_| hold.now() == HoldState::Released)
-            && self.client.within(RELEASE_WAIT, release.wait()).await.is_none()
+            && self.client.within(RELEASE_WAIT + hold.release_delay(), release.wait()).await.is_none()
         {
             tracing::warn!(
                 path = self.path(),

@@ -28,8 +28,7 @@ use crate::{
 const WAIT_DEFAULT: Duration = Duration::from_secs(3);
 /// Below the default of `App::stop_within`, so that a shutdown can wait for the work.
 const RUN_WITHIN_DEFAULT: Duration = Duration::from_secs(10);
-/// Below the time after which a guard that outlasts its work is reported as a blocked thread.
-const UNFINISHED_RELEASE_DELAY: Duration = Duration::from_millis(500);
+const RELEASE_DELAY_DEFAULT: Duration = Duration::from_millis(500);
 /// The longest node name that a key can have.
 const NAME_BYTES_MAX: usize = 3 * key::KEY_BYTES_MAX;
 
@@ -83,6 +82,7 @@ impl Locks {
             live_wait: None,
             policy: StopPolicy {
                 run_within: Some(RUN_WITHIN_DEFAULT),
+                release_delay: RELEASE_DELAY_DEFAULT,
                 must_finish: true,
                 ignores_revocation: true,
                 limits_guard_clones: true,
@@ -130,6 +130,24 @@ impl Locks {
         self
     }
 
+    /// Sets how long the lock is kept after work that did not return: it was interrupted, panicked, or was dropped with its
+    /// caller or its runtime. The default is 500 ms.
+    ///
+    /// The last request of such work may still be in flight, so choose the time that a commit in your database can take.
+    /// The locks of enclosing calls are kept too, and closing or dropping the client waits for the delay. It does not apply
+    /// to a crash, which has [its own](quorate::ClientBuilder::crash_delay).
+    ///
+    /// ```
+    /// # fn example(locks: quorate_recipes::Locks) {
+    /// let locks = locks.release_delay(std::time::Duration::from_secs(2));
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn release_delay(mut self, delay: Duration) -> Self {
+        self.policy.release_delay = delay;
+        self
+    }
+
     /// Sets what happens if work blocks its thread or its runtime. The default is [`OnOverrun::Warn`].
     #[must_use]
     pub fn on_overrun(mut self, on_overrun: OnOverrun) -> Self {
@@ -154,7 +172,8 @@ impl Locks {
     /// Waits for the [lock of `key`](Locks::mutex), runs `work` under it as a separate task, and returns its result.
     /// The key is any value with `Display`, or [several](Keys::all).
     ///
-    /// The work is dropped at its current await point if the lock is lost or the [time limit](Locks::run_within) passes.
+    /// The work is dropped at its current await point if the lock is lost or the [time limit](Locks::run_within) passes,
+    /// and the release is then [delayed](Locks::release_delay). The same applies if the lock of an enclosing call is lost.
     /// The lock is released when the work and all clones of its guard have been dropped, so move a clone into
     /// `spawn_blocking`. [`App`](crate::App) and [`Client::close`] wait for started work. A crash can still interrupt it,
     /// so use idempotency keys and the [fencing token](crate::fence) for its effects.
@@ -231,9 +250,8 @@ impl Locks {
     /// # Cancel safety
     ///
     /// If the future is dropped, as when the caller of a handler disconnects, **the work stops at its current await
-    /// point**, which is logged. The lock is released 500 ms later, so that a commit which the work has already sent can
-    /// finish first. If that can take longer, or if several steps must all happen, use `run`, or call this method in a
-    /// task of its own.
+    /// point**, which is logged. The lock is released after the [delay](Locks::release_delay), so that a commit which
+    /// the work has already sent can finish first. If several steps must all happen, use `run`.
     pub fn run_in_place<K, W, Fut, T, E>(
         &self,
         key: K,
@@ -252,10 +270,8 @@ impl Locks {
             let mut result = None;
             let attempt = Attempt { runtime: Handle::try_current().ok(), ..attempt };
             let kept = (scope.clone(), admission.supervisor.apps().track());
-            let unfinished = DelayedRelease(Some(guard.clone()));
             let code = Box::pin(scope.around(async {
                 let returned = work(guard).await;
-                unfinished.cancel();
                 outcome(&hold, result.insert(returned))
             }));
             let ended = admission.supervisor.run_in_place(attempt, kept, code).await;
@@ -294,23 +310,6 @@ fn outcome<T, E>(hold: &Hold, result: &Result<T, E>) -> Ended {
     }
     hold.allow_handover();
     Ended::Succeeded
-}
-
-/// Keeps the lock of work in place for a moment unless that work returns, because its last request may be in flight.
-struct DelayedRelease(Option<SharedGuard>);
-
-impl DelayedRelease {
-    fn cancel(mut self) {
-        self.0 = None;
-    }
-}
-
-impl Drop for DelayedRelease {
-    fn drop(&mut self) {
-        let Some(guard) = self.0.take() else { return };
-        let client = guard.client().clone();
-        client.spawn_keeper(client.sleep(UNFINISHED_RELEASE_DELAY).map(|()| drop(guard)));
-    }
 }
 
 /// The result of the work. It logs an error that the caller does not take.

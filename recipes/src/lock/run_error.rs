@@ -84,7 +84,7 @@ pub enum Interruption {
     Lost(LostReason),
     /// The work exceeded this [time limit](super::Locks::run_within).
     TimedOut(Duration),
-    /// The shutdown could not wait any longer, or the work of an enclosing call was interrupted.
+    /// The shutdown could not wait any longer, or an enclosing call was interrupted or lost its lock.
     Aborted,
 }
 

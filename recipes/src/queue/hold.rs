@@ -14,13 +14,13 @@ use bytes::Bytes;
 use futures_core::Stream;
 use futures_util::{
     FutureExt, StreamExt,
-    future::{join, try_join_all},
+    future::{join, select_all, try_join_all},
 };
 use parking_lot::Mutex;
 use quorate::{
     Client, Declared, LostReason, ReleaseOnDrop, SessionView, TxnOp,
     clock::{BootInstant, Clock},
-    internal::{Deferred, hand_over, spawn_deferred},
+    internal::{Deferred, delay_release, hand_over, spawn_deferred},
 };
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
@@ -138,6 +138,8 @@ enum Succession {
     AfterCommit,
     /// See [`Hold::allow_handover`].
     Handover,
+    /// See [`Hold::keep_for`].
+    NotBefore(BootInstant),
 }
 
 /// The owning handle of a hold. Dropping it releases the hold.
@@ -471,10 +473,31 @@ impl Hold {
     /// Releases the hold, and leaves the deletion to the janitor.
     pub(crate) fn release_in_background(&self) {
         self.finish_by_release();
-        let release = self.inner.release.lock().take();
-        if let Some(release) = release {
-            drop(release);
-            self.wake_successor();
+        let Some(release) = self.inner.release.lock().take() else { return };
+        match self.release_delay() {
+            Duration::ZERO => {
+                drop(release);
+                self.wake_successor();
+            }
+            delay => delay_release(self.client(), delay, release),
+        }
+    }
+
+    /// Keeps the nodes for at least `time` from now, even if the hold is released earlier.
+    pub(crate) fn keep_for(&self, time: Duration) {
+        // Without the limit, the sum could overflow.
+        let time = time.max(self.release_delay()).min(Duration::from_secs(u32::MAX.into()));
+        let until = self.client().clock().now() + time;
+        for part in self.parts() {
+            *part.inner.succession.lock() = Succession::NotBefore(until);
+        }
+    }
+
+    /// How long a release would be delayed now.
+    pub(crate) fn release_delay(&self) -> Duration {
+        match *self.inner.succession.lock() {
+            Succession::NotBefore(until) => until.saturating_duration_since(self.client().clock().now()),
+            Succession::AfterCommit | Succession::Handover => Duration::ZERO,
         }
     }
 
@@ -483,7 +506,7 @@ impl Hold {
     /// Call this only after work that has finished normally. Other work may have left requests in flight.
     pub(crate) fn allow_handover(&self) {
         // A remote owner does not send its requests through this session.
-        if self.owner() != Owner::Remote {
+        if self.owner() != Owner::Remote && self.release_delay().is_zero() {
             *self.inner.succession.lock() = Succession::Handover;
         }
     }
@@ -504,6 +527,9 @@ impl Hold {
     /// Releases the hold and waits for confirmation. Fails if it was already lost. If the deletion fails or the future
     /// is dropped, the janitor retries it.
     pub(crate) async fn release(&self) -> Result<()> {
+        if !self.release_delay().is_zero() {
+            self.client().sleep(self.release_delay()).await;
+        }
         let before = self.check();
         self.finish_by_release();
         let outcome = if let HoldState::Lost(reason) = self.now() { Err(self.lost_for(reason)) } else { before };
@@ -606,4 +632,10 @@ impl Hold {
             client.metrics().count("quorate.lock.lost", &[("recipe", recipe), ("reason", reason.name())]);
         }
     }
+}
+
+/// Waits until one of the holds is lost. Cancel safe.
+pub(crate) async fn any_lost(holds: &[Hold]) -> LostReason {
+    let losses: Vec<_> = holds.iter().map(|hold| Box::pin(hold.lost())).collect();
+    if losses.is_empty() { std::future::pending().await } else { select_all(losses).await.0 }
 }

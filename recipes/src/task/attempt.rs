@@ -31,6 +31,8 @@ pub(crate) type Code = BoxFuture<'static, Result<(), String>>;
 pub(crate) struct Attempt {
     /// The code is aborted if this is lost, and asked to stop if it is revoked.
     pub(crate) hold: Option<Hold>,
+    /// The other locks that the code runs under. It is also aborted if one of them is lost.
+    pub(crate) enclosing: Vec<Hold>,
     /// Asks the code to stop, through the hold, and starts the grace period.
     pub(crate) stop: CancellationToken,
     /// Aborts the code. It is also cancelled when the code is aborted for another reason.
@@ -74,6 +76,10 @@ impl Ended {
             Self::TimedOut(limit) => Some(format!("timed out after {limit:?}")),
             Self::Succeeded | Self::Stopped | Self::FailedToCaller | Self::Lost(_) | Self::Aborted => None,
         }
+    }
+
+    fn has_returned(&self) -> bool {
+        matches!(self, Self::Succeeded | Self::Stopped | Self::Failed(_) | Self::FailedToCaller)
     }
 
     fn name(&self) -> &'static str {
@@ -137,6 +143,7 @@ struct Run<K> {
     span: Span,
     /// `None` once the code has an outcome.
     running: Option<(Deferred, Counted)>,
+    has_returned: bool,
     _kept: K,
     active: ThreadWatchGuard,
 }
@@ -156,6 +163,7 @@ impl<K> Run<K> {
         Self {
             span: caller_span.filter(|_| active.span.is_disabled()).unwrap_or_else(|| active.span.clone()),
             running: Some((watchdog, Counted::new(supervisor))),
+            has_returned: false,
             _kept: kept,
             active: ThreadWatchGuard(active),
         }
@@ -171,6 +179,7 @@ impl<K> Run<K> {
             let ended = AssertUnwindSafe(run.active.0.execute(code)).catch_unwind().await;
             let ended = ended.unwrap_or_else(|panic| Ended::Panicked(panic_message(&*panic).to_owned()));
             run.running = None;
+            run.has_returned = ended.has_returned();
             run.active.0.record(&ended);
             drop(owned);
             ended
@@ -183,6 +192,11 @@ impl<K> Drop for Run<K> {
     fn drop(&mut self) {
         let active = &self.active.0;
         let task = &active.supervisor;
+        if !self.has_returned {
+            for hold in active.attempt.hold.iter().chain(&active.attempt.enclosing) {
+                hold.keep_for(active.attempt.policy.release_delay);
+            }
+        }
         if self.running.is_none() || !active.attempt.policy.must_finish {
             return;
         }

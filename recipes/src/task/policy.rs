@@ -26,6 +26,8 @@ pub(crate) struct StopPolicy {
     /// How long it may run in total.
     pub(crate) run_within: Option<Duration>,
     pub(crate) on_overrun: OnOverrun,
+    /// How long its locks are kept if it does not return, because its last request may still be in flight.
+    pub(crate) release_delay: Duration,
     /// Whether it is meant to finish, so that dropping it is reported. An endless task is dropped when its program exits.
     pub(crate) must_finish: bool,
     /// Whether it continues when another client asks for its lock.

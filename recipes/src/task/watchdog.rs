@@ -13,7 +13,7 @@ use quorate::Client;
 use tokio::{runtime::Handle, task::JoinHandle};
 
 use super::{OnOverrun, Supervisor, attempt::Active, policy::OVERRUN};
-use crate::{Hold, session::session_timeout};
+use crate::{Hold, queue::any_lost, session::session_timeout};
 
 /// A wait is divided into this many timers, so that a pause of the whole process does not look like blocked code.
 const STEPS: u32 = 4;
@@ -72,6 +72,7 @@ impl Active {
             () = attempt.abort.cancelled() => {}
             () = self.supervisor.tasks.abort.cancelled() => {}
             _ = if_some(hold.map(|hold| hold.lost())) => {}
+            _ = any_lost(&attempt.enclosing) => {}
             () = self.time_limit() => {
                 self.has_timed_out.store(true, Ordering::Release);
             }

@@ -25,4 +25,5 @@ mod run;
 mod rw;
 mod semaphore;
 mod support;
+mod unfinished;
 mod watch_limit;

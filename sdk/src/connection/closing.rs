@@ -58,7 +58,7 @@ impl Drained {
     }
 }
 
-/// Closes the client within the given time.
+/// Closes the client within the given time, plus the time for which a release is still delayed.
 pub(crate) async fn close(core: &Arc<Core>, janitor: &Janitor, within: Duration) -> Drained {
     let release = core.shutdown.clone().drop_guard();
     core.locked_work.close();
@@ -98,6 +98,7 @@ async fn until_work_stops(core: &Core) {
 
 /// Closes the session, and stops the client.
 async fn finish(core: &Core, janitor: &Janitor, within: Duration) -> Drained {
+    core.stop.run_until_cancelled(core.delayed_releases.wait()).await;
     let closed = core.runtime.timeout(within, core.close_session()).await;
     let drained = Drained::new(core, janitor, matches!(closed, Ok(Ok(()))));
     core.stop.cancel();
@@ -160,7 +161,8 @@ impl Wait {
             _ => false,
         };
         let is_over = is_futile || !core.runtime.may_wait();
-        Self { core, ended, until: Instant::now() + AT_MOST.min(within), is_over }
+        let until = Instant::now() + AT_MOST.min(within) + core.delayed_releases.time_left();
+        Self { core, ended, until, is_over }
     }
 
     fn go_on(&mut self) {

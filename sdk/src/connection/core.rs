@@ -9,6 +9,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
     deferred::DeferredTasks,
+    delayed_releases::DelayedReleases,
     outbox::{Entry, Outbox, Shut, Waiter},
     saved::SavedSession,
     session::SessionView,
@@ -52,6 +53,7 @@ pub(crate) struct Core {
     /// The tasks that release resources when `shutdown` is cancelled.
     pub(crate) tasks: TaskTracker,
     pub(crate) deferred: DeferredTasks,
+    pub(crate) delayed_releases: DelayedReleases,
     /// The link task and the cleanup task.
     pub(crate) own_tasks: TaskTracker,
     /// The work that must finish before `shutdown` is cancelled.

@@ -97,6 +97,7 @@ pub(super) const KEYS: &[(&str, Scope)] = &[
     ("quorate.locks.NAME.path", Local),
     ("quorate.locks.NAME.wait", Live),
     ("quorate.locks.NAME.run-within", Startup),
+    ("quorate.locks.NAME.release-delay", Startup),
     ("quorate.leaders.NAME.path", Local),
     ("quorate.leaders.NAME.layout", Local),
     ("quorate.leaders.NAME.grace", Startup),
