@@ -7,10 +7,8 @@ use quorate::LostReason;
 use crate::{
     config::{BindError, ConfigError},
     discovery::{DiscoveryError, InstanceError},
+    timeout_cause,
 };
-
-/// See [`Error::timeout`].
-const OUTAGE_SPARE_BYTES: usize = 1024;
 
 /// A result whose error type defaults to [`Error`].
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -23,16 +21,16 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 pub enum Error {
     /// The lock or leadership was not acquired within the timeout. The contender has left the wait queue.
     ///
-    /// [`Error::is_busy`] returns whether the cause was another holder or an unavailable ensemble.
-    #[error("timed out after {after:?} waiting to acquire {path}{}", timeout_hint(self))]
+    /// To distinguish another holder from an unavailable ensemble, wait with [`try_for`](crate::lock::Lock::try_for).
+    #[error("timed out after {after:?} waiting to acquire {path}{}", timeout_hint(.path))]
     Timeout {
         /// The path of the lock or election.
         path: String,
         /// The timeout that elapsed.
         after: Duration,
     },
-    /// [`Mutex::try_lock`](crate::Mutex::try_lock) or one of its counterparts was called directly after a restore or
-    /// recovery. The lock may still have a holder in the previous ensemble, until that holder's lease runs out.
+    /// [`Mutex::try_lock`](crate::Mutex::try_lock), [`try_for`](crate::lock::Lock::try_for) or a counterpart was called
+    /// directly after a restore or recovery. The lock may still have a holder in the previous ensemble, until that holder's lease runs out.
     #[error(
         "cannot acquire {path}: the ensemble was just restored or recovered, and grants no locks until the leases from \
          before have run out (45 s by default); retry later, or wait for the lock"
@@ -153,27 +151,14 @@ pub enum Error {
 impl Error {
     /// Returns `true` if a wait has timed out behind another holder. For any other [`Error::Timeout`], the ensemble was
     /// unavailable, and the lock may well be free. A `Timeout` that you construct yourself counts as busy.
-    ///
-    /// ```
-    /// # async fn example(mutex: quorate_recipes::Mutex) -> quorate_recipes::Result<()> {
-    /// match mutex.lock().timeout(std::time::Duration::from_secs(5)).await {
-    ///     Err(error) if error.is_busy() => println!("another replica is doing this run"),
-    ///     guard => guard?.scope(async { println!("reindexing") }).await?,
-    /// }
-    /// # Ok(()) }
-    /// ```
+    #[deprecated(since = "0.8.0", note = "wait with `try_for`, which returns `None` if the lock is busy")]
     pub fn is_busy(&self) -> bool {
-        matches!(self, Self::Timeout { path, .. } if path.capacity() - path.len() < OUTAGE_SPARE_BYTES)
+        matches!(self, Self::Timeout { path, .. } if !timeout_cause::is_outage(path))
     }
 
-    /// The timeout of a wait. Released programs match `Timeout { path, after }` in an outage too, and can compare both
-    /// fields. There is no room for another field or variant, so the spare capacity of the path marks an outage.
-    pub(crate) fn timeout(path: &str, after: Duration, is_busy: bool) -> Self {
-        let mut path = path.to_owned();
-        if !is_busy {
-            path.reserve(OUTAGE_SPARE_BYTES);
-        }
-        Self::Timeout { path, after }
+    /// The timeout of a wait that the ensemble has not decided.
+    pub(crate) fn timeout_in_outage(path: &str, after: Duration) -> Self {
+        Self::Timeout { path: timeout_cause::mark_as_outage(path), after }
     }
 
     /// Returns `true` if the operation had no effect and may succeed if it is retried.
@@ -204,8 +189,12 @@ impl Error {
     }
 }
 
-fn timeout_hint(error: &Error) -> &'static str {
-    if error.is_busy() { "; retry, or wait longer" } else { ": the ensemble is unavailable or too slow; retry later" }
+fn timeout_hint(path: &String) -> &'static str {
+    if timeout_cause::is_outage(path) {
+        ": the ensemble is unavailable or too slow; retry later"
+    } else {
+        "; retry, or wait longer"
+    }
 }
 
 impl From<InstanceError> for Error {

@@ -1,11 +1,14 @@
 //! A single campaign with a timeout or cancellation.
 
-use std::{fmt, future::IntoFuture, pin::Pin};
+use std::{convert::identity, fmt, future::IntoFuture, pin::Pin, time::Duration};
+
+use bytes::Bytes;
+use futures_util::TryFutureExt;
 
 use super::{Campaign, CandidateState, Election, Leadership};
 use crate::{
     Error, Result,
-    queue::{WaitEvent, WaitOptions, acquire, wait_options_methods},
+    queue::{OwnedHold, Target, WaitEvent, WaitOptions, wait_options_methods},
 };
 
 /// A campaign for leadership, returned by [`Election::enter`]. Await it to get a [`Leadership`].
@@ -58,7 +61,41 @@ impl<'a> Enter<'a> {
 
     wait_options_methods!();
 
+    /// Campaigns for up to `wait`, and returns `None` if another candidate is still ahead. This replaces a
+    /// [timeout](Enter::timeout).
+    ///
+    /// ```
+    /// # async fn example(election: quorate_recipes::Election) -> quorate_recipes::Result<()> {
+    /// if election.enter().try_for(std::time::Duration::from_secs(5)).await?.is_none() {
+    ///     println!("another replica is the leader");
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Lock::try_for`](crate::lock::Lock::try_for) if the ensemble is unavailable.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the future is dropped, the candidate leaves the wait queue.
+    pub async fn try_for(self, wait: Duration) -> Result<Option<Leadership>> {
+        self.campaign(|options, target, id| options.try_for(target, id, wait)).await
+    }
+
     async fn run(self) -> Result<Leadership> {
+        let leadership = self.campaign(|options, target, id| options.run(target, id).map_ok(Some)).await?;
+        Ok(leadership.expect("`run` fails unless it is granted"))
+    }
+
+    /// Publishes the candidate's state while `wait` runs.
+    async fn campaign<Fut>(
+        self,
+        wait: impl FnOnce(WaitOptions, Target<OwnedHold>, Bytes) -> Fut,
+    ) -> Result<Option<Leadership>>
+    where
+        Fut: Future<Output = Result<Option<OwnedHold>>>,
+    {
         let Self { election, mut options } = self;
         let shared = &election.shared;
         // Resets the state to idle if the campaign is dropped.
@@ -72,12 +109,9 @@ impl<'a> Enter<'a> {
         };
         // First, so that the application's callbacks see the new state.
         options.listeners.0.insert(0, Box::new(publish_position));
-        let queue = &shared.queue;
-        let id = queue.id.clone().unwrap_or_default();
-        let acquire = |mode, mut listeners| async move { acquire(queue, id, mode, &mut listeners).await };
-        let held = options.run(queue.client(), queue.path(), "leader", acquire).await;
-        match held {
-            Ok(held) => Ok(Leadership::new(held, election.clone())),
+        let id = shared.queue.id.clone().unwrap_or_default();
+        match wait(options, shared.queue.target("leader", identity), id).await {
+            Ok(held) => Ok(held.map(|held| Leadership::new(held, election.clone()))),
             // A timeout or cancellation leaves the candidate idle rather than failed.
             Err(error @ (Error::Timeout { .. } | Error::Cancelled { .. })) => Err(error),
             Err(error) => {

@@ -1,17 +1,14 @@
 //! Acquiring a lock.
 
-use std::{fmt, future::IntoFuture};
+use std::{fmt, future::IntoFuture, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use quorate::Client;
 
 use super::LockGuard;
 use crate::{
     Result,
-    queue::{
-        HolderInfo, Listeners, WaitEvent, WaitMode, WaitOptions, WaitQueue, acquire, limit_try, wait_options_methods,
-    },
+    queue::{Deadline, HolderInfo, Target, WaitEvent, WaitOptions, WaitQueue, Waited, wait_options_methods},
 };
 
 /// A request to acquire a lock or permits, returned by [`Mutex::lock`](crate::Mutex::lock) and its counterparts. Await it
@@ -63,33 +60,6 @@ pub struct Lock<G = LockGuard> {
     options: WaitOptions,
 }
 
-/// Acquires with this node data. Returns `None` only in [`WaitMode::Once`].
-type Acquire<G> = Box<dyn FnOnce(Bytes, WaitMode, Listeners) -> BoxFuture<'static, Result<Option<G>>> + Send>;
-
-/// What a request acquires.
-pub(super) struct Target<G> {
-    client: Client,
-    /// The path that errors and spans name.
-    path: String,
-    recipe: &'static str,
-    acquire: Acquire<G>,
-}
-
-impl<G> Target<G> {
-    pub(super) fn new<Fut>(
-        client: &Client,
-        path: &str,
-        recipe: &'static str,
-        acquire: impl FnOnce(Bytes, WaitMode, Listeners) -> Fut + Send + 'static,
-    ) -> Self
-    where
-        Fut: Future<Output = Result<Option<G>>> + Send + 'static,
-    {
-        let acquire: Acquire<G> = Box::new(|data, mode, listeners| Box::pin(acquire(data, mode, listeners)));
-        Self { client: client.clone(), path: path.to_owned(), recipe, acquire }
-    }
-}
-
 impl<G> fmt::Debug for Lock<G> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Lock").field("path", &self.target.as_ref().map(|target| &target.path)).finish_non_exhaustive()
@@ -99,10 +69,7 @@ impl<G> fmt::Debug for Lock<G> {
 impl Lock {
     /// A request for one entry in `queue`.
     pub(crate) fn in_queue(queue: &WaitQueue, recipe: &'static str) -> Self {
-        let owned = queue.clone();
-        Self::new(Ok(Target::new(queue.client(), queue.path(), recipe, |data, mode, mut listeners| async move {
-            Ok(acquire(&owned, data, mode, &mut listeners).await?.map(LockGuard::new))
-        })))
+        Self::new(Ok(queue.target(recipe, LockGuard::new)))
     }
 }
 
@@ -128,12 +95,6 @@ impl<G> Lock<G> {
         self
     }
 
-    pub(super) async fn try_once(self) -> Result<Option<G>> {
-        let data = self.node_data();
-        let Target { client, acquire, .. } = self.target?;
-        limit_try(&client, acquire(data, WaitMode::Once, Listeners::default())).await
-    }
-
     fn node_data(&self) -> Bytes {
         match &self.data {
             _ if self.revocable => Bytes::new(),
@@ -141,11 +102,46 @@ impl<G> Lock<G> {
             None => HolderInfo::current().into(),
         }
     }
+}
+
+impl<G: Send + 'static> Lock<G> {
+    /// Waits for up to `wait`, and returns `None` if another contender is still ahead. This replaces a
+    /// [timeout](Lock::timeout).
+    ///
+    /// ```
+    /// # async fn example(mutex: quorate_recipes::Mutex) -> quorate_recipes::Result<()> {
+    /// match mutex.lock().try_for(std::time::Duration::from_secs(5)).await? {
+    ///     Some(guard) => guard.scope(async { println!("reindexing") }).await?,
+    ///     None => println!("another replica is doing this run"),
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// Only the ensemble can report that a lock is busy, so a connected client waits for its first reply for up to 3 s, even
+    /// if `wait` is shorter. A wait of zero is the same as [`Mutex::try_lock`](crate::Mutex::try_lock).
+    ///
+    /// # Errors
+    ///
+    /// Returns [`quorate::Error::Timeout`] as [`Error::Client`](crate::Error::Client) if the ensemble is unavailable, and
+    /// [`Error::LeaseWait`](crate::Error::LeaseWait) directly after a restore or recovery. The lock may then be free. See
+    /// [`Lock`] for the other errors.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the future is dropped, the request leaves the wait queue.
+    pub async fn try_for(self, wait: Duration) -> Result<Option<G>> {
+        let data = self.node_data();
+        self.options.try_for(self.target?, data, wait).await
+    }
+
+    pub(super) async fn decide(self, deadline: Deadline) -> Result<Waited<G>> {
+        let data = self.node_data();
+        self.options.decide(&mut self.target?, data, Some(deadline)).await
+    }
 
     async fn run(self) -> Result<G> {
         let data = self.node_data();
-        let Target { client, path, recipe, acquire } = self.target?;
-        self.options.run(&client, &path, recipe, |mode, listeners| acquire(data, mode, listeners)).await
+        self.options.run(self.target?, data).await
     }
 }
 

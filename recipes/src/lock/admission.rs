@@ -1,6 +1,6 @@
 //! What happens before and after the work of [`Locks`](super::Locks), wherever that runs.
 
-use std::{sync::Arc, time::Duration};
+use std::{convert::identity, sync::Arc, time::Duration};
 
 use quorate::{
     Client,
@@ -11,11 +11,11 @@ use tokio::task::futures::TaskLocalFuture;
 use tokio_util::sync::CancellationToken;
 use tracing::Span;
 
-use super::{Interruption, LockError, LockGuard, Mutex, SharedGuard, lock_all};
+use super::{Interruption, LockError, LockGuard, Mutex, SharedGuard, multi::request_all};
 use crate::{
-    Error, Hold, HoldState, HolderInfo, Result,
+    Error, Hold, HoldState, Result,
     error_class::is_over_limit,
-    queue::{TRY_WITHIN, WaitOptions, acquire},
+    queue::{Deadline, Waited},
     request::RequestRecord,
     task::{Attempt, Ended, StopPolicy, Supervisor},
 };
@@ -122,8 +122,10 @@ impl Admission {
         let in_flight = locked_work(&self.client).token();
         let error = match acquired {
             _ if is_closing() => quorate::Error::Closed.into(),
-            Ok(guard) => return Ok(guard.counted(in_flight).share()),
-            Err(error) if error.is_busy() => return Err(LockError::busy(self.path(), self.wait)),
+            Ok(Waited::Granted(guard)) => return Ok(guard.counted(in_flight).share()),
+            Ok(Waited::Busy) => return Err(LockError::busy(self.path(), self.wait)),
+            Ok(Waited::Unavailable(after)) => Error::timeout_in_outage(&self.path(), after),
+            Ok(Waited::LeaseWait) => Error::LeaseWait { path: self.path() },
             Err(error) => error,
         };
         let is_closed = matches!(error, Error::Client(quorate::Error::Closed | quorate::Error::SessionLost { .. }));
@@ -135,22 +137,9 @@ impl Admission {
         })
     }
 
-    async fn acquire(&self) -> Result<LockGuard> {
-        if self.wait.is_zero() {
-            return match self.client.within(TRY_WITHIN, Box::pin(lock_all(&self.mutexes).try_once())).await {
-                None | Some(Err(Error::Client(quorate::Error::Timeout { .. }))) => {
-                    Err(Error::timeout(&self.path(), TRY_WITHIN, false))
-                }
-                Some(tried) => tried?.map(|all| all.guard).ok_or_else(|| Error::timeout(&self.path(), self.wait, true)),
-            };
-        }
-        let [mutex] = &self.mutexes[..] else { return Ok(lock_all(&self.mutexes).timeout(self.wait).await?.guard) };
-        // Not through `Mutex::lock`, whose builder copies the queue and boxes two futures.
-        let options = WaitOptions { timeout: Some(self.wait), ..WaitOptions::default() };
-        let request = options.run(&self.client, mutex.path(), "mutex", |mode, mut listeners| async move {
-            acquire(&mutex.queue, HolderInfo::current().into(), mode, &mut listeners).await
-        });
-        request.await.map(LockGuard::new)
+    async fn acquire(&self) -> Result<Waited<LockGuard>> {
+        let request = if let [mutex] = &self.mutexes[..] { mutex.lock() } else { request_all(&self.mutexes, identity) };
+        request.decide(Deadline::after_reply(self.wait)).await
     }
 
     /// The paths of the locks, for messages.

@@ -69,6 +69,8 @@ mod run_error;
 mod rw;
 mod semaphore;
 
+use std::time::Duration;
+
 pub use acquire::Lock;
 pub use guard::{LockGuard, SharedGuard};
 pub use key::{Keys, node_name};
@@ -133,7 +135,7 @@ impl Mutex {
     ///
     /// This method is cancel safe. If the future is dropped, any nodes it created are deleted in the background.
     pub async fn try_lock(&self) -> Result<Option<LockGuard>> {
-        self.lock().try_once().await
+        self.lock().try_for(Duration::ZERO).await
     }
 
     /// Returns the holder followed by the waiters, in queue order. The read is linearizable.

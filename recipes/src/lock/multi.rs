@@ -1,15 +1,18 @@
 //! Acquires several mutexes together.
 
-use std::ops::Deref;
+use std::{ops::Deref, time::Duration};
 
 use bytes::Bytes;
-use futures_util::future::{join_all, select_all};
+use futures_util::{
+    TryFutureExt,
+    future::{join_all, select_all},
+};
 use quorate::LostReason;
 
-use super::{Lock, LockGuard, Mutex, SharedGuard, acquire::Target};
+use super::{Lock, LockGuard, Mutex, SharedGuard};
 use crate::{
     FencingToken, Hold, Result,
-    queue::{Listeners, OwnedHold, WaitEvent, WaitMode, WaitQueue, acquire},
+    queue::{Listeners, OwnedHold, Target, WaitEvent, WaitMode, WaitQueue, acquire},
 };
 
 /// Requests several mutexes, and grants all of them or none.
@@ -40,7 +43,14 @@ use crate::{
 /// See [`Lock`] for options, errors and cancel safety. The request fails with [`quorate::Error::BadArguments`] if there
 /// is no mutex, or if the mutexes belong to different clients or namespaces.
 pub fn lock_all<'a>(mutexes: impl IntoIterator<Item = &'a Mutex>) -> Lock<MultiGuard> {
-    Lock::new(target(mutexes.into_iter().map(|mutex| mutex.queue.clone()).collect()))
+    request_all(mutexes, |guard| MultiGuard { guard })
+}
+
+pub(super) fn request_all<'a, G: 'static>(
+    mutexes: impl IntoIterator<Item = &'a Mutex>,
+    wrap: fn(LockGuard) -> G,
+) -> Lock<G> {
+    Lock::new(target(mutexes.into_iter().map(|mutex| mutex.queue.clone()).collect(), wrap))
 }
 
 /// Like [`lock_all`], but returns `None` if any of the mutexes has a holder or a waiter.
@@ -53,7 +63,7 @@ pub fn lock_all<'a>(mutexes: impl IntoIterator<Item = &'a Mutex>) -> Lock<MultiG
 ///
 /// This function is cancel safe. If the future is dropped, any nodes it created are deleted in the background.
 pub async fn try_lock_all<'a>(mutexes: impl IntoIterator<Item = &'a Mutex>) -> Result<Option<MultiGuard>> {
-    lock_all(mutexes).try_once().await
+    lock_all(mutexes).try_for(Duration::ZERO).await
 }
 
 /// A guard for several mutexes, returned by [`lock_all`]. Dropping it releases all of them.
@@ -66,7 +76,7 @@ pub async fn try_lock_all<'a>(mutexes: impl IntoIterator<Item = &'a Mutex>) -> R
 #[derive(Debug)]
 #[must_use = "dropping the guard releases the locks"]
 pub struct MultiGuard {
-    pub(super) guard: LockGuard,
+    guard: LockGuard,
 }
 
 impl MultiGuard {
@@ -106,7 +116,7 @@ impl SharedGuard {
     }
 }
 
-fn target(mut queues: Vec<WaitQueue>) -> Result<Target<MultiGuard>> {
+fn target<G: 'static>(mut queues: Vec<WaitQueue>, wrap: fn(LockGuard) -> G) -> Result<Target<G>> {
     let invalid = |message: String| Err(quorate::Error::BadArguments { message }.into());
     let Some(first) = queues.first().cloned() else {
         return invalid("cannot lock an empty list of mutexes; pass at least one".into());
@@ -119,7 +129,9 @@ fn target(mut queues: Vec<WaitQueue>) -> Result<Target<MultiGuard>> {
     queues.sort_by(|one, other| one.path().cmp(other.path()));
     queues.dedup_by(|one, other| one.path() == other.path());
     let paths = queues.iter().map(WaitQueue::path).collect::<Vec<_>>().join(", ");
-    Ok(Target::new(first.client(), &paths, "mutex", |data, mode, listeners| acquire_all(queues, data, mode, listeners)))
+    Ok(Target::new(first.client(), &paths, "mutex", move |data, mode, listeners| {
+        acquire_all(queues.clone(), data, mode, listeners).map_ok(move |guard| guard.map(wrap))
+    }))
 }
 
 async fn acquire_all(
@@ -127,7 +139,7 @@ async fn acquire_all(
     data: Bytes,
     mode: WaitMode,
     mut listeners: Listeners,
-) -> Result<Option<MultiGuard>> {
+) -> Result<Option<LockGuard>> {
     let mut holds = Vec::new();
     while let Some(queue) = queues.get(holds.len()) {
         let next = tokio::select! {
@@ -148,7 +160,7 @@ async fn acquire_all(
             }
         }
     }
-    Ok(Some(MultiGuard { guard: LockGuard::linked(holds) }))
+    Ok(Some(LockGuard::linked(holds)))
 }
 
 async fn any_lost(holds: &[OwnedHold]) -> LostReason {

@@ -101,9 +101,11 @@ impl Locks {
         self
     }
 
-    /// Sets how long [`Locks::run`] waits for the lock. The default is 3 s. With zero, it does not wait for another
-    /// holder, but still waits up to 3 s for the ensemble to respond. It then also waits for its own release, so that an
-    /// immediate request to another replica does not find the lock busy.
+    /// Sets how long [`Locks::run`] waits for the lock. The default is 3 s. Only the ensemble can report that a lock is busy, so
+    /// with a shorter wait, a connected client still waits up to 3 s for its first reply.
+    ///
+    /// With zero, the call does not wait for another holder, but waits up to 3 s for the ensemble. It then also waits for
+    /// its own release, so that an immediate request to another replica does not find the lock busy.
     #[must_use]
     pub fn wait(mut self, wait: Duration) -> Self {
         self.wait = wait;
@@ -197,7 +199,9 @@ impl Locks {
     /// # Cancel safety
     ///
     /// If the future is dropped during the wait, it leaves the queue and the work does not start. If it is dropped
-    /// later, the work continues under its lock, and an error that it returns is logged.
+    /// later, the work continues under its lock, and an error that it returns is logged. If the future is not polled,
+    /// as in a buffered stream, it still leaves the queue shortly after the wait. Its next poll then takes the lock only
+    /// if that is free.
     pub fn run<'a, W, Fut, T, E>(&self, key: impl Into<Keys>, work: W) -> BoxFuture<'a, Result<T, E>>
     where
         W: FnOnce(SharedGuard) -> Fut + Send + 'a,

@@ -1,14 +1,14 @@
 //! The read-write lock.
 
-use std::ops::Deref;
+use std::{ops::Deref, time::Duration};
 
 use bytes::Bytes;
 use quorate::Client;
 
-use super::{Lock, LockGuard, SharedGuard, acquire::Target};
+use super::{Lock, LockGuard, SharedGuard};
 use crate::{
     Hold, Result,
-    queue::{Label, OwnedHold, WaitQueue, acquire},
+    queue::{Label, OwnedHold, Target, WaitQueue, acquire},
 };
 
 /// A fair distributed lock that admits many readers or one writer.
@@ -69,9 +69,12 @@ impl RwLock {
     /// Requests exclusive access. See [`Lock`] for options, errors and cancel safety.
     pub fn write(&self) -> Lock<WriteGuard> {
         let readers = self.readers.clone();
-        let write = |data: Bytes, mode, mut listeners| async move {
-            let held = acquire(&readers.with_label(Label::WRITE), data.clone(), mode, &mut listeners).await?;
-            Ok(held.map(|held| WriteGuard { held, readers, data }))
+        let write = move |data: Bytes, mode, mut listeners| {
+            let readers = readers.clone();
+            async move {
+                let held = acquire(&readers.with_label(Label::WRITE), data.clone(), mode, &mut listeners).await?;
+                Ok(held.map(|held| WriteGuard { held, readers, data }))
+            }
         };
         Lock::new(Ok(Target::new(self.readers.client(), self.path(), "rwlock", write)))
     }
@@ -86,7 +89,7 @@ impl RwLock {
     ///
     /// This method is cancel safe. If the future is dropped, any nodes it created are deleted in the background.
     pub async fn try_read(&self) -> Result<Option<LockGuard>> {
-        self.read().try_once().await
+        self.read().try_for(Duration::ZERO).await
     }
 
     /// Acquires exclusive access if the lock has no holder and no waiters, and returns `None` otherwise.
@@ -99,7 +102,7 @@ impl RwLock {
     ///
     /// This method is cancel safe. If the future is dropped, any nodes it created are deleted in the background.
     pub async fn try_write(&self) -> Result<Option<WriteGuard>> {
-        self.write().try_once().await
+        self.write().try_for(Duration::ZERO).await
     }
 }
 

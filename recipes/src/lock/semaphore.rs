@@ -1,9 +1,14 @@
 //! The counting semaphore.
 
+use std::time::Duration;
+
 use quorate::{Client, internal::queue::ENTRY_NODES_MAX};
 
-use super::{Lock, LockGuard, acquire::Target};
-use crate::{Error, Result, paths, queue::Permits};
+use super::{Lock, LockGuard};
+use crate::{
+    Error, Result, paths,
+    queue::{Permits, Target},
+};
 
 /// A fair distributed semaphore, which limits how many permits are held at the same time.
 ///
@@ -77,8 +82,9 @@ impl Semaphore {
             return Lock::new(Err(Error::Client(quorate::Error::BadArguments { message })));
         }
         let permits = self.permits.clone();
-        let acquire = move |data, mode, mut listeners| async move {
-            Ok(permits.acquire((count, limit), data, mode, &mut listeners).await?.map(LockGuard::new))
+        let acquire = move |data, mode, mut listeners| {
+            let permits = permits.clone();
+            async move { Ok(permits.acquire((count, limit), data, mode, &mut listeners).await?.map(LockGuard::new)) }
         };
         Lock::new(Ok(Target::new(self.permits.leases.client(), path, "semaphore", acquire)))
     }
@@ -93,6 +99,6 @@ impl Semaphore {
     ///
     /// This method is cancel safe. If the future is dropped, any nodes it created are deleted in the background.
     pub async fn try_acquire(&self, count: usize) -> Result<Option<LockGuard>> {
-        self.acquire(count).try_once().await
+        self.acquire(count).try_for(Duration::ZERO).await
     }
 }

@@ -7,9 +7,10 @@
 //! cost does not depend on the length of the queue. Within a session, the holder of a mutex can also
 //! [wake its successor](Hold::allow_handover). A holder knows that it still holds from the session's lease.
 //!
-//! Each hold that lasts for more than a few milliseconds has one task, [`monitor`], owned by the client. Waiting needs no
-//! task: dropping its future deletes the nodes through the janitor.
+//! Each hold that lasts for more than a few milliseconds has one task, [`monitor`], owned by the client. A wait runs in its
+//! caller's future, and dropping that deletes the nodes through the janitor.
 
+mod deadline;
 mod downgrade;
 mod entry;
 mod fenced;
@@ -29,6 +30,7 @@ mod wait;
 use std::sync::{Arc, atomic::AtomicBool};
 
 use bytes::Bytes;
+pub(crate) use deadline::{Deadline, Waited};
 use entry::Entry;
 pub use fenced::FencedClient;
 pub use found::Found;
@@ -39,7 +41,7 @@ pub use holder::HolderInfo;
 pub use name::Tag;
 pub(crate) use name::is_candidate;
 pub use options::WaitEvent;
-pub(crate) use options::{Listeners, TRY_WITHIN, WaitMode, WaitOptions, limit_try, wait_options_methods};
+pub(crate) use options::{Listeners, Target, WaitMode, WaitOptions, wait_options_methods};
 use parent::ParentHint;
 pub(crate) use permits::Permits;
 pub(crate) use quorate::internal::queue::Label;

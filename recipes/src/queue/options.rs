@@ -1,7 +1,7 @@
 //! The options of a wait for a lock or leadership: its timeout, cancellation and progress callbacks.
 
 use std::{
-    pin::pin,
+    mem::take,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -9,16 +9,13 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use quorate::{Client, LostReason};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, field};
 
-use crate::{Error, Result, session::is_in_lease_wait};
-
-/// How long a request that does not wait for another holder waits for the ensemble.
-pub(crate) const TRY_WITHIN: Duration = Duration::from_secs(3);
-/// The same while the client is connected, so that the request succeeds on the slowest disks that sessions survive.
-const CONNECTED_TRY_WITHIN: Duration = Duration::from_secs(7);
+use super::deadline::{Deadline, Request, Waited};
+use crate::{Error, Result};
 
 /// A progress event of a contender that is waiting for a lock or leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,20 +65,59 @@ pub(crate) struct WaitOptions {
     pub(crate) listeners: Listeners,
 }
 
+/// What a request acquires.
+pub(crate) struct Target<G> {
+    client: Client,
+    /// The path that errors and spans name.
+    pub(crate) path: String,
+    recipe: &'static str,
+    /// Starts a request with this node data.
+    acquire: Box<dyn FnMut(Bytes, WaitMode, Listeners) -> Request<G> + Send>,
+}
+
 impl WaitOptions {
-    /// Runs `acquire` until it completes, times out or is cancelled. `root` is the path that errors name, and
-    /// `recipe` labels the span.
-    pub(crate) async fn run<T, Fut>(
+    /// Waits until the request is granted, times out or is cancelled.
+    pub(crate) async fn run<G: 'static>(self, mut target: Target<G>, data: Bytes) -> Result<G> {
+        let deadline = self.timeout.map(Deadline::strict);
+        let after = self.timeout.unwrap_or_default();
+        match self.decide(&mut target, data, deadline).await? {
+            Waited::Granted(guard) => Ok(guard),
+            Waited::Busy => Err(Error::Timeout { path: target.path, after }),
+            Waited::Unavailable(limit) if after.is_zero() => Err(no_reply(limit)),
+            Waited::Unavailable(_) => Err(Error::timeout_in_outage(&target.path, after)),
+            Waited::LeaseWait => {
+                let error = Error::LeaseWait { path: target.path.clone() };
+                tracing::warn!(%error, "timed out during the wait for old leases");
+                Err(Error::timeout_in_outage(&target.path, after))
+            }
+        }
+    }
+
+    /// Returns `None` if the lock stays busy for `wait`.
+    pub(crate) async fn try_for<G: 'static>(
         self,
-        client: &Client,
-        root: &str,
-        recipe: &'static str,
-        acquire: impl FnOnce(WaitMode, Listeners) -> Fut,
-    ) -> Result<T>
-    where
-        Fut: Future<Output = Result<Option<T>>>,
-    {
+        mut target: Target<G>,
+        data: Bytes,
+        wait: Duration,
+    ) -> Result<Option<G>> {
+        match self.decide(&mut target, data, Some(Deadline::of_try(wait))).await? {
+            Waited::Granted(guard) => Ok(Some(guard)),
+            Waited::Busy => Ok(None),
+            Waited::Unavailable(limit) => Err(no_reply(limit)),
+            Waited::LeaseWait => Err(Error::LeaseWait { path: target.path }),
+        }
+    }
+
+    /// Waits until the request has an outcome or is cancelled, and records that in a span and in the metrics.
+    pub(crate) async fn decide<G: 'static>(
+        self,
+        target: &mut Target<G>,
+        data: Bytes,
+        deadline: Option<Deadline>,
+    ) -> Result<Waited<G>> {
         let Self { timeout, cancel, mut listeners } = self;
+        let recipe = target.recipe;
+        let root = &target.path;
         let span =
             tracing::debug_span!("quorate.lock.acquire", recipe, root, position = field::Empty, outcome = field::Empty);
         let is_queued = Arc::new(AtomicBool::new(false));
@@ -95,73 +131,85 @@ impl WaitOptions {
             WaitEvent::Requeued { .. } => queued.store(false, Relaxed),
             WaitEvent::Suspended | WaitEvent::Resumed => {}
         }));
-        let mode = if timeout == Some(Duration::ZERO) { WaitMode::Once } else { WaitMode::UntilGranted };
-        let timed = pin!(async {
-            // Pinned in place, because the timeout would otherwise copy this large future.
-            let acquired = pin!(acquire(mode, listeners));
-            let granted = match timeout {
-                None => acquired.await?,
-                Some(Duration::ZERO) => match limit_try(client, acquired).await {
-                    Err(Error::LeaseWait { .. }) => None,
-                    acquired => acquired?,
-                },
-                Some(after) => client.within(after, acquired).await.transpose()?.flatten(),
-            };
-            if let Some(granted) = granted {
-                return Ok(granted);
-            }
-            let mut is_busy = mode == WaitMode::Once || is_queued.load(Relaxed) && client.state().is_connected();
-            if is_in_lease_wait(client) {
-                is_busy = false;
-                let error = Error::LeaseWait { path: root.to_owned() };
-                tracing::warn!(%error, "timed out during the wait for old leases");
-            }
-            Err(Error::timeout(root, timeout.unwrap_or_default(), is_busy))
-        });
-        let timed = timed.instrument(span.clone());
-        let granted = match cancel {
-            Some(cancel) => cancel.run_until_cancelled(timed).await,
-            None => Some(timed.await),
+        let wait = target.wait(data, deadline, listeners, is_queued).instrument(span.clone());
+        let waited = match cancel {
+            Some(cancel) => cancel.run_until_cancelled(wait).await,
+            None => Some(wait.await),
         };
-        let granted = granted.unwrap_or_else(|| Err(Error::Cancelled { path: root.to_owned() }));
-        let outcome = match &granted {
-            Ok(_) => "granted",
-            Err(Error::Timeout { .. }) => {
+        let waited = waited.unwrap_or_else(|| Err(Error::Cancelled { path: target.path.clone() }));
+        let is_try = timeout.is_none() && deadline.is_some_and(|deadline| deadline.wait.is_zero());
+        let outcome = match &waited {
+            Ok(Waited::Granted(_)) => "granted",
+            Ok(_) if is_try => "not_granted",
+            Ok(_) => {
                 let recipe = if recipe == "leader" { recipe } else { "lock" };
-                client.metrics().count("quorate.lock.timeouts", &[("recipe", recipe)]);
+                target.client.metrics().count("quorate.lock.timeouts", &[("recipe", recipe)]);
                 "timeout"
             }
             Err(Error::Cancelled { .. }) => "cancelled",
             Err(_) => "error",
         };
         span.record("outcome", outcome);
-        granted
+        waited
     }
 }
 
-/// Limits the time in which a request with [`WaitMode::Once`] waits for the ensemble.
-pub(crate) async fn limit_try<T>(client: &Client, request: impl Future<Output = Result<T>>) -> Result<T> {
-    let mut request = pin!(request);
-    let mut after = TRY_WITHIN;
-    let mut result = client.within(after, &mut request).await;
-    if result.is_none() && client.state().is_connected() {
-        after = CONNECTED_TRY_WITHIN;
-        result = client.within(after.saturating_sub(TRY_WITHIN), request).await;
+impl<G: 'static> Target<G> {
+    /// `recipe` labels the span. `acquire` returns `None` only in [`WaitMode::Once`].
+    pub(crate) fn new<Fut>(
+        client: &Client,
+        path: &str,
+        recipe: &'static str,
+        mut acquire: impl FnMut(Bytes, WaitMode, Listeners) -> Fut + Send + 'static,
+    ) -> Self
+    where
+        Fut: Future<Output = Result<Option<G>>> + Send + 'static,
+    {
+        let acquire = Box::new(move |data, mode, listeners| -> Request<G> { Box::pin(acquire(data, mode, listeners)) });
+        Self { client: client.clone(), path: path.to_owned(), recipe, acquire }
     }
-    result.ok_or(quorate::Error::Timeout { op: "try_lock", after, ambiguous: false })?
+
+    async fn wait(
+        &mut self,
+        data: Bytes,
+        deadline: Option<Deadline>,
+        mut listeners: Listeners,
+        mut is_queued: Arc<AtomicBool>,
+    ) -> Result<Waited<G>> {
+        let Some(mut deadline) = deadline else {
+            let granted = (self.acquire)(data, WaitMode::UntilGranted, listeners).await?;
+            return Ok(granted.map_or(Waited::Busy, Waited::Granted));
+        };
+        loop {
+            let mode = if deadline.wait.is_zero() { WaitMode::Once } else { WaitMode::UntilGranted };
+            let request = (self.acquire)(data.clone(), mode, take(&mut listeners));
+            if let Some(waited) = deadline.run(&self.client, take(&mut is_queued), request).await? {
+                return Ok(waited);
+            }
+            // The caller was late, which says nothing about the lock. It gets the lock if that is free now.
+            deadline = Deadline::after_reply(Duration::ZERO);
+        }
+    }
+}
+
+fn no_reply(after: Duration) -> Error {
+    quorate::Error::Timeout { op: "try_lock", after, ambiguous: false }.into()
 }
 
 /// Defines the setters of a public request type that has a field `options: WaitOptions`.
 macro_rules! wait_options_methods {
     () => {
         /// Fails with [`Error::Timeout`](crate::Error::Timeout) if the request is not granted within `timeout`,
-        /// including any time spent disconnected, which [`Error::is_busy`](crate::Error::is_busy) distinguishes.
-        /// By default, there is no timeout. If the cause is the
+        /// including any time spent disconnected. To distinguish that from another holder, use
+        /// [`try_for`](Self::try_for). By default, there is no timeout. If the cause is the
         /// [wait for old leases](quorate::SessionView::is_in_lease_wait), a warning in the log says so.
         ///
         /// With a zero timeout, the request succeeds only if it does not have to wait, like
         /// [`Mutex::try_lock`](crate::Mutex::try_lock). That check still needs the ensemble, so during an outage it fails
         /// with [`Error::Client`](crate::Error::Client) after 3 s, or after 7 s if the client is connected.
+        ///
+        /// If the future is not polled, the request still leaves the queue shortly after the timeout. The next poll then
+        /// acquires only if it does not have to wait.
         pub fn timeout(mut self, timeout: std::time::Duration) -> Self {
             self.options.timeout = Some(timeout);
             self

@@ -12,7 +12,9 @@ use quorate::{
     internal::{TurnMode, TurnState, shutdown},
 };
 
-use super::{Entry, Hold, Label, Listeners, OwnedHold, Permits, WaitEvent, WaitMode, WaitQueue, entry::Request, stall};
+use super::{
+    Entry, Hold, Label, Listeners, OwnedHold, Permits, Target, WaitEvent, WaitMode, WaitQueue, entry::Request, stall,
+};
 use crate::{Error, Result, retry::retry_through_outages, session::states_from_now};
 
 /// Waits in the queue until granted. With [`WaitMode::Once`], returns `None` instead of waiting. Fails with
@@ -39,6 +41,15 @@ pub(crate) async fn acquire(
 pub(super) type Outcome = Result<(), LostReason>;
 
 impl WaitQueue {
+    /// The target of a request for one entry, whose hold `guard` wraps.
+    pub(crate) fn target<G: 'static>(&self, recipe: &'static str, guard: fn(OwnedHold) -> G) -> Target<G> {
+        let queue = self.clone();
+        Target::new(self.client(), self.path(), recipe, move |data, mode, mut listeners| {
+            let queue = queue.clone();
+            async move { Ok(acquire(&queue, data, mode, &mut listeners).await?.map(guard)) }
+        })
+    }
+
     /// Turns the entry that `granted` returns into a hold, unless the client starts closing first.
     pub(super) async fn grant(
         &self,

@@ -23,6 +23,7 @@ fn locks(client: &Client) -> Locks {
 }
 
 #[tokio::test]
+#[expect(deprecated, reason = "released programs call `is_busy`")]
 async fn every_wait_distinguishes_an_outage_from_another_holder() {
     let down = Client::builder(format!("http://127.0.0.1:{}", free_port())).build().unwrap();
     let mutex = locks(&down).mutex(1);

@@ -4,6 +4,7 @@ mod apps;
 mod cancel;
 mod cost;
 mod crashes;
+mod deadlines;
 mod election;
 mod exclusion;
 mod existing_services;

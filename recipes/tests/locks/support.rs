@@ -8,6 +8,7 @@ use quorate_recipes::{
     lock::{Lock, WaitEvent},
 };
 use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::proxy::{Link, Proxy};
 pub(crate) use quorate_testkit::wait::{PATIENCE, eventually};
 use tokio::{sync::mpsc, task::JoinHandle, time::timeout};
 
@@ -27,6 +28,17 @@ pub(crate) fn builder(ensemble: &TestEnsemble) -> ClientBuilder {
 
 pub(crate) async fn client(ensemble: &TestEnsemble) -> Client {
     builder(ensemble).connect().await.unwrap()
+}
+
+/// Connects a client whose round trips take at least `round_trip`. The link works until the proxy is dropped.
+pub(crate) async fn distant_client(ensemble: &TestEnsemble, round_trip: Duration) -> (Client, Link, Proxy) {
+    let link = Link::with_buffers(1024, 64 * 1024);
+    let endpoint = ensemble.endpoint(1);
+    let proxy = Proxy::start("127.0.0.1:0", endpoint.trim_start_matches("http://"), link.clone()).await.unwrap();
+    let builder = Client::builder(format!("http://{}", proxy.address())).session_timeout(PATIENCE);
+    let client = builder.follow_members(false).connect().await.unwrap();
+    link.change(|faults| faults.delay = round_trip / 2);
+    (client, link, proxy)
 }
 
 /// Awaits a future, and panics if it times out.

@@ -44,13 +44,14 @@ impl Contender {
         }
     }
 
-    /// Waits until the entry is granted. Dropping the future leaves the queue.
+    /// Waits until the entry is granted. Returns `None` if the lock is busy and the wait is zero. Dropping the
+    /// future leaves the queue.
     pub(super) async fn acquire(
         self,
         client: &Client,
         target: &Target,
         on_event: impl FnMut(WaitEvent) + Send + 'static,
-    ) -> Result<LockGuard> {
+    ) -> Result<Option<LockGuard>> {
         match self {
             Self::New { tag, holder: Description { info, has_details }, wait } => {
                 let id = info.service.clone().or_else(|| info.host.clone()).unwrap_or_default();
@@ -59,11 +60,11 @@ impl Contender {
                     Kind::Election => tagged::lead(client, &target.path, tag, &id, has_details.then_some(&info))?,
                 };
                 // The hold enforces all other waits, because a repeated request can extend them.
-                let timeout = if wait.is_zero() { Duration::ZERO } else { Duration::MAX };
-                request.timeout(timeout).on_event(on_event).await
+                let request = request.on_event(on_event);
+                if wait.is_zero() { request.try_for(wait).await } else { request.await.map(Some) }
             }
-            Self::Waiter(entry) => entry.wait(on_event).await,
-            Self::Holder(guard, _) => Ok(guard),
+            Self::Waiter(entry) => entry.wait(on_event).await.map(Some),
+            Self::Holder(guard, _) => Ok(Some(guard)),
         }
     }
 }

@@ -319,11 +319,11 @@ impl Hold {
         };
         let client = track_deletions(&self.client, &self.deletions);
         let guard = contender.acquire(&client, &self.target, on_event).await.map_err(|error| match error {
-            Error::Timeout { .. } if self.is_in_lease_wait() => self.unavailable(LEASE_WAIT),
-            Error::Timeout { after, .. } => self.busy(after),
+            Error::LeaseWait { .. } => self.unavailable(LEASE_WAIT),
             Error::Lost { .. } => self.unavailable("its queue entry was lost"),
             error => recipe_error(error),
         })?;
+        let guard = guard.ok_or_else(|| self.busy(Duration::ZERO))?;
         // The wait may have continued in a later session.
         self.context.store.add(&self.principal, &self.client).await;
         Ok(guard)

@@ -219,13 +219,13 @@ impl Lock {
         let lock = lock.on_position(move |ahead| {
             position.send_replace(ahead);
         });
-        let lock = match (self.try_once, self.wait) {
-            (true, _) => lock.timeout(Duration::ZERO),
-            (false, Some(wait)) => lock.timeout(wait),
-            (false, None) => lock,
+        let lock = async {
+            match self.wait.or(self.try_once.then_some(Duration::ZERO)) {
+                Some(wait) => lock.try_for(wait).await,
+                None => lock.await.map(Some),
+            }
         };
-        let is_in_lease_wait = || client.session().is_some_and(|session| session.is_in_lease_wait());
-        if !self.try_once && is_in_lease_wait() {
+        if !self.try_once && client.session().is_some_and(|session| session.is_in_lease_wait()) {
             output::message(format_args!("waiting for {}: {LEASE_WAIT}", self.name));
         }
         let acquired = select! {
@@ -233,29 +233,25 @@ impl Lock {
             acquired = lock => acquired,
             never = self.tell_position(client, ahead) => match never {},
         };
-        match acquired {
-            Ok(guard) => Ok(guard),
-            Err(error @ Error::Timeout { .. }) => {
-                let held = if is_in_lease_wait() {
-                    format!(": {LEASE_WAIT}")
-                } else if error.is_busy() {
-                    self.holder(client)
-                        .await
-                        .map_or_else(String::new, |holder| format!(": held by {}", describe(&holder)))
-                } else {
-                    ": the ensemble is unavailable or too slow".to_owned()
-                };
-                let (within, step) = match self.wait {
-                    Some(wait) => (format!(" within {wait:?}"), "pass a longer --wait"),
-                    None => (String::new(), "pass --wait instead of --try"),
-                };
-                Err(Failure::new(
-                    Exit::NotAcquired,
-                    format_args!("lock {} was not acquired{within}{held}; retry later, or {step}", self.name),
-                ))
+        let cause = match acquired {
+            Ok(Some(guard)) => return Ok(guard),
+            Ok(None) => {
+                self.holder(client).await.map_or_else(String::new, |holder| format!(": held by {}", describe(&holder)))
             }
-            Err(error) => Err(failure(error)),
-        }
+            Err(Error::LeaseWait { .. }) => format!(": {LEASE_WAIT}"),
+            Err(Error::Client(quorate::Error::Timeout { .. })) if self.wait.is_some_and(|wait| !wait.is_zero()) => {
+                ": the ensemble is unavailable or too slow".to_owned()
+            }
+            Err(error) => return Err(failure(error)),
+        };
+        let (within, step) = match self.wait {
+            Some(wait) => (format!(" within {wait:?}"), "pass a longer --wait"),
+            None => (String::new(), "pass --wait instead of --try"),
+        };
+        Err(Failure::new(
+            Exit::NotAcquired,
+            format_args!("lock {} was not acquired{within}{cause}; retry later, or {step}", self.name),
+        ))
     }
 
     /// The oldest holder, if there is one and it can be read.
