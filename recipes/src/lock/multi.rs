@@ -2,17 +2,10 @@
 
 use std::{ops::Deref, time::Duration};
 
-use bytes::Bytes;
-use futures_util::{
-    TryFutureExt,
-    future::{join_all, select_all},
-};
-use quorate::LostReason;
-
 use super::{Lock, LockGuard, Mutex, SharedGuard};
 use crate::{
     FencingToken, Hold, Result,
-    queue::{Listeners, OwnedHold, Target, WaitEvent, WaitMode, WaitQueue, acquire},
+    queue::{Target, WaitQueue, acquire_all},
 };
 
 /// Requests several mutexes, and grants all of them or none.
@@ -36,9 +29,12 @@ use crate::{
 /// # }
 /// ```
 ///
-/// The mutexes are acquired in the order of their paths, so two calls cannot deadlock. A path that occurs twice is
-/// acquired once. A timeout applies to the whole request, and a request that fails releases what it has acquired. If a
-/// lock is lost while the request waits for a later one, the request starts over.
+/// The mutexes are requested together, so free ones take one round trip. If some are busy, the request waits for them in
+/// the byte order of their paths, and meanwhile holds only the earlier ones. Two calls therefore cannot deadlock. Pass at
+/// most 1,000 mutexes, which is what a session sends without waiting for replies.
+///
+/// A path that occurs twice is acquired once. A timeout applies to the whole request, and a request that fails
+/// releases what it has acquired. If a lock is lost while the request waits for a later one, the request starts over.
 ///
 /// See [`Lock`] for options, errors and cancel safety. The request fails with [`quorate::Error::BadArguments`] if there
 /// is no mutex, or if the mutexes belong to different clients or namespaces.
@@ -129,43 +125,8 @@ fn target<G: 'static>(mut queues: Vec<WaitQueue>, wrap: fn(LockGuard) -> G) -> R
     queues.sort_by(|one, other| one.path().cmp(other.path()));
     queues.dedup_by(|one, other| one.path() == other.path());
     let paths = queues.iter().map(WaitQueue::path).collect::<Vec<_>>().join(", ");
-    Ok(Target::new(first.client(), &paths, "mutex", move |data, mode, listeners| {
-        acquire_all(queues.clone(), data, mode, listeners).map_ok(move |guard| guard.map(wrap))
+    Ok(Target::new(first.client(), &paths, "mutex", move |data, mode, mut listeners| {
+        let queues = queues.clone();
+        async move { Ok(acquire_all(&queues, data, mode, &mut listeners).await?.map(LockGuard::linked).map(wrap)) }
     }))
-}
-
-async fn acquire_all(
-    queues: Vec<WaitQueue>,
-    data: Bytes,
-    mode: WaitMode,
-    mut listeners: Listeners,
-) -> Result<Option<LockGuard>> {
-    let mut holds = Vec::new();
-    while let Some(queue) = queues.get(holds.len()) {
-        let next = tokio::select! {
-            biased;
-            reason = any_lost(&holds) => Err(reason),
-            next = acquire(queue, data.clone(), mode, &mut listeners) => Ok(next?),
-        };
-        match next {
-            Ok(Some(hold)) => holds.push(hold),
-            Err(reason) if mode == WaitMode::UntilGranted => {
-                holds.clear();
-                listeners.notify(WaitEvent::Requeued { reason });
-            }
-            Ok(None) | Err(_) => {
-                // Wait, so that the caller's next attempt does not find its own nodes. The janitor retries failures.
-                join_all(holds.iter().map(|hold| hold.release())).await;
-                return Ok(None);
-            }
-        }
-    }
-    Ok(Some(LockGuard::linked(holds)))
-}
-
-async fn any_lost(holds: &[OwnedHold]) -> LostReason {
-    if holds.is_empty() {
-        return std::future::pending().await;
-    }
-    select_all(holds.iter().map(|hold| Box::pin(hold.lost()))).await.0
 }

@@ -63,6 +63,10 @@ pub(super) struct Nodes {
 }
 
 impl Entry {
+    pub(super) fn is_granted(&self) -> bool {
+        self.turn.as_ref().is_some_and(|watch| watch.turn.state() == TurnState::Granted) && self.session.is_live()
+    }
+
     /// Deletes the nodes now, since a background deletion could leave them visible to the caller.
     pub(super) async fn leave(self, client: &Client) {
         match self.nodes.delete(client).await {

@@ -71,7 +71,8 @@ impl WaitQueue {
         }
     }
 
-    async fn try_enter(&self, request: &Request) -> Result<Option<Entry>> {
+    /// Like [`WaitQueue::enter`], without retries.
+    pub(super) async fn try_enter(&self, request: &Request) -> Result<Option<Entry>> {
         let slot = Some(self.client.janitor().reserve().await?);
         check_lease_wait(&self.client, self.path()).await?;
         let plan = Plan::new(self, request);

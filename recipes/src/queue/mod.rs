@@ -23,6 +23,7 @@ mod name;
 mod options;
 mod parent;
 mod permits;
+mod several;
 mod stall;
 mod token;
 mod wait;
@@ -49,6 +50,7 @@ use quorate::{
     Client, Node, SessionId,
     internal::{Turn, TurnMode, TurnQuery},
 };
+pub(crate) use several::acquire_all;
 pub use token::FencingToken;
 pub(crate) use wait::acquire;
 

@@ -78,7 +78,7 @@ impl Permits {
         let limit = if request.count == 1 { request.limit } else { 0 };
         let queued = Request { limit, ..Request::new(request.data.clone()) };
         loop {
-            let mut waiter = self.waiters.wait_until_granted(&queued, listeners).await?;
+            let mut waiter = self.waiters.wait_from(None, &queued, listeners).await?;
             match Box::pin(self.take(&mut waiter, request, listeners)).await? {
                 Ok(entry) => {
                     let client = self.leases.client().unowned();

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use quorate::{
     LostReason, SessionState, SessionView,
+    clock::BootInstant,
     internal::{TurnMode, TurnState, shutdown},
 };
 
@@ -31,7 +32,7 @@ pub(crate) async fn acquire(
     let entry = pin!(async {
         match mode {
             WaitMode::Once => Box::pin(queue.try_acquire(request)).await,
-            WaitMode::UntilGranted => queue.wait_until_granted(&request, listeners).await.map(Some),
+            WaitMode::UntilGranted => queue.wait_from(None, &request, listeners).await.map(Some),
         }
     });
     queue.grant(entry).await
@@ -58,11 +59,15 @@ impl WaitQueue {
         let client = self.client();
         let began = self.client().clock().now();
         let entry = shutdown(client).run_until_cancelled(granted).await.ok_or(quorate::Error::Closed)??;
-        let Some(entry) = entry else { return Ok(None) };
+        Ok(entry.map(|entry| self.hold(entry, began)))
+    }
+
+    /// Turns a granted entry into a hold, and records the wait since `began`.
+    pub(super) fn hold(&self, entry: Entry, began: BootInstant) -> OwnedHold {
         let hold = Hold::grant(self, entry);
-        let waited = client.clock().now().saturating_duration_since(began);
-        client.metrics().observe("quorate.lock.wait.duration", waited, &[("recipe", self.recipe)]);
-        Ok(Some(hold))
+        let waited = self.client().clock().now().saturating_duration_since(began);
+        self.client().metrics().observe("quorate.lock.wait.duration", waited, &[("recipe", self.recipe)]);
+        hold
     }
 
     /// Acquires without waiting.
@@ -98,11 +103,19 @@ impl WaitQueue {
         Ok(None)
     }
 
-    /// Waits until an entry is granted, and rejoins the queue with a new one whenever it is lost.
-    pub(super) async fn wait_until_granted(&self, request: &Request, listeners: &mut Listeners) -> Result<Entry> {
+    /// Waits until `first` or a new entry is granted, and rejoins the queue whenever the entry is lost.
+    pub(super) async fn wait_from(
+        &self,
+        mut first: Option<Entry>,
+        request: &Request,
+        listeners: &mut Listeners,
+    ) -> Result<Entry> {
         loop {
-            let enter = || self.enter(request);
-            let Some(mut entry) = retry_through_outages(self.client(), enter).await? else { continue };
+            let entry = match first.take() {
+                None => retry_through_outages(self.client(), || self.enter(request)).await?,
+                entry => entry,
+            };
+            let Some(mut entry) = entry else { continue };
             match self.wait_with(&mut entry, listeners).await? {
                 Ok(()) => return Ok(entry),
                 Err(reason) => listeners.notify(WaitEvent::Requeued { reason }),
@@ -112,8 +125,7 @@ impl WaitQueue {
 
     /// Waits with one entry until it is granted or lost.
     pub(super) async fn wait_with(&self, entry: &mut Entry, listeners: &mut Listeners) -> Result<Outcome> {
-        if entry.turn.as_ref().is_some_and(|watch| watch.turn.state() == TurnState::Granted) && entry.session.is_live()
-        {
+        if entry.is_granted() {
             return Ok(Ok(()));
         }
         let session = entry.session.clone();

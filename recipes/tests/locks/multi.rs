@@ -1,11 +1,15 @@
 //! Acquiring several locks together.
 
-use std::time::Duration;
+use std::{cell::Cell, time::Duration};
 
+use futures_util::future::join_all;
 use quorate::Client;
-use quorate_recipes::{Error, LostReason, Mutex, lock::WaitEvent, lock_all, try_lock_all};
+use quorate_recipes::{Error, Keys, Locks, LostReason, Mutex, lock::WaitEvent, lock_all, try_lock_all};
 
-use super::support::{Waiter, assert_queue_is_empty, client, expire, in_time, patient_ensemble};
+use super::support::{
+    PATIENCE, Waiter, assert_queue_is_empty, client, distant_client, ensemble_at_level, entries, eventually, expire,
+    in_time, patient_ensemble,
+};
 
 fn mutexes(client: &Client) -> [Mutex; 2] {
     ["/locks/a", "/locks/b"].map(|path| Mutex::new(client, path).unwrap())
@@ -79,4 +83,104 @@ async fn a_request_starts_over_if_it_loses_a_lock_while_it_waits() {
     held.release().await.unwrap();
 
     waiter.granted().await.0.verify().await.unwrap();
+}
+
+/// No reply reaches the caller, because it is polled only once.
+#[tokio::test]
+async fn free_keys_are_requested_before_the_first_reply() {
+    let ensemble = patient_ensemble(1).await;
+    let observer = client(&ensemble).await;
+    let (client, _link, _proxy) = distant_client(&ensemble, Duration::from_millis(40)).await;
+    let locks = Locks::new(&client, "/locks").unwrap().wait(2 * PATIENCE);
+    let mut call = tokio::task::unconstrained(locks.run(Keys::all(0..100), async |_| anyhow::Ok(())));
+
+    assert!(futures_util::poll!(&mut call).is_pending());
+
+    let keys = async || observer.exists("/locks").await.unwrap().map(|stat| stat.num_children);
+    eventually("all keys are requested", async || keys().await == Some(100)).await;
+    in_time(call).await.unwrap();
+}
+
+#[tokio::test]
+async fn documented_number_of_keys_is_granted_and_fences_a_write() {
+    for (level, wait) in [(6, PATIENCE), (7, PATIENCE), (7, Duration::ZERO)] {
+        let ensemble = ensemble_at_level(level).await;
+        let locks = Locks::new(&client(&ensemble).await, "/locks").unwrap().wait(wait).run_within(PATIENCE);
+
+        let work = locks.run(Keys::all(0..1000), async |lock| anyhow::Ok(lock.fenced().create("/done", "").await?));
+
+        in_time(work).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn request_keeps_its_position_at_a_busy_key_and_leaves_the_later_ones() {
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let locks = Locks::new(&client, "/locks").unwrap();
+    let [a, b, c] = ["a", "b", "c"].map(|key| locks.mutex(key));
+    let held = b.lock().await.unwrap();
+
+    let all = Waiter::of(lock_all([&c, &b, &a])).await;
+
+    assert_eq!(entries(&client, a.path()).await.len(), 1);
+    assert_eq!(entries(&client, c.path()).await.len(), 0);
+    let later = Waiter::queued(&client, b.path()).await;
+    held.release().await.unwrap();
+    let (guard, _) = all.granted().await;
+    guard.verify().await.unwrap();
+    assert!(!later.task.is_finished());
+}
+
+/// Every caller must finish all of its rounds without a time limit, so a deadlock or starvation fails the test.
+#[tokio::test]
+async fn callers_of_one_and_of_several_keys_neither_deadlock_nor_starve_nor_overlap() {
+    const KEYS: usize = 5;
+    for (seed, level) in [(1, 7), (2, 7), (3, 6)] {
+        let ensemble = ensemble_at_level(level).await;
+        let clients = [client(&ensemble).await, client(&ensemble).await, client(&ensemble).await];
+        let in_use = [false; KEYS].map(Cell::new);
+        let last_tokens = [None; KEYS].map(Cell::new);
+        let work = async |tokens: Vec<(usize, quorate_recipes::FencingToken)>, time| {
+            for &(key, token) in &tokens {
+                assert!(!in_use[key].replace(true), "seed {seed}: key {key} has two holders");
+                assert!(last_tokens[key].replace(Some(token)) < Some(token), "seed {seed}: key {key} was overtaken");
+            }
+            tokio::time::sleep(time).await;
+            for (key, _) in tokens {
+                in_use[key].set(false);
+            }
+        };
+        let caller = async |number: usize| {
+            let mut random = fastrand::Rng::with_seed(seed * 100 + number as u64);
+            let locks = Locks::new(&clients[number / 4], "/locks").unwrap();
+            for _ in 0..15 {
+                let count = if number % 4 == 0 { 1 } else { random.usize(2..=KEYS) };
+                let mut keys = random.choose_multiple(0..KEYS, count);
+                let time = Duration::from_millis(random.u64(..3));
+                if number % 4 == 1 {
+                    // One at a time, as version 0.7.0 does.
+                    keys.sort_unstable();
+                    let mut guards = Vec::new();
+                    for &key in &keys {
+                        guards.push(locks.mutex(key).lock().await.unwrap());
+                    }
+                    work(keys.into_iter().zip(guards.iter().map(|guard| guard.token())).collect(), time).await;
+                    continue;
+                }
+                random.shuffle(&mut keys);
+                let mutexes: Vec<_> = keys.iter().map(|key| locks.mutex(key)).collect();
+                let tried = if random.bool() { try_lock_all(&mutexes).await.unwrap() } else { None };
+                let guard = match tried {
+                    Some(guard) => guard,
+                    None => lock_all(&mutexes).await.unwrap(),
+                };
+                let tokens = mutexes.iter().map(|mutex| guard.token_of(mutex).unwrap());
+                work(keys.into_iter().zip(tokens).collect(), time).await;
+                guard.release().await.unwrap();
+            }
+        };
+
+        in_time(join_all((0..12).map(caller))).await;
+    }
 }
