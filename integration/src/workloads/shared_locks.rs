@@ -129,11 +129,26 @@ impl Contender {
     }
 
     async fn use_accounts(&self, client: &Client) -> Result<()> {
-        let from = rand::random_range(0..3);
-        let pair = [ACCOUNTS[from], ACCOUNTS[(from + rand::random_range(1..3)) % 3]];
-        let request = lock_all(&accounts(client, &pair)?);
-        let Some(guard) = attempt(request).await else { return Ok(()) };
-        self.hold(&guard, &pair, 1).await
+        let mut chosen = ACCOUNTS;
+        chosen.rotate_left(rand::random_range(0..3));
+        let chosen = &mut chosen[..rand::random_range(1..=3)];
+        if rand::random_ratio(1, 4) {
+            return self.use_accounts_in_turn(client, chosen).await;
+        }
+        let Some(guard) = attempt(lock_all(&accounts(client, chosen)?)).await else { return Ok(()) };
+        self.hold(&guard, chosen, 1).await
+    }
+
+    /// Acquires one mutex at a time, as version 0.7.0 does for `lock_all`.
+    async fn use_accounts_in_turn(&self, client: &Client, chosen: &mut [Resource<'_>]) -> Result<()> {
+        chosen.sort_unstable();
+        let mut guards = Vec::new();
+        for &resource in &*chosen {
+            let Ok(guard) = Mutex::new(client, resource.0)?.lock().await else { return Ok(()) };
+            self.hold(&guard, &[resource], 1).await?;
+            guards.push(guard);
+        }
+        Ok(())
     }
 
     /// Checks that `units` more of each resource are within its capacity, and keeps the hold for a while.
@@ -154,11 +169,20 @@ fn accounts(client: &Client, resources: &[Resource<'_>]) -> quorate_recipes::Res
     resources.iter().map(|(path, _)| Mutex::new(client, *path)).collect()
 }
 
-/// Waits, tries once, or cancels at a random await point. Errors are expected while the ensemble is unavailable.
+/// Waits, tries once, or stops polling or cancels at a random await point. Errors are expected while the ensemble is
+/// unavailable.
 async fn attempt<G: Send + 'static>(request: Lock<G>) -> Option<G> {
-    match rand::random_range(0..4) {
-        0 => request.timeout(Duration::ZERO).await.ok(),
-        1 => polled(request, rand::random_range(0..10)).await?.ok(),
+    match rand::random_range(0..25) {
+        0 => {
+            let mut request = Box::pin(request.try_for(Duration::from_millis(10)));
+            if let Some(result) = polled(&mut request, rand::random_range(1..4)).await {
+                return result.ok()?;
+            }
+            pause(Duration::from_millis(rand::random_range(0..600))).await;
+            request.await.ok()?
+        }
+        1..=6 => request.timeout(Duration::ZERO).await.ok(),
+        7..=12 => polled(request, rand::random_range(0..10)).await?.ok(),
         _ => request.await.ok(),
     }
 }

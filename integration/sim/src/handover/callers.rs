@@ -98,7 +98,8 @@ impl Replica {
     }
 
     async fn run(&self, wait: Duration) -> Result<()> {
-        let mut locks = self.locks.clone().wait(wait);
+        let release_delay = Duration::from_millis(machine::random().u64(..30));
+        let mut locks = self.locks.clone().wait(wait).release_delay(release_delay);
         let ending = match machine::random().u8(..16) {
             0 => Ending::Error,
             1 => Ending::Panic,
@@ -124,7 +125,10 @@ impl Replica {
     }
 
     async fn lock(&self, wait: Duration) -> Result<()> {
-        let guard = self.locks.mutex(KEY).lock().timeout(wait).await?;
+        let request = self.locks.mutex(KEY).lock();
+        let guard =
+            if machine::random().bool() { request.try_for(wait).await? } else { Some(request.timeout(wait).await?) };
+        let Some(guard) = guard else { return Ok(()) };
         let work = self.work(&guard).await;
         if machine::random().u8(..8) == 0 {
             drop(work);
