@@ -20,6 +20,13 @@ impl Seed {
         found.map(shuffled).map_err(|error| Failure::Unreachable(error.to_string()))
     }
 
+    /// Whether a new lookup returns `address`. Only then does another ensemble at that address count.
+    pub(crate) async fn confirms(&self, address: &Address) -> bool {
+        let (Route::Tcp(name), Address::Tcp(address)) = (self.route(), address) else { return true };
+        name.refresh();
+        name.confirms(*address).await
+    }
+
     /// Waits for the running lookup, and returns the addresses that are not among `known`.
     pub(crate) async fn added_to(&self, known: &[Address]) -> Vec<Address> {
         let Route::Tcp(name) = self.route() else { return Vec::new() };

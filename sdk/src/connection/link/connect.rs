@@ -87,9 +87,9 @@ impl Link {
             let responders = std::mem::take(&mut self.responders);
             if let Some(other) = responders.other
                 && !(responders.ours && self.attached.is_some())
-                // Another ensemble may have taken over an address that the endpoint no longer has.
-                && let Ok(current) = self.supervise(self.options.resolve(&other.seed, false)).await?
-                && current.contains(&other.address)
+                && let confirmed =
+                    tokio::time::timeout(self.options.connect_timeout, other.seed.confirms(&other.address))
+                && self.supervise(confirmed).await? == Ok(true)
             {
                 return Err(StreamEnd::Lost(LostReason::OtherEnsemble));
             }
